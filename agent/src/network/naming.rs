@@ -20,7 +20,7 @@ const BASE32: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
 
 /// Locally administered unicast (IEEE 802, second bit of the first octet). The host's ends begin with fe, above every
 /// other address.
-const HOST_MAC: [u8; 2] = [0xfe, 0x52];
+pub(super) const HOST_MAC: [u8; 2] = [0xfe, 0x52];
 const CONTAINER_MAC: [u8; 2] = [0x02, 0x52];
 
 /// The host's end of a task's pair: 15 characters, 55 bits of them from a digest of bridge and task.

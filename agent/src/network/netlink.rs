@@ -3,6 +3,7 @@
 //! A [`Netlink`] speaks to the network namespace of the thread that opened it, from whatever thread it is used later.
 //! Requests that find the wanted state already there succeed; nothing is cached.
 
+mod filters;
 mod tunnel;
 
 use std::{
@@ -30,13 +31,14 @@ use rtnetlink::{
 };
 use tokio::sync::Mutex;
 
+pub(super) use self::filters::Direction;
 use super::{
     naming,
     subnet::{Claim, ClaimKind},
 };
 
 /// The index of `lo` in every network namespace.
-const LOOPBACK_INDEX: u32 = 1;
+pub(super) const LOOPBACK_INDEX: u32 = 1;
 
 /// The group (ip-link(8)) of interfaces about to be deleted. Whoever else is met in it has been marked as well.
 const DOOMED: u32 = 0x726f_7374;

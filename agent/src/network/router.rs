@@ -12,6 +12,7 @@
 //! Guarantees: a network's subnet is routed before the first container on it begins; a container's network stays for as
 //! long as the container, whatever the last directory says. The router goes with the last container that needs it.
 
+mod fast_path;
 mod join;
 mod probe;
 mod requests;
@@ -121,6 +122,7 @@ struct Router {
     tunnel: Option<Tunnel>,
     /// Where requests are counted; `None`: an earlier agent may have left something.
     counted: Option<requests::Counted>,
+    has_fast_path: bool,
 }
 
 impl Network {
@@ -345,6 +347,7 @@ impl Network {
             zones: BTreeMap::new(),
             tunnel: None,
             counted: None,
+            has_fast_path: false,
         };
         if router.netns.is_new {
             for subnet in std::mem::take(&mut router.subnets) {
@@ -355,6 +358,10 @@ impl Network {
             let liberal = netns::within(&router.netns.file, || fs::write(LIBERAL, "1")).and_then(|written| written);
             liberal.map_err(NetworkError::file("turn on", LIBERAL))?;
             routing.arranged.send_replace(true);
+        }
+        match fast_path::install(&router.netns).await {
+            Ok(()) => router.has_fast_path = true,
+            Err(error) => warn!("the containers' network works without its fast path: {}", Chain(&error)),
         }
         routing.joined.extend(self.connected()?);
         self.ensure_names().await?;

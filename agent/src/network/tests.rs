@@ -2,6 +2,7 @@
 
 mod clients;
 mod company;
+mod fast_path;
 mod faults;
 pub(super) mod host;
 mod hosts;

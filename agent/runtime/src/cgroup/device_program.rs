@@ -9,16 +9,7 @@
 //! header linux/bpf.h.
 
 use super::devices::{Access, Kind, Rule};
-
-/// The kernel's encoding: operation, registers (target low, source high), jump distance, constant.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(C)]
-pub struct Instruction {
-    pub operation: u8,
-    pub registers: u8,
-    pub offset: i16,
-    pub immediate: i32,
-}
+use crate::sys::Instruction;
 
 /// `BPF_LDX | BPF_MEM | BPF_W`: target = the u32 at source + offset.
 const LOAD: u8 = 0x61;
@@ -228,7 +219,8 @@ mod tests {
             r#"[{"allow": false}, {"allow": false, "type": "c", "major": 10, "minor": 200, "access": "rw"}]"#,
         ];
         for config in configs {
-            sys::load_device_program(&of(config)).unwrap_or_else(|error| panic!("{config}: {error}"));
+            sys::load_program(sys::ProgramKind::Devices, &of(config))
+                .unwrap_or_else(|error| panic!("{config}: {error}"));
         }
     }
 }

@@ -227,7 +227,7 @@ fn create_v2(
 }
 
 pub(super) fn restrict_devices(group: &Path, rules: &[Rule]) -> Result<(), StartError> {
-    let program = sys::load_device_program(&device_program::program(rules))
+    let program = sys::load_program(sys::ProgramKind::Devices, &device_program::program(rules))
         .step(|| "give the kernel the program that restricts devices".to_owned())?;
     let step = || format!("restrict the devices of {}", group.display());
     sys::attach_device_program(program, File::open(group).step(step)?).step(step)

@@ -1,14 +1,10 @@
-//! What a process may do and how it is scheduled: capget(2), prctl(2), sched_setattr(2), ioprio_set(2), seccomp(2), and
-//! programs for a cgroup's devices, bpf(2).
+//! What a process may do and how it is scheduled: capget(2), prctl(2), sched_setattr(2), ioprio_set(2), seccomp(2).
 
-use std::{
-    io,
-    os::fd::{AsFd, AsRawFd, OwnedFd},
-};
+use std::io;
 
 use nix::libc;
 
-use super::{check, descriptor, prctl};
+use super::{check, prctl};
 
 /// Three of a thread's capability sets; bit N is capability number N: capabilities(7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,64 +96,6 @@ pub fn set_cpu_affinity(mask: &[u64]) -> io::Result<()> {
 pub fn set_personality(persona: libc::c_ulong) -> io::Result<()> {
     // SAFETY: a plain integer.
     check(unsafe { libc::personality(persona) }.into()).map(drop)
-}
-
-/// Gives the kernel a program that decides about devices (`BPF_PROG_TYPE_CGROUP_DEVICE`): bpf(2).
-pub fn load_device_program(program: &[crate::cgroup::device_program::Instruction]) -> io::Result<OwnedFd> {
-    /// The beginning of union bpf_attr for BPF_PROG_LOAD; the kernel takes the rest for zero.
-    #[repr(C)]
-    struct Load {
-        program_type: u32,
-        instructions: u32,
-        program: u64,
-        license: u64,
-        log_level: u32,
-        log_size: u32,
-        log: u64,
-        kernel_version: u32,
-        flags: u32,
-    }
-    const BPF_PROG_LOAD: libc::c_int = 5;
-    const BPF_PROG_TYPE_CGROUP_DEVICE: u32 = 15;
-    // Without helpers of the kernel, the license only has to be a string.
-    let license = c"Apache-2.0";
-    let load = Load {
-        program_type: BPF_PROG_TYPE_CGROUP_DEVICE,
-        instructions: u32::try_from(program.len()).map_err(io::Error::other)?,
-        program: program.as_ptr() as u64,
-        license: license.as_ptr() as u64,
-        log_level: 0,
-        log_size: 0,
-        log: 0,
-        kernel_version: 0,
-        flags: 0,
-    };
-    // SAFETY: `load` has the layout above and its size is passed along; its pointers outlive the call, and the program
-    // has as many instructions as it says, each in the kernel's layout.
-    descriptor(unsafe { libc::syscall(libc::SYS_bpf, BPF_PROG_LOAD, &raw const load, size_of::<Load>()) })
-}
-
-/// Has `program` asked for the processes of the cgroup v2 directory `group`, beside programs that are there already.
-pub fn attach_device_program(program: impl AsFd, group: impl AsFd) -> io::Result<()> {
-    /// The beginning of union bpf_attr for BPF_PROG_ATTACH.
-    #[repr(C)]
-    struct Attach {
-        target: i32,
-        program: i32,
-        attach_type: u32,
-        flags: u32,
-    }
-    const BPF_PROG_ATTACH: libc::c_int = 8;
-    const BPF_CGROUP_DEVICE: u32 = 6;
-    const BPF_F_ALLOW_MULTI: u32 = 2;
-    let attach = Attach {
-        target: group.as_fd().as_raw_fd(),
-        program: program.as_fd().as_raw_fd(),
-        attach_type: BPF_CGROUP_DEVICE,
-        flags: BPF_F_ALLOW_MULTI,
-    };
-    // SAFETY: `attach` has the layout above and its size is passed along.
-    check(unsafe { libc::syscall(libc::SYS_bpf, BPF_PROG_ATTACH, &raw const attach, size_of::<Attach>()) }).map(drop)
 }
 
 /// Puts a filter before every further system call of the calling thread and of what it executes, for good:

@@ -59,7 +59,7 @@ impl Network {
         let name = naming::veth(&self.config.bridge, task);
         let pair = || Pair { name: &name, bridge: None, address: first.address, netns: netns.file.as_fd(), mtu };
         let failed = || NetworkError::netlink(format!("connect task {task} to its networks"));
-        connect(&router.netlink, pair, &netns.netlink, legs).await.map_err(failed())?;
+        connect(&router, pair, &netns.netlink, legs).await.map_err(failed())?;
         let twins = if six::is_there() && mtu >= six::SMALLEST_MTU { twins(legs) } else { Vec::new() };
         if !twins.is_empty() {
             let enabled =
@@ -105,7 +105,8 @@ impl Network {
         }
         let router = routing.router.as_ref().expect("it was opened, or it has the networks");
         let failed = NetworkError::file("use the network namespace of", self.router_directory());
-        Ok(Inside { netlink: router.netns.netlink.clone(), file: router.netns.file.try_clone().map_err(failed)? })
+        let file = router.netns.file.try_clone().map_err(failed)?;
+        Ok(Inside { netlink: router.netns.netlink.clone(), file, has_fast_path: router.has_fast_path })
     }
 
     /// Removes whatever there is of a task's place on its networks.
@@ -159,6 +160,7 @@ impl Routing {
 struct Inside {
     netlink: Netlink,
     file: File,
+    has_fast_path: bool,
 }
 
 /// The IPv6 addresses, each with its subnet, that of the default route last.
@@ -192,7 +194,7 @@ async fn connect_six(
 }
 
 async fn connect<'a>(
-    router: &Netlink,
+    Inside { netlink: router, has_fast_path, .. }: &Inside,
     pair: impl Fn() -> Pair<'a>,
     container: &Netlink,
     legs: &[Leg],
@@ -208,6 +210,9 @@ async fn connect<'a>(
     }
     let outside = async {
         let port = router.link(name).await?.ok_or(rtnetlink::Error::RequestFailed)?.index;
+        if *has_fast_path {
+            router.share_filters(port).await?;
+        }
         for leg in legs {
             router.set_route(host(leg.address).output_interface(port).scope(RouteScope::Link)).await?;
             router.add_neighbour(port, leg.address, naming::container_mac(address)).await?;

@@ -5,6 +5,8 @@
 //! So a request counts once, whether it comes in one packet or in many, and however many follow on one connection.
 //! Several that are under way at once on one connection (HTTP/2, pipelining) count as one. The same goes for UDP, where
 //! every packet is a push.
+//!
+//! The connections of these containers are kept off the [fast path](super::fast_path), where no rule would see them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -100,7 +102,10 @@ delete table inet {TABLE}
 table inet {TABLE} {{
  set asked {{ typeof ct id; size 65536; flags dynamic,timeout; timeout 1m; }}
  map counters {{ type ifname : counter; }}
+ set counted {{ type ifname; }}
  chain count {{ type filter hook forward priority 10;
+  iifname != @counted oifname != @counted return
+  meta priority set none
   meta l4proto != {{ tcp, udp }} return
   tcp flags & psh == 0 return
   ct direction reply delete @asked {{ ct id }}
@@ -117,12 +122,13 @@ fn change(counted: &Counted, wanted: &Counted) -> String {
     let mut text = String::new();
     for name in counted.difference(wanted) {
         let gone = format!("delete element inet {TABLE} counters {{ {name:?} }}\ndelete counter inet {TABLE} {name}");
-        writeln!(text, "{gone}").expect("a String takes every write");
+        writeln!(text, "{gone}\ndelete element inet {TABLE} counted {{ {name:?} }}")
+            .expect("a String takes every write");
     }
     for name in wanted.difference(counted) {
         let come =
             format!("add counter inet {TABLE} {name}\nadd element inet {TABLE} counters {{ {name:?} : {name:?} }}");
-        writeln!(text, "{come}").expect("a String takes every write");
+        writeln!(text, "{come}\nadd element inet {TABLE} counted {{ {name:?} }}").expect("a String takes every write");
     }
     text
 }

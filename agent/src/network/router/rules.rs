@@ -12,7 +12,7 @@
 //!   knows what the client had asked for. The mark is that host's address, as it is in the sender's hardware address.
 //! - `forward`: containers reach each other where they share a network, and the world unless all their networks are
 //!   internal. From outside come answers, published ports and the host itself. What comes by the tunnel has passed these
-//!   rules on the host that sent it.
+//!   rules on the host that sent it. Busy connections are offered to the [fast path](super::fast_path).
 //! - `input`: of the router itself containers reach the name server.
 //! - `postrouting`: what leaves gets the router's address on the host's bridge, so that the host's firewall needs to know
 //!   no other; what a container sends to itself by a virtual address gets the router's too, for else the answer would not

@@ -153,6 +153,9 @@ impl Network {
             }
             inside.forget_marks(None).await?;
             inside.spare_unmarked().await?;
+            if router.has_fast_path {
+                inside.share_filters(index).await?;
+            }
             inside.set_up(index).await?;
             Ok(index)
         };

@@ -11,6 +11,7 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 use roster_proto::{remote::TUNNEL_PORT, subnet6::Subnet6};
 
 use super::{
+    fast_path::Line,
     networks::{Stage, name, view},
     *,
 };
@@ -125,6 +126,12 @@ fn containers_of_two_hosts_reach_each_other() {
         assert_eq!(asks(&there, WIRE.octets(), 8080), seen(NEIGHBOUR.octets()), "through the host without replicas");
         assert_eq!(asks(&client, WIRE.octets(), 8080), seen(WIRE.octets()), "a container by its host's address");
         assert_eq!(ask(LOCALHOST, 8080).unwrap().0, "web");
+
+        network.publish(&[tcp(8090, &[(WEB.into(), 90)])]).await.unwrap();
+        for router in [&dir, &there_dir].map(|dir| dir.join("run/router/netns")) {
+            Line::open(&client, &web, ([10, 201, 1, 200].into(), 90)).assert_fast(&router);
+            Line::open(&there, &web, (WIRE, 8090)).assert_fast(&router);
+        }
 
         // The same by IPv6.
         run("ip -6 address add 2001:db8::1/64 dev wire nodad");
@@ -296,6 +303,7 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
             assert_eq!(seen, Ok((WORD.to_owned(), Ipv4Addr::from(CLIENT).to_string())));
         };
         answers();
+        Line::open(&client, &web, (WEB.into(), 90)).assert_fast(&dir.join("run/router/netns"));
         assert_eq!(network.probe().await.unwrap(), None);
         assert!(!was_seen(), "it passes the wire as it is");
         // Another agent takes over what there is.

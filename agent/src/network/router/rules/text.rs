@@ -10,7 +10,11 @@ use crate::network::{
     names,
     naming::CONTAINER_INTERFACE as UPLINK,
     netfilter::{IPV4, IPV6},
-    router::{tunnel::DEVICE as TUNNEL, wireguard::DEVICE as WIREGUARD},
+    router::{
+        fast_path::{BUSY, OFFERED},
+        tunnel::DEVICE as TUNNEL,
+        wireguard::DEVICE as WIREGUARD,
+    },
 };
 
 pub(in crate::network) const TABLE: &str = "roster";
@@ -63,6 +67,12 @@ impl Table {
 "
             ),
         };
+        let offer = match self.uplink {
+            Range::Four(_) => format!(
+                "  meta l4proto tcp ct state established ct packets > {BUSY} meta priority set {OFFERED:x}:0 accept\n"
+            ),
+            Range::Six(_) => String::new(),
+        };
         let own =
             self.own.map_or_else(String::new, |own| format!("  oifname {TUNNEL} {ip} saddr {uplink} snat to {own}\n"));
         let mut text = format!(
@@ -91,7 +101,7 @@ table {ip} {TABLE} {{
   {ip} daddr @virtual reject
  }}
  chain forward {{ type filter hook forward priority 0;
-  ct state established,related accept
+{offer}  ct state established,related accept
   iifname {TUNNEL} oifname != {UPLINK} accept
   iifname {TUNNEL} reject with {icmp} admin-prohibited
   oifname {UPLINK} {ip} saddr @internal reject with {icmp} admin-prohibited

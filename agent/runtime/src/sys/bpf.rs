@@ -1,0 +1,100 @@
+//! Programs and maps of the kernel's BPF machine: bpf(2), with the numbers of linux/bpf.h.
+
+use std::{
+    io,
+    os::fd::{AsFd, AsRawFd, OwnedFd},
+};
+
+use nix::libc;
+
+use super::{check, descriptor};
+
+/// The kernel's encoding: operation, registers (target low, source high), jump distance, constant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(C)]
+pub struct Instruction {
+    pub operation: u8,
+    pub registers: u8,
+    pub offset: i16,
+    pub immediate: i32,
+}
+
+/// What a program decides about.
+#[derive(Clone, Copy, Debug)]
+pub enum ProgramKind {
+    /// `BPF_PROG_TYPE_SCHED_CLS`
+    Packets = 3,
+    /// `BPF_PROG_TYPE_CGROUP_DEVICE`
+    Devices = 15,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum MapKind {
+    PerCpuArray = 6,
+    LruHash = 9,
+}
+
+/// It stays for as long as a program uses it.
+pub fn create_map(kind: MapKind, key_size: u32, value_size: u32, entries: u32) -> io::Result<OwnedFd> {
+    const BPF_MAP_CREATE: libc::c_int = 0;
+    let create = [kind as u32, key_size, value_size, entries];
+    // SAFETY: union bpf_attr begins with these four numbers, and their size is passed along.
+    descriptor(unsafe { libc::syscall(libc::SYS_bpf, BPF_MAP_CREATE, create.as_ptr(), size_of_val(&create)) })
+}
+
+/// Gives the kernel a program, which it checks.
+pub fn load_program(kind: ProgramKind, program: &[Instruction]) -> io::Result<OwnedFd> {
+    /// The beginning of union bpf_attr for BPF_PROG_LOAD; the kernel takes the rest for zero.
+    #[repr(C)]
+    struct Load {
+        program_type: u32,
+        instructions: u32,
+        program: u64,
+        license: u64,
+        log_level: u32,
+        log_size: u32,
+        log: u64,
+        kernel_version: u32,
+        flags: u32,
+    }
+    const BPF_PROG_LOAD: libc::c_int = 5;
+    // None of the kernel's functions that these programs call asks for a certain one.
+    let license = c"Apache-2.0";
+    let load = Load {
+        program_type: kind as u32,
+        instructions: u32::try_from(program.len()).map_err(io::Error::other)?,
+        program: program.as_ptr() as u64,
+        license: license.as_ptr() as u64,
+        log_level: 0,
+        log_size: 0,
+        log: 0,
+        kernel_version: 0,
+        flags: 0,
+    };
+    // SAFETY: `load` has the layout above and its size is passed along; its pointers outlive the call, and the program
+    // has as many instructions as it says, each in the kernel's layout.
+    descriptor(unsafe { libc::syscall(libc::SYS_bpf, BPF_PROG_LOAD, &raw const load, size_of::<Load>()) })
+}
+
+/// Has `program` asked for the processes of the cgroup v2 directory `group`, beside programs that are there already.
+pub fn attach_device_program(program: impl AsFd, group: impl AsFd) -> io::Result<()> {
+    /// The beginning of union bpf_attr for BPF_PROG_ATTACH.
+    #[repr(C)]
+    struct Attach {
+        target: i32,
+        program: i32,
+        attach_type: u32,
+        flags: u32,
+    }
+    const BPF_PROG_ATTACH: libc::c_int = 8;
+    const BPF_CGROUP_DEVICE: u32 = 6;
+    const BPF_F_ALLOW_MULTI: u32 = 2;
+    let attach = Attach {
+        target: group.as_fd().as_raw_fd(),
+        program: program.as_fd().as_raw_fd(),
+        attach_type: BPF_CGROUP_DEVICE,
+        flags: BPF_F_ALLOW_MULTI,
+    };
+    // SAFETY: `attach` has the layout above and its size is passed along.
+    check(unsafe { libc::syscall(libc::SYS_bpf, BPF_PROG_ATTACH, &raw const attach, size_of::<Attach>()) }).map(drop)
+}

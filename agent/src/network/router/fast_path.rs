@@ -1,0 +1,99 @@
+//! The router's fast path: packets of busy TCP connections go from one interface to the next without being routed,
+//! tracked or filtered again.
+//!
+//! It decides nothing. It is a cache of what the kernel did with an earlier packet of the same connection, kept by two
+//! BPF [`programs`] on every interface. The rules offer a packet for it by its [priority](OFFERED), and an entry holds for
+//! a tenth of a second. So whatever the agent changes counts at most that much later, connection tracking keeps its
+//! entries, and nothing needs an agent.
+//!
+//! Not netfilter's flow table: that cannot tell connections apart by the host that they came through.
+//!
+//! On a kernel that refuses any of this, all packets take the usual way.
+
+mod assembler;
+mod programs;
+
+use std::{fs, io, os::fd::AsFd, path::Path};
+
+use nix::sys::utsname::uname;
+use roster_runtime::sys::{self, MapKind, ProgramKind};
+
+use self::programs::{Maps, Redirect};
+use crate::network::{
+    netlink::{Direction, LOOPBACK_INDEX},
+    netns::{self, Netns},
+};
+
+/// The upper half of a packet's priority. Forwarding overwrites whatever a sender has set there.
+pub(super) const OFFERED: u16 = 0x726f;
+/// Packets of a connection before it is offered. Short ones would gain nothing.
+pub(super) const BUSY: u32 = 16;
+
+/// Two for each connection that is busy at the same moment. Those used longest ago give way.
+const ENTRIES: u32 = 8192;
+
+/// Connection tracking sees few packets of such a connection. It would take a reset for a forged one; and data whose
+/// acknowledgement it missed for a sign of a dead peer, forgetting an idle connection after five minutes.
+const TRACKING: [(&str, &str); 3] = [
+    ("nf_conntrack_tcp_ignore_invalid_rst", "1"),
+    ("nf_conntrack_tcp_timeout_unacknowledged", TWO_DAYS),
+    ("nf_conntrack_tcp_timeout_max_retrans", TWO_DAYS),
+];
+const TWO_DAYS: &str = "172800";
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FastPathError {
+    #[error("cannot load its BPF programs")]
+    Load(#[source] io::Error),
+    #[error("cannot adjust connection tracking (Linux 5.14 or newer can)")]
+    Tracking(#[source] io::Error),
+    #[error("cannot attach its programs (the kernel needs the modules sch_ingress and cls_bpf)")]
+    Attach(#[from] rtnetlink::Error),
+}
+
+/// On all interfaces that the router has, in the place of an earlier agent's. Its rules must be loaded.
+pub(super) async fn install(router: &Netns) -> Result<(), FastPathError> {
+    let load = || -> io::Result<_> {
+        let flows = sys::create_map(MapKind::LruHash, programs::KEY_SIZE, programs::ENTRY_SIZE, ENTRIES)?;
+        let missed = sys::create_map(MapKind::PerCpuArray, size_of::<u32>() as u32, programs::ENTRY_SIZE, 1)?;
+        let maps = Maps { flows: flows.as_fd(), missed: missed.as_fd() };
+        let forward = programs::forward(maps, redirect_on(&uname()?.release().to_string_lossy()));
+        Ok([
+            (Direction::Ingress, sys::load_program(ProgramKind::Packets, &forward)?),
+            (Direction::Egress, sys::load_program(ProgramKind::Packets, &programs::learn(maps))?),
+        ])
+    };
+    let loaded = load().map_err(FastPathError::Load)?;
+    // WireGuard's packets have no Ethernet header; what is in them arrives by the tunnel.
+    for link in router.netlink.links().await?.iter().filter(|link| link.mac.is_some() && link.index != LOOPBACK_INDEX) {
+        router.netlink.share_filters(link.index).await?;
+    }
+    let set = |(name, value)| fs::write(Path::new("/proc/sys/net/netfilter").join(name), value);
+    let adjusted = netns::within(&router.file, || TRACKING.into_iter().try_for_each(set));
+    adjusted.flatten().map_err(FastPathError::Tracking)?;
+    for (direction, program) in loaded {
+        router.netlink.set_filter(direction, program.as_fd()).await?;
+    }
+    Ok(())
+}
+
+/// Before Linux 6.7, what is handed straight to a container is missing from its statistics.
+fn redirect_on(release: &str) -> Redirect {
+    let numbers = release.split(|c: char| !c.is_ascii_digit()).map_while(|number| number.parse::<u32>().ok());
+    if numbers.ge([6, 7]) { Redirect::ToPeer } else { Redirect::Transmit }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_kernels_that_count_them_hand_packets_straight_to_containers() {
+        for release in ["5.15.0-91-generic", "6.1.0-18-amd64", "unknown"] {
+            assert_eq!(redirect_on(release), Redirect::Transmit, "{release}");
+        }
+        for release in ["6.7-rc3", "6.12.43+deb13-amd64", "7.0.0"] {
+            assert_eq!(redirect_on(release), Redirect::ToPeer, "{release}");
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! The two programs of the fast path. Pure.
+//!
+//! [`forward`] sees every packet that arrives at the router. If there is no entry for it, it notes how the packet looked
+//! and leaves it to the kernel. [`learn`] sees it again when it leaves, on the same processor, and makes an entry of the
+//! difference.
+
+use std::os::fd::BorrowedFd;
+
+use roster_runtime::sys::Instruction;
+
+use super::{
+    OFFERED,
+    assembler::{
+        Assembler, FRAME, Helper, Label,
+        Operation::{Add, And, ShiftRight},
+        Place, RESULT, Register,
+        Test::{Above, AtMost, Differs, Equal, SharesBits},
+        Value::{AddressOf, At, In, Map, Number},
+        Width::{U8, U16, U32, U64},
+    },
+};
+use crate::network::naming::HOST_MAC;
+
+/// Of an entry, in nanoseconds: less than TCP waits before it sends something again.
+const LIFETIME: i32 = 100_000_000;
+
+/// Offsets in a packet: Ethernet, IPv4 without options, TCP.
+mod header {
+    pub(super) const MACS: i16 = 0;
+    pub(super) const SOURCE_MAC: i16 = 6;
+    pub(super) const IP: i16 = 14;
+    pub(super) const FRAGMENT: i16 = 20;
+    pub(super) const TTL: i16 = 22;
+    pub(super) const PROTOCOL: i16 = 23;
+    pub(super) const IP_CHECKSUM: i32 = 24;
+    /// Both addresses, then both ports.
+    pub(super) const ENDS: i16 = 26;
+    pub(super) const TCP: i16 = 34;
+    /// Of the sequence and of the acknowledgement.
+    pub(super) const NUMBERS: i16 = 38;
+    pub(super) const DATA_OFFSET: i16 = 46;
+    pub(super) const FLAGS: i16 = 47;
+    pub(super) const TCP_CHECKSUM: i32 = 50;
+    pub(super) const SIZE: i32 = 54;
+}
+
+/// Offsets in an entry. It begins with its key, which is how a packet arrives.
+mod entry {
+    pub(super) const IN_INTERFACE: i16 = 0;
+    /// The end of the sender's hardware address: in the tunnel, the host that it came through.
+    pub(super) const IN_SENDER: i16 = 4;
+    pub(super) const IN_ENDS: i16 = 8;
+    pub(super) const OUT_INTERFACE: i16 = 20;
+    pub(super) const OUT_MACS: i16 = 24;
+    pub(super) const OUT_ENDS: i16 = 36;
+    pub(super) const EXPIRES: i16 = 48;
+    /// TCP's numbers, by which the packet is recognised when it leaves.
+    pub(super) const NUMBERS: i16 = 56;
+    /// Of the packet on the wire. The kernel must see larger ones, which may not fit the way.
+    pub(super) const LENGTH: i16 = 64;
+}
+
+pub(super) const KEY_SIZE: u32 = entry::OUT_INTERFACE as u32;
+pub(super) const ENTRY_SIZE: u32 = 72;
+const MACS_SIZE: i16 = 12;
+const ENDS_SIZE: i16 = 12;
+const NUMBERS_SIZE: i16 = 8;
+
+/// struct __sk_buff of linux/bpf.h, and its fields.
+const PACKET: Register = Register(6);
+const PACKET_LENGTH: Place = Place(PACKET, 0);
+const PRIORITY: Place = Place(PACKET, 32);
+const ARRIVED_BY: Place = Place(PACKET, 36);
+const INTERFACE: Place = Place(PACKET, 40);
+const SEGMENT_SIZE: Place = Place(PACKET, 176);
+
+const ENTRY: Place = Place(Register(7), 0);
+const LENGTH: Register = Register(8);
+const NEXT_INTERFACE: Register = Register(9);
+
+/// On the stack. The headers lie so that their addresses are aligned.
+const HEADERS: Place = Place(FRAME, -62);
+const KEY: Place = Place(FRAME, -88);
+const INDEX: Place = Place(FRAME, -96);
+
+const FIN_SYN_RST: i32 = 0b111;
+/// TC_ACT_OK of linux/pkt_cls.h.
+const GO_ON: i32 = 0;
+/// BPF_F_PSEUDO_HDR.
+const IN_PSEUDO_HEADER: i32 = 0x10;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Maps<'a> {
+    /// The entries by their keys.
+    pub(super) flows: BorrowedFd<'a>,
+    /// For each processor, the beginning of an entry for the last packet that had none.
+    pub(super) missed: BorrowedFd<'a>,
+}
+
+/// How a packet gets into a container.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Redirect {
+    Transmit,
+    /// Without the queue between the two ends of its pair of interfaces.
+    ToPeer,
+}
+
+pub(super) fn forward(maps: Maps<'_>, redirect: Redirect) -> Vec<Instruction> {
+    let (mut code, [mut outdated, mut missed, mut end]) = (begin(), <[Label; 3]>::default());
+    read_headers(&mut code, &mut end);
+    code.store(U32, KEY.plus(entry::IN_INTERFACE), At(U32, INTERFACE));
+    code.copy(KEY.plus(entry::IN_SENDER), HEADERS.plus(header::SOURCE_MAC + 2), 4);
+    code.copy(KEY.plus(entry::IN_ENDS), HEADERS.plus(header::ENDS), ENDS_SIZE);
+    code.call(Helper::MapLookup, &[Map(maps.flows), AddressOf(KEY)]);
+    take_entry(&mut code, &mut missed);
+
+    code.jump_if(At(U8, HEADERS.plus(header::FLAGS)), SharesBits, Number(FIN_SYN_RST), &mut outdated);
+    code.jump_if(In(LENGTH), Above, At(U32, ENTRY.plus(entry::LENGTH)), &mut outdated);
+    code.call(Helper::CoarseNanoseconds, &[]);
+    code.jump_if(In(RESULT), Above, At(U64, ENTRY.plus(entry::EXPIRES)), &mut outdated);
+
+    code.copy(HEADERS.plus(header::MACS), ENTRY.plus(entry::OUT_MACS), MACS_SIZE);
+    code.copy(HEADERS.plus(header::ENDS), ENTRY.plus(entry::OUT_ENDS), ENDS_SIZE);
+    code.set(NEXT_INTERFACE, At(U32, ENTRY.plus(entry::OUT_INTERFACE)));
+    // The map may have given the entry's memory to another connection meanwhile.
+    jump_unless_same(&mut code, KEY, ENTRY, KEY_SIZE as i16, &mut end);
+    write_headers(&mut code, &mut end);
+    send(&mut code, redirect);
+
+    // Else later packets would overtake this one, and a new connection go the way of the last with its ports.
+    code.place(outdated);
+    code.call(Helper::MapDelete, &[Map(maps.flows), AddressOf(KEY)]);
+    code.place(missed);
+    find_missed(&mut code, maps, &mut end);
+    code.copy(ENTRY, KEY, KEY_SIZE as i16);
+    code.copy(ENTRY.plus(entry::NUMBERS), HEADERS.plus(header::NUMBERS), NUMBERS_SIZE);
+    code.place(end);
+    code.end_with(GO_ON)
+}
+
+pub(super) fn learn(maps: Maps<'_>) -> Vec<Instruction> {
+    let (mut code, mut end) = (begin(), Label::default());
+    code.jump_if(At(U32, PRIORITY), Differs, Number(i32::from(OFFERED) << 16), &mut end);
+    code.store(U32, PRIORITY, Number(0));
+    read_headers(&mut code, &mut end);
+    code.jump_if(At(U8, HEADERS.plus(header::FLAGS)), SharesBits, Number(FIN_SYN_RST), &mut end);
+    find_missed(&mut code, maps, &mut end);
+    // Of packets that arrive together, only the last is noted.
+    code.jump_if(At(U32, ARRIVED_BY), Differs, At(U32, ENTRY.plus(entry::IN_INTERFACE)), &mut end);
+    jump_unless_same(&mut code, HEADERS.plus(header::NUMBERS), ENTRY.plus(entry::NUMBERS), NUMBERS_SIZE, &mut end);
+
+    code.store(U32, ENTRY.plus(entry::OUT_INTERFACE), At(U32, INTERFACE));
+    code.copy(ENTRY.plus(entry::OUT_MACS), HEADERS.plus(header::MACS), MACS_SIZE);
+    code.copy(ENTRY.plus(entry::OUT_ENDS), HEADERS.plus(header::ENDS), ENDS_SIZE);
+    code.store(U32, ENTRY.plus(entry::LENGTH), In(LENGTH));
+    code.call(Helper::CoarseNanoseconds, &[]);
+    code.compute(RESULT, Add, Number(LIFETIME));
+    code.store(U64, ENTRY.plus(entry::EXPIRES), In(RESULT));
+    code.call(Helper::MapUpdate, &[Map(maps.flows), AddressOf(ENTRY), AddressOf(ENTRY), Number(0)]);
+    code.place(end);
+    code.end_with(GO_ON)
+}
+
+fn begin() -> Assembler {
+    let mut code = Assembler::default();
+    code.set(PACKET, In(Register(1)));
+    code
+}
+
+/// Fills [`HEADERS`] and [`LENGTH`]. The programs are given IPv4 alone.
+fn read_headers(code: &mut Assembler, unusual: &mut Label) {
+    const WITHOUT_OPTIONS: i32 = 0x45;
+    const IS_FRAGMENT: u16 = 0x3fff_u16.to_be();
+    code.call(Helper::LoadBytes, &[In(PACKET), Number(0), AddressOf(HEADERS), Number(header::SIZE)]);
+    code.jump_if(In(RESULT), Differs, Number(0), unusual);
+    code.jump_if(At(U8, HEADERS.plus(header::PROTOCOL)), Differs, Number(nix::libc::IPPROTO_TCP), unusual);
+    code.jump_if(At(U8, HEADERS.plus(header::IP)), Differs, Number(WITHOUT_OPTIONS), unusual);
+    code.jump_if(At(U16, HEADERS.plus(header::FRAGMENT)), SharesBits, Number(IS_FRAGMENT.into()), unusual);
+    code.jump_if(At(U8, HEADERS.plus(header::TTL)), AtMost, Number(1), unusual);
+
+    // Of a packet that is still to be cut into segments, one of these counts.
+    let mut whole = Label::default();
+    code.set(LENGTH, At(U32, PACKET_LENGTH));
+    code.jump_if(At(U32, SEGMENT_SIZE), Equal, Number(0), &mut whole);
+    code.set(LENGTH, At(U8, HEADERS.plus(header::DATA_OFFSET)));
+    code.compute(LENGTH, And, Number(0xf0));
+    code.compute(LENGTH, ShiftRight, Number(2));
+    code.compute(LENGTH, Add, Number(header::TCP.into()));
+    code.compute(LENGTH, Add, At(U32, SEGMENT_SIZE));
+    code.place(whole);
+}
+
+/// Puts [`HEADERS`] into the packet, one hop older, and mends the checksums for what differs from [`KEY`]. Only the first
+/// write can fail, for want of memory.
+fn write_headers(code: &mut Assembler, untouched: &mut Label) {
+    const ONE_HOP: u16 = 0x0100_u16.to_be();
+    const PORTS: i16 = header::TCP - header::ENDS;
+    code.set(RESULT, At(U8, HEADERS.plus(header::TTL)));
+    code.compute(RESULT, Add, Number(-1));
+    code.store(U8, HEADERS.plus(header::TTL), In(RESULT));
+    code.call(Helper::StoreBytes, &[In(PACKET), Number(0), AddressOf(HEADERS), Number(header::SIZE), Number(0)]);
+    code.jump_if(In(RESULT), Differs, Number(0), untouched);
+
+    let (ip, tcp) = (Number(header::IP_CHECKSUM), Number(header::TCP_CHECKSUM));
+    code.call(Helper::ReplaceInIpChecksum, &[In(PACKET), ip, Number(ONE_HOP.into()), Number(0), Number(2)]);
+    for word in (0..ENDS_SIZE).step_by(4) {
+        let (old, new) = (At(U32, KEY.plus(entry::IN_ENDS + word)), At(U32, HEADERS.plus(header::ENDS + word)));
+        let mut same = Label::default();
+        code.jump_if(old, Equal, new, &mut same);
+        if word == PORTS {
+            code.call(Helper::ReplaceInTcpChecksum, &[In(PACKET), tcp, old, new, Number(4)]);
+        } else {
+            code.call(Helper::ReplaceInTcpChecksum, &[In(PACKET), tcp, old, new, Number(4 | IN_PSEUDO_HEADER)]);
+            code.call(Helper::ReplaceInIpChecksum, &[In(PACKET), ip, old, new, Number(4)]);
+        }
+        code.place(same);
+    }
+}
+
+/// Ends the program. Interfaces that lead to containers are known by their hardware address.
+fn send(code: &mut Assembler, redirect: Redirect) {
+    if redirect == Redirect::ToPeer {
+        let mut other = Label::default();
+        code.jump_if(At(U8, HEADERS.plus(header::SOURCE_MAC)), Differs, Number(HOST_MAC[0].into()), &mut other);
+        code.call(Helper::RedirectToPeer, &[In(NEXT_INTERFACE), Number(0)]);
+        code.exit();
+        code.place(other);
+    }
+    code.call(Helper::Redirect, &[In(NEXT_INTERFACE), Number(0)]);
+    code.exit();
+}
+
+fn find_missed(code: &mut Assembler, maps: Maps<'_>, none: &mut Label) {
+    code.store(U32, INDEX, Number(0));
+    code.call(Helper::MapLookup, &[Map(maps.missed), AddressOf(INDEX)]);
+    take_entry(code, none);
+}
+
+/// Makes what was looked up the [`ENTRY`].
+fn take_entry(code: &mut Assembler, none: &mut Label) {
+    code.jump_if(In(RESULT), Equal, Number(0), none);
+    code.set(ENTRY.0, In(RESULT));
+}
+
+fn jump_unless_same(code: &mut Assembler, one: Place, other: Place, bytes: i16, to: &mut Label) {
+    for word in (0..bytes).step_by(4) {
+        code.jump_if(At(U32, one.plus(word)), Differs, At(U32, other.plus(word)), to);
+    }
+}

@@ -1,0 +1,180 @@
+//! Busy connections pass the router without its rules, and nobody can tell.
+
+use std::{
+    io::{Read, Write},
+    net::{TcpListener, TcpStream},
+    thread,
+    time::Duration,
+};
+
+use super::{
+    networks::{Stage, view},
+    *,
+};
+
+const WEB: Ipv4Addr = Ipv4Addr::new(10, 201, 1, 11);
+const SERVICE: Ipv4Addr = Ipv4Addr::new(10, 201, 1, 200);
+const PATIENCE: Duration = Duration::from_secs(20);
+const ROUNDS: u64 = 500;
+
+/// Both ends of one connection.
+pub(super) struct Line(TcpStream, TcpStream);
+
+impl Line {
+    /// By an address that leads to port 90 there.
+    pub(super) fn open(from: &Path, to: &Path, address: (Ipv4Addr, u16)) -> Self {
+        let listener = within(to, || TcpListener::bind("0.0.0.0:90").unwrap());
+        let client = within(from, move || TcpStream::connect_timeout(&address.into(), PATIENCE).unwrap());
+        let server = listener.accept().unwrap().0;
+        for end in [&client, &server] {
+            end.set_read_timeout(Some(PATIENCE)).unwrap();
+            end.set_write_timeout(Some(PATIENCE)).unwrap();
+        }
+        Self(client, server)
+    }
+
+    fn converse(&self) {
+        for round in 0..ROUNDS {
+            for (mut from, mut to) in [(&self.0, &self.1), (&self.1, &self.0)] {
+                let mut heard = [0; 8];
+                from.write_all(&round.to_be_bytes()).unwrap();
+                to.read_exact(&mut heard).unwrap();
+                assert_eq!(heard, round.to_be_bytes());
+            }
+        }
+    }
+
+    /// Small packets, of which the router's kernel forwards few, and at once large ones.
+    #[track_caller]
+    pub(super) fn assert_fast(&self, router: &Path) {
+        let before = counter(router, "Ip:", "ForwDatagrams");
+        self.converse();
+        let forwarded = counter(router, "Ip:", "ForwDatagrams") - before;
+        assert!(forwarded < ROUNDS, "{forwarded} of {} packets took the usual way", 2 * ROUNDS);
+        let sent: Vec<u8> = (0..100_000_u32).flat_map(u32::to_be_bytes).collect();
+        for (mut from, mut to) in [(&self.0, &self.1), (&self.1, &self.0)] {
+            let mut received = vec![0; sent.len()];
+            thread::scope(|scope| {
+                scope.spawn(|| from.write_all(&sent).unwrap());
+                to.read_exact(&mut received).unwrap();
+            });
+            assert!(received == sent);
+        }
+    }
+}
+
+fn of_kernel(netns: &Path, file: &'static str) -> String {
+    within(netns, move || fs::read_to_string(Path::new("/proc/thread-self/net").join(file)).unwrap())
+}
+
+fn counter(netns: &Path, protocol: &str, name: &str) -> u64 {
+    let text = of_kernel(netns, "snmp");
+    let mut lines = text.lines().filter(|line| line.starts_with(protocol)).map(str::split_whitespace);
+    let (names, values) = (lines.next().unwrap(), lines.next().unwrap());
+    names.zip(values).find(|(found, _)| *found == name).unwrap().1.parse().unwrap()
+}
+
+/// The namespaces of the router, a client and a server.
+async fn shop(network: &Network, dir: &Path) -> (Stage, [PathBuf; 3]) {
+    let mut stage = Stage::of(vec![("front", view(1, &[("s/web", Some(200))]))]);
+    let web = stage.join(network, "s/web.1", &[("front", 11)]).await;
+    let client = stage.join(network, "s/client.1", &[("front", 20)]).await;
+    network.arrange(&stage.0).await.unwrap();
+    (stage, [dir.join("run/router/netns"), client, web])
+}
+
+#[test]
+fn busy_connections_take_the_fast_path_however_they_are_translated() {
+    on_a_host(|dir| async move {
+        let network = Network::open(config(&dir)).await.unwrap();
+        let outside = neighbour(&dir).await;
+        let (mut stage, [router, client, web]) = shop(&network, &dir).await;
+        network.publish(&[tcp(8080, &[(WEB, 90)])]).await.unwrap();
+        // As when two clients have the same port.
+        let other_port = "nft insert rule ip roster postrouting oifname eth0 meta l4proto tcp masquerade to :2000-2999";
+        within(&router, || run(other_port));
+        // Checksums are left to the hardware, which there is none of; then made by the router, then by the sender.
+        for without_offload in [vec![], vec![&router], vec![&client, &web, &outside]] {
+            for netns in without_offload {
+                within(netns, || {
+                    for line in run("ip -brief link show type veth").lines() {
+                        run(&format!("ethtool -K {} tx off rx off", line.split('@').next().unwrap()));
+                    }
+                });
+            }
+            Line::open(&client, &web, (WEB, 90)).assert_fast(&router);
+            Line::open(&client, &web, (SERVICE, 90)).assert_fast(&router);
+            Line::open(&web, &web, (SERVICE, 90)).assert_fast(&router);
+            Line::open(&outside, &web, (WIRE, 8080)).assert_fast(&router);
+            Line::open(&client, &outside, (NEIGHBOUR, 90)).assert_fast(&router);
+        }
+        for netns in [&client, &web, &outside] {
+            assert_eq!([counter(netns, "Ip:", "InHdrErrors"), counter(netns, "Tcp:", "InCsumErrors")], [0, 0]);
+        }
+        let statistics = of_kernel(&web, "dev");
+        let received = statistics.split_once("eth0:").unwrap().1.split_whitespace().nth(1).unwrap();
+        assert!(received.parse::<u64>().unwrap() > 15 * ROUNDS, "{statistics}");
+
+        let line = Line::open(&client, &web, (SERVICE, 90));
+        line.converse();
+        drop(network);
+        line.assert_fast(&router);
+        let next = Network::open(config(&dir)).await.unwrap();
+        next.arrange(&stage.0).await.unwrap();
+        line.assert_fast(&router);
+        let late = stage.join(&next, "s/client.2", &[("front", 21)]).await;
+        Line::open(&late, &web, (SERVICE, 90)).assert_fast(&router);
+    });
+}
+
+#[test]
+fn connections_on_the_fast_path_idle_and_end_like_others() {
+    const DAY: u32 = 24 * 60 * 60;
+    on_a_host(|dir| async move {
+        let network = Network::open(config(&dir)).await.unwrap();
+        let (_, [router, client, web]) = shop(&network, &dir).await;
+        let tracked = |port: u16| {
+            let all = of_kernel(&router, "nf_conntrack");
+            all.lines().find(|line| line.contains(&format!("sport={port} dport=90 "))).unwrap().to_owned()
+        };
+        let line = Line::open(&client, &web, (SERVICE, 90));
+        let port = line.0.local_addr().unwrap().port();
+        line.converse();
+        let seconds: u32 = tracked(port).split_whitespace().nth(4).unwrap().parse().unwrap();
+        assert!(seconds > DAY, "{}", tracked(port));
+        line.assert_fast(&router);
+        drop(line);
+        until("the connection to be over", || tracked(port).contains("TIME_WAIT")).await;
+
+        let line = Line::open(&client, &web, (SERVICE, 90));
+        line.assert_fast(&router);
+        let Line(mut asking, answering) = line;
+        asking.write_all(b"never read").unwrap();
+        answering.peek(&mut [0]).unwrap();
+        drop(answering);
+        assert_eq!(asking.read(&mut [0]).unwrap_err().kind(), io::ErrorKind::ConnectionReset);
+    });
+}
+
+#[test]
+fn the_rules_have_the_last_word_about_the_fast_path() {
+    on_a_host(|dir| async move {
+        let network = Network::open(config(&dir)).await.unwrap();
+        let (_, [router, client, web]) = shop(&network, &dir).await;
+        let counted = BTreeSet::from([task("s-web-1")]);
+        network.count_requests(&counted).await.unwrap();
+        let line = Line::open(&client, &web, (SERVICE, 90));
+        line.converse();
+        assert_eq!(network.count_requests(&counted).await.unwrap()[&task("s-web-1")], ROUNDS);
+        network.count_requests(&BTreeSet::new()).await.unwrap();
+        line.assert_fast(&router);
+
+        within(&router, || run("nft insert rule ip roster forward drop"));
+        line.1.set_read_timeout(Some(Duration::from_millis(500))).unwrap();
+        until("nothing to arrive any more", || {
+            (&line.0).write_all(b"?").unwrap();
+            (&line.1).read(&mut [0]).is_err()
+        })
+        .await;
+    });
+}
