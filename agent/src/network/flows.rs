@@ -7,14 +7,19 @@
 
 use std::{
     io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
-use nix::{errno::Errno, libc::IPPROTO_UDP};
-use rtnetlink::packet_core::{DefaultNla, Emitable, NLA_F_NESTED, NLM_F_ACK};
+use nix::{
+    errno::Errno,
+    libc::{IPPROTO_TCP, IPPROTO_UDP},
+};
+use roster_proto::spec::Protocol;
+use rtnetlink::packet_core::{DefaultNla, NLA_F_NESTED, NLM_F_ACK};
 
 use super::{
-    netfilter::{IPV4, IPV6, Kind, Netfilter, attribute, nested},
+    netfilter::{IPV4, IPV6, Kind, Netfilter, attribute, nest, nested},
+    relay::stand_in,
     subnet::Subnet,
 };
 
@@ -48,19 +53,30 @@ impl Flow {
     }
 
     /// Whether its packets go elsewhere than a new flow's would. `subnets` are the containers', `local` the host's own
-    /// addresses.
-    pub(super) fn is_astray(&self, services: &[Service], subnets: &[Subnet], local: &[Ipv4Addr]) -> bool {
-        let is_published = |service: &&Service| {
-            service.port == self.to.1 && service.address.is_none_or(|address| address == self.to.0)
+    /// addresses, `relay` the port of [`super::relay`].
+    pub(super) fn is_astray(
+        &self,
+        services: &[Service],
+        subnets: &[Subnet],
+        local: &[IpAddr],
+        relay: Option<u16>,
+    ) -> bool {
+        let to = match self.to.0 {
+            IpAddr::V4(address) => address,
+            IpAddr::V6(address) => stand_in(address),
         };
+        let is_published =
+            |service: &&Service| service.port == self.to.1 && service.address.is_none_or(|address| address == to);
         let answers = (four(self.answers.0), self.answers.1);
         // As in the rules: one that names an address goes before one that does not.
         let service = services.iter().filter(is_published).max_by_key(|service| service.address.is_some());
         let is_sent_on = self.answers != self.to && subnets.iter().any(|subnet| subnet.contains(answers.0));
+        let is_relayed = self.to.0.is_ipv6() && self.answers != self.to && Some(self.answers.1) == relay;
         match service {
+            _ if is_relayed => service.is_none_or(|service| service.backends.is_empty()),
             Some(service) if is_sent_on => !service.backends.contains(&answers),
             Some(service) => {
-                let to_host = self.to.0.is_loopback() || local.iter().any(|address| *address == self.to.0);
+                let to_host = self.to.0.is_loopback() || local.contains(&self.to.0);
                 to_host && self.answers == self.to && !service.backends.is_empty()
             }
             None => is_sent_on,
@@ -77,14 +93,12 @@ impl Flow {
             let port: [u8; 2] = nested(entry, &[tuple, CTA_TUPLE_PROTO, port])?.try_into().ok()?;
             Some((address, u16::from_be_bytes(port)))
         };
-        let is_udp = nested(entry, &[CTA_TUPLE_ORIG, CTA_TUPLE_PROTO, CTA_PROTO_NUM]) == Some(&[IPPROTO_UDP as u8]);
         Some(Self {
             from: end(CTA_TUPLE_ORIG, CTA_IP_SRC, CTA_PROTO_SRC_PORT)?,
             to: end(CTA_TUPLE_ORIG, CTA_IP_DST, CTA_PROTO_DST_PORT)?,
             answers: end(CTA_TUPLE_REPLY, CTA_IP_SRC, CTA_PROTO_SRC_PORT)?,
             answered: end(CTA_TUPLE_REPLY, CTA_IP_DST, CTA_PROTO_DST_PORT)?,
         })
-        .filter(|_| is_udp)
     }
 }
 
@@ -115,7 +129,8 @@ pub(super) fn end(socket: &Netfilter, with_six: bool, which: impl Fn(&Flow) -> b
     let mut doomed = Vec::new();
     for family in [IPV4].into_iter().chain(with_six.then_some(IPV6)) {
         socket.dump(GET, family, &udp_only(), |entry| {
-            if Flow::read(entry).is_some_and(|flow| which(&flow)) {
+            let is_udp = nested(entry, &[CTA_TUPLE_ORIG, CTA_TUPLE_PROTO, CTA_PROTO_NUM]) == Some(&[IPPROTO_UDP as u8]);
+            if is_udp && Flow::read(entry).is_some_and(|flow| which(&flow)) {
                 // Its number too, for its place may be another flow's by then.
                 let names = [CTA_TUPLE_ORIG, CTA_ZONE, CTA_ID];
                 let name = |kind| Some(DefaultNla::new(nesting(kind), attribute(entry, kind)?.to_vec()));
@@ -134,6 +149,23 @@ pub(super) fn end(socket: &Netfilter, with_six: bool, which: impl Fn(&Flow) -> b
     Ok(ended)
 }
 
+/// What a client had asked for, before the rules sent it to this server.
+pub(super) fn meant(socket: &Netfilter, protocol: Protocol, client: SocketAddr, server: SocketAddr) -> io::Result<End> {
+    let address = |[four, six]: [u16; 2], end: SocketAddr| match end.ip() {
+        IpAddr::V4(address) => DefaultNla::new(four, address.octets().to_vec()),
+        IpAddr::V6(address) => DefaultNla::new(six, address.octets().to_vec()),
+    };
+    let port = |kind, end: SocketAddr| DefaultNla::new(kind, end.port().to_be_bytes().to_vec());
+    let number = if protocol == Protocol::Udp { IPPROTO_UDP } else { IPPROTO_TCP };
+    let number = DefaultNla::new(CTA_PROTO_NUM, vec![number as u8]);
+    let reply = [
+        nest(CTA_TUPLE_IP, [address(CTA_IP_SRC, server), address(CTA_IP_DST, client)]),
+        nest(CTA_TUPLE_PROTO, [number, port(CTA_PROTO_SRC_PORT, server), port(CTA_PROTO_DST_PORT, client)]),
+    ];
+    let entry = socket.ask(GET, 0, if client.is_ipv4() { IPV4 } else { IPV6 }, &[nest(CTA_TUPLE_REPLY, reply)])?;
+    Flow::read(&entry).map(|flow| flow.to).ok_or_else(|| io::ErrorKind::InvalidData.into())
+}
+
 /// A container's IPv6 address ends in its IPv4 address. Of others this is nobody's.
 fn four(address: IpAddr) -> Ipv4Addr {
     match address {
@@ -148,12 +180,7 @@ fn nesting(kind: u16) -> u16 {
 
 /// Spares the way of every TCP connection from the kernel; one that is too old for it (before 5.8) sends them all.
 fn udp_only() -> [DefaultNla; 2] {
-    let nest = |kind, inner: DefaultNla| {
-        let mut value = vec![0; inner.buffer_len()];
-        inner.emit(&mut value);
-        DefaultNla::new(kind | NLA_F_NESTED, value)
-    };
     let number = DefaultNla::new(CTA_PROTO_NUM, vec![IPPROTO_UDP as u8]);
     let flags = DefaultNla::new(CTA_FILTER_ORIG_FLAGS, FILTER_PROTO_NUM.to_ne_bytes().to_vec());
-    [nest(CTA_TUPLE_ORIG, nest(CTA_TUPLE_PROTO, number)), nest(CTA_FILTER, flags)]
+    [nest(CTA_TUPLE_ORIG, [nest(CTA_TUPLE_PROTO, [number])]), nest(CTA_FILTER, [flags])]
 }

@@ -8,7 +8,7 @@ use std::io;
 use nix::libc::MSG_DONTWAIT;
 use rtnetlink::{
     packet_core::{
-        DefaultNla, Emitable, NLM_F_ACK, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_MULTIPART, NLM_F_REQUEST, NLMSG_DONE,
+        DefaultNla, Emitable, NLA_F_NESTED, NLM_F_ACK, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NLMSG_DONE,
         NLMSG_ERROR, NlasIterator,
     },
     sys::{Socket, SocketAddr, protocols::NETLINK_NETFILTER},
@@ -72,7 +72,7 @@ impl Netfilter {
         batch.extend(border(BATCH_END, subsystem));
         self.0.send_to(&batch, &SocketAddr::new(0, 0), 0)?;
         // Whatever went wrong with any of them is told before the last one is acknowledged.
-        let heard = self.hear(|_| {});
+        let heard = self.hear(false, |_| {});
         // There may be more of that. It is all there by now, and no answer to the next question.
         while heard.is_err() && self.0.recv(&mut Vec::with_capacity(LONGEST_ANSWER), MSG_DONTWAIT).is_ok() {}
         heard
@@ -88,10 +88,11 @@ impl Netfilter {
     ) -> io::Result<()> {
         let kind = kind.subsystem << 8 | kind.message;
         self.0.send_to(&encoded(kind, flags, [family, 0, 0, 0], attributes), &SocketAddr::new(0, 0), 0)?;
-        self.hear(each)
+        self.hear(flags & NLM_F_DUMP == NLM_F_DUMP, each)
     }
 
-    fn hear(&self, mut each: impl FnMut(&[u8])) -> io::Result<()> {
+    /// An answer's own flags do not tell whether more follows: the table of flows calls a single entry one of many.
+    fn hear(&self, is_dump: bool, mut each: impl FnMut(&[u8])) -> io::Result<()> {
         loop {
             let (reply, _) = self.0.recv_from_full()?;
             let mut rest = &reply[..];
@@ -105,7 +106,7 @@ impl Netfilter {
                     NLMSG_DONE | NLMSG_ERROR => return message.outcome(),
                     _ => each(message.body.get(HEADERS - HEADER..).unwrap_or_default()),
                 }
-                if message.flags & NLM_F_MULTIPART == 0 {
+                if !is_dump {
                     return Ok(());
                 }
                 rest = rest.get(message.length.next_multiple_of(4)..).unwrap_or_default();
@@ -179,4 +180,12 @@ pub(super) fn attribute(attributes: &[u8], kind: u16) -> Option<&[u8]> {
 /// The value of an attribute within others.
 pub(super) fn nested<'a>(attributes: &'a [u8], path: &[u16]) -> Option<&'a [u8]> {
     path.iter().try_fold(attributes, |attributes, kind| attribute(attributes, *kind))
+}
+
+/// An attribute that holds others.
+pub(super) fn nest(kind: u16, inner: impl AsRef<[DefaultNla]>) -> DefaultNla {
+    let inner = inner.as_ref();
+    let mut value = vec![0; inner.buffer_len()];
+    inner.emit(&mut value);
+    DefaultNla::new(kind | NLA_F_NESTED, value)
 }

@@ -229,6 +229,17 @@ impl Netlink {
         Ok(claims.collect())
     }
 
+    /// Those of both versions of IP, and nothing about them.
+    pub(super) async fn local_addresses(&self) -> Result<Vec<IpAddr>, Error> {
+        let _turn = self.1.lock().await;
+        let messages: Vec<_> = self.0.address().get().execute().try_collect().await?;
+        let address = |attribute| match attribute {
+            AddressAttribute::Local(address) | AddressAttribute::Address(address @ IpAddr::V6(_)) => Some(address),
+            _ => None,
+        };
+        Ok(messages.into_iter().flat_map(|message| message.attributes).filter_map(address).collect())
+    }
+
     /// The interface of the default route that the kernel prefers.
     pub(super) async fn uplink(&self) -> Result<Option<u32>, Error> {
         let every = RouteMessageBuilder::<Ipv4Addr>::new().build();

@@ -92,16 +92,17 @@ impl Network {
     /// Lets UDP clients follow a change of the rules.
     pub(super) async fn redirect_flows(&self, ports: &[Publication]) {
         let subnets: Vec<Subnet> = std::iter::once(self.config.subnet).chain(self.routed().iter().copied()).collect();
-        let local = match self.netlink.addresses().await {
-            Ok(claims) => claims.into_iter().map(|claim| claim.address).collect::<Vec<_>>(),
+        let local = match self.netlink.local_addresses().await {
+            Ok(local) => local,
             Err(error) => {
                 warn!("cannot list the host's addresses: {error}; UDP clients of before may not reach a new service");
                 Vec::new()
             }
         };
+        let relay = relay::port(&self.router_directory());
         let services = rules::udp_services(ports);
         end_flows(move || {
-            flows::end(&Netfilter::open()?, six::is_there(), |flow| flow.is_astray(&services, &subnets, &local))
+            flows::end(&Netfilter::open()?, six::is_there(), |flow| flow.is_astray(&services, &subnets, &local, relay))
         })
         .await;
     }

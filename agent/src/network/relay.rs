@@ -5,8 +5,9 @@
 //! and port was meant, and goes on to a loopback address that [stands in](stand_in) for it, from where the rules of IPv4
 //! lead to a replica on whichever host. So it needs to be told nothing, and one port is enough for all.
 //!
-//! Part of the process of the name server, which goes on while no agent runs. Deliberately absent: UDP, whose packets do
-//! not say where they were going.
+//! Part of the process of the name server, which goes on while no agent runs.
+
+mod datagrams;
 
 use std::{
     fs, io,
@@ -27,12 +28,15 @@ use tokio::{
     time::sleep,
 };
 
+use self::datagrams::Datagrams;
 use super::six;
 
 /// In the name server's directory, with the port's number.
 const FILE: &str = "relay";
-/// Each takes two descriptors. Others wait in the kernel's queue.
+/// Connections, which take two descriptors each: others wait in the kernel's queue. As many flows of UDP.
 const MOST_AT_ONCE: usize = 10_000;
+/// For a port that is free for both protocols.
+const TRIES: usize = 16;
 /// While descriptors or memory are short.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -41,15 +45,24 @@ pub(super) fn port(directory: &Path) -> Option<u16> {
     fs::read_to_string(directory.join(FILE)).ok()?.trim().parse().ok()
 }
 
-/// On the port of the one before, to which rules may still lead.
-pub(super) fn listen(directory: &Path) -> io::Result<Option<std::net::TcpListener>> {
+/// Begins to serve, if it can on the port of the one before, to which rules may still lead. Returns what the next program
+/// may inherit.
+pub(super) fn start(
+    directory: &Path,
+    inherited: Option<std::net::TcpListener>,
+) -> io::Result<Option<Arc<TcpListener>>> {
     if !six::is_there() {
         return Ok(None);
     }
     let everywhere = |port| std::net::TcpListener::bind((Ipv6Addr::UNSPECIFIED, port));
-    let listener = port(directory).map_or_else(|| everywhere(0), |port| everywhere(port).or_else(|_| everywhere(0)))?;
+    let with_udp = |tcp: std::net::TcpListener| Ok((Datagrams::listen(tcp.local_addr()?.port())?, tcp));
+    let former = inherited.map_or_else(|| everywhere(port(directory).unwrap_or(0)), Ok).and_then(with_udp);
+    let (datagrams, listener) = (0..TRIES).fold(former, |found, _| found.or_else(|_| with_udp(everywhere(0)?)))?;
     listener.set_nonblocking(true)?;
     fs::write(directory.join(FILE), listener.local_addr()?.port().to_string())?;
+    let listener = Arc::new(TcpListener::from_std(listener)?);
+    tokio::spawn(serve(listener.clone()));
+    tokio::spawn(datagrams.serve());
     Ok(Some(listener))
 }
 
@@ -62,7 +75,7 @@ pub(super) fn stand_in(address: Ipv6Addr) -> Ipv4Addr {
 }
 
 /// Carries connections on for as long as the process lives.
-pub(super) async fn serve(listener: Arc<TcpListener>) {
+async fn serve(listener: Arc<TcpListener>) {
     // Whoever cannot have more goes on with those it has.
     if let Ok((_, most)) = getrlimit(Resource::RLIMIT_NOFILE) {
         let _ = setrlimit(Resource::RLIMIT_NOFILE, most, most);

@@ -198,7 +198,7 @@ add rule ip {table} postrouting oifname != \"{bridge}\" ip saddr {subnet} masque
 type Backend = (IpAddr, u16);
 
 fn is_relayed(port: &Publication) -> bool {
-    port.protocol == Protocol::Tcp && !port.backends.is_empty() && !matches!(port.host_ip, Some(IpAddr::V4(_)))
+    !port.backends.is_empty() && !matches!(port.host_ip, Some(IpAddr::V4(_)))
 }
 
 /// Whether there are rules of IPv6 for the port.
@@ -224,12 +224,11 @@ impl Port {
         Self { any_address: host_ip.is_none(), host_ip, udp: publication.protocol == Protocol::Udp, port, affinity }
     }
 
-    /// As the rules of IPv4 know it. UDP is not relayed to them.
-    fn by_four(self) -> Option<Self> {
+    /// As the rules of IPv4 know it.
+    fn by_four(self) -> Self {
         match self.host_ip {
-            Some(IpAddr::V6(_)) if self.udp => None,
-            Some(IpAddr::V6(address)) => Some(Self { host_ip: Some(stand_in(address).into()), ..self }),
-            _ => Some(self),
+            Some(IpAddr::V6(address)) => Self { host_ip: Some(stand_in(address).into()), ..self },
+            _ => self,
         }
     }
 }
@@ -249,7 +248,7 @@ impl fmt::Display for Port {
 fn canonical(ports: &[Publication]) -> BTreeMap<Port, Vec<(Ipv4Addr, u16)>> {
     let mut all: BTreeMap<Port, Vec<_>> = BTreeMap::new();
     for publication in ports {
-        let Some(port) = Port::of(publication).by_four() else { continue };
+        let port = Port::of(publication).by_four();
         all.entry(port).or_default().extend(publication.backends.iter().copied());
     }
     for backends in all.values_mut() {

@@ -114,9 +114,6 @@ fn short(context: &mut Context<'_>, text: &str, span: Span) -> Vec<Port> {
         None => None,
     };
     let Some(protocol) = protocol else { return Vec::new() };
-    if !can_be_asked(context, host_ip, protocol, span) {
-        return Vec::new();
-    }
     let published = published.filter(|published| !published.is_empty() && *published != "0");
     let Some(target) = range(context, target, span) else { return Vec::new() };
     let count = target.1 - target.0;
@@ -182,15 +179,6 @@ fn host_ip(context: &mut Context<'_>, text: &str, span: Span) -> Option<Option<I
     }
 }
 
-/// Linux sends nothing from ::1 to a container, and only TCP connections are carried there by a program.
-fn can_be_asked(context: &mut Context<'_>, host_ip: Option<IpAddr>, protocol: Protocol, span: Span) -> bool {
-    let is_deaf = protocol == Protocol::Udp && host_ip.is_some_and(|ip| ip.is_ipv6() && ip.is_loopback());
-    if is_deaf {
-        context.not_supported(span, "publishing a UDP port on ::1", "publish it on 127.0.0.1");
-    }
-    !is_deaf
-}
-
 fn protocol(context: &mut Context<'_>, text: &str, span: Span) -> Option<Protocol> {
     match text.to_ascii_lowercase().as_str() {
         "tcp" => Some(Protocol::Tcp),
@@ -247,11 +235,5 @@ fn long(context: &mut Context<'_>, node: &Node) -> Option<Port> {
     };
     let target = context.integer(target, "target", 1..=65535).and_then(|target| u16::try_from(target).ok())?;
     let (host_ip, protocol) = (host_ip?, protocol?);
-    can_be_asked(context, host_ip, protocol, node.span).then_some(Port {
-        target,
-        published,
-        host_ip,
-        protocol,
-        host_mode,
-    })
+    Some(Port { target, published, host_ip, protocol, host_mode })
 }

@@ -125,6 +125,7 @@ fn ports_take_every_notation() {
         ("'127.0.0.1::80'", vec![port(80, None, Some("127.0.0.1"), Protocol::Tcp)]),
         ("'0.0.0.0:1:2'", vec![port(2, Some(1), None, Protocol::Tcp)]),
         ("'[::1]:8080:80'", vec![port(80, Some(8080), Some("::1"), Protocol::Tcp)]),
+        ("'[::1]::53/udp'", vec![port(53, None, Some("::1"), Protocol::Udp)]),
         ("'[2001:db8::1]::53/udp'", vec![port(53, None, Some("2001:db8::1"), Protocol::Udp)]),
         ("'[::]:1:2'", vec![port(2, Some(1), None, Protocol::Tcp)]),
         ("{target: 80, published: 8080, host_ip: '::1'}", vec![port(80, Some(8080), Some("::1"), Protocol::Tcp)]),

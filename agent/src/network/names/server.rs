@@ -85,14 +85,7 @@ async fn run(directory: &Path) -> Result<Infallible, ServeError> {
             (udp, tcp, None)
         }
     };
-    let relay = match relay {
-        Some(relay) => Some(relay),
-        None => relay::listen(directory).map_err(failed("listen for published ports by IPv6"))?,
-    };
-    let relay = relay.map(TcpListener::from_std).transpose().map_err(failed("use the socket for IPv6"))?.map(Arc::new);
-    if let Some(listener) = &relay {
-        tokio::spawn(relay::serve(Arc::clone(listener)));
-    }
+    let relay = relay::start(directory, relay).map_err(failed("listen for published ports by IPv6"))?;
     let server = Arc::new(Server {
         lock,
         reader: Mutex::new(Reader::new(directory.to_owned())),

@@ -91,6 +91,8 @@ fn containers_without_ipv6_are_behind_the_relay() {
         "loopback tcp dport 80 redirect to :4000",
         "published tcp dport 81 redirect to :4000",
         "loopback tcp dport 81 redirect to :4000",
+        "published udp dport 53 redirect to :4000",
+        "loopback udp dport 53 redirect to :4000",
     ];
     assert_eq!(rules, expected);
     // Where it goes on by IPv4, which address was asked is still known.

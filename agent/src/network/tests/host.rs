@@ -165,8 +165,8 @@ pub(super) fn ask(address: impl Into<IpAddr>, port: u16) -> io::Result<(String, 
     Ok((name.to_owned(), peer.to_owned()))
 }
 
-pub(super) fn ask_udp(socket: &UdpSocket, address: Ipv4Addr, port: u16) -> io::Result<String> {
-    socket.connect((address, port))?;
+pub(super) fn ask_udp(socket: &UdpSocket, address: impl Into<IpAddr>, port: u16) -> io::Result<String> {
+    socket.connect((address.into(), port))?;
     socket.set_read_timeout(Some(PATIENCE))?;
     socket.send(b"?")?;
     let mut buffer = [0; 64];

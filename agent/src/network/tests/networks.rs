@@ -159,7 +159,7 @@ fn those_that_share_a_network_reach_each_other_whatever_the_hosts_firewall() {
         let false_address = within(&places[0], || {
             run("ip address add 10.201.2.13/32 dev eth0");
             let socket = UdpSocket::bind("10.201.2.13:0").unwrap();
-            ask_udp(&socket, [10, 201, 2, 12].into(), 80).is_ok()
+            ask_udp(&socket, [10, 201, 2, 12], 80).is_ok()
         });
         assert!(!false_address);
     });
@@ -202,11 +202,11 @@ fn a_virtual_address_takes_every_port_and_follows_its_replicas() {
 
         // One leaves: connections stay, new ones and the next datagram go elsewhere.
         let client = within(&places[3], || UdpSocket::bind("0.0.0.0:0").unwrap());
-        let first = ask_udp(&client, web.into(), 80).unwrap();
+        let first = ask_udp(&client, web, 80).unwrap();
         let left = stage.0.replicas.iter().position(|replica| format!("s/{}", replica.name) == first).unwrap();
         stage.0.replicas.remove(left);
         network.arrange(&stage.0).await.unwrap();
-        assert_ne!(ask_udp(&client, web.into(), 80).unwrap(), first);
+        assert_ne!(ask_udp(&client, web, 80).unwrap(), first);
         assert!(!answers(&places[3], 4).contains(&first));
 
         // While none is healthy, those that begin must find each other.

@@ -192,3 +192,45 @@ fn with_affinity_a_client_stays_with_its_replica() {
         assert!(met.len() > 1, "clients spread over the replicas: {met:?}");
     });
 }
+
+#[test]
+fn udp_by_ipv6_reaches_containers_without_it_and_follows_them() {
+    on_a_host(|dir| async move {
+        let network = Network::open(config(&dir)).await.unwrap();
+        let neighbour = neighbour(&dir).await;
+        wire_six(&neighbour);
+        let second = Ipv6Addr::from(u128::from(OWN) + 7);
+        run(&format!("ip -6 address add {second}/64 dev wire nodad"));
+        let mut stage = Stage::of(vec![("front", view(1, &[]))]);
+        serve(&stage.join(&network, "s/web.1", &[("front", 11)]).await, 80, "one");
+        serve(&stage.join(&network, "s/web.2", &[("front", 12)]).await, 80, "two");
+        network.arrange(&stage.0).await.unwrap();
+        let to = |port, last| udp(port, &[([10, 201, 1, last].into(), 80)]);
+        let on = |address: Ipv6Addr, port| Publication { host_ip: Some(address.into()), ..to(port, 12) };
+        let far = within(&neighbour, || UdpSocket::bind("[::]:0").unwrap());
+        let near = UdpSocket::bind("[::]:0").unwrap();
+        let answer = |socket, address: Ipv6Addr, port| ask_udp(socket, address, port).ok();
+
+        network.publish(&[to(5000, 11)]).await.unwrap();
+        assert_eq!(answer(&far, OWN, 5001), None, "it begins before the port is published");
+        network.publish(&[to(5000, 11), on(OWN, 5001), on(Ipv6Addr::LOCALHOST, 5002)]).await.unwrap();
+        for (socket, address, port, expected) in [
+            (&far, OWN, 5000, Some("one")),
+            (&far, second, 5000, Some("one")),
+            (&far, OWN, 5001, Some("two")),
+            (&far, second, 5001, None),
+            (&far, OWN, 5002, None),
+            (&near, Ipv6Addr::LOCALHOST, 5000, Some("one")),
+            (&near, Ipv6Addr::LOCALHOST, 5002, Some("two")),
+        ] {
+            assert_eq!(answer(socket, address, port).as_deref(), expected, "{address} {port}");
+        }
+        network.publish(&[to(5000, 12)]).await.unwrap();
+        assert_eq!(answer(&far, OWN, 5000).unwrap(), "two");
+        // A program of the host that takes the port over is not reached in the containers' place.
+        let host = UdpSocket::bind("0.0.0.0:5001").unwrap();
+        host.set_nonblocking(true).unwrap();
+        assert_eq!(answer(&far, OWN, 5001), None);
+        assert_eq!(host.recv(&mut [0]).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    });
+}

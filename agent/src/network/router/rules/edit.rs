@@ -8,11 +8,11 @@ use std::{
     net::IpAddr,
 };
 
-use rtnetlink::packet_core::{DefaultNla, Emitable, NLA_F_NESTED, NLM_F_APPEND, NLM_F_CREATE};
+use rtnetlink::packet_core::{DefaultNla, NLM_F_APPEND, NLM_F_CREATE};
 
 use super::text::{Spelling, TABLE};
 use crate::network::{
-    netfilter::{Message, Netfilter},
+    netfilter::{Message, Netfilter, nest},
     nft::{self, kind},
     rules::AFFINITY_SEED,
 };
@@ -135,7 +135,7 @@ impl Edit {
             Message { kind: kind(message), flags, family: self.spelling.family, attributes }
         };
         let elements = |verb, set: &str, elements: Vec<DefaultNla>, further: Option<DefaultNla>| {
-            let attributes = [text(2, set), nested(3, elements)].into_iter().chain(further).collect();
+            let attributes = [text(2, set), nest(3, elements)].into_iter().chain(further).collect();
             message(verb, NLM_F_CREATE, attributes)
         };
         match &self.what {
@@ -158,7 +158,7 @@ impl Edit {
                     number_of(5, 4),
                     number_of(6, address),
                     number_of(7, length),
-                    nested(9, vec![number_of(1, containers.len() as u32)]),
+                    nest(9, vec![number_of(1, containers.len() as u32)]),
                     number_of(10, number),
                     DefaultNla::new(13, [note(0, ORDER_HOST), note(1, ORDER_NETWORK)].concat()),
                 ];
@@ -173,7 +173,7 @@ impl Edit {
                     message(
                         NEWRULE,
                         NLM_F_CREATE | NLM_F_APPEND,
-                        vec![text(2, chain), nested(4, self.spread(containers.len() as u32, *affinity, number))],
+                        vec![text(2, chain), nest(4, self.spread(containers.len() as u32, *affinity, number))],
                     ),
                 ]
             }
@@ -224,7 +224,7 @@ impl Element {
             Self::To(address, container) => (bytes(*address), Some(value(bytes(*container)))),
             Self::Goto(address, chain) => {
                 let verdict = vec![DefaultNla::new(1, GOTO.to_be_bytes().to_vec()), text(2, chain)];
-                (bytes(*address), Some(nested(2, verdict)))
+                (bytes(*address), Some(nest(2, verdict)))
             }
         };
         element(key, data.filter(|_| with_value))
@@ -232,8 +232,8 @@ impl Element {
 }
 
 fn element(key: Vec<u8>, data: Option<DefaultNla>) -> DefaultNla {
-    let data = data.map(|data| nested(2, vec![data]));
-    nested(LIST_ELEMENT, [nested(1, vec![value(key)])].into_iter().chain(data).collect())
+    let data = data.map(|data| nest(2, vec![data]));
+    nest(LIST_ELEMENT, [nest(1, vec![value(key)])].into_iter().chain(data).collect::<Vec<_>>())
 }
 
 fn value(bytes: Vec<u8>) -> DefaultNla {
@@ -241,14 +241,7 @@ fn value(bytes: Vec<u8>) -> DefaultNla {
 }
 
 fn expression<const N: usize>(name: &str, data: [DefaultNla; N]) -> DefaultNla {
-    nested(LIST_ELEMENT, vec![text(1, name), nested(2, data.into())])
-}
-
-fn nested(kind: u16, attributes: Vec<DefaultNla>) -> DefaultNla {
-    let attributes = &attributes[..];
-    let mut bytes = vec![0; attributes.buffer_len()];
-    attributes.emit(&mut bytes);
-    DefaultNla::new(kind | NLA_F_NESTED, bytes)
+    nest(LIST_ELEMENT, vec![text(1, name), nest(2, data)])
 }
 
 fn text(kind: u16, text: &str) -> DefaultNla {

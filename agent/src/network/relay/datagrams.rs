@@ -1,0 +1,146 @@
+//! The relay's UDP. Each flow gets a socket of its own toward the replica, by which answers find their way back.
+
+use std::{
+    collections::{HashMap, hash_map::Entry},
+    io::{self, IoSlice, IoSliceMut},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6},
+    os::fd::AsRawFd,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use nix::{
+    cmsg_space,
+    libc::{in6_addr, in6_pktinfo},
+    sys::socket::{
+        ControlMessage, ControlMessageOwned, MsgFlags, SockaddrIn6, recv, recvmsg, send, sendmsg, setsockopt,
+        sockopt::Ipv6RecvPacketInfo,
+    },
+};
+use roster_proto::spec::Protocol;
+use tokio::{io::Interest, net::UdpSocket, task::JoinSet, time::timeout};
+
+use super::{MOST_AT_ONCE, stand_in};
+use crate::network::{flows, netfilter::Netfilter};
+
+const LARGEST: usize = 65535;
+/// A flow that is silent for so long is over, as it is for the kernel.
+const IDLE: Duration = Duration::from_secs(120);
+
+#[derive(Debug)]
+pub(super) struct Datagrams {
+    socket: Arc<UdpSocket>,
+    port: u16,
+    netfilter: Netfilter,
+    upstreams: HashMap<Flow, Arc<Upstream>>,
+    answering: JoinSet<Flow>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Flow {
+    client: SocketAddrV6,
+    /// Where the rules have sent it. Only answers from there are translated back.
+    local: Ipv6Addr,
+    stand_in: SocketAddr,
+}
+
+#[derive(Debug)]
+struct Upstream {
+    socket: UdpSocket,
+    was_used: AtomicBool,
+}
+
+impl Datagrams {
+    pub(super) fn listen(port: u16) -> io::Result<Self> {
+        let socket = std::net::UdpSocket::bind((Ipv6Addr::UNSPECIFIED, port))?;
+        socket.set_nonblocking(true)?;
+        setsockopt(&socket, Ipv6RecvPacketInfo, &true)?;
+        let socket = Arc::new(UdpSocket::from_std(socket)?);
+        Ok(Self { socket, port, netfilter: Netfilter::open()?, upstreams: HashMap::new(), answering: JoinSet::new() })
+    }
+
+    pub(super) async fn serve(mut self) {
+        let mut buffer = vec![0; LARGEST];
+        loop {
+            tokio::select! {
+                received = receive(&self.socket, &mut buffer) => {
+                    // What cannot be passed on is lost, as it may be on any network.
+                    let _ = received.and_then(|(length, client, local)| self.pass_on(&buffer[..length], client, local));
+                }
+                Some(Ok(ended)) = self.answering.join_next() => drop(self.upstreams.remove(&ended)),
+            }
+        }
+    }
+
+    fn pass_on(&mut self, datagram: &[u8], client: SocketAddrV6, local: Ipv6Addr) -> io::Result<()> {
+        let meant = flows::meant(&self.netfilter, Protocol::Udp, client.into(), (local, self.port).into())?;
+        let flow = match meant {
+            (IpAddr::V6(address), port) if port != self.port => {
+                Flow { client, local, stand_in: (stand_in(address), port).into() }
+            }
+            // Whoever asks for this port itself meant nothing.
+            _ => return Ok(()),
+        };
+        let is_full = self.upstreams.len() >= MOST_AT_ONCE;
+        let upstream = match self.upstreams.entry(flow) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(_) if is_full => return Err(io::ErrorKind::QuotaExceeded.into()),
+            Entry::Vacant(place) => {
+                let upstream = Arc::new(Upstream::to(flow.stand_in)?);
+                self.answering.spawn(upstream.clone().answer(flow, self.socket.clone()));
+                place.insert(upstream)
+            }
+        };
+        upstream.was_used.store(true, Ordering::Relaxed);
+        // Not by tokio, which does not know yet that a new socket has room.
+        send(upstream.socket.as_raw_fd(), datagram, MsgFlags::empty())?;
+        Ok(())
+    }
+}
+
+impl Upstream {
+    fn to(address: SocketAddr) -> io::Result<Self> {
+        let socket = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
+        socket.connect(address)?;
+        socket.set_nonblocking(true)?;
+        Ok(Self { socket: UdpSocket::from_std(socket)?, was_used: AtomicBool::new(false) })
+    }
+
+    /// Carries answers back until the flow is idle or refused. The client's next datagram then begins another.
+    async fn answer(self: Arc<Self>, flow: Flow, relay: Arc<UdpSocket>) -> Flow {
+        let carry = || {
+            let mut buffer = [0; LARGEST];
+            let length = recv(self.socket.as_raw_fd(), &mut buffer, MsgFlags::empty())?;
+            let from = in6_pktinfo { ipi6_addr: in6_addr { s6_addr: flow.local.octets() }, ipi6_ifindex: 0 };
+            let (data, from) = ([IoSlice::new(&buffer[..length])], [ControlMessage::Ipv6PacketInfo(&from)]);
+            // An answer for which there is no room is lost; the next may pass.
+            let _ = sendmsg(relay.as_raw_fd(), &data, &from, MsgFlags::empty(), Some(&SockaddrIn6::from(flow.client)));
+            Ok(())
+        };
+        loop {
+            match timeout(IDLE, self.socket.async_io(Interest::READABLE | Interest::ERROR, carry)).await {
+                Ok(Ok(())) => {}
+                Err(_) if self.was_used.swap(false, Ordering::Relaxed) => {}
+                Ok(Err(_)) | Err(_) => return flow,
+            }
+        }
+    }
+}
+
+/// Its length, its sender, and the address at which it arrived.
+async fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, SocketAddrV6, Ipv6Addr)> {
+    let once = || {
+        let (mut data, mut control) = ([IoSliceMut::new(buffer)], cmsg_space!(in6_pktinfo));
+        let message = recvmsg::<SockaddrIn6>(socket.as_raw_fd(), &mut data, Some(&mut control), MsgFlags::empty())?;
+        match (message.address, message.cmsgs()?.next()) {
+            (Some(client), Some(ControlMessageOwned::Ipv6PacketInfo(to))) => {
+                Ok((message.bytes, client.into(), to.ipi6_addr.s6_addr.into()))
+            }
+            _ => Err(io::ErrorKind::InvalidData.into()),
+        }
+    };
+    socket.async_io(Interest::READABLE, once).await
+}
