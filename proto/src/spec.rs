@@ -400,6 +400,13 @@ impl TaskSpec {
         matches!(&self.networks[..], [only] if is_default(only))
     }
 
+    /// On the host's network it has no address of its own, and still finds those on its stack's `default` by name, if there
+    /// is such a network. Not with name servers of its own choice.
+    pub fn guest_of(&self, stack: &StackName) -> Option<NetworkName> {
+        let is_guest = self.network == NetworkMode::Host && self.names.dns.is_empty();
+        is_guest.then(|| NetworkName::of_stack(stack, DEFAULT_NETWORK).ok()).flatten()
+    }
+
     /// The service of the stack whose containers' namespaces this one's share: a replica goes with the same replica.
     pub fn shares_with(&self) -> Option<&ServiceName> {
         match &self.network {

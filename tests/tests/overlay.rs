@@ -122,6 +122,7 @@ fn all_are_served_whoever_comes_and_goes() {
     no_connection_fails_without_daemons(&trial);
     after_a_cut_all_know_the_same(&trial);
     plans_name_networks_that_are_full_or_taken(&trial);
+    a_container_on_the_hosts_network_finds_services_by_name(&trial);
     trial.down();
 }
 
@@ -355,4 +356,34 @@ fn plans_name_networks_that_are_full_or_taken(trial: &Trial) {
         let told = plan("10.9.0.0/16");
         if told.contains("node h2 has the route 10.9.3.0/24 of eth0") { Ok(()) } else { Err(told) }
     });
+}
+
+/// On a host that has nothing else of its stack.
+fn a_container_on_the_hosts_network_finds_services_by_name(trial: &Trial) {
+    let service = |name: &str, host: &str, more: &str| {
+        format!(
+            "  {name}: {{image: roster-hello, stop_grace_period: 0s, {more}\
+             deploy: {{placement: {{constraints: [node.hostname == {host}]}}}}}}\n"
+        )
+    };
+    let alone =
+        format!("name: inn\nservices:\n{}", service("guest", "h1", "network_mode: host, command: [sleep, inf], "));
+    let finds = |name: &str, replica: &str| {
+        wait::until(&format!("the guest to find {name}"), || {
+            let url = format!("http://{name}:8080/");
+            let output = trial.rctl(&["exec", "guest.1", "timeout", "3", "wget", "-q", "-O", "-", &url]);
+            if output.stdout.trim() == replica { Ok(()) } else { Err(output) }
+        });
+    };
+    trial.apply(&(alone.clone() + &service("cook", "h2", "")));
+    for name in ["cook", "tasks.cook", "cook.inn_default"] {
+        finds(name, "cook.1");
+    }
+    // Its name server stays when everybody else has left.
+    trial.ok(&["rm", "inn/cook"]);
+    assert!(trial.ok(&["network", "ls"]).contains("inn_default"));
+    trial.apply(&(alone + &service("porter", "h3", "")));
+    finds("porter", "porter.1");
+    trial.ok(&["rm", "inn"]);
+    assert!(!trial.ok(&["network", "ls"]).contains("inn_default"));
 }

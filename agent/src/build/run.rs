@@ -174,10 +174,10 @@ impl Builder {
             NetworkMode::None | NetworkMode::Host => None,
             _ => Some(self.network.attach(&assignment.task).await.map_err(failed)?),
         };
-        let resolv_conf = self.network.resolv_conf().map_err(failed)?.text(&assignment.spec.names, false);
+        let resolv_conf = self.network.resolv_conf().map_err(failed)?.text(&assignment.spec.names, None);
         let addresses: Vec<_> = attachment.iter().map(|attachment| attachment.address).collect();
         let network = match &attachment {
-            None if assignment.spec.network == NetworkMode::Host => bundle::Network::Host,
+            None if assignment.spec.network == NetworkMode::Host => bundle::Network::Host { name_server: None },
             None => bundle::Network::None,
             Some(attachment) => bundle::Network::Path {
                 netns: &attachment.netns,

@@ -18,8 +18,12 @@ pub struct Leg {
 
 /// All of a task's, that of its default route first: of those that lead outside, the one that the spec prefers.
 ///
-/// One of which the set does not tell is left out.
+/// One of which the set does not tell is left out. A guest has the host's address there, the gateway.
 pub fn legs(assignment: &Assignment, networks: &BTreeMap<NetworkName, Arc<NetworkView>>) -> Vec<Leg> {
+    if let Some(network) = assignment.spec.guest_of(&assignment.service.stack) {
+        let settings = networks.get(&network).map(|view| view.settings.clone());
+        return Vec::from_iter(settings.map(|settings| Leg { network, address: settings.gateway, settings }));
+    }
     let mut all: Vec<_> = assignment
         .spec
         .networks

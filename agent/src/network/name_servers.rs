@@ -12,7 +12,7 @@ use std::{
 
 use roster_proto::spec::{Names, Protocol};
 
-use super::{listening::is_served, names};
+use super::listening::is_served;
 
 const RESOLV_CONF: &str = "etc/resolv.conf";
 
@@ -61,14 +61,14 @@ impl ResolvConf {
         }
     }
 
-    /// What the file of a container says. `on_networks`: it asks the name server of its networks, which asks the others.
-    pub fn text(&self, names: &Names, on_networks: bool) -> String {
+    /// What the file of a container says. `ours`: where it finds the name server of its networks, which asks the others.
+    pub fn text(&self, names: &Names, ours: Option<Ipv4Addr>) -> String {
         // In a container that address means the container: it has a server of its own.
         let has_own = names.dns.iter().any(IpAddr::is_loopback);
-        let servers: Vec<IpAddr> = match names.dns.is_empty() {
-            _ if on_networks && !has_own => vec![names::ADDRESS.into()],
-            true => self.servers.iter().copied().map(IpAddr::V4).collect(),
-            false => names.dns.clone(),
+        let servers: Vec<IpAddr> = match ours {
+            Some(ours) if !has_own => vec![ours.into()],
+            _ if names.dns.is_empty() => self.servers.iter().copied().map(IpAddr::V4).collect(),
+            _ => names.dns.clone(),
         };
         let of_host = |key: &'static str| self.others.iter().filter(move |line| line.starts_with(key));
         let mut lines: Vec<String> = servers.iter().map(|server| format!("nameserver {server}")).collect();
@@ -83,7 +83,7 @@ impl ResolvConf {
             false => names.dns_options.iter().map(String::as_str).collect(),
         };
         // A name without a dot is most likely a service's, and not one of the host's domain.
-        if on_networks && !options.iter().any(|option| option.starts_with("ndots:")) {
+        if ours.is_some() && !options.iter().any(|option| option.starts_with("ndots:")) {
             options.push("ndots:0");
         }
         lines.extend((!options.is_empty()).then(|| format!("options {}", options.join(" "))));
@@ -123,7 +123,7 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
-        ResolvConf::find(root.path(), given).unwrap().text(&Names::default(), false)
+        ResolvConf::find(root.path(), given).unwrap().text(&Names::default(), None)
     }
 
     #[test]
@@ -155,7 +155,7 @@ mod tests {
     #[test]
     fn a_spec_overrides_the_host_and_networks_have_their_own_server() {
         let host = ResolvConf::parse("nameserver 192.0.2.9\nsearch lan\noptions edns0 trust-ad\n");
-        let text = |names: &Names| host.text(names, true);
+        let text = |names: &Names| host.text(names, Some(crate::network::names::ADDRESS));
         assert_eq!(text(&Names::default()), "nameserver 127.0.0.11\nsearch lan\noptions edns0 trust-ad ndots:0\n");
         let mut names = Names {
             dns: vec!["192.0.2.1".parse().unwrap()],
@@ -165,7 +165,7 @@ mod tests {
         };
         let rest = "search a.example b.example\noptions ndots:2\n";
         assert_eq!(text(&names), format!("nameserver 127.0.0.11\n{rest}"));
-        assert_eq!(host.text(&names, false), format!("nameserver 192.0.2.1\n{rest}"));
+        assert_eq!(host.text(&names, None), format!("nameserver 192.0.2.1\n{rest}"));
         names.dns = vec!["127.0.0.1".parse().unwrap()];
         names.dns_search = vec![".".to_owned()];
         assert_eq!(text(&names), "nameserver 127.0.0.1\noptions ndots:2\n");

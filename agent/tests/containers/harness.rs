@@ -66,7 +66,8 @@ impl Host {
 
     pub(crate) async fn start(&self, name: &str, spec: TaskSpec) -> Result<Started, RuntimeError> {
         let image = RootImage { config: &self.image, layers: &self.layers };
-        let network = if spec.network == NetworkMode::Host { Network::Host } else { Network::None };
+        let network =
+            if spec.network == NetworkMode::Host { Network::Host { name_server: None } } else { Network::None };
         self.containers.start(&assignment(name, spec), image, network).await
     }
 

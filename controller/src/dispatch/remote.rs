@@ -249,7 +249,7 @@ pub(super) async fn tell(
     let mut told = Told::default();
     loop {
         let state = states.borrow_and_update().clone();
-        let own = state.tasks_on(&session.node).flat_map(|task| task.addresses.keys().cloned()).collect();
+        let own = state.networks_on(&session.node).into_iter().cloned().collect();
         let reached = *everywhere.borrow_and_update();
         let diff = told.next(&session.node, dispatcher.overviews.of(&state), own, reached);
         drop(state);

@@ -268,10 +268,19 @@ impl ClusterState {
         spec.is_on_default_alone(&service.stack) && spec.names == Names::default() && spec.networks.iter().all(is_plain)
     }
 
-    /// The networks that the node's tasks are on, with everybody else who is.
+    /// The networks that the node's tasks are on, or guests of.
+    pub(crate) fn networks_on(&self, node: &NodeId) -> BTreeSet<&NetworkName> {
+        let as_guest = |task: &Task| {
+            let name = self.task_spec(task)?.guest_of(&task.service.stack)?;
+            self.networks.get(&name).map(|network| &network.name)
+        };
+        self.tasks_on(node).flat_map(|task| task.addresses.keys().chain(as_guest(task))).collect()
+    }
+
+    /// These networks, with everybody who is on them.
     pub(super) fn views_of(&self, node: &NodeId) -> BTreeMap<NetworkName, Arc<NetworkView>> {
-        let names: BTreeSet<&NetworkName> = self.tasks_on(node).flat_map(|task| task.addresses.keys()).collect();
-        let mut views: BTreeMap<NetworkName, NetworkView> = names
+        let mut views: BTreeMap<NetworkName, NetworkView> = self
+            .networks_on(node)
             .into_iter()
             .filter_map(|name| self.networks.get(name))
             .map(|network| {
@@ -290,10 +299,14 @@ impl ClusterState {
         views.into_iter().map(|(name, view)| (name, Arc::new(view))).collect()
     }
 
-    /// Every service that is on the network, or has tasks that are.
+    /// Every service that is on the network, or has tasks that are. Guests count: its gateway is their name server.
     pub(crate) fn services_on<'a>(&'a self, network: &'a NetworkName) -> impl Iterator<Item = &'a Arc<Service>> {
-        let names = |spec: &Arc<TaskSpec>| spec.networks.iter().any(|connection| connection.network == *network);
-        self.services.values().filter(move |service| self.specs_in_force(service).any(names))
+        self.services.values().filter(move |service| {
+            self.specs_in_force(service).any(|spec| {
+                spec.networks.iter().any(|connection| connection.network == *network)
+                    || spec.guest_of(&service.id.stack).as_ref() == Some(network)
+            })
+        })
     }
 
     pub fn network_info(&self, network: &Network) -> NetworkInfo {

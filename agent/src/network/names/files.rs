@@ -73,6 +73,10 @@ impl Files {
         Ok(())
     }
 
+    pub(in crate::network) fn write_guests(&self, gateway: Ipv4Addr, asker: &Asker) -> io::Result<()> {
+        replace(&self.0.join(ADDRESSES), &gateway.to_string(), asker)
+    }
+
     /// Returns what was told of it; `None`: nothing.
     pub(in crate::network) fn remove_asker(&self, task: &TaskId) -> io::Result<Option<Asker>> {
         let path = self.0.join(CONTAINERS).join(task.as_str());
@@ -102,6 +106,10 @@ type Stamp = (u64, i64, i64);
 impl Reader {
     pub(super) fn new(directory: PathBuf) -> Self {
         Self { directory, zones: HashMap::new() }
+    }
+
+    pub(super) fn knows(&self, asker: Ipv4Addr) -> bool {
+        self.directory.join(ADDRESSES).join(asker.to_string()).exists()
     }
 
     /// Lets `use_it` look at the names as the container of this address sees them; `None`: there is none.

@@ -6,6 +6,8 @@
 //! * `networks/NAME`: who is found on that network ([`Zone`]). Written when that changes, health included.
 //! * `containers/TASK`: how one container asks ([`Asker`]), and `addresses/ADDRESS`, a link to it for each of its
 //!   addresses. Written before the container begins.
+//! * `addresses/GATEWAY`: how the guests of a network ask, containers on the host's own. They all have the host's address,
+//!   and are told apart by the gateway that they ask.
 //!
 //! The server listens in the router's namespace ([`super::router`]), so it is in nobody's way on port 53, neither on the
 //! host nor in a container, and no firewall of the host stands before it. It asks others from the host's own namespace, so

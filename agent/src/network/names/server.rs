@@ -9,7 +9,7 @@ use std::{
     convert::Infallible,
     fs::File,
     io::{self, Write},
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     os::{
         fd::{AsFd, AsRawFd, FromRawFd, OwnedFd},
         unix::process::CommandExt,
@@ -21,6 +21,7 @@ use std::{
 };
 
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
+use roster_proto::spec::Protocol;
 use tokio::{
     net::{TcpListener, TcpStream, UdpSocket},
     signal::unix::{SignalKind, signal},
@@ -36,7 +37,7 @@ use super::{
     process::{self, NETNS, READY},
     upstream::{self, PORT, read_framed, write_framed},
 };
-use crate::network::{netns, relay};
+use crate::network::{flows, netfilter::Netfilter, netns, relay};
 
 /// Questions that wait for others' answers, and clients by TCP, at the most.
 const MOST_AT_ONCE: usize = 1024;
@@ -64,6 +65,8 @@ fn failed(what: &'static str) -> impl FnOnce(io::Error) -> ServeError {
 struct Server {
     lock: File,
     reader: Mutex<Reader>,
+    /// The router's. Used by whoever has the reader.
+    netfilter: Netfilter,
     udp: UdpSocket,
     tcp: TcpListener,
     relay: Option<Arc<TcpListener>>,
@@ -86,7 +89,9 @@ async fn run(directory: &Path) -> Result<Infallible, ServeError> {
         }
     };
     let relay = relay::start(directory, relay).map_err(failed("listen for published ports by IPv6"))?;
+    let netfilter = File::open(directory.join(NETNS)).and_then(|router| netns::within(&router, Netfilter::open)?);
     let server = Arc::new(Server {
+        netfilter: netfilter.map_err(failed("open the router's table of connections"))?,
         lock,
         reader: Mutex::new(Reader::new(directory.to_owned())),
         udp: UdpSocket::from_std(udp).map_err(failed("use the socket for UDP"))?,
@@ -211,10 +216,20 @@ impl Server {
         Ok(())
     }
 
+    /// The address to which a question was sent.
+    fn asked_by(&self, from: SocketAddr, transport: Transport) -> Option<Ipv4Addr> {
+        let protocol = if transport == Transport::Udp { Protocol::Udp } else { Protocol::Tcp };
+        match flows::meant(&self.netfilter, protocol, from, (ADDRESS, PORT).into()) {
+            Ok((IpAddr::V4(address), _)) => Some(address),
+            _ => None,
+        }
+    }
+
     /// Also says whom to ask where nobody here knows.
     fn look_up(&self, question: &[u8], from: SocketAddr, transport: Transport) -> (Reply, Vec<SocketAddr>) {
         let IpAddr::V4(asker) = from.ip() else { return (Reply::None, Vec::new()) };
         let mut reader = self.reader.lock().unwrap_or_else(PoisonError::into_inner);
+        let asker = if reader.knows(asker) { asker } else { self.asked_by(from, transport).unwrap_or(asker) };
         let found = reader.with_view(asker, |view| {
             let own = view.map(|view| view.asker.servers.as_slice()).unwrap_or_default();
             let own = own.iter().map(|server| SocketAddr::new(*server, PORT)).collect();

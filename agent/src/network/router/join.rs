@@ -44,10 +44,7 @@ impl Network {
         let _permit = self.attaching.acquire().await.expect("the semaphore is never closed");
         let Some(first) = legs.first() else { return Err(NetworkError::UnknownNetwork { task: task.clone() }) };
         self.take_away(task).await?;
-        let mut asker = self.asker(stack, legs, names);
-        if !six::is_there() {
-            asker.networks.iter_mut().for_each(|(_, settings)| settings.ipv6 = None);
-        }
+        let asker = self.asker(stack, legs, names);
         let router = self.admit(task, &asker.networks).await?;
         let written = self.names().write_asker(task, &asker);
         written.map_err(NetworkError::file("write names to", self.router_directory()))?;
@@ -72,12 +69,25 @@ impl Network {
         Ok(Attachment { netns: path, address: first.address, host: first.settings.gateway })
     }
 
+    /// Lets a task on the host's own network ask this network's gateway for names.
+    pub async fn welcome(&self, task: &TaskId, stack: &str, leg: &Leg) -> Result<(), NetworkError> {
+        let _turn = self.turn(task).await;
+        let asker = Asker { internal: false, ..self.asker(stack, std::slice::from_ref(leg), &Names::default()) };
+        self.admit(task, &asker.networks).await?;
+        // All guests of a network write the same file.
+        let _routing = self.routing.lock().await;
+        let written = self.names().write_guests(leg.address, &asker);
+        written.map_err(NetworkError::file("write names to", self.router_directory()))
+    }
+
     fn asker(&self, stack: &str, legs: &[Leg], names: &Names) -> Asker {
         let link = |(alias, service): (&String, &ServiceName)| (alias.to_ascii_lowercase(), service.to_string());
+        let settings =
+            |leg: &Leg| NetworkSettings { ipv6: leg.settings.ipv6.filter(|_| six::is_there()), ..leg.settings.clone() };
         Asker {
             stack: stack.to_owned(),
             addresses: legs.iter().map(|leg| leg.address).collect(),
-            networks: legs.iter().map(|leg| (leg.network.clone(), leg.settings.clone())).collect(),
+            networks: legs.iter().map(|leg| (leg.network.clone(), settings(leg))).collect(),
             internal: legs.iter().all(|leg| leg.settings.internal),
             links: names.links.iter().map(link).collect(),
             servers: match names.dns.is_empty() {

@@ -4,7 +4,8 @@
 //!
 //! - `guard`: whoever sends is known by its address. For IPv4 the kernel checks that by itself (`rp_filter`).
 //! - `choose`: what is sent to a service's virtual address goes to one of its containers, each in its turn, or always the
-//!   same for one client, whatever the port or protocol. The gateway of a network stands for the host.
+//!   same for one client, whatever the port or protocol. The gateway of a network stands for the host; to the host itself
+//!   it is the name server.
 //! - `refuse`: a virtual address behind which nobody is refuses at once.
 //! - `zones`: one client may ask two hosts from the same port, and both lead to the same container: their connections are
 //!   told apart by the host that they came through, and the second gets another port.
@@ -34,7 +35,7 @@ use std::{
 
 use roster_proto::{network::NetworkSettings, subnet6::Subnet6};
 
-use crate::network::{directory::Targets, flows::Flow, six, subnet::Subnet};
+use crate::network::{directory::Targets, flows::Flow, names, six, subnet::Subnet};
 
 /// Where the router stands on the host's bridge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +67,8 @@ struct Table {
     /// Pairs whose addresses may speak to each other.
     together: BTreeSet<(Range, Range)>,
     internal: BTreeSet<Range>,
+    /// Where the host asks for names. None of IPv6.
+    gateways: BTreeSet<Ipv4Addr>,
     /// By virtual address, who is behind it.
     targets: BTreeMap<IpAddr, Target>,
     /// This host's address among the others.
@@ -99,6 +102,7 @@ impl Rules {
             four.targets.insert((*address).into(), Target { containers, affinity: behind.affinity });
         }
         for network in networks {
+            four.gateways.insert(network.gateway);
             for subnet in &network.subnets {
                 four.together.extend(network.subnets.iter().map(|other| (Range::Four(*subnet), Range::Four(*other))));
             }
@@ -169,9 +173,10 @@ impl Rules {
     /// Whether a UDP flow's packets go elsewhere than a new flow's would.
     pub(in crate::network) fn leads_astray(&self, flow: &Flow) -> bool {
         let mut tables = [Some(&self.four), self.six.as_ref()].into_iter().flatten();
-        tables.any(|table| {
-            table.targets.get(&flow.to.0).is_some_and(|target| !target.containers.contains(&flow.answers.0))
-        })
+        flow.answers.0 != names::ADDRESS
+            && tables.any(|table| {
+                table.targets.get(&flow.to.0).is_some_and(|target| !target.containers.contains(&flow.answers.0))
+            })
     }
 }
 
@@ -187,7 +192,7 @@ impl Table {
 
     fn of(spelling: &'static text::Spelling, host: IpAddr, uplink: Range, own: Option<IpAddr>) -> Self {
         let (together, internal, targets) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
-        Self { spelling, host, uplink, together, internal, targets, own }
+        Self { spelling, host, uplink, together, internal, gateways: BTreeSet::new(), targets, own }
     }
 }
 

@@ -49,11 +49,15 @@ fn told(answer: &[u8]) -> String {
 }
 
 fn asks_for(from: &Path, of: &str, kind: RecordType) -> String {
+    asks_at("127.0.0.11:53", from, of, kind)
+}
+
+fn asks_at(server: &'static str, from: &Path, of: &str, kind: RecordType) -> String {
     let question = question(of, kind);
     within(from, move || {
         let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
         socket.set_read_timeout(Some(Duration::from_secs(15))).unwrap();
-        socket.connect("127.0.0.11:53").unwrap();
+        socket.connect(server).unwrap();
         socket.send(&question).unwrap();
         let mut buffer = [0; 4096];
         let length = socket.recv(&mut buffer).unwrap();
@@ -61,10 +65,10 @@ fn asks_for(from: &Path, of: &str, kind: RecordType) -> String {
     })
 }
 
-fn asks_by_tcp(from: &Path, of: &str) -> String {
+fn asks_by_tcp(server: &'static str, from: &Path, of: &str) -> String {
     let question = question(of, RecordType::A);
     within(from, move || {
-        let mut stream = std::net::TcpStream::connect("127.0.0.11:53").unwrap();
+        let mut stream = std::net::TcpStream::connect(server).unwrap();
         stream.write_all(&[&(question.len() as u16).to_be_bytes(), &*question].concat()).unwrap();
         let mut length = [0; 2];
         stream.read_exact(&mut length).unwrap();
@@ -132,7 +136,7 @@ fn names_of_networks_are_known_there_and_others_are_asked_for_outside() {
         ] {
             assert_eq!(asks_for(&client, of, RecordType::A), is, "{of}");
             assert_eq!(asks_for(&client, of, RecordType::AAAA), "", "{of}");
-            assert_eq!(asks_by_tcp(&client, of), is, "{of} by TCP");
+            assert_eq!(asks_by_tcp("127.0.0.11:53", &client, of), is, "{of} by TCP");
         }
         assert_eq!(asks_for(&stranger, "web.", RecordType::A), "10.201.1.201", "the own stack's goes first");
         assert_eq!(asks_for(&client, "12.1.201.10.in-addr.arpa.", RecordType::PTR), "web.2.s_front.");
@@ -180,5 +184,34 @@ fn names_outlive_the_agent_and_their_server_is_replaced() {
         assert_eq!(network.mend_router().await.unwrap(), ["the containers' name server did not run"]);
         assert_eq!(asks_for(&web, "web.", RecordType::A), "10.201.1.200");
         assert!(stage.0.networks.contains_key(&name("front")));
+    });
+}
+
+#[test]
+fn guests_on_the_hosts_network_get_the_names_of_their_own_stack() {
+    on_a_host(|dir| async move {
+        let asked = upstream();
+        let network = Network::open(NetworkConfig { dns: vec![HOST], ..config(&dir) }).await.unwrap();
+        let mut closed = view(2, &[("b/web", Some(200))]);
+        closed.settings.internal = true;
+        let stage = Stage::of(vec![("a_default", view(1, &[("a/web", Some(200))])), ("b_default", closed)]);
+        network.arrange(&stage.0).await.unwrap();
+        for (stack, (on, view)) in ["a", "b"].into_iter().zip(&stage.0.networks) {
+            let leg = Leg { network: on.clone(), address: view.settings.gateway, settings: view.settings.clone() };
+            network.welcome(&task(stack), stack, &leg).await.unwrap();
+        }
+        let host = Path::new("/proc/thread-self/ns/net");
+        for (gateway, web) in [("10.201.1.1:53", "10.201.1.200"), ("10.201.2.1:53", "10.201.2.200")] {
+            assert_eq!(asks_at(gateway, host, "web.", RecordType::A), web);
+            assert_eq!(asks_by_tcp(gateway, host, "web."), web);
+            assert_eq!(asks_at(gateway, host, "example.org.", RecordType::A), "192.0.2.99");
+        }
+        assert_eq!(*asked.lock().unwrap(), ["example.org."; 2]);
+
+        network.arrange(&Directory::default()).await.unwrap();
+        for stack in ["a", "b"] {
+            network.detach(&task(stack)).await.unwrap();
+        }
+        assert!(!dir.join("run/router").exists());
     });
 }

@@ -84,7 +84,10 @@ pub struct Contents<'a> {
 #[derive(Clone, Copy, Debug)]
 pub enum Network<'a> {
     /// The host's own.
-    Host,
+    Host {
+        /// In the place of the host's.
+        name_server: Option<Ipv4Addr>,
+    },
     /// A new namespace with nothing but loopback.
     None,
     /// A namespace somebody made.
@@ -109,14 +112,14 @@ impl Network<'_> {
     pub fn address(&self) -> Option<Ipv4Addr> {
         match self {
             Network::Path { addresses, .. } => addresses.first().copied(),
-            Network::Host | Network::None | Network::Shared { .. } => None,
+            Network::Host { .. } | Network::None | Network::Shared { .. } => None,
         }
     }
 
     pub fn hostname(&self, assignment: &Assignment) -> String {
         match self {
             Network::Shared { hostname, .. } => (*hostname).to_owned(),
-            Network::Host | Network::None | Network::Path { .. } => hostname(assignment),
+            Network::Host { .. } | Network::None | Network::Path { .. } => hostname(assignment),
         }
     }
 }
@@ -295,7 +298,7 @@ fn namespaces(contents: &Contents<'_>) -> Result<Vec<LinuxNamespace>, OciSpecErr
         namespaces.push(own(LinuxNamespaceType::Ipc)?);
     }
     match &contents.network {
-        Network::Host => {}
+        Network::Host { .. } => {}
         Network::None | Network::Shared { .. } => namespaces.push(own(LinuxNamespaceType::Network)?),
         Network::Path { netns, .. } => namespaces
             .push(LinuxNamespaceBuilder::default().typ(LinuxNamespaceType::Network).path(netns.to_path_buf()).build()?),

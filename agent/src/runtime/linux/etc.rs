@@ -50,18 +50,21 @@ pub(super) struct Files {
 impl Files {
     pub(super) fn of_host(assignment: &Assignment, network: &Network<'_>) -> io::Result<Self> {
         let (hostname, names) = (network.hostname(assignment), &assignment.spec.names);
-        let resolv_conf = |whole: bool| -> io::Result<String> {
+        let resolv_conf = |whole: bool, ours: Option<Ipv4Addr>| -> io::Result<String> {
             let text = or_empty("/etc/resolv.conf")?;
             // Whoever changes nothing gets the host's as it is.
             let is_plain = names.dns.is_empty() && names.dns_search.is_empty() && names.dns_options.is_empty();
-            Ok(if is_plain && whole { text } else { ResolvConf::parse(&text).text(names, false) })
+            Ok(if is_plain && whole { text } else { ResolvConf::parse(&text).text(names, ours) })
         };
         let (hosts, resolv_conf) = match network {
-            Network::Host => (hosts::of_host(or_empty("/etc/hosts")?, &hostname, names), resolv_conf(true)?),
+            Network::Host { name_server } => (
+                hosts::of_host(or_empty("/etc/hosts")?, &hostname, names),
+                resolv_conf(name_server.is_none(), *name_server)?,
+            ),
             // It reaches nobody; what it may look up is in the rest.
             Network::None => {
                 let has_ipv6 = Path::new(IPV6_ADDRESSES).exists();
-                (hosts::own(&hostname, names, &[], Ipv4Addr::LOCALHOST, has_ipv6), resolv_conf(false)?)
+                (hosts::own(&hostname, names, &[], Ipv4Addr::LOCALHOST, has_ipv6), resolv_conf(false, None)?)
             }
             Network::Path { addresses, host, resolv_conf, .. } => {
                 let has_ipv6 = bundle::turns_ipv6_on(&assignment.spec);

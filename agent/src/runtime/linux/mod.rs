@@ -241,6 +241,16 @@ impl LinuxRuntime {
         }
     }
 
+    /// Whom a task on the host's network can ask for its stack's names. It needs no network to run.
+    async fn welcome(&self, assignment: &Assignment, legs: &[Leg]) -> Option<Ipv4Addr> {
+        let (task, leg) = (&assignment.task, legs.first()?);
+        if let Err(error) = self.network.welcome(task, assignment.service.stack.as_str(), leg).await {
+            tracing::warn!(%task, "it will not find the services of its stack by name: {}", Chain(&error));
+            return None;
+        }
+        Some(leg.address)
+    }
+
     async fn attach(&self, assignment: &Assignment, legs: &[Leg]) -> Result<Option<Attachment>, RuntimeError> {
         let (task, spec) = (&assignment.task, &assignment.spec);
         let attached = match spec.network {
@@ -281,7 +291,8 @@ impl Runtime for LinuxRuntime {
         self.ports_are_free(assignment).await?;
         let attachment = self.attach(assignment, legs).await?;
         let servers = self.network.resolv_conf().map_err(|error| no_network("find name servers", &error))?;
-        let resolv_conf = servers.text(&assignment.spec.names, !legs.is_empty());
+        let resolv_conf =
+            servers.text(&assignment.spec.names, (!legs.is_empty()).then_some(crate::network::names::ADDRESS));
         let addresses: Vec<Ipv4Addr> = match (&attachment, legs) {
             (Some(attachment), []) => vec![attachment.address],
             _ => legs.iter().map(|leg| leg.address).collect(),
@@ -294,7 +305,7 @@ impl Runtime for LinuxRuntime {
                 host: attachment.host,
                 resolv_conf: &resolv_conf,
             },
-            (None, NetworkMode::Host) => bundle::Network::Host,
+            (None, NetworkMode::Host) => bundle::Network::Host { name_server: self.welcome(assignment, legs).await },
             (None, NetworkMode::None | NetworkMode::Bridge) => bundle::Network::None,
             (None, NetworkMode::Service(_)) => {
                 let (files, hostname) = partner.as_ref().ok_or_else(severed)?;

@@ -214,9 +214,8 @@ impl Edit<'_> {
         if renamed.is_empty() {
             return;
         }
-        let touches = |node: &&NodeId| {
-            self.state.tasks_on(node).any(|task| task.addresses.keys().any(|network| renamed.contains(network)))
-        };
+        let touches =
+            |node: &&NodeId| self.state.networks_on(node).into_iter().any(|network| renamed.contains(network));
         let nodes: Vec<NodeId> = self.state.nodes.keys().filter(touches).cloned().collect();
         nodes.iter().for_each(|node| self.raise_generation(node));
     }

@@ -19,6 +19,8 @@ use crate::network::{
 
 pub(in crate::network) const TABLE: &str = "roster";
 
+const QUESTION: &str = "meta l4proto { tcp, udp } th dport 53";
+
 /// How the two versions of IP differ.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Spelling {
@@ -52,7 +54,7 @@ impl Table {
         let internal = elements(self.internal.iter().map(Range::to_string));
         let own_ports = match self.uplink {
             Range::Four(_) => format!(
-                "  iifname != {UPLINK} ip daddr {} meta l4proto {{ tcp, udp }} th dport 53 accept\n",
+                "  iifname != {UPLINK} ip daddr {0} {QUESTION} accept\n  ct status dnat ip daddr {0} accept\n",
                 names::ADDRESS
             ),
             // They are asked for by IPv4. What was encrypted is the tunnel's, and from the hosts alone.
@@ -72,6 +74,14 @@ impl Table {
                 "  meta l4proto tcp ct state established ct packets > {BUSY} meta priority set {OFFERED:x}:0 accept\n"
             ),
             Range::Six(_) => String::new(),
+        };
+        let gateways = self.gateways.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+        let guests = match gateways.is_empty() {
+            true => String::new(),
+            false => format!(
+                "  iifname {UPLINK} ip saddr {host} ip daddr {{ {gateways} }} {QUESTION} dnat to {}\n",
+                names::ADDRESS
+            ),
         };
         let own =
             self.own.map_or_else(String::new, |own| format!("  oifname {TUNNEL} {ip} saddr {uplink} snat to {own}\n"));
@@ -94,7 +104,7 @@ table {ip} {TABLE} {{
   iifname != {TUNNEL} ct direction reply ct mark != 0 meta mark set ct mark
  }}
  chain choose {{ type nat hook prerouting priority -100;
-  dnat to {ip} daddr map @single
+{guests}  dnat to {ip} daddr map @single
   {ip} daddr vmap @several
  }}
  chain refuse {{ type filter hook prerouting priority -90;
@@ -138,7 +148,8 @@ table {ip} {TABLE} {{
     }
 
     pub(super) fn differs_by_containers(&self, next: &Self) -> bool {
-        (&self.together, &self.internal, self.own) == (&next.together, &next.internal, next.own)
+        (&self.together, &self.internal, &self.gateways, self.own)
+            == (&next.together, &next.internal, &next.gateways, next.own)
     }
 
     fn change(&self, next: &Self) -> String {
