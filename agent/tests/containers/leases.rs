@@ -4,7 +4,11 @@ use std::{
     io::{BufRead, BufReader},
     path::PathBuf,
     process::{Command, Stdio},
-    sync::Arc,
+    sync::{
+        Arc,
+        mpsc::{self, RecvTimeoutError},
+    },
+    thread,
     time::{Duration, Instant},
 };
 
@@ -26,7 +30,9 @@ use roster_proto::spec::TaskSpec;
 
 use crate::harness::{self, Host, sh, task};
 
-const LEASE: Duration = Duration::from_millis(400);
+/// Longer than a busy machine keeps whoever extends it waiting.
+const LEASE: Duration = Duration::from_secs(2);
+const RENEWAL: Duration = Duration::from_millis(50);
 /// What this machine may be late by when others keep it busy; far below the deadlines of the harness.
 const LATE: Duration = Duration::from_secs(5);
 const DIR: &str = "ROSTER_TEST_DIR";
@@ -36,9 +42,26 @@ fn singleton(script: &str) -> TaskSpec {
     TaskSpec { singleton: true, ..sh(script) }
 }
 
-fn extend(host: &Host) -> Instant {
-    host.containers.extend_lease(BootTime::now().plus(LEASE)).expect("written");
-    Instant::now() + LEASE
+/// Returns the earliest moment at which it can be over.
+fn extend(containers: &Containers) -> Instant {
+    let over = Instant::now() + LEASE;
+    containers.extend_lease(BootTime::now().plus(LEASE)).expect("written");
+    over
+}
+
+/// Keeps the lease alive however long this takes, and tells when it is over after that.
+async fn with_lease<T>(containers: &Arc<Containers>, work: impl Future<Output = T>) -> (T, Instant) {
+    let (working, done) = mpsc::channel::<()>();
+    let (containers, mut over) = (containers.clone(), extend(containers));
+    let renewing = thread::spawn(move || {
+        while done.recv_timeout(RENEWAL) == Err(RecvTimeoutError::Timeout) {
+            over = extend(&containers);
+        }
+        over
+    });
+    let result = work.await;
+    drop(working);
+    (result, renewing.join().expect("extended"))
 }
 
 #[tokio::test]
@@ -58,20 +81,15 @@ async fn without_a_lease_no_singleton_starts() {
 #[tokio::test]
 async fn a_singleton_ends_with_its_lease_and_not_before() {
     let host = Host::new();
-    extend(&host);
-    host.start("one", singleton("trap 'echo told; exit 0' TERM; echo up; while :; do sleep 0.01; done"))
-        .await
-        .expect("runs");
-    host.start("other", sh("sleep 1000")).await.expect("runs");
-    let mut over = extend(&host);
-    // For several leases.
-    for _ in 0..12 {
-        tokio::time::sleep(LEASE / 4).await;
-        if Instant::now() < over {
-            over = extend(&host);
-        }
-    }
-    assert!(matches!(host.phase("one"), Some(Phase::Running(_))), "{:?}", host.phase("one"));
+    let script = "trap 'echo told; exit 0' TERM; echo up; while :; do sleep 0.01; done";
+    let (phase, over) = with_lease(&host.containers, async {
+        host.start("one", singleton(script)).await.expect("runs");
+        host.start("other", sh("sleep 1000")).await.expect("runs");
+        tokio::time::sleep(2 * LEASE).await;
+        host.phase("one")
+    })
+    .await;
+    assert!(matches!(phase, Some(Phase::Running(_))), "{phase:?}");
     assert_eq!(host.ended("one").await.how, Exit::LeaseLost);
     assert!(Instant::now() >= over, "it ended too early");
     assert!(Instant::now() < over + LATE, "it ended too late");
@@ -85,12 +103,15 @@ async fn a_singleton_that_ignores_its_stop_signal_is_killed_after_its_grace() {
     let grace = Duration::from_millis(500);
     let script = "trap 'echo ignored' USR1; echo up; while :; do sleep 0.01; done";
     let stop_signal = Some("USR1".to_owned());
-    let over = extend(&host);
     let spec = TaskSpec { stop_grace_period: grace, stop_signal, init: true, ..singleton(script) };
-    host.start("one", spec).await.expect("runs");
+    let (_, over) = with_lease(&host.containers, async {
+        host.start("one", spec).await.expect("runs");
+        host.said("one", "up").await
+    })
+    .await;
     host.said("one", "ignored").await;
     // Too late: what has begun to end ends.
-    extend(&host);
+    extend(&host.containers);
     assert_eq!(host.ended("one").await.how, Exit::LeaseLost);
     assert!(Instant::now() >= over + grace && Instant::now() < over + grace + LATE);
 }
@@ -105,15 +126,13 @@ async fn life_of_an_agent_with_a_singleton() {
     let (containers, image) = (Arc::new(containers.expect("opens")), harness::image());
     let layers = [dir.join("layer")];
     let root = RootImage { config: &image, layers: &layers };
-    let lease = || containers.extend_lease(BootTime::now().plus(LEASE)).expect("written");
-    lease();
     let assignment = harness::assignment("one", TaskSpec { init: true, ..singleton("sleep 1000") });
-    containers.start(&assignment, root, Network::None).await.expect("starts");
-    println!("runs");
-    loop {
-        lease();
-        tokio::time::sleep(LEASE / 4).await;
-    }
+    with_lease(&containers, async {
+        containers.start(&assignment, root, Network::None).await.expect("starts");
+        println!("runs");
+        std::future::pending::<()>().await;
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -129,7 +148,7 @@ async fn a_singleton_ends_also_when_its_agent_is_stopped_or_dead() {
             .expect("started");
         let mut lines = BufReader::new(agent.stdout.take().expect("piped")).lines();
         let runs = lines.any(|line| line.is_ok_and(|line| line.ends_with("runs")));
-        tokio::time::sleep(2 * LEASE).await;
+        tokio::time::sleep(LEASE * 3 / 2).await;
         let before = host.phase("one");
         kill(Pid::from_raw(agent.id() as i32), signal).expect("signalled");
         let struck = Instant::now();
@@ -149,10 +168,9 @@ async fn a_singleton_ends_also_when_its_agent_is_stopped_or_dead() {
 async fn a_shim_that_comes_late_kills_at_once() {
     let host = Host::new();
     let grace = Duration::from_millis(300);
-    let over = extend(&host);
     let spec =
         TaskSpec { stop_grace_period: grace, ..singleton("trap 'echo told' TERM; while :; do sleep 0.01; done") };
-    let started = host.start("one", spec).await.expect("runs");
+    let (started, over) = with_lease(&host.containers, async { host.start("one", spec).await.expect("runs") }).await;
     let status = std::fs::read_to_string(format!("/proc/{}/status", started.pid)).expect("status");
     let shim = status.lines().find_map(|line| line.strip_prefix("PPid:\t")).expect("parent").parse().expect("pid");
     kill(Pid::from_raw(shim), Signal::SIGSTOP).expect("stopped");
