@@ -20,7 +20,7 @@ use super::{
 use crate::{capacity, telemetry::Chain};
 
 /// Between two looks.
-const PERIOD: Duration = Duration::from_secs(2);
+const PERIOD: Duration = Duration::from_secs(1);
 /// The same, while somebody undoes again and again what is put back.
 const LONGEST_PERIOD: Duration = Duration::from_secs(64);
 /// Between two searches for obstacles at least; one costs milliseconds.
