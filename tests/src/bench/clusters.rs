@@ -6,7 +6,7 @@ use super::{
     failover::{self, Rounds},
     overlay, plans,
     report::{Aim, Better, Row},
-    spread, swarm,
+    rolling, spread, swarm,
     swarms::Swarms,
     wire::Load,
     writes,
@@ -125,13 +125,17 @@ pub fn agents() -> Result<Vec<Row>, String> {
 
 /// The network between hosts, without encryption where this kernel has no WireGuard. All take turns.
 pub fn overlay(effort: Effort) -> Result<Vec<Row>, String> {
-    const TURNS: usize = 9;
+    const TURNS: usize = 15;
     let trial = Trial::up(2, 1);
-    let peer = (effort.with_peers && swarm::is_installed()).then(|| Trial::hosts(2, 1));
-    let swarms = peer.as_ref().map(Swarms::start).transpose()?;
-    let [inside, through] = overlay::roster(&trial)?;
-    let mut ways = vec![overlay::plain()?, inside, through];
-    ways.extend(swarms.as_ref().map(overlay::swarm).transpose()?);
+    let kinds = [true, false].into_iter().filter(|_| effort.with_peers && swarm::is_installed());
+    let peers: Vec<_> = kinds.map(|iptables| (Trial::hosts(2, 1), iptables)).collect();
+    let swarms = peers.iter().map(|(peer, iptables)| Swarms::with_iptables(peer, *iptables));
+    let swarms = swarms.collect::<Result<Vec<_>, _>>()?;
+    let [inside, by_service, through] = overlay::roster(&trial)?;
+    let mut ways = vec![overlay::plain()?, inside, by_service, through];
+    for swarm in &swarms {
+        ways.push(overlay::swarm(swarm)?);
+    }
     let (mut data, mut requests) = (vec![Vec::new(); ways.len()], vec![Vec::new(); ways.len()]);
     for _ in 0..TURNS.min(effort.kills) {
         for (number, way) in ways.iter().enumerate() {
@@ -141,9 +145,9 @@ pub fn overlay(effort: Effort) -> Result<Vec<Row>, String> {
         }
     }
     drop((ways, swarms));
-    [Some(trial), peer].into_iter().flatten().for_each(Trial::down);
+    peers.into_iter().map(|(peer, _)| peer).chain([trial]).for_each(Trial::down);
     let mut rows = Vec::new();
-    for (peer, number, aim) in [("veth", 0, None), ("swarm", 3, Some(1.2))] {
+    for (peer, number, aim) in [("veth", 0, None), ("swarm", 4, Some(1.2)), ("swarm, no iptables", 5, None)] {
         let (Some(their_data), Some(their_requests)) = (data.get(number), requests.get(number)) else { continue };
         let mut row = |metric, ours: &[f64], unit, theirs: &[f64]| {
             let row =
@@ -152,12 +156,25 @@ pub fn overlay(effort: Effort) -> Result<Vec<Row>, String> {
         };
         row("between containers of two hosts", &data[1], "Gb", their_data);
         row("the same, requests a second", &requests[1], "/s", their_requests);
-        if aim.is_none() {
-            row("by a port of a host without replicas", &data[2], "Gb", their_data);
+        if number == 0 {
+            row("by the service's address", &data[2], "Gb", their_data);
             row("the same, requests a second", &requests[2], "/s", their_requests);
+            row("by a port of a host without replicas", &data[3], "Gb", their_data);
+            row("the same, requests a second", &requests[3], "/s", their_requests);
         }
     }
     Ok(rows)
+}
+
+/// Whether anybody is turned away while all replicas are replaced.
+pub fn rolling(effort: Effort) -> Result<Vec<Row>, String> {
+    let count = in_lab_of(3, 1, Trial::up, |trial| rolling::measure(trial, REPLICAS, effort.cuts))?;
+    let row = |metric, value, unit, aim| Row::new("rolling", metric, (value, unit), None, aim);
+    Ok(vec![
+        row("requests while 20 replicas are updated", count.sent as f64, "", Aim::Stated),
+        row("the same, through each of 3 hosts", count.rate, "/s", Aim::Stated),
+        row("of these, failed", count.failed as f64, "", Aim::AtMost(0.0)),
+    ])
 }
 
 /// A large image on five hosts, beside one. Each gets it by a link of its own.

@@ -13,6 +13,7 @@ pub mod images;
 pub mod overlay;
 pub mod plans;
 pub mod report;
+pub mod rolling;
 pub mod roster;
 pub mod runtimes;
 pub mod spread;

@@ -123,31 +123,28 @@ pub fn plain() -> Result<Way, String> {
     Ok(Way { from: one, to: other, address: ([10, 0, 0, 2], PORT).into() })
 }
 
-/// Between containers on two hosts, and from outside through the host that has no replica.
-pub fn roster(trial: &Trial) -> Result<[Way; 2], String> {
+/// Between containers on two hosts, by the container's address and by the service's, and from outside through the host that has no replica.
+pub fn roster(trial: &Trial) -> Result<[Way; 3], String> {
     trial.apply(
         "name: bench\nservices:\n  client: &s {image: roster-hello, command: [sleep, inf], stop_grace_period: 0s, \
          deploy: {placement: {constraints: [node.role == manager]}}}\n  server:\n    <<: *s\n    ports: ['9000:9000']\n    \
          deploy: {placement: {constraints: [node.role == worker]}}\n",
     );
     let mut containers = containers(trial)?;
-    let address = |name: &str| {
-        let tasks = trial.tasks();
-        let task = tasks.iter().find(|task| task["name"] == name)?;
-        task["address"].as_str()?.parse::<Ipv4Addr>().ok()
-    };
-    let server = address("server.1").ok_or("the server has no address")?;
     let mut container = |name: &str| containers.remove(name).ok_or_else(|| format!("{name} does not run"));
     let (client, to) = (container("client.1")?, container("server.1")?);
+    crate::wait::until("every host to know all containers", || trial.all_reach_all());
+    let by_name = |name: &str| {
+        let found = Asker::within(&client).and_then(|asker| asker.ask(name)).map_err(|error| error.to_string())?;
+        let address = *found.first().ok_or(format!("{name} has no address"))?;
+        Ok::<_, String>(Way { from: client.clone(), to: to.clone(), address: (address, PORT).into() })
+    };
     let outside = trial.lab.operator().map_err(|error| error.to_string())?;
     let through = trial.lab.hosts[0].address;
-    Ok([
-        Way { from: client, to: to.clone(), address: (server, PORT).into() },
-        Way { from: outside, to, address: (through, PORT).into() },
-    ])
+    Ok([by_name("server.1")?, by_name("server")?, Way { from: outside, to, address: (through, PORT).into() }])
 }
 
-/// Between containers on two hosts. Its ports for all hosts need IPVS, which not every kernel has.
+/// Between containers on two hosts. Its services' addresses and its ports for all hosts need IPVS, which not every kernel has.
 pub fn swarm(swarms: &Swarms<'_>) -> Result<Way, String> {
     let [(client, _), (server, address)] = swarms.on_overlay()?[..] else { return Err("not two hosts".to_owned()) };
     let of = |pid| Netns::of(pid).map_err(|error| format!("a container's network: {error}"));

@@ -23,12 +23,19 @@ pub struct Swarms<'a> {
     trial: &'a Trial,
     daemons: Vec<Option<Child>>,
     image: String,
+    iptables: bool,
 }
 
 impl<'a> Swarms<'a> {
     /// The hosts that have a controller in the lab are managers.
     pub fn start(trial: &'a Trial) -> Result<Self, String> {
-        let mut swarms = Self { trial, daemons: trial.lab.hosts.iter().map(|_| None).collect(), image: String::new() };
+        Self::with_iptables(trial, false)
+    }
+
+    /// With them is Docker's default. Without, it publishes no port and its containers do not reach the outside.
+    pub fn with_iptables(trial: &'a Trial, iptables: bool) -> Result<Self, String> {
+        let mut swarms =
+            Self { trial, daemons: trial.lab.hosts.iter().map(|_| None).collect(), image: String::new(), iptables };
         let archive = trial.lab.place.data.join("hello.tar").display().to_string();
         run(Command::new(repository().join("deploy/hello/build")).arg(&archive))?;
         for number in 0..swarms.daemons.len() {
@@ -55,7 +62,8 @@ impl<'a> Swarms<'a> {
         let log = File::options().create(true).append(true).open(path("log")).map_err(|error| error.to_string())?;
         let mut command = host.command("dockerd").map_err(|error| error.to_string())?;
         command
-            .args(["--bridge=none", "--iptables=false", "--storage-driver=overlay2"])
+            .args(["--bridge=none", "--storage-driver=overlay2"])
+            .arg(format!("--iptables={}", self.iptables))
             .arg(format!("--data-root={}", path("data")))
             .arg(format!("--exec-root={}", host.run.join("docker").display()))
             .arg(format!("--pidfile={}", host.run.join("docker.pid").display()))

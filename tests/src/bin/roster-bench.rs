@@ -17,7 +17,7 @@ use roster_tests::{
     drive::Drive,
 };
 
-const BENCHES: [&str; 20] = [
+const BENCHES: [&str; 21] = [
     "apply",
     "network",
     "scale",
@@ -33,6 +33,7 @@ const BENCHES: [&str; 20] = [
     "writes",
     "agents",
     "overlay",
+    "rolling",
     "spread",
     "names",
     "routes",
@@ -104,6 +105,7 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
             "agents" => clusters::agents()?,
             "load" => generators::measure(!arguments.no_peers, arguments.rounds.map(usize::from))?,
             "overlay" => clusters::overlay(effort)?,
+            "rolling" => clusters::rolling(effort)?,
             "spread" => clusters::spread(effort)?,
             "names" => clusters::names(effort)?,
             "routes" => clusters::routes()?,
@@ -119,8 +121,8 @@ fn dockerd(arguments: &Arguments) -> Result<Option<Dockerd>, String> {
 }
 
 /// How often it must be as fast as each peer.
-const TIMES: [(&str, f64); 2] = [("runc", 6.0), ("crun", 2.0)];
-const RATE_TIMES: [(&str, f64); 2] = [("runc", 5.0), ("crun", 2.0)];
+const TIMES: [(&str, f64); 2] = [("runc", 6.0), ("crun", 3.5)];
+const RATE_TIMES: [(&str, f64); 2] = [("runc", 5.0), ("crun", 3.0)];
 
 fn container(with_peers: bool) -> Result<Vec<Row>, String> {
     let measured = runtimes::measure(with_peers)?;
@@ -148,7 +150,7 @@ fn container(with_peers: bool) -> Result<Vec<Row>, String> {
             aim(RATE_TIMES, peer.name),
         ));
     }
-    rows.extend(starts("bare", &measured.floor, 0.5));
+    rows.extend(starts("bare", &measured.floor, 1.0 / 1.4));
     let peak = (ours.peak_memory, "MB");
     let row = |peer| Row::new("container", "peak memory of the runtime", peak, peer, Aim::AtMost(3.0));
     match &measured.peers[..] {

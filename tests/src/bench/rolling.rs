@@ -1,0 +1,83 @@
+//! Requests through every host while a service is updated.
+
+use std::{
+    io::{self, Read, Write},
+    net::{Ipv4Addr, TcpStream},
+    sync::atomic::{AtomicUsize, Ordering},
+    thread,
+    time::{Duration, Instant},
+};
+
+use crate::{drive::Drive, lab::trial::Trial, wait};
+
+/// For each host, 200 requests a second together. One that is late catches up.
+const CLIENTS: u32 = 10;
+const PACE: Duration = Duration::from_millis(50);
+/// Less than TCP waits before it repeats a first packet that was lost.
+const TO_CONNECT: Duration = Duration::from_millis(900);
+const TO_ANSWER: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub struct Count {
+    pub sent: usize,
+    pub failed: usize,
+    /// A second, through each host.
+    pub rate: f64,
+}
+
+pub fn measure(trial: &Trial, replicas: usize, updates: usize) -> Result<Count, String> {
+    trial.apply(&spec(replicas, 0));
+    wait::until("every host to know all containers", || trial.all_reach_all());
+    let outside = trial.lab.operator().map_err(|error| error.to_string())?;
+    let (sent, failed, began) = (AtomicUsize::new(0), AtomicUsize::new(0), Instant::now());
+    thread::scope(|scope| {
+        let updating = scope.spawn(|| (1..=updates).for_each(|version| drop(trial.apply(&spec(replicas, version)))));
+        let client = |host, mut due: Instant| {
+            while !updating.is_finished() {
+                thread::sleep(due.saturating_duration_since(Instant::now()));
+                due += PACE;
+                sent.fetch_add(1, Ordering::Relaxed);
+                if let Err(error) = request(host) {
+                    eprintln!("bench: a request through {host} failed: {error}");
+                    failed.fetch_add(1, Ordering::Relaxed);
+                }
+            }
+        };
+        let (outside, client) = (&outside, &client);
+        thread::scope(|scope| {
+            for host in &trial.lab.hosts {
+                for number in 0..CLIENTS {
+                    scope.spawn(move || outside.within(|| client(host.address, began + PACE * number / CLIENTS)));
+                }
+            }
+        });
+    });
+    let sent = sent.into_inner();
+    let rate = sent as f64 / began.elapsed().as_secs_f64() / trial.lab.hosts.len() as f64;
+    Ok(Count { sent, failed: failed.into_inner(), rate })
+}
+
+/// As web servers do, it finishes its answers before it ends.
+fn spec(replicas: usize, version: usize) -> String {
+    format!(
+        "name: bench
+services:
+  web:
+    image: roster-hello
+    command: [sh, -c, \"serve & trap 'while netstat -tn | grep -q ESTABLISHED; do sleep 0.1; done; exit' TERM; wait\"]
+    ports: ['8080:8080']
+    environment: {{VERSION: '{version}'}}
+    healthcheck: {{test: [CMD, wget, -q, -O, /dev/null, 'http://127.0.0.1:8080/'], interval: 1s}}
+    deploy: {{replicas: {replicas}, update_config: {{parallelism: 2, monitor: 0s}}}}
+"
+    )
+}
+
+fn request(host: Ipv4Addr) -> io::Result<()> {
+    let mut stream = TcpStream::connect_timeout(&(host, 8080).into(), TO_CONNECT)?;
+    stream.set_read_timeout(Some(TO_ANSWER))?;
+    stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer)?;
+    if answer.contains("\r\n\r\nweb.") { Ok(()) } else { Err(io::Error::other(format!("answered {answer:?}"))) }
+}
