@@ -23,6 +23,7 @@ const BRIDGE: &str = "lab0";
 const BACK: &str = "back0";
 const BACK_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 78, 0, 254);
 const TABLE: &str = "roster_lab";
+const CALLS_IPTABLES: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
 /// Of every host, on its own side.
 pub const LINK: &str = "eth0";
 
@@ -85,6 +86,11 @@ impl Switch {
         switch.ip(&["address", "add", &format!("{OPERATOR}/24"), "dev", BRIDGE])?;
         switch.ip(&["link", "set", BRIDGE, "up"])?;
         switch.nft(RULES)?;
+        // A switch knows nothing of IP. Where br_netfilter is loaded, that costs a twentieth of what hosts can exchange.
+        match switch.netns.within(|| std::fs::write(CALLS_IPTABLES, "0")) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            written => written.map_err(Error::io("turn off", Path::new(CALLS_IPTABLES)))?,
+        }
         Ok(switch)
     }
 
