@@ -147,7 +147,10 @@ impl ImageStore {
         let mut talk = Talk::new(shaken.stream);
         let sent = self.send(&mut talk, &caller).await;
         if let Err(trouble) = &sent {
-            let reason = Chain(trouble).to_string();
+            let reason = match trouble {
+                Trouble::Refused(reason) => reason.clone(),
+                other => Chain(other).to_string(),
+            };
             // It may have gone, or be what is the trouble.
             _ = talk.say(&answer(Answer::Refused(reason))).await;
         }
