@@ -51,7 +51,8 @@ pub struct Replica {
     pub service: ServiceId,
     /// `web.2`
     pub name: Arc<str>,
-    pub addresses: BTreeMap<NetworkName, Ipv4Addr>,
+    /// No map, which has room for eleven: there may be thousands of replicas, most with one address.
+    pub addresses: Box<[(NetworkName, Ipv4Addr)]>,
     /// False: its healthcheck has not succeeded yet.
     pub ready: bool,
 }
@@ -147,7 +148,7 @@ impl Directory {
 impl Zone {
     /// Several services of a stack may share a name, which then stands for all of them.
     fn add(&mut self, name: Arc<str>, service: &ServiceId, addresses: Vec<Ipv4Addr>, stable: bool) {
-        let entries = self.names.entry(name).or_default();
+        let entries = self.names.entry(name).or_insert_with(|| Vec::with_capacity(1));
         match entries.iter_mut().find(|entry| entry.stack == service.stack) {
             Some(entry) => {
                 entry.addresses.extend(addresses);

@@ -124,7 +124,7 @@ fn beyond(
                 .is_some_and(|view: &Arc<NetworkView>| view.services.contains_key(&replica.service))
         };
         let named = here.filter(|(network, _)| knows(*network) && replica.standing != Standing::Hidden);
-        let addresses: BTreeMap<_, _> = named.map(|(network, address)| (network.clone(), *address)).collect();
+        let addresses: Box<[_]> = named.map(|(network, address)| (network.clone(), *address)).collect();
         if !addresses.is_empty() {
             let (service, name) = (replica.service.clone(), replica.name.clone());
             let ready = replica.standing == Standing::Ready;
@@ -182,7 +182,7 @@ fn replica(set: &AssignmentSet, assignment: &Assignment, local: &Local) -> Optio
     }
     let knows = |network| set.networks.get(network).is_some_and(|view| view.services.contains_key(&assignment.service));
     let named = assignment.addresses.iter().filter(|(network, _)| knows(*network));
-    let addresses: BTreeMap<_, _> = named.map(|(network, address)| (network.clone(), *address)).collect();
+    let addresses: Box<[_]> = named.map(|(network, address)| (network.clone(), *address)).collect();
     (!addresses.is_empty()).then(|| Replica {
         service: assignment.service.clone(),
         name: assignment.name().into(),

@@ -77,7 +77,9 @@ fn names_lead_to_what_runs_and_away_before_it_stops() {
         panic!("nothing is published")
     };
     let found =
-        exposure.directory.replicas.iter().map(|replica| (replica.addresses[&network].octets()[3], replica.ready));
+        exposure.directory.replicas.iter().map(|replica| {
+            (replica.addresses.iter().find(|(on, _)| *on == network).unwrap().1.octets()[3], replica.ready)
+        });
     assert_eq!(found.collect::<Vec<_>>(), [(2, true), (3, false)]);
     assert_eq!(behind, [id("healthy"), id("starting")].into());
     // Whoever is led to waits with its end until it is no longer.
