@@ -1,14 +1,11 @@
 //! The relay's UDP. Each flow gets a socket of its own toward the replica, by which answers find their way back.
 
 use std::{
-    collections::{HashMap, hash_map::Entry},
+    collections::HashMap,
     io::{self, IoSlice, IoSliceMut},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6},
     os::fd::AsRawFd,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -21,7 +18,12 @@ use nix::{
     },
 };
 use roster_proto::spec::Protocol;
-use tokio::{io::Interest, net::UdpSocket, task::JoinSet, time::timeout};
+use tokio::{
+    io::Interest,
+    net::UdpSocket,
+    time::{Instant, interval},
+};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{MOST_AT_ONCE, stand_in};
 use crate::network::{flows, netfilter::Netfilter};
@@ -35,8 +37,7 @@ pub(super) struct Datagrams {
     socket: Arc<UdpSocket>,
     port: u16,
     netfilter: Netfilter,
-    upstreams: HashMap<Flow, Arc<Upstream>>,
-    answering: JoinSet<Flow>,
+    upstreams: HashMap<Flow, (Arc<Upstream>, AbortOnDropHandle<()>)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -50,7 +51,7 @@ struct Flow {
 #[derive(Debug)]
 struct Upstream {
     socket: UdpSocket,
-    was_used: AtomicBool,
+    used: Mutex<Instant>,
 }
 
 impl Datagrams {
@@ -59,18 +60,19 @@ impl Datagrams {
         socket.set_nonblocking(true)?;
         setsockopt(&socket, Ipv6RecvPacketInfo, &true)?;
         let socket = Arc::new(UdpSocket::from_std(socket)?);
-        Ok(Self { socket, port, netfilter: Netfilter::open()?, upstreams: HashMap::new(), answering: JoinSet::new() })
+        Ok(Self { socket, port, netfilter: Netfilter::open()?, upstreams: HashMap::new() })
     }
 
     pub(super) async fn serve(mut self) {
         let mut buffer = vec![0; LARGEST];
+        let mut sweep = interval(IDLE);
         loop {
             tokio::select! {
                 received = receive(&self.socket, &mut buffer) => {
                     // What cannot be passed on is lost, as it may be on any network.
                     let _ = received.and_then(|(length, client, local)| self.pass_on(&buffer[..length], client, local));
                 }
-                Some(Ok(ended)) = self.answering.join_next() => drop(self.upstreams.remove(&ended)),
+                _ = sweep.tick() => self.upstreams.retain(|_, (upstream, _)| upstream.used().elapsed() < IDLE),
             }
         }
     }
@@ -84,20 +86,29 @@ impl Datagrams {
             // Whoever asks for this port itself meant nothing.
             _ => return Ok(()),
         };
-        let is_full = self.upstreams.len() >= MOST_AT_ONCE;
-        let upstream = match self.upstreams.entry(flow) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(_) if is_full => return Err(io::ErrorKind::QuotaExceeded.into()),
-            Entry::Vacant(place) => {
-                let upstream = Arc::new(Upstream::to(flow.stand_in)?);
-                self.answering.spawn(upstream.clone().answer(flow, self.socket.clone()));
-                place.insert(upstream)
+        if self.upstreams.get(&flow).is_none_or(|(_, answering)| answering.is_finished()) {
+            if self.upstreams.len() >= MOST_AT_ONCE {
+                self.make_room();
             }
-        };
-        upstream.was_used.store(true, Ordering::Relaxed);
+            // Descriptors or ports may run out before that.
+            let opened = Upstream::to(flow.stand_in).inspect_err(|_| self.make_room());
+            let upstream = Arc::new(opened?);
+            let answering = tokio::spawn(upstream.clone().answer(flow, self.socket.clone()));
+            self.upstreams.insert(flow, (upstream, AbortOnDropHandle::new(answering)));
+        }
+        let (upstream, _) = &self.upstreams[&flow];
+        *upstream.used() = Instant::now();
         // Not by tokio, which does not know yet that a new socket has room.
         send(upstream.socket.as_raw_fd(), datagram, MsgFlags::empty())?;
         Ok(())
+    }
+
+    /// Ends the quarter that was used longest ago. Clients that ask once, as those of DNS do, must not keep others out.
+    fn make_room(&mut self) {
+        let mut used: Vec<Instant> = self.upstreams.values().map(|(upstream, _)| *upstream.used()).collect();
+        used.sort_unstable();
+        let Some(last) = used.get(used.len() / 4) else { return };
+        self.upstreams.retain(|_, (upstream, _)| *upstream.used() > *last);
     }
 }
 
@@ -106,11 +117,15 @@ impl Upstream {
         let socket = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
         socket.connect(address)?;
         socket.set_nonblocking(true)?;
-        Ok(Self { socket: UdpSocket::from_std(socket)?, was_used: AtomicBool::new(false) })
+        Ok(Self { socket: UdpSocket::from_std(socket)?, used: Mutex::new(Instant::now()) })
     }
 
-    /// Carries answers back until the flow is idle or refused. The client's next datagram then begins another.
-    async fn answer(self: Arc<Self>, flow: Flow, relay: Arc<UdpSocket>) -> Flow {
+    fn used(&self) -> MutexGuard<'_, Instant> {
+        self.used.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Carries answers back until the flow is refused. The client's next datagram then begins another.
+    async fn answer(self: Arc<Self>, flow: Flow, relay: Arc<UdpSocket>) {
         let carry = || {
             let mut buffer = [0; LARGEST];
             let length = recv(self.socket.as_raw_fd(), &mut buffer, MsgFlags::empty())?;
@@ -120,12 +135,8 @@ impl Upstream {
             let _ = sendmsg(relay.as_raw_fd(), &data, &from, MsgFlags::empty(), Some(&SockaddrIn6::from(flow.client)));
             Ok(())
         };
-        loop {
-            match timeout(IDLE, self.socket.async_io(Interest::READABLE | Interest::ERROR, carry)).await {
-                Ok(Ok(())) => {}
-                Err(_) if self.was_used.swap(false, Ordering::Relaxed) => {}
-                Ok(Err(_)) | Err(_) => return flow,
-            }
+        while self.socket.async_io(Interest::READABLE | Interest::ERROR, carry).await.is_ok() {
+            *self.used() = Instant::now();
         }
     }
 }

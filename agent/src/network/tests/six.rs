@@ -227,6 +227,13 @@ fn udp_by_ipv6_reaches_containers_without_it_and_follows_them() {
         }
         network.publish(&[to(5000, 12)]).await.unwrap();
         assert_eq!(answer(&far, OWN, 5000).unwrap(), "two");
+        // More clients than there are places, each with one question.
+        within(&neighbour, || {
+            for port in 10_000..20_500 {
+                let socket = UdpSocket::bind(("::", port)).unwrap();
+                assert_eq!(ask_udp(&socket, OWN, 5000).or_else(|_| ask_udp(&socket, OWN, 5000)).unwrap(), "two");
+            }
+        });
         // A program of the host that takes the port over is not reached in the containers' place.
         let host = UdpSocket::bind("0.0.0.0:5001").unwrap();
         host.set_nonblocking(true).unwrap();
