@@ -66,6 +66,9 @@ impl Network {
             }
             if probed.elapsed() >= PROBE_PERIOD {
                 probed = Instant::now();
+                if let Err(error) = self.tend_fast_path().await {
+                    tell(&error);
+                }
                 match self.probe().await {
                     Ok(found) if found != silent => (silent, searched) = (found, None),
                     Ok(_) => {}

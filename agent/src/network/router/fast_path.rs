@@ -13,13 +13,14 @@
 mod assembler;
 mod programs;
 
-use std::{fs, io, os::fd::AsFd, path::Path};
+use std::{fs, io, os::fd::AsFd};
 
 use nix::sys::utsname::uname;
 use roster_runtime::sys::{self, MapKind, ProgramKind};
 
 use self::programs::{Maps, Redirect};
 use crate::network::{
+    Network, NetworkError,
     netlink::{Direction, LOOPBACK_INDEX},
     netns::{self, Netns},
 };
@@ -32,14 +33,9 @@ pub(super) const BUSY: u32 = 16;
 /// Two for each connection that is busy at the same moment. Those used longest ago give way.
 const ENTRIES: u32 = 8192;
 
-/// Connection tracking sees few packets of such a connection. It would take a reset for a forged one; and data whose
-/// acknowledgement it missed for a sign of a dead peer, forgetting an idle connection after five minutes.
-const TRACKING: [(&str, &str); 3] = [
-    ("nf_conntrack_tcp_ignore_invalid_rst", "1"),
-    ("nf_conntrack_tcp_timeout_unacknowledged", TWO_DAYS),
-    ("nf_conntrack_tcp_timeout_max_retrans", TWO_DAYS),
-];
-const TWO_DAYS: &str = "172800";
+/// Seconds for which a connection is tracked that seems to wait for an acknowledgement: ours, and the kernel's.
+const TWO_DAYS: u32 = 2 * 24 * 60 * 60;
+const FIVE_MINUTES: u32 = 300;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FastPathError {
@@ -68,13 +64,38 @@ pub(super) async fn install(router: &Netns) -> Result<(), FastPathError> {
     for link in router.netlink.links().await?.iter().filter(|link| link.mac.is_some() && link.index != LOOPBACK_INDEX) {
         router.netlink.share_filters(link.index).await?;
     }
-    let set = |(name, value)| fs::write(Path::new("/proc/sys/net/netfilter").join(name), value);
-    let adjusted = netns::within(&router.file, || TRACKING.into_iter().try_for_each(set));
-    adjusted.flatten().map_err(FastPathError::Tracking)?;
+    adjust_tracking(router).map_err(FastPathError::Tracking)?;
     for (direction, program) in loaded {
         router.netlink.set_filter(direction, program.as_fd()).await?;
     }
     Ok(())
+}
+
+/// Connection tracking sees few packets of such a connection. It would take a reset for a forged one; and data whose
+/// acknowledgement it missed for the sign of a dead peer, forgetting an idle connection after five minutes.
+///
+/// To be repeated now and then: peers that are really dead stay as long, and must not fill the table.
+fn adjust_tracking(router: &Netns) -> io::Result<()> {
+    let path = |name: &str| format!("/proc/sys/net/netfilter/nf_conntrack_{name}");
+    let read = |name| fs::read_to_string(path(name))?.trim().parse::<u64>().map_err(io::Error::other);
+    netns::within(&router.file, || {
+        let seconds = if read("count")? > read("max")? / 2 { FIVE_MINUTES } else { TWO_DAYS };
+        let settings = [
+            ("tcp_ignore_invalid_rst", 1),
+            ("tcp_timeout_unacknowledged", seconds),
+            ("tcp_timeout_max_retrans", seconds),
+        ];
+        settings.into_iter().try_for_each(|(name, value)| fs::write(path(name), value.to_string()))
+    })?
+}
+
+impl Network {
+    pub(in crate::network) async fn tend_fast_path(&self) -> Result<(), NetworkError> {
+        let routing = self.routing.lock().await;
+        let Some(router) = routing.router.as_ref().filter(|router| router.has_fast_path) else { return Ok(()) };
+        adjust_tracking(&router.netns)
+            .map_err(NetworkError::file("adjust connection tracking in", self.router_directory()))
+    }
 }
 
 /// Before Linux 6.7, what is handed straight to a container is missing from its statistics.
