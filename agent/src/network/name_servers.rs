@@ -12,7 +12,7 @@ use std::{
 
 use roster_proto::spec::{Names, Protocol};
 
-use super::listening::is_served;
+use super::{listening::is_served, names};
 
 const RESOLV_CONF: &str = "etc/resolv.conf";
 
@@ -82,8 +82,9 @@ impl ResolvConf {
             true => of_host("options").flat_map(|line| line.split_whitespace().skip(1)).collect(),
             false => names.dns_options.iter().map(String::as_str).collect(),
         };
-        // A name without a dot is most likely a service's, and not one of the host's domain.
-        if ours.is_some() && !options.iter().any(|option| option.starts_with("ndots:")) {
+        // A name without a dot is most likely a service's, and not one of the host's domain. Not on the host's network,
+        // whose short names musl would no longer find.
+        if ours == Some(names::ADDRESS) && !options.iter().any(|option| option.starts_with("ndots:")) {
             options.push("ndots:0");
         }
         lines.extend((!options.is_empty()).then(|| format!("options {}", options.join(" "))));
@@ -155,7 +156,7 @@ mod tests {
     #[test]
     fn a_spec_overrides_the_host_and_networks_have_their_own_server() {
         let host = ResolvConf::parse("nameserver 192.0.2.9\nsearch lan\noptions edns0 trust-ad\n");
-        let text = |names: &Names| host.text(names, Some(crate::network::names::ADDRESS));
+        let text = |names: &Names| host.text(names, Some(names::ADDRESS));
         assert_eq!(text(&Names::default()), "nameserver 127.0.0.11\nsearch lan\noptions edns0 trust-ad ndots:0\n");
         let mut names = Names {
             dns: vec!["192.0.2.1".parse().unwrap()],

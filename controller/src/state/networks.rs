@@ -310,7 +310,8 @@ impl ClusterState {
     }
 
     pub fn network_info(&self, network: &Network) -> NetworkInfo {
-        let users = self.services_on(&network.name);
+        let is_member = |service: &&Arc<Service>| self.specs_in_force(service).any(|spec| !spec.networks.is_empty());
+        let users = self.services_on(&network.name).filter(is_member);
         NetworkInfo {
             name: network.name.clone(),
             spec: network.spec.clone(),
