@@ -124,6 +124,9 @@ impl Network {
             let hosts = inside.tunnelled(link.index).await.map_err(failed())?;
             let ways = inside.ways_by(link.index).await.map_err(failed())?;
             let six = six::is_there() && link.mtu.is_some_and(|mtu| mtu >= six::SMALLEST_MTU);
+            if six {
+                let _is_new = inside.add_address(link.index, six::next_hop(own), 64).await.map_err(failed())?;
+            }
             return Ok(Tunnel { own, port, wireguard, keys, index: link.index, six, hosts, ways });
         }
         // Made by the host's socket, by whose ways its packets travel; the device itself is the router's. What is encrypted
@@ -180,10 +183,13 @@ impl Tunnel {
         self.index
     }
 
-    /// Whether the device is as it was left.
+    /// Whether the devices are as they were left. One that was down for a moment has lost its neighbours and routes.
     pub(super) async fn is_whole(&self, inside: &Netlink) -> bool {
         let link = inside.link(DEVICE).await.ok().flatten();
         link.is_some_and(|link| link.index == self.index && is_of(&link, self.own, self.port))
+            && (self.wireguard.is_none()
+                || inside.link(wireguard::DEVICE).await.ok().flatten().is_some_and(|link| link.is_up))
+            && (self.hosts.is_empty() || inside.tunnelled(self.index).await.is_ok_and(|hosts| !hosts.is_empty()))
     }
 
     fn is_for(&self, own: Ipv4Addr, port: u16, encrypted: bool) -> bool {

@@ -182,8 +182,14 @@ add rule ip closed input udp dport 7640 drop";
         second.publish(&[tcp(8080, &[(WEB.into(), 80)])]).await.unwrap();
 
         run("nft add table ip other");
-        for damage in ["ip link delete rst0", "ip link set rst0 address 02:00:00:00:00:09", "ip link set rst0 down"] {
-            netns::within(&fs::File::open(&router).unwrap(), || run(damage)).unwrap();
+        for damage in [
+            "ip link delete rst0",
+            "ip link set rst0 address 02:00:00:00:00:09",
+            "ip link set rst0 down",
+            "ip link set rst0 down; ip link set rst0 up",
+        ] {
+            netns::within(&fs::File::open(&router).unwrap(), || damage.split("; ").for_each(|step| drop(run(step))))
+                .unwrap();
             assert_eq!(second.mend_router().await.unwrap(), ["the way to other hosts was gone"], "{damage}");
             assert_eq!(asks(&client, WEB, 80), seen(CLIENT), "{damage}");
             assert_eq!(second.mend_router().await.unwrap(), [""; 0], "{damage}");
@@ -311,6 +317,12 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
         second.arrange(&stage.0).await.unwrap();
         answers();
         assert!(!was_seen(), "it passes the wire as it is");
+
+        for damage in ["ip link delete rstw", "ip link set rstw down"] {
+            within(&dir.join("run/router/netns"), || run(damage));
+            assert_eq!(second.mend_router().await.unwrap(), ["the way to other hosts was gone"], "{damage}");
+            until(damage, || within(&client, || ask(WEB, 80).is_ok())).await;
+        }
 
         // Whoever watches sees it when there is no encryption.
         as_agent(&there, &there_dir, move |network| async move {
