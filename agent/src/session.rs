@@ -68,6 +68,8 @@ use crate::{
 const RECONNECT: Backoff = Backoff { base: Duration::from_millis(10), cap: Duration::from_secs(1) };
 /// Between two looks whether this node has joined a cluster meanwhile.
 const JOIN_CHECK: Duration = Duration::from_secs(1);
+/// Between two looks whether the host still has its address.
+const ADDRESS_CHECK: Duration = Duration::from_millis(500);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// For the name of a controller.
 const LOOKUP: Duration = Duration::from_millis(500);
@@ -101,6 +103,8 @@ enum SessionError {
     Mismatch(#[from] DiffMismatch),
     #[error("this node's identity has changed")]
     NewIdentity,
+    #[error("this host's address has changed")]
+    NewAddress,
 }
 
 impl From<tonic::Status> for SessionError {
@@ -205,7 +209,11 @@ impl<S: Services> Sessions<S> {
             self.find_tunnel(member).await;
         }
         let told = self.changing();
-        let Some(opened) = self.search(member.as_deref(), trail).await else { return };
+        let opened = tokio::select! {
+            opened = self.search(member.as_deref(), trail) => opened,
+            () = self.moved(member.as_deref()) => None,
+        };
+        let Some(opened) = opened else { return };
         let controller = opened.controller.clone();
         self.metrics.session_opened();
         info!(controller, "session with the controller");
@@ -227,6 +235,7 @@ impl<S: Services> Sessions<S> {
         let end = tokio::select! {
             end = conversation.go_on() => end,
             () = certificate => Err(SessionError::NewIdentity),
+            () = self.moved(member.as_deref()) => Err(SessionError::NewAddress),
             never = contents => match never {},
             never = figures => match never {},
         };
@@ -315,6 +324,18 @@ impl<S: Services> Sessions<S> {
         let uplink = || capacity::addresses(&self.bridge).ok()?.first()?.parse().ok();
         let mut tunnel = self.tunnel.lock().unwrap_or_else(PoisonError::into_inner);
         *tunnel = found.or(*tunnel).or_else(uplink);
+    }
+
+    /// Ends when the host has lost its address and has another. A connection from the old one would only fall silent.
+    async fn moved(&self, member: Option<&Member>) {
+        let own = || *self.tunnel.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some((member, before)) = member.zip(own()) else { return std::future::pending().await };
+        while own() == Some(before) {
+            tokio::time::sleep(ADDRESS_CHECK).await;
+            if std::net::UdpSocket::bind((before, 0)).is_err() {
+                self.find_tunnel(member).await;
+            }
+        }
     }
 
     fn tunnel(&self) -> Option<Ipv4Addr> {

@@ -123,6 +123,8 @@ fn all_are_served_whoever_comes_and_goes() {
     after_a_cut_all_know_the_same(&trial);
     plans_name_networks_that_are_full_or_taken(&trial);
     a_container_on_the_hosts_network_finds_services_by_name(&trial);
+    a_port_in_host_mode_answers_on_its_own_host_alone(&trial);
+    a_host_with_a_new_address_keeps_its_containers(&trial);
     trial.down();
 }
 
@@ -386,4 +388,29 @@ fn a_container_on_the_hosts_network_finds_services_by_name(trial: &Trial) {
     finds("porter", "porter.1");
     trial.ok(&["rm", "inn"]);
     assert!(!trial.ok(&["network", "ls"]).contains("inn_default"));
+}
+
+fn a_port_in_host_mode_answers_on_its_own_host_alone(trial: &Trial) {
+    trial.apply(
+        "name: booth\nservices:\n  clerk: {image: roster-hello, stop_grace_period: 0s, \
+         ports: [{target: 8080, published: 8090, mode: host}, '8091:8080'], \
+         deploy: {placement: {constraints: [node.hostname == h2]}}}\n",
+    );
+    let stranger = trial.done(trial.lab.operator());
+    let ask = |host, port| stranger.within(|| get(trial.host(host).address, port, "/")).map_err(|error| error.kind());
+    wait::until("another host to know of it", || ask("h1", 8091));
+    assert_eq!(ask("h2", 8090).as_deref(), Ok("clerk.1"));
+    assert_eq!(ask("h1", 8090), Err(io::ErrorKind::ConnectionRefused));
+}
+
+fn a_host_with_a_new_address_keeps_its_containers(trial: &Trial) {
+    let replica = || trial.tasks().iter().find(|task| task["name"] == "one.1" && is_running(task)).map(pid);
+    let (host, before) = (trial.host("h3"), replica());
+    let change = format!("ip address del {}/24 dev eth0 && ip address add 10.77.0.99/24 dev eth0", host.address);
+    trial.done(run(trial.done(host.command("sh")).args(["-c", &change])));
+    let stranger = trial.done(trial.lab.operator());
+    wait::until("it to be reached through another host", || {
+        stranger.within(|| get(trial.host("h1").address, 8083, "/"))
+    });
+    assert_eq!(replica(), before);
 }
