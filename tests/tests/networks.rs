@@ -64,6 +64,27 @@ fn services_find_each_other_on_their_networks_alone() {
         assert!(asks(&cluster, from, name).is_err(), "{from} must not reach {name}");
     }
 
+    let questions = [
+        "proxy upstream",
+        "proxy tasks.SITE.shop_front",
+        "proxy shop-web-2",
+        "proxy here",
+        "side web",
+        "proxy the-db",
+        "old web",
+        "web old",
+        "web side",
+        "web prxy",
+    ];
+    let why =
+        |question: &str| cluster.ok(&["network", "why"].into_iter().chain(question.split(' ')).collect::<Vec<_>>());
+    // What is wrong with the machine that runs the test is told, too.
+    let told = questions.map(why).concat();
+    insta::assert_snapshot!(
+        "why",
+        told.lines().filter(|line| !line.starts_with("  node ")).collect::<Vec<_>>().join("\n")
+    );
+
     let file = cluster.ok(&["inspect", "--compose", "shop"]);
     let plan = cluster.rctl(&["plan", &cluster.spec(&file).to_string_lossy()]);
     assert_eq!(plan.code, 0, "what is printed changes nothing: {plan:?}\n{file}");
@@ -81,6 +102,8 @@ fn services_find_each_other_on_their_networks_alone() {
     cluster.start_agent();
     cluster.ok(&["restart", "db"]);
     reaches(&cluster, "web.2", "db.shop_back", &["db.1"]);
+    cluster.ok(&["scale", "web=0"]);
+    assert!(cluster.ok(&["network", "why", "db", "web"]).contains("no replica behind it is up"));
 }
 
 #[test]

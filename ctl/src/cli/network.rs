@@ -35,6 +35,23 @@ Examples:
         shape: Shape,
     },
 
+    /// Explain what a name means to a service, or why it does not find it
+    #[command(after_help = "\
+Goes by the services' latest specs and by what their nodes report; no container is asked.
+
+Examples:
+  rctl network why web db
+  rctl network why shop/web tasks.db -o json")]
+    Why {
+        /// Whose containers ask
+        #[arg(add = ArgValueCompleter::new(complete::services))]
+        service: String,
+        /// What they ask for
+        name: String,
+        #[command(flatten)]
+        output: Output,
+    },
+
     /// Create a network that several stacks can use
     #[command(after_help = "\
 A stack's own networks need no such command: its file makes them, and they go with it. A file uses one that you \

@@ -1,17 +1,25 @@
-//! `network ls|inspect|create|rm`.
+//! `network ls|inspect|why|create|rm`.
+
+mod why;
 
 use std::collections::BTreeMap;
 
-use roster_proto::{report::NetworkInfo, spec::NetworkSpec, task::Task, wire};
+use roster_proto::{
+    node::Node,
+    report::{NetworkInfo, ServiceView},
+    spec::NetworkSpec,
+    task::Task,
+    wire,
+};
 
 use super::{
     all,
     inspect::{How, show},
-    now, print_listing, write_out,
+    now, print_listing, target, write_out,
 };
 use crate::{
     cli::{CreateNetwork, Network},
-    client::{self, Networks, Wishes},
+    client::{self, Client, Networks, Wishes},
     error::{Ending, Error},
     render::networks::{self, NetworkDocument, NetworkView},
 };
@@ -43,6 +51,17 @@ pub(super) async fn run(args: Network, wishes: &Wishes) -> Result<Ending, Error>
             let how = How { format: output.output, shape: &shape };
             return show(how, &document, || networks::one(&network, &tasks, &behind, now()));
         }
+        Network::Why { service, name, output } => {
+            let request = wire::ListServicesRequest { filter: Some(target::by_service(&service)) };
+            let asker: Option<ServiceView> = all(client::services(&control, request).await?.services)?.pop();
+            let asker =
+                asker.ok_or_else(|| Error::NotFound(format!("there is no service {service}: see `rctl services`")))?;
+            let finding = known(&client, &control).await?.explain(&asker, &name);
+            write_out(&output.output.document(&finding).unwrap_or_else(|| {
+                let finds = if finding.found { "finds" } else { "does not find" };
+                format!("{} {finds} {name} in the cluster\n  {}\n", asker.id, finding.reasons.join("\n  "))
+            }))?;
+        }
         Network::Create(args) => {
             let name = args.name.clone();
             let request = wire::CreateNetworkRequest { name: name.clone(), spec: Some(spec(args)?.into()) };
@@ -58,6 +77,21 @@ pub(super) async fn run(args: Network, wishes: &Wishes) -> Result<Ending, Error>
         }
     }
     Ok(Ending::Done)
+}
+
+async fn known(client: &Networks, control: &Client) -> Result<why::Known, Error> {
+    let services = all(client::services(control, wire::ListServicesRequest::default()).await?.services)?;
+    let mut tasks: Vec<Task> = all(client::tasks(control, wire::ListTasksRequest::default()).await?.tasks)?;
+    tasks.retain(|task| !task.status.state.is_terminal());
+    let behind = client::all_networks(client).await?.behind;
+    let nodes: Vec<Node> = all(client::nodes(control).await?.nodes)?;
+    let mut warnings = Vec::new();
+    for node in nodes {
+        let is_behind = behind.iter().any(|name| name == node.id.as_str());
+        let late = is_behind.then(|| "it has not applied the latest changes yet".to_owned());
+        warnings.extend(node.description.warnings.into_iter().chain(late).map(|warning| (node.id.clone(), warning)));
+    }
+    Ok(why::Known { services, tasks, warnings })
 }
 
 async fn listed(client: &Networks) -> Result<Vec<NetworkInfo>, Error> {

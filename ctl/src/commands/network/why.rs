@@ -1,0 +1,160 @@
+//! `network why`: what a name means to the containers of a service, or why they do not find it. Pure.
+
+use std::collections::BTreeSet;
+
+use roster_proto::{
+    id::{NetworkName, NodeId},
+    report::ServiceView,
+    spec::{Connection, NetworkMode},
+    task::Task,
+};
+use serde::Serialize;
+
+/// Everything of the cluster that has not ended.
+#[derive(Debug)]
+pub(super) struct Known {
+    pub(super) services: Vec<ServiceView>,
+    pub(super) tasks: Vec<Task>,
+    /// What is wrong with the nodes.
+    pub(super) warnings: Vec<(NodeId, String)>,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Finding {
+    /// The name stands for something of the cluster.
+    pub(super) found: bool,
+    pub(super) reasons: Vec<String>,
+}
+
+/// A service that has the name on one of its networks.
+#[derive(Clone, Copy)]
+struct Bearer<'a> {
+    service: &'a ServiceView,
+    network: &'a NetworkName,
+    /// The name is this replica's alone.
+    replica: Option<&'a Task>,
+}
+
+impl Finding {
+    fn missing(reason: String) -> Self {
+        Self { found: false, reasons: vec![reason] }
+    }
+}
+
+impl Known {
+    pub(super) fn explain(&self, asker: &ServiceView, name: &str) -> Finding {
+        let asker = self.whose_network(asker);
+        let (id, names) = (&asker.id, &asker.spec.task.names);
+        let name = name.trim_end_matches('.').to_ascii_lowercase();
+        if names.extra_hosts.iter().any(|host| host.name.eq_ignore_ascii_case(&name)) {
+            return Finding { found: true, reasons: vec![format!("it is in the `extra_hosts` of {id}")] };
+        }
+        let own = match networks_of(asker) {
+            Ok(own) => own,
+            Err(setting) => return Finding::missing(format!("{id} has {setting}, and so knows no services")),
+        };
+        let mut links = names.links.iter().filter(|_| asker.spec.task.network != NetworkMode::Host);
+        let linked = links.find(|(alias, _)| alias.eq_ignore_ascii_case(&name));
+        let name = linked.map_or(name.as_str(), |(_, service)| service.as_str());
+        let mut bearers = self.bearers(name);
+        bearers.sort_by_key(|bearer| (!own.contains(bearer.network), bearer.service.id.stack != id.stack));
+        match bearers.first() {
+            Some(bearer) if own.contains(bearer.network) => self.found(asker, *bearer),
+            Some(Bearer { service, network, .. }) => {
+                let own = own.iter().map(NetworkName::as_str).collect::<Vec<_>>().join(", ");
+                Finding::missing(format!(
+                    "{} has that name on {network}, and {id} finds only what is on {own}: give them one of their \
+                     `networks` in common",
+                    service.id
+                ))
+            }
+            None => Finding::missing(self.why_nobody(name)),
+        }
+    }
+
+    fn whose_network<'a>(&'a self, service: &'a ServiceView) -> &'a ServiceView {
+        let NetworkMode::Service(name) = &service.spec.task.network else { return service };
+        let is_it = |other: &&ServiceView| other.id.stack == service.id.stack && other.id.name == *name;
+        self.services.iter().find(is_it).unwrap_or(service)
+    }
+
+    fn named(&self) -> impl Iterator<Item = &ServiceView> {
+        self.services.iter().filter(|service| !service.removing && service.one_off.is_none())
+    }
+
+    fn replicas<'a>(&'a self, service: &'a ServiceView) -> impl Iterator<Item = &'a Task> {
+        self.tasks.iter().filter(|task| task.service == service.id)
+    }
+
+    fn bearers(&self, name: &str) -> Vec<Bearer<'_>> {
+        let mut bearers = Vec::new();
+        for service in self.named() {
+            for Connection { network, aliases, .. } in &service.spec.task.networks {
+                let name = name.strip_suffix(&format!(".{network}").to_ascii_lowercase()).unwrap_or(name);
+                let of_all = name.strip_prefix("tasks.").unwrap_or(name);
+                let mut names = aliases.iter().map(String::as_str).chain([service.id.name.as_str()]);
+                if names.any(|own| own.eq_ignore_ascii_case(of_all)) {
+                    bearers.push(Bearer { service, network, replica: None });
+                } else if let Some(replica) = self.replicas(service).find(|task| is_called(task, name)) {
+                    bearers.push(Bearer { service, network, replica: Some(replica) });
+                }
+            }
+        }
+        bearers
+    }
+
+    /// With what may keep it from answering all the same.
+    fn found(&self, asker: &ServiceView, Bearer { service, network, replica }: Bearer<'_>) -> Finding {
+        let (whom, behind): (_, Vec<&Task>) = match replica {
+            Some(task) => (format!("{}.{}", service.id, task.slot), vec![task]),
+            None => (service.id.to_string(), self.replicas(service).collect()),
+        };
+        let mut reasons = vec![format!("it is {whom}, on the network {network}")];
+        if !behind.iter().any(|task| task.is_up()) {
+            reasons.push(format!("but no replica behind it is up: see `rctl why {whom}`"));
+        }
+        let nodes: BTreeSet<&NodeId> = self.replicas(asker).chain(behind).flat_map(|task| &task.node).collect();
+        let warnings = self.warnings.iter().filter(|(node, _)| nodes.contains(node));
+        reasons.extend(warnings.map(|(node, warning)| format!("node {node}: {warning}")));
+        Finding { found: true, reasons }
+    }
+
+    fn why_nobody(&self, name: &str) -> String {
+        if let Some(service) = self.named().find(|service| service.id.name.as_str() == name) {
+            return match &service.spec.task.network {
+                NetworkMode::Service(other) => format!("{} shares the network of {other}: use that name", service.id),
+                _ => format!("{} has a `network_mode`, and only services on networks have names", service.id),
+            };
+        }
+        let distance = |other: &&str| strsim::damerau_levenshtein(name, other);
+        let nearest = self.named().map(|service| service.id.name.as_str()).min_by_key(distance);
+        let guess = nearest.filter(|other| distance(other) <= (name.len() / 3).clamp(1, 2));
+        let guess = guess.map(|other| format!(" (did you mean {other}?)")).unwrap_or_default();
+        format!(
+            "no service, alias or replica has that name{guess}; the host's name servers are asked for it, except from \
+             internal networks"
+        )
+    }
+}
+
+/// Those whose names it knows; `Err`: the setting that leaves it none.
+fn networks_of(service: &ServiceView) -> Result<Vec<NetworkName>, &'static str> {
+    let spec = &service.spec.task;
+    match spec.network {
+        NetworkMode::Host => {
+            spec.guest_of(&service.id.stack).map(|network| vec![network]).ok_or("`dns` beside `network_mode: host`")
+        }
+        NetworkMode::None => Err("`network_mode: none`"),
+        NetworkMode::Service(_) => Err("the network of a service that has none of its own"),
+        NetworkMode::Bridge if spec.networks.is_empty() => Err("`network_mode: bridge`"),
+        NetworkMode::Bridge if spec.names.dns.iter().any(|server| server.is_loopback()) => {
+            Err("a name server of its own in `dns`")
+        }
+        NetworkMode::Bridge => Ok(spec.networks.iter().map(|connection| connection.network.clone()).collect()),
+    }
+}
+
+fn is_called(task: &Task, name: &str) -> bool {
+    let host = format!("{}-{}", task.service.name, task.slot);
+    name == task.name() || name == host || name == format!("{}-{host}", task.service.stack)
+}
