@@ -255,8 +255,14 @@ impl Services for HostServices {
         Ok(self.told(&[image]))
     }
 
-    async fn pull(&self, reference: &str, credentials: Option<wire::RegistryLogin>) -> Result<Vec<ImageInfo>, Failure> {
-        let image = match credentials {
+    async fn pull(&self, pull: wire::ImagePull) -> Result<Vec<ImageInfo>, Failure> {
+        let reference = &pull.reference;
+        if !pull.image.is_empty()
+            && let Err(error) = self.images.ensure(&pull.image).await
+        {
+            tracing::info!(reference, "its layers come from the registry: {}", error.describe());
+        }
+        let image = match pull.credentials {
             Some(credentials) => self.images.pull_as(reference, credentials.into()).await?,
             None => self.images.pull(reference).await?,
         };

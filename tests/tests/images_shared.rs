@@ -41,6 +41,9 @@ fn an_image_on_one_node_is_enough() {
     let folder = tempfile::tempdir().expect("a folder");
     let archive = image(&trial, folder.path(), "only:here");
     trial.ok(&["image", "load", "--node", "h2", &archive]);
+    // For a build as for a task.
+    fs::write(folder.path().join("Dockerfile"), "FROM only:here\nRUN true\n").expect("ours");
+    trial.ok(&["build", "--node", "h1", &folder.path().to_string_lossy()]);
     trial.apply(&everywhere("only:here"));
     trial.until_running(3);
     let listed = trial.ok(&["image", "ls"]);
@@ -293,6 +296,20 @@ fn each_layer_leaves_the_registry_once() {
     assert_eq!(hosts.iter().filter(|host| direct(host)).count(), 4);
     let fetched = registry.fetched();
     assert!(!fetched.is_empty() && fetched.values().all(|times| *times == 1), "{fetched:?}");
+
+    // The same when all are told to pull it. Each reads the configuration, whose digest is the image's id.
+    trial.ok(&["rm", "shop"]);
+    wait::until("no node to have it", || {
+        trial.ok(&["image", "prune", "--all"]);
+        let left = trial.json(&["image", "ls", "-o", "json"]);
+        if left.is_empty() { Ok(()) } else { Err(left) }
+    });
+    trial.ok(&["image", "pull", &name]);
+    let (id, nodes) = holders(&trial, &name).pop_first().expect("it was pulled");
+    assert_eq!(nodes, hosts);
+    let mut layers = registry.fetched();
+    layers.retain(|blob, _| !id.ends_with(blob));
+    assert!(!layers.is_empty() && layers.values().all(|times| *times == 2), "{layers:?}");
     drop(registry);
     trial.down();
 }

@@ -473,8 +473,8 @@ impl Services for MemoryServices {
         Ok(self.add(import.name, 0))
     }
 
-    async fn pull(&self, reference: &str, _: Option<wire::RegistryLogin>) -> Result<Vec<ImageInfo>, Failure> {
-        Ok(self.add(reference.to_owned(), 0))
+    async fn pull(&self, pull: wire::ImagePull) -> Result<Vec<ImageInfo>, Failure> {
+        Ok(self.add(pull.reference, 0))
     }
 
     async fn images(&self) -> Result<Vec<ImageInfo>, Failure> {

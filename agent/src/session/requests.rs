@@ -166,7 +166,7 @@ async fn produce<S: Services>(
                 None => loaded?,
             }
         }
-        request::Request::ImagePull(pull) => services.pull(&pull.reference, pull.credentials).await?,
+        request::Request::ImagePull(pull) => services.pull(pull).await?,
         request::Request::Verify(asked) => {
             services.verify(&asked.registry, asked.credentials.unwrap_or_default()).await?;
             Vec::new()
@@ -191,11 +191,9 @@ async fn lacks_base<S: Services>(services: &S, base: &str) -> Result<Option<Fail
     if base.is_empty() || services.images().await?.iter().any(is_base) {
         return Ok(None);
     }
-    let (Failure::NotFound(why) | Failure::Invalid(why) | Failure::Precondition(why) | Failure::Unavailable(why)) =
-        match services.pull(base, None).await {
-            Ok(_) => return Ok(None),
-            Err(failure) => failure,
-        };
+    let pull = wire::ImagePull { reference: base.to_owned(), ..Default::default() };
+    let Err(failure) = services.pull(pull).await else { return Ok(None) };
+    let why = wire::Failure::from(failure).message;
     let text = format!("it lacks {base}, which the image is made on ({why}): `rctl image load` that there first");
     Ok(Some(Failure::Precondition(text)))
 }

@@ -170,11 +170,7 @@ pub trait Services: Send + Sync + 'static {
         archive: Archive,
     ) -> impl Future<Output = Result<Vec<ImageInfo>, Failure>> + Send;
 
-    fn pull(
-        &self,
-        reference: &str,
-        credentials: Option<wire::RegistryLogin>,
-    ) -> impl Future<Output = Result<Vec<ImageInfo>, Failure>> + Send;
+    fn pull(&self, pull: wire::ImagePull) -> impl Future<Output = Result<Vec<ImageInfo>, Failure>> + Send;
 
     fn images(&self) -> impl Future<Output = Result<Vec<ImageInfo>, Failure>> + Send;
 

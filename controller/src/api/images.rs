@@ -5,7 +5,10 @@ mod import;
 pub(super) mod resolve;
 pub(crate) mod share;
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use futures::{
@@ -57,15 +60,33 @@ pub(super) fn nodes(state: &ClusterState, names: &[String]) -> Result<Vec<NodeId
     Ok(nodes)
 }
 
+/// One node of each kind first, from which the others get the layers.
 pub(super) async fn pull(
+    state: &ClusterState,
     broker: &Arc<Broker>,
     nodes: &[NodeId],
     reference: String,
     credentials: Option<wire::RegistryLogin>,
 ) -> Result<Images, Status> {
     checked(&reference)?;
-    let request = Request::ImagePull(wire::ImagePull { reference, credentials });
-    whole(join_all(nodes.iter().map(|node| ask(broker, node, request.clone()))).await)
+    let pull = |node, image: &str| {
+        let (reference, credentials) = (reference.clone(), credentials.clone());
+        ask(broker, node, Request::ImagePull(wire::ImagePull { reference, image: image.to_owned(), credentials }))
+    };
+    let mut alike: BTreeMap<String, Vec<&NodeId>> = BTreeMap::new();
+    for node in nodes {
+        alike.entry(share::kind(state, node.as_str())).or_default().push(node);
+    }
+    let mut answers = Answers::new();
+    for nodes in alike.into_values() {
+        let Some((first, others)) = nodes.split_first() else { continue };
+        let pulled = pull(*first, "").await;
+        let image = pulled.iter().flatten().next().map(|image| image.id.clone()).unwrap_or_default();
+        answers.push(pulled);
+        let others: Vec<_> = others.iter().map(|node| pull(*node, &image)).collect();
+        answers.extend(join_all(others).await);
+    }
+    whole(answers)
 }
 
 pub(super) async fn list(broker: &Arc<Broker>, nodes: &[NodeId]) -> Result<Images, Status> {

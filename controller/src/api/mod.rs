@@ -339,8 +339,9 @@ impl Control for Api {
 
     async fn pull_image(&self, request: Request<wire::PullImageRequest>) -> Reply<wire::PullImageResponse> {
         let wire::PullImageRequest { reference, nodes, credentials } = request.into_inner();
-        let nodes = images::nodes(&self.cluster.read(), &nodes)?;
-        let images = images::pull(&self.broker, &nodes, reference, credentials).await?;
+        let state = self.cluster.read();
+        let nodes = images::nodes(&state, &nodes)?;
+        let images = images::pull(&state, &self.broker, &nodes, reference, credentials).await?;
         Ok(Response::new(wire::PullImageResponse { images }))
     }
 

@@ -118,8 +118,28 @@ impl Upload {
 #[derive(Debug)]
 struct Open {
     node: NodeId,
+    needs: Needs,
     said: Option<mpsc::Sender<Said>>,
     upload: Option<mpsc::Receiver<Piece>>,
+}
+
+/// The images that a node may get from others for a request.
+#[derive(Debug)]
+enum Needs {
+    Nothing,
+    Image(String),
+    /// A build: which are its bases comes out while it runs.
+    AnyImage,
+}
+
+impl Needs {
+    fn of(request: &wire::request::Request) -> Self {
+        match request {
+            wire::request::Request::Build(_) => Self::AnyImage,
+            wire::request::Request::ImagePull(pull) if !pull.image.is_empty() => Self::Image(pull.image.clone()),
+            _ => Self::Nothing,
+        }
+    }
 }
 
 /// The requests that are open.
@@ -173,7 +193,7 @@ impl Broker {
             if open.len() >= MAX_OPEN {
                 return Err(AskError::TooMany);
             }
-            open.insert(id.clone(), Open { node: node.clone(), said: Some(said), upload });
+            open.insert(id.clone(), Open { node: node.clone(), needs: Needs::of(&request), said: Some(said), upload });
         }
         let answer = Answer { broker: self.clone(), session, id: id.clone(), parts, complete: false };
         let message = wire::controller_message::Message::Request(wire::Request { id, request: Some(request) });
@@ -215,6 +235,15 @@ impl Broker {
     /// Whether a request to the node is open.
     pub(super) fn asks(&self, node: &NodeId) -> bool {
         self.lock().values().any(|open| open.node == *node)
+    }
+
+    /// Whether something that the node is asked for right now takes this image.
+    pub(super) fn needs_image(&self, node: &NodeId, reference: &str) -> bool {
+        self.lock().values().filter(|open| open.node == *node).any(|open| match &open.needs {
+            Needs::Nothing => false,
+            Needs::Image(image) => image == reference,
+            Needs::AnyImage => true,
+        })
     }
 
     /// For the agent's Answer stream: once per request.

@@ -1,9 +1,9 @@
 //! Images for nodes that lack one which a task needs. They fetch it from a node that has it or is getting it ([`direct`]), or
 //! have it by way of this controller; what no node has, one of them pulls from its registry.
 //!
-//! Guarantees: a node gets no other image than its tasks need, and none for another kind of processor. Whoever cannot be
-//! helped is told to pull, as if there were no other nodes. Absent: lasting memory of who has what, which nodes are asked
-//! for.
+//! Guarantees: a node gets no other image than its tasks, builds and pulls need, and none for another kind of processor.
+//! Whoever cannot be helped is told to pull, as if there were no other nodes. Absent: lasting memory of who has what, which
+//! nodes are asked for.
 
 mod direct;
 mod sources;
@@ -92,7 +92,7 @@ pub(super) fn find(
         let mut specs = state.tasks_on(&node).filter_map(|task| state.task_spec(task));
         specs.any(|spec| spec.image == image)
     };
-    if !needs(&request.reference) {
+    if !needs(&request.reference) && !dispatcher.broker.needs_image(&node, &request.reference) {
         return Err(Status::permission_denied(format!("no task of node {node} needs the image {}", request.reference)));
     }
     let (replies, answers) = mpsc::channel(PIECES);

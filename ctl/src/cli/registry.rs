@@ -8,7 +8,7 @@ use crate::complete;
 
 pub(super) const LOGIN: &str = "\
 The login is kept where Docker's programs keep theirs (~/.docker/config.json, or the program that it names), and used by \
-`rctl push` and `rctl image pull`. Nodes keep none: pull private images before services need them.
+`rctl apply`, `build`, `push` and `image pull`. Nodes keep none: they get private images from each other.
 
 Examples:
   rctl login ghcr.io -u ann
