@@ -199,11 +199,7 @@ impl Services for HostServices {
     }
 
     async fn resolve(&self, reference: &str, credentials: Option<wire::RegistryLogin>) -> Result<String, Failure> {
-        self.images.resolve_tag(reference, credentials.map(Into::into)).await.map_err(|error| match error {
-            // What it does not tell everybody, it may tell somebody.
-            ImageError::Registry { transient: false, .. } => Failure::Precondition(error.describe()),
-            error => error.into(),
-        })
+        Ok(self.images.resolve_tag(reference, credentials.map(Into::into)).await?)
     }
 
     async fn inspect(&self, reference: &str) -> Result<wire::ImageDetails, Failure> {
@@ -336,7 +332,10 @@ impl From<ImageError> for Failure {
             ErrorKind::NotFound => Failure::NotFound(message),
             ErrorKind::Invalid => Failure::Invalid(message),
             ErrorKind::Precondition => Failure::Precondition(message),
-            ErrorKind::Unavailable => Failure::Unavailable(message),
+            ErrorKind::Unavailable => match error.busy_for() {
+                Some(rest) => Failure::Busy(message, rest),
+                None => Failure::Unavailable(message),
+            },
         }
     }
 }

@@ -229,7 +229,7 @@ impl From<TargetError> for Status {
 
 impl From<AskError> for Status {
     fn from(error: AskError) -> Self {
-        Status::new(ask_code(&error), error.to_string())
+        AskErrors(vec![error]).into()
     }
 }
 
@@ -266,13 +266,21 @@ impl From<AskErrors> for Status {
             _ => 0,
         };
         let code = errors.0.iter().map(ask_code).max_by_key(gravity).unwrap_or(Code::Unknown);
-        Status::new(code, errors.to_string())
+        let mut status = Status::new(code, errors.to_string());
+        let rest =
+            |error: &AskError| if let AskError::RegistryBusy { seconds, .. } = error { Some(*seconds) } else { None };
+        if let Some(seconds) = errors.0.iter().filter_map(rest).max() {
+            status.metadata_mut().insert(roster_proto::call::REGISTRY_BUSY, seconds.into());
+        }
+        status
     }
 }
 
 fn ask_code(error: &AskError) -> Code {
     match error {
-        AskError::NoSession(_) | AskError::Lost(_) | AskError::Stalled(_) => Code::Unavailable,
+        AskError::NoSession(_) | AskError::Lost(_) | AskError::Stalled(_) | AskError::RegistryBusy { .. } => {
+            Code::Unavailable
+        }
         AskError::TooMany => Code::ResourceExhausted,
         AskError::Failed { kind, .. } => match kind {
             wire::failure::Kind::NotFound => Code::NotFound,

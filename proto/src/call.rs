@@ -28,6 +28,15 @@ pub const RETRY_SAME_ID: &str = "same-id";
 
 /// Beside UNAUTHENTICATED: whose certificate it is was removed from the cluster.
 pub const REMOVED: &str = "roster-removed";
+/// In a refusal: a registry is overloaded, and may be asked again after so many seconds.
+pub const REGISTRY_BUSY: &str = "roster-registry-busy";
+
+/// Seconds to wait for a registry that was busy so often before and asks for this rest; `None`: give up.
+pub fn registry_wait(times: u32, asked_for: u64) -> Option<u64> {
+    const TIMES: u32 = 6;
+    const LONGEST: u64 = 5 * 60;
+    (times < TIMES && asked_for <= LONGEST).then(|| asked_for.max(1 << times))
+}
 
 /// The longest request id.
 pub const MAX_REQUEST_ID: usize = 64;

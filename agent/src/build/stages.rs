@@ -310,13 +310,20 @@ impl Build {
             let text = format!("pulling {name}");
             self.tell(Event::Begun(wire::BuildStep { id, text, ..Default::default() })).await;
         }
-        let mut found = if pulls { images.pull(name).await } else { images.ensure(name).await };
-        // Or nobody may have it without a login.
-        if matches!(found, Err(ImageError::Registry { transient: false, .. } | ImageError::Nowhere { .. }))
-            && let Some(login) = self.caller.ask(Question::Login(name.to_owned())).await?.login
-        {
-            found = images.pull_as(name, login.into()).await;
-        }
+        let mut times = 0;
+        let found = loop {
+            let mut found = if pulls { images.pull(name).await } else { images.ensure(name).await };
+            // Or nobody may have it without a login.
+            if matches!(found, Err(ImageError::Registry { transient: false, .. } | ImageError::Nowhere { .. }))
+                && let Some(login) = self.caller.ask(Question::Login(name.to_owned())).await?.login
+            {
+                found = images.pull_as(name, login.into()).await;
+            }
+            match &found {
+                Err(error) if self.waited_out(error, times).await => times += 1,
+                _ => break found,
+            }
+        };
         let hint = "`rctl image load` brings an image that no registry has";
         let image = found.map_err(|error| format!("cannot get image {name}: {} ({hint})", error.describe()))?;
         if !is_here {
@@ -332,6 +339,18 @@ impl Build {
         let history = config.get("history").and_then(Value::as_array).cloned().unwrap_or_default();
         let scene = Scene::of_image(settings.unwrap_or_default());
         Ok(Arc::new(Stage { layers, config, scene, history, base: name.to_owned() }))
+    }
+
+    /// Waits for a busy registry, as a step that people see. False: waiting would not help.
+    async fn waited_out(&self, error: &ImageError, times: u32) -> bool {
+        let wait = error.busy_for().and_then(|rest| roster_proto::call::registry_wait(times, rest.as_secs()));
+        let Some(seconds) = wait else { return false };
+        let id = self.steps.fetch_add(1, Ordering::Relaxed);
+        let text = format!("{}; trying again in {seconds} s", error.describe());
+        self.tell(Event::Begun(wire::BuildStep { id, text, ..Default::default() })).await;
+        tokio::time::sleep(std::time::Duration::from_secs(seconds)).await;
+        self.tell(Event::Ended(wire::BuildStepEnd { id, cached: false, millis: seconds * 1000 })).await;
+        true
     }
 
     /// What was sent under that name, or is now; the empty one is the folder that is built.

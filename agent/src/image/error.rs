@@ -1,6 +1,6 @@
 //! What can go wrong with an image, in words for the person who asked for it.
 
-use std::{io, path::Path, path::PathBuf, sync::Arc};
+use std::{io, path::Path, path::PathBuf, sync::Arc, time::Duration};
 
 use roster_tree::read::TarError;
 
@@ -20,7 +20,13 @@ pub enum ImageError {
     #[error("{reference} has nothing for {wanted}, only for {}", offered.join(", "))]
     NoPlatform { reference: String, wanted: String, offered: Vec<String> },
     #[error("registry {registry}: {what}")]
-    Registry { registry: String, what: String, transient: bool },
+    Registry {
+        registry: String,
+        what: String,
+        transient: bool,
+        /// It has answered that it is overloaded or broken, and wants to be left alone at least so long.
+        busy_for: Option<Duration>,
+    },
     /// Also the last of the other nodes that were asked did not give it.
     #[error("no other node has sent it ({trouble}), and {}", pulled.describe())]
     Nowhere { trouble: String, pulled: Box<ImageError> },
@@ -48,7 +54,7 @@ pub enum ErrorKind {
     NotFound,
     /// The archive, the reference or the name is wrong.
     Invalid,
-    /// In use.
+    /// In use, or a registry says no.
     Precondition,
     /// A registry, the sender or the disk failed: may pass.
     Unavailable,
@@ -63,7 +69,7 @@ impl ImageError {
             | Self::DigestMismatch { .. }
             | Self::TooLarge { .. }
             | Self::NoPlatform { .. } => ErrorKind::Invalid,
-            Self::InUse { .. } => ErrorKind::Precondition,
+            Self::InUse { .. } | Self::Registry { transient: false, .. } => ErrorKind::Precondition,
             Self::Nowhere { pulled, .. } => pulled.kind(),
             Self::Registry { .. } | Self::Interrupted { .. } | Self::Io { .. } | Self::DamagedIndex { .. } => {
                 ErrorKind::Unavailable
@@ -78,6 +84,15 @@ impl ImageError {
             Self::Nowhere { pulled, .. } => pulled.is_transient(),
             Self::Interrupted { .. } | Self::Io { .. } => true,
             _ => false,
+        }
+    }
+
+    /// How long to wait at least, if it is worth waiting for a registry.
+    pub fn busy_for(&self) -> Option<Duration> {
+        match self {
+            Self::Registry { busy_for, .. } => *busy_for,
+            Self::Nowhere { pulled, .. } => pulled.busy_for(),
+            _ => None,
         }
     }
 

@@ -27,7 +27,7 @@ use std::{
 use base64::{Engine, engine::general_purpose::STANDARD};
 use reqwest::{
     Client, Method, Response, StatusCode, Url,
-    header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE},
+    header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, LOCATION, WWW_AUTHENTICATE},
     redirect::Policy,
 };
 
@@ -36,7 +36,7 @@ pub use self::{
     search::Found,
 };
 use self::{
-    refusal::{may_pass, refusal, rest_of},
+    refusal::{may_pass, refusal, rest_asked_for},
     token::{Challenge, Token},
 };
 use super::{
@@ -249,7 +249,7 @@ impl Registries {
         let left = until.and_then(|until| until.checked_duration_since(Instant::now())).unwrap_or_default();
         if left > PATIENCE {
             let what = format!("{}: it asked to be left alone for {} s more", name.familiar(), left.as_secs());
-            return Err(failed(name, what, true));
+            return Err(busy(name, what, left));
         }
         tokio::time::sleep(left).await;
         Ok(())
@@ -258,7 +258,7 @@ impl Registries {
     /// Takes down how long the registry wants to be left alone; returns what it said itself.
     fn note_rest(&self, name: &Name, response: &Response) -> Option<Duration> {
         let is_busy = matches!(response.status(), StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
-        let asked_for = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()).and_then(rest_of);
+        let asked_for = rest_asked_for(response);
         let rest = match asked_for {
             Some(rest) if is_busy => rest.min(LONGEST_REST),
             None if response.status() == StatusCode::TOO_MANY_REQUESTS => USUAL_REST,
@@ -366,9 +366,9 @@ impl Registries {
             return Err(self.not_allowed(name));
         }
         if !status.is_success() {
-            self.note_rest(name, &response);
+            let rest = self.note_rest(name, &response).unwrap_or_default();
             let what = format!("{}: its token server {server} answers {status}", name.familiar());
-            return Err(failed(name, what, may_pass(status)));
+            return Err(if may_pass(status) { busy(name, what, rest) } else { failed(name, what, false) });
         }
         let bytes = read(name, response, WORDS_BYTES).await?;
         Token::parse(&bytes).ok_or_else(|| {
@@ -416,7 +416,11 @@ pub(super) fn unreachable(name: &Name, error: &reqwest::Error) -> ImageError {
 }
 
 pub(super) fn failed(name: &Name, what: String, transient: bool) -> ImageError {
-    ImageError::Registry { registry: name.registry.clone(), what, transient }
+    ImageError::Registry { registry: name.registry.clone(), what, transient, busy_for: None }
+}
+
+fn busy(name: &Name, what: String, rest: Duration) -> ImageError {
+    ImageError::Registry { registry: name.registry.clone(), what, transient: true, busy_for: Some(rest) }
 }
 
 /// By a registry that was asked in the way that it speaks.

@@ -32,6 +32,8 @@ pub enum Failure {
     Precondition(String),
     /// A registry or disk failed: may pass.
     Unavailable(String),
+    /// A registry wants to be asked again, after this time at the earliest.
+    Busy(String, std::time::Duration),
 }
 
 /// What a node can do for a user beside running tasks. Dropping a future gives the request up.
@@ -184,12 +186,14 @@ pub trait Services: Send + Sync + 'static {
 
 impl From<Failure> for wire::Failure {
     fn from(failure: Failure) -> Self {
+        let busy_seconds =
+            if let Failure::Busy(_, rest) = &failure { Some(rest.as_secs_f64().ceil() as u64) } else { None };
         let (kind, message) = match failure {
             Failure::NotFound(message) => (failure::Kind::NotFound, message),
             Failure::Invalid(message) => (failure::Kind::Invalid, message),
             Failure::Precondition(message) => (failure::Kind::Precondition, message),
-            Failure::Unavailable(message) => (failure::Kind::Unavailable, message),
+            Failure::Unavailable(message) | Failure::Busy(message, _) => (failure::Kind::Unavailable, message),
         };
-        wire::Failure { kind: kind.into(), message }
+        wire::Failure { kind: kind.into(), message, busy_seconds }
     }
 }

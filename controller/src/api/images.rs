@@ -81,6 +81,9 @@ pub(super) async fn pull(
     for nodes in alike.into_values() {
         let Some((first, others)) = nodes.split_first() else { continue };
         let pulled = pull(*first, "").await;
+        if let Err(busy @ AskError::RegistryBusy { .. }) = pulled {
+            return Err(busy.into());
+        }
         let image = pulled.iter().flatten().next().map(|image| image.id.clone()).unwrap_or_default();
         answers.push(pulled);
         let others: Vec<_> = others.iter().map(|node| pull(*node, &image)).collect();

@@ -43,6 +43,8 @@ pub enum AskError {
     TooMany,
     #[error("node {node}: {message}")]
     Failed { node: NodeId, kind: wire::failure::Kind, message: String },
+    #[error("node {node}: {message}")]
+    RegistryBusy { node: NodeId, seconds: u64, message: String },
 }
 
 /// Several nodes' errors as one. Every message once: a node may have been asked for many tasks.
@@ -293,7 +295,10 @@ impl Answer {
             Some(Said::Failure(failure)) => {
                 self.complete = true;
                 let (kind, node) = (failure.kind(), self.node().clone());
-                Some(Err(AskError::Failed { node, kind, message: failure.message }))
+                Some(Err(match failure.busy_seconds {
+                    Some(seconds) => AskError::RegistryBusy { node, seconds, message: failure.message },
+                    None => AskError::Failed { node, kind, message: failure.message },
+                }))
             }
             Some(Said::End) => {
                 self.complete = true;

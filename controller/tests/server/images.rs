@@ -123,7 +123,7 @@ async fn a_node_that_refuses_the_archive_says_why() {
     pieces.send(header(&["vm1"])).await.expect("the call is open");
     let request = agent.next_request().await;
     let kind = wire::failure::Kind::Invalid.into();
-    let failure = wire::Failure { kind, message: "the archive is no tar".to_owned() };
+    let failure = wire::Failure { kind, message: "the archive is no tar".to_owned(), busy_seconds: None };
     agent.answer(&request, vec![Part::Failure(failure)]).await.expect("answered");
     // It goes on sending until it is told.
     while pieces.send(piece(0)).await.is_ok() {}
@@ -198,7 +198,7 @@ async fn pull_and_remove() {
     let removed = tokio::spawn(async move { control.remove_image(remove).await });
     let (of_one, of_two) = (one.next_request().await, two.next_request().await);
     let kind = wire::failure::Kind::NotFound.into();
-    let failure = wire::Failure { kind, message: "there is no image test:1".to_owned() };
+    let failure = wire::Failure { kind, message: "there is no image test:1".to_owned(), busy_seconds: None };
     one.answer(&of_one, vec![Part::Failure(failure)]).await.expect("answered");
     two.answer(&of_two, vec![]).await.expect("answered");
     assert_eq!(removed.await.expect("it ends").expect("removed").into_inner().nodes, ["vm2"]);

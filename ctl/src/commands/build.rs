@@ -119,7 +119,7 @@ async fn of_file(args: &Build, wishes: &Wishes) -> Result<Ending, Error> {
         // Without `image` it has no name for others.
         let own = format!("{}-{service}", loaded.stack.name);
         for name in recipe.names.iter().filter(|name| args.push && **name != own) {
-            registry::send(name.clone(), args.node.clone(), wishes).await?;
+            write_out(&registry::send(name.clone(), args.node.clone(), wishes).await?)?;
         }
     }
     Ok(Ending::Done)
@@ -156,7 +156,10 @@ pub(super) async fn run(args: Build, wishes: &Wishes) -> Result<Ending, Error> {
         false => tell_of_others(&built.on, &built.problems, &mut client::control(wishes).await?).await?,
     }
     for name in recipe.names.iter().filter(|_| args.push) {
-        registry::send(name.clone(), args.node.clone(), wishes).await?;
+        let pushed = registry::send(name.clone(), args.node.clone(), wishes).await?;
+        if !args.quiet {
+            write_out(&pushed)?;
+        }
     }
     Ok(Ending::Done)
 }

@@ -49,7 +49,7 @@ pub(super) async fn run(args: Image, client: &mut Client, wishes: &Wishes) -> Re
         Image::Pull { reference, nodes } => {
             let credentials = for_image(&reference)?;
             let request = wire::PullImageRequest { reference, nodes: nodes.nodes, credentials };
-            report("pulled", &all(client.pull_image(request).await?.into_inner().images)?)?;
+            report("pulled", &all(super::registry::pull(client, request).await?)?)?;
         }
         Image::Ls { nodes, listing } => {
             let request = wire::ListImagesRequest { nodes: nodes.nodes };

@@ -1,14 +1,21 @@
-//! `login`, `logout`, `push`, `search`.
+//! `login`, `logout`, `pull`, `push`, `search`.
 
-use std::io::{self, BufRead, IsTerminal, Read, Write};
+use std::{
+    io::{self, BufRead, IsTerminal, Read, Write},
+    time::Duration,
+};
 
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
-use roster_proto::wire::{self, RegistryLogin, image_pushed::Pushed};
+use roster_proto::{
+    call,
+    wire::{self, RegistryLogin, image_pushed::Pushed},
+};
+use tonic::Status;
 
 use super::{print_listing, unknown, write_out};
 use crate::{
     cli::{Login, Logout, Push, Search},
-    client::{self, Wishes},
+    client::{self, Client, Wishes},
     error::{Ending, Error},
     registry::{Logins, for_image},
     render::{
@@ -58,26 +65,51 @@ pub(super) fn logout(args: &Logout) -> Result<Ending, Error> {
 }
 
 pub(super) async fn push(args: Push, wishes: &Wishes) -> Result<Ending, Error> {
-    send(args.reference, args.node, wishes).await
+    write_out(&send(args.reference, args.node, wishes).await?)?;
+    Ok(Ending::Done)
 }
 
-pub(super) async fn send(reference: String, node: Option<String>, wishes: &Wishes) -> Result<Ending, Error> {
+/// Returns the line that tells of it.
+pub(super) async fn send(reference: String, node: Option<String>, wishes: &Wishes) -> Result<String, Error> {
     let credentials = for_image(&reference)?;
     let request = wire::PushImageRequest { reference: reference.clone(), node: node.unwrap_or_default(), credentials };
-    let mut pushed = client::library(wishes).await?.push(request).await?.into_inner();
-    while let Some(wire::ImagePushed { pushed: Some(event) }) = pushed.message().await? {
-        match event {
-            Pushed::Layer(wire::PushedLayer { digest, size, was_there }) => {
-                let how = if was_there { "was there" } else { "sent" };
-                anstream::eprintln!("layer {}: {} {how}", super::build::short(&digest), bytes(size));
-            }
-            Pushed::Digest(digest) => {
-                write_out(&format!("pushed {reference} ({digest})\n"))?;
-                return Ok(Ending::Done);
+    let library = client::library(wishes).await?;
+    patiently(|| async {
+        let mut pushed = library.clone().push(request.clone()).await?.into_inner();
+        while let Some(wire::ImagePushed { pushed: Some(event) }) = pushed.message().await? {
+            match event {
+                Pushed::Layer(wire::PushedLayer { digest, size, was_there }) => {
+                    let how = if was_there { "was there" } else { "sent" };
+                    anstream::eprintln!("layer {}: {} {how}", super::build::short(&digest), bytes(size));
+                }
+                Pushed::Digest(digest) => return Ok(format!("pushed {reference} ({digest})\n")),
             }
         }
+        Err(Status::unknown("the connection was closed before the image was there; push again"))
+    })
+    .await
+}
+
+pub(super) async fn pull(client: &Client, request: wire::PullImageRequest) -> Result<Vec<wire::ImageInfo>, Error> {
+    patiently(|| async { Ok(client.clone().pull_image(request.clone()).await?.into_inner().images) }).await
+}
+
+/// Waits for a registry that is busy, and says so.
+async fn patiently<T, F: Future<Output = Result<T, Status>>>(attempt: impl Fn() -> F) -> Result<T, Error> {
+    let mut times = 0;
+    loop {
+        let status = match attempt().await {
+            Ok(done) => return Ok(done),
+            Err(status) => status,
+        };
+        let asked_for = status.metadata().get(call::REGISTRY_BUSY).and_then(|it| it.to_str().ok()?.parse().ok());
+        let Some(seconds) = asked_for.and_then(|asked_for| call::registry_wait(times, asked_for)) else {
+            return Err(status.into());
+        };
+        anstream::eprintln!("{}; trying again in {seconds} s", clean(status.message()));
+        tokio::time::sleep(Duration::from_secs(seconds)).await;
+        times += 1;
     }
-    Err(Error::Refused("the connection was closed before the image was there; push again".to_owned()))
 }
 
 pub(super) async fn search(args: Search, wishes: &Wishes) -> Result<Ending, Error> {

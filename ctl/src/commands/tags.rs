@@ -43,7 +43,7 @@ pub(super) async fn look_up(loaded: &mut Loaded, pull: bool, client: &mut Client
     for wire::PrivateImage { image, pinned, nodes } in answer.private.into_iter().filter(|_| pull) {
         anstream::eprintln!("Pulling {image} with your login, for the nodes have none.");
         let credentials = request.logins.get(&image).cloned();
-        client.pull_image(wire::PullImageRequest { reference: pinned, nodes, credentials }).await?;
+        super::registry::pull(client, wire::PullImageRequest { reference: pinned, nodes, credentials }).await?;
     }
     Ok(())
 }

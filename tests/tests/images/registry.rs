@@ -1,9 +1,16 @@
-//! Images in registries, found by `rctl search`.
+//! Images in registries, found by `rctl search`, and waited for.
 
 use std::{
     fs,
+    io::{self, Read, Write},
+    net::{Shutdown, TcpListener, TcpStream},
     path::Path,
     process::{Child, Stdio},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    thread,
 };
 
 use roster_tests::{cluster::Cluster, drive::Drive, wait};
@@ -57,5 +64,63 @@ fn what_was_pushed_is_found() {
     assert_eq!(cluster.json(&["search", &term, "--filter", "stars=1", "-o", "json"]).len(), 0);
     let refused = cluster.rctl(&["search", "127.0.0.1:1/shop"]);
     assert!(refused.code == 1 && refused.stderr.contains("127.0.0.1:1"), "{refused:?}");
+    cluster.down();
+}
+
+/// Stands before the registry, on port 5001, and answers 502 to so many of the next requests.
+fn gateway(cluster: &Cluster) -> Arc<AtomicUsize> {
+    let listener = cluster.netns.within(|| TcpListener::bind("127.0.0.1:5001")).expect("the port is free");
+    let failures = Arc::new(AtomicUsize::new(0));
+    let (left, netns) = (failures.clone(), cluster.netns.clone());
+    let serve = move |mut client: &TcpStream| {
+        let registry = netns.within(|| TcpStream::connect(REGISTRY))?;
+        let (mut answers, mut back) = (registry.try_clone()?, client.try_clone()?);
+        thread::spawn(move || io::copy(&mut answers, &mut back));
+        let mut buffer = [0; 1 << 16];
+        while let length @ 1.. = client.read(&mut buffer)? {
+            let is_request = buffer.starts_with(b"GET /") || buffer.starts_with(b"HEAD /");
+            if is_request && left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
+                client.write_all(b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\n\r\n")?;
+            } else {
+                (&registry).write_all(&buffer[..length])?;
+            }
+        }
+        registry.shutdown(Shutdown::Both)
+    };
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let serve = serve.clone();
+            thread::spawn(move || serve(&client));
+        }
+    });
+    failures
+}
+
+#[test]
+fn a_registry_that_fails_for_a_while_is_waited_for_aloud() {
+    const NAME: &str = "127.0.0.1:5001/shop:1";
+    let cluster = Cluster::start();
+    let (data, context) = (super::folder(&[]), super::folder(&[("Dockerfile", &format!("FROM {NAME}\n"))]));
+    let _registry = Registry::start(&cluster, data.path());
+    wait::until("the registry", || cluster.netns.within(|| TcpStream::connect(REGISTRY)));
+    let failures = gateway(&cluster);
+    cluster.ok(&["image", "tag", "roster-hello", NAME]);
+    let outlasts = |times, arguments: &[&str]| {
+        failures.store(times, Ordering::Relaxed);
+        let said = cluster.rctl(arguments);
+        assert!(said.code == 0 && said.stderr.contains("502 Bad Gateway; trying again in 1 s"), "{said:?}");
+        said.stdout
+    };
+    let pushed = outlasts(7, &["push", NAME]);
+    outlasts(1, &["image", "pull", NAME]);
+    outlasts(1, &["build", "--pull", &context.path().to_string_lossy()]);
+
+    // A base by its digest, a file by its address, and a copy that is linked.
+    let digest = pushed.split(['(', ')']).nth(1).expect("a digest");
+    let text = format!(
+        "FROM {REGISTRY}/shop@{digest} AS a\nADD http://{REGISTRY}/v2/_catalog /in/\n\
+         FROM a\nCOPY --link --from=a /in /out\nRUN grep shop /out/_catalog\n"
+    );
+    super::built(&cluster, super::folder(&[("Dockerfile", &text)]).path(), &[]);
     cluster.down();
 }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use reqwest::{Response, StatusCode};
+use reqwest::{Response, StatusCode, header::RETRY_AFTER};
 use serde::Deserialize;
 
-use super::{WORDS_BYTES, failed, read};
+use super::{WORDS_BYTES, busy, failed, read};
 use crate::image::{error::ImageError, reference::Name};
 
 /// Statuses of a server that is overloaded or broken, not of one that says no.
@@ -29,7 +29,7 @@ struct Word {
 }
 
 pub(super) async fn refusal(name: &Name, response: Response) -> ImageError {
-    let status = response.status();
+    let (status, rest) = (response.status(), rest_asked_for(&response).unwrap_or_default());
     // What cannot be read or is not of that form says nothing more than the status does.
     let bytes = read(name, response, WORDS_BYTES).await.unwrap_or_default();
     let words: Words = serde_json::from_slice(&bytes).unwrap_or_default();
@@ -42,11 +42,15 @@ pub(super) async fn refusal(name: &Name, response: Response) -> ImageError {
     for word in words.errors.iter().filter(|word| !word.message.is_empty()) {
         what = format!("{what}: {}", word.message);
     }
-    failed(name, what, may_pass(status) || has(&["TOOMANYREQUESTS"]))
+    if may_pass(status) || has(&["TOOMANYREQUESTS"]) { busy(name, what, rest) } else { failed(name, what, false) }
+}
+
+pub(super) fn rest_asked_for(response: &Response) -> Option<Duration> {
+    rest_of(response.headers().get(RETRY_AFTER)?.to_str().ok()?)
 }
 
 /// Of a Retry-After header: seconds, or a date (RFC 9110, 10.2.3).
-pub(super) fn rest_of(header: &str) -> Option<Duration> {
+fn rest_of(header: &str) -> Option<Duration> {
     let header = header.trim();
     if let Ok(seconds) = header.parse() {
         return Some(Duration::from_secs(seconds));

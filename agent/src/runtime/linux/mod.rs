@@ -399,8 +399,12 @@ mod tests {
 
     #[test]
     fn an_image_that_nobody_has_comes_with_the_command_that_brings_it() {
-        let error =
-            ImageError::Registry { registry: "r.example".into(), what: "no such image".into(), transient: false };
+        let error = ImageError::Registry {
+            registry: "r.example".into(),
+            what: "no such image".into(),
+            transient: false,
+            busy_for: None,
+        };
         assert_eq!(
             no_image("shop:1", &error).cause.to_string(),
             "cannot get image shop:1: no other node has sent it (`rctl image load FILE` brings it), and registry \
