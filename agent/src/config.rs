@@ -21,7 +21,7 @@ use crate::{
     capacity::{self, CapacityError},
     cdi::Cdi,
     files::Files,
-    image::{Mirror, Registry},
+    image::{Authorities, Mirror, Registry},
     membership,
     network::{Network, Obstacles, Subnet},
     runtime::linux::containers::kept::KEPT,
@@ -194,8 +194,7 @@ pub struct Flags {
     /// A registry that may have any certificate, or none and speak plain HTTP; may be given several times
     ///
     /// Everybody between this host and the registry can then change the images. Registries on this host's loopback always
-    /// count as such. A registry with a certificate of your own authority needs no setting, if the host trusts the
-    /// authority (`update-ca-certificates`).
+    /// count as such. For one with a certificate of your own authority, use --registry-ca.
     #[arg(
         long = "insecure-registry",
         global = true,
@@ -204,6 +203,10 @@ pub struct Flags {
         value_delimiter = ','
     )]
     pub insecure_registries: Vec<Registry>,
+
+    /// A PEM file of authorities that count for registries, beside those of the host; may be given several times
+    #[arg(long = "registry-ca", global = true, env = "ROSTER_REGISTRY_CA", value_name = "FILE", value_delimiter = ',')]
+    pub registry_authorities: Vec<Authorities>,
 
     /// A registry that is asked first for images of another one; may be given several times
     ///

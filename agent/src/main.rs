@@ -169,7 +169,8 @@ async fn sweep(flags: &Flags, purge: bool, grace: Duration) -> Result<(), Failur
 impl Host {
     async fn open(flags: &Flags) -> Result<Self, Failure> {
         let (data_dir, run_dir) = (flags.data_dir.clone(), flags.run_dir.clone());
-        let places = Places::new(&flags.insecure_registries, &flags.registry_mirrors);
+        let places =
+            Places::new(&flags.insecure_registries, &flags.registry_mirrors).trusting(&flags.registry_authorities);
         let used = Box::new(move || layers_in_use(&data_dir, &run_dir));
         let images = Arc::new(ImageStore::open_for(&flags.data_dir.join("images"), places, used)?);
         let network = Arc::new(

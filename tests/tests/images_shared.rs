@@ -145,7 +145,7 @@ impl Registry {
         let config = folder.path().join("config.yml");
         let text = format!(
             "version: 0.1\nlog: {{accesslog: {{disabled: false}}, formatter: json}}\n\
-             storage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: '{OPERATOR}:{PORT}'}}\n{}",
+             storage: {{filesystem: {{rootdirectory: {}}}}}\nhttp:\n  addr: '{OPERATOR}:{PORT}'\n{}",
             folder.path().join("data").display(),
             more.replace("USERS", &folder.path().join("users").to_string_lossy()),
         );
@@ -285,6 +285,7 @@ fn each_layer_leaves_the_registry_once() {
     let name = format!("{OPERATOR}:{PORT}/team/hello:v1");
     trial.ok(&["image", "load", "--node", "h1", &image(&trial, registry.folder.path(), &name)]);
     let hosts = ["h1", "h2", "h3", "h4", "h5"];
+    is_refused(&trial, &name, "ROSTER_INSECURE_REGISTRIES");
     registry.open_to(&trial, &hosts);
     push(&trial, &name);
 
@@ -310,6 +311,36 @@ fn each_layer_leaves_the_registry_once() {
     let mut layers = registry.fetched();
     layers.retain(|blob, _| !id.ends_with(blob));
     assert!(!layers.is_empty() && layers.values().all(|times| *times == 2), "{layers:?}");
+    drop(registry);
+    trial.down();
+}
+
+fn is_refused(trial: &Trial, name: &str, remedy: &str) {
+    wait::until("the refusal to name its remedy", || {
+        let pulled = trial.rctl(&["image", "pull", "--node", "h1", name]);
+        if pulled.code == 1 && pulled.stderr.contains(remedy) { Ok(()) } else { Err(pulled) }
+    });
+}
+
+#[test]
+fn a_registry_of_an_own_authority_is_trusted_by_a_setting() {
+    let trial = Trial::up(1, 1);
+    let folder = tempfile::tempdir().expect("a folder");
+    let new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
+    let script = format!(
+        "{new} -subj /CN=authority -keyout ca.key -out ca.pem && {new} -subj /CN=registry -keyout key -out pem \
+         -CA ca.pem -CAkey ca.key -addext subjectAltName=IP:{OPERATOR} -addext basicConstraints=CA:FALSE"
+    );
+    trial.done(roster_tests::lab::run(Command::new("sh").current_dir(folder.path()).args(["-c", &script])));
+    let path = folder.path().display();
+    let registry = Registry::start_with(&trial, &format!("  tls: {{certificate: {path}/pem, key: {path}/key}}\n"));
+    let name = format!("{OPERATOR}:{PORT}/hello:1");
+    trial.ok(&["image", "tag", IMAGE, &name]);
+    is_refused(&trial, &name, "ROSTER_REGISTRY_CA");
+    trial.signal("h1", Daemon::Agent, Signal::SIGTERM);
+    trial.done(trial.host("h1").start(Daemon::Agent, &[&format!("--registry-ca={path}/ca.pem")]));
+    push(&trial, &name);
+    trial.ok(&["image", "pull", &name]);
     drop(registry);
     trial.down();
 }

@@ -32,7 +32,7 @@ use reqwest::{
 };
 
 pub use self::{
-    places::{Mirror, Places, Registry},
+    places::{Authorities, Mirror, Places, Registry},
     search::Found,
 };
 use self::{
@@ -298,15 +298,12 @@ impl Registries {
         if let Some(client) = slot.get() {
             return Ok(client.clone());
         }
-        let builder = Client::builder()
+        let builder = self
+            .places
+            .client(is_trusted)
             .connect_timeout(CONNECT_TIMEOUT)
             .read_timeout(READ_TIMEOUT)
-            .redirect(Policy::none())
-            .user_agent(concat!("roster-agent/", env!("CARGO_PKG_VERSION")));
-        let builder = match is_trusted {
-            true => builder.no_proxy().tls_danger_accept_invalid_certs(true),
-            false => builder,
-        };
+            .redirect(Policy::none());
         let client = builder.build().map_err(|error| unreachable(name, &error))?;
         Ok(slot.get_or_init(|| client).clone())
     }
@@ -412,7 +409,16 @@ pub(super) async fn read(name: &Name, mut response: Response, limit: usize) -> R
 
 /// The registry was not reached, or broke off.
 pub(super) fn unreachable(name: &Name, error: &reqwest::Error) -> ImageError {
-    failed(name, format!("{}: {}", name.familiar(), chain(error)), !error.is_builder())
+    let cause = chain(error);
+    // The client hands on rustls's errors as text.
+    let remedy = match &cause {
+        _ if cause.contains("InvalidContentType") => {
+            " (if it speaks plain HTTP, name it in `ROSTER_INSECURE_REGISTRIES`)"
+        }
+        _ if cause.contains("UnknownIssuer") => " (name its authority's certificate in `ROSTER_REGISTRY_CA`)",
+        _ => "",
+    };
+    failed(name, format!("{}: {cause}{remedy}", name.familiar()), !error.is_builder())
 }
 
 pub(super) fn failed(name: &Name, what: String, transient: bool) -> ImageError {

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, str::FromStr};
 
-use reqwest::Url;
+use reqwest::{Certificate, ClientBuilder, Url};
 
 use crate::image::reference::{DEFAULT_REGISTRY, is_registry};
 
@@ -11,7 +11,12 @@ use crate::image::reference::{DEFAULT_REGISTRY, is_registry};
 pub struct Places {
     insecure: BTreeSet<String>,
     mirrors: Vec<Mirror>,
+    authorities: Vec<Certificate>,
 }
+
+/// Certificates that count for registries beside the host's own; parsed from the path of a PEM file.
+#[derive(Clone, Debug)]
+pub struct Authorities(Vec<Certificate>);
 
 /// A registry that is asked first for another one's images: `docker.io=https://mirror.lan:5000`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,7 +37,20 @@ impl Places {
     pub fn new(insecure: &[Registry], mirrors: &[Mirror]) -> Self {
         let plain = mirrors.iter().map(|mirror| &mirror.registry).filter(|registry| registry.is_plain);
         let insecure = insecure.iter().chain(plain).map(|registry| registry.host.clone()).collect();
-        Self { insecure, mirrors: mirrors.to_vec() }
+        Self { insecure, mirrors: mirrors.to_vec(), authorities: Vec::new() }
+    }
+
+    pub fn trusting(self, files: &[Authorities]) -> Self {
+        Self { authorities: files.iter().flat_map(|file| file.0.clone()).collect(), ..self }
+    }
+
+    /// `is_insecure`: for a registry that may have any certificate.
+    pub(super) fn client(&self, is_insecure: bool) -> ClientBuilder {
+        let builder = ClientBuilder::new().user_agent(concat!("roster-agent/", env!("CARGO_PKG_VERSION")));
+        match is_insecure {
+            true => builder.no_proxy().tls_danger_accept_invalid_certs(true),
+            false => builder.tls_certs_merge(self.authorities.clone()),
+        }
     }
 
     pub(super) fn is_insecure(&self, registry: &str) -> bool {
@@ -50,6 +68,18 @@ impl Places {
 
     pub(super) fn mirrors_of(&self, registry: &str) -> impl Iterator<Item = &str> {
         self.mirrors.iter().filter(move |mirror| mirror.of == registry).map(|mirror| mirror.registry.host.as_str())
+    }
+}
+
+impl FromStr for Authorities {
+    type Err = String;
+
+    fn from_str(path: &str) -> Result<Self, Self::Err> {
+        let text = std::fs::read(path).map_err(|error| format!("cannot read it: {error}"))?;
+        match Certificate::from_pem_bundle(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text)) {
+            Ok(found) if !found.is_empty() => Ok(Self(found)),
+            _ => Err("it must hold certificates as PEM, which begin with -----BEGIN CERTIFICATE-----".to_owned()),
+        }
     }
 }
 

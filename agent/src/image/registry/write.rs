@@ -136,8 +136,7 @@ impl Registries {
     ) -> Result<Response, ImageError> {
         let is_trusted = self.is_trusted_at(&url);
         // The usual one gives up when nothing is answered for a while, as during a long upload.
-        let builder = Client::builder().connect_timeout(CONNECT_TIMEOUT).timeout(UPLOAD_TIMEOUT);
-        let builder = if is_trusted { builder.no_proxy().tls_danger_accept_invalid_certs(true) } else { builder };
+        let builder = self.places.client(is_trusted).connect_timeout(CONNECT_TIMEOUT).timeout(UPLOAD_TIMEOUT);
         let client = builder.build().map_err(|error| unreachable(name, &error))?;
         let (mut tries, mut is_authorized) = (0, false);
         loop {
