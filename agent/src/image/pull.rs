@@ -79,6 +79,15 @@ pub(super) async fn resolve(
     }
 }
 
+/// The manifest for this host that the name leads to now.
+pub(super) async fn manifest(
+    store: &Arc<Store>,
+    registries: &Registries,
+    name: &Name,
+) -> Result<ImageManifest, ImageError> {
+    Ok(Pull { name, store, registries }.manifest().await?.0)
+}
+
 fn said_digest(headers: &HeaderMap) -> Option<Digest> {
     headers.get(CONTENT_DIGEST)?.to_str().ok()?.parse().ok()
 }

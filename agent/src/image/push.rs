@@ -1,7 +1,10 @@
 //! Images on their way to a registry.
 //!
-//! Layers are packed with gzip, which every program reads, and only those that the repository lacks: which blob came of a
-//! layer is remembered. The manifest comes last, so that whoever sees the name can have the image.
+//! Layers are packed with gzip, which every program reads, and only those that the registry lacks: which blob came of a
+//! layer is remembered, and those of [`related`] images are mounted. The manifest comes last, so that whoever sees the name
+//! can have the image.
+
+mod related;
 
 use std::{
     fs::File,
@@ -63,9 +66,13 @@ impl ImageStore {
         let saving = Arc::new(self.saving(reference, "", &[], false).await?);
         let registries = self.store.registries.with(credentials);
         let mut layers = Vec::new();
-        for (_, content) in &saving.layers {
+        let related = related::find(&self.store, &registries, &name, Digest::of(&saving.config.1)).await;
+        for (number, (_, content)) in saving.layers.iter().enumerate() {
             let content = content.clone().ok_or_else(|| ImageError::bad(reference, "one of its layers is missing"))?;
-            let (digest, size, was_there) = self.push_layer(&registries, &name, content).await?;
+            let (digest, size, was_there) = match related.mount(&registries, &name, number).await? {
+                Some((digest, size)) => (digest, size, true),
+                None => self.push_layer(&registries, &name, content).await?,
+            };
             // Whoever listened may have gone.
             _ = told.send(Pushed::Layer { digest: digest.to_string(), size, was_there }).await;
             layers.push(json!({ "mediaType": LAYER, "digest": digest.to_string(), "size": size }));

@@ -103,6 +103,17 @@ fn what_does_not_fit_costs_nothing_that_was_there() {
         assert_eq!(images(), there, "{arguments:?}");
         no_traces(&cluster);
     }
+    // A layer is packed on the disk before it is pushed.
+    let (pushed, rest) = (format!("{REGISTRY}/kept"), cluster.path("agent/rest"));
+    cluster.ok(&["image", "tag", "kept", &pushed]);
+    let mut file = File::create(&rest).expect("a new file");
+    while file.write_all(&[1; 1 << 16]).is_ok() {}
+    drop(file);
+    let said = cluster.rctl(&["push", &pushed]);
+    assert!(said.code == 1 && said.stderr.contains("No space left on device"), "{said:?}");
+    fs::remove_file(rest).expect("there");
+    cluster.ok(&["push", &pushed]);
+    assert_eq!(images(), there);
     // All that was there is whole, and there is room again.
     cluster.apply(&format!("name: f\nservices:\n{}{}", service("one"), service("two")));
     let after = cluster.until_running(2);

@@ -43,7 +43,10 @@ impl Challenge {
         if let Some(service) = &self.service {
             query.append_pair("service", service);
         }
-        query.append_pair("scope", self.scope.as_deref().unwrap_or(&usual));
+        // To mount a blob takes two.
+        for scope in self.scope.as_deref().unwrap_or(&usual).split_whitespace() {
+            query.append_pair("scope", scope);
+        }
         drop(query);
         realm
     }

@@ -1,13 +1,13 @@
 //! The writing half: blobs and manifests go to a registry.
 //!
 //! A blob is sent whole, which all registries take; one whose proxy refuses that gets it in pieces. What a busy registry
-//! refuses is sent again.
+//! refuses is sent again. An upload that broke off goes on where the registry says that it is, or else begins anew.
 
 use std::{fs::File, io, path::Path, time::Duration};
 
 use reqwest::{
     Body, Client, RequestBuilder, Response, StatusCode, Url,
-    header::{CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, LOCATION},
+    header::{CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, LOCATION, RANGE},
 };
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio_util::io::ReaderStream;
@@ -24,6 +24,18 @@ const TRIES: u32 = 5;
 const DELAY: Duration = Duration::from_millis(500);
 /// More than this some registries refuse in one piece.
 const PIECE: u64 = 4 << 20;
+
+type MakeRequest<'a> = &'a (dyn Fn(&Client, Url) -> io::Result<RequestBuilder> + Sync);
+
+/// A file on its way.
+struct Upload<'a> {
+    name: &'a Name,
+    digest: Digest,
+    path: &'a Path,
+    size: u64,
+    /// Where the next request goes.
+    place: Url,
+}
 
 impl Registries {
     /// Whether the credentials count there.
@@ -53,29 +65,79 @@ impl Registries {
         }
     }
 
-    pub(in crate::image) async fn put_blob(&self, name: &Name, digest: Digest, file: &Path) -> Result<(), ImageError> {
-        let size = file.metadata().map_err(|error| ImageError::io("read", file, error))?.len();
-        let place = self.begin(name).await?;
+    /// Lets the repository have a blob of another one. False: the registry does not do that, or not for us.
+    pub(in crate::image) async fn mount_blob(
+        &self,
+        name: &Name,
+        digest: Digest,
+        from: &str,
+    ) -> Result<bool, ImageError> {
+        let mut address = self.address(name, "blobs/uploads/").await?;
+        address.query_pairs_mut().append_pair("mount", &digest.to_string()).append_pair("from", from);
+        match self.send(name, address, &|client, url| Ok(client.post(url).header(CONTENT_LENGTH, 0))).await {
+            Err(error) if error.is_transient() => Err(error),
+            answer => Ok(answer.is_ok_and(|answer| answer.status() == StatusCode::CREATED)),
+        }
+    }
+
+    pub(in crate::image) async fn put_blob(&self, name: &Name, digest: Digest, path: &Path) -> Result<(), ImageError> {
+        let size = path.metadata().map_err(|error| ImageError::io("read", path, error))?.len();
+        let mut upload = Upload { name, digest, path, size, place: self.begin(name).await? };
+        let (mut tries, mut arrived) = (0, None);
+        loop {
+            let sent = match arrived {
+                Some(bytes) => self.put_pieces(&mut upload, bytes).await,
+                None => self.put_whole(&mut upload).await,
+            };
+            let Err(error) = sent else { return Ok(()) };
+            tries += 1;
+            // Some registries tell how far they are, and then do not go on from there.
+            if tries >= TRIES || (!error.is_transient() && arrived.is_none()) {
+                return Err(error);
+            }
+            tokio::time::sleep(DELAY * 2u32.pow(tries - 1)).await;
+            arrived = if error.is_transient() { self.arrived(&mut upload).await? } else { None };
+            if arrived.is_none() {
+                upload.place = self.begin(name).await?;
+            }
+        }
+    }
+
+    /// How many bytes the registry has kept; `None`: none, or it does not say.
+    async fn arrived(&self, upload: &mut Upload<'_>) -> Result<Option<u64>, ImageError> {
+        let answer = self.send(upload.name, upload.place.clone(), &|client, url| Ok(client.get(url))).await?;
+        let range = answer.headers().get(RANGE).filter(|_| answer.status().is_success());
+        let last = range.and_then(|range| range.to_str().ok()?.split_once('-')?.1.parse::<u64>().ok());
+        // `0-0` is also what it says of nothing.
+        let Some(last) = last.filter(|last| (1..upload.size).contains(last)) else { return Ok(None) };
+        if answer.headers().contains_key(LOCATION) {
+            upload.place = self.next_place(upload.name, answer).await?;
+        }
+        Ok(Some(last + 1))
+    }
+
+    async fn put_whole(&self, upload: &mut Upload<'_>) -> Result<(), ImageError> {
+        let Upload { name, digest, path, size, .. } = *upload;
         let whole = |client: &Client, url| {
-            let file = tokio::fs::File::from_std(File::open(file)?);
+            let file = tokio::fs::File::from_std(File::open(path)?);
             let body = Body::wrap_stream(ReaderStream::with_capacity(file, 256 << 10));
             Ok(binary(client.put(url), size).body(body))
         };
-        let answer = self.send(name, with_digest(place, digest), &whole).await?;
+        let answer = self.send_at_most(1, name, with_digest(upload.place.clone(), digest), &whole).await?;
         match answer.status() {
             status if status.is_success() => Ok(()),
             StatusCode::PAYLOAD_TOO_LARGE | StatusCode::RANGE_NOT_SATISFIABLE => {
-                self.put_pieces(name, digest, file, size).await
+                upload.place = self.begin(name).await?;
+                self.put_pieces(upload, 0).await
             }
             _ => Err(self.refused(name, answer).await),
         }
     }
 
-    async fn put_pieces(&self, name: &Name, digest: Digest, path: &Path, size: u64) -> Result<(), ImageError> {
+    async fn put_pieces(&self, upload: &mut Upload<'_>, mut at: u64) -> Result<(), ImageError> {
+        let Upload { name, digest, path, size, .. } = *upload;
         let cannot = |error| ImageError::io("read", path, error);
-        let mut place = self.begin(name).await?;
         let mut file = tokio::fs::File::open(path).await.map_err(cannot)?;
-        let mut at = 0;
         while at < size {
             let mut piece = vec![0; usize::try_from(PIECE.min(size - at)).unwrap_or_default()];
             file.seek(io::SeekFrom::Start(at)).await.map_err(cannot)?;
@@ -85,11 +147,12 @@ impl Registries {
             let patch = |client: &Client, url| {
                 Ok(binary(client.patch(url), piece.len() as u64).header(CONTENT_RANGE, &range).body(piece.clone()))
             };
-            let answer = self.send(name, place.clone(), &patch).await?;
-            place = self.next_place(name, answer).await?;
+            let answer = self.send_at_most(1, name, upload.place.clone(), &patch).await?;
+            upload.place = self.next_place(name, answer).await?;
             at = end;
         }
-        let answer = self.send(name, with_digest(place, digest), &|client, url| Ok(binary(client.put(url), 0))).await?;
+        let end = with_digest(upload.place.clone(), digest);
+        let answer = self.send(name, end, &|client, url| Ok(binary(client.put(url), 0))).await?;
         if answer.status().is_success() { Ok(()) } else { Err(self.refused(name, answer).await) }
     }
 
@@ -128,11 +191,17 @@ impl Registries {
     }
 
     /// With what allows it; again, as long as that may help. What is returned may be a refusal.
-    pub(super) async fn send(
+    pub(super) async fn send(&self, name: &Name, url: Url, make: MakeRequest<'_>) -> Result<Response, ImageError> {
+        self.send_at_most(TRIES, name, url, make).await
+    }
+
+    /// What has content is not simply repeated: a part of it may have arrived.
+    async fn send_at_most(
         &self,
+        most: u32,
         name: &Name,
         url: Url,
-        make: &(dyn Fn(&Client, Url) -> io::Result<RequestBuilder> + Sync),
+        make: MakeRequest<'_>,
     ) -> Result<Response, ImageError> {
         let is_trusted = self.is_trusted_at(&url);
         // The usual one gives up when nothing is answered for a while, as during a long upload.
@@ -157,17 +226,17 @@ impl Registries {
                             is_authorized = true;
                             continue;
                         }
-                        Err(error) if !error.is_transient() || tries >= TRIES => return Err(error),
+                        Err(error) if !error.is_transient() || tries >= most => return Err(error),
                         Err(_) => {}
                     }
                 }
-                Ok(answer) if !may_pass(answer.status()) || tries >= TRIES => return Ok(answer),
+                Ok(answer) if !may_pass(answer.status()) => return Ok(answer),
                 Ok(answer) => {
-                    if self.note_rest(name, &answer).is_some_and(|rest| rest > PATIENCE) {
+                    if self.note_rest(name, &answer).is_some_and(|rest| rest > PATIENCE) || tries >= most {
                         return Ok(answer);
                     }
                 }
-                Err(error) if !error.is_transient() || tries >= TRIES => return Err(error),
+                Err(error) if !error.is_transient() || tries >= most => return Err(error),
                 Err(_) => {}
             }
             tokio::time::sleep(DELAY * 2u32.pow(tries - 1)).await;

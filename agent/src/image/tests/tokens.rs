@@ -44,6 +44,10 @@ enum Fault {
     Cut,
     /// Other bytes than there are, to whoever reads them.
     Lie,
+    /// The line breaks when half of an upload has arrived. Debian's registry forgets such an upload; others tell of it.
+    Half {
+        tells: bool,
+    },
 }
 
 struct Front {
@@ -53,6 +57,10 @@ struct Front {
     certificate: Vec<u8>,
     client: reqwest::Client,
     faults: Mutex<VecDeque<(Method, &'static str, Fault)>>,
+    /// Where the registry knows of the half.
+    half: Mutex<Option<String>>,
+    /// Bytes of blobs that have reached the registry.
+    uploaded: Mutex<usize>,
 }
 
 impl Front {
@@ -70,7 +78,16 @@ impl Front {
         let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &pair.serialize_der()).unwrap();
         let client = reqwest::Client::builder().no_proxy().build().unwrap();
         let certificate = certificate.der().to_vec();
-        let front = Arc::new(Self { address, registry, key, certificate, client, faults: Mutex::default() });
+        let front = Arc::new(Self {
+            address,
+            registry,
+            key,
+            certificate,
+            client,
+            faults: Mutex::default(),
+            half: Mutex::default(),
+            uploaded: Mutex::default(),
+        });
         let shared = front.clone();
         let app = axum::Router::new().fallback(move |request: Request<Body>| {
             let front = shared.clone();
@@ -92,7 +109,7 @@ impl Front {
     }
 
     async fn answer(&self, request: Request<Body>) -> Response {
-        let (parts, body) = request.into_parts();
+        let (mut parts, body) = request.into_parts();
         let path = parts.uri.path().to_owned();
         let fault = {
             let mut faults = self.faults.lock().unwrap();
@@ -127,9 +144,23 @@ impl Front {
         if lies && parts.method == Method::PUT {
             content = lie(&content);
         }
-        let url = format!("http://{}{}", self.registry.address, parts.uri);
+        let mut url = format!("http://{}{}", self.registry.address, parts.uri);
+        if let Some(Fault::Half { .. }) = fault {
+            content.truncate(content.len() / 2);
+            parts.method = Method::PATCH;
+            parts.headers.remove(header::CONTENT_LENGTH);
+        }
+        if path.contains("/uploads/") {
+            *self.uploaded.lock().unwrap() += content.len();
+            url = self.half.lock().unwrap().take_if(|_| parts.method == Method::GET).unwrap_or(url);
+        }
         let forwarded = self.client.request(parts.method.clone(), url).headers(parts.headers).body(content);
         let answer = forwarded.send().await.unwrap();
+        if let Some(Fault::Half { tells }) = fault {
+            let place = answer.headers()[header::LOCATION].to_str().unwrap();
+            *self.half.lock().unwrap() = tells.then(|| place.replace(&self.address, &self.registry.address));
+            std::panic::resume_unwind(Box::new(()));
+        }
         let mut response = status(answer.status().as_u16());
         for (name, value) in answer.headers() {
             response = response.header(name, value);
@@ -237,11 +268,45 @@ async fn a_push_outlasts_what_passes() {
 
     // A layer that changes on its way is refused by the registry, and told.
     let name = format!("{}/team/other:1", front.address);
-    fixture.store.tag("any", &name).await.unwrap();
+    let (fixture, _) = with(&[&name]).await;
     front.fail(&[(Method::PUT, "/uploads/", Fault::Lie)]);
     let refused = push(&fixture, &name, Some(ann("secret"))).await.unwrap_err();
     assert!(refused.to_string().contains("digest"), "{refused}");
     push(&fixture, &name, Some(ann("secret"))).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_push_goes_on_where_it_broke_off_if_the_registry_tells() {
+    let front = Front::start().await;
+    let uploaded = async |repository: &str, fault: Option<Fault>| {
+        let name = format!("{}/{repository}:1", front.address);
+        let (fixture, id) = with(&[&name]).await;
+        front.fail(fault.map(|fault| (Method::PUT, "/uploads/", fault)).as_slice());
+        push(&fixture, &name, Some(ann("secret"))).await.unwrap();
+        front.is_calm();
+        assert_eq!(Fixture::new().store.pull_as(&name, ann("secret")).await.unwrap().id, id);
+        std::mem::take(&mut *front.uploaded.lock().unwrap())
+    };
+    let once = uploaded("whole", None).await;
+    assert_eq!(uploaded("resumed", Some(Fault::Half { tells: true })).await, once);
+    assert!(uploaded("anew", Some(Fault::Half { tells: false })).await > once);
+    assert_eq!(uploaded("pieces", Some(Fault::Status(413))).await, once);
+}
+
+#[tokio::test]
+async fn layers_that_another_repository_has_are_mounted() {
+    let front = Front::start().await;
+    let [base, web] = ["team/base:1", "team/web:1"].map(|name| format!("{}/{name}", front.address));
+    push(&with(&[&base]).await.0, &base, Some(ann("secret"))).await.unwrap();
+    // On a node that has never packed them.
+    let node = Fixture::new();
+    node.store.pull_as(&base, ann("secret")).await.unwrap();
+    let layers = vec![Tar::new().file("a", vec![1; 300_000]).finish(), Tar::new().file("c", "c").finish()];
+    let source = ImageSource::new("web", layers);
+    node.store.load(&docker_archive(std::slice::from_ref(&source))[..]).await.unwrap();
+    node.store.tag("web", &web).await.unwrap();
+    assert_eq!(push(&node, &web, Some(ann("secret"))).await.unwrap(), (vec![true, false], true));
+    assert_eq!(Fixture::new().store.pull_as(&web, ann("secret")).await.unwrap().id, source.id());
 }
 
 /// Again as long as that may help, as an agent does for a container.

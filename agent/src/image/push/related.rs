@@ -1,0 +1,94 @@
+//! Which layers of an image its registry has already, as those of other images: its base, or an earlier version.
+//!
+//! A node keeps layers unpacked, and packs them otherwise than whoever pushed them first. So the blobs' digests are read from
+//! the manifests of related images that are here under a name of that registry.
+
+use std::{cmp::Reverse, sync::Arc};
+
+use crate::image::{
+    digest::Digest,
+    error::ImageError,
+    index::Index,
+    manifest::digest_of,
+    pull,
+    reference::{Name, NameVersion},
+    registry::Registries,
+    store::Store,
+};
+
+/// Registries count each manifest as a pull.
+const MOST_ASKED: usize = 4;
+
+/// The blobs of the image's lowest layers, and the repository that has them.
+#[derive(Debug, Default)]
+pub(super) struct Related {
+    repository: String,
+    blobs: Vec<Digest>,
+}
+
+impl Related {
+    /// The blob of this layer and its size, if the target's repository has it now.
+    pub(super) async fn mount(
+        &self,
+        registries: &Registries,
+        target: &Name,
+        layer: usize,
+    ) -> Result<Option<(Digest, u64)>, ImageError> {
+        let Some(blob) = self.blobs.get(layer).copied() else { return Ok(None) };
+        let mut size = registries.has_blob(target, blob).await?;
+        if size.is_none() && registries.mount_blob(target, blob, &self.repository).await? {
+            size = registries.has_blob(target, blob).await?;
+        }
+        Ok(size.map(|size| (blob, size)))
+    }
+}
+
+/// As many as can be found. Whatever goes wrong only means that more is sent.
+pub(super) async fn find(store: &Arc<Store>, registries: &Registries, target: &Name, image: Digest) -> Related {
+    let mut best = Related::default();
+    for (shared, name) in candidates(&store.index(), target, image) {
+        if shared <= best.blobs.len() {
+            break;
+        }
+        match blobs_of(store, registries, &name, image).await {
+            Ok(blobs) if blobs.len() > best.blobs.len() => best = Related { repository: name.repository, blobs },
+            Ok(_) => {}
+            Err(error) => tracing::debug!(%name, error = error.describe(), "its layers are not used for a push"),
+        }
+    }
+    best
+}
+
+/// One name of each repository beside the target itself, with how many layers it shares; those with most first.
+fn candidates(index: &Index, target: &Name, image: Digest) -> Vec<(usize, Name)> {
+    let mut all: Vec<(usize, Name)> = Vec::new();
+    for (name, id) in &index.names {
+        // What is built is also named by its id, which no registry knows.
+        let is_there = |name: &Name| name.registry == target.registry && name.version != NameVersion::Digest(*id);
+        all.extend(Name::parse(name).ok().filter(is_there).map(|name| (shared(index, image, *id), name)));
+    }
+    all.sort_by_key(|(shared, name)| (Reverse(*shared), name != target, name.is_tag()));
+    let mut seen = std::collections::BTreeSet::new();
+    all.retain(|(_, name)| name == target || seen.insert(name.repository.clone()));
+    all.truncate(MOST_ASKED);
+    all
+}
+
+/// By the image that the name means at the registry, which may be another one than here.
+async fn blobs_of(
+    store: &Arc<Store>,
+    registries: &Registries,
+    name: &Name,
+    image: Digest,
+) -> Result<Vec<Digest>, ImageError> {
+    let (manifest, place) = (pull::manifest(store, registries, name).await?, name.familiar());
+    let layers = manifest.layers().iter().take(shared(&store.index(), image, digest_of(manifest.config(), &place)?));
+    let by_gzip = layers.take_while(|layer| layer.media_type().to_string().ends_with("gzip"));
+    by_gzip.map(|layer| digest_of(layer, &place)).collect()
+}
+
+/// How many of their lowest layers are the same.
+fn shared(index: &Index, one: Digest, other: Digest) -> usize {
+    let layers = |id| index.images.get(&id).into_iter().flat_map(|image| &image.layers);
+    layers(one).zip(layers(other)).take_while(|(one, other)| one.chain == other.chain).count()
+}
