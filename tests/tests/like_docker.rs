@@ -23,7 +23,8 @@ const CLIENT: &str = "/usr/bin/docker";
 /// Bytes of a file that a difference tells.
 const SHOWN: usize = 40;
 /// Of every container, not of the image.
-const MADE: [&str; 5] = ["dev", "proc", "sys", ".dockerenv", "etc"];
+const MADE: [&str; 8] =
+    ["dev", "proc", "sys", ".dockerenv", "etc/hosts", "etc/hostname", "etc/resolv.conf", "etc/mtab"];
 
 type Tree = BTreeMap<String, (u32, u64, u64, String, String)>;
 
