@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use clap::{
-    Arg, ArgAction, Command, CommandFactory, FromArgMatches,
+    Arg, ArgAction, Command, CommandFactory, FromArgMatches, Parser,
     error::{ContextKind, ContextValue, Error, ErrorKind},
 };
 
@@ -95,6 +95,10 @@ fn quiet(command: Command, globals: &[Arg]) -> Command {
 
 /// As [`clap::Parser::try_parse_from`], and with foreign words.
 pub fn parse(mut words: Vec<OsString>) -> Result<Cli, Error> {
+    // To arrange the help of all commands takes longer than most of them run.
+    if let Ok(cli) = Cli::try_parse_from(&words) {
+        return Ok(cli);
+    }
     let grammar = command();
     for _ in 0..MAX_STEPS {
         let error = match grammar.clone().try_get_matches_from(&words) {
