@@ -71,6 +71,9 @@ struct Host {
 }
 
 fn main() -> ExitCode {
+    // Work moves between threads, and each one's own heap would keep the most that it ever held.
+    // SAFETY: plain numbers, and there is no other thread yet.
+    unsafe { nix::libc::mallopt(nix::libc::M_ARENA_MAX, 1) };
     let cli = Cli::parse();
     if let Err(problem) = telemetry::init(&cli.flags.log, cli.flags.log_format) {
         eprintln!("roster-agent: --log {:?}: {problem}", cli.flags.log);
