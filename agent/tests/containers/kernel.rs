@@ -75,13 +75,16 @@ async fn a_tmpfs_is_as_the_spec_says() {
 }
 
 /// Of the container's group, from the hierarchy that has the file.
-fn group_file(host: &Host, name: &str, files: &[&str]) -> String {
-    let paths = host
+fn group_path(host: &Host, name: &str, files: &[&str]) -> PathBuf {
+    let mut paths = host
         .cgroups()
         .into_iter()
         .flat_map(|dir| files.iter().map(move |file| dir.join(name).join(file)).collect::<Vec<PathBuf>>());
-    let found = paths.filter_map(|path| fs::read_to_string(path).ok()).next();
-    found.unwrap_or_else(|| panic!("no group of {name} has any of {files:?}")).trim().to_owned()
+    paths.find(|path| path.exists()).unwrap_or_else(|| panic!("no group of {name} has any of {files:?}"))
+}
+
+fn group_file(host: &Host, name: &str, files: &[&str]) -> String {
+    fs::read_to_string(group_path(host, name, files)).expect("readable").trim().to_owned()
 }
 
 #[tokio::test]
@@ -102,7 +105,11 @@ async fn control_groups_are_told_all_of_it() {
     host.start("t1", spec.clone()).await.expect("runs");
     let read = |files: &[&str]| group_file(&host, "t1", files);
     assert_eq!(read(&["memory.limit_in_bytes", "memory.max"]), (64 << 20).to_string());
-    assert_eq!(read(&["memory.soft_limit_in_bytes", "memory.low"]), (16 << 20).to_string());
+    // Recent kernels take a soft limit of cgroup v1 and forget it. It must read as it does when it is set by hand.
+    let reservation = ["memory.soft_limit_in_bytes", "memory.low"];
+    let ours = read(&reservation);
+    fs::write(group_path(&host, "t1", &reservation), (16 << 20).to_string()).expect("written");
+    assert_eq!(ours, read(&reservation));
     assert_eq!(read(&["cpuset.cpus"]), "0");
     if v2 {
         assert_eq!(read(&["cpu.max"]), "25000 50000");
