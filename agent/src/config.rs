@@ -21,7 +21,7 @@ use crate::{
     capacity::{self, CapacityError},
     cdi::Cdi,
     files::Files,
-    image::{Authorities, Mirror, Registry},
+    image::{Mirror, Registry},
     membership,
     network::{Network, Obstacles, Subnet},
     runtime::linux::containers::kept::KEPT,
@@ -206,7 +206,7 @@ pub struct Flags {
 
     /// A PEM file of authorities that count for registries, beside those of the host; may be given several times
     #[arg(long = "registry-ca", global = true, env = "ROSTER_REGISTRY_CA", value_name = "FILE", value_delimiter = ',')]
-    pub registry_authorities: Vec<Authorities>,
+    pub registry_authorities: Vec<PathBuf>,
 
     /// A registry that is asked first for images of another one; may be given several times
     ///

@@ -22,7 +22,7 @@ use roster_agent::{
     cdi::Cdi,
     clean::{self, Leftovers},
     config::{Cli, Command, Flags},
-    image::{ImageStore, Places, Reach},
+    image::{BadAuthority, ImageStore, Places, Reach},
     membership::Membership,
     network::{Network, NetworkConfig, names},
     runtime::linux::{
@@ -53,6 +53,8 @@ enum StartError {
     Lock { path: PathBuf, source: io::Error },
     #[error("cannot find roster-shim: {0}; give its place with --shim")]
     NoShim(io::Error),
+    #[error(transparent)]
+    Authority(#[from] BadAuthority),
     #[error("cannot remove what an unfinished build left: {0}")]
     Builds(String),
     #[error("some things could not be removed; run it again, or remove them by hand:\n  {}", .0.join("\n  "))]
@@ -173,7 +175,7 @@ impl Host {
     async fn open(flags: &Flags) -> Result<Self, Failure> {
         let (data_dir, run_dir) = (flags.data_dir.clone(), flags.run_dir.clone());
         let places =
-            Places::new(&flags.insecure_registries, &flags.registry_mirrors).trusting(&flags.registry_authorities);
+            Places::new(&flags.insecure_registries, &flags.registry_mirrors).trusting(&flags.registry_authorities)?;
         let used = Box::new(move || layers_in_use(&data_dir, &run_dir));
         let images = Arc::new(ImageStore::open_for(&flags.data_dir.join("images"), places, used)?);
         let network = Arc::new(

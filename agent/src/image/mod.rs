@@ -83,7 +83,7 @@ pub use self::{
     error::{ErrorKind, ImageError},
     handover::Offered,
     push::Pushed,
-    registry::{Authorities, Credentials, Found, Mirror, Places, Registry},
+    registry::{BadAuthority, Credentials, Found, Mirror, Places, Registry},
 };
 use self::{
     elsewhere::Missed,

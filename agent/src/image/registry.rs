@@ -32,7 +32,7 @@ use reqwest::{
 };
 
 pub use self::{
-    places::{Authorities, Mirror, Places, Registry},
+    places::{BadAuthority, Mirror, Places, Registry},
     search::Found,
 };
 use self::{

@@ -1,7 +1,7 @@
 //! What this host's operator says of registries: which have no certificate that counts, and where others' images are
 //! copied.
 
-use std::{collections::BTreeSet, str::FromStr};
+use std::{collections::BTreeSet, path::PathBuf, str::FromStr};
 
 use reqwest::{Certificate, ClientBuilder, Url};
 
@@ -14,9 +14,12 @@ pub struct Places {
     authorities: Vec<Certificate>,
 }
 
-/// Certificates that count for registries beside the host's own; parsed from the path of a PEM file.
-#[derive(Clone, Debug)]
-pub struct Authorities(Vec<Certificate>);
+#[derive(Debug, thiserror::Error)]
+#[error("--registry-ca (ROSTER_REGISTRY_CA) {}: {problem}", path.display())]
+pub struct BadAuthority {
+    path: PathBuf,
+    problem: String,
+}
 
 /// A registry that is asked first for another one's images: `docker.io=https://mirror.lan:5000`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,8 +43,17 @@ impl Places {
         Self { insecure, mirrors: mirrors.to_vec(), authorities: Vec::new() }
     }
 
-    pub fn trusting(self, files: &[Authorities]) -> Self {
-        Self { authorities: files.iter().flat_map(|file| file.0.clone()).collect(), ..self }
+    /// The certificates of these PEM files count for registries, beside the host's own.
+    pub fn trusting(mut self, files: &[PathBuf]) -> Result<Self, BadAuthority> {
+        for path in files {
+            let bad = |problem| BadAuthority { path: path.clone(), problem };
+            let text = std::fs::read(path).map_err(|error| bad(format!("cannot read it: {error}")))?;
+            match Certificate::from_pem_bundle(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text)) {
+                Ok(found) if !found.is_empty() => self.authorities.extend(found),
+                _ => return Err(bad("it must hold certificates as PEM (-----BEGIN CERTIFICATE-----)".to_owned())),
+            }
+        }
+        Ok(self)
     }
 
     /// `is_insecure`: for a registry that may have any certificate.
@@ -68,18 +80,6 @@ impl Places {
 
     pub(super) fn mirrors_of(&self, registry: &str) -> impl Iterator<Item = &str> {
         self.mirrors.iter().filter(move |mirror| mirror.of == registry).map(|mirror| mirror.registry.host.as_str())
-    }
-}
-
-impl FromStr for Authorities {
-    type Err = String;
-
-    fn from_str(path: &str) -> Result<Self, Self::Err> {
-        let text = std::fs::read(path).map_err(|error| format!("cannot read it: {error}"))?;
-        match Certificate::from_pem_bundle(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text)) {
-            Ok(found) if !found.is_empty() => Ok(Self(found)),
-            _ => Err("it must hold certificates as PEM, which begin with -----BEGIN CERTIFICATE-----".to_owned()),
-        }
     }
 }
 
