@@ -5,7 +5,7 @@
 //! are read at a time, the next ones wait. Those of xz count as such, for only each of their blocks says what it takes.
 
 use std::{
-    io::{self, BufReader, Cursor, Read},
+    io::{self, BufRead, BufReader, Cursor, Read},
     sync::{Condvar, Mutex, PoisonError},
 };
 
@@ -35,28 +35,56 @@ const XZ_BESIDES: u32 = 1024;
 /// Half a gigabyte in all.
 const WIDE_STREAMS: usize = 4;
 
-/// Tells how it is packed by the first bytes: media types lie.
-pub(crate) fn decompress<'r>(mut input: impl Read + 'r, place: &str) -> io::Result<Box<dyn Read + 'r>> {
-    let mut head = Vec::with_capacity(HEAD);
-    input.by_ref().take(HEAD as u64).read_to_end(&mut head)?;
-    let is_gzip = head.starts_with(GZIP);
-    let is_xz = head.starts_with(XZ);
-    let is_bzip2 = head.starts_with(BZIP2) && head.get(4..).is_some_and(|rest| rest.starts_with(BZIP2_BLOCK));
-    let window = zstd_window(&head);
-    let whole = BufReader::with_capacity(BUFFER, Cursor::new(head).chain(input));
-    if is_gzip {
-        return Ok(Box::new(flate2::bufread::MultiGzDecoder::new(whole)));
+/// How a stream is packed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Packing {
+    Plain,
+    Gzip,
+    Bzip2,
+    Xz,
+    Zstd { window: u64 },
+}
+
+pub(crate) fn decompress<'r>(input: impl Read + 'r, place: &str) -> io::Result<Box<dyn Read + 'r>> {
+    let (packing, whole) = Packing::of(input)?;
+    packing.undo(whole, place)
+}
+
+impl Packing {
+    /// Told by the first bytes: media types lie. Gives the whole stream back.
+    pub(super) fn of(mut input: impl Read) -> io::Result<(Self, impl Read)> {
+        let mut head = Vec::with_capacity(HEAD);
+        input.by_ref().take(HEAD as u64).read_to_end(&mut head)?;
+        let packing = if head.starts_with(GZIP) {
+            Self::Gzip
+        } else if head.starts_with(XZ) {
+            Self::Xz
+        } else if head.starts_with(BZIP2) && head.get(4..).is_some_and(|rest| rest.starts_with(BZIP2_BLOCK)) {
+            Self::Bzip2
+        } else {
+            zstd_window(&head).map_or(Self::Plain, |window| Self::Zstd { window })
+        };
+        Ok((packing, Cursor::new(head).chain(input)))
     }
-    if is_bzip2 {
-        return Ok(Box::new(MultiBzDecoder::new(whole)));
+
+    pub(super) fn undo<'r>(self, input: impl Read + 'r, place: &str) -> io::Result<Box<dyn Read + 'r>> {
+        let input = BufReader::with_capacity(BUFFER, input);
+        Ok(match self {
+            Self::Plain => Box::new(input),
+            Self::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(input)),
+            Self::Bzip2 => Box::new(MultiBzDecoder::new(input)),
+            Self::Xz => {
+                let decoder = XzReader::new_mem_limit(input, true, (1 << (WIDEST_WINDOW_LOG - 10)) + XZ_BESIDES);
+                let what = "its xz compression takes more than 128 MiB of memory to unpack: use xz -9 at most";
+                let decoder = Bounded { decoder, excess: ImageError::bad(place, what) };
+                Box::new(Wide { decoder, _turn: Turn::take() })
+            }
+            Self::Zstd { window } => undo_zstd(input, window, place)?,
+        })
     }
-    if is_xz {
-        let decoder = XzReader::new_mem_limit(whole, true, (1 << (WIDEST_WINDOW_LOG - 10)) + XZ_BESIDES);
-        let excess =
-            ImageError::bad(place, "its xz compression takes more than 128 MiB of memory to unpack: use xz -9 at most");
-        return Ok(Box::new(Wide { decoder: Bounded { decoder, excess }, _turn: Turn::take() }));
-    }
-    let Some(window) = window else { return Ok(Box::new(whole)) };
+}
+
+fn undo_zstd<'r>(input: impl BufRead + 'r, window: u64, place: &str) -> io::Result<Box<dyn Read + 'r>> {
     if window > 1 << WIDEST_WINDOW_LOG {
         let what = format!(
             "its zstd compression takes {} MiB of memory to unpack, at most {} are allowed: compress it without --ultra, \
@@ -66,7 +94,7 @@ pub(crate) fn decompress<'r>(mut input: impl Read + 'r, place: &str) -> io::Resu
         );
         return Err(ImageError::bad(place, what).into());
     }
-    let mut decoder = zstd::Decoder::with_buffer(whole)?;
+    let mut decoder = zstd::Decoder::with_buffer(input)?;
     let is_wide = window > 1 << USUAL_WINDOW_LOG;
     let window_log = if is_wide { WIDEST_WINDOW_LOG } else { USUAL_WINDOW_LOG };
     decoder.window_log_max(window_log)?;

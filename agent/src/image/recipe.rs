@@ -284,7 +284,8 @@ pub(super) fn retrace<C: Read>(
             let parent = layer.at(path.parent().unwrap_or(Path::new("")))?;
             let file = open_plain(&parent, path.file_name().unwrap_or_default())?;
             let file = file.ok_or_else(|| io::Error::other(format!("{} is no file", path.display())))?;
-            let copied = io::copy(&mut reader(file).take(size), out)?;
+            let step = usize::try_from(size).map_or(STEP, |size| size.min(STEP));
+            let copied = io::copy(&mut BufReader::with_capacity(step, reader(file).take(size)), out)?;
             if copied == size { Ok(()) } else { Err(io::Error::other(format!("{} has changed", path.display()))) }
         }
     })
