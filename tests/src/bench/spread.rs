@@ -1,7 +1,4 @@
-//! How soon several hosts run what needs a large image, beside one host.
-//!
-//! All hosts share this machine's processors, which would be what they wait for at the speed of a real network. A tenth of
-//! the bytes by a tenth of the speed takes the network as long.
+//! How soon several hosts run what needs a large image, beside one host. All share this machine's processors and disk.
 
 use std::{
     fs::{self, File},
@@ -20,9 +17,9 @@ const MARKER: &str = "770041";
 const NAME: &str = "bench:big";
 /// What cannot be packed, in bytes.
 const LAYERS: usize = 5;
-const LAYER: u64 = 10_000_000;
+const LAYER: u64 = 100_000_000;
 /// Of each host's link.
-const RATE: &str = "100mbit";
+const RATE: &str = "1gbit";
 
 /// Seconds for one host, and for all but the first one, which has the image.
 pub fn measure(trial: &Trial, rounds: usize) -> Result<[Vec<f64>; 2], String> {

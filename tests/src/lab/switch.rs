@@ -27,6 +27,12 @@ const CALLS_IPTABLES: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
 /// Of every host, on its own side.
 pub const LINK: &str = "eth0";
 
+/// A slow link lets a tick's worth of bytes pass at once, as tc-tbf(8) asks. With less, the processors would cut up and time
+/// each packet, which is the work of a host's network card.
+const TICKS: u64 = 250;
+/// Some whole packets.
+const LEAST_BURST: u64 = 4096;
+
 type Tc<'a> = dyn Fn() -> Result<Command> + 'a;
 
 const RULES: &str = "
@@ -246,9 +252,20 @@ fn shape(tc: &Tc<'_>, link: &str, slowness: &Slowness) -> Result<Option<String>>
         Err(error) => return Err(error),
     }
     let Some(rate) = &slowness.rate else { return Err(Error::NoNetem) };
-    run(replace()?.args(["tbf", "rate", rate, "burst", "32kbit", "latency", "400ms"]))?;
+    let limit =
+        |burst: u64| run(replace()?.args(["tbf", "rate", rate, "burst", &burst.to_string(), "latency", "400ms"]));
+    // tc reads the rate, in whichever unit it is.
+    limit(LEAST_BURST)?;
+    limit(LEAST_BURST.max(bytes_a_second(tc, link)? / TICKS))?;
     let note = "this kernel has no netem (sch_netem): packets are not delayed, only the rate is limited";
     Ok(slowness.delay.is_some().then(|| note.to_owned()))
+}
+
+/// Of a link that tbf limits.
+fn bytes_a_second(tc: &Tc<'_>, link: &str) -> Result<u64> {
+    let text = run(tc()?.args(["-j", "qdisc", "show", "dev", link, "root"]))?;
+    let queues: Value = serde_json::from_str(&text).map_err(|error| Error::unreadable("tc", error))?;
+    serde_json::from_value(queues[0]["options"]["rate"].clone()).map_err(|error| Error::unreadable("tc", error))
 }
 
 fn is_shaped(tc: &Tc<'_>, link: &str) -> Result<bool> {
