@@ -17,6 +17,9 @@
 //! - `forward`: from outside the bridge only answers and connections to published ports reach a container, even for a
 //!   neighbour of the host who knows the way to the subnet.
 //!
+//! Every packet between hosts passes `guard`, `strangers` and `tunnel`. Their rules therefore begin with fields of the
+//! header, which the kernel compares without a call.
+//!
 //! IPv6 has a table of the same name, where some network has it. There containers that have IPv4 alone are behind a program of
 //! the host ([`super::relay`]), which reaches them by the rules of IPv4.
 //!
@@ -36,6 +39,9 @@ use crate::runtime::Publication;
 
 /// All hosts lead a client to the same container by it.
 pub(super) const AFFINITY_SEED: u32 = 0x726f_7374;
+
+/// A set that is told its size is a faster kind of table.
+const MOST_HOSTS: u32 = 16_384;
 
 /// What the rules speak of. `bridge` and `table` have passed the checks in `naming`.
 #[derive(Clone, Debug)]
@@ -143,11 +149,11 @@ table ip6 {table} {{
             "\
 flush chain ip {table} strangers
 flush set ip {table} hosts
-{add}add rule ip {table} strangers iifname \"{bridge}\" udp dport {port} drop
-add rule ip {table} strangers udp dport {port} ip saddr @hosts notrack accept
+{add}add rule ip {table} strangers ip protocol udp udp dport {port} ip saddr @hosts iifname != \"{bridge}\" notrack accept
+add rule ip {table} strangers udp dport {port} iifname \"{bridge}\" drop
 add rule ip {table} strangers udp dport {port} fib daddr type local drop
 flush chain ip {table} tunnel
-add rule ip {table} tunnel udp dport {port} ip daddr @hosts notrack
+add rule ip {table} tunnel ip protocol udp udp dport {port} ip daddr @hosts notrack
 "
         )
     }
@@ -163,7 +169,7 @@ add rule ip {table} tunnel udp dport {port} ip daddr @hosts notrack
         format!(
             "\
 add table ip {table}
-add set ip {table} hosts {{ type ipv4_addr; }}
+add set ip {table} hosts {{ type ipv4_addr; size {MOST_HOSTS}; }}
 add chain ip {table} published
 add chain ip {table} strangers {{ type filter hook prerouting priority -300; policy accept; }}
 add chain ip {table} tunnel {{ type filter hook output priority -300; policy accept; }}
@@ -180,8 +186,8 @@ add chain ip {table} postrouting {{ type nat hook postrouting priority 100; poli
         let Self { table, bridge, subnet } = self;
         format!(
             "\
-add rule ip {table} guard iifname \"{bridge}\" ip daddr 127.0.0.0/8 drop
-add rule ip {table} guard iifname \"{bridge}\" ip saddr 127.0.0.0/8 drop
+add rule ip {table} guard ip daddr 127.0.0.0/8 iifname \"{bridge}\" drop
+add rule ip {table} guard ip saddr 127.0.0.0/8 iifname \"{bridge}\" drop
 add rule ip {table} forward oifname \"{bridge}\" ct state established,related accept
 add rule ip {table} forward oifname \"{bridge}\" ct status dnat accept
 add rule ip {table} forward oifname \"{bridge}\" iifname != \"{bridge}\" drop

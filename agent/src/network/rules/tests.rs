@@ -18,7 +18,7 @@ fn the_whole_batch() {
         publication(Some([192, 0, 2, 1]), 8080, Protocol::Tcp, &[6]),
     ];
     let expected = r#"add table ip roster
-add set ip roster hosts { type ipv4_addr; }
+add set ip roster hosts { type ipv4_addr; size 16384; }
 add chain ip roster published
 add chain ip roster strangers { type filter hook prerouting priority -300; policy accept; }
 add chain ip roster tunnel { type filter hook output priority -300; policy accept; }
@@ -32,8 +32,8 @@ flush chain ip roster forward
 flush chain ip roster prerouting
 flush chain ip roster output
 flush chain ip roster postrouting
-add rule ip roster guard iifname "roster0" ip daddr 127.0.0.0/8 drop
-add rule ip roster guard iifname "roster0" ip saddr 127.0.0.0/8 drop
+add rule ip roster guard ip daddr 127.0.0.0/8 iifname "roster0" drop
+add rule ip roster guard ip saddr 127.0.0.0/8 iifname "roster0" drop
 add rule ip roster forward oifname "roster0" ct state established,related accept
 add rule ip roster forward oifname "roster0" ct status dnat accept
 add rule ip roster forward oifname "roster0" iifname != "roster0" drop
@@ -46,11 +46,11 @@ flush chain ip roster published
 flush chain ip roster strangers
 flush set ip roster hosts
 add element ip roster hosts { 10.0.0.2, 10.0.0.3 }
-add rule ip roster strangers iifname "roster0" udp dport 7640 drop
-add rule ip roster strangers udp dport 7640 ip saddr @hosts notrack accept
+add rule ip roster strangers ip protocol udp udp dport 7640 ip saddr @hosts iifname != "roster0" notrack accept
+add rule ip roster strangers udp dport 7640 iifname "roster0" drop
 add rule ip roster strangers udp dport 7640 fib daddr type local drop
 flush chain ip roster tunnel
-add rule ip roster tunnel udp dport 7640 ip daddr @hosts notrack
+add rule ip roster tunnel ip protocol udp udp dport 7640 ip daddr @hosts notrack
 add rule ip roster published ip daddr 192.0.2.1 tcp dport 8080 dnat to 10.42.0.6:80
 add rule ip roster published tcp dport 8080 dnat to numgen inc mod 3 map { 0 : 10.42.0.2 . 80, 1 : 10.42.0.3 . 80, 2 : 10.42.0.4 . 80 }
 add rule ip roster published udp dport 53 dnat to 10.42.0.5:80
