@@ -1,8 +1,8 @@
 //! How the programs are linked, for what loading libraries costs: half of what starting them does.
 //!
-//! The unwinder is linked into whatever uses this library (the shim starts with each container); it comes as a library
-//! of its own otherwise. `roster-runtime`, which executes itself anew for each container, gets all of the C library.
-//! It looks up no host or user by the C library, which is what one that is linked in could not do.
+//! The unwinder is linked into whatever uses this library; it comes as a library of its own otherwise. `roster-runtime`
+//! and, by the agent's build script, the shim start with each container, and get all of the C library. They look up no
+//! host or user by the C library, which is what one that is linked in could not do.
 
 use std::{
     env, fs, io,
@@ -34,14 +34,16 @@ fn main() {
     let found = LIBRARIES.map(|(name, library)| Some((name, find(library)?)));
     if let Some(found) = found.into_iter().collect::<Option<Vec<_>>>() {
         let folder = lead_to("static", &found).expect("links in cargo's own folder");
-        println!("cargo::rustc-link-arg-bin=roster-runtime=-L{}", folder.display());
-        println!("cargo::rustc-link-arg-bin=roster-runtime=-static-pie");
-        // For the C library's own arithmetic.
-        println!("cargo::rustc-link-arg-bin=roster-runtime=-lgcc");
+        // The last one for the C library's own arithmetic.
+        let mut arguments = vec![format!("-L{}", folder.display()), "-static-pie".to_owned(), "-lgcc".to_owned()];
         // The relocations are all read at each start: these take a twentieth of the room.
         if glibc().is_some_and(|version| version >= (2, 36)) {
-            println!("cargo::rustc-link-arg-bin=roster-runtime=-Wl,-z,pack-relative-relocs");
+            arguments.push("-Wl,-z,pack-relative-relocs".to_owned());
         }
+        for argument in &arguments {
+            println!("cargo::rustc-link-arg-bin=roster-runtime={argument}");
+        }
+        println!("cargo::metadata=static={}", arguments.join("\t"));
         // See src/entry.rs: a loader would begin before it.
         if env::var("CARGO_CFG_TARGET_ARCH").is_ok_and(|architecture| architecture == "x86_64") {
             println!("cargo::rustc-cfg=early_entry");

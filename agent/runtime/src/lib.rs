@@ -31,6 +31,7 @@ pub mod rootfs;
 pub mod seccomp;
 pub mod signal;
 mod spelling;
+pub mod startup;
 pub mod store;
 pub mod sys;
 pub mod sysctl;

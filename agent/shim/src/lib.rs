@@ -39,8 +39,6 @@ pub mod report;
 mod run;
 pub mod squeeze;
 
-use std::process::ExitCode;
-
 use roster_runtime::cgroup::CgroupDirs;
 
 pub use self::{
@@ -57,11 +55,11 @@ use self::{
     report::{ExecReport, StartReport},
 };
 
-/// All of `roster-shim`'s `main`.
-pub fn main() -> ExitCode {
+/// All of `roster-shim`'s `main`. Returns the exit code.
+pub fn main() -> u8 {
     let Some(call) = Call::parse(std::env::args_os().skip(1)) else {
         eprintln!("roster-shim makes containers for roster-agent, which starts it; it is not to be run by hand");
-        return ExitCode::from(2);
+        return 2;
     };
     let result = match call {
         Call::Run { bundle, logs, cgroup, address, stdin, host_pid, partner, foreign, attended, lease } => {
@@ -80,5 +78,5 @@ pub fn main() -> ExitCode {
         Call::Live { bundle, cgroup, group } => live::live(&BundleDir(bundle), &CgroupDirs(cgroup), &group),
         Call::Kept { bundle, cgroup } => kept::kept(&BundleDir(bundle), &CgroupDirs(cgroup)),
     };
-    if result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    u8::from(result.is_err())
 }
