@@ -256,7 +256,9 @@ impl Door {
 /// Where the hierarchy of a group, which may be gone, is mounted: above its root it has no such file.
 fn root_of(group: &Path) -> Option<&Path> {
     let is_group = |dir: &&Path| dir.join("cgroup.procs").exists();
-    group.ancestors().skip_while(|dir| !is_group(dir)).take_while(is_group).last()
+    let mut above = group.ancestors();
+    let nearest = above.find(is_group)?;
+    above.take_while(is_group).last().or(Some(nearest))
 }
 
 /// A group that was made below one with threaded groups (v2) takes no process until it is threaded as well.

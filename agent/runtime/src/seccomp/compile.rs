@@ -117,7 +117,8 @@ fn entry(entry: &LinuxSyscall, default: &SeccompAction, width: &SeccompCmpArgLen
 
 /// Each call with each entry that names it, in the order of their numbers.
 fn named(profile: &LinuxSeccomp, convention: &Convention, with_x32: bool) -> Vec<(u32, usize)> {
-    let mut named = Vec::new();
+    let names = profile.syscalls().iter().flatten().map(|entry| entry.names().len());
+    let mut named = Vec::with_capacity(names.sum());
     for (at, entry) in profile.syscalls().iter().flatten().enumerate() {
         for name in entry.names() {
             let Some(number) = convention.number(name) else { continue };
@@ -146,10 +147,14 @@ fn table(
     };
     let mut ranges = Vec::new();
     extend(&mut ranges, 0, Verdict::Answer(otherwise));
-    // A call that only redundant entries name is known to the profile all the same.
-    for of_one in named.chunk_by(|(one, _), (other, _)| one == other) {
-        let number = of_one[0].0;
+    // A call that only redundant entries name is known to the profile all the same. Most are in long rows of one entry.
+    let mut calls = named.chunk_by(|(one, _), (other, _)| one == other).peekable();
+    while let Some(of_one) = calls.next() {
+        let (mut number, at) = of_one[0];
         extend(&mut ranges, number, verdict(of_one.iter().map(|(_, at)| &entries[*at]), otherwise));
+        while of_one.len() == 1 && calls.next_if(|next| *next == [(number + 1, at)]).is_some() {
+            number += 1;
+        }
         extend(&mut ranges, number + 1, Verdict::Answer(unnamed(number + 1)));
     }
     Ok(Table { architecture: convention.audit, mask: u32::MAX, ranges })
