@@ -157,6 +157,34 @@ fn connections_on_the_fast_path_idle_and_end_like_others() {
 }
 
 #[test]
+fn a_router_that_tracks_many_connections_gives_up_on_silent_ones_sooner() {
+    on_a_host(|dir| async move {
+        let network = Network::open(config(&dir)).await.unwrap();
+        let (_, [router, client, _]) = shop(&network, &dir).await;
+        let setting = |name: &'static str| -> usize {
+            let path = format!("/proc/sys/net/netfilter/nf_conntrack_{name}");
+            within(&router, || fs::read_to_string(path).unwrap().trim().parse().unwrap())
+        };
+        network.tend_fast_path().await.unwrap();
+        assert_eq!(setting("tcp_timeout_unacknowledged"), 2 * 24 * 60 * 60);
+
+        // Longer than it takes to make them.
+        within(&router, || run("sysctl -qw net.netfilter.nf_conntrack_udp_timeout=600"));
+        let flows = setting("max") / 2 + 1;
+        within(&client, move || {
+            let sockets: Vec<_> = (0..=flows / 60_000).map(|_| UdpSocket::bind("0.0.0.0:0").unwrap()).collect();
+            for (socket, port) in
+                sockets.iter().flat_map(|socket| (1..=60_000).map(move |port| (socket, port))).take(flows)
+            {
+                socket.send_to(b"", (WEB, port)).unwrap();
+            }
+        });
+        network.tend_fast_path().await.unwrap();
+        assert_eq!(setting("tcp_timeout_unacknowledged"), 300, "{} of {flows}", setting("count"));
+    });
+}
+
+#[test]
 fn the_rules_have_the_last_word_about_the_fast_path() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
