@@ -4,7 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{self, Read, Write},
-    net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket},
+    net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket},
     sync::atomic::{AtomicBool, Ordering},
     thread,
     time::Duration,
@@ -75,7 +75,7 @@ networks:
   default: {ipam: {config: [{subnet: 10.7.0.0/24}]}}
 "#;
 
-const HOSTS: [&str; 3] = ["h1", "h2", "h3"];
+const HOSTS: [&str; 5] = ["h1", "h2", "h3", "h4", "h5"];
 const PATIENCE: Duration = Duration::from_secs(10);
 const PACE: Duration = Duration::from_millis(20);
 
@@ -110,13 +110,14 @@ fn container(trial: &Trial, name: &str) -> Netns {
 
 #[test]
 fn all_are_served_whoever_comes_and_goes() {
-    let trial = Trial::up(3, 1);
+    let trial = Trial::up(HOSTS.len() as u8, 1);
     trial.apply(SHOP);
     wait::until("every host to know all containers", || trial.all_reach_all());
     connections_are_spread_over_all_hosts(&trial);
     the_client_is_seen_whatever_the_hosts_filter(&trial);
     whoever_asks_for_itself_finds_itself(&trial);
     idle_connections_last_for_days(&trial);
+    a_connection_that_was_busy_carries_data_after_idling(&trial);
     a_udp_client_finds_the_next_replica(&trial);
     no_connection_is_cut_by_a_restart(&trial);
     no_connection_fails_without_daemons(&trial);
@@ -180,7 +181,7 @@ fn whoever_asks_for_itself_finds_itself(trial: &Trial) {
         let through = all.map(|host| get(host, 8083, "/").unwrap_or_else(|error| panic!("through {host}: {error}")));
         [&through[..], &[own]].concat()
     });
-    assert_eq!(answers, ["one.1"; 4]);
+    assert_eq!(answers, ["one.1"; HOSTS.len() + 1]);
     for host in HOSTS {
         let here = trial.done(trial.host(host).here());
         let answer = here.within(|| get(Ipv4Addr::LOCALHOST, 8083, "/"));
@@ -208,6 +209,29 @@ fn idle_connections_last_for_days(trial: &Trial) {
         let left: u32 = line.split_whitespace().nth(4).and_then(|it| it.parse().ok()).expect("seconds");
         assert!(left > DAY, "{line}");
     }
+}
+
+/// For ROSTER_IDLE_SECONDS. IPVS, by which Swarm leads to replicas, forgets one after 900.
+fn a_connection_that_was_busy_carries_data_after_idling(trial: &Trial) {
+    let idle = std::env::var("ROSTER_IDLE_SECONDS").map_or(0, |seconds| seconds.parse().expect("a number"));
+    let listener = container(trial, "one.1").within(|| TcpListener::bind("0.0.0.0:9000")).expect("the port is free");
+    let tasks = trial.tasks();
+    let far = tasks.iter().find(|task| task["service"] == "web" && task["node"] != "h3" && is_running(task));
+    let far = Netns::of(pid(far.expect("some run on other hosts"))).expect("it runs");
+    let to = address_of(&far, "one");
+    let client = far.within(|| TcpStream::connect((to, 9000))).expect("it answers");
+    let (server, _) = listener.accept().expect("it was connected to");
+    let converse = || {
+        for (mut from, mut to) in [(&server, &client), (&client, &server)] {
+            let mut heard = [0; 5];
+            to.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+            from.write_all(b"hello").and_then(|()| to.read_exact(&mut heard)).expect("it arrives");
+            assert_eq!(&heard, b"hello");
+        }
+    };
+    (0..100).for_each(|_| converse());
+    thread::sleep(Duration::from_secs(idle));
+    converse();
 }
 
 fn a_udp_client_finds_the_next_replica(trial: &Trial) {
