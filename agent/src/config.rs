@@ -254,8 +254,8 @@ pub struct Config {
     pub obstacles: Obstacles,
     /// Whether it keeps them from those of other hosts.
     pub is_cut_off: watch::Receiver<bool>,
-    /// By which the others know it, where it can encrypt what it sends to them.
-    pub tunnel_key: Option<TunnelKey>,
+    /// By which the others are to know it, where it can encrypt what it sends to them.
+    pub tunnel_key: watch::Receiver<Option<TunnelKey>>,
     /// Where secrets and configs go that the controller sends.
     pub files: Arc<Files>,
     /// The devices that services may ask for.

@@ -74,8 +74,7 @@ pub async fn run<R: Runtime, S: Services>(
     services: Arc<S>,
     shutdown: CancellationToken,
 ) -> Result<(), RunError> {
-    let mut description = capacity::describe(config.labels, config.runtimes, &config.bridge)?;
-    description.tunnel_key = config.tunnel_key;
+    let description = capacity::describe(config.labels, config.runtimes, &config.bridge)?;
     let endpoint = session::endpoint(&config.controller)
         .map_err(|source| RunError::Controller { controller: config.controller.clone(), source })?;
     let metrics = Arc::new(Metrics::default());
@@ -118,6 +117,7 @@ pub async fn run<R: Runtime, S: Services>(
         obstacles: config.obstacles,
         is_cut_off: config.is_cut_off,
         tunnel: Mutex::default(),
+        tunnel_key: config.tunnel_key,
         board,
         wanted,
         remote,

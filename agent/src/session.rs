@@ -33,7 +33,7 @@ use roster_proto::{
     convert::ConvertError,
     id::{NodeId, Version},
     node::NodeDescription,
-    remote::Remote,
+    remote::{Remote, TunnelKey},
     subnet::Claim,
     subnet6::Route6,
     wire::{self, controller_message, dispatch_client::DispatchClient},
@@ -133,6 +133,8 @@ pub struct Sessions<S> {
     pub is_cut_off: watch::Receiver<bool>,
     /// Where other hosts reach this one.
     pub tunnel: Mutex<Option<Ipv4Addr>>,
+    /// By which they are to know it.
+    pub tunnel_key: watch::Receiver<Option<TunnelKey>>,
     pub board: Arc<Board>,
     pub wanted: watch::Sender<Wanted>,
     /// What runs on other hosts.
@@ -156,6 +158,7 @@ struct Changing {
     routes6: Vec<Route6>,
     devices: Vec<String>,
     tunnel: Option<Ipv4Addr>,
+    tunnel_key: Option<TunnelKey>,
 }
 
 /// What the next search begins with.
@@ -295,8 +298,8 @@ impl<S: Services> Sessions<S> {
             Ok(addresses) => description.addresses = addresses,
             Err(error) => warn!("{error}; the controllers are told those of before"),
         }
-        let Changing { warnings, claims, routes6, devices, tunnel } = self.changing();
-        NodeDescription { warnings, claims, routes6, devices, tunnel, ..description }
+        let Changing { warnings, claims, routes6, devices, tunnel, tunnel_key } = self.changing();
+        NodeDescription { warnings, claims, routes6, devices, tunnel, tunnel_key, ..description }
     }
 
     fn changing(&self) -> Changing {
@@ -305,7 +308,8 @@ impl<S: Services> Sessions<S> {
         let routes6 = capacity::routes6(&self.bridge).map_err(unknown).unwrap_or_default();
         let found = self.cdi.look();
         let warnings = [self.obstacles.borrow().as_slice(), &found.problems].concat();
-        Changing { warnings, claims, routes6, devices: found.names(), tunnel: self.tunnel() }
+        let (tunnel, tunnel_key) = (self.tunnel(), *self.tunnel_key.borrow());
+        Changing { warnings, claims, routes6, devices: found.names(), tunnel, tunnel_key }
     }
 
     /// Finds out where other hosts reach this one: as they reach its controller, or it reaches theirs. The last answer

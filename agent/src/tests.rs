@@ -51,6 +51,7 @@ struct Bench {
     controller: Controller,
     /// What stands in the containers' way.
     obstacles: watch::Sender<Vec<String>>,
+    tunnel_key: watch::Sender<Option<roster_proto::remote::TunnelKey>>,
 }
 
 struct Agent {
@@ -62,7 +63,8 @@ impl Bench {
     fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let controller = Controller::listen(directory.path());
-        Self { directory, runtime: Arc::default(), controller, obstacles: watch::Sender::default() }
+        let (obstacles, tunnel_key) = Default::default();
+        Self { directory, runtime: Arc::default(), controller, obstacles, tunnel_key }
     }
 
     fn path(&self) -> &Path {
@@ -80,7 +82,7 @@ impl Bench {
             subnet: "10.209.0.0/16".parse().unwrap(),
             obstacles: self.obstacles.subscribe(),
             is_cut_off: watch::Sender::default().subscribe(),
-            tunnel_key: None,
+            tunnel_key: self.tunnel_key.subscribe(),
             cdi: Default::default(),
             files: Arc::new(Files::new(self.directory.path())),
             metrics: None,

@@ -39,6 +39,9 @@ pub struct Remote {
 pub struct Hosts {
     /// `None`: this one takes no part.
     pub own: Option<Ipv4Addr>,
+    /// By which the others know this one. `None` also from controllers that do not tell.
+    #[serde(default)]
+    pub own_key: Option<TunnelKey>,
     pub others: BTreeMap<NodeId, Host>,
     /// UDP, on all of them.
     pub port: u16,
@@ -52,7 +55,7 @@ pub struct TunnelKey(pub [u8; 32]);
 
 impl Default for Hosts {
     fn default() -> Self {
-        Self { own: None, others: BTreeMap::new(), port: TUNNEL_PORT, encrypted: false }
+        Self { own: None, own_key: None, others: BTreeMap::new(), port: TUNNEL_PORT, encrypted: false }
     }
 }
 

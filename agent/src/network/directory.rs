@@ -28,6 +28,8 @@ pub struct Directory {
 pub struct Beyond {
     /// Where this host takes containers' packets from the others; `None`: it neither takes nor sends any.
     pub own: Option<Ipv4Addr>,
+    /// By which the others know it.
+    pub own_key: Option<TunnelKey>,
     /// UDP, the same on all hosts.
     pub port: u16,
     pub encrypted: bool,

@@ -69,6 +69,9 @@ impl Network {
                 if let Err(error) = self.tend_fast_path().await {
                     tell(&error);
                 }
+                if let Err(error) = self.announce_next_key().await {
+                    tell(&error);
+                }
                 match self.probe().await {
                     Ok(found) if found != silent => (silent, searched) = (found, None),
                     Ok(_) => {}

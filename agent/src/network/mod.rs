@@ -73,7 +73,7 @@ use self::{
     others::Others,
     router::Routing,
     rules::{Scope, Tunnelled},
-    secrecy::Key,
+    secrecy::Keys,
 };
 use crate::{runtime::Publication, telemetry::Chain};
 
@@ -131,7 +131,8 @@ pub struct Network {
     ending_flows: Mutex<()>,
     routing: Mutex<Routing>,
     /// `None`: this host cannot encrypt what it sends to others.
-    key: Option<secrecy::Key>,
+    keys: SyncMutex<Option<Keys>>,
+    announced: watch::Sender<Option<TunnelKey>>,
     /// The subnets that the router leads to, for those who must not wait for it.
     routed: SyncMutex<Vec<Subnet>>,
 }
@@ -158,6 +159,10 @@ impl Network {
         naming::check_bridge(&config.bridge).map_err(|rule| invalid("name of a bridge", &config.bridge, rule))?;
         naming::check_table(&config.table).map_err(|rule| invalid("name of a table", &config.table, rule))?;
         let scope = Scope { table: config.table.clone(), bridge: config.bridge.clone(), subnet: config.subnet };
+        let keys = Keys::of_host(&config.run_dir).unwrap_or_else(|error| {
+            warn!("cannot tell whether this host can encrypt what it sends to others: {error}; it does not");
+            None
+        });
         let network = Self {
             scope,
             netlink: Netlink::open().map_err(NetworkError::Socket)?,
@@ -181,10 +186,8 @@ impl Network {
             ending_flows: Mutex::default(),
             routing: Mutex::default(),
             routed: SyncMutex::default(),
-            key: Key::of_host(&config.run_dir).unwrap_or_else(|error| {
-                warn!("cannot tell whether this host can encrypt what it sends to others: {error}; it does not");
-                None
-            }),
+            announced: watch::Sender::new(keys.as_ref().map(Keys::announced)),
+            keys: SyncMutex::new(keys),
             config,
         };
         network.read_addresses().await?;
@@ -247,11 +250,6 @@ impl Network {
     /// Whether something of this host keeps its containers from those of other hosts.
     pub fn is_cut_off(&self) -> watch::Receiver<bool> {
         self.is_cut_off.subscribe()
-    }
-
-    /// By which others know this host, where it can encrypt.
-    pub fn public_key(&self) -> Option<TunnelKey> {
-        self.key.as_ref().map(|key| key.public)
     }
 
     /// What a container's `/etc/resolv.conf` says.

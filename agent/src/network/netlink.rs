@@ -3,7 +3,9 @@
 //! A [`Netlink`] speaks to the network namespace of the thread that opened it, from whatever thread it is used later.
 //! Requests that find the wanted state already there succeed; nothing is cached.
 
+mod behind;
 mod filters;
+mod removals;
 mod tunnel;
 
 use std::{
@@ -27,11 +29,11 @@ use netlink_packet_route::{
 use nix::errno::Errno;
 use rtnetlink::{
     Error, Handle, LinkBridge, LinkBridgePort, LinkDelRequest, LinkMessageBuilder, LinkUnspec, LinkVeth,
-    RouteMessageBuilder,
+    RouteMessageBuilder, sys::AsyncSocket,
 };
 use tokio::sync::Mutex;
 
-pub(super) use self::filters::Direction;
+pub(super) use self::{behind::Behind, filters::Direction, removals::Removals};
 use super::{
     naming,
     subnet::{Claim, ClaimKind},
@@ -48,6 +50,8 @@ pub(super) struct Netlink(
     Handle,
     /// Whose turn it is to list something: while the kernel still does that for a socket, it refuses the next (EBUSY).
     Arc<Mutex<()>>,
+    /// The socket's number, by which the kernel says who has changed something.
+    u32,
 );
 
 #[derive(Clone, Debug)]
@@ -78,9 +82,10 @@ pub(super) struct Pair<'a> {
 impl Netlink {
     /// Must be called within a tokio runtime, which then drives the socket until the last clone is dropped.
     pub(super) fn open() -> io::Result<Self> {
-        let (connection, handle, _) = rtnetlink::new_connection()?;
+        let (mut connection, handle, _) = rtnetlink::new_connection()?;
+        let number = connection.socket_mut().socket_mut().bind_auto()?.port_number();
         tokio::spawn(connection);
-        Ok(Self(handle, Arc::default()))
+        Ok(Self(handle, Arc::default(), number))
     }
 
     pub(super) async fn link(&self, name: &str) -> Result<Option<Link>, Error> {

@@ -134,6 +134,7 @@ impl Network {
             routing.directory.do_without_six();
         }
         routing.arranged.send_replace(true);
+        self.use_next_key(&directory.beyond).await?;
         self.know_hosts(&directory.beyond).await?;
         if directory.is_empty() {
             return self.close_unused(&mut routing).await;
@@ -464,6 +465,10 @@ impl Network {
 }
 
 impl Routing {
+    pub(super) fn beyond(&self) -> &Beyond {
+        &self.directory.beyond
+    }
+
     /// Everything that somebody here is on, or that a published port leads to.
     fn networks(&self) -> BTreeMap<NetworkName, NetworkSettings> {
         let mut networks = self.directory.beyond.networks.clone();

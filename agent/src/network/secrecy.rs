@@ -1,24 +1,36 @@
 //! This host's part in the encryption between hosts: WireGuard's key, which never leaves it.
 //!
-//! The key lives as long as the host runs. What it protects has keys of its own, which WireGuard renews every two minutes.
+//! What it protects has keys of its own, which WireGuard renews every two minutes. The host's key is made at boot, and
+//! renewed in two steps: the next one is announced, and used only when the controller says that it has told the others. So
+//! a renewal that no controller hears of changes nothing.
 
 use std::{
     fs::{self, File, OpenOptions},
-    io::{self, Read, Write},
+    io::{self, Read},
     net::Ipv6Addr,
-    os::unix::fs::OpenOptionsExt,
+    os::unix::fs::{FileExt, OpenOptionsExt},
     path::Path,
+    sync::{MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use nix::sched::{CloneFlags, unshare};
 use roster_proto::{remote::TunnelKey, subnet6::Subnet6};
 use rtnetlink::LinkWireguard;
+use tokio::sync::watch;
+use tracing::info;
 use x25519_dalek::{PublicKey, StaticSecret};
 
-use super::six;
+use super::{Beyond, Network, NetworkError, six};
 
 /// In the agent's run directory.
 pub(crate) const FILE: &str = "tunnel-key";
+const KEY_BYTES: u64 = 32;
+/// Of a host's key.
+const LIFE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+/// For the others, who hear of a key at the same moment. Both sides then greet each other, and of two greetings that cross
+/// neither counts: WireGuard would try again only after five seconds.
+const HEAD_START: Duration = Duration::from_millis(100);
 
 /// Hosts among themselves, within the encryption.
 pub(super) const INSIDE: Subnet6 =
@@ -36,26 +48,112 @@ impl std::fmt::Debug for Key {
     }
 }
 
-impl Key {
-    /// `None` where the kernel cannot encrypt. Made where there is none yet.
+impl From<[u8; 32]> for Key {
+    fn from(private: [u8; 32]) -> Self {
+        Self { private, public: TunnelKey(PublicKey::from(&StaticSecret::from(private)).to_bytes()) }
+    }
+}
+
+/// The key in use, and the one that is to follow it: one after the other in [`FILE`].
+#[derive(Debug)]
+pub(super) struct Keys {
+    file: File,
+    pub(super) current: Key,
+    next: Option<Key>,
+}
+
+impl Keys {
+    /// `None` where the kernel cannot encrypt.
     pub(super) fn of_host(run_dir: &Path) -> io::Result<Option<Self>> {
         if !six::is_there() || !is_possible()? {
             return Ok(None);
         }
+        Self::open(run_dir).map(Some)
+    }
+
+    /// One is made where there is none yet.
+    fn open(run_dir: &Path) -> io::Result<Self> {
         fs::create_dir_all(run_dir)?;
-        let path = run_dir.join(FILE);
-        let mut private = [0; 32];
-        match File::open(&path).and_then(|mut file| file.read_exact(&mut private)) {
-            Ok(()) => {}
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof) => {
-                private = StaticSecret::from(rand::random::<[u8; 32]>()).to_bytes();
-                let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path)?;
-                file.write_all(&private)?;
-            }
-            Err(error) => return Err(error),
+        let mut options = OpenOptions::new();
+        let mut file = options.read(true).write(true).create(true).mode(0o600).open(run_dir.join(FILE))?;
+        let mut kept = Vec::new();
+        file.read_to_end(&mut kept)?;
+        let mut kept = kept.as_chunks().0.iter().copied().map(Key::from);
+        let current = kept.next().map_or_else(|| make(&file, 0), Ok)?;
+        Ok(Self { file, current, next: kept.next() })
+    }
+
+    /// By which the others are to know this host.
+    pub(super) fn announced(&self) -> TunnelKey {
+        self.next.as_ref().unwrap_or(&self.current).public
+    }
+
+    /// Makes the next key when it is time, and all hosts would hear of it: one that did not would be cut off from this one.
+    fn prepare(&mut self, beyond: &Beyond) -> io::Result<()> {
+        let is_heard = beyond.own_key == Some(self.current.public) && beyond.hosts.values().all(|host| !host.silent);
+        if self.next.is_none() && is_heard && self.file.metadata()?.modified()?.elapsed().is_ok_and(|age| age > LIFE) {
+            self.next = Some(make(&self.file, 1)?);
         }
-        let public = TunnelKey(PublicKey::from(&StaticSecret::from(private)).to_bytes());
-        Ok(Some(Self { private, public }))
+        Ok(())
+    }
+
+    /// Whether the others have been told the next key, or may have: an earlier release's controller does not say.
+    fn is_next_known(&self, beyond: &Beyond) -> bool {
+        self.next.is_some() && beyond.own.is_some() && beyond.own_key != Some(self.current.public)
+    }
+
+    fn advance(&mut self) -> io::Result<()> {
+        let Some(next) = &self.next else { return Ok(()) };
+        self.file.write_all_at(&next.private, 0)?;
+        self.file.set_len(KEY_BYTES)?;
+        (self.current, self.next) = (next.clone(), None);
+        Ok(())
+    }
+}
+
+/// A new key, as the one of that number in the file.
+fn make(file: &File, number: u64) -> io::Result<Key> {
+    let key = Key::from(StaticSecret::from(rand::random::<[u8; 32]>()).to_bytes());
+    file.write_all_at(&key.private, number * KEY_BYTES)?;
+    Ok(key)
+}
+
+impl Network {
+    /// `None`: this host cannot encrypt.
+    pub(super) fn key(&self) -> Option<Key> {
+        self.keys().as_ref().map(|keys| keys.current.clone())
+    }
+
+    /// By which others are to know this host, where it can encrypt.
+    pub fn public_key(&self) -> watch::Receiver<Option<TunnelKey>> {
+        self.announced.subscribe()
+    }
+
+    /// The first step of a renewal, when one is due.
+    pub(super) async fn announce_next_key(&self) -> Result<(), NetworkError> {
+        let routing = self.routing.lock().await;
+        let mut keys = self.keys();
+        let Some(keys) = keys.as_mut() else { return Ok(()) };
+        keys.prepare(routing.beyond()).map_err(NetworkError::file("renew", self.config.run_dir.join(FILE)))?;
+        self.announced.send_replace(Some(keys.announced()));
+        Ok(())
+    }
+
+    /// The second one, once the controller has told everybody.
+    pub(super) async fn use_next_key(&self, beyond: &Beyond) -> Result<(), NetworkError> {
+        if !self.keys().as_ref().is_some_and(|keys| keys.is_next_known(beyond)) {
+            return Ok(());
+        }
+        tokio::time::sleep(HEAD_START).await;
+        let advanced = self.keys().as_mut().map_or(Ok(()), Keys::advance);
+        advanced.map_err(NetworkError::file("renew", self.config.run_dir.join(FILE)))?;
+        info!("renewed the key by which other hosts know this one");
+        Ok(())
+    }
+
+    fn keys(&self) -> MutexGuard<'_, Option<Keys>> {
+        // They change only after their file has.
+        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -71,4 +169,47 @@ fn is_possible() -> io::Result<bool> {
         })
     });
     trial.join().map_err(|_| io::Error::other("the thread that was to try WireGuard ended"))?
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{net::Ipv4Addr, time::SystemTime};
+
+    use super::*;
+    use crate::network::Host;
+
+    fn told(own_key: Option<TunnelKey>, silent: bool) -> Beyond {
+        let other = Host { node: "other".parse().unwrap(), silent, key: None };
+        let hosts = [(Ipv4Addr::new(192, 0, 2, 2), other)].into();
+        Beyond { own: Some(Ipv4Addr::new(192, 0, 2, 1)), own_key, hosts, ..Beyond::default() }
+    }
+
+    #[test]
+    fn an_old_key_is_renewed_when_all_can_hear_of_it_and_used_until_they_have() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || Keys::open(dir.path()).unwrap();
+        let mut keys = open();
+        let first = keys.announced();
+        keys.prepare(&told(Some(first), false)).unwrap();
+        assert_eq!([keys.announced(), open().announced()], [first; 2], "it is young");
+
+        keys.file.set_modified(SystemTime::now() - LIFE * 2).unwrap();
+        for beyond in [told(Some(first), true), told(None, false)] {
+            keys.prepare(&beyond).unwrap();
+            assert_eq!(keys.announced(), first, "{beyond:?}");
+        }
+        keys.prepare(&told(Some(first), false)).unwrap();
+        let second = keys.announced();
+        assert_ne!(second, first);
+
+        let mut keys = open();
+        assert_eq!([keys.current.public, keys.announced()], [first, second], "the next agent goes on from there");
+        assert!(!keys.is_next_known(&told(Some(first), false)) && !keys.is_next_known(&Beyond::default()));
+        assert!(keys.is_next_known(&told(Some(second), false)) && keys.is_next_known(&told(None, false)));
+        keys.advance().unwrap();
+        keys.prepare(&told(Some(second), false)).unwrap();
+        for keys in [keys, open()] {
+            assert_eq!([keys.current.public, keys.announced()], [second; 2]);
+        }
+    }
 }

@@ -43,6 +43,8 @@ pub(crate) struct Heard {
     pub(crate) generations: Vec<u64>,
     /// Of each description of the node that came.
     pub(crate) warnings: Vec<Vec<String>>,
+    /// Of the last one that came with a heartbeat.
+    pub(crate) tunnel_key: Option<bytes::Bytes>,
     /// The generations of which the agent said that it has settled on them.
     pub(crate) settled: Vec<u64>,
     /// The versions of what runs elsewhere that it leads by.
@@ -315,7 +317,10 @@ impl Dispatch for Service {
                     }
                     agent_message::Message::Heartbeat(beat) => {
                         heard.heartbeats += 1;
-                        heard.warnings.extend(beat.description.map(|description| description.warnings));
+                        if let Some(description) = beat.description {
+                            heard.warnings.push(description.warnings);
+                            heard.tunnel_key = description.tunnel_key;
+                        }
                         if !heard.deaf {
                             let lease = heard.lease.as_micros() as u64;
                             let ack = wire::HeartbeatAck { number: beat.number, lease };

@@ -18,3 +18,14 @@ async fn what_gets_in_the_containers_way_is_told_with_a_heartbeat_and_once() {
     bench.controller.until("its end", |heard| heard.warnings.len() == 3 && heard.warnings[2].is_empty()).await;
     agent.stop().await;
 }
+
+#[tokio::test]
+async fn a_renewed_key_is_told_in_the_same_session() {
+    let bench = Bench::new();
+    let agent = bench.agent();
+    bench.controller.until("heartbeats", |heard| heard.heartbeats > 1).await;
+    bench.tunnel_key.send_replace(Some(roster_proto::remote::TunnelKey([7; 32])));
+    let heard = bench.controller.until("the key", |heard| heard.tunnel_key.is_some()).await;
+    assert_eq!((heard.tunnel_key.as_deref(), heard.sessions), (Some(&[7; 32][..]), 1));
+    agent.stop().await;
+}

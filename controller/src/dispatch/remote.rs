@@ -80,7 +80,7 @@ impl Overview {
             Some((node.id.clone(), Host { address, silent, key }))
         });
         let (port, encrypted) = (state.settings.overlay_port, state.overlay_is_encrypted());
-        let hosts = Hosts { own: None, others: hosts.collect(), port, encrypted };
+        let hosts = Hosts { own: None, own_key: None, others: hosts.collect(), port, encrypted };
         if *self.hosts != hosts {
             self.hosts = Arc::new(hosts);
         }
@@ -151,7 +151,8 @@ impl Told {
         let mut diff = RemoteDiff { version: now.version, ..RemoteDiff::default() };
         if !Arc::ptr_eq(&self.overview.hosts, &now.hosts) {
             let mut hosts = (*now.hosts).clone();
-            hosts.own = hosts.others.remove(node).map(|own| own.address);
+            let own = hosts.others.remove(node);
+            (hosts.own, hosts.own_key) = (own.map(|own| own.address), own.and_then(|own| own.key));
             diff.hosts = Some(hosts);
         }
         self.follow_own(node, &now, &mut diff);

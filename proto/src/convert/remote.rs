@@ -42,6 +42,7 @@ impl From<RemoteDiff> for wire::Remote {
         };
         let hosts = |hosts: Hosts| wire::remote::Hosts {
             own: hosts.own.map(|ip| ip.to_string()),
+            own_key: hosts.own_key.map(Into::into),
             others: hosts.others.into_iter().map(host).collect(),
             port: hosts.port.into(),
             encrypted: hosts.encrypted,
@@ -84,6 +85,7 @@ impl TryFrom<wire::Remote> for RemoteDiff {
         let hosts = |hosts: wire::remote::Hosts| {
             Ok(Hosts {
                 own: hosts.own.map(|ip| address("hosts.own", &ip)).transpose()?,
+                own_key: hosts.own_key.map(TryInto::try_into).transpose()?,
                 others: hosts.others.into_iter().map(host).collect::<Result<_, ConvertError>>()?,
                 port: port("hosts.port", hosts.port)?,
                 encrypted: hosts.encrypted,

@@ -1,17 +1,14 @@
 //! The requests that the way to other hosts is made of: a VXLAN device, and who is behind it.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     os::fd::{AsRawFd, BorrowedFd},
 };
 
 use futures::TryStreamExt;
 use netlink_packet_route::{
-    AddressFamily,
     link::{LinkAttribute, VxlanDf},
-    neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourFlags},
-    route::{RouteAddress, RouteAttribute, RouteMessage},
+    neighbour::NeighbourFlags,
     rule::{RuleAction, RuleAttribute, RuleMessage},
 };
 use nix::errno::Errno;
@@ -23,8 +20,8 @@ use crate::network::{naming, secrecy::INSIDE, six};
 /// Only Roster's tunnels have it, should others use the port too.
 const NETWORK_ID: u32 = 0x72_6f_73;
 /// Rules are looked at in this order; the kernel's own table comes before, the one of all other routes after.
-const UNMARKED: u32 = 1;
-const MARKED: u32 = 2;
+pub(super) const UNMARKED: u32 = 1;
+pub(super) const MARKED: u32 = 2;
 /// RT_TABLE_MAIN of linux/rtnetlink.h.
 const MAIN_TABLE: u32 = 254;
 /// Of the rule that leads to the main table, in every namespace.
@@ -110,8 +107,7 @@ impl Netlink {
         Ok(())
     }
 
-    /// Makes a host known behind the device, and leads there what has its mark. Its neighbour comes last: who is one is
-    /// complete. `end` is where its packets go.
+    /// Makes a host known behind the device, and leads there what has its mark. `end` is where its packets go.
     pub(in crate::network) async fn add_host(
         &self,
         tunnel: u32,
@@ -153,49 +149,9 @@ impl Netlink {
         let mut forward = forward.flags(NeighbourFlags::Own);
         absent(self.0.neighbours().del(std::mem::take(forward.message_mut())).execute().await)
     }
-
-    /// The hosts behind the device.
-    pub(in crate::network) async fn tunnelled(&self, tunnel: u32) -> Result<BTreeSet<Ipv4Addr>, Error> {
-        let _turn = self.1.lock().await;
-        let neighbours = self.0.neighbours().get().set_address_family(AddressFamily::Inet).execute();
-        let neighbours: Vec<_> = neighbours.try_collect().await?;
-        let hosts = neighbours.into_iter().filter(|neighbour| neighbour.header.ifindex == tunnel);
-        let hosts = hosts.flat_map(|neighbour| neighbour.attributes).filter_map(|attribute| match attribute {
-            NeighbourAttribute::Destination(NeighbourAddress::Inet(address)) => Some(address),
-            _ => None,
-        });
-        Ok(hosts.collect())
-    }
-
-    /// What leads by the device: by a container's address the next hop.
-    pub(in crate::network) async fn ways_by(&self, tunnel: u32) -> Result<BTreeMap<IpAddr, IpAddr>, Error> {
-        let _turn = self.1.lock().await;
-        let mut ways = BTreeMap::new();
-        for every in [RouteMessageBuilder::<Ipv4Addr>::new().build(), RouteMessageBuilder::<Ipv6Addr>::new().build()] {
-            let routes: Vec<_> = self.0.route().get(every).execute().try_collect().await?;
-            let by_tunnel = |route: &RouteMessage| route.attributes.contains(&RouteAttribute::Oif(tunnel));
-            for route in routes.into_iter().filter(by_tunnel) {
-                let address = |address: &RouteAddress| match address {
-                    RouteAddress::Inet(address) => Some(IpAddr::from(*address)),
-                    RouteAddress::Inet6(address) => Some(IpAddr::from(*address)),
-                    _ => None,
-                };
-                let (mut container, mut next) = (None, None);
-                for attribute in &route.attributes {
-                    match attribute {
-                        RouteAttribute::Destination(to) => container = address(to),
-                        RouteAttribute::Gateway(by) => next = address(by),
-                        _ => {}
-                    }
-                }
-                ways.extend(container.zip(next));
-            }
-        }
-        Ok(ways)
-    }
 }
 
-fn versions() -> Vec<IpVersion> {
+pub(super) fn versions() -> Vec<IpVersion> {
     if six::is_there() { vec![IpVersion::V4, IpVersion::V6] } else { vec![IpVersion::V4] }
 }
 

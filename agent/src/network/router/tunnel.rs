@@ -27,8 +27,10 @@ use crate::network::{
     Network, NetworkError,
     directory::Beyond,
     naming,
-    netlink::{self, Link, Netlink},
-    netns, six,
+    netlink::{self, Behind, Link, Netlink, Removals},
+    netns,
+    secrecy::Key,
+    six,
 };
 
 pub(in crate::network) const DEVICE: &str = "rst0";
@@ -47,6 +49,8 @@ pub(super) struct Tunnel {
     port: u16,
     /// `None`: it is not encrypted.
     wireguard: Option<Wireguard>,
+    /// Which that was given.
+    own_key: Option<TunnelKey>,
     /// Of the hosts within that.
     keys: BTreeMap<Ipv4Addr, TunnelKey>,
     index: u32,
@@ -55,6 +59,7 @@ pub(super) struct Tunnel {
     hosts: BTreeSet<Ipv4Addr>,
     /// By a container's address, the host behind which it is, as the next hop.
     ways: BTreeMap<IpAddr, IpAddr>,
+    removals: Removals,
 }
 
 impl Network {
@@ -65,8 +70,9 @@ impl Network {
         beyond: &Beyond,
         ways: &BTreeMap<IpAddr, IpAddr>,
     ) -> Result<(), NetworkError> {
+        let key = self.key();
         // One that cannot encrypt waits until the controllers have told the others to do without.
-        let Some(own) = beyond.own.filter(|_| !beyond.encrypted || self.key.is_some()) else {
+        let Some(own) = beyond.own.filter(|_| !beyond.encrypted || key.is_some()) else {
             router.tunnel = None;
             return cut_off(&router.netns.netlink).await;
         };
@@ -74,7 +80,7 @@ impl Network {
             Some(tunnel) if tunnel.is_for(own, beyond.port, beyond.encrypted) => tunnel,
             _ => self.open_tunnel(router, own, beyond.port, beyond.encrypted).await?,
         };
-        let known = tunnel.know_keys(beyond).await;
+        let known = tunnel.know_keys(key.as_ref(), beyond).await;
         known.map_err(NetworkError::file("tell of other hosts", wireguard::DEVICE))?;
         let updated = tunnel.follow(&router.netns.netlink, beyond, ways).await;
         updated.map_err(NetworkError::netlink("lead to the containers of other hosts"))?;
@@ -115,19 +121,22 @@ impl Network {
             cut_off(inside).await?;
         }
         let mtu = self.mtu().await?;
-        let wireguard = match self.key.as_ref().filter(|_| encrypted) {
+        let key = self.key().filter(|_| encrypted);
+        let wireguard = match &key {
             Some(key) => Some(Wireguard::open(&self.netlink, &router.netns, own, port, key, mtu).await?),
             None => None,
         };
-        let keys = BTreeMap::new();
+        let (own_key, keys) = (key.map(|key| key.public), BTreeMap::new());
+        let removals = netns::within(&router.netns.file, || inside.removals()).and_then(|opened| opened);
+        let removals = removals.map_err(NetworkError::Socket)?;
         if let Some(link) = known.filter(|link| was_encrypted == encrypted && is_of(link, own, port)) {
-            let hosts = inside.tunnelled(link.index).await.map_err(failed())?;
-            let ways = inside.ways_by(link.index).await.map_err(failed())?;
             let six = six::is_there() && link.mtu.is_some_and(|mtu| mtu >= six::SMALLEST_MTU);
+            let Behind { hosts, ways } = inside.behind(link.index, six).await.map_err(failed())?;
+            inside.spare_unmarked().await.map_err(failed())?;
             if six {
                 let _is_new = inside.add_address(link.index, six::next_hop(own), 64).await.map_err(failed())?;
             }
-            return Ok(Tunnel { own, port, wireguard, keys, index: link.index, six, hosts, ways });
+            return Ok(Tunnel { own, port, wireguard, own_key, keys, index: link.index, six, hosts, ways, removals });
         }
         // Made by the host's socket, by whose ways its packets travel; the device itself is the router's. What is encrypted
         // travels by the router's, to that which encrypts.
@@ -163,7 +172,8 @@ impl Network {
             Ok(index)
         };
         let index = steps.await.map_err(failed())?;
-        Ok(Tunnel { own, port, wireguard, keys, index, six, hosts: BTreeSet::new(), ways: BTreeMap::new() })
+        let Behind { hosts, ways } = Behind::default();
+        Ok(Tunnel { own, port, wireguard, own_key, keys, index, six, hosts, ways, removals })
     }
 }
 
@@ -183,13 +193,17 @@ impl Tunnel {
         self.index
     }
 
-    /// Whether the devices are as they were left. One that was down for a moment has lost its neighbours and routes.
+    /// Whether the devices, and what leads by them, are as they were left.
     pub(super) async fn is_whole(&self, inside: &Netlink) -> bool {
         let link = inside.link(DEVICE).await.ok().flatten();
         link.is_some_and(|link| link.index == self.index && is_of(&link, self.own, self.port))
             && (self.wireguard.is_none()
                 || inside.link(wireguard::DEVICE).await.ok().flatten().is_some_and(|link| link.is_up))
-            && (self.hosts.is_empty() || inside.tunnelled(self.index).await.is_ok_and(|hosts| !hosts.is_empty()))
+            // Reading it all takes long in a large cluster.
+            && (!self.removals.have_happened()
+                || inside.behind(self.index, self.six).await.is_ok_and(|behind| {
+                    (&behind.hosts, &behind.ways) == (&self.hosts, &self.ways)
+                }))
     }
 
     fn is_for(&self, own: Ipv4Addr, port: u16, encrypted: bool) -> bool {
@@ -201,9 +215,13 @@ impl Tunnel {
         if self.wireguard.is_some() { wireguard::end(host) } else { host.into() }
     }
 
-    /// A host has another key when it has booted.
-    async fn know_keys(&mut self, beyond: &Beyond) -> std::io::Result<()> {
-        let Some(wireguard) = &self.wireguard else { return Ok(()) };
+    /// A host has another key when it has booted, or renewed it.
+    async fn know_keys(&mut self, own: Option<&Key>, beyond: &Beyond) -> std::io::Result<()> {
+        let Some((wireguard, own)) = self.wireguard.as_ref().zip(own) else { return Ok(()) };
+        let is_renewed = self.own_key != Some(own.public);
+        if is_renewed {
+            wireguard.set_key(own).await?;
+        }
         let now: BTreeMap<_, _> = beyond.hosts.iter().filter_map(|(ip, host)| Some((*ip, host.key?))).collect();
         for (_, former) in self.keys.iter().filter(|(host, key)| now.get(*host) != Some(*key)) {
             wireguard.remove_host(former).await?;
@@ -211,7 +229,12 @@ impl Tunnel {
         for (host, key) in now.iter().filter(|(host, key)| self.keys.get(*host) != Some(*key)) {
             wireguard.add_host(*host, self.port, key).await?;
         }
-        self.keys = now;
+        for (host, key) in &now {
+            if is_renewed || self.keys.get(host).is_some_and(|former| former != key) {
+                wireguard.greet(key).await?;
+            }
+        }
+        (self.own_key, self.keys) = (Some(own.public), now);
         Ok(())
     }
 

@@ -71,6 +71,20 @@ impl Wireguard {
         Ok(this)
     }
 
+    /// Ends what was agreed with all hosts.
+    pub(super) async fn set_key(&self, key: &Key) -> io::Result<()> {
+        self.set(vec![WireguardAttribute::PrivateKey(key.private)]).await
+    }
+
+    /// Begins a handshake at once, which turning keep-alives on does. After one in vain, packets would wait five seconds.
+    pub(super) async fn greet(&self, key: &TunnelKey) -> io::Result<()> {
+        for seconds in [1, 0] {
+            let keepalive = WireguardPeerAttribute::PersistentKeepalive(seconds);
+            self.set_peer(vec![WireguardPeerAttribute::PublicKey(key.0), keepalive]).await?;
+        }
+        Ok(())
+    }
+
     pub(super) async fn add_host(&self, host: Ipv4Addr, port: u16, key: &TunnelKey) -> io::Result<()> {
         let address = WireguardAllowedIp(vec![
             WireguardAllowedIpAttr::Family(WireguardAddressFamily::Ipv6),

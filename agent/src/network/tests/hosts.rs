@@ -28,8 +28,7 @@ fn stage(own: Ipv4Addr, other: Ipv4Addr, ways: &[[u8; 4]]) -> Stage {
     let ways = ways.iter().map(|container| ((*container).into(), other)).collect();
     let host = Host { node: "other".parse().unwrap(), silent: false, key: None };
     let hosts = [(other, host)].into();
-    stage.0.beyond =
-        Beyond { own: Some(own), port: TUNNEL_PORT, encrypted: false, hosts, ways, networks: BTreeMap::new() };
+    stage.0.beyond = Beyond { own: Some(own), port: TUNNEL_PORT, hosts, ways, ..Beyond::default() };
     stage
 }
 
@@ -182,17 +181,32 @@ add rule ip closed input udp dport 7640 drop";
         second.publish(&[tcp(8080, &[(WEB.into(), 80)])]).await.unwrap();
 
         run("nft add table ip other");
+        // A new device has another number, and the kernel lists what is put back in another order.
+        let leading = |router| ways(router).lines().skip(1).map(str::to_owned).collect::<BTreeSet<_>>();
+        let leading_before = leading(&router);
         for damage in [
             "ip link delete rst0",
             "ip link set rst0 address 02:00:00:00:00:09",
             "ip link set rst0 down",
             "ip link set rst0 down; ip link set rst0 up",
+            "ip route delete 10.201.1.11",
+            "ip -6 route delete fd12:3456:789a::ac9:10b",
+            &format!("ip route flush table {}", naming::mark(NEIGHBOUR)),
+            "ip rule delete priority 1",
+            "ip rule delete priority 2",
+            "ip -6 rule delete priority 2",
+            "ip neighbour delete 198.51.100.2 dev rst0",
+            &format!(
+                "bridge fdb delete {} dev rst0",
+                naming::tunnel_mac(NEIGHBOUR).map(|b| format!("{b:02x}")).join(":")
+            ),
         ] {
             netns::within(&fs::File::open(&router).unwrap(), || damage.split("; ").for_each(|step| drop(run(step))))
                 .unwrap();
             assert_eq!(second.mend_router().await.unwrap(), ["the way to other hosts was gone"], "{damage}");
             assert_eq!(asks(&client, WEB, 80), seen(CLIENT), "{damage}");
             assert_eq!(second.mend_router().await.unwrap(), [""; 0], "{damage}");
+            assert_eq!(leading(&router), leading_before, "{damage}");
         }
         assert!(run("nft list tables").contains("table ip other"));
 
@@ -281,7 +295,7 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
     const WORD: &str = "canary-of-the-wire";
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
-        let Some(own_key) = network.public_key() else {
+        let Some(own_key) = *network.public_key().borrow() else {
             return eprintln!("this kernel has no WireGuard: tests/vm network has one that does");
         };
         let there = neighbour(&dir).await;
@@ -297,7 +311,7 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
             let web = stage.join(&network, "s/web.1", &[("front", WEB[3])]).await;
             network.arrange(&stage.0).await.unwrap();
             serve(&web, 80, WORD);
-            (web, network.public_key().unwrap())
+            (web, network.key().unwrap().public)
         });
         let mut stage = with(stage(WIRE, NEIGHBOUR, &[WEB]), key, true);
         let client = stage.join(&network, "s/client.1", &[("front", CLIENT[3])]).await;
@@ -323,6 +337,31 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
             assert_eq!(second.mend_router().await.unwrap(), ["the way to other hosts was gone"], "{damage}");
             until(damage, || within(&client, || ask(WEB, 80).is_ok())).await;
         }
+
+        // A renewal of the key, during a connection.
+        let line = Line::open(&client, &web, (WEB.into(), 90));
+        let file = fs::File::open(dir.join("run").join(KEY_FILE)).unwrap();
+        file.set_modified(std::time::UNIX_EPOCH).unwrap();
+        stage.0.beyond.own_key = Some(own_key);
+        second.arrange(&stage.0).await.unwrap();
+        second.announce_next_key().await.unwrap();
+        let next_key = second.public_key().borrow().unwrap();
+        assert_ne!(next_key, own_key);
+        second.arrange(&stage.0).await.unwrap();
+        answers();
+        as_agent(&there, &there_dir, move |network| async move {
+            for key in [own_key, next_key] {
+                network.arrange(&with(self::stage(NEIGHBOUR, WIRE, &[CLIENT]), key, true).0).await.unwrap();
+            }
+        });
+        stage.0.beyond.own_key = Some(next_key);
+        second.arrange(&stage.0).await.unwrap();
+        assert_eq!(second.key().unwrap().public, next_key);
+        // Sooner than WireGuard would try again, and from the side that has tried in vain.
+        serve(&client, 83, "client");
+        assert_eq!(within(&web, || ask(CLIENT, 83)).unwrap().0, "client");
+        line.assert_fast(&dir.join("run/router/netns"));
+        assert!(!was_seen(), "it passes the wire as it is");
 
         // Whoever watches sees it when there is no encryption.
         as_agent(&there, &there_dir, move |network| async move {

@@ -108,7 +108,7 @@ fn beyond(
     let (mut beyond, mut shared, mut silent) = (beyond, Ports::new(), Ports::new());
     // Without an address of its own among them it reaches none.
     let Some(own) = remote.hosts.own else { return beyond };
-    beyond.own = Some(own);
+    (beyond.own, beyond.own_key) = (Some(own), hosts.own_key);
     let others = remote.hosts.others.iter().map(|(node, host)| {
         let (silent, key) = (host.silent, host.key);
         (host.address, Host { node: node.clone(), silent, key })

@@ -2,7 +2,7 @@ use proptest::prelude::*;
 use roster_proto::{
     id::Slot,
     node::{Availability, Node, NodeDescription},
-    remote::Remote,
+    remote::{Remote, TunnelKey},
     spec::NetworkSpec,
     task::TaskStatus,
     time::Timestamp,
@@ -176,4 +176,22 @@ fn a_host_without_ipv6_is_not_expected_to_answer_others() {
     node.description.features.push(Feature::Ipv6.name().to_owned());
     state.nodes.insert(id.clone(), node.into());
     assert!(!is_silent(&state));
+}
+
+#[test]
+fn a_host_hears_of_its_new_key_when_the_others_do() {
+    let mut state = ClusterState::default();
+    make(&mut state, &Change::Node { number: 1, is_ready: true, moved: false });
+    let (id, other): (NodeId, NodeId) = (name("n", 1), name("n", 2));
+    let (overviews, mut to_itself, mut to_other) = (Overviews::default(), Told::default(), Told::default());
+    for key in [1, 2].map(|byte| Some(TunnelKey([byte; 32]))) {
+        let mut node = Node::clone(&state.nodes[&id]);
+        node.description.tunnel_key = key;
+        state.nodes.insert(id.clone(), node.into());
+        state.version.0 += 1;
+        let hosts = |told: &mut Told, node| {
+            told.next(node, overviews.of(&state), BTreeSet::new(), state.version).hosts.expect("they have changed")
+        };
+        assert_eq!([hosts(&mut to_itself, &id).own_key, hosts(&mut to_other, &other).others[&id].key], [key; 2]);
+    }
 }

@@ -128,6 +128,7 @@ fn what_runs_elsewhere_is_led_to_as_far_as_it_can_be_counted_on() {
     };
     let remote = |standings: &[(u8, Standing)]| Remote {
         hosts: Hosts {
+            own_key: None,
             own: Some(host(1)),
             others: [("n2".parse().unwrap(), Host { address: host(2), silent: false, key: None })].into(),
             ..Hosts::default()

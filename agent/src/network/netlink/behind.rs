@@ -1,0 +1,122 @@
+//! Who is behind the tunnel, as the kernel has it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+};
+
+use futures::TryStreamExt;
+use netlink_packet_route::{
+    AddressFamily,
+    neighbour::{NeighbourAddress, NeighbourAttribute},
+    route::{RouteAddress, RouteAttribute},
+    rule::RuleAttribute,
+};
+use rtnetlink::{Error, RouteMessageBuilder};
+
+use super::{
+    Netlink,
+    tunnel::{MARKED, UNMARKED, versions},
+};
+use crate::network::{naming, six};
+
+#[derive(Debug, Default)]
+pub(in crate::network) struct Behind {
+    /// Those of which nothing is missing that [`Netlink::add_host`] makes.
+    pub(in crate::network) hosts: BTreeSet<Ipv4Addr>,
+    /// By a container's address, the next hop.
+    pub(in crate::network) ways: BTreeMap<IpAddr, IpAddr>,
+}
+
+impl Netlink {
+    pub(in crate::network) async fn behind(&self, tunnel: u32, has_six: bool) -> Result<Behind, Error> {
+        let _turn = self.1.lock().await;
+        let (ways, ways_back) = self.routes_by(tunnel).await?;
+        let (neighbours, forwarded) = self.neighbours_on(tunnel).await?;
+        let marks = self.marks().await?;
+        let is_next_hop = |address: IpAddr| neighbours.contains(&address) && ways_back.contains(&address);
+        let is_whole = |host: &Ipv4Addr| {
+            is_next_hop((*host).into())
+                && (!has_six || is_next_hop(six::next_hop(*host).into()))
+                && forwarded.contains(&naming::tunnel_mac(*host)[..])
+                && marks.iter().all(|marks| marks.contains(&naming::mark(*host)) && marks.contains(&0))
+        };
+        let hosts = neighbours.iter().filter_map(|address| match address {
+            IpAddr::V4(host) => Some(*host),
+            IpAddr::V6(_) => None,
+        });
+        Ok(Behind { hosts: hosts.filter(is_whole).collect(), ways })
+    }
+
+    /// Those to containers, and the next hops of those that lead everywhere.
+    async fn routes_by(&self, tunnel: u32) -> Result<(BTreeMap<IpAddr, IpAddr>, BTreeSet<IpAddr>), Error> {
+        let address = |address: &RouteAddress| match address {
+            RouteAddress::Inet(address) => Some(IpAddr::from(*address)),
+            RouteAddress::Inet6(address) => Some(IpAddr::from(*address)),
+            _ => None,
+        };
+        let (mut ways, mut ways_back) = (BTreeMap::new(), BTreeSet::new());
+        for every in [RouteMessageBuilder::<Ipv4Addr>::new().build(), RouteMessageBuilder::<Ipv6Addr>::new().build()] {
+            let mut routes = self.0.route().get(every).execute();
+            while let Some(route) = routes.try_next().await? {
+                if !route.attributes.contains(&RouteAttribute::Oif(tunnel)) {
+                    continue;
+                }
+                let (mut container, mut next) = (None, None);
+                for attribute in &route.attributes {
+                    match attribute {
+                        RouteAttribute::Destination(to) => container = address(to),
+                        RouteAttribute::Gateway(by) => next = address(by),
+                        _ => {}
+                    }
+                }
+                match container {
+                    Some(_) => ways.extend(container.zip(next)),
+                    None => ways_back.extend(next),
+                }
+            }
+        }
+        Ok((ways, ways_back))
+    }
+
+    /// Their addresses, and the hardware addresses for which the device knows where to send.
+    async fn neighbours_on(&self, tunnel: u32) -> Result<(BTreeSet<IpAddr>, BTreeSet<Vec<u8>>), Error> {
+        let (mut neighbours, mut forwarded) = (BTreeSet::new(), BTreeSet::new());
+        for family in [AddressFamily::Unspec, AddressFamily::Bridge] {
+            let all: Vec<_> = self.0.neighbours().get().set_address_family(family).execute().try_collect().await?;
+            let own = all.into_iter().filter(|neighbour| neighbour.header.ifindex == tunnel);
+            for attribute in own.flat_map(|neighbour| neighbour.attributes) {
+                match (family == AddressFamily::Bridge, attribute) {
+                    (true, NeighbourAttribute::LinkLayerAddress(mac)) => forwarded.insert(mac),
+                    (false, NeighbourAttribute::Destination(NeighbourAddress::Inet(ip))) => {
+                        neighbours.insert(ip.into())
+                    }
+                    (false, NeighbourAttribute::Destination(NeighbourAddress::Inet6(ip))) => {
+                        neighbours.insert(ip.into())
+                    }
+                    _ => continue,
+                };
+            }
+        }
+        Ok((neighbours, forwarded))
+    }
+
+    /// For each version of IP, those that have a rule; 0 stands for packets without one.
+    async fn marks(&self) -> Result<Vec<BTreeSet<u32>>, Error> {
+        let mut all = Vec::new();
+        for version in versions() {
+            let mut marks = BTreeSet::new();
+            let mut rules = self.0.rule().get(version).execute();
+            while let Some(rule) = rules.try_next().await? {
+                let is_at = |priority| rule.attributes.contains(&RuleAttribute::Priority(priority));
+                marks.extend(rule.attributes.iter().filter_map(|attribute| match attribute {
+                    RuleAttribute::FwMark(mark) if is_at(MARKED) => Some(*mark),
+                    RuleAttribute::Goto(_) if is_at(UNMARKED) => Some(0),
+                    _ => None,
+                }));
+            }
+            all.push(marks);
+        }
+        Ok(all)
+    }
+}

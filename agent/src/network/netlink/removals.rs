@@ -1,0 +1,50 @@
+//! Whether others have taken away routes, rules or neighbours, by what the kernel announces: rtnetlink(7).
+
+use std::io;
+
+use nix::libc::{
+    MSG_DONTWAIT, RTM_DELNEIGH, RTM_DELROUTE, RTM_DELRULE, RTNLGRP_IPV4_ROUTE, RTNLGRP_IPV4_RULE, RTNLGRP_IPV6_ROUTE,
+    RTNLGRP_IPV6_RULE, RTNLGRP_NEIGH,
+};
+use rtnetlink::sys::{Socket, protocols::NETLINK_ROUTE};
+
+use super::Netlink;
+
+#[derive(Debug)]
+pub(in crate::network) struct Removals {
+    socket: Socket,
+    /// The socket whose own do not count.
+    own: u32,
+}
+
+impl Netlink {
+    /// From now on. To be called in this one's namespace.
+    pub(in crate::network) fn removals(&self) -> io::Result<Removals> {
+        let mut socket = Socket::new(NETLINK_ROUTE)?;
+        socket.bind_auto()?;
+        for group in [RTNLGRP_IPV4_ROUTE, RTNLGRP_IPV6_ROUTE, RTNLGRP_IPV4_RULE, RTNLGRP_IPV6_RULE, RTNLGRP_NEIGH] {
+            socket.add_membership(group)?;
+        }
+        Ok(Removals { socket, own: self.2 })
+    }
+}
+
+impl Removals {
+    /// Since this was last asked. Also when more has happened than the kernel kept.
+    pub(in crate::network) fn have_happened(&self) -> bool {
+        let mut happened = false;
+        loop {
+            // struct nlmsghdr; the rest is cut off.
+            let mut header = [0; 16];
+            match self.socket.recv(&mut &mut header[..], MSG_DONTWAIT) {
+                Ok(_) => {
+                    let [_, _, _, _, kind0, kind1, _, _, _, _, _, _, sender @ ..] = header;
+                    happened |= matches!(u16::from_ne_bytes([kind0, kind1]), RTM_DELROUTE | RTM_DELRULE | RTM_DELNEIGH)
+                        && u32::from_ne_bytes(sender) != self.own;
+                }
+                Err(error) if error.raw_os_error() == Some(nix::libc::ENOBUFS) => happened = true,
+                Err(error) => return happened || error.kind() != io::ErrorKind::WouldBlock,
+            }
+        }
+    }
+}
