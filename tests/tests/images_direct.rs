@@ -2,7 +2,10 @@
 
 use std::{fs, io::Write, os::unix::fs::FileExt, path::Path};
 
-use nix::sys::signal::Signal;
+use nix::{
+    mount::{MntFlags, MsFlags, mount, umount2},
+    sys::signal::Signal,
+};
 use roster_tests::{
     cluster::IMAGE,
     drive::{Drive, is_running},
@@ -133,5 +136,41 @@ fn nodes_that_cannot_reach_each_other_get_images_by_the_controller() {
     trial.until_running(1);
     assert_eq!((logged(&trial, &["h3"], DIRECT), logged(&trial, &["h3"], BY_CONTROLLER)), (0, 1));
     trial.heal();
+    trial.down();
+}
+
+/// Over a folder, until this is dropped.
+struct SmallDisk(std::path::PathBuf);
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        if let Err(error) = umount2(&self.0, MntFlags::MNT_DETACH) {
+            eprintln!("left over: {}: {error}", self.0.display());
+        }
+    }
+}
+
+#[test]
+fn a_disk_that_fills_up_on_the_way_costs_nothing_that_was_there() {
+    let trial = Trial::up(2, 1);
+    load(&trial, &["h2"]);
+    trial.ok(&["image", "load", "--node", "h1", &trial.image()]);
+    let disk = SmallDisk(trial.host("h1").agent_data().join("images/staging"));
+    mount(Some("tmpfs"), &disk.0, Some("tmpfs"), MsFlags::empty(), Some("size=8m")).expect("root may mount");
+    let there = trial.ok(&["image", "ls", "--quiet"]);
+    trial.ok(&["apply", "--detach", &trial.spec(EVERYWHERE).to_string_lossy()]);
+    wait::until("the cause", || {
+        let tasks = trial.ok(&["ps", "--all", "-o", "json"]);
+        if tasks.contains("No space left on device") { Ok(()) } else { Err(tasks) }
+    });
+    trial.ok(&["rm", "data"]);
+    wait::until("what had arrived to be gone", || {
+        let left = data(&trial, "h1", "staging");
+        if left.is_empty() { Ok(()) } else { Err(left) }
+    });
+    assert_eq!(trial.ok(&["image", "ls", "--quiet"]), there);
+    drop(disk);
+    trial.apply(EVERYWHERE);
+    trial.until_running(2);
     trial.down();
 }

@@ -3,6 +3,7 @@
 mod full;
 mod git;
 mod import;
+mod login;
 mod registry;
 mod ssh;
 mod surroundings;
@@ -155,9 +156,10 @@ fn copies_go_where_docker_puts_them() {
     let cluster = Cluster::start();
     let folder = folder(&[("a/b/f", "1"), ("a/b/c/g", "2"), ("h", "3")]);
     let dockerfile = "FROM roster-hello\nWORKDIR /w\nCOPY --parents a/b h one/\nCOPY --parents a/./b/c a/./b/f two\n\
-                      COPY h a/b/f three\n\
-                      RUN find one two three -type f | sort | tr '\\n' ' ' > /found\n\
-                      RUN test \"$(cat /found)\" = 'one/a/b/c/g one/a/b/f one/h three/f three/h two/b/c/g two/b/f ' || \
+                      COPY h a/b/f three\nCOPY --exclude=**/g --exclude=Docker* . without\n\
+                      RUN find one two three without -type f | sort | tr '\\n' ' ' > /found\n\
+                      RUN test \"$(cat /found)\" = 'one/a/b/c/g one/a/b/f one/h three/f three/h two/b/c/g two/b/f \
+                      without/a/b/f without/h ' || \
                       { cat /found; false; }\n";
     fs::write(folder.path().join("Dockerfile"), dockerfile).expect("written");
     built(&cluster, folder.path(), &[]);

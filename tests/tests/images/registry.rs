@@ -22,10 +22,15 @@ pub(super) struct Registry(Child);
 
 impl Registry {
     pub(super) fn start(cluster: &Cluster, folder: &Path) -> Self {
+        Self::start_with(cluster, folder, "")
+    }
+
+    /// `more` of its configuration.
+    pub(super) fn start_with(cluster: &Cluster, folder: &Path, more: &str) -> Self {
         let config = folder.join("registry.yml");
         let data = folder.join("registry");
         let text = format!(
-            "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: '{REGISTRY}'}}\n",
+            "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: '{REGISTRY}'}}\n{more}",
             data.display()
         );
         fs::write(&config, text).expect("written");

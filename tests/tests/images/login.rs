@@ -1,0 +1,108 @@
+//! Logins to Debian's registry, which sends people to a server of tokens.
+
+use std::{
+    fs::{self, File},
+    io::{BufRead, BufReader, Write},
+    net::{TcpListener, TcpStream},
+    os::unix::fs::PermissionsExt,
+    path::Path,
+    process::Command,
+    thread,
+};
+
+use roster_tests::{cluster::Cluster, drive::Drive, lab::run, wait};
+
+use super::{
+    folder,
+    registry::{REGISTRY, Registry},
+};
+
+const TOKENS: &str = "127.0.0.1:5002";
+/// "ann:secret".
+const ANN: &str = "Basic YW5uOnNlY3JldA==";
+
+/// Makes `issuer.pem`, and prints a token of its for the repository `shop`: a JSON Web Token (RFC 7519).
+const SIGN: &str = r#"
+openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=issuer -keyout issuer.key -out issuer.pem 2> /dev/null
+encode() { base64 -w0 | tr +/ -_ | tr -d =; }
+chain=$(openssl x509 -in issuer.pem -outform der | base64 -w0)
+now=$(date +%s)
+head=$(printf '{"typ":"JWT","alg":"RS256","x5c":["%s"]}' "$chain" | encode)
+claims=$(printf '{"iss":"issuer","sub":"ann","aud":"registry","nbf":%s,"exp":%s,"access":[%s]}' \
+    $((now - 60)) $((now + 3600)) '{"type":"repository","name":"shop","actions":["pull","push"]}' | encode)
+printf %s "$head.$claims.$(printf %s "$head.$claims" | openssl dgst -sha256 -sign issuer.key | encode)"
+"#;
+
+/// Keeps one login in a file beside itself, by the protocol of Docker's credential helpers.
+const HELPER: &str = r#"#!/bin/sh
+case $1 in
+    store) cat > "$0.kept" ;;
+    erase) cat > /dev/null; rm "$0.kept" ;;
+    get) cat > /dev/null; cat "$0.kept" 2> /dev/null || { echo credentials not found in native keychain; exit 1; } ;;
+esac
+"#;
+
+/// Gives ann her token, and nobody else one.
+fn serve_tokens(cluster: &Cluster, folder: &Path) {
+    let token = run(Command::new("sh").current_dir(folder).args(["-ec", SIGN])).expect("openssl signs");
+    let listener = cluster.netns.within(|| TcpListener::bind(TOKENS)).expect("the port is free");
+    thread::spawn(move || {
+        for mut client in listener.incoming().flatten() {
+            let lines = BufReader::new(&client).lines().map_while(Result::ok);
+            let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+            let (status, body) = match head.iter().any(|line| line.ends_with(ANN)) {
+                true => ("200 OK", format!(r#"{{"token": "{token}"}}"#)),
+                false => ("401 Unauthorized", String::new()),
+            };
+            let answer =
+                format!("HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+            client.write_all(answer.as_bytes()).expect("it waits for the answer");
+        }
+    });
+}
+
+#[test]
+fn a_login_opens_the_registry_until_the_logout() {
+    let cluster = Cluster::start();
+    let home = folder(&[
+        ("right", "secret\n"),
+        ("wrong", "guess\n"),
+        ("docker-credential-test", HELPER),
+        ("shop/Dockerfile", "FROM roster-hello\nRUN touch /shop\n"),
+    ]);
+    let home = home.path();
+    fs::set_permissions(home.join("docker-credential-test"), fs::Permissions::from_mode(0o755)).expect("ours");
+    serve_tokens(&cluster, home);
+    let auth = format!(
+        "auth: {{token: {{realm: 'http://{TOKENS}/token', service: registry, issuer: issuer, rootcertbundle: {}}}}}\n",
+        home.join("issuer.pem").display()
+    );
+    let _registry = Registry::start_with(&cluster, home, &auth);
+    wait::until("the registry", || cluster.netns.within(|| TcpStream::connect(REGISTRY)));
+    let rctl = |arguments: &[&str], password: &str| {
+        let path = format!("{}:{}", home.display(), std::env::var("PATH").expect("there is one"));
+        let mut command = cluster.rctl_command(arguments);
+        command.env("DOCKER_CONFIG", home).env("PATH", path).stdin(File::open(home.join(password)).expect("ours"));
+        let output = command.output().expect("rctl starts");
+        (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    };
+    let says = |code: i32, words: &str, (ended, said): (Option<i32>, String)| {
+        assert!(ended == Some(code) && said.contains(words), "{words}: {ended:?} {said}");
+    };
+    let (name, context) = (format!("{REGISTRY}/shop:1"), home.join("shop").display().to_string());
+    let login = ["login", "--username", "ann", "--password-stdin", REGISTRY];
+
+    for (config, keeper) in [("{}", "config.json"), (r#"{"credsStore": "test"}"#, "docker-credential-test")] {
+        fs::write(home.join("config.json"), config).expect("ours");
+        says(1, REGISTRY, rctl(&login, "wrong"));
+        says(0, "there was no login", rctl(&["logout", REGISTRY], "right"));
+        says(0, keeper, rctl(&login, "right"));
+        says(0, &format!("pushed {name} (sha256:"), rctl(&["build", "--push", "-t", &name, &context], "right"));
+        cluster.ok(&["image", "rm", &name]);
+        says(0, &name, rctl(&["image", "pull", &name], "right"));
+        says(0, "logged out", rctl(&["logout", REGISTRY], "right"));
+        says(1, "rctl login", rctl(&["push", &name], "right"));
+        says(1, "rctl login", rctl(&["image", "pull", &name], "right"));
+    }
+    cluster.down();
+}
