@@ -256,6 +256,8 @@ pub struct Config {
     pub is_cut_off: watch::Receiver<bool>,
     /// By which the others are to know it, where it can encrypt what it sends to them.
     pub tunnel_key: watch::Receiver<Option<TunnelKey>>,
+    /// Is told since when there is a session with the controller.
+    pub since: watch::Sender<Option<tokio::time::Instant>>,
     /// Where secrets and configs go that the controller sends.
     pub files: Arc<Files>,
     /// The devices that services may ask for.
@@ -291,6 +293,7 @@ impl Flags {
             obstacles: network.obstacles(),
             is_cut_off: network.is_cut_off(),
             tunnel_key: network.public_key(),
+            since: network.session(),
             files,
             cdi,
             metrics: self.metrics.0,

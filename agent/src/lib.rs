@@ -118,6 +118,7 @@ pub async fn run<R: Runtime, S: Services>(
         is_cut_off: config.is_cut_off,
         tunnel: Mutex::default(),
         tunnel_key: config.tunnel_key,
+        since: config.since,
         board,
         wanted,
         remote,

@@ -135,6 +135,8 @@ pub struct Sessions<S> {
     pub tunnel: Mutex<Option<Ipv4Addr>>,
     /// By which they are to know it.
     pub tunnel_key: watch::Receiver<Option<TunnelKey>>,
+    /// When the session began, while there is one.
+    pub since: watch::Sender<Option<Instant>>,
     pub board: Arc<Board>,
     pub wanted: watch::Sender<Wanted>,
     /// What runs on other hosts.
@@ -222,6 +224,7 @@ impl<S: Services> Sessions<S> {
         info!(controller, "session with the controller");
         self.board.rewind();
         let begun = Instant::now();
+        self.since.send_replace(Some(begun));
         let channel = opened.channel.clone();
         self.services.connected(Some(opened.client.clone()));
         let contents =
@@ -242,6 +245,7 @@ impl<S: Services> Sessions<S> {
             never = contents => match never {},
             never = figures => match never {},
         };
+        self.since.send_replace(None);
         self.services.connected(None);
         self.metrics.session_closed();
         let Err(error) = end;

@@ -52,6 +52,7 @@ struct Bench {
     /// What stands in the containers' way.
     obstacles: watch::Sender<Vec<String>>,
     tunnel_key: watch::Sender<Option<roster_proto::remote::TunnelKey>>,
+    since: watch::Sender<Option<tokio::time::Instant>>,
 }
 
 struct Agent {
@@ -63,8 +64,8 @@ impl Bench {
     fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let controller = Controller::listen(directory.path());
-        let (obstacles, tunnel_key) = Default::default();
-        Self { directory, runtime: Arc::default(), controller, obstacles, tunnel_key }
+        let (obstacles, tunnel_key, since) = Default::default();
+        Self { directory, runtime: Arc::default(), controller, obstacles, tunnel_key, since }
     }
 
     fn path(&self) -> &Path {
@@ -83,6 +84,7 @@ impl Bench {
             obstacles: self.obstacles.subscribe(),
             is_cut_off: watch::Sender::default().subscribe(),
             tunnel_key: self.tunnel_key.subscribe(),
+            since: self.since.clone(),
             cdi: Default::default(),
             files: Arc::new(Files::new(self.directory.path())),
             metrics: None,

@@ -133,6 +133,8 @@ pub struct Network {
     /// `None`: this host cannot encrypt what it sends to others.
     keys: SyncMutex<Option<Keys>>,
     announced: watch::Sender<Option<TunnelKey>>,
+    /// Since when the agent hears from the controller.
+    session: watch::Sender<Option<tokio::time::Instant>>,
     /// The subnets that the router leads to, for those who must not wait for it.
     routed: SyncMutex<Vec<Subnet>>,
 }
@@ -187,6 +189,7 @@ impl Network {
             routing: Mutex::default(),
             routed: SyncMutex::default(),
             announced: watch::Sender::new(keys.as_ref().map(Keys::announced)),
+            session: watch::Sender::default(),
             keys: SyncMutex::new(keys),
             config,
         };

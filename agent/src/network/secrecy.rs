@@ -17,7 +17,7 @@ use std::{
 use nix::sched::{CloneFlags, unshare};
 use roster_proto::{remote::TunnelKey, subnet6::Subnet6};
 use rtnetlink::LinkWireguard;
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 use tracing::info;
 use x25519_dalek::{PublicKey, StaticSecret};
 
@@ -28,6 +28,9 @@ pub(crate) const FILE: &str = "tunnel-key";
 const KEY_BYTES: u64 = 32;
 /// Of a host's key.
 const LIFE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+/// Of the session with the controller, before what it says of other hosts counts: one that has just begun to lead does not
+/// know yet who has gone.
+pub(super) const SETTLED: Duration = Duration::from_secs(60);
 /// For the others, who hear of a key at the same moment. Both sides then greet each other, and of two greetings that cross
 /// neither counts: WireGuard would try again only after five seconds.
 const HEAD_START: Duration = Duration::from_millis(100);
@@ -80,7 +83,9 @@ impl Keys {
         file.read_to_end(&mut kept)?;
         let mut kept = kept.as_chunks().0.iter().copied().map(Key::from);
         let current = kept.next().map_or_else(|| make(&file, 0), Ok)?;
-        Ok(Self { file, current, next: kept.next() })
+        // The same twice, if an agent died while it advanced.
+        let next = kept.next().filter(|next| next.public != current.public);
+        Ok(Self { file, current, next })
     }
 
     /// By which the others are to know this host.
@@ -129,8 +134,16 @@ impl Network {
         self.announced.subscribe()
     }
 
+    /// For the session with the controller to say since when there is one.
+    pub fn session(&self) -> watch::Sender<Option<Instant>> {
+        self.session.clone()
+    }
+
     /// The first step of a renewal, when one is due.
     pub(super) async fn announce_next_key(&self) -> Result<(), NetworkError> {
+        if self.session.borrow().is_none_or(|since| since.elapsed() < SETTLED) {
+            return Ok(());
+        }
         let routing = self.routing.lock().await;
         let mut keys = self.keys();
         let Some(keys) = keys.as_mut() else { return Ok(()) };
@@ -207,6 +220,8 @@ mod tests {
         assert!(!keys.is_next_known(&told(Some(first), false)) && !keys.is_next_known(&Beyond::default()));
         assert!(keys.is_next_known(&told(Some(second), false)) && keys.is_next_known(&told(None, false)));
         keys.advance().unwrap();
+        keys.file.write_all_at(&keys.current.private, KEY_BYTES).unwrap();
+        assert!(open().next.is_none(), "as after a death in the middle of it");
         keys.prepare(&told(Some(second), false)).unwrap();
         for keys in [keys, open()] {
             assert_eq!([keys.current.public, keys.announced()], [second; 2]);

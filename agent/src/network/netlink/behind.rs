@@ -9,21 +9,23 @@ use futures::TryStreamExt;
 use netlink_packet_route::{
     AddressFamily,
     neighbour::{NeighbourAddress, NeighbourAttribute},
-    route::{RouteAddress, RouteAttribute},
+    route::{RouteAddress, RouteAttribute, RouteFlags, RouteMessage},
     rule::RuleAttribute,
 };
-use rtnetlink::{Error, RouteMessageBuilder};
+use rtnetlink::{Error, IpVersion, RouteMessageBuilder};
 
 use super::{
     Netlink,
     tunnel::{MARKED, UNMARKED, versions},
 };
-use crate::network::{naming, six};
+use crate::network::{naming, secrecy::INSIDE, six};
 
 #[derive(Debug, Default)]
 pub(in crate::network) struct Behind {
     /// Those of which nothing is missing that [`Netlink::add_host`] makes.
     pub(in crate::network) hosts: BTreeSet<Ipv4Addr>,
+    /// The others of which something is there.
+    pub(in crate::network) broken: BTreeSet<Ipv4Addr>,
     /// By a container's address, the next hop.
     pub(in crate::network) ways: BTreeMap<IpAddr, IpAddr>,
 }
@@ -41,11 +43,27 @@ impl Netlink {
                 && forwarded.contains(&naming::tunnel_mac(*host)[..])
                 && marks.iter().all(|marks| marks.contains(&naming::mark(*host)) && marks.contains(&0))
         };
-        let hosts = neighbours.iter().filter_map(|address| match address {
+        let hosts = neighbours.union(&ways_back).filter_map(|address| match address {
             IpAddr::V4(host) => Some(*host),
             IpAddr::V6(_) => None,
         });
-        Ok(Behind { hosts: hosts.filter(is_whole).collect(), ways })
+        let (hosts, broken) = hosts.partition(is_whole);
+        Ok(Behind { hosts, broken, ways })
+    }
+
+    /// Where the routes of IPv6 by a device lead, its own addresses among them.
+    pub(in crate::network) async fn destinations_by(&self, device: u32) -> Result<BTreeSet<Ipv6Addr>, Error> {
+        let _turn = self.1.lock().await;
+        let mut destinations = BTreeSet::new();
+        let mut routes = self.0.route().get(RouteMessageBuilder::<Ipv6Addr>::new().build()).execute();
+        while let Some(route) = routes.try_next().await? {
+            let own = route.attributes.iter().filter(|_| is_by(&route, device));
+            destinations.extend(own.filter_map(|attribute| match attribute {
+                RouteAttribute::Destination(RouteAddress::Inet6(address)) => Some(*address),
+                _ => None,
+            }));
+        }
+        Ok(destinations)
     }
 
     /// Those to containers, and the next hops of those that lead everywhere.
@@ -59,7 +77,7 @@ impl Netlink {
         for every in [RouteMessageBuilder::<Ipv4Addr>::new().build(), RouteMessageBuilder::<Ipv6Addr>::new().build()] {
             let mut routes = self.0.route().get(every).execute();
             while let Some(route) = routes.try_next().await? {
-                if !route.attributes.contains(&RouteAttribute::Oif(tunnel)) {
+                if !is_by(&route, tunnel) {
                     continue;
                 }
                 let (mut container, mut next) = (None, None);
@@ -101,22 +119,32 @@ impl Netlink {
         Ok((neighbours, forwarded))
     }
 
-    /// For each version of IP, those that have a rule; 0 stands for packets without one.
+    /// For each version of IP, those that have a rule; 0 stands for all that [`Netlink::spare_unmarked`] makes.
     async fn marks(&self) -> Result<Vec<BTreeSet<u32>>, Error> {
         let mut all = Vec::new();
         for version in versions() {
             let mut marks = BTreeSet::new();
+            let mut spares_encrypted = version == IpVersion::V4;
             let mut rules = self.0.rule().get(version).execute();
             while let Some(rule) = rules.try_next().await? {
                 let is_at = |priority| rule.attributes.contains(&RuleAttribute::Priority(priority));
+                spares_encrypted |= is_at(UNMARKED) && rule.header.dst_len == INSIDE.prefix();
                 marks.extend(rule.attributes.iter().filter_map(|attribute| match attribute {
                     RuleAttribute::FwMark(mark) if is_at(MARKED) => Some(*mark),
                     RuleAttribute::Goto(_) if is_at(UNMARKED) => Some(0),
                     _ => None,
                 }));
             }
+            if !spares_encrypted {
+                marks.remove(&0);
+            }
             all.push(marks);
         }
         Ok(all)
     }
+}
+
+/// Among the routes the kernel also lists what it has learnt of single destinations, such as a smaller MTU.
+fn is_by(route: &RouteMessage, device: u32) -> bool {
+    route.attributes.contains(&RouteAttribute::Oif(device)) && !route.header.flags.contains(RouteFlags::Cloned)
 }

@@ -57,6 +57,8 @@ pub(super) struct Tunnel {
     /// Whether it has IPv6 as well.
     six: bool,
     hosts: BTreeSet<Ipv4Addr>,
+    /// Hosts of which only a part was found: made anew, or removed.
+    broken: BTreeSet<Ipv4Addr>,
     /// By a container's address, the host behind which it is, as the next hop.
     ways: BTreeMap<IpAddr, IpAddr>,
     removals: Removals,
@@ -131,12 +133,24 @@ impl Network {
         let removals = removals.map_err(NetworkError::Socket)?;
         if let Some(link) = known.filter(|link| was_encrypted == encrypted && is_of(link, own, port)) {
             let six = six::is_there() && link.mtu.is_some_and(|mtu| mtu >= six::SMALLEST_MTU);
-            let Behind { hosts, ways } = inside.behind(link.index, six).await.map_err(failed())?;
+            let Behind { hosts, broken, ways } = inside.behind(link.index, six).await.map_err(failed())?;
             inside.spare_unmarked().await.map_err(failed())?;
             if six {
                 let _is_new = inside.add_address(link.index, six::next_hop(own), 64).await.map_err(failed())?;
             }
-            return Ok(Tunnel { own, port, wireguard, own_key, keys, index: link.index, six, hosts, ways, removals });
+            return Ok(Tunnel {
+                own,
+                port,
+                wireguard,
+                own_key,
+                keys,
+                index: link.index,
+                six,
+                hosts,
+                broken,
+                ways,
+                removals,
+            });
         }
         // Made by the host's socket, by whose ways its packets travel; the device itself is the router's. What is encrypted
         // travels by the router's, to that which encrypts.
@@ -172,8 +186,8 @@ impl Network {
             Ok(index)
         };
         let index = steps.await.map_err(failed())?;
-        let Behind { hosts, ways } = Behind::default();
-        Ok(Tunnel { own, port, wireguard, own_key, keys, index, six, hosts, ways, removals })
+        let Behind { hosts, broken, ways } = Behind::default();
+        Ok(Tunnel { own, port, wireguard, own_key, keys, index, six, hosts, broken, ways, removals })
     }
 }
 
@@ -196,14 +210,16 @@ impl Tunnel {
     /// Whether the devices, and what leads by them, are as they were left.
     pub(super) async fn is_whole(&self, inside: &Netlink) -> bool {
         let link = inside.link(DEVICE).await.ok().flatten();
-        link.is_some_and(|link| link.index == self.index && is_of(&link, self.own, self.port))
-            && (self.wireguard.is_none()
-                || inside.link(wireguard::DEVICE).await.ok().flatten().is_some_and(|link| link.is_up))
-            // Reading it all takes long in a large cluster.
-            && (!self.removals.have_happened()
-                || inside.behind(self.index, self.six).await.is_ok_and(|behind| {
-                    (&behind.hosts, &behind.ways) == (&self.hosts, &self.ways)
-                }))
+        if !link.is_some_and(|link| link.index == self.index && is_of(&link, self.own, self.port)) {
+            return false;
+        }
+        // Reading it all takes long in a large cluster.
+        if !self.removals.have_happened() {
+            return true;
+        }
+        let is_as_left = |behind: Behind| (&behind.hosts, &behind.ways) == (&self.hosts, &self.ways);
+        inside.behind(self.index, self.six).await.is_ok_and(is_as_left)
+            && (self.wireguard.is_none() || wireguard::is_connected(inside, self.own).await.unwrap_or(false))
     }
 
     fn is_for(&self, own: Ipv4Addr, port: u16, encrypted: bool) -> bool {
@@ -273,7 +289,7 @@ impl Tunnel {
                 self.ways.remove(&container);
             }
         }
-        for host in self.hosts.clone() {
+        for host in &self.hosts | &std::mem::take(&mut self.broken) {
             if !beyond.hosts.contains_key(&host) {
                 inside.remove_host(self.index, host, self.end(host)).await?;
                 self.hosts.remove(&host);

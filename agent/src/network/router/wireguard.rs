@@ -125,6 +125,13 @@ impl Wireguard {
     }
 }
 
+/// Whether the device is there, with the address and the route that [`Wireguard::open`] gives it.
+pub(super) async fn is_connected(inside: &Netlink, own: Ipv4Addr) -> Result<bool, rtnetlink::Error> {
+    let Some(link) = inside.link(DEVICE).await? else { return Ok(false) };
+    let destinations = inside.destinations_by(link.index).await?;
+    Ok(destinations.contains(&INSIDE.network()) && destinations.contains(&INSIDE.of(own)))
+}
+
 /// A socket belongs to the namespace of the thread that opened it.
 fn open_within(netns: &File) -> io::Result<GenetlinkHandle> {
     let runtime = Handle::current();

@@ -194,6 +194,7 @@ add rule ip closed input udp dport 7640 drop";
             &format!("ip route flush table {}", naming::mark(NEIGHBOUR)),
             "ip rule delete priority 1",
             "ip rule delete priority 2",
+            "ip -6 rule delete priority 1",
             "ip -6 rule delete priority 2",
             "ip neighbour delete 198.51.100.2 dev rst0",
             &format!(
@@ -214,6 +215,12 @@ add rule ip closed input udp dport 7640 drop";
         stage.0.beyond.ways.clear();
         second.arrange(&stage.0).await.unwrap();
         assert_eq!(asks(&client, WEB, 80).unwrap_err(), io::ErrorKind::HostUnreachable);
+
+        // Of a host that leaves nothing stays, also where a part had gone before.
+        within(&router, || run("ip rule delete priority 2"));
+        stage.0.beyond.hosts.clear();
+        Network::open(config(&dir)).await.unwrap().arrange(&stage.0).await.unwrap();
+        assert!(!ways(&router).contains(&NEIGHBOUR.to_string()), "{}", ways(&router));
         drop(web);
         as_agent(&there, &dir_of_agent, |network| async move { network.remove().await.unwrap() });
     });
@@ -272,6 +279,14 @@ fn a_narrow_way_between_hosts_loses_nothing() {
         let there = std::thread::spawn(move || exchange(listener.accept().unwrap().0));
         let here = exchange(within(&web, || TcpStream::connect((Ipv4Addr::from(CLIENT), 80)).unwrap()));
         assert_eq!([here, there.join().unwrap()], [LENGTH as u64; 2]);
+
+        // What the router has learnt of the way is not taken for a route, once the container has gone.
+        stage.0.beyond.ways.clear();
+        network.arrange(&stage.0).await.unwrap();
+        within(&dir.join("run/router/netns"), || {
+            ["add", "delete"].map(|verb| run(&format!("ip rule {verb} priority 9")))
+        });
+        assert_eq!(network.mend_router().await.unwrap(), [""; 0]);
     });
 }
 
@@ -332,10 +347,17 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
         answers();
         assert!(!was_seen(), "it passes the wire as it is");
 
-        for damage in ["ip link delete rstw", "ip link set rstw down"] {
-            within(&dir.join("run/router/netns"), || run(damage));
+        for damage in [
+            "ip link delete rstw",
+            "ip link set rstw down",
+            "ip link set rstw down; ip link set rstw up",
+            "ip -6 route delete fd52:6f73:7465:7202::/96",
+            "ip address flush dev rstw",
+        ] {
+            within(&dir.join("run/router/netns"), || damage.split("; ").for_each(|step| drop(run(step))));
             assert_eq!(second.mend_router().await.unwrap(), ["the way to other hosts was gone"], "{damage}");
             until(damage, || within(&client, || ask(WEB, 80).is_ok())).await;
+            assert_eq!(second.mend_router().await.unwrap(), [""; 0], "{damage}");
         }
 
         // A renewal of the key, during a connection.
@@ -344,6 +366,9 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
         file.set_modified(std::time::UNIX_EPOCH).unwrap();
         stage.0.beyond.own_key = Some(own_key);
         second.arrange(&stage.0).await.unwrap();
+        second.announce_next_key().await.unwrap();
+        assert_eq!(*second.public_key().borrow(), Some(own_key), "who is Down is not known without a controller");
+        second.session().send_replace(Some(tokio::time::Instant::now() - secrecy::SETTLED));
         second.announce_next_key().await.unwrap();
         let next_key = second.public_key().borrow().unwrap();
         assert_ne!(next_key, own_key);
