@@ -1,11 +1,11 @@
 //! A lab whose hosts are virtual machines: a kernel of their own with cgroup v2, and a disk that forgets what was not
 //! synced. Where qemu or the kernel cannot be had, a line says that this was not tried.
 
-use std::io::Write;
+use std::{collections::BTreeSet, io::Write};
 
 use roster_tests::{
     drive::{Drive, is_running},
-    lab::{self, trial::Trial},
+    lab::{self, Daemon, trial::Trial},
     wait,
 };
 
@@ -15,6 +15,43 @@ const WEB: &str = "name: web\nservices:\n  s:\n    image: roster-hello\n    port
 fn inside(trial: &Trial, host: &str, script: &str) -> String {
     let mut command = trial.done(trial.host(host).command("sh"));
     trial.done(lab::run(command.args(["-c", script])))
+}
+
+fn every_replica_answers_through_every_host(trial: &Trial) {
+    let operator = trial.done(trial.lab.operator());
+    for host in &trial.lab.hosts {
+        let (url, mut answers) = (format!("http://{}:8080/", host.address), BTreeSet::new());
+        wait::until(&format!("all replicas to answer at {url}"), || {
+            answers.insert(operator.get(&url)?);
+            if answers.len() == 3 { Ok(()) } else { Err(format!("{answers:?}")) }
+        });
+    }
+}
+
+fn traffic_is_encrypted_with_keys_that_are_renewed(trial: &Trial) {
+    for (setting, traffic, devices) in
+        [("off", " not encrypted between hosts", 0), ("on", "  encrypted between hosts", 1)]
+    {
+        trial.ok(&["cluster", "set", &format!("overlay-encryption={setting}")]);
+        let status = trial.ok(&["cluster", "status"]);
+        assert!(status.contains(traffic), "{status}");
+        for host in &trial.lab.hosts {
+            let links = format!("nsenter -n{}/router/netns ip link", host.agent_run().display());
+            wait::until("the host to follow", || {
+                let links = inside(trial, &host.name, &links);
+                if links.matches("rstw:").count() == devices { Ok(()) } else { Err(links) }
+            });
+        }
+        every_replica_answers_through_every_host(trial);
+    }
+    let host = trial.host("h2");
+    inside(trial, "h2", &format!("touch -t 200001010000 {}/tunnel-key", host.agent_run().display()));
+    // Its session must have lasted for a minute.
+    wait::within(wait::PATIENCE * 3, "the key to be renewed", || {
+        let log = host.log(Daemon::Agent);
+        if log.contains("renewed the key") { Ok(()) } else { Err(log) }
+    });
+    every_replica_answers_through_every_host(trial);
 }
 
 #[test]
@@ -36,11 +73,8 @@ fn three_machines_are_a_cluster_and_outlive_a_power_cut() {
         hosts.len() == 3 && ["h1", "h2", "h3"].iter().all(|name| hosts.iter().any(|host| host == name)),
         "{running:?}"
     );
-    let operator = trial.done(trial.lab.operator());
-    for host in &trial.lab.hosts {
-        let url = format!("http://{}:8080/", host.address);
-        wait::until(&format!("{url} to answer"), || operator.get(&url));
-    }
+    every_replica_answers_through_every_host(&trial);
+    traffic_is_encrypted_with_keys_that_are_renewed(&trial);
 
     trial.kill("h3");
     assert!(!trial.done(trial.host("h3").is_on()));

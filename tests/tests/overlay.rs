@@ -125,6 +125,7 @@ fn all_are_served_whoever_comes_and_goes() {
     plans_name_networks_that_are_full_or_taken(&trial);
     a_container_on_the_hosts_network_finds_services_by_name(&trial);
     a_port_in_host_mode_answers_on_its_own_host_alone(&trial);
+    the_tunnel_moves_to_another_port(&trial);
     a_host_with_a_new_address_keeps_its_containers(&trial);
     trial.down();
 }
@@ -425,6 +426,18 @@ fn a_port_in_host_mode_answers_on_its_own_host_alone(trial: &Trial) {
     wait::until("another host to know of it", || ask("h1", 8091));
     assert_eq!(ask("h2", 8090).as_deref(), Ok("clerk.1"));
     assert_eq!(ask("h1", 8090), Err(io::ErrorKind::ConnectionRefused));
+}
+
+fn the_tunnel_moves_to_another_port(trial: &Trial) {
+    trial.ok(&["cluster", "set", "overlay-port=7650"]);
+    let stranger = trial.done(trial.lab.operator());
+    for host in HOSTS.map(|host| trial.host(host)) {
+        wait::until("the old port to be given up for the new one", || {
+            let sockets = trial.done(run(trial.done(host.command("ss")).arg("-uln")));
+            if sockets.contains(":7650 ") && !sockets.contains(":7640 ") { Ok(()) } else { Err(sockets) }
+        });
+        wait::until("a replica on another host to answer", || stranger.within(|| get(host.address, 8083, "/")));
+    }
 }
 
 fn a_host_with_a_new_address_keeps_its_containers(trial: &Trial) {
