@@ -170,6 +170,11 @@ impl Hierarchies {
         }
     }
 
+    /// Whether there is such a group.
+    pub fn has(&self, path: &Path) -> bool {
+        self.home(path).is_ok()
+    }
+
     /// The first of the group's directories, which says whether there is such a group, and which processes it has.
     pub(super) fn home(&self, path: &Path) -> Result<PathBuf, StartError> {
         let path = below_root(path)?;

@@ -48,7 +48,9 @@ impl Containers {
             if let Phase::Running(started) = this.phase(&assignment.task)? {
                 return Ok(started);
             }
-            this.tear_down(&assignment.task)?;
+            if this.has_traces(&assignment.task) {
+                this.tear_down(&assignment.task)?;
+            }
             let result = this.make(&assignment, &spec, &files, address);
             if result.is_err() {
                 // The failure is told; what this cannot clean up is listed as broken, to be removed again.

@@ -48,6 +48,12 @@ impl Containers {
             .map_err(|error| failed("delete the oldest logs".to_owned(), error))
     }
 
+    /// Whether there is anything to tear down, for a fifth of the system calls. What cannot be looked at may be there.
+    pub(super) fn has_traces(&self, task: &TaskId) -> bool {
+        let places = [self.layer_dir(task), self.disks.of(task), self.bundle(task).0, self.kept_place(task)];
+        places.iter().any(|place| place.try_exists().unwrap_or(true)) || self.hierarchies.has(&self.group(task))
+    }
+
     /// Idempotent; goes on past errors.
     pub(super) fn tear_down(&self, task: &TaskId) -> Result<(), RuntimeError> {
         self.tear_down_all_but(task, Path::new(""))
