@@ -7,7 +7,7 @@ use super::{
     overlay, plans,
     report::{Aim, Better, Row},
     rolling, spread, swarm,
-    swarms::Swarms,
+    swarms::{self, Swarms},
     wire::Load,
     writes,
 };
@@ -123,9 +123,17 @@ pub fn agents() -> Result<Vec<Row>, String> {
     ])
 }
 
-/// The network between hosts, without encryption where this kernel has no WireGuard. All take turns.
+/// The network between hosts, without encryption. All take turns.
 pub fn overlay(effort: Effort) -> Result<Vec<Row>, String> {
     const TURNS: usize = 15;
+    // The ways, in their order.
+    const VETH: usize = 0;
+    const INSIDE: usize = 1;
+    const BY_SERVICE: usize = 2;
+    const THROUGH: usize = 3;
+    const SWARM: usize = 4;
+    const SWARM_ALONE: usize = 5;
+    const INGRESS: usize = 6;
     let trial = Trial::up(2, 1);
     let kinds = [true, false].into_iter().filter(|_| effort.with_peers && swarm::is_installed());
     let peers: Vec<_> = kinds.map(|iptables| (Trial::hosts(2, 1), iptables)).collect();
@@ -136,31 +144,41 @@ pub fn overlay(effort: Effort) -> Result<Vec<Row>, String> {
     for swarm in &swarms {
         ways.push(overlay::swarm(swarm)?);
     }
-    let (mut data, mut requests) = (vec![Vec::new(); ways.len()], vec![Vec::new(); ways.len()]);
+    if let Some((swarm, (peer, _))) = swarms.first().zip(peers.first()).filter(|_| swarms::has_ingress()) {
+        ways.push(overlay::ingress(swarm, peer)?);
+    }
+    let [mut data, mut paced, mut requests] = [(); 3].map(|()| vec![Vec::new(); ways.len()]);
+    let has_bbr = overlay::is_available(overlay::BBR);
     for _ in 0..TURNS.min(effort.kills) {
         for (number, way) in ways.iter().enumerate() {
-            let speed = overlay::speed(way)?;
-            data[number].push(speed.data);
-            requests[number].push(speed.requests);
+            data[number].push(way.data(overlay::CUBIC)?);
+            requests[number].push(way.requests()?);
+            if has_bbr && [VETH, INSIDE, SWARM].contains(&number) {
+                paced[number].push(way.data(overlay::BBR)?);
+            }
         }
     }
     drop((ways, swarms));
     peers.into_iter().map(|(peer, _)| peer).chain([trial]).for_each(Trial::down);
+    let (between, by_port) = ("between containers of two hosts", "by a port of a host without replicas");
     let mut rows = Vec::new();
-    for (peer, number, aim) in [("veth", 0, None), ("swarm", 4, Some(1.2)), ("swarm, no iptables", 5, None)] {
-        let (Some(their_data), Some(their_requests)) = (data.get(number), requests.get(number)) else { continue };
-        let mut row = |metric, ours: &[f64], unit, theirs: &[f64]| {
-            let row =
-                Row::in_turns("overlay", metric, (ours, unit), (peer, theirs), Better::More, aim.unwrap_or_default());
+    for (metric, ours, peer, theirs, aim) in [
+        (between, INSIDE, "veth", VETH, None),
+        ("by the service's address", BY_SERVICE, "veth", VETH, None),
+        (by_port, THROUGH, "veth", VETH, None),
+        (between, INSIDE, "swarm", SWARM, Some(1.2)),
+        (between, INSIDE, "swarm, no iptables", SWARM_ALONE, None),
+        (by_port, THROUGH, "swarm", INGRESS, Some(1.2)),
+    ] {
+        for (metric, all, unit, aim) in [
+            (metric, &data, "Gb", aim),
+            ("the same with BBR", &paced, "Gb", None),
+            ("the same, requests a second", &requests, "/s", aim),
+        ] {
+            let Some(theirs) = all.get(theirs).filter(|theirs| theirs.len().min(all[ours].len()) > 0) else { continue };
+            let times = aim.unwrap_or_default();
+            let row = Row::in_turns("overlay", metric, (&all[ours], unit), (peer, theirs), Better::More, times);
             rows.push(if aim.is_some() { row } else { row.without_aim() });
-        };
-        row("between containers of two hosts", &data[1], "Gb", their_data);
-        row("the same, requests a second", &requests[1], "/s", their_requests);
-        if number == 0 {
-            row("by the service's address", &data[2], "Gb", their_data);
-            row("the same, requests a second", &requests[2], "/s", their_requests);
-            row("by a port of a host without replicas", &data[3], "Gb", their_data);
-            row("the same, requests a second", &requests[3], "/s", their_requests);
         }
     }
     Ok(rows)
@@ -168,19 +186,25 @@ pub fn overlay(effort: Effort) -> Result<Vec<Row>, String> {
 
 /// Whether anybody is turned away while all replicas are replaced.
 pub fn rolling(effort: Effort) -> Result<Vec<Row>, String> {
-    let count = in_lab_of(3, 1, Trial::up, |trial| rolling::measure(trial, REPLICAS, effort.cuts))?;
+    let count = in_lab_of(3, 1, Trial::up, |trial| rolling::roster(trial, REPLICAS, effort.cuts))?;
     let row = |metric, value, unit, aim| Row::new("rolling", metric, (value, unit), None, aim);
-    Ok(vec![
+    let mut rows = vec![
         row("requests while 20 replicas are updated", count.sent as f64, "", Aim::Stated),
         row("the same, through each of 3 hosts", count.rate, "/s", Aim::Stated),
         row("of these, failed", count.failed as f64, "", Aim::AtMost(0.0)),
-    ])
+    ];
+    if effort.with_peers && swarm::is_installed() && swarms::has_ingress() {
+        let count = in_lab_of(3, 1, Trial::hosts, |trial| rolling::swarm(trial, REPLICAS))?;
+        rows.push(row("requests while Swarm updates them once", count.sent as f64, "", Aim::Stated));
+        rows.push(row("of these, failed", count.failed as f64, "", Aim::Stated));
+    }
+    Ok(rows)
 }
 
 /// A large image on five hosts, beside one. Each gets it by a link of its own.
 pub fn spread(effort: Effort) -> Result<Vec<Row>, String> {
     let [one, all] = in_lab_of(HOSTS + 1, 1, Trial::up, |trial| spread::measure(trial, effort.cuts))?;
-    let metric = "50 MB to 5 hosts with 100 Mbit/s, running";
+    let metric = "500 MB to 5 hosts with 1 Gbit/s, running";
     Ok(vec![Row::in_turns("spread", metric, (&all, "s"), ("1 host", &one), Better::Less, 1.0 / 1.5)])
 }
 

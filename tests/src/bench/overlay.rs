@@ -5,11 +5,15 @@ use std::{
     fmt::Write as _,
     io::{self, Read, Write},
     net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream},
+    os::fd::AsRawFd,
     sync::atomic::{AtomicBool, AtomicUsize, Ordering},
     thread,
     time::{Duration, Instant},
 };
 
+use nix::sys::socket::{
+    AddressFamily, SockFlag, SockType, SockaddrStorage, connect, setsockopt, socket, sockopt::TcpCongestion,
+};
 use roster_proto::{feature::Feature, node::NodeDescription};
 use tokio::{task::JoinSet, time::timeout};
 
@@ -18,7 +22,7 @@ use super::{
     agents::{self, Agent, Running},
     run,
     swarms::Swarms,
-    wait_resting, weight, wire,
+    wait_for, wait_resting, weight, wire,
 };
 use crate::{
     drive::{Drive, is_running, pid},
@@ -37,14 +41,10 @@ const BLOCK: usize = 128 * 1024;
 /// Between two looks whether it is over.
 const SELDOM: Duration = Duration::from_millis(200);
 
-/// What passes between two places in a second.
-#[derive(Clone, Copy, Debug)]
-pub struct Speed {
-    /// Gbit, one way.
-    pub data: f64,
-    /// Each answered before its client sends the next.
-    pub requests: f64,
-}
+/// TCP's congestion control, which is chosen because it decides more than the network does. Linux's default.
+pub const CUBIC: &str = "cubic";
+/// Paces its packets by a timer, which in a virtual machine takes a third of the sender's time.
+pub const BBR: &str = "bbr";
 
 /// From one place to another, by an address that leads there.
 #[derive(Debug)]
@@ -54,36 +54,60 @@ pub struct Way {
     address: SocketAddr,
 }
 
-/// Serves at its end.
-pub fn speed(Way { from, to, address }: &Way) -> Result<Speed, String> {
-    let failed = |error: io::Error| format!("from {address}: {error}");
-    let listener = to.within(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT))).map_err(failed)?;
-    // One connection for the data, then those of the requests.
-    thread::spawn(move || {
-        for stream in listener.incoming().take(1 + CLIENTS).flatten() {
-            thread::spawn(move || serve(stream));
-        }
-    });
-    let connect = || from.within(|| TcpStream::connect_timeout(address, Duration::from_secs(5)));
-    let mut stream = connect().map_err(failed)?;
-    let (began, mut sent) = (Instant::now(), 0);
-    while began.elapsed() < LENGTH {
-        stream.write_all(&[b'x'; BLOCK]).map_err(failed)?;
-        sent += BLOCK;
-    }
-    stream.shutdown(std::net::Shutdown::Write).map_err(failed)?;
-    // The other side ends once it has all.
-    stream.read_to_end(&mut Vec::new()).map_err(failed)?;
-    let data = sent as f64 * 8.0 / 1e9 / began.elapsed().as_secs_f64();
+pub fn is_available(algorithm: &str) -> bool {
+    let all = std::fs::read_to_string("/proc/sys/net/ipv4/tcp_available_congestion_control");
+    all.is_ok_and(|all| all.split_whitespace().any(|name| name == algorithm))
+}
 
-    let streams = (0..CLIENTS).map(|_| connect()).collect::<io::Result<Vec<_>>>().map_err(failed)?;
-    let (count, began) = (AtomicUsize::new(0), Instant::now());
-    thread::scope(|scope| {
-        let asking: Vec<_> = streams.into_iter().map(|stream| scope.spawn(|| ask(stream, began, &count))).collect();
-        asking.into_iter().try_for_each(|client| client.join().expect("it does not panic"))
-    })
-    .map_err(failed)?;
-    Ok(Speed { data, requests: count.into_inner() as f64 / began.elapsed().as_secs_f64() })
+impl Way {
+    /// Gbit a second, by one connection.
+    pub fn data(&self, algorithm: &str) -> Result<f64, String> {
+        let send = || {
+            let mut stream = self.connect(1, algorithm)?.remove(0);
+            let (began, mut sent) = (Instant::now(), 0);
+            while began.elapsed() < LENGTH {
+                stream.write_all(&[b'x'; BLOCK])?;
+                sent += BLOCK;
+            }
+            stream.shutdown(std::net::Shutdown::Write)?;
+            // The other side ends once it has all.
+            stream.read_to_end(&mut Vec::new())?;
+            Ok(sent as f64 * 8.0 / 1e9 / began.elapsed().as_secs_f64())
+        };
+        send().map_err(|error: io::Error| format!("to {}: {error}", self.address))
+    }
+
+    /// A second, each answered before its client sends the next.
+    pub fn requests(&self) -> Result<f64, String> {
+        let failed = |error: io::Error| format!("to {}: {error}", self.address);
+        let streams = self.connect(CLIENTS, CUBIC).map_err(failed)?;
+        let (count, began) = (AtomicUsize::new(0), Instant::now());
+        thread::scope(|scope| {
+            let asking: Vec<_> = streams.into_iter().map(|stream| scope.spawn(|| ask(stream, began, &count))).collect();
+            asking.into_iter().try_for_each(|client| client.join().expect("it does not panic"))
+        })
+        .map_err(failed)?;
+        Ok(count.into_inner() as f64 / began.elapsed().as_secs_f64())
+    }
+
+    /// The clients' ends of connections that are served at the other.
+    fn connect(&self, count: usize, algorithm: &str) -> io::Result<Vec<TcpStream>> {
+        let listener = self.to.within(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)))?;
+        // Before they connect: one that began with BBR goes on pacing.
+        setsockopt(&listener, TcpCongestion, &algorithm.into())?;
+        let one = |_| {
+            let made = self.from.within(|| socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None));
+            let client = TcpStream::from(made?);
+            setsockopt(&client, TcpCongestion, &algorithm.into())?;
+            // Counts for connecting, too.
+            client.set_write_timeout(Some(Duration::from_secs(5)))?;
+            connect(client.as_raw_fd(), &SockaddrStorage::from(self.address))?;
+            let (server, _) = listener.accept()?;
+            thread::spawn(move || serve(server));
+            Ok(client)
+        };
+        (0..count).map(one).collect()
+    }
 }
 
 /// Answers requests. To larger blocks there is no answer.
@@ -125,6 +149,8 @@ pub fn plain() -> Result<Way, String> {
 
 /// Between containers on two hosts, by the container's address and by the service's, and from outside through the host that has no replica.
 pub fn roster(trial: &Trial) -> Result<[Way; 3], String> {
+    // Swarm does not encrypt unless it is asked to.
+    trial.ok(&["cluster", "set", "overlay-encryption=off"]);
     trial.apply(
         "name: bench\nservices:\n  client: &s {image: roster-hello, command: [sleep, inf], stop_grace_period: 0s, \
          deploy: {placement: {constraints: [node.role == manager]}}}\n  server:\n    <<: *s\n    ports: ['9000:9000']\n    \
@@ -144,7 +170,16 @@ pub fn roster(trial: &Trial) -> Result<[Way; 3], String> {
     Ok([by_name("server.1")?, by_name("server")?, Way { from: outside, to, address: (through, PORT).into() }])
 }
 
-/// Between containers on two hosts. Its services' addresses and its ports for all hosts need IPVS, which not every kernel has.
+/// From outside through the host that has no replica.
+pub fn ingress(swarms: &Swarms<'_>, trial: &Trial) -> Result<Way, String> {
+    let to = Netns::of(swarms.behind_port(PORT)?).map_err(|error| format!("a container's network: {error}"))?;
+    let from = trial.lab.operator().map_err(|error| error.to_string())?;
+    let way = Way { from, to, address: (trial.lab.hosts[0].address, PORT).into() };
+    wait_for(|| way.connect(1, CUBIC).ok()).ok_or("Swarm's published port does not answer")?;
+    Ok(way)
+}
+
+/// Between containers on two hosts.
 pub fn swarm(swarms: &Swarms<'_>) -> Result<Way, String> {
     let [(client, _), (server, address)] = swarms.on_overlay()?[..] else { return Err("not two hosts".to_owned()) };
     let of = |pid| Netns::of(pid).map_err(|error| format!("a container's network: {error}"));

@@ -46,7 +46,7 @@ impl Row {
     ) -> Self {
         let ratio = peer.map(|(_, peer_value)| peer_value / value);
         let (aim, met) = match aim {
-            Aim::Times(times) => (format!("{times}x"), ratio.map(|ratio| ratio >= times)),
+            Aim::Times(times) => (format!("{}x", (times * 100.0).round() / 100.0), ratio.map(|ratio| ratio >= times)),
             Aim::AtMost(most) => (format!("<= {most} {unit}"), Some(value <= most)),
             Aim::Stated => ("-".to_owned(), None),
         };

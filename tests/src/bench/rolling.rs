@@ -8,6 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use super::{swarms::Swarms, wait_for};
 use crate::{drive::Drive, lab::trial::Trial, wait};
 
 /// For each host, 200 requests a second together. One that is late catches up.
@@ -16,6 +17,8 @@ const PACE: Duration = Duration::from_millis(50);
 /// Less than TCP waits before it repeats a first packet that was lost.
 const TO_CONNECT: Duration = Duration::from_millis(900);
 const TO_ANSWER: Duration = Duration::from_secs(5);
+/// As web servers do, it finishes its answers before it ends.
+const SERVE: &str = "serve & trap 'while netstat -tn | grep -q ESTABLISHED; do sleep 0.1; done; exit' TERM; wait";
 
 #[derive(Debug)]
 pub struct Count {
@@ -25,13 +28,41 @@ pub struct Count {
     pub rate: f64,
 }
 
-pub fn measure(trial: &Trial, replicas: usize, updates: usize) -> Result<Count, String> {
+pub fn roster(trial: &Trial, replicas: usize, updates: usize) -> Result<Count, String> {
+    // As Swarm.
+    trial.ok(&["cluster", "set", "overlay-encryption=off"]);
     trial.apply(&spec(replicas, 0));
     wait::until("every host to know all containers", || trial.all_reach_all());
+    during(trial, || {
+        (1..=updates).for_each(|version| drop(trial.apply(&spec(replicas, version))));
+        Ok(())
+    })
+}
+
+/// The same service, updated once.
+pub fn swarm(trial: &Trial, replicas: usize) -> Result<Count, String> {
+    let swarms = Swarms::with_iptables(trial, true)?;
+    let options = [
+        &format!("--replicas={replicas}"),
+        "--publish=8080:8080",
+        "--env=ROSTER_TASK_NAME=web.{{.Task.Slot}}",
+        "--health-cmd=wget -q -O /dev/null http://127.0.0.1:8080/",
+        "--health-interval=1s",
+        "--update-parallelism=2",
+        "--update-monitor=0s",
+    ];
+    swarms.serve("web", &options, &["sh", "-c", SERVE])?;
+    let outside = trial.lab.operator().map_err(|error| error.to_string())?;
+    let answer = || trial.lab.hosts.iter().try_for_each(|host| request(host.address));
+    wait_for(|| outside.within(answer).ok()).ok_or("Swarm's published port does not answer")?;
+    during(trial, || swarms.update("web", 1))
+}
+
+fn during(trial: &Trial, update: impl FnOnce() -> Result<(), String> + Send) -> Result<Count, String> {
     let outside = trial.lab.operator().map_err(|error| error.to_string())?;
     let (sent, failed, began) = (AtomicUsize::new(0), AtomicUsize::new(0), Instant::now());
     thread::scope(|scope| {
-        let updating = scope.spawn(|| (1..=updates).for_each(|version| drop(trial.apply(&spec(replicas, version)))));
+        let updating = scope.spawn(update);
         let client = |host, mut due: Instant| {
             while !updating.is_finished() {
                 thread::sleep(due.saturating_duration_since(Instant::now()));
@@ -51,20 +82,20 @@ pub fn measure(trial: &Trial, replicas: usize, updates: usize) -> Result<Count, 
                 }
             }
         });
-    });
+        updating.join().map_err(|_| "the update panicked")?
+    })?;
     let sent = sent.into_inner();
     let rate = sent as f64 / began.elapsed().as_secs_f64() / trial.lab.hosts.len() as f64;
     Ok(Count { sent, failed: failed.into_inner(), rate })
 }
 
-/// As web servers do, it finishes its answers before it ends.
 fn spec(replicas: usize, version: usize) -> String {
     format!(
         "name: bench
 services:
   web:
     image: roster-hello
-    command: [sh, -c, \"serve & trap 'while netstat -tn | grep -q ESTABLISHED; do sleep 0.1; done; exit' TERM; wait\"]
+    command: [sh, -c, \"{SERVE}\"]
     ports: ['8080:8080']
     environment: {{VERSION: '{version}'}}
     healthcheck: {{test: [CMD, wget, -q, -O, /dev/null, 'http://127.0.0.1:8080/'], interval: 1s}}

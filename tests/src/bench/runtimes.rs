@@ -66,6 +66,8 @@ pub struct Measured {
     pub peers: Vec<Took>,
     /// Of the bare system calls.
     pub floor: Starts,
+    /// Of roster-runtime when it makes no container: what being a program costs it. Back to back.
+    pub idle: Vec<f64>,
 }
 
 pub fn measure(with_peers: bool) -> Result<Measured, String> {
@@ -86,13 +88,14 @@ pub fn measure(with_peers: bool) -> Result<Measured, String> {
     let one = bundle.prepared("one")?;
     let bare = bundle.bare()?;
     let mut starts = vec![Starts::default(); programs.len()];
-    let mut floor = Starts::default();
+    let (mut floor, mut idle) = (Starts::default(), Vec::new());
     let run = |program: &Path| ended(&mut bundle.command(program, &one, "one"));
     for _ in 0..SERIES {
         for ((_, program), starts) in programs.iter().zip(&mut starts) {
             starts.back_to_back.push(back_to_back(|| run(program))?);
         }
         floor.back_to_back.push(back_to_back(|| bare.run())?);
+        idle.push(back_to_back(|| ended(Command::new(&programs[0].1).arg("--version").stdout(Stdio::null())))?);
     }
     for _ in 0..IDLE_ROUNDS {
         for ((_, program), starts) in programs.iter().zip(&mut starts) {
@@ -111,7 +114,7 @@ pub fn measure(with_peers: bool) -> Result<Measured, String> {
         all.push(Took { name, starts, rates, peak_memory: bundle.peak_memory(program)? });
     }
     let ours = all.remove(0);
-    Ok(Measured { ours, peers: all, floor })
+    Ok(Measured { ours, peers: all, floor, idle })
 }
 
 fn back_to_back(work: impl Fn() -> Result<(), String>) -> Result<f64, String> {

@@ -11,12 +11,24 @@ use super::{run, sleepers, wait_for, wait_for_count};
 use crate::{
     cluster::repository,
     lab::{Host, trial::Trial},
+    netns::Netns,
 };
 
 const PORT: u16 = 2377;
 const OVERLAY: &str = "bench";
 /// A manager without a leader may take long to say so; whoever has others to ask does not wait for it.
 const ANSWER: &str = "2";
+const ROLLOUT: &str = "900";
+
+/// Whether Swarm can publish a port on all hosts, for which it needs IPVS. Says so where it cannot.
+pub fn has_ingress() -> bool {
+    let is_there = || std::path::Path::new("/proc/net/ip_vs").exists();
+    let has = is_there() || (run(Command::new("modprobe").arg("ip_vs")).is_ok() && is_there());
+    if !has {
+        eprintln!("bench: this kernel has no IPVS, so Swarm's published ports are not compared with (tests/vm bench)");
+    }
+    has
+}
 
 #[derive(Debug)]
 pub struct Swarms<'a> {
@@ -145,7 +157,9 @@ impl<'a> Swarms<'a> {
         self.docker(0, &create)?;
         let start = |number: usize| {
             let network = format!("--network={OVERLAY}");
-            let id = self.docker(number, &["run", "--detach", &network, &self.image, "sleep", "inf"])?;
+            let run = || self.docker(number, &["run", "--detach", &network, &self.image, "sleep", "inf"]);
+            // Docker gives up after 20 s, which the first time on a slow machine takes.
+            let id = run().or_else(|_| run())?;
             let format = "--format={{.State.Pid}} {{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}";
             let told = self.docker(number, &["inspect", format, id.trim()])?;
             let found = told.trim().split_once(' ');
@@ -155,10 +169,41 @@ impl<'a> Swarms<'a> {
         (0..self.daemons.len()).map(start).collect()
     }
 
+    /// One replica on the last host, behind a port of all. Its process.
+    pub fn behind_port(&self, port: u16) -> Result<u32, String> {
+        let last = self.daemons.len() - 1;
+        let (port, place) = (format!("--publish={port}:{port}"), &self.trial.lab.hosts[last].name);
+        self.serve("server", &[&port, &format!("--constraint=node.hostname=={place}")], &["sleep", "inf"])?;
+        let id = self.docker(last, &["ps", "--quiet", "--filter=name=server"])?;
+        let told = self.docker(last, &["inspect", "--format={{.State.Pid}}", id.trim()])?;
+        told.trim().parse().map_err(|_| format!("docker inspect says {told:?}"))
+    }
+
+    /// Makes a service, and waits until it runs.
+    pub fn serve(&self, name: &str, options: &[&str], command: &[&str]) -> Result<(), String> {
+        let create = ["service", "create", "--quiet", "--no-resolve-image", "--name", name];
+        run(self.docker_command(ROLLOUT, 0).args(create).args(options).arg(&self.image).args(command))?;
+        self.trial.lab.hosts.iter().try_for_each(let_ingress_forward)
+    }
+
+    /// Replaces all of its replicas, and waits for that.
+    pub fn update(&self, name: &str, version: usize) -> Result<(), String> {
+        let update = ["service", "update", "--quiet", &format!("--env-add=VERSION={version}"), name];
+        run(self.docker_command(ROLLOUT, 0).args(update)).map(drop)
+    }
+
     pub fn remove(&self, marker: &str) -> Result<(), String> {
         self.docker(0, &["service", "rm", "s"])?;
         wait_for(|| sleepers(marker).is_empty().then_some(())).ok_or_else(|| "containers are left over".to_owned())
     }
+}
+
+/// Docker counts on the namespace of its published ports to inherit that. It does so from this machine, not from the host.
+fn let_ingress_forward(host: &Host) -> Result<(), String> {
+    let path = host.run.join("docker/netns/ingress_sbox");
+    let failed = |error| format!("{}: {error}", path.display());
+    let netns = Netns::open(&path).map_err(failed)?.ok_or_else(|| format!("there is no {}", path.display()))?;
+    netns.within(|| fs::write("/proc/sys/net/ipv4/ip_forward", "1")).map_err(failed)
 }
 
 fn advertise(host: &Host) -> String {

@@ -151,6 +151,8 @@ fn container(with_peers: bool) -> Result<Vec<Row>, String> {
         ));
     }
     rows.extend(starts("bare", &measured.floor, 1.0 / 1.4));
+    let (idle, floor) = ((&measured.idle[..], "ms"), ("bare", &measured.floor.back_to_back[..]));
+    rows.push(Row::in_turns("container", "roster-runtime --version", idle, floor, Better::Less, 0.0).without_aim());
     let peak = (ours.peak_memory, "MB");
     let row = |peer| Row::new("container", "peak memory of the runtime", peak, peer, Aim::AtMost(3.0));
     match &measured.peers[..] {
