@@ -319,9 +319,12 @@ fn a_container_is_deleted_while_it_is_being_made() {
     // One that `run` stays with is removed by that, with its hooks run once.
     let log = bundle.file("log");
     let hook = bundle.script("hook", &format!("echo gone >> {}", log.display()));
-    bundle.set("/hooks", json!({ "poststop": [{ "path": hook }] }));
+    // Its state says "running" a moment before its program is executed.
+    let begun = bundle.file("begun");
+    let tells = bundle.script("tells", &format!("echo > {}", begun.display()));
+    bundle.set("/hooks", json!({ "poststart": [{ "path": tells }], "poststop": [{ "path": hook }] }));
     let running = bundle.spawn(&["run", "one"]);
-    until("the container to run", || state.exists() && bundle.call(&["state", "one"]).out.contains("running"));
+    until("the container to run", || begun.exists() && bundle.call(&["state", "one"]).out.contains("running"));
     bundle.ok(&["delete", "--force", "one"]);
     assert_eq!(said(running.wait_with_output().expect("it ends")).code, 137);
     assert_eq!(fs::read_to_string(&log).expect("written"), "gone\n");
