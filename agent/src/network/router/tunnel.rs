@@ -49,7 +49,7 @@ pub(super) struct Tunnel {
     port: u16,
     /// `None`: it is not encrypted.
     wireguard: Option<Wireguard>,
-    /// Which that was given.
+    /// As WireGuard was last given it: after a renewal the host has another.
     own_key: Option<TunnelKey>,
     /// Of the hosts within that.
     keys: BTreeMap<Ipv4Addr, TunnelKey>,
