@@ -43,6 +43,8 @@ pub enum NetworkError {
     NoTunnels,
     #[error("something else on this host uses UDP port {port} for tunnels, perhaps another Roster agent")]
     TunnelTaken { port: u16 },
+    #[error("packets between hosts do without their shortcut, which the kernel refuses: {0}")]
+    Shortcut(#[source] io::Error),
     #[error("cannot look for what uses a network's addresses: {0}")]
     Routes(#[source] CapacityError),
     #[error("cannot read the host's name servers: {0}")]

@@ -33,7 +33,7 @@ use rtnetlink::{
 };
 use tokio::sync::Mutex;
 
-pub(super) use self::{behind::Behind, filters::Direction, removals::Removals};
+pub(super) use self::{behind::Behind, filters::Direction, removals::Removals, tunnel::NETWORK_ID};
 use super::{
     naming,
     subnet::{Claim, ClaimKind},

@@ -39,6 +39,7 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use self::{
+    fast_path::FastPath,
     rules::{Rules, Uplink},
     tunnel::Tunnel,
 };
@@ -122,7 +123,7 @@ struct Router {
     tunnel: Option<Tunnel>,
     /// Where requests are counted; `None`: an earlier agent may have left something.
     counted: Option<requests::Counted>,
-    has_fast_path: bool,
+    fast_path: Option<FastPath>,
 }
 
 impl Network {
@@ -348,7 +349,7 @@ impl Network {
             zones: BTreeMap::new(),
             tunnel: None,
             counted: None,
-            has_fast_path: false,
+            fast_path: None,
         };
         if router.netns.is_new {
             for subnet in std::mem::take(&mut router.subnets) {
@@ -360,8 +361,8 @@ impl Network {
             liberal.map_err(NetworkError::file("turn on", LIBERAL))?;
             routing.arranged.send_replace(true);
         }
-        match fast_path::install(&router.netns).await {
-            Ok(()) => router.has_fast_path = true,
+        match FastPath::install(&router.netns).await {
+            Ok(path) => router.fast_path = Some(path),
             Err(error) => warn!("the containers' network works without its fast path: {}", Chain(&error)),
         }
         routing.joined.extend(self.connected()?);

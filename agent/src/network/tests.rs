@@ -9,6 +9,7 @@ mod hosts;
 mod names;
 mod networks;
 mod requests;
+mod shortcut;
 mod six;
 mod upkeep;
 

@@ -98,3 +98,21 @@ pub fn attach_device_program(program: impl AsFd, group: impl AsFd) -> io::Result
     // SAFETY: `attach` has the layout above and its size is passed along.
     check(unsafe { libc::syscall(libc::SYS_bpf, BPF_PROG_ATTACH, &raw const attach, size_of::<Attach>()) }).map(drop)
 }
+
+/// Which packets of an interface a program sees.
+#[derive(Clone, Copy, Debug)]
+pub enum PacketHook {
+    /// `BPF_TCX_INGRESS`
+    Ingress = 46,
+    /// `BPF_TCX_EGRESS`
+    Egress = 47,
+}
+
+/// Shows `program` the packets of an interface of this thread's namespace, after programs that are there already, for as long
+/// as the result is open. Needs Linux 6.6.
+pub fn link_packet_program(program: impl AsFd, interface: u32, hook: PacketHook) -> io::Result<OwnedFd> {
+    const BPF_LINK_CREATE: libc::c_int = 28;
+    let link = [program.as_fd().as_raw_fd().cast_unsigned(), interface, hook as u32];
+    // SAFETY: union bpf_attr begins with these three numbers, and their size is passed along.
+    descriptor(unsafe { libc::syscall(libc::SYS_bpf, BPF_LINK_CREATE, link.as_ptr(), size_of_val(&link)) })
+}

@@ -1,8 +1,8 @@
-//! BPF programs that see the IPv4 packets of many interfaces: tc-bpf(8), in shared blocks.
+//! BPF programs that see the IPv4 packets of one interface, or in shared blocks those of many: tc-bpf(8).
 
 use std::os::fd::{AsRawFd, BorrowedFd};
 
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 use netlink_packet_route::{
     RouteNetlinkMessage,
     tc::{TcAttribute, TcBpfFlags, TcFilterBpfOption, TcHandle, TcHeader, TcMessage, TcOption},
@@ -34,26 +34,48 @@ impl Netlink {
         let block = |kind, direction: Direction| {
             TcAttribute::Other(DefaultNla::new(kind, (direction as u32).to_ne_bytes().to_vec()))
         };
-        let mut message = TcMessage::with_index(interface.cast_signed());
-        message.header.parent = TcHandle::CLSACT;
-        message.header.handle = TcHandle { minor: 0, ..TcHandle::CLSACT };
-        message.attributes = vec![
-            TcAttribute::Kind("clsact".to_owned()),
-            block(TCA_INGRESS_BLOCK, Direction::Ingress),
-            block(TCA_EGRESS_BLOCK, Direction::Egress),
-        ];
-        let made = self.create(RouteNetlinkMessage::NewQueueDiscipline(message), NLM_F_EXCL).await;
-        absent_as_none(present(made)).map(drop)
+        let blocks = [block(TCA_INGRESS_BLOCK, Direction::Ingress), block(TCA_EGRESS_BLOCK, Direction::Egress)];
+        absent_as_none(self.allow_filters(interface, &blocks).await).map(drop)
     }
 
     /// In the place of the one before. It stays for as long as some interface shares it.
-    pub(in crate::network) async fn set_filter(
+    pub(in crate::network) async fn set_shared_filter(
         &self,
         direction: Direction,
         program: BorrowedFd<'_>,
     ) -> Result<(), Error> {
-        let mut message = TcMessage::with_index(TcHeader::TCM_IFINDEX_MAGIC_BLOCK.cast_signed());
-        message.header.parent = (direction as u32).into();
+        self.set_filter(TcHeader::TCM_IFINDEX_MAGIC_BLOCK, (direction as u32).into(), program).await
+    }
+
+    /// In the place of the one before. It stays for as long as the interface.
+    pub(in crate::network) async fn set_ingress_filter(
+        &self,
+        interface: u32,
+        program: BorrowedFd<'_>,
+    ) -> Result<(), Error> {
+        self.allow_filters(interface, &[]).await?;
+        self.set_filter(interface, TcHandle { minor: TcHandle::MIN_INGRESS, ..TcHandle::CLSACT }, program).await
+    }
+
+    /// Whether somebody has made room for filters of what arrives there.
+    pub(in crate::network) async fn allows_filters(&self, interface: u32) -> Result<bool, Error> {
+        let _turn = self.1.lock().await;
+        let queues: Vec<_> = self.0.qdisc().get().execute().try_collect().await?;
+        let wanted = (interface.cast_signed(), TcHandle::CLSACT);
+        Ok(queues.iter().any(|queue| (queue.header.index, queue.header.parent) == wanted))
+    }
+
+    async fn allow_filters(&self, interface: u32, blocks: &[TcAttribute]) -> Result<(), Error> {
+        let mut message = TcMessage::with_index(interface.cast_signed());
+        message.header.parent = TcHandle::CLSACT;
+        message.header.handle = TcHandle { minor: 0, ..TcHandle::CLSACT };
+        message.attributes = [&[TcAttribute::Kind("clsact".to_owned())], blocks].concat();
+        present(self.create(RouteNetlinkMessage::NewQueueDiscipline(message), NLM_F_EXCL).await)
+    }
+
+    async fn set_filter(&self, interface: u32, parent: TcHandle, program: BorrowedFd<'_>) -> Result<(), Error> {
+        let mut message = TcMessage::with_index(interface.cast_signed());
+        message.header.parent = parent;
         message.header.handle = 1.into();
         // Its rank among filters, and its protocol.
         message.header.info = TcHandle { major: 1, minor: (ETH_P_IP as u16).to_be() }.into();

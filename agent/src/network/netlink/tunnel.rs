@@ -18,7 +18,7 @@ use super::{Netlink, errno, present};
 use crate::network::{naming, secrecy::INSIDE, six};
 
 /// Only Roster's tunnels have it, should others use the port too.
-const NETWORK_ID: u32 = 0x72_6f_73;
+pub(in crate::network) const NETWORK_ID: u32 = 0x72_6f_73;
 /// Rules are looked at in this order; the kernel's own table comes before, the one of all other routes after.
 pub(super) const UNMARKED: u32 = 1;
 pub(super) const MARKED: u32 = 2;

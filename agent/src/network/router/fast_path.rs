@@ -6,21 +6,31 @@
 //! a tenth of a second. So whatever the agent changes counts at most that much later, connection tracking keeps its
 //! entries, and nothing needs an agent.
 //!
+//! Packets to and from other hosts may also take a [`shortcut`] past the tunnel's device and the host's own stack.
+//!
 //! Not netfilter's flow table: that cannot tell connections apart by the host that they came through.
 //!
 //! On a kernel that refuses any of this, all packets take the usual way.
 
 mod assembler;
 mod programs;
+mod shortcut;
 
-use std::{fs, io, os::fd::AsFd};
+use std::{
+    fs, io,
+    os::fd::{AsFd, OwnedFd},
+};
 
 use nix::sys::utsname::uname;
 use roster_runtime::sys::{self, MapKind, ProgramKind};
 
-use self::programs::{Maps, Redirect};
+use self::{
+    programs::{Maps, Redirect},
+    shortcut::Shortcut,
+};
+use super::Router;
 use crate::network::{
-    Network, NetworkError,
+    Network, NetworkError, naming,
     netlink::{Direction, LOOPBACK_INDEX},
     netns::{self, Netns},
 };
@@ -47,28 +57,50 @@ pub(super) enum FastPathError {
     Attach(#[from] rtnetlink::Error),
 }
 
-/// On all interfaces that the router has, in the place of an earlier agent's. Its rules must be loaded.
-pub(super) async fn install(router: &Netns) -> Result<(), FastPathError> {
-    let load = || -> io::Result<_> {
-        let flows = sys::create_map(MapKind::LruHash, programs::KEY_SIZE, programs::ENTRY_SIZE, ENTRIES)?;
-        let missed = sys::create_map(MapKind::PerCpuArray, size_of::<u32>() as u32, programs::ENTRY_SIZE, 1)?;
-        let maps = Maps { flows: flows.as_fd(), missed: missed.as_fd() };
-        let forward = programs::forward(maps, redirect_on(&uname()?.release().to_string_lossy()));
-        Ok([
-            (Direction::Ingress, sys::load_program(ProgramKind::Packets, &forward)?),
-            (Direction::Egress, sys::load_program(ProgramKind::Packets, &programs::learn(maps))?),
-        ])
-    };
-    let loaded = load().map_err(FastPathError::Load)?;
-    // WireGuard's packets have no Ethernet header; what is in them arrives by the tunnel.
-    for link in router.netlink.links().await?.iter().filter(|link| link.mac.is_some() && link.index != LOOPBACK_INDEX) {
-        router.netlink.share_filters(link.index).await?;
+/// It stays when this is dropped, but for its shortcut.
+#[derive(Debug)]
+pub(super) struct FastPath {
+    flows: OwnedFd,
+    missed: OwnedFd,
+    redirect: Redirect,
+    shortcut: Option<Shortcut>,
+}
+
+impl FastPath {
+    /// On all interfaces that the router has, in the place of an earlier agent's. Its rules must be loaded.
+    pub(super) async fn install(router: &Netns) -> Result<Self, FastPathError> {
+        let links = router.netlink.links().await?;
+        let to_host = links.iter().find(|link| link.name == naming::CONTAINER_INTERFACE);
+        let to_host = to_host.ok_or(rtnetlink::Error::RequestFailed)?.index;
+        let path = Self::new().map_err(FastPathError::Load)?;
+        let load = |program: Vec<_>| sys::load_program(ProgramKind::Packets, &program).map_err(FastPathError::Load);
+        let loaded = [
+            (Direction::Ingress, load(programs::forward(path.maps(), path.redirect, to_host))?),
+            (Direction::Egress, load(programs::learn(path.maps()))?),
+        ];
+        // WireGuard's packets have no Ethernet header; what is in them arrives by the tunnel.
+        for link in links.iter().filter(|link| link.mac.is_some() && link.index != LOOPBACK_INDEX) {
+            router.netlink.share_filters(link.index).await?;
+        }
+        adjust_tracking(router).map_err(FastPathError::Tracking)?;
+        for (direction, program) in loaded {
+            router.netlink.set_shared_filter(direction, program.as_fd()).await?;
+        }
+        Ok(path)
     }
-    adjust_tracking(router).map_err(FastPathError::Tracking)?;
-    for (direction, program) in loaded {
-        router.netlink.set_filter(direction, program.as_fd()).await?;
+
+    fn new() -> io::Result<Self> {
+        Ok(Self {
+            flows: sys::create_map(MapKind::LruHash, programs::KEY_SIZE, programs::ENTRY_SIZE, ENTRIES)?,
+            missed: sys::create_map(MapKind::PerCpuArray, size_of::<u32>() as u32, programs::ENTRY_SIZE, 1)?,
+            redirect: redirect_on(&uname()?.release().to_string_lossy()),
+            shortcut: None,
+        })
     }
-    Ok(())
+
+    fn maps(&self) -> Maps<'_> {
+        Maps { flows: self.flows.as_fd(), missed: self.missed.as_fd() }
+    }
 }
 
 /// Connection tracking sees few packets of such a connection. It would take a reset for a forged one; and data whose
@@ -91,10 +123,10 @@ fn adjust_tracking(router: &Netns) -> io::Result<()> {
 
 impl Network {
     pub(in crate::network) async fn tend_fast_path(&self) -> Result<(), NetworkError> {
-        let routing = self.routing.lock().await;
-        let Some(router) = routing.router.as_ref().filter(|router| router.has_fast_path) else { return Ok(()) };
-        adjust_tracking(&router.netns)
-            .map_err(NetworkError::file("adjust connection tracking in", self.router_directory()))
+        let mut routing = self.routing.lock().await;
+        let Some(Router { netns, tunnel, fast_path: Some(path), .. }) = &mut routing.router else { return Ok(()) };
+        adjust_tracking(netns).map_err(NetworkError::file("adjust connection tracking in", self.router_directory()))?;
+        self.tend_shortcut(path, tunnel.as_ref()).await
     }
 }
 

@@ -116,7 +116,7 @@ impl Network {
         let router = routing.router.as_ref().expect("it was opened, or it has the networks");
         let failed = NetworkError::file("use the network namespace of", self.router_directory());
         let file = router.netns.file.try_clone().map_err(failed)?;
-        Ok(Inside { netlink: router.netns.netlink.clone(), file, has_fast_path: router.has_fast_path })
+        Ok(Inside { netlink: router.netns.netlink.clone(), file, has_fast_path: router.fast_path.is_some() })
     }
 
     /// Removes whatever there is of a task's place on its networks.

@@ -11,7 +11,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
-    net::{IpAddr, Ipv4Addr},
+    net::{IpAddr, Ipv4Addr, SocketAddrV4},
     os::fd::AsFd,
 };
 
@@ -179,7 +179,7 @@ impl Network {
             }
             inside.forget_marks(None).await?;
             inside.spare_unmarked().await?;
-            if router.has_fast_path {
+            if router.fast_path.is_some() {
                 inside.share_filters(index).await?;
             }
             inside.set_up(index).await?;
@@ -205,6 +205,11 @@ fn is_of(link: &Link, own: Ipv4Addr, port: u16) -> bool {
 impl Tunnel {
     pub(super) fn index(&self) -> u32 {
         self.index
+    }
+
+    /// Where its packets arrive on the host, unless they are encrypted.
+    pub(super) fn plain_end(&self) -> Option<SocketAddrV4> {
+        self.wireguard.is_none().then(|| SocketAddrV4::new(self.own, self.port))
     }
 
     /// Whether the devices, and what leads by them, are as they were left.

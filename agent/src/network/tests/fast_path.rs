@@ -15,10 +15,10 @@ use super::{
 const WEB: Ipv4Addr = Ipv4Addr::new(10, 201, 1, 11);
 const SERVICE: Ipv4Addr = Ipv4Addr::new(10, 201, 1, 200);
 const PATIENCE: Duration = Duration::from_secs(20);
-const ROUNDS: u64 = 500;
+pub(super) const ROUNDS: u64 = 500;
 
 /// Both ends of one connection.
-pub(super) struct Line(TcpStream, TcpStream);
+pub(super) struct Line(pub(super) TcpStream, pub(super) TcpStream);
 
 impl Line {
     /// By an address that leads to port 90 there.
@@ -33,7 +33,7 @@ impl Line {
         Self(client, server)
     }
 
-    fn converse(&self) {
+    pub(super) fn converse(&self) {
         for round in 0..ROUNDS {
             for (mut from, mut to) in [(&self.0, &self.1), (&self.1, &self.0)] {
                 let mut heard = [0; 8];
@@ -63,12 +63,12 @@ impl Line {
     }
 }
 
-fn of_kernel(netns: &Path, file: &'static str) -> String {
+pub(super) fn of_kernel(netns: &Path, file: &'static str) -> String {
     within(netns, move || fs::read_to_string(Path::new("/proc/thread-self/net").join(file)).unwrap())
 }
 
-fn counter(netns: &Path, protocol: &str, name: &str) -> u64 {
-    let text = of_kernel(netns, "snmp");
+pub(super) fn counter(netns: &Path, protocol: &str, name: &str) -> u64 {
+    let text = of_kernel(netns, "snmp") + &of_kernel(netns, "netstat");
     let mut lines = text.lines().filter(|line| line.starts_with(protocol)).map(str::split_whitespace);
     let (names, values) = (lines.next().unwrap(), lines.next().unwrap());
     names.zip(values).find(|(found, _)| *found == name).unwrap().1.parse().unwrap()

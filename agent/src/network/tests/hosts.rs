@@ -16,12 +16,12 @@ use super::{
     *,
 };
 
-const WEB: [u8; 4] = [10, 201, 1, 11];
-const CLIENT: [u8; 4] = [10, 201, 1, 20];
+pub(super) const WEB: [u8; 4] = [10, 201, 1, 11];
+pub(super) const CLIENT: [u8; 4] = [10, 201, 1, 20];
 const SUBNET6: &str = "fd12:3456:789a::/64";
 
 /// What one host knows, when its own address and the other's are these.
-fn stage(own: Ipv4Addr, other: Ipv4Addr, ways: &[[u8; 4]]) -> Stage {
+pub(super) fn stage(own: Ipv4Addr, other: Ipv4Addr, ways: &[[u8; 4]]) -> Stage {
     let mut front = view(1, &[("s/web", Some(200)), ("s/client", None)]);
     front.settings.ipv6 = Some(SUBNET6.parse().unwrap());
     let mut stage = Stage::of(vec![("front", front)]);
@@ -32,7 +32,7 @@ fn stage(own: Ipv4Addr, other: Ipv4Addr, ways: &[[u8; 4]]) -> Stage {
     stage
 }
 
-fn replica(service: &str, address: [u8; 4]) -> Replica {
+pub(super) fn replica(service: &str, address: [u8; 4]) -> Replica {
     Replica {
         service: service.parse().unwrap(),
         name: format!("{}.1", service.split_once('/').unwrap().1).into(),
@@ -42,7 +42,7 @@ fn replica(service: &str, address: [u8; 4]) -> Replica {
 }
 
 /// Does something as the agent of the other host. What it makes stays there without it.
-fn as_agent<T, F>(host: &Path, run_dir: &Path, work: impl FnOnce(Network) -> F + Send + 'static) -> T
+pub(super) fn as_agent<T, F>(host: &Path, run_dir: &Path, work: impl FnOnce(Network) -> F + Send + 'static) -> T
 where
     F: Future<Output = T>,
     T: Send + 'static,
@@ -262,6 +262,7 @@ fn a_narrow_way_between_hosts_loses_nothing() {
         let mut stage = stage(WIRE, FAR, &[WEB]);
         let client = stage.join(&network, "s/client.1", &[("front", CLIENT[3])]).await;
         network.arrange(&stage.0).await.unwrap();
+        network.tend_fast_path().await.unwrap();
 
         // Both ways at once.
         let exchange = |mut stream: TcpStream| {

@@ -35,7 +35,9 @@ pub(super) enum Width {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Value<'a> {
+    /// With its sign, in 64 bits.
     Number(i32),
+    Wide(u64),
     In(Register),
     At(Width, Place),
     AddressOf(Place),
@@ -47,6 +49,7 @@ pub(super) enum Operation {
     Add = 0x00,
     And = 0x50,
     ShiftRight = 0x70,
+    Xor = 0xa0,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -69,6 +72,8 @@ pub(super) enum Helper {
     ReplaceInTcpChecksum = 11,
     Redirect = 23,
     LoadBytes = 26,
+    AdjustRoom = 50,
+    ChecksumLevel = 135,
     RedirectToPeer = 155,
     CoarseNanoseconds = 160,
 }
@@ -82,6 +87,7 @@ const STORE: u8 = 0x63;
 const LOAD_WIDE: u8 = 0x18;
 const COMPUTE: u8 = 0x07;
 const MOVE: u8 = 0xb7;
+const TO_BIG_ENDIAN: u8 = 0xdc;
 const JUMP: u8 = 0x05;
 const CALL: u8 = 0x85;
 const EXIT: u8 = 0x95;
@@ -100,6 +106,10 @@ impl Assembler {
     pub(super) fn set(&mut self, target: Register, value: Value<'_>) {
         match value {
             Value::Number(number) => self.emit(MOVE, target, UNUSED, 0, number),
+            Value::Wide(number) => {
+                self.emit(LOAD_WIDE, target, UNUSED, 0, number as i32);
+                self.emit(0, UNUSED, UNUSED, 0, (number >> 32) as i32);
+            }
             Value::In(source) => self.emit(MOVE | BY_REGISTER, target, source, 0, 0),
             Value::At(width, Place(base, offset)) => self.emit(LOAD | width as u8, target, base, offset, 0),
             Value::AddressOf(Place(base, offset)) => {
@@ -130,6 +140,11 @@ impl Assembler {
         self.with_operand(COMPUTE | operation as u8, target, value);
     }
 
+    /// Leaves its lower 16 bits, in the network's order.
+    pub(super) fn put_in_network_order(&mut self, target: Register) {
+        self.emit(TO_BIG_ENDIAN, target, UNUSED, 0, 16);
+    }
+
     /// No argument may be read from the registers 1 to 5.
     pub(super) fn call(&mut self, helper: Helper, arguments: &[Value<'_>]) {
         for (number, argument) in (1..).zip(arguments) {
@@ -155,9 +170,13 @@ impl Assembler {
         self.emit(EXIT, UNUSED, UNUSED, 0, 0);
     }
 
-    pub(super) fn end_with(mut self, result: i32) -> Vec<Instruction> {
+    pub(super) fn exit_with(&mut self, result: i32) {
         self.set(RESULT, Value::Number(result));
         self.exit();
+    }
+
+    pub(super) fn end_with(mut self, result: i32) -> Vec<Instruction> {
+        self.exit_with(result);
         self.0
     }
 

@@ -1,8 +1,10 @@
-//! The two programs of the fast path. Pure.
+//! The programs of the fast path. Pure.
 //!
 //! [`forward`] sees every packet that arrives at the router. If there is no entry for it, it notes how the packet looked
 //! and leaves it to the kernel. [`learn`] sees it again when it leaves, on the same processor, and makes an entry of the
-//! difference.
+//! difference. Those of the [`shortcut`] do the same with the tunnel's headers.
+
+pub(super) mod shortcut;
 
 use std::os::fd::BorrowedFd;
 
@@ -15,7 +17,7 @@ use super::{
         Operation::{Add, And, ShiftRight},
         Place, RESULT, Register,
         Test::{Above, AtMost, Differs, Equal, SharesBits},
-        Value::{AddressOf, At, In, Map, Number},
+        Value::{self, AddressOf, At, In, Map, Number},
         Width::{U8, U16, U32, U64},
     },
 };
@@ -28,7 +30,11 @@ const LIFETIME: i32 = 100_000_000;
 mod header {
     pub(super) const MACS: i16 = 0;
     pub(super) const SOURCE_MAC: i16 = 6;
+    pub(super) const KIND: i16 = 12;
     pub(super) const IP: i16 = 14;
+    /// Its lowest two bits are those of ECN.
+    pub(super) const SERVICE: i16 = 15;
+    pub(super) const IP_LENGTH: i16 = 16;
     pub(super) const FRAGMENT: i16 = 20;
     pub(super) const TTL: i16 = 22;
     pub(super) const PROTOCOL: i16 = 23;
@@ -58,10 +64,13 @@ mod entry {
     pub(super) const NUMBERS: i16 = 56;
     /// Of the packet on the wire. The kernel must see larger ones, which may not fit the way.
     pub(super) const LENGTH: i16 = 64;
+    /// The host's interface by which it left in the tunnel, or 0; and the headers that it had got on the way.
+    pub(super) const UPLINK: i16 = 68;
+    pub(super) const OUTER: i16 = 74;
 }
 
 pub(super) const KEY_SIZE: u32 = entry::OUT_INTERFACE as u32;
-pub(super) const ENTRY_SIZE: u32 = 72;
+pub(super) const ENTRY_SIZE: u32 = 128;
 const MACS_SIZE: i16 = 12;
 const ENDS_SIZE: i16 = 12;
 const NUMBERS_SIZE: i16 = 8;
@@ -69,6 +78,7 @@ const NUMBERS_SIZE: i16 = 8;
 /// struct __sk_buff of linux/bpf.h, and its fields.
 const PACKET: Register = Register(6);
 const PACKET_LENGTH: Place = Place(PACKET, 0);
+const MARK: Place = Place(PACKET, 8);
 const PRIORITY: Place = Place(PACKET, 32);
 const ARRIVED_BY: Place = Place(PACKET, 36);
 const INTERFACE: Place = Place(PACKET, 40);
@@ -84,8 +94,9 @@ const KEY: Place = Place(FRAME, -88);
 const INDEX: Place = Place(FRAME, -96);
 
 const FIN_SYN_RST: i32 = 0b111;
-/// TC_ACT_OK of linux/pkt_cls.h.
-const GO_ON: i32 = 0;
+/// TC_ACT_UNSPEC and TC_ACT_SHOT of linux/pkt_cls.h. Programs of others still get their turn.
+const GO_ON: i32 = -1;
+const DROP: i32 = 2;
 /// BPF_F_PSEUDO_HDR.
 const IN_PSEUDO_HEADER: i32 = 0x10;
 
@@ -105,34 +116,24 @@ pub(super) enum Redirect {
     ToPeer,
 }
 
-pub(super) fn forward(maps: Maps<'_>, redirect: Redirect) -> Vec<Instruction> {
+/// `to_host`: the router's interface that leads there.
+pub(super) fn forward(maps: Maps<'_>, redirect: Redirect, to_host: u32) -> Vec<Instruction> {
     let (mut code, [mut outdated, mut missed, mut end]) = (begin(), <[Label; 3]>::default());
-    read_headers(&mut code, &mut end);
-    code.store(U32, KEY.plus(entry::IN_INTERFACE), At(U32, INTERFACE));
-    code.copy(KEY.plus(entry::IN_SENDER), HEADERS.plus(header::SOURCE_MAC + 2), 4);
-    code.copy(KEY.plus(entry::IN_ENDS), HEADERS.plus(header::ENDS), ENDS_SIZE);
-    code.call(Helper::MapLookup, &[Map(maps.flows), AddressOf(KEY)]);
-    take_entry(&mut code, &mut missed);
-
-    code.jump_if(At(U8, HEADERS.plus(header::FLAGS)), SharesBits, Number(FIN_SYN_RST), &mut outdated);
-    code.jump_if(In(LENGTH), Above, At(U32, ENTRY.plus(entry::LENGTH)), &mut outdated);
-    code.call(Helper::CoarseNanoseconds, &[]);
-    code.jump_if(In(RESULT), Above, At(U64, ENTRY.plus(entry::EXPIRES)), &mut outdated);
-
-    code.copy(HEADERS.plus(header::MACS), ENTRY.plus(entry::OUT_MACS), MACS_SIZE);
-    code.copy(HEADERS.plus(header::ENDS), ENTRY.plus(entry::OUT_ENDS), ENDS_SIZE);
-    code.set(NEXT_INTERFACE, At(U32, ENTRY.plus(entry::OUT_INTERFACE)));
-    // The map may have given the entry's memory to another connection meanwhile.
-    jump_unless_same(&mut code, KEY, ENTRY, KEY_SIZE as i16, &mut end);
+    shortcut::take_over(&mut code);
+    read_headers(&mut code, 0, &mut end);
+    find_entry(&mut code, maps, At(U32, INTERFACE), &mut missed, &mut outdated);
+    shortcut::read_entry(&mut code);
+    read_entry(&mut code, &mut end);
     write_headers(&mut code, &mut end);
+    shortcut::encapsulate(&mut code, to_host);
     send(&mut code, redirect);
 
-    // Else later packets would overtake this one, and a new connection go the way of the last with its ports.
     code.place(outdated);
-    code.call(Helper::MapDelete, &[Map(maps.flows), AddressOf(KEY)]);
+    forget_entry(&mut code, maps);
     code.place(missed);
     find_missed(&mut code, maps, &mut end);
     code.copy(ENTRY, KEY, KEY_SIZE as i16);
+    code.store(U32, ENTRY.plus(entry::OUT_INTERFACE), Number(0));
     code.copy(ENTRY.plus(entry::NUMBERS), HEADERS.plus(header::NUMBERS), NUMBERS_SIZE);
     code.place(end);
     code.end_with(GO_ON)
@@ -142,7 +143,7 @@ pub(super) fn learn(maps: Maps<'_>) -> Vec<Instruction> {
     let (mut code, mut end) = (begin(), Label::default());
     code.jump_if(At(U32, PRIORITY), Differs, Number(i32::from(OFFERED) << 16), &mut end);
     code.store(U32, PRIORITY, Number(0));
-    read_headers(&mut code, &mut end);
+    read_headers(&mut code, 0, &mut end);
     code.jump_if(At(U8, HEADERS.plus(header::FLAGS)), SharesBits, Number(FIN_SYN_RST), &mut end);
     find_missed(&mut code, maps, &mut end);
     // Of packets that arrive together, only the last is noted.
@@ -153,10 +154,11 @@ pub(super) fn learn(maps: Maps<'_>) -> Vec<Instruction> {
     code.copy(ENTRY.plus(entry::OUT_MACS), HEADERS.plus(header::MACS), MACS_SIZE);
     code.copy(ENTRY.plus(entry::OUT_ENDS), HEADERS.plus(header::ENDS), ENDS_SIZE);
     code.store(U32, ENTRY.plus(entry::LENGTH), In(LENGTH));
+    code.store(U32, ENTRY.plus(entry::UPLINK), Number(0));
     code.call(Helper::CoarseNanoseconds, &[]);
     code.compute(RESULT, Add, Number(LIFETIME));
     code.store(U64, ENTRY.plus(entry::EXPIRES), In(RESULT));
-    code.call(Helper::MapUpdate, &[Map(maps.flows), AddressOf(ENTRY), AddressOf(ENTRY), Number(0)]);
+    keep_entry(&mut code, maps);
     code.place(end);
     code.end_with(GO_ON)
 }
@@ -167,20 +169,17 @@ fn begin() -> Assembler {
     code
 }
 
-/// Fills [`HEADERS`] and [`LENGTH`]. The programs are given IPv4 alone.
-fn read_headers(code: &mut Assembler, unusual: &mut Label) {
-    const WITHOUT_OPTIONS: i32 = 0x45;
-    const IS_FRAGMENT: u16 = 0x3fff_u16.to_be();
-    code.call(Helper::LoadBytes, &[In(PACKET), Number(0), AddressOf(HEADERS), Number(header::SIZE)]);
+/// Fills [`HEADERS`] and [`LENGTH`], from what begins `offset` bytes into the packet.
+fn read_headers(code: &mut Assembler, offset: i32, unusual: &mut Label) {
+    code.call(Helper::LoadBytes, &[In(PACKET), Number(offset), AddressOf(HEADERS), Number(header::SIZE)]);
     code.jump_if(In(RESULT), Differs, Number(0), unusual);
-    code.jump_if(At(U8, HEADERS.plus(header::PROTOCOL)), Differs, Number(nix::libc::IPPROTO_TCP), unusual);
-    code.jump_if(At(U8, HEADERS.plus(header::IP)), Differs, Number(WITHOUT_OPTIONS), unusual);
-    code.jump_if(At(U16, HEADERS.plus(header::FRAGMENT)), SharesBits, Number(IS_FRAGMENT.into()), unusual);
+    jump_unless_plain(code, HEADERS, nix::libc::IPPROTO_TCP, unusual);
     code.jump_if(At(U8, HEADERS.plus(header::TTL)), AtMost, Number(1), unusual);
 
     // Of a packet that is still to be cut into segments, one of these counts.
     let mut whole = Label::default();
     code.set(LENGTH, At(U32, PACKET_LENGTH));
+    code.compute(LENGTH, Add, Number(-offset));
     code.jump_if(At(U32, SEGMENT_SIZE), Equal, Number(0), &mut whole);
     code.set(LENGTH, At(U8, HEADERS.plus(header::DATA_OFFSET)));
     code.compute(LENGTH, And, Number(0xf0));
@@ -188,6 +187,50 @@ fn read_headers(code: &mut Assembler, unusual: &mut Label) {
     code.compute(LENGTH, Add, Number(header::TCP.into()));
     code.compute(LENGTH, Add, At(U32, SEGMENT_SIZE));
     code.place(whole);
+}
+
+/// Unless these are the headers of a whole packet of IPv4, without options.
+fn jump_unless_plain(code: &mut Assembler, headers: Place, protocol: i32, to: &mut Label) {
+    const IPV4: u16 = (nix::libc::ETH_P_IP as u16).to_be();
+    const WITHOUT_OPTIONS: i32 = 0x45;
+    const IS_FRAGMENT: u16 = 0x3fff_u16.to_be();
+    code.jump_if(At(U8, headers.plus(header::PROTOCOL)), Differs, Number(protocol), to);
+    code.jump_if(At(U16, headers.plus(header::KIND)), Differs, Number(IPV4.into()), to);
+    code.jump_if(At(U8, headers.plus(header::IP)), Differs, Number(WITHOUT_OPTIONS), to);
+    code.jump_if(At(U16, headers.plus(header::FRAGMENT)), SharesBits, Number(IS_FRAGMENT.into()), to);
+}
+
+/// Fills [`KEY`] from [`HEADERS`], and finds its [`ENTRY`].
+fn find_entry(code: &mut Assembler, maps: Maps<'_>, arrived_by: Value<'_>, none: &mut Label, outdated: &mut Label) {
+    code.store(U32, KEY.plus(entry::IN_INTERFACE), arrived_by);
+    code.copy(KEY.plus(entry::IN_SENDER), HEADERS.plus(header::SOURCE_MAC + 2), 4);
+    code.copy(KEY.plus(entry::IN_ENDS), HEADERS.plus(header::ENDS), ENDS_SIZE);
+    code.call(Helper::MapLookup, &[Map(maps.flows), AddressOf(KEY)]);
+    take_entry(code, none);
+
+    code.jump_if(At(U8, HEADERS.plus(header::FLAGS)), SharesBits, Number(FIN_SYN_RST), outdated);
+    code.jump_if(In(LENGTH), Above, At(U32, ENTRY.plus(entry::LENGTH)), outdated);
+    code.call(Helper::CoarseNanoseconds, &[]);
+    code.jump_if(In(RESULT), Above, At(U64, ENTRY.plus(entry::EXPIRES)), outdated);
+}
+
+/// Into [`HEADERS`] and [`NEXT_INTERFACE`]. Nothing is read from the entry after this.
+fn read_entry(code: &mut Assembler, gone: &mut Label) {
+    code.copy(HEADERS.plus(header::MACS), ENTRY.plus(entry::OUT_MACS), MACS_SIZE);
+    code.copy(HEADERS.plus(header::ENDS), ENTRY.plus(entry::OUT_ENDS), ENDS_SIZE);
+    code.set(NEXT_INTERFACE, At(U32, ENTRY.plus(entry::OUT_INTERFACE)));
+    // The map may have given the entry's memory to another connection meanwhile.
+    jump_unless_same(code, KEY, ENTRY, KEY_SIZE as i16, gone);
+}
+
+fn keep_entry(code: &mut Assembler, maps: Maps<'_>) {
+    code.call(Helper::MapUpdate, &[Map(maps.flows), AddressOf(ENTRY), AddressOf(ENTRY), Number(0)]);
+}
+
+/// For a packet that takes the usual way. Else later ones would overtake it, and a new connection go the way of the last with
+/// its ports.
+fn forget_entry(code: &mut Assembler, maps: Maps<'_>) {
+    code.call(Helper::MapDelete, &[Map(maps.flows), AddressOf(KEY)]);
 }
 
 /// Puts [`HEADERS`] into the packet, one hop older, and mends the checksums for what differs from [`KEY`]. Only the first
@@ -217,11 +260,16 @@ fn write_headers(code: &mut Assembler, untouched: &mut Label) {
     }
 }
 
-/// Ends the program. Interfaces that lead to containers are known by their hardware address.
+/// Interfaces that lead to containers are known by their hardware address.
+fn jump_unless_to_container(code: &mut Assembler, to: &mut Label) {
+    code.jump_if(At(U8, HEADERS.plus(header::SOURCE_MAC)), Differs, Number(HOST_MAC[0].into()), to);
+}
+
+/// Ends the program.
 fn send(code: &mut Assembler, redirect: Redirect) {
     if redirect == Redirect::ToPeer {
         let mut other = Label::default();
-        code.jump_if(At(U8, HEADERS.plus(header::SOURCE_MAC)), Differs, Number(HOST_MAC[0].into()), &mut other);
+        jump_unless_to_container(code, &mut other);
         code.call(Helper::RedirectToPeer, &[In(NEXT_INTERFACE), Number(0)]);
         code.exit();
         code.place(other);

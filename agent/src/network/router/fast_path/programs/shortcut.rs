@@ -1,0 +1,227 @@
+//! The programs of the [shortcut](crate::network::router::fast_path::shortcut), and what the router's own do for it. Pure.
+//!
+//! Out: [`learn`] sees a packet a third time, at the uplink, and adds the tunnel's headers to its entry. With these the router
+//! [encapsulates](encapsulate) later ones itself. In: at the uplink, [`decapsulate`] does all the router's work for a packet
+//! that has an entry.
+//!
+//! A program can send only by interfaces of its own namespace. So it hands the packet over to the other end of the pair that
+//! joins host and router, where another one [takes it over](take_over) and sends it on.
+
+use std::net::SocketAddrV4;
+
+use roster_runtime::sys::Instruction;
+
+use super::{
+    DROP, ENDS_SIZE, ENTRY, GO_ON, HEADERS, INTERFACE, MARK, Maps, NEXT_INTERFACE, NUMBERS_SIZE, PACKET, PACKET_LENGTH,
+    PRIORITY, begin, entry, find_entry, find_missed, forget_entry, header, jump_unless_plain, jump_unless_same,
+    jump_unless_to_container, keep_entry, read_headers, write_headers,
+};
+use crate::network::{
+    netlink::NETWORK_ID,
+    router::fast_path::assembler::{
+        Assembler, FRAME, Helper, Label,
+        Operation::{Add, And, Xor},
+        Place, RESULT,
+        Test::{Above, Differs, Equal, SharesBits},
+        Value::{AddressOf, At, In, Number, Wide},
+        Width::{U8, U16, U32},
+    },
+};
+
+/// Offsets in the tunnel's headers: Ethernet and IPv4 as in [`header`], UDP, VXLAN.
+mod outer {
+    pub(super) const SOURCE: i16 = 26;
+    pub(super) const DESTINATION: i16 = 30;
+    pub(super) const UDP: i16 = 34;
+    pub(super) const PORT: i16 = 36;
+    pub(super) const UDP_LENGTH: i16 = 38;
+    pub(super) const UDP_CHECKSUM: i16 = 40;
+    pub(super) const NETWORK_ID: i16 = 46;
+    pub(super) const SIZE: i16 = 50;
+}
+
+/// On the stack, below all else. There is room for the inner Ethernet header after the outer ones.
+const OUTER: Place = Place(FRAME, -162);
+const UPLINK: Place = Place(FRAME, -168);
+
+/// Of struct __sk_buff.
+const ADDRESSED_TO: Place = Place(PACKET, 4);
+const HAS_VLAN: Place = Place(PACKET, 20);
+
+/// The priority of a packet that is handed over; its mark is the interface to send it by. Nobody else can set them: they
+/// are wiped from what is sent into a pair of interfaces.
+const FOR_SENDING: i32 = 0x7268_0001;
+const FOR_CONTAINER: i32 = 0x7268_0002;
+
+/// Both bits: a router on the way was congested.
+const ECN: i32 = 0b11;
+
+/// BPF_ADJ_ROOM_MAC, and the flags BPF_F_ADJ_ROOM_* of linux/bpf.h.
+const AFTER_ETHERNET: i32 = 1;
+const FIXED_GSO: u64 = 1;
+const ENCAP_IPV4_UDP_ETHERNET: u64 = 1 << 1 | 1 << 4 | 1 << 6 | (header::IP as u64) << 56;
+const NO_CSUM_RESET: u64 = 1 << 5;
+/// Older kernels refuse it. Without it a large packet would go on passing for a tunnel's, and be cut up wrongly.
+const DECAP_L4_UDP: u64 = 1 << 10;
+
+/// The interfaces that the shortcut joins, and what arrives by the first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in super::super) struct Way {
+    /// The host's, which has the address of `end`.
+    pub(in super::super) uplink: u32,
+    /// The host's end of the router's pair.
+    pub(in super::super) to_router: u32,
+    /// In the router.
+    pub(in super::super) tunnel: u32,
+    pub(in super::super) end: SocketAddrV4,
+}
+
+/// For what leaves by the uplink.
+pub(in super::super) fn learn(maps: Maps<'_>, way: Way) -> Vec<Instruction> {
+    let (mut code, mut end) = (begin(), Label::default());
+    find_missed(&mut code, maps, &mut end);
+    code.jump_if(At(U32, ENTRY.plus(entry::OUT_INTERFACE)), Differs, Wide(way.tunnel.into()), &mut end);
+    code.jump_if(At(U32, ENTRY.plus(entry::UPLINK)), Differs, Number(0), &mut end);
+    read_both_headers(&mut code, way, outer::SOURCE, &mut end);
+    jump_unless_same(&mut code, HEADERS.plus(header::ENDS), ENTRY.plus(entry::OUT_ENDS), ENDS_SIZE, &mut end);
+    jump_unless_same(&mut code, HEADERS.plus(header::NUMBERS), ENTRY.plus(entry::NUMBERS), NUMBERS_SIZE, &mut end);
+
+    code.store(U32, ENTRY.plus(entry::UPLINK), At(U32, INTERFACE));
+    code.copy(ENTRY.plus(entry::OUTER), OUTER, outer::SIZE);
+    keep_entry(&mut code, maps);
+    code.place(end);
+    code.end_with(GO_ON)
+}
+
+/// For what arrives by the uplink.
+pub(in super::super) fn decapsulate(maps: Maps<'_>, way: Way) -> Vec<Instruction> {
+    /// BPF_CSUM_LEVEL_DEC.
+    const ONE_LESS: i32 = 2;
+    let (mut code, [mut outdated, mut lost, mut other, mut end]) = (begin(), <[Label; 4]>::default());
+    code.jump_if(At(U32, ADDRESSED_TO), Differs, Number(nix::libc::PACKET_HOST.into()), &mut end);
+    read_both_headers(&mut code, way, outer::DESTINATION, &mut end);
+    // Entries are for the hosts that the firewall lets in, and know them by their hardware addresses in the tunnel.
+    for half in [0, 2] {
+        let sender = At(U16, HEADERS.plus(header::SOURCE_MAC + 2 + half));
+        code.jump_if(At(U16, OUTER.plus(outer::SOURCE + half)), Differs, sender, &mut end);
+    }
+    find_entry(&mut code, maps, Wide(way.tunnel.into()), &mut end, &mut outdated);
+    // The tunnel's device passes such news on to the packet inside.
+    code.set(RESULT, At(U8, OUTER.plus(header::SERVICE)));
+    code.compute(RESULT, And, Number(ECN));
+    code.jump_if(In(RESULT), Equal, Number(ECN), &mut outdated);
+    // It also takes apart several packets that a network card has joined.
+    length_from(&mut code, outer::SIZE + header::IP);
+    code.jump_if(In(RESULT), Differs, At(U16, HEADERS.plus(header::IP_LENGTH)), &mut outdated);
+    super::read_entry(&mut code, &mut end);
+
+    adjust_room(&mut code, -outer::SIZE, FIXED_GSO | NO_CSUM_RESET | DECAP_L4_UDP, &mut end);
+    // If the card has checked only the outer checksum, the inner one is still to be checked.
+    code.call(Helper::ChecksumLevel, &[In(PACKET), Number(ONE_LESS)]);
+    write_headers(&mut code, &mut lost);
+    code.store(U32, MARK, In(NEXT_INTERFACE));
+    jump_unless_to_container(&mut code, &mut other);
+    hand_over(&mut code, FOR_CONTAINER, way.to_router);
+    code.place(other);
+    hand_over(&mut code, FOR_SENDING, way.to_router);
+
+    code.place(lost);
+    code.exit_with(DROP);
+    code.place(outdated);
+    forget_entry(&mut code, maps);
+    code.place(end);
+    code.end_with(GO_ON)
+}
+
+/// For what the host gets from the router.
+pub(in super::super) fn relay() -> Vec<Instruction> {
+    let mut code = begin();
+    take_over(&mut code);
+    code.end_with(GO_ON)
+}
+
+/// Ends the program for a packet that was handed over.
+pub(super) fn take_over(code: &mut Assembler) {
+    for (priority, redirect) in [(FOR_SENDING, Helper::Redirect), (FOR_CONTAINER, Helper::RedirectToPeer)] {
+        let mut other = Label::default();
+        code.jump_if(At(U32, PRIORITY), Differs, Number(priority), &mut other);
+        code.set(NEXT_INTERFACE, At(U32, MARK));
+        code.store(U32, PRIORITY, Number(0));
+        code.store(U32, MARK, Number(0));
+        code.call(redirect, &[In(NEXT_INTERFACE), Number(0)]);
+        code.exit();
+        code.place(other);
+    }
+}
+
+/// Fills [`UPLINK`] and [`OUTER`] from the entry.
+pub(super) fn read_entry(code: &mut Assembler) {
+    code.store(U32, UPLINK, At(U32, ENTRY.plus(entry::UPLINK)));
+    // Two bytes more make whole words of it.
+    code.copy(OUTER.plus(-2), ENTRY.plus(entry::OUTER - 2), outer::SIZE + 2);
+}
+
+/// Ends the program, unless the packet is one to send as it is.
+pub(super) fn encapsulate(code: &mut Assembler, to_host: u32) {
+    const LONGEST: i32 = u16::MAX as i32 - outer::SIZE as i32;
+    let [mut lost, mut untouched] = <[Label; 2]>::default();
+    code.jump_if(At(U32, UPLINK), Equal, Number(0), &mut untouched);
+    code.jump_if(At(U32, PACKET_LENGTH), Above, Number(LONGEST), &mut untouched);
+    // Both headers must say the same of ECN (RFC 6040).
+    code.set(RESULT, At(U8, OUTER.plus(header::SERVICE)));
+    code.compute(RESULT, Xor, At(U8, HEADERS.plus(header::SERVICE)));
+    code.jump_if(In(RESULT), SharesBits, Number(ECN), &mut untouched);
+    adjust_room(code, outer::SIZE, FIXED_GSO | ENCAP_IPV4_UDP_ETHERNET, &mut untouched);
+
+    let (learnt, length) = (super::LENGTH, OUTER.plus(header::IP_LENGTH));
+    code.set(learnt, At(U16, length));
+    for (place, from) in [(length, header::IP), (OUTER.plus(outer::UDP_LENGTH), outer::UDP)] {
+        length_from(code, from);
+        code.store(U16, place, In(RESULT));
+    }
+    code.copy(OUTER.plus(outer::SIZE), HEADERS, header::IP);
+    let size = Number((outer::SIZE + header::IP).into());
+    code.call(Helper::StoreBytes, &[In(PACKET), Number(0), AddressOf(OUTER), size, Number(0)]);
+    code.jump_if(In(RESULT), Differs, Number(0), &mut lost);
+    let checksum = Number(header::IP_CHECKSUM);
+    code.call(Helper::ReplaceInIpChecksum, &[In(PACKET), checksum, In(learnt), At(U16, length), Number(2)]);
+    code.store(U32, MARK, At(U32, UPLINK));
+    hand_over(code, FOR_SENDING, to_host);
+
+    code.place(lost);
+    code.exit_with(DROP);
+    code.place(untouched);
+}
+
+/// Fills [`OUTER`], and what [`read_headers`] does, for a packet of this tunnel that has the host's address at `own`.
+fn read_both_headers(code: &mut Assembler, way: Way, own: i16, other: &mut Label) {
+    let word = |bytes| Wide(u32::from_ne_bytes(bytes).into());
+    code.jump_if(At(U32, HAS_VLAN), Differs, Number(0), other);
+    code.call(Helper::LoadBytes, &[In(PACKET), Number(0), AddressOf(OUTER), Number(outer::SIZE.into())]);
+    code.jump_if(In(RESULT), Differs, Number(0), other);
+    jump_unless_plain(code, OUTER, nix::libc::IPPROTO_UDP, other);
+    code.jump_if(At(U16, OUTER.plus(outer::PORT)), Differs, Number(way.end.port().to_be().into()), other);
+    code.jump_if(At(U32, OUTER.plus(own)), Differs, word(way.end.ip().octets()), other);
+    code.jump_if(At(U16, OUTER.plus(outer::UDP_CHECKSUM)), Differs, Number(0), other);
+    code.jump_if(At(U32, OUTER.plus(outer::NETWORK_ID)), Differs, word((NETWORK_ID << 8).to_be_bytes()), other);
+    read_headers(code, outer::SIZE.into(), other);
+}
+
+/// Puts into [`RESULT`] how long the packet is from there on, as a header would say it.
+fn length_from(code: &mut Assembler, offset: i16) {
+    code.set(RESULT, At(U32, PACKET_LENGTH));
+    code.compute(RESULT, Add, Number((-offset).into()));
+    code.put_in_network_order(RESULT);
+}
+
+fn adjust_room(code: &mut Assembler, bytes: i16, flags: u64, untouched: &mut Label) {
+    code.call(Helper::AdjustRoom, &[In(PACKET), Number(bytes.into()), Number(AFTER_ETHERNET), Wide(flags)]);
+    code.jump_if(In(RESULT), Differs, Number(0), untouched);
+}
+
+/// Ends the program.
+fn hand_over(code: &mut Assembler, purpose: i32, by: u32) {
+    code.store(U32, PRIORITY, Number(purpose));
+    code.call(Helper::RedirectToPeer, &[Wide(by.into()), Number(0)]);
+    code.exit();
+}

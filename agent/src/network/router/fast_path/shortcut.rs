@@ -1,0 +1,72 @@
+//! The fast path's shortcut between hosts: packets that are not encrypted go straight between the router and the host's
+//! uplink, past the tunnel's device and the host's routing and firewall.
+//!
+//! Like the rest, it only repeats for a tenth of a second what happened to a packet that took the usual way. So a firewall
+//! that drops the tunnel's packets stops them.
+//!
+//! The uplink is not ours. The programs there go with the agent's process, and nothing is left to clean up; without them
+//! no entry is renewed, and packets take the tunnel's device again.
+
+use std::{
+    io,
+    os::fd::{AsFd, OwnedFd},
+};
+
+use roster_runtime::sys::{self, PacketHook, ProgramKind};
+
+use super::{
+    FastPath,
+    programs::{
+        Redirect,
+        shortcut::{self as programs, Way},
+    },
+};
+use crate::network::{Network, NetworkError, naming, router::tunnel::Tunnel};
+
+#[derive(Debug)]
+pub(super) struct Shortcut {
+    way: Way,
+    /// They keep the programs on the uplink.
+    _links: [OwnedFd; 2],
+}
+
+impl Network {
+    /// Opens, moves or closes it, as the tunnel and the uplink now are.
+    pub(super) async fn tend_shortcut(&self, path: &mut FastPath, tunnel: Option<&Tunnel>) -> Result<(), NetworkError> {
+        let wanted = match tunnel.filter(|_| path.redirect == Redirect::ToPeer) {
+            Some(tunnel) => self.way_past(tunnel).await.map_err(NetworkError::netlink("find the host's uplink"))?,
+            None => None,
+        };
+        path.shortcut.take_if(|shortcut| Some(shortcut.way) != wanted);
+        let Some(way) = wanted.filter(|_| path.shortcut.is_none()) else { return Ok(()) };
+
+        let load = |program: Vec<_>| sys::load_program(ProgramKind::Packets, &program);
+        // It stays: the router goes on handing packets over for a moment when the agent has ended.
+        let relay = load(programs::relay()).map_err(NetworkError::Shortcut)?;
+        let relayed = self.netlink.set_ingress_filter(way.to_router, relay.as_fd()).await;
+        relayed.map_err(NetworkError::netlink("attach the fast path to the containers' router"))?;
+        let link = |hook, program| sys::link_packet_program(load(program)?, way.uplink, hook);
+        let links = || -> io::Result<_> {
+            Ok([
+                link(PacketHook::Ingress, programs::decapsulate(path.maps(), way))?,
+                link(PacketHook::Egress, programs::learn(path.maps(), way))?,
+            ])
+        };
+        path.shortcut = Some(Shortcut { way, _links: links().map_err(NetworkError::Shortcut)? });
+        Ok(())
+    }
+
+    /// None by an uplink that is no Ethernet, or whose filters would miss packets.
+    async fn way_past(&self, tunnel: &Tunnel) -> Result<Option<Way>, rtnetlink::Error> {
+        let Some(end) = tunnel.plain_end() else { return Ok(None) };
+        let addresses = self.netlink.addresses().await?;
+        let Some(own) = addresses.iter().find(|claim| claim.address == *end.ip()) else { return Ok(None) };
+        let uplink = own.interface;
+        let is_ethernet = self.netlink.link_at(uplink).await?.is_some_and(|link| link.mac.is_some());
+        if !is_ethernet || self.netlink.allows_filters(uplink).await? {
+            return Ok(None);
+        }
+        let to_router = self.netlink.link(&naming::router(&self.config.bridge)).await?;
+        Ok(to_router.map(|link| Way { uplink, to_router: link.index, tunnel: tunnel.index(), end }))
+    }
+}
