@@ -61,6 +61,8 @@ pub(super) struct Link {
     pub(super) is_bridge: bool,
     pub(super) is_up: bool,
     pub(super) mtu: Option<u32>,
+    /// Into so many it cuts a large packet at most.
+    pub(super) segments: Option<u32>,
     pub(super) mac: Option<[u8; 6]>,
     pub(super) alias: Option<String>,
     pub(super) controller: Option<u32>,
@@ -304,6 +306,7 @@ impl From<LinkMessage> for Link {
             is_bridge: false,
             is_up,
             mtu: None,
+            segments: None,
             mac: None,
             alias: None,
             controller: None,
@@ -314,6 +317,7 @@ impl From<LinkMessage> for Link {
                 LinkAttribute::IfName(name) => link.name = name,
                 LinkAttribute::Address(mac) => link.mac = mac.try_into().ok(),
                 LinkAttribute::Mtu(mtu) => link.mtu = Some(mtu),
+                LinkAttribute::GsoMaxSegs(most) => link.segments = Some(most),
                 LinkAttribute::IfAlias(alias) => link.alias = Some(alias),
                 LinkAttribute::Controller(index) => link.controller = Some(index),
                 LinkAttribute::LinkInfo(infos) => {

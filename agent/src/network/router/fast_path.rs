@@ -62,7 +62,7 @@ pub(super) enum FastPathError {
 pub(super) struct FastPath {
     flows: OwnedFd,
     missed: OwnedFd,
-    redirect: Redirect,
+    linux: Linux,
     shortcut: Option<Shortcut>,
 }
 
@@ -75,7 +75,7 @@ impl FastPath {
         let path = Self::new().map_err(FastPathError::Load)?;
         let load = |program: Vec<_>| sys::load_program(ProgramKind::Packets, &program).map_err(FastPathError::Load);
         let loaded = [
-            (Direction::Ingress, load(programs::forward(path.maps(), path.redirect, to_host))?),
+            (Direction::Ingress, load(programs::forward(path.maps(), redirect_on(path.linux), to_host))?),
             (Direction::Egress, load(programs::learn(path.maps()))?),
         ];
         // WireGuard's packets have no Ethernet header; what is in them arrives by the tunnel.
@@ -93,7 +93,7 @@ impl FastPath {
         Ok(Self {
             flows: sys::create_map(MapKind::LruHash, programs::KEY_SIZE, programs::ENTRY_SIZE, ENTRIES)?,
             missed: sys::create_map(MapKind::PerCpuArray, size_of::<u32>() as u32, programs::ENTRY_SIZE, 1)?,
-            redirect: redirect_on(&uname()?.release().to_string_lossy()),
+            linux: Linux::of(&uname()?.release().to_string_lossy()),
             shortcut: None,
         })
     }
@@ -130,10 +130,20 @@ impl Network {
     }
 }
 
+/// The first two numbers of a kernel's version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Linux(u32, u32);
+
+impl Linux {
+    fn of(release: &str) -> Self {
+        let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(|number| number.parse().unwrap_or(0));
+        Self(numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
+    }
+}
+
 /// Before Linux 6.7, what is handed straight to a container is missing from its statistics.
-fn redirect_on(release: &str) -> Redirect {
-    let numbers = release.split(|c: char| !c.is_ascii_digit()).map_while(|number| number.parse::<u32>().ok());
-    if numbers.ge([6, 7]) { Redirect::ToPeer } else { Redirect::Transmit }
+fn redirect_on(linux: Linux) -> Redirect {
+    if linux >= Linux(6, 7) { Redirect::ToPeer } else { Redirect::Transmit }
 }
 
 #[cfg(test)]
@@ -143,10 +153,10 @@ mod tests {
     #[test]
     fn only_kernels_that_count_them_hand_packets_straight_to_containers() {
         for release in ["5.15.0-91-generic", "6.1.0-18-amd64", "unknown"] {
-            assert_eq!(redirect_on(release), Redirect::Transmit, "{release}");
+            assert_eq!(redirect_on(Linux::of(release)), Redirect::Transmit, "{release}");
         }
         for release in ["6.7-rc3", "6.12.43+deb13-amd64", "7.0.0"] {
-            assert_eq!(redirect_on(release), Redirect::ToPeer, "{release}");
+            assert_eq!(redirect_on(Linux::of(release)), Redirect::ToPeer, "{release}");
         }
     }
 }

@@ -64,8 +64,7 @@ impl Places {
         let release = nix::sys::utsname::uname().unwrap().release().to_string_lossy().into_owned();
         let version: Vec<u32> = release.split(['.', '-']).map_while(|number| number.parse().ok()).collect();
         let [arriving, leaving] = self.skips_the_device(line);
-        assert!(arriving || version < vec![7, 3]);
-        assert_eq!(leaving, version >= vec![6, 7]);
+        assert_eq!([arriving, leaving], [version >= vec![7, 3], version >= vec![6, 7]]);
         line.assert_fast(&self.router);
     }
 }
@@ -116,6 +115,36 @@ fn the_firewall_of_the_host_has_the_last_word_about_the_shortcut() {
             .await;
             run("nft delete table ip other");
         }
+    });
+}
+
+#[test]
+fn what_the_host_treats_in_its_own_way_takes_no_shortcut() {
+    on_a_host(|dir| async move {
+        let (network, places) = two_hosts(&dir).await;
+        for rule in ["meta mark set 7", "meta priority set 1:7"] {
+            add_rule("output", rule);
+            assert_eq!(places.skips_the_device(&places.line()), [false; 2], "{rule}");
+            run("nft delete table ip other");
+        }
+
+        // As by a VPN, answers leave by another interface.
+        run(&format!("ip link add vpn type veth peer name vpn netns {}", places.there.display()));
+        let set_up = |number: u8| {
+            run("ip link set vpn up");
+            run(&format!("ip address add 203.0.113.{number}/24 dev vpn"));
+            run("sysctl -qw net.ipv4.conf.all.rp_filter=2");
+        };
+        set_up(1);
+        within(&places.there, move || set_up(2));
+        run(&format!("ip route add {NEIGHBOUR} via 203.0.113.2"));
+        assert_eq!(places.skips_the_device(&places.line()), [false; 2]);
+        run("ip link delete vpn");
+        places.assert_shortcut(&places.line());
+
+        run("ip link set wire gso_max_segs 32");
+        network.tend_fast_path().await.unwrap();
+        assert_eq!(places.skips_the_device(&places.line()), [false; 2]);
     });
 }
 

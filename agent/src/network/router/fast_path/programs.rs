@@ -122,7 +122,7 @@ pub(super) fn forward(maps: Maps<'_>, redirect: Redirect, to_host: u32) -> Vec<I
     shortcut::take_over(&mut code);
     read_headers(&mut code, 0, &mut end);
     find_entry(&mut code, maps, At(U32, INTERFACE), &mut missed, &mut outdated);
-    shortcut::read_entry(&mut code);
+    shortcut::read_entry(&mut code, &mut end);
     read_entry(&mut code, &mut end);
     write_headers(&mut code, &mut end);
     shortcut::encapsulate(&mut code, to_host);

@@ -15,25 +15,26 @@ use std::{
 use roster_runtime::sys::{self, PacketHook, ProgramKind};
 
 use super::{
-    FastPath,
-    programs::{
-        Redirect,
-        shortcut::{self as programs, Way},
-    },
+    FastPath, Linux,
+    programs::shortcut::{self as programs, MOST_SEGMENTS, Way},
 };
-use crate::network::{Network, NetworkError, naming, router::tunnel::Tunnel};
+use crate::network::{Network, NetworkError, naming, netlink::Link, router::tunnel::Tunnel};
+
+/// The first kernels that can do it: for what leaves, and for what arrives.
+const OUT: Linux = Linux(6, 7);
+const IN: Linux = Linux(7, 3);
 
 #[derive(Debug)]
 pub(super) struct Shortcut {
     way: Way,
     /// They keep the programs on the uplink.
-    _links: [OwnedFd; 2],
+    _links: Vec<OwnedFd>,
 }
 
 impl Network {
     /// Opens, moves or closes it, as the tunnel and the uplink now are.
     pub(super) async fn tend_shortcut(&self, path: &mut FastPath, tunnel: Option<&Tunnel>) -> Result<(), NetworkError> {
-        let wanted = match tunnel.filter(|_| path.redirect == Redirect::ToPeer) {
+        let wanted = match tunnel.filter(|_| path.linux >= OUT) {
             Some(tunnel) => self.way_past(tunnel).await.map_err(NetworkError::netlink("find the host's uplink"))?,
             None => None,
         };
@@ -45,25 +46,25 @@ impl Network {
         let relay = load(programs::relay()).map_err(NetworkError::Shortcut)?;
         let relayed = self.netlink.set_ingress_filter(way.to_router, relay.as_fd()).await;
         relayed.map_err(NetworkError::netlink("attach the fast path to the containers' router"))?;
-        let link = |hook, program| sys::link_packet_program(load(program)?, way.uplink, hook);
-        let links = || -> io::Result<_> {
-            Ok([
-                link(PacketHook::Ingress, programs::decapsulate(path.maps(), way))?,
-                link(PacketHook::Egress, programs::learn(path.maps(), way))?,
-            ])
-        };
-        path.shortcut = Some(Shortcut { way, _links: links().map_err(NetworkError::Shortcut)? });
+        let hooks = [
+            (OUT, PacketHook::Egress, programs::learn(path.maps(), way)),
+            (IN, PacketHook::Ingress, programs::decapsulate(path.maps(), way)),
+        ];
+        let hooks = hooks.into_iter().filter(|(since, ..)| path.linux >= *since);
+        let links = hooks.map(|(_, hook, program)| sys::link_packet_program(load(program)?, way.uplink, hook));
+        let links = links.collect::<io::Result<_>>().map_err(NetworkError::Shortcut)?;
+        path.shortcut = Some(Shortcut { way, _links: links });
         Ok(())
     }
 
-    /// None by an uplink that is no Ethernet, or whose filters would miss packets.
+    /// None by an uplink that is no Ethernet, takes too few segments, or whose filters would miss packets.
     async fn way_past(&self, tunnel: &Tunnel) -> Result<Option<Way>, rtnetlink::Error> {
         let Some(end) = tunnel.plain_end() else { return Ok(None) };
         let addresses = self.netlink.addresses().await?;
         let Some(own) = addresses.iter().find(|claim| claim.address == *end.ip()) else { return Ok(None) };
         let uplink = own.interface;
-        let is_ethernet = self.netlink.link_at(uplink).await?.is_some_and(|link| link.mac.is_some());
-        if !is_ethernet || self.netlink.allows_filters(uplink).await? {
+        let fits = |link: Link| link.mac.is_some() && link.segments >= Some(MOST_SEGMENTS.into());
+        if !self.netlink.link_at(uplink).await?.is_some_and(fits) || self.netlink.allows_filters(uplink).await? {
             return Ok(None);
         }
         let to_router = self.netlink.link(&naming::router(&self.config.bridge)).await?;

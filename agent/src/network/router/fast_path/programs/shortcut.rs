@@ -14,7 +14,7 @@ use roster_runtime::sys::Instruction;
 use super::{
     DROP, ENDS_SIZE, ENTRY, GO_ON, HEADERS, INTERFACE, MARK, Maps, NEXT_INTERFACE, NUMBERS_SIZE, PACKET, PACKET_LENGTH,
     PRIORITY, begin, entry, find_entry, find_missed, forget_entry, header, jump_unless_plain, jump_unless_same,
-    jump_unless_to_container, keep_entry, read_headers, write_headers,
+    jump_unless_to_container, keep_entry, read_headers, take_entry, write_headers,
 };
 use crate::network::{
     netlink::NETWORK_ID,
@@ -23,7 +23,7 @@ use crate::network::{
         Operation::{Add, And, Xor},
         Place, RESULT,
         Test::{Above, Differs, Equal, SharesBits},
-        Value::{AddressOf, At, In, Number, Wide},
+        Value::{AddressOf, At, In, Map, Number, Wide},
         Width::{U8, U16, U32},
     },
 };
@@ -43,10 +43,16 @@ mod outer {
 /// On the stack, below all else. There is room for the inner Ethernet header after the outer ones.
 const OUTER: Place = Place(FRAME, -162);
 const UPLINK: Place = Place(FRAME, -168);
+const OPPOSITE_KEY: Place = Place(FRAME, -192);
 
 /// Of struct __sk_buff.
 const ADDRESSED_TO: Place = Place(PACKET, 4);
 const HAS_VLAN: Place = Place(PACKET, 20);
+const SEGMENTS: Place = Place(PACKET, 164);
+
+/// Into so many an uplink must be able to cut a packet. Before Linux 6.19, its limit is not checked for what a program has
+/// encapsulated.
+pub(in super::super) const MOST_SEGMENTS: u16 = 64;
 
 /// The priority of a packet that is handed over; its mark is the interface to send it by. Nobody else can set them: they
 /// are wiped from what is sent into a pair of interfaces.
@@ -61,7 +67,7 @@ const AFTER_ETHERNET: i32 = 1;
 const FIXED_GSO: u64 = 1;
 const ENCAP_IPV4_UDP_ETHERNET: u64 = 1 << 1 | 1 << 4 | 1 << 6 | (header::IP as u64) << 56;
 const NO_CSUM_RESET: u64 = 1 << 5;
-/// Older kernels refuse it. Without it a large packet would go on passing for a tunnel's, and be cut up wrongly.
+/// Without it a large packet would go on passing for a tunnel's, and be cut up wrongly.
 const DECAP_L4_UDP: u64 = 1 << 10;
 
 /// The interfaces that the shortcut joins, and what arrives by the first.
@@ -82,6 +88,10 @@ pub(in super::super) fn learn(maps: Maps<'_>, way: Way) -> Vec<Instruction> {
     find_missed(&mut code, maps, &mut end);
     code.jump_if(At(U32, ENTRY.plus(entry::OUT_INTERFACE)), Differs, Wide(way.tunnel.into()), &mut end);
     code.jump_if(At(U32, ENTRY.plus(entry::UPLINK)), Differs, Number(0), &mut end);
+    // The host's rules have a plan with it, such as a share of the bandwidth.
+    for place in [MARK, PRIORITY] {
+        code.jump_if(At(U32, place), Differs, Number(0), &mut end);
+    }
     read_both_headers(&mut code, way, outer::SOURCE, &mut end);
     jump_unless_same(&mut code, HEADERS.plus(header::ENDS), ENTRY.plus(entry::OUT_ENDS), ENDS_SIZE, &mut end);
     jump_unless_same(&mut code, HEADERS.plus(header::NUMBERS), ENTRY.plus(entry::NUMBERS), NUMBERS_SIZE, &mut end);
@@ -114,6 +124,7 @@ pub(in super::super) fn decapsulate(maps: Maps<'_>, way: Way) -> Vec<Instruction
     length_from(&mut code, outer::SIZE + header::IP);
     code.jump_if(In(RESULT), Differs, At(U16, HEADERS.plus(header::IP_LENGTH)), &mut outdated);
     super::read_entry(&mut code, &mut end);
+    jump_unless_answered_here(&mut code, maps, &mut end);
 
     adjust_room(&mut code, -outer::SIZE, FIXED_GSO | NO_CSUM_RESET | DECAP_L4_UDP, &mut end);
     // If the card has checked only the outer checksum, the inner one is still to be checked.
@@ -154,11 +165,28 @@ pub(super) fn take_over(code: &mut Assembler) {
     }
 }
 
+/// Unless the connection's opposite direction leaves by this interface, as it is. Else the hosts may speak by IPsec or a VPN,
+/// and what has made the entry came that way.
+fn jump_unless_answered_here(code: &mut Assembler, maps: Maps<'_>, to: &mut Label) {
+    let (ends, opposite) = (HEADERS.plus(header::ENDS), OPPOSITE_KEY.plus(entry::IN_ENDS));
+    code.store(U32, OPPOSITE_KEY.plus(entry::IN_INTERFACE), In(NEXT_INTERFACE));
+    code.copy(OPPOSITE_KEY.plus(entry::IN_SENDER), HEADERS.plus(header::MACS + 2), 4);
+    for (first, size) in [(0, 4), (8, 2)] {
+        code.copy(opposite.plus(first), ends.plus(first + size), size);
+        code.copy(opposite.plus(first + size), ends.plus(first), size);
+    }
+    code.call(Helper::MapLookup, &[Map(maps.flows), AddressOf(OPPOSITE_KEY)]);
+    take_entry(code, to);
+    code.jump_if(At(U32, ENTRY.plus(entry::UPLINK)), Differs, At(U32, INTERFACE), to);
+}
+
 /// Fills [`UPLINK`] and [`OUTER`] from the entry.
-pub(super) fn read_entry(code: &mut Assembler) {
+pub(super) fn read_entry(code: &mut Assembler, gone: &mut Label) {
     code.store(U32, UPLINK, At(U32, ENTRY.plus(entry::UPLINK)));
     // Two bytes more make whole words of it.
     code.copy(OUTER.plus(-2), ENTRY.plus(entry::OUTER - 2), outer::SIZE + 2);
+    // Its successor may have got its memory meanwhile, and begins without them.
+    code.jump_if(At(U32, UPLINK), Differs, At(U32, ENTRY.plus(entry::UPLINK)), gone);
 }
 
 /// Ends the program, unless the packet is one to send as it is.
@@ -167,6 +195,7 @@ pub(super) fn encapsulate(code: &mut Assembler, to_host: u32) {
     let [mut lost, mut untouched] = <[Label; 2]>::default();
     code.jump_if(At(U32, UPLINK), Equal, Number(0), &mut untouched);
     code.jump_if(At(U32, PACKET_LENGTH), Above, Number(LONGEST), &mut untouched);
+    code.jump_if(At(U32, SEGMENTS), Above, Number(MOST_SEGMENTS.into()), &mut untouched);
     // Both headers must say the same of ECN (RFC 6040).
     code.set(RESULT, At(U8, OUTER.plus(header::SERVICE)));
     code.compute(RESULT, Xor, At(U8, HEADERS.plus(header::SERVICE)));
