@@ -244,6 +244,12 @@ impl Tunnel {
             wireguard.set_key(own).await?;
         }
         let now: BTreeMap<_, _> = beyond.hosts.iter().filter_map(|(ip, host)| Some((*ip, host.key?))).collect();
+        if self.keys.is_empty() {
+            // Hosts may have left, or changed their keys, while no agent ran.
+            for former in wireguard.keys().await?.iter().filter(|key| !now.values().any(|known| known == *key)) {
+                wireguard.remove_host(former).await?;
+            }
+        }
         for (_, former) in self.keys.iter().filter(|(host, key)| now.get(*host) != Some(*key)) {
             wireguard.remove_host(former).await?;
         }

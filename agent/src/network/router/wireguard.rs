@@ -17,7 +17,7 @@ use netlink_packet_wireguard::{
     WireguardMessage, WireguardPeer, WireguardPeerAttribute, WireguardPeerFlags,
 };
 use roster_proto::remote::TunnelKey;
-use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
+use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use tokio::runtime::Handle;
 
 use crate::network::{
@@ -104,24 +104,48 @@ impl Wireguard {
         self.set_peer(vec![WireguardPeerAttribute::PublicKey(key.0), remove]).await
     }
 
+    /// The keys of all hosts that the device knows.
+    pub(super) async fn keys(&self) -> io::Result<Vec<TunnelKey>> {
+        let attributes = self.request(WireguardCmd::GetDevice, NLM_F_DUMP, Vec::new()).await?;
+        let peers = attributes.into_iter().flat_map(|attribute| match attribute {
+            WireguardAttribute::Peers(peers) => peers,
+            _ => Vec::new(),
+        });
+        let key = |attribute| match attribute {
+            WireguardPeerAttribute::PublicKey(key) => Some(TunnelKey(key)),
+            _ => None,
+        };
+        Ok(peers.flat_map(|peer| peer.0).filter_map(key).collect())
+    }
+
     async fn set_peer(&self, peer: Vec<WireguardPeerAttribute>) -> io::Result<()> {
         self.set(vec![WireguardAttribute::Peers(vec![WireguardPeer(peer)])]).await
     }
 
     async fn set(&self, attributes: Vec<WireguardAttribute>) -> io::Result<()> {
+        self.request(WireguardCmd::SetDevice, NLM_F_ACK, attributes).await.map(drop)
+    }
+
+    /// Returns what all its answers say.
+    async fn request(
+        &self,
+        cmd: WireguardCmd,
+        flags: u16,
+        attributes: Vec<WireguardAttribute>,
+    ) -> io::Result<Vec<WireguardAttribute>> {
         let attributes = std::iter::once(WireguardAttribute::IfName(DEVICE.to_owned())).chain(attributes).collect();
-        let message = GenlMessage::from_payload(WireguardMessage { cmd: WireguardCmd::SetDevice, attributes });
-        let mut message = NetlinkMessage::from(message);
-        message.header.flags = NLM_F_REQUEST | NLM_F_ACK;
+        let mut message = NetlinkMessage::from(GenlMessage::from_payload(WireguardMessage { cmd, attributes }));
+        message.header.flags = NLM_F_REQUEST | flags;
         let mut answers = self.0.clone().request(message).await.map_err(io::Error::other)?;
+        let mut said = Vec::new();
         while let Some(answer) = answers.next().await {
-            if let NetlinkPayload::Error(error) = answer.map_err(io::Error::other)?.payload
-                && error.code.is_some()
-            {
-                return Err(error.to_io());
+            match answer.map_err(io::Error::other)?.payload {
+                NetlinkPayload::Error(error) if error.code.is_some() => return Err(error.to_io()),
+                NetlinkPayload::InnerMessage(answer) => said.extend(answer.payload.attributes),
+                _ => {}
             }
         }
-        Ok(())
+        Ok(said)
     }
 }
 

@@ -389,6 +389,15 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
         line.assert_fast(&dir.join("run/router/netns"));
         assert!(!was_seen(), "it passes the wire as it is");
 
+        // A key that was replaced while no agent ran opens nothing any more.
+        let router = dir.join("run/router/netns");
+        let peers = || within(&router, || run("wg show rstw peers")).lines().count();
+        let third = Network::open(config(&dir)).await.unwrap();
+        let mut later = with(self::stage(WIRE, NEIGHBOUR, &[WEB]), own_key, true);
+        later.0.beyond.own_key = Some(next_key);
+        third.arrange(&later.0).await.unwrap();
+        assert_eq!(peers(), 1);
+
         // Whoever watches sees it when there is no encryption.
         as_agent(&there, &there_dir, move |network| async move {
             network.arrange(&with(self::stage(NEIGHBOUR, WIRE, &[CLIENT]), own_key, false).0).await.unwrap();
