@@ -1,8 +1,13 @@
 //! A lab whose hosts are virtual machines: a kernel of their own with cgroup v2, and a disk that forgets what was not
 //! synced. Where qemu or the kernel cannot be had, a line says that this was not tried.
 
-use std::{collections::BTreeSet, io::Write};
+use std::{collections::BTreeSet, io::Write, os::fd::OwnedFd};
 
+use nix::{
+    sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt::RcvBufForce},
+    unistd::read,
+};
+use roster_proto::remote::TUNNEL_PORT;
 use roster_tests::{
     drive::{Drive, is_running},
     lab::{self, Daemon, trial::Trial},
@@ -12,6 +17,36 @@ use roster_tests::{
 const WEB: &str = "name: web\nservices:\n  s:\n    image: roster-hello\n    ports: ['8080:8080']\n    \
                    stop_grace_period: 1s\n    deploy: {replicas: 3, restart_policy: {delay: 0s}}\n";
 
+/// In every request.
+const CANARY: &str = "canary-of-the-wire";
+
+/// Keeps what passes the lab's switch from now on.
+struct Wiretap(OwnedFd);
+
+impl Wiretap {
+    fn new(trial: &Trial) -> Self {
+        let open = || socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_NONBLOCK, SockProtocol::EthAll);
+        let socket = trial.done(trial.lab.operator()).within(open).expect("a packet socket");
+        setsockopt(&socket, RcvBufForce, &(64 << 20)).expect("root may");
+        Self(socket)
+    }
+
+    /// Whether it can be read in what hosts have sent each other for their containers.
+    fn has_seen(self, word: &str) -> bool {
+        // In a frame with IPv4.
+        const PROTOCOL: usize = 23;
+        const PORT: usize = 36;
+        let (mut frame, mut frames) = ([0; 2048], Vec::new());
+        while let Ok(length) = read(&self.0, &mut frame) {
+            if i32::from(frame[PROTOCOL]) == nix::libc::IPPROTO_UDP && frame[PORT..][..2] == TUNNEL_PORT.to_be_bytes() {
+                frames.extend(&frame[..length]);
+            }
+        }
+        assert!(!frames.is_empty(), "nothing has passed");
+        String::from_utf8_lossy(&frames).contains(word)
+    }
+}
+
 fn inside(trial: &Trial, host: &str, script: &str) -> String {
     let mut command = trial.done(trial.host(host).command("sh"));
     trial.done(lab::run(command.args(["-c", script])))
@@ -20,7 +55,7 @@ fn inside(trial: &Trial, host: &str, script: &str) -> String {
 fn every_replica_answers_through_every_host(trial: &Trial) {
     let operator = trial.done(trial.lab.operator());
     for host in &trial.lab.hosts {
-        let (url, mut answers) = (format!("http://{}:8080/", host.address), BTreeSet::new());
+        let (url, mut answers) = (format!("http://{}:8080/?{CANARY}", host.address), BTreeSet::new());
         wait::until(&format!("all replicas to answer at {url}"), || {
             answers.insert(operator.get(&url)?);
             if answers.len() == 3 { Ok(()) } else { Err(format!("{answers:?}")) }
@@ -42,7 +77,9 @@ fn traffic_is_encrypted_with_keys_that_are_renewed(trial: &Trial) {
                 if links.matches("rstw:").count() == devices { Ok(()) } else { Err(links) }
             });
         }
+        let wiretap = Wiretap::new(trial);
         every_replica_answers_through_every_host(trial);
+        assert_eq!(wiretap.has_seen(CANARY), setting == "off");
     }
     let host = trial.host("h2");
     inside(trial, "h2", &format!("touch -t 200001010000 {}/tunnel-key", host.agent_run().display()));
