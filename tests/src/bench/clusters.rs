@@ -5,6 +5,7 @@ use super::{
     etcd::{self, Etcd},
     failover::{self, Rounds},
     overlay, plans,
+    repair::{self, Event, Repairs},
     report::{Aim, Better, Row},
     rolling, spread, swarm,
     swarms::{self, Swarms},
@@ -185,8 +186,8 @@ pub fn overlay(effort: Effort) -> Result<Vec<Row>, String> {
 }
 
 /// Whether anybody is turned away while all replicas are replaced.
-pub fn rolling(effort: Effort) -> Result<Vec<Row>, String> {
-    let count = in_lab_of(3, 1, Trial::up, |trial| rolling::roster(trial, REPLICAS, effort.cuts))?;
+pub fn rolling(effort: Effort, rarer: u32) -> Result<Vec<Row>, String> {
+    let count = in_lab_of(3, 1, Trial::up, |trial| rolling::roster(trial, REPLICAS, effort.cuts, rarer))?;
     let row = |metric, value, unit, aim| Row::new("rolling", metric, (value, unit), None, aim);
     let mut rows = vec![
         row("requests while 20 replicas are updated", count.sent as f64, "", Aim::Stated),
@@ -194,8 +195,9 @@ pub fn rolling(effort: Effort) -> Result<Vec<Row>, String> {
         row("of these, failed", count.failed as f64, "", Aim::AtMost(0.0)),
     ];
     if effort.with_peers && swarm::is_installed() && swarms::has_ingress() {
-        let count = in_lab_of(3, 1, Trial::hosts, |trial| rolling::swarm(trial, REPLICAS))?;
+        let count = in_lab_of(3, 1, Trial::hosts, |trial| rolling::swarm(trial, REPLICAS, rarer))?;
         rows.push(row("requests while Swarm updates them once", count.sent as f64, "", Aim::Stated));
+        rows.push(row("the same, through each of 3 hosts", count.rate, "/s", Aim::Stated));
         rows.push(row("of these, failed", count.failed as f64, "", Aim::Stated));
     }
     Ok(rows)
@@ -224,6 +226,41 @@ pub fn routes() -> Result<Vec<Row>, String> {
         row("1 change, 5,000 replicas on 250 hosts", change.took, "ms", 50.0),
         row("the agent's resident memory", change.memory, "MiB", 40.0),
     ])
+}
+
+/// How long the network between hosts takes to be right again, at worst.
+pub fn repair(effort: Effort) -> Result<Vec<Row>, String> {
+    use Event::{InRouter, Joins, Leaves, LongCut, NewAddress, OnHost, Random};
+    // The events of a series follow each other in every round.
+    let series: [(usize, &[(&'static str, Event)]); 5] = [
+        (
+            effort.cuts,
+            &[
+                ("the tunnel's device is deleted", InRouter("ip link delete rst0")),
+                ("it gets another hardware address", InRouter("ip link set rst0 address 02:00:00:00:00:09")),
+                ("the router's rules are flushed", InRouter("nft flush ruleset")),
+                ("the host's rules are flushed", OnHost("nft flush ruleset")),
+            ],
+        ),
+        (effort.cuts, &[("a host changes its address", NewAddress), ("it changes back", NewAddress)]),
+        (effort.cuts, &[("a host is removed", Leaves), ("it boots and joins", Joins)]),
+        (effort.cuts, &[("a cut of 30 s ends", LongCut)]),
+        (effort.kills * 5, &[("random cuts, kills and scalings", Random)]),
+    ];
+    in_lab_of(repair::HOSTS, 1, Trial::up, |trial| {
+        let (mut repairs, mut rows) = (Repairs::begin(trial), Vec::new());
+        for (rounds, events) in series {
+            let mut longest = vec![0.0_f64; events.len()];
+            for _ in 0..rounds {
+                for (longest, (_, event)) in longest.iter_mut().zip(events) {
+                    *longest = longest.max(repairs.after(*event)?);
+                }
+            }
+            let row = |(longest, (metric, _))| Row::new("repair", metric, (longest, "s"), None, Aim::AtMost(2.0));
+            rows.extend(longest.into_iter().zip(events.iter().copied()).map(row));
+        }
+        Ok(rows)
+    })
 }
 
 /// In this process: how one plan grows with the cluster.

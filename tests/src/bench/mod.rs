@@ -12,6 +12,7 @@ pub mod generators;
 pub mod images;
 pub mod overlay;
 pub mod plans;
+pub mod repair;
 pub mod report;
 pub mod rolling;
 pub mod roster;

@@ -28,26 +28,27 @@ pub struct Count {
     pub rate: f64,
 }
 
-pub fn roster(trial: &Trial, replicas: usize, updates: usize) -> Result<Count, String> {
+/// `rarer`: so many times fewer requests and health checks than usual.
+pub fn roster(trial: &Trial, replicas: usize, updates: usize, rarer: u32) -> Result<Count, String> {
     // As Swarm.
     trial.ok(&["cluster", "set", "overlay-encryption=off"]);
-    trial.apply(&spec(replicas, 0));
+    trial.apply(&spec(replicas, 0, rarer));
     wait::until("every host to know all containers", || trial.all_reach_all());
-    during(trial, || {
-        (1..=updates).for_each(|version| drop(trial.apply(&spec(replicas, version))));
+    during(trial, rarer, || {
+        (1..=updates).for_each(|version| drop(trial.apply(&spec(replicas, version, rarer))));
         Ok(())
     })
 }
 
 /// The same service, updated once.
-pub fn swarm(trial: &Trial, replicas: usize) -> Result<Count, String> {
+pub fn swarm(trial: &Trial, replicas: usize, rarer: u32) -> Result<Count, String> {
     let swarms = Swarms::with_iptables(trial, true)?;
     let options = [
         &format!("--replicas={replicas}"),
         "--publish=8080:8080",
         "--env=ROSTER_TASK_NAME=web.{{.Task.Slot}}",
         "--health-cmd=wget -q -O /dev/null http://127.0.0.1:8080/",
-        "--health-interval=1s",
+        &format!("--health-interval={rarer}s"),
         "--update-parallelism=2",
         "--update-monitor=0s",
     ];
@@ -55,18 +56,19 @@ pub fn swarm(trial: &Trial, replicas: usize) -> Result<Count, String> {
     let outside = trial.lab.operator().map_err(|error| error.to_string())?;
     let answer = || trial.lab.hosts.iter().try_for_each(|host| request(host.address));
     wait_for(|| outside.within(answer).ok()).ok_or("Swarm's published port does not answer")?;
-    during(trial, || swarms.update("web", 1))
+    during(trial, rarer, || swarms.update("web", 1))
 }
 
-fn during(trial: &Trial, update: impl FnOnce() -> Result<(), String> + Send) -> Result<Count, String> {
+fn during(trial: &Trial, rarer: u32, update: impl FnOnce() -> Result<(), String> + Send) -> Result<Count, String> {
     let outside = trial.lab.operator().map_err(|error| error.to_string())?;
+    let pace = PACE * rarer;
     let (sent, failed, began) = (AtomicUsize::new(0), AtomicUsize::new(0), Instant::now());
     thread::scope(|scope| {
         let updating = scope.spawn(update);
         let client = |host, mut due: Instant| {
             while !updating.is_finished() {
                 thread::sleep(due.saturating_duration_since(Instant::now()));
-                due += PACE;
+                due += pace;
                 sent.fetch_add(1, Ordering::Relaxed);
                 if let Err(error) = request(host) {
                     eprintln!("bench: a request through {host} failed: {error}");
@@ -78,7 +80,7 @@ fn during(trial: &Trial, update: impl FnOnce() -> Result<(), String> + Send) -> 
         thread::scope(|scope| {
             for host in &trial.lab.hosts {
                 for number in 0..CLIENTS {
-                    scope.spawn(move || outside.within(|| client(host.address, began + PACE * number / CLIENTS)));
+                    scope.spawn(move || outside.within(|| client(host.address, began + pace * number / CLIENTS)));
                 }
             }
         });
@@ -89,7 +91,7 @@ fn during(trial: &Trial, update: impl FnOnce() -> Result<(), String> + Send) -> 
     Ok(Count { sent, failed: failed.into_inner(), rate })
 }
 
-fn spec(replicas: usize, version: usize) -> String {
+fn spec(replicas: usize, version: usize, rarer: u32) -> String {
     format!(
         "name: bench
 services:
@@ -98,7 +100,7 @@ services:
     command: [sh, -c, \"{SERVE}\"]
     ports: ['8080:8080']
     environment: {{VERSION: '{version}'}}
-    healthcheck: {{test: [CMD, wget, -q, -O, /dev/null, 'http://127.0.0.1:8080/'], interval: 1s}}
+    healthcheck: {{test: [CMD, wget, -q, -O, /dev/null, 'http://127.0.0.1:8080/'], interval: {rarer}s}}
     deploy: {{replicas: {replicas}, update_config: {{parallelism: 2, monitor: 0s}}}}
 "
     )

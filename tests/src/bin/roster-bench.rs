@@ -17,7 +17,7 @@ use roster_tests::{
     drive::Drive,
 };
 
-const BENCHES: [&str; 21] = [
+const BENCHES: [&str; 22] = [
     "apply",
     "network",
     "scale",
@@ -37,6 +37,7 @@ const BENCHES: [&str; 21] = [
     "spread",
     "names",
     "routes",
+    "repair",
     "plan",
     "load",
 ];
@@ -62,6 +63,9 @@ struct Arguments {
     /// At most so many rounds of what concerns clusters, to see that it works
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     rounds: Option<u16>,
+    /// For a slow machine: `rolling` with so many times fewer requests and health checks
+    #[arg(long, value_name = "TIMES", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
+    rarer: u32,
 }
 
 fn main() -> ExitCode {
@@ -105,10 +109,11 @@ fn bench(arguments: &Arguments) -> Result<(), String> {
             "agents" => clusters::agents()?,
             "load" => generators::measure(!arguments.no_peers, arguments.rounds.map(usize::from))?,
             "overlay" => clusters::overlay(effort)?,
-            "rolling" => clusters::rolling(effort)?,
+            "rolling" => clusters::rolling(effort, arguments.rarer)?,
             "spread" => clusters::spread(effort)?,
             "names" => clusters::names(effort)?,
             "routes" => clusters::routes()?,
+            "repair" => clusters::repair(effort)?,
             _ => clusters::plan()?,
         };
         print(&rows, arguments.json);
