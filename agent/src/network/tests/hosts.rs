@@ -405,7 +405,7 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
         stage.0.beyond.encrypted = false;
         second.arrange(&stage.0).await.unwrap();
         answers();
-        assert!(was_seen());
+        until("the watcher to have read it", was_seen).await;
         drop(web);
     });
 }
