@@ -32,10 +32,14 @@ pub struct Count {
 pub fn roster(trial: &Trial, replicas: usize, updates: usize, rarer: u32) -> Result<Count, String> {
     // As Swarm.
     trial.ok(&["cluster", "set", "overlay-encryption=off"]);
-    trial.apply(&spec(replicas, 0, rarer));
+    let apply = |version| {
+        let file = trial.spec(&spec(replicas, version, rarer));
+        trial.ok(&["apply", &format!("--timeout={rarer}m"), "--settle=1s", &file.to_string_lossy()]);
+    };
+    apply(0);
     wait::until("every host to know all containers", || trial.all_reach_all());
     during(trial, rarer, || {
-        (1..=updates).for_each(|version| drop(trial.apply(&spec(replicas, version, rarer))));
+        (1..=updates).for_each(apply);
         Ok(())
     })
 }
