@@ -361,7 +361,7 @@ impl Network {
             liberal.map_err(NetworkError::file("turn on", LIBERAL))?;
             routing.arranged.send_replace(true);
         }
-        match FastPath::install(&router.netns).await {
+        match self.open_fast_path(&router.netns).await {
             Ok(path) => router.fast_path = Some(path),
             Err(error) => warn!("the containers' network works without its fast path: {}", Chain(&error)),
         }

@@ -68,7 +68,7 @@ pub(super) struct FastPath {
 
 impl FastPath {
     /// On all interfaces that the router has, in the place of an earlier agent's. Its rules must be loaded.
-    pub(super) async fn install(router: &Netns) -> Result<Self, FastPathError> {
+    async fn install(router: &Netns) -> Result<Self, FastPathError> {
         let links = router.netlink.links().await?;
         let to_host = links.iter().find(|link| link.name == naming::CONTAINER_INTERFACE);
         let to_host = to_host.ok_or(rtnetlink::Error::RequestFailed)?.index;
@@ -122,6 +122,11 @@ fn adjust_tracking(router: &Netns) -> io::Result<()> {
 }
 
 impl Network {
+    pub(super) async fn open_fast_path(&self, router: &Netns) -> Result<FastPath, FastPathError> {
+        let path = FastPath::install(router).await?;
+        self.prepare_shortcut(path.linux).await.map(|()| path)
+    }
+
     pub(in crate::network) async fn tend_fast_path(&self) -> Result<(), NetworkError> {
         let mut routing = self.routing.lock().await;
         let Some(Router { netns, tunnel, fast_path: Some(path), .. }) = &mut routing.router else { return Ok(()) };

@@ -23,6 +23,12 @@ struct Places {
 }
 
 async fn two_hosts(dir: &Path) -> (Network, Places) {
+    let (network, places) = before_the_shortcut(dir).await;
+    network.tend_fast_path().await.unwrap();
+    (network, places)
+}
+
+async fn before_the_shortcut(dir: &Path) -> (Network, Places) {
     let there = neighbour(dir).await;
     fs::create_dir(dir.join("there")).unwrap();
     let web = as_agent(&there, &dir.join("there"), |network| async move {
@@ -37,7 +43,6 @@ async fn two_hosts(dir: &Path) -> (Network, Places) {
     stage.0.replicas.push(Arc::new(replica("s/web", WEB)));
     network.arrange(&stage.0).await.unwrap();
     network.publish(&[tcp(8090, &[(WEB.into(), 90)])]).await.unwrap();
-    network.tend_fast_path().await.unwrap();
     (network, Places { client, web, router: dir.join("run/router/netns"), there })
 }
 
@@ -94,6 +99,19 @@ fn busy_connections_take_the_shortcut_whatever_the_network_cards_do() {
                 .map(|(of, name)| counter(netns, of, name));
             assert_eq!(errors, [0; 3]);
         }
+    });
+}
+
+/// An interface drops all packets for a moment when its queues change.
+#[test]
+fn the_shortcut_opens_without_a_change_of_queues() {
+    on_a_host(|dir| async move {
+        let (network, places) = before_the_shortcut(&dir).await;
+        let queues = || [run("tc qdisc show"), within(&places.router, || run("tc qdisc show"))];
+        let (line, before) = (places.line(), queues());
+        network.tend_fast_path().await.unwrap();
+        places.assert_shortcut(&line);
+        assert_eq!(queues(), before);
     });
 }
 

@@ -15,7 +15,7 @@ use std::{
 use roster_runtime::sys::{self, PacketHook, ProgramKind};
 
 use super::{
-    FastPath, Linux,
+    FastPath, FastPathError, Linux,
     programs::shortcut::{self as programs, MOST_SEGMENTS, Way},
 };
 use crate::network::{Network, NetworkError, naming, netlink::Link, router::tunnel::Tunnel};
@@ -32,6 +32,20 @@ pub(super) struct Shortcut {
 }
 
 impl Network {
+    /// Lets the host send on what the router hands over. Before the router carries anything: an interface drops all packets
+    /// for a moment when it gets its first filter.
+    ///
+    /// It stays, for the router goes on handing packets over for a moment when the agent has ended.
+    pub(super) async fn prepare_shortcut(&self, linux: Linux) -> Result<(), FastPathError> {
+        if linux < OUT {
+            return Ok(());
+        }
+        let relay = sys::load_program(ProgramKind::Packets, &programs::relay()).map_err(FastPathError::Load)?;
+        let to_router = self.netlink.link(&naming::router(&self.config.bridge)).await?;
+        let to_router = to_router.ok_or(rtnetlink::Error::RequestFailed)?.index;
+        Ok(self.netlink.set_ingress_filter(to_router, relay.as_fd()).await?)
+    }
+
     /// Opens, moves or closes it, as the tunnel and the uplink now are.
     pub(super) async fn tend_shortcut(&self, path: &mut FastPath, tunnel: Option<&Tunnel>) -> Result<(), NetworkError> {
         let wanted = match tunnel.filter(|_| path.linux >= OUT) {
@@ -42,10 +56,6 @@ impl Network {
         let Some(way) = wanted.filter(|_| path.shortcut.is_none()) else { return Ok(()) };
 
         let load = |program: Vec<_>| sys::load_program(ProgramKind::Packets, &program);
-        // It stays: the router goes on handing packets over for a moment when the agent has ended.
-        let relay = load(programs::relay()).map_err(NetworkError::Shortcut)?;
-        let relayed = self.netlink.set_ingress_filter(way.to_router, relay.as_fd()).await;
-        relayed.map_err(NetworkError::netlink("attach the fast path to the containers' router"))?;
         let hooks = [
             (OUT, PacketHook::Egress, programs::learn(path.maps(), way)),
             (IN, PacketHook::Ingress, programs::decapsulate(path.maps(), way)),
