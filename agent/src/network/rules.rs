@@ -17,6 +17,9 @@
 //! - `forward`: from outside the bridge only answers and connections to published ports reach a container, even for a
 //!   neighbour of the host who knows the way to the subnet.
 //!
+//! Toward the bridge `postrouting` names the address. Masqueraded connections would be forgotten when the bridge loses it or
+//! goes down, and would hang though both are put back.
+//!
 //! Every packet between hosts passes `guard`, `strangers` and `tunnel`. Their rules therefore begin with fields of the
 //! header, which the kernel compares without a call.
 //!
@@ -87,8 +90,9 @@ impl Scope {
     /// The same of IPv6. `relay`: where a program of the host takes what is for containers that have IPv4 alone, and what the
     /// host sends from its loopback, from where the kernel leads nowhere else.
     pub(super) fn six(&self, ports: &[Publication], relay: Option<u16>) -> String {
-        let Self { table, bridge, .. } = self;
+        let Self { table, bridge, subnet } = self;
         let uplink = six::UPLINK;
+        let gateway = uplink.of(subnet.gateway());
         let mut text = format!(
             "\
 add table ip6 {table}
@@ -111,7 +115,7 @@ table ip6 {table} {{
   fib daddr type local jump published
  }}
  chain postrouting {{ type nat hook postrouting priority 100;
-  oifname \"{bridge}\" ip6 saddr {uplink} ct status dnat masquerade
+  oifname \"{bridge}\" ip6 saddr {uplink} ct status dnat snat to {gateway}
   oifname != \"{bridge}\" ip6 saddr {uplink} masquerade
  }}
 }}
@@ -184,6 +188,7 @@ add chain ip {table} postrouting {{ type nat hook postrouting priority 100; poli
 
     fn fixed_rules(&self) -> String {
         let Self { table, bridge, subnet } = self;
+        let gateway = subnet.gateway();
         format!(
             "\
 add rule ip {table} guard ip daddr 127.0.0.0/8 iifname \"{bridge}\" drop
@@ -193,8 +198,8 @@ add rule ip {table} forward oifname \"{bridge}\" ct status dnat accept
 add rule ip {table} forward oifname \"{bridge}\" iifname != \"{bridge}\" drop
 add rule ip {table} prerouting fib daddr type local jump published
 add rule ip {table} output fib daddr type local jump published
-add rule ip {table} postrouting oifname \"{bridge}\" ip saddr 127.0.0.0/8 masquerade
-add rule ip {table} postrouting oifname \"{bridge}\" ip saddr {subnet} ct status dnat masquerade
+add rule ip {table} postrouting oifname \"{bridge}\" ip saddr 127.0.0.0/8 snat to {gateway}
+add rule ip {table} postrouting oifname \"{bridge}\" ip saddr {subnet} ct status dnat snat to {gateway}
 add rule ip {table} postrouting oifname != \"{bridge}\" ip saddr {subnet} masquerade
 "
         )

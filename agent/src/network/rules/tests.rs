@@ -39,8 +39,8 @@ add rule ip roster forward oifname "roster0" ct status dnat accept
 add rule ip roster forward oifname "roster0" iifname != "roster0" drop
 add rule ip roster prerouting fib daddr type local jump published
 add rule ip roster output fib daddr type local jump published
-add rule ip roster postrouting oifname "roster0" ip saddr 127.0.0.0/8 masquerade
-add rule ip roster postrouting oifname "roster0" ip saddr 10.42.0.0/16 ct status dnat masquerade
+add rule ip roster postrouting oifname "roster0" ip saddr 127.0.0.0/8 snat to 10.42.0.1
+add rule ip roster postrouting oifname "roster0" ip saddr 10.42.0.0/16 ct status dnat snat to 10.42.0.1
 add rule ip roster postrouting oifname != "roster0" ip saddr 10.42.0.0/16 masquerade
 flush chain ip roster published
 flush chain ip roster strangers

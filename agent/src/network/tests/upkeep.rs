@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::*;
+use super::{fast_path::Line, *};
 
 const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
 
@@ -39,6 +39,25 @@ fn whatever_is_missing_is_put_back_and_named() {
             assert_eq!(within(&neighbour, || ask(WIRE, 8080)).unwrap().0, "a", "after {damage}");
             assert_eq!(ask(address, 80).unwrap().0, "a", "after {damage}");
             assert!(run("nft list chain ip roster guard").contains("drop"), "after {damage}");
+        }
+    });
+}
+
+#[test]
+fn connections_by_a_published_port_outlast_the_repair() {
+    on_a_host(|dir| async move {
+        let network = Network::open(config(&dir)).await.unwrap();
+        let (a, b) = (attach(&network, "a").await, attach(&network, "b").await);
+        network.publish(&[tcp(8080, &[(a.address, 90)])]).await.unwrap();
+        for damage in ["ip address del 10.42.0.1/24 dev roster0", "ip link set roster0 down"] {
+            let clients = [(Path::new("/proc/thread-self/ns/net"), LOCALHOST), (&b.netns, HOST)];
+            let lines = clients.map(|(from, address)| Line::open(from, &a.netns, (address, 8080)));
+            run(damage);
+            network.mend().await.unwrap();
+            // The server first: a packet of the client's would be translated anew.
+            for Line(client, server) in lines {
+                Line(server, client).converse();
+            }
         }
     });
 }
