@@ -6,6 +6,7 @@
 //! predicate with a deadline and tells the last it saw.
 
 pub mod bench;
+pub mod clients;
 pub mod cluster;
 pub mod dice;
 pub mod dockerd;

@@ -1,13 +1,10 @@
 //! Services over several hosts: names, addresses and published ports work from everywhere.
 
-use std::{
-    collections::BTreeSet,
-    sync::atomic::{AtomicBool, Ordering},
-    thread,
-};
+use std::collections::BTreeSet;
 
 use nix::sys::signal::Signal;
 use roster_tests::{
+    clients,
     drive::{Drive, is_running},
     lab::{Daemon, OPERATOR, trial::Trial},
     wait,
@@ -130,32 +127,11 @@ networks:
     };
     let trial = Trial::up(3, 1);
     trial.apply(&shop(1));
-    let hosts = ["h1", "h2", "h3"].map(|host| trial.host(host).address);
-    let stranger = trial.done(trial.lab.operator());
-    let get = |host| stranger.get(&format!("http://{host}:8081/"));
-    for host in hosts {
-        wait::until("each host to know the service", || get(host));
-    }
-    let is_over = AtomicBool::new(false);
-    let (asked, failed) = thread::scope(|scope| {
-        let asking = scope.spawn(|| {
-            let (mut asked, mut failed) = (0, Vec::new());
-            while !is_over.load(Ordering::Relaxed) {
-                for host in hosts {
-                    asked += 1;
-                    failed.extend(get(host).err());
-                }
-            }
-            (asked, failed)
-        });
+    clients::from_outside("two updates", &trial, &["h1", "h2", "h3"], 8081, || {
         for version in 2..4 {
             trial.apply(&shop(version));
         }
-        is_over.store(true, Ordering::Relaxed);
-        asking.join().expect("it asks to the end")
     });
-    assert!(asked > 20, "{asked}");
-    assert!(failed.is_empty(), "{} of {asked}: {failed:?}", failed.len());
 
     // By IPv6, from wherever the others are.
     for replica in 1..=4 {

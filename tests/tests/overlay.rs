@@ -4,8 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{self, Read, Write},
-    net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket},
-    sync::atomic::{AtomicBool, Ordering},
+    net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket},
     thread,
     time::Duration,
 };
@@ -15,6 +14,7 @@ use nix::{
     unistd::Pid,
 };
 use roster_tests::{
+    clients::{Ask, get, throughout},
     drive::{Drive, is_running, pid},
     lab::{Daemon, OPERATOR, run, trial::Trial},
     names::Asker,
@@ -77,18 +77,6 @@ networks:
 
 const HOSTS: [&str; 5] = ["h1", "h2", "h3", "h4", "h5"];
 const PATIENCE: Duration = Duration::from_secs(10);
-const PACE: Duration = Duration::from_millis(20);
-
-/// What is served there, by a connection of its own.
-fn get(address: Ipv4Addr, port: u16, path: &str) -> io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&SocketAddr::from((address, port)), PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    write!(stream, "GET {path} HTTP/1.0\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    let (_, body) = answer.split_once("\r\n\r\n").ok_or_else(|| io::Error::other(format!("answered {answer:?}")))?;
-    Ok(body.trim().to_owned())
-}
 
 /// Who answers, and whom it sees.
 fn who(address: Ipv4Addr, port: u16) -> String {
@@ -263,47 +251,12 @@ fn a_udp_client_finds_the_next_replica(trial: &Trial) {
     wait::until("the replacement to be asked", || arrives(&server));
 }
 
-type Ask<'a> = &'a (dyn Fn() -> io::Result<()> + Sync);
-
-/// Has clients ask again and again while something happens. None may ever fail.
-fn throughout(clients: &[(&Netns, Ask<'_>)], happens: impl FnOnce()) {
-    struct Over<'a>(&'a AtomicBool);
-    impl Drop for Over<'_> {
-        fn drop(&mut self) {
-            self.0.store(true, Ordering::Relaxed);
-        }
-    }
-    let is_over = AtomicBool::new(false);
-    let is_over = &is_over;
-    thread::scope(|scope| {
-        let ask = |(netns, ask): (&Netns, Ask<'_>)| {
-            netns.within(|| {
-                let mut times = 0;
-                // What happens may be over soon, and may still have consequences.
-                while !is_over.load(Ordering::Relaxed) || times < 30 {
-                    ask().map_err(|error| format!("after {times} times: {error}"))?;
-                    times += 1;
-                    thread::sleep(PACE);
-                }
-                Ok::<_, String>(())
-            })
-        };
-        let asking: Vec<_> = clients.iter().map(|client| scope.spawn(move || ask(*client))).collect();
-        let over = Over(is_over);
-        happens();
-        drop(over);
-        for client in asking {
-            client.join().expect("it asks to the end").unwrap_or_else(|error| panic!("{error}"));
-        }
-    });
-}
-
 /// Through a host that has none of its replicas.
 fn no_connection_is_cut_by_a_restart(trial: &Trial) {
     let stranger = trial.done(trial.lab.operator());
     let through = trial.host("h1").address;
     let before: BTreeSet<u32> = careful(trial);
-    throughout(&[(&stranger, &|| get(through, 8081, "/").map(drop))], || {
+    throughout("a restart", &[(&stranger, &|| get(through, 8081, "/").map(drop))], || {
         thread::scope(|scope| {
             let download = || stranger.within(|| get(through, 8081, "/cgi-bin/slow"));
             let downloads: Vec<_> = (0..20).map(|_| scope.spawn(download)).collect();
@@ -332,7 +285,7 @@ fn no_connection_fails_without_daemons(trial: &Trial) {
         let found = names.ask("careful")?;
         get(*found.first().ok_or(io::ErrorKind::NotFound)?, 8080, "/").map(drop)
     };
-    throughout(&[(&stranger, outside), (&inside, by_name)], || {
+    throughout("without daemons", &[(&stranger, outside), (&inside, by_name)], || {
         trial.signal("h1", Daemon::Controller, Signal::SIGKILL);
         for host in HOSTS {
             trial.signal(host, Daemon::Agent, Signal::SIGKILL);

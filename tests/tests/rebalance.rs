@@ -1,12 +1,8 @@
 //! A node that joins takes over replicas, and nobody who asks the service meanwhile is turned away.
 
-use std::{
-    collections::BTreeMap,
-    sync::atomic::{AtomicBool, Ordering},
-    thread,
-};
+use std::collections::BTreeMap;
 
-use roster_tests::{drive::Drive, lab::trial::Trial, wait};
+use roster_tests::{clients, drive::Drive, lab::trial::Trial, wait};
 use serde_json::Value;
 
 const SHOP: &str = "
@@ -34,15 +30,6 @@ fn of(counts: &[(&str, usize)]) -> BTreeMap<String, usize> {
     counts.iter().map(|(host, count)| ((*host).to_owned(), *count)).collect()
 }
 
-/// Ends the asking when it goes.
-struct End<'a>(&'a AtomicBool);
-
-impl Drop for End<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
 #[test]
 fn replicas_move_to_a_host_that_joins_and_nobody_is_turned_away() {
     let mut trial = Trial::up(3, 1);
@@ -54,20 +41,7 @@ fn replicas_move_to_a_host_that_joins_and_nobody_is_turned_away() {
     let moves = plan["moves"].as_array().expect("a list");
     assert_eq!((moves.len(), &moves[0]["to"]), (1, &Value::from("h4")), "{plan}");
 
-    let address = trial.host("h1").address;
-    let stranger = trial.done(trial.lab.operator());
-    let is_over = AtomicBool::new(false);
-    let (asked, failed) = thread::scope(|scope| {
-        let asking = scope.spawn(|| {
-            let (mut asked, mut failed) = (0, Vec::new());
-            while !is_over.load(Ordering::Relaxed) {
-                asked += 1;
-                failed.extend(stranger.get(&format!("http://{address}:8080/")).err());
-            }
-            (asked, failed)
-        });
-        // Also when the wait is in vain.
-        let end = End(&is_over);
+    clients::from_outside("a move", &trial, &["h1"], 8080, || {
         // By itself, once the host has been there for a while.
         wait::within(3 * wait::PATIENCE, "a replica to move to the new host, as was said", || {
             let tasks = trial.tasks();
@@ -75,10 +49,6 @@ fn replicas_move_to_a_host_that_joins_and_nobody_is_turned_away() {
             let is_there = |task: &Value| task["node"] == "h4" && task["name"] == *moved;
             if total == 6 && tasks.iter().any(is_there) { Ok(()) } else { Err(tasks) }
         });
-        drop(end);
-        asking.join().expect("it asks to the end")
     });
-    assert!(asked > 20, "{asked}");
-    assert!(failed.is_empty(), "{} of {asked}: {failed:?}", failed.len());
     trial.down();
 }

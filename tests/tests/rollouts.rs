@@ -1,12 +1,9 @@
 //! Updates with the real programs: under load, with images that do not work, while hosts go, and in people's hands.
 
-use std::{
-    collections::BTreeMap,
-    sync::atomic::{AtomicBool, AtomicU32, Ordering},
-    thread,
-};
+use std::collections::BTreeMap;
 
 use roster_tests::{
+    clients,
     cluster::Cluster,
     drive::{Drive, is_running},
     lab::trial::Trial,
@@ -47,35 +44,10 @@ fn versions(cluster: &impl Drive) -> BTreeMap<u64, usize> {
     versions
 }
 
-/// Somebody outside asks one host after the other as long as this lasts; nobody may be turned away.
+/// Somebody outside asks every host as long as this lasts; nobody may be turned away.
 #[track_caller]
 fn without_a_failed_request<T>(trial: &Trial, what: &str, work: impl FnOnce() -> T) -> T {
-    let hosts = HOSTS.map(|host| trial.host(host).address);
-    let stranger = trial.done(trial.lab.operator());
-    let get = |host| stranger.get(&format!("http://{host}:8080/"));
-    hosts.iter().for_each(|host| _ = wait::until("each host to know the service", || get(*host)));
-    let (is_over, asked) = (AtomicBool::new(false), AtomicU32::new(0));
-    let (done, failed) = thread::scope(|scope| {
-        let asking = scope.spawn(|| {
-            let mut failed = Vec::new();
-            while !is_over.load(Ordering::Relaxed) {
-                for host in hosts {
-                    failed.extend(get(host).err());
-                    asked.fetch_add(1, Ordering::Relaxed);
-                }
-            }
-            failed
-        });
-        // Also when the work fails: the other thread must end.
-        let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
-        is_over.store(true, Ordering::Relaxed);
-        (done, asking.join().expect("it asks to the end"))
-    });
-    let done = done.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-    let asked = asked.into_inner();
-    assert!(asked > 10, "{what}: only {asked} requests");
-    assert!(failed.is_empty(), "{what}: {} of {asked} requests failed: {failed:?}", failed.len());
-    done
+    clients::from_outside(what, trial, &HOSTS, 8080, work)
 }
 
 #[test]

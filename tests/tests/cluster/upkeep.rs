@@ -1,15 +1,10 @@
 //! Work on hosts while the cluster is used: maintenance, and drains under load.
 
-use std::{
-    io::{self, Read, Write},
-    net::{Ipv4Addr, SocketAddr, TcpStream},
-    sync::atomic::{AtomicBool, Ordering},
-    thread,
-    time::Duration,
-};
+use std::thread;
 
 use nix::sys::signal::Signal;
 use roster_tests::{
+    clients,
     drive::Drive,
     lab::{Daemon, trial::Trial},
     wait,
@@ -35,9 +30,6 @@ services:
     healthcheck: {test: [CMD, wget, -q, -O, /dev/null, 'http://127.0.0.1:8080/'], interval: 200ms}
     deploy: {replicas: 4}
 "#;
-
-const PATIENCE: Duration = Duration::from_secs(10);
-const PACE: Duration = Duration::from_millis(10);
 
 #[test]
 fn under_maintenance_nothing_is_replaced_though_the_agent_is_stopped() {
@@ -78,49 +70,23 @@ fn under_maintenance_nothing_is_replaced_though_the_agent_is_stopped() {
     trial.down();
 }
 
-fn get(address: Ipv4Addr) -> io::Result<()> {
-    let mut stream = TcpStream::connect_timeout(&SocketAddr::from((address, 8080)), PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    write!(stream, "GET / HTTP/1.0\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    if answer.contains("web.") { Ok(()) } else { Err(io::Error::other(format!("answered {answer:?}"))) }
-}
-
 #[test]
 fn two_nodes_are_drained_at_once_and_no_request_fails() {
     let trial = Trial::up(4, 1);
     trial.apply(WEB);
     wait::until("every host to know all containers", || trial.all_reach_all());
-    let outside = trial.done(trial.lab.operator());
-    let through = trial.host("h1").address;
-    let is_over = AtomicBool::new(false);
-    let (said, asked) = thread::scope(|scope| {
-        let ask = || {
-            let mut times = 0;
-            while !is_over.load(Ordering::Relaxed) {
-                outside.within(|| get(through)).map_err(|error| format!("after {times} requests: {error}"))?;
-                times += 1;
-                thread::sleep(PACE);
-            }
-            Ok::<_, String>(times)
-        };
-        let asking = scope.spawn(ask);
+    let said = clients::from_outside("two drains", &trial, &["h1"], 8080, || {
         // By two people, who do not know of each other.
-        let drains = ["h2", "h3"].map(|node| {
+        thread::scope(|scope| {
             let trial = &trial;
-            scope.spawn(move || trial.rctl(&["node", "drain", node]))
-        });
-        let said = drains.map(|drain| drain.join());
-        is_over.store(true, Ordering::Relaxed);
-        (said, asking.join().expect("it asks to the end"))
+            ["h2", "h3"].map(|node| scope.spawn(move || trial.rctl(&["node", "drain", node]))).map(|drain| drain.join())
+        })
     });
     for answer in said {
         let answer = answer.expect("rctl ends");
         assert!(answer.code == 0 && answer.stdout.contains("drained, in "), "{answer:?}");
         assert!(answer.stderr.contains(" moved to h"), "{answer:?}");
     }
-    assert!(asked.as_ref().is_ok_and(|times| *times > 20), "{asked:?}");
     let count = by_node(&trial.until_running(4));
     assert!(!count.contains_key("h2") && !count.contains_key("h3"), "{count:?}");
     trial.down();

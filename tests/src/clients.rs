@@ -1,0 +1,82 @@
+//! Clients that keep asking while something happens to a cluster.
+
+use std::{
+    io::{self, Read, Write},
+    net::{Ipv4Addr, SocketAddr, TcpStream},
+    sync::atomic::{AtomicBool, Ordering},
+    thread,
+    time::Duration,
+};
+
+use crate::{lab::trial::Trial, netns::Netns, wait};
+
+const PATIENCE: Duration = Duration::from_secs(10);
+const PACE: Duration = Duration::from_millis(10);
+/// Requests of each client. What happens may be over soon, and may still have consequences.
+const FEWEST: u32 = 60;
+
+pub type Ask<'a> = &'a (dyn Fn() -> io::Result<()> + Sync);
+
+/// What is served there, by a connection of its own.
+pub fn get(address: Ipv4Addr, port: u16, path: &str) -> io::Result<String> {
+    let mut stream = TcpStream::connect_timeout(&SocketAddr::from((address, port)), PATIENCE)?;
+    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer)?;
+    match answer.split_once("\r\n\r\n") {
+        Some((head, body)) if head.split(' ').nth(1) == Some("200") && !body.is_empty() => Ok(body.trim().to_owned()),
+        _ => Err(io::Error::other(format!("answered {answer:?}"))),
+    }
+}
+
+/// Has clients ask again and again while something happens. None may ever fail.
+#[track_caller]
+pub fn throughout<T>(what: &str, clients: &[(&Netns, Ask<'_>)], happens: impl FnOnce() -> T) -> T {
+    let is_over = AtomicBool::new(false);
+    let keep_asking = |ask: Ask<'_>| {
+        let mut times = 0;
+        while !is_over.load(Ordering::Relaxed) || times < FEWEST {
+            ask().map_err(|error| format!("after {times} requests: {error}"))?;
+            times += 1;
+            thread::sleep(PACE);
+        }
+        Ok::<_, String>(())
+    };
+    let (done, failed) = thread::scope(|scope| {
+        let asking = clients.iter().map(|(netns, ask)| scope.spawn(|| netns.within(|| keep_asking(*ask))));
+        let asking: Vec<_> = asking.collect();
+        let over = Over(&is_over);
+        let done = happens();
+        drop(over);
+        let failed = asking.into_iter().filter_map(|client| client.join().expect("it asks to the end").err());
+        (done, failed.collect::<Vec<_>>())
+    });
+    assert!(failed.is_empty(), "{what}: {failed:?}");
+    done
+}
+
+/// The same with a client outside for each of these hosts, who asks for the page at a published port.
+#[track_caller]
+pub fn from_outside<T>(what: &str, trial: &Trial, hosts: &[&str], port: u16, happens: impl FnOnce() -> T) -> T {
+    let stranger = trial.done(trial.lab.operator());
+    let ask = |name: &str| {
+        let address = trial.host(name).address;
+        move || get(address, port, "/").map(drop).map_err(|error| io::Error::other(format!("{address}: {error}")))
+    };
+    let asks: Vec<_> = hosts.iter().map(|name| ask(name)).collect();
+    for ask in &asks {
+        wait::until("each host to know the service", || stranger.within(ask));
+    }
+    let clients: Vec<(&Netns, Ask<'_>)> = asks.iter().map(|ask| (&stranger, ask as Ask<'_>)).collect();
+    throughout(what, &clients, happens)
+}
+
+/// Ends the asking, also when what happens panics.
+struct Over<'a>(&'a AtomicBool);
+
+impl Drop for Over<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
