@@ -3,7 +3,7 @@
 use std::{
     io::{self, Read, Write},
     net::{Ipv4Addr, SocketAddr, TcpStream},
-    sync::atomic::{AtomicBool, Ordering},
+    sync::atomic::{AtomicBool, AtomicU32, Ordering},
     thread,
     time::Duration,
 };
@@ -11,6 +11,7 @@ use std::{
 use crate::{lab::trial::Trial, netns::Netns, wait};
 
 const PATIENCE: Duration = Duration::from_secs(10);
+/// Between two requests of a client, which waits for nothing: without it, it would take the daemons' processor time.
 const PACE: Duration = Duration::from_millis(10);
 /// Requests of each client. What happens may be over soon, and may still have consequences.
 const FEWEST: u32 = 60;
@@ -56,20 +57,44 @@ pub fn throughout<T>(what: &str, clients: &[(&Netns, Ask<'_>)], happens: impl Fn
     done
 }
 
-/// The same with a client outside for each of these hosts, who asks for the page at a published port.
-#[track_caller]
-pub fn from_outside<T>(what: &str, trial: &Trial, hosts: &[&str], port: u16, happens: impl FnOnce() -> T) -> T {
-    let stranger = trial.done(trial.lab.operator());
-    let ask = |name: &str| {
-        let address = trial.host(name).address;
-        move || get(address, port, "/").map(drop).map_err(|error| io::Error::other(format!("{address}: {error}")))
-    };
-    let asks: Vec<_> = hosts.iter().map(|name| ask(name)).collect();
-    for ask in &asks {
-        wait::until("each host to know the service", || stranger.within(ask));
+/// A client outside the cluster for each of these hosts, who asks for a service's page at its published port.
+#[derive(Clone, Copy, Debug)]
+pub struct Outsiders<'a> {
+    pub trial: &'a Trial,
+    pub hosts: &'a [&'a str],
+    pub service: &'a str,
+    pub port: u16,
+}
+
+impl Outsiders<'_> {
+    #[track_caller]
+    pub fn until_answered(self) -> Self {
+        let stranger = self.trial.done(self.trial.lab.operator());
+        for host in self.hosts {
+            wait::until("each host to know the service", || stranger.within(|| self.ask(host)));
+        }
+        self
     }
-    let clients: Vec<(&Netns, Ask<'_>)> = asks.iter().map(|ask| (&stranger, ask as Ask<'_>)).collect();
-    throughout(what, &clients, happens)
+
+    /// None may ever fail, and they must have asked while it happened.
+    #[track_caller]
+    pub fn throughout<T>(self, what: &str, happens: impl FnOnce() -> T) -> T {
+        let stranger = self.trial.done(self.trial.lab.operator());
+        let answered = &AtomicU32::new(0);
+        let counting = |host| move || self.ask(host).map(|()| _ = answered.fetch_add(1, Ordering::Relaxed));
+        let asks: Vec<_> = self.hosts.iter().copied().map(counting).collect();
+        let clients: Vec<(&Netns, Ask<'_>)> = asks.iter().map(|ask| (&stranger, ask as Ask<'_>)).collect();
+        let (done, meanwhile) = throughout(what, &clients, || (happens(), answered.load(Ordering::Relaxed)));
+        assert!(meanwhile > 20, "{what}: only {meanwhile} requests");
+        done
+    }
+
+    fn ask(&self, host: &str) -> io::Result<()> {
+        match get(self.trial.host(host).address, self.port, "/") {
+            Ok(replica) if replica.starts_with(&format!("{}.", self.service)) => Ok(()),
+            other => Err(io::Error::other(format!("through {host}: {other:?}"))),
+        }
+    }
 }
 
 /// Ends the asking, also when what happens panics.

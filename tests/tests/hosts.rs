@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use nix::sys::signal::Signal;
 use roster_tests::{
-    clients,
+    clients::Outsiders,
     drive::{Drive, is_running},
     lab::{Daemon, OPERATOR, trial::Trial},
     wait,
@@ -127,7 +127,8 @@ networks:
     };
     let trial = Trial::up(3, 1);
     trial.apply(&shop(1));
-    clients::from_outside("two updates", &trial, &["h1", "h2", "h3"], 8081, || {
+    let clients = Outsiders { trial: &trial, hosts: &["h1", "h2", "h3"], service: "other", port: 8081 };
+    clients.until_answered().throughout("two updates", || {
         for version in 2..4 {
             trial.apply(&shop(version));
         }

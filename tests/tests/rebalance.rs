@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_tests::{clients, drive::Drive, lab::trial::Trial, wait};
+use roster_tests::{clients::Outsiders, drive::Drive, lab::trial::Trial, wait};
 use serde_json::Value;
 
 const SHOP: &str = "
@@ -41,7 +41,7 @@ fn replicas_move_to_a_host_that_joins_and_nobody_is_turned_away() {
     let moves = plan["moves"].as_array().expect("a list");
     assert_eq!((moves.len(), &moves[0]["to"]), (1, &Value::from("h4")), "{plan}");
 
-    clients::from_outside("a move", &trial, &["h1"], 8080, || {
+    Outsiders { trial: &trial, hosts: &["h1"], service: "web", port: 8080 }.throughout("a move", || {
         // By itself, once the host has been there for a while.
         wait::within(3 * wait::PATIENCE, "a replica to move to the new host, as was said", || {
             let tasks = trial.tasks();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use roster_tests::{
-    clients,
+    clients::Outsiders,
     cluster::Cluster,
     drive::{Drive, is_running},
     lab::trial::Trial,
@@ -47,7 +47,7 @@ fn versions(cluster: &impl Drive) -> BTreeMap<u64, usize> {
 /// Somebody outside asks every host as long as this lasts; nobody may be turned away.
 #[track_caller]
 fn without_a_failed_request<T>(trial: &Trial, what: &str, work: impl FnOnce() -> T) -> T {
-    clients::from_outside(what, trial, &HOSTS, 8080, work)
+    Outsiders { trial, hosts: &HOSTS, service: "web", port: 8080 }.until_answered().throughout(what, work)
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::thread;
 
 use nix::sys::signal::Signal;
 use roster_tests::{
-    clients,
+    clients::Outsiders,
     drive::Drive,
     lab::{Daemon, trial::Trial},
     wait,
@@ -75,7 +75,8 @@ fn two_nodes_are_drained_at_once_and_no_request_fails() {
     let trial = Trial::up(4, 1);
     trial.apply(WEB);
     wait::until("every host to know all containers", || trial.all_reach_all());
-    let said = clients::from_outside("two drains", &trial, &["h1"], 8080, || {
+    let clients = Outsiders { trial: &trial, hosts: &["h1"], service: "web", port: 8080 };
+    let said = clients.throughout("two drains", || {
         // By two people, who do not know of each other.
         thread::scope(|scope| {
             let trial = &trial;
