@@ -116,3 +116,12 @@ pub fn link_packet_program(program: impl AsFd, interface: u32, hook: PacketHook)
     // SAFETY: union bpf_attr begins with these three numbers, and their size is passed along.
     descriptor(unsafe { libc::syscall(libc::SYS_bpf, BPF_LINK_CREATE, link.as_ptr(), size_of_val(&link)) })
 }
+
+/// Ends a link at once. Closing it does not while another process has it open, as a child does until it executes.
+pub fn detach_link(link: impl AsFd) -> io::Result<()> {
+    const BPF_LINK_DETACH: libc::c_int = 34;
+    let link = link.as_fd().as_raw_fd().cast_unsigned();
+    // SAFETY: union bpf_attr begins with this number, and its size is passed along.
+    let result = unsafe { libc::syscall(libc::SYS_bpf, BPF_LINK_DETACH, &raw const link, size_of_val(&link)) };
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+}

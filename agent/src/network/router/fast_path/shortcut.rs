@@ -28,7 +28,7 @@ const IN: Linux = Linux(7, 3);
 pub(super) struct Shortcut {
     way: Way,
     /// They keep the programs on the uplink.
-    _links: Vec<OwnedFd>,
+    links: Vec<OwnedFd>,
 }
 
 impl Network {
@@ -52,7 +52,9 @@ impl Network {
             Some(tunnel) => self.way_past(tunnel).await.map_err(NetworkError::netlink("find the host's uplink"))?,
             None => None,
         };
-        path.shortcut.take_if(|shortcut| Some(shortcut.way) != wanted);
+        if let Some(outdated) = path.shortcut.take_if(|shortcut| Some(shortcut.way) != wanted) {
+            outdated.links.iter().try_for_each(sys::detach_link).map_err(NetworkError::Shortcut)?;
+        }
         let Some(way) = wanted.filter(|_| path.shortcut.is_none()) else { return Ok(()) };
 
         let load = |program: Vec<_>| sys::load_program(ProgramKind::Packets, &program);
@@ -63,7 +65,7 @@ impl Network {
         let hooks = hooks.into_iter().filter(|(since, ..)| path.linux >= *since);
         let links = hooks.map(|(_, hook, program)| sys::link_packet_program(load(program)?, way.uplink, hook));
         let links = links.collect::<io::Result<_>>().map_err(NetworkError::Shortcut)?;
-        path.shortcut = Some(Shortcut { way, _links: links });
+        path.shortcut = Some(Shortcut { way, links });
         Ok(())
     }
 
