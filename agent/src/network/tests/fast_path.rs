@@ -3,9 +3,12 @@
 use std::{
     io::{Read, Write},
     net::{TcpListener, TcpStream},
+    os::fd::AsRawFd,
     thread,
     time::Duration,
 };
+
+use nix::sys::socket::{Shutdown, shutdown};
 
 use super::{
     networks::{Stage, view},
@@ -26,6 +29,8 @@ impl Line {
         let listener = within(to, || TcpListener::bind("0.0.0.0:90").unwrap());
         let client = within(from, move || TcpStream::connect_timeout(&address.into(), PATIENCE).unwrap());
         let server = listener.accept().unwrap().0;
+        // Closing would not free the port while another test's child holds a copy, until it executes.
+        shutdown(listener.as_raw_fd(), Shutdown::Both).unwrap();
         for end in [&client, &server] {
             end.set_read_timeout(Some(PATIENCE)).unwrap();
             end.set_write_timeout(Some(PATIENCE)).unwrap();
