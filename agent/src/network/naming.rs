@@ -57,7 +57,8 @@ pub(super) fn tunnel_mac(host: Ipv4Addr) -> [u8; 6] {
     mac(CONTAINER_MAC, host)
 }
 
-/// Of the connections that came through this host: the end of its hardware address, as the packet filter reads it.
+/// The conntrack mark of connections that came through this host. Open connections keep it through an upgrade, so it must
+/// not change.
 pub(super) fn mark(host: Ipv4Addr) -> u32 {
     u32::from_ne_bytes(host.octets())
 }

@@ -202,8 +202,9 @@ impl Network {
         self.reach_others(router, routing, &ways).await;
         let subnets: BTreeSet<Subnet> = networks.values().flat_map(|settings| &settings.subnets).copied().collect();
         let unrouted = self.lead_to(router, &networks).await?;
-        let own = routing.directory.beyond.own;
-        self.load(router, Rules::new(router.uplink, networks.values(), &routing.directory.targets(), own)).await?;
+        let rules =
+            Rules::new(router.uplink, networks.values(), &routing.directory.targets(), &routing.directory.beyond);
+        self.load(router, rules).await?;
         if let Err(error) = self.forget_others(router, &routing.directory.beyond, &ways).await {
             warn!("{}; the next change tries again", Chain(&error));
         }

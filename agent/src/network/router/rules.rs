@@ -10,7 +10,9 @@
 //! - `zones`: one client may ask two hosts from the same port, and both lead to the same container: their connections are
 //!   told apart by the host that they came through, and the second gets another port.
 //! - `way_back`: a connection that came through another host, by the tunnel, is answered through that host, which alone
-//!   knows what the client had asked for. The mark is that host's address, as it is in the sender's hardware address.
+//!   knows what the client had asked for. The mark comes from a map of the hosts' MAC addresses. It cannot be copied from
+//!   the packet, because nft 1.0.8 changed the byte order of such a copy. A connection from a host that is not in the map
+//!   yet is dropped, so that its client retransmits: without a mark it would hang.
 //! - `forward`: containers reach each other where they share a network, and the world unless all their networks are
 //!   internal. From outside come answers, published ports and the host itself. What comes by the tunnel has passed these
 //!   rules on the host that sent it. Busy connections are offered to the [fast path](super::fast_path).
@@ -35,7 +37,12 @@ use std::{
 
 use roster_proto::{network::NetworkSettings, subnet6::Subnet6};
 
-use crate::network::{directory::Targets, flows::Flow, names, six, subnet::Subnet};
+use crate::network::{
+    directory::{Beyond, Targets},
+    flows::Flow,
+    names, six,
+    subnet::Subnet,
+};
 
 /// Where the router stands on the host's bridge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +80,8 @@ struct Table {
     targets: BTreeMap<IpAddr, Target>,
     /// This host's address among the others.
     own: Option<IpAddr>,
+    /// The other hosts.
+    hosts: BTreeSet<Ipv4Addr>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,7 +94,7 @@ struct Target {
 impl Rules {
     /// Nothing passes.
     pub(in crate::network) fn none(uplink: Uplink) -> Self {
-        Self { four: Table::four(uplink, None), six: None }
+        Self { four: Table::four(uplink, &Beyond::default()), six: None }
     }
 
     /// `targets` are those of the services.
@@ -93,9 +102,9 @@ impl Rules {
         uplink: Uplink,
         networks: impl IntoIterator<Item = &'a NetworkSettings>,
         targets: &Targets,
-        own: Option<Ipv4Addr>,
+        beyond: &Beyond,
     ) -> Self {
-        let (mut four, mut six) = (Table::four(uplink, own), Table::six(uplink, own));
+        let (mut four, mut six) = (Table::four(uplink, beyond), Table::six(uplink, beyond));
         let target = |containers: Vec<IpAddr>| Target { containers, affinity: false };
         for (address, behind) in targets {
             let containers = behind.containers.iter().copied().map(IpAddr::from).collect();
@@ -135,7 +144,7 @@ impl Rules {
         self.four.full() + &six
     }
 
-    /// What makes `next` of these, where only the services' containers differ; all of it where more does.
+    /// What makes `next` of these, where only containers and hosts differ; all of it where more does.
     pub(in crate::network) fn to(&self, next: &Self) -> String {
         let six = match (&self.six, &next.six) {
             (Some(table), Some(next)) => table.to(next),
@@ -148,7 +157,7 @@ impl Rules {
 
     /// The same as data; `None`: more differs.
     pub(in crate::network) fn edits(&self, next: &Self) -> Option<Vec<Edit>> {
-        let edits = |table: &Table, next: &Table| table.differs_by_containers(next).then(|| table.edits(next));
+        let edits = |table: &Table, next: &Table| table.differs_by_elements(next).then(|| table.edits(next));
         let six = match (&self.six, &next.six) {
             (Some(table), Some(next)) => edits(table, next)?,
             (None, None) => Vec::new(),
@@ -181,18 +190,25 @@ impl Rules {
 }
 
 impl Table {
-    fn four(uplink: Uplink, own: Option<Ipv4Addr>) -> Self {
-        Self::of(&text::FOUR, uplink.host.into(), Range::Four(uplink.subnet), own.map(IpAddr::from))
+    fn four(uplink: Uplink, beyond: &Beyond) -> Self {
+        Self::of(&text::FOUR, uplink.host.into(), Range::Four(uplink.subnet), beyond.own.map(IpAddr::from), beyond)
     }
 
-    fn six(uplink: Uplink, own: Option<Ipv4Addr>) -> Self {
-        let own = own.map(|own| six::HOSTS.of(own).into());
-        Self::of(&text::SIX, six::UPLINK.of(uplink.host).into(), Range::Six(six::UPLINK), own)
+    fn six(uplink: Uplink, beyond: &Beyond) -> Self {
+        let own = beyond.own.map(|own| six::HOSTS.of(own).into());
+        Self::of(&text::SIX, six::UPLINK.of(uplink.host).into(), Range::Six(six::UPLINK), own, beyond)
     }
 
-    fn of(spelling: &'static text::Spelling, host: IpAddr, uplink: Range, own: Option<IpAddr>) -> Self {
+    fn of(
+        spelling: &'static text::Spelling,
+        host: IpAddr,
+        uplink: Range,
+        own: Option<IpAddr>,
+        beyond: &Beyond,
+    ) -> Self {
+        let hosts = beyond.hosts.keys().copied().collect();
         let (together, internal, targets) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
-        Self { spelling, host, uplink, together, internal, gateways: BTreeSet::new(), targets, own }
+        Self { spelling, host, uplink, together, internal, gateways: BTreeSet::new(), targets, own, hosts }
     }
 }
 

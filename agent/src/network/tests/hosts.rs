@@ -226,6 +226,37 @@ add rule ip closed input udp dport 7640 drop";
     });
 }
 
+/// The first packet may arrive before the router has the mark of its host. A connection without a mark would hang.
+#[test]
+fn a_connection_from_a_host_that_is_only_just_known_succeeds() {
+    on_a_host(|dir| async move {
+        let there = neighbour(&dir).await;
+        let there_dir = dir.join("there");
+        fs::create_dir(&there_dir).unwrap();
+        as_agent(&there, &there_dir, |network| async move {
+            let mut stage = stage(NEIGHBOUR, WIRE, &[]);
+            let web = stage.join(&network, "s/web.1", &[("front", WEB[3])]).await;
+            network.arrange(&stage.0).await.unwrap();
+            serve(&web, 80, "web");
+        });
+        let network = Network::open(config(&dir)).await.unwrap();
+        network.arrange(&stage(WIRE, NEIGHBOUR, &[WEB]).0).await.unwrap();
+        let router = there_dir.join("run/router/netns");
+        let nft = |words: String| within(&router, move || run(&format!("nft {words}")));
+        nft("flush map ip roster host_marks".into());
+        nft("insert rule ip roster way_back tcp dport 80 counter".into());
+
+        let client = std::thread::spawn(|| {
+            let stream = TcpStream::connect_timeout(&(WEB, 80).into(), Duration::from_secs(20))?;
+            io::read_to_string(stream)
+        });
+        until("the first packet", || !nft("list chain ip roster way_back".into()).contains("packets 0 ")).await;
+        let mac = naming::tunnel_mac(WIRE).map(|byte| format!("{byte:02x}")).join(":");
+        nft(format!("add element ip roster host_marks {{ {mac} : {} }}", naming::mark(WIRE)));
+        assert_eq!(client.join().unwrap().unwrap(), format!("web {WIRE}"));
+    });
+}
+
 /// What is too large for a link between the hosts is sent again in smaller pieces, though nobody told either host of it.
 #[test]
 fn a_narrow_way_between_hosts_loses_nothing() {

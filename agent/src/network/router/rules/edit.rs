@@ -5,13 +5,14 @@
 use std::{
     fmt::{self, Write},
     io,
-    net::IpAddr,
+    net::{IpAddr, Ipv4Addr},
 };
 
 use rtnetlink::packet_core::{DefaultNla, NLM_F_APPEND, NLM_F_CREATE};
 
 use super::text::{Spelling, TABLE};
 use crate::network::{
+    naming,
     netfilter::{Message, Netfilter, nest},
     nft::{self, kind},
     rules::AFFINITY_SEED,
@@ -46,6 +47,8 @@ pub(super) enum Element {
     Twice(IpAddr),
     To(IpAddr, IpAddr),
     Goto(IpAddr, String),
+    /// Maps the MAC address that a host has in the tunnel to its mark.
+    Mark(Ipv4Addr),
 }
 
 /// Whether all of it is done: if not, nft may do it, or say why not.
@@ -96,6 +99,10 @@ impl fmt::Display for Element {
             Self::Twice(address) => write!(f, "{address} . {address}"),
             Self::To(address, container) => write!(f, "{address} : {container}"),
             Self::Goto(address, chain) => write!(f, "{address} : goto {chain}"),
+            Self::Mark(host) => {
+                let mac = naming::tunnel_mac(*host).map(|byte| format!("{byte:02x}")).join(":");
+                write!(f, "{mac} : {:#x}", naming::mark(*host))
+            }
         }
     }
 }
@@ -225,6 +232,9 @@ impl Element {
             Self::Goto(address, chain) => {
                 let verdict = vec![DefaultNla::new(1, GOTO.to_be_bytes().to_vec()), text(2, chain)];
                 (bytes(*address), Some(nest(2, verdict)))
+            }
+            Self::Mark(host) => {
+                (naming::tunnel_mac(*host).to_vec(), Some(value(naming::mark(*host).to_ne_bytes().to_vec())))
             }
         };
         element(key, data.filter(|_| with_value))

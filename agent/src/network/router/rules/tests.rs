@@ -26,7 +26,7 @@ fn target(behind: &[u8], affinity: bool) -> directory::Target {
 fn rules(targets: &[(u8, &[u8])]) -> Rules {
     let networks = [settings("10.1.0.0/24", false), settings("10.2.0.0/24", true)];
     let targets = targets.iter().map(|(address, behind)| (ip(*address), target(behind, false)));
-    Rules::new(uplink(), &networks, &targets.collect(), None)
+    Rules::new(uplink(), &networks, &targets.collect(), &Beyond::default())
 }
 
 #[test]
@@ -56,16 +56,18 @@ fn the_kernel_takes_a_change_as_nft_would_have_made_it() {
     on_a_host(async |_| {
         let mut network = settings("10.1.0.0/24", false);
         network.ipv6 = Some("fd12::/64".parse().unwrap());
-        let rules = |targets: &[(u8, &[u8], bool)]| {
+        let rules = |hosts: &[u8], targets: &[(u8, &[u8], bool)]| {
+            let host = directory::Host { node: "other".parse().unwrap(), silent: false, key: None };
+            let hosts = hosts.iter().map(|last| (Ipv4Addr::new(192, 0, 2, *last), host.clone())).collect();
             let targets = targets.iter().map(|(address, behind, affinity)| (ip(*address), target(behind, *affinity)));
-            Rules::new(uplink(), [&network], &targets.collect(), None)
+            Rules::new(uplink(), [&network], &targets.collect(), &Beyond { hosts, ..Beyond::default() })
         };
         let netfilter = Netfilter::open().unwrap();
         let stages = [
-            rules(&[(200, &[2], false), (201, &[3, 4], false), (202, &[5], false), (203, &[], false)]),
-            rules(&[(200, &[2], false), (201, &[3], false), (202, &[5, 6, 7], true), (204, &[], false)]),
-            rules(&[(201, &[3, 4, 8], false), (202, &[6, 7], true), (204, &[9], false)]),
-            rules(&[]),
+            rules(&[2], &[(200, &[2], false), (201, &[3, 4], false), (202, &[5], false), (203, &[], false)]),
+            rules(&[2, 3], &[(200, &[2], false), (201, &[3], false), (202, &[5, 6, 7], true), (204, &[], false)]),
+            rules(&[3, 4], &[(201, &[3, 4, 8], false), (202, &[6, 7], true), (204, &[9], false)]),
+            rules(&[], &[]),
         ];
         nft::load(&stages[0].full(false)).await.unwrap();
         for (before, after) in stages.iter().zip(&stages[1..]) {
@@ -94,14 +96,14 @@ fn who_has_ipv6_is_led_to_by_it_and_one_client_to_the_same() {
     let mut network = settings("10.1.0.0/24", false);
     network.ipv6 = Some("fd12::/64".parse().unwrap());
     let targets = |affinity| [(ip(200), target(&[2, 3], affinity))].into();
-    let rules = |affinity| Rules::new(uplink(), [&network], &targets(affinity), None);
+    let rules = |affinity| Rules::new(uplink(), [&network], &targets(affinity), &Beyond::default());
     let change = rules(false).to(&rules(true));
     let (four, six) = change.split_at(change.find("delete element ip6").unwrap());
     let spread = "dnat to jhash ip saddr mod 2 seed 0x726f7374 map { 0 : 10.1.0.2, 1 : 10.1.0.3 }\n";
     assert!(four.contains(&format!("add rule ip roster to_10_1_0_200 {spread}")), "{four}");
     let spread = "dnat to jhash ip6 saddr mod 2 seed 0x726f7374 map { 0 : fd12::a01:2, 1 : fd12::a01:3 }\n";
     assert!(six.contains(&format!("add rule ip6 roster to_fd12__a01_c8 {spread}")), "{six}");
-    let without = Rules::new(uplink(), [&settings("10.1.0.0/24", false)], &targets(true), None);
+    let without = Rules::new(uplink(), [&settings("10.1.0.0/24", false)], &targets(true), &Beyond::default());
     assert!(rules(true).to(&without).ends_with("delete table ip6 roster\n"));
 }
 

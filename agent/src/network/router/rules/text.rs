@@ -1,6 +1,9 @@
 //! The rules of one version of IP as nft(8) reads them.
 
-use std::{collections::BTreeSet, net::IpAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 use super::{
     Range, Table, Target,
@@ -96,11 +99,13 @@ table {ip} {TABLE} {{
  set self {{ type {address} . {address}; }}
  map single {{ type {address} : {address}; }}
  map several {{ type {address} : verdict; }}
+ map host_marks {{ type ether_addr : mark; }}
 {guard} chain zones {{ type filter hook prerouting priority -300;
   iifname {TUNNEL} ct original zone set @ll,80,16
  }}
  chain way_back {{ type filter hook prerouting priority -150;
-  iifname {TUNNEL} ct state new ct mark set @ll,64,32
+  iifname {TUNNEL} ct state new ct mark set ether saddr map @host_marks
+  iifname {TUNNEL} ct state new ct mark 0 drop
   iifname != {TUNNEL} ct direction reply ct mark != 0 meta mark set ct mark
  }}
  chain choose {{ type nat hook prerouting priority -100;
@@ -137,17 +142,17 @@ table {ip} {TABLE} {{
 }}
 "
         );
-        let nothing = Self { targets: std::collections::BTreeMap::new(), ..self.clone() };
+        let nothing = Self { targets: BTreeMap::new(), hosts: BTreeSet::new(), ..self.clone() };
         text.push_str(&nothing.change(self));
         text
     }
 
-    /// What makes `next` of this one, where only the services' containers differ; all of it where more does.
+    /// What makes `next` of this one, where only containers and hosts differ; all of it where more does.
     pub(super) fn to(&self, next: &Self) -> String {
-        if self.differs_by_containers(next) { self.change(next) } else { next.full() }
+        if self.differs_by_elements(next) { self.change(next) } else { next.full() }
     }
 
-    pub(super) fn differs_by_containers(&self, next: &Self) -> bool {
+    pub(super) fn differs_by_elements(&self, next: &Self) -> bool {
         (&self.together, &self.internal, &self.gateways, self.own)
             == (&next.together, &next.internal, &next.gateways, next.own)
     }
@@ -156,7 +161,7 @@ table {ip} {TABLE} {{
         self.edits(next).iter().map(Edit::to_string).collect()
     }
 
-    /// What makes `next` of this one, where only the services' containers differ.
+    /// What makes `next` of this one, where only containers and hosts differ.
     pub(super) fn edits(&self, next: &Self) -> Vec<Edit> {
         let mut edits = Vec::new();
         let mut edit = |what: What| {
@@ -164,6 +169,8 @@ table {ip} {TABLE} {{
                 edits.push(Edit { spelling: self.spelling, what });
             }
         };
+        edit(What::Delete("host_marks", self.hosts.difference(&next.hosts).copied().map(Element::Mark).collect()));
+        edit(What::Add("host_marks", next.hosts.difference(&self.hosts).copied().map(Element::Mark).collect()));
         let (old, new) = (self.sharing_one(), next.sharing_one());
         edit(What::Delete("self", old.difference(&new).copied().map(Element::Twice).collect()));
         edit(What::Add("self", new.difference(&old).copied().map(Element::Twice).collect()));
