@@ -165,6 +165,13 @@ impl Network {
             warn!("cannot tell whether this host can encrypt what it sends to others: {error}; it does not");
             None
         });
+        if let Err(error) = nft::delete_chain(IPV4, &config.table, rules::OBSOLETE_CHAIN) {
+            warn!(
+                "cannot delete an earlier agent's chain {} from the nftables table {}: {error}",
+                rules::OBSOLETE_CHAIN,
+                config.table
+            );
+        }
         let network = Self {
             scope,
             netlink: Netlink::open().map_err(NetworkError::Socket)?,

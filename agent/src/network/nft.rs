@@ -24,7 +24,7 @@ use tokio::{
 };
 
 use super::{
-    netfilter::{Kind, Netfilter, attribute},
+    netfilter::{Kind, Message, Netfilter, attribute},
     netns,
 };
 
@@ -217,10 +217,14 @@ async fn feed(mut child: Child, input: &str) -> Result<Vec<u8>, NftError> {
 // linux/netfilter/nfnetlink.h and nf_tables.h.
 pub(super) const SUBSYSTEM: u16 = 10;
 const NFT_MSG_GETTABLE: u16 = 1;
+const NFT_MSG_GETCHAIN: u16 = 4;
+const NFT_MSG_DELCHAIN: u16 = 5;
 const NFT_MSG_GETRULE: u16 = 7;
 const NFT_MSG_GETGEN: u16 = 16;
 const NFTA_GEN_ID: u16 = 1;
 const NFTA_TABLE_NAME: u16 = 1;
+const NFTA_CHAIN_TABLE: u16 = 1;
+const NFTA_CHAIN_NAME: u16 = 3;
 const NFTA_RULE_TABLE: u16 = 1;
 
 pub(super) fn kind(message: u16) -> Kind {
@@ -247,6 +251,19 @@ pub(super) fn has_table(netfilter: &Netfilter, family: u8, table: &str) -> io::R
             Some(Errno::ENOENT | Errno::EAFNOSUPPORT) => Ok(false),
             _ => Err(error),
         },
+    }
+}
+
+/// Deletes a chain with its rules, if it exists.
+pub(super) fn delete_chain(family: u8, table: &str, chain: &str) -> io::Result<()> {
+    let netfilter = Netfilter::open()?;
+    let name = |kind, name: &str| DefaultNla::new(kind, [name.as_bytes(), &[0]].concat());
+    let attributes = vec![name(NFTA_CHAIN_TABLE, table), name(NFTA_CHAIN_NAME, chain)];
+    // A refused change takes the kernel milliseconds; a lookup does not.
+    match netfilter.ask(kind(NFT_MSG_GETCHAIN), 0, family, &attributes) {
+        Ok(_) => netfilter.change(SUBSYSTEM, &[Message { kind: kind(NFT_MSG_DELCHAIN), flags: 0, family, attributes }]),
+        Err(error) if error.raw_os_error() == Some(Errno::ENOENT as i32) => Ok(()),
+        Err(error) => Err(error),
     }
 }
 

@@ -12,16 +12,16 @@
 //!   from the bridge with a loopback address is dropped before routing.
 //! - `strangers`: nobody but the cluster's hosts may send to the tunnel, which believes whatever arrives; no container may,
 //!   whatever address it gives.
-//! - `tunnel`: what hosts send each other by it, and take there, is no connection to remember. Looking for one would cost
-//!   each packet time.
+//! - `tunnel_output`: the tunnel's packets to other hosts skip conntrack, as those from them do. A lookup would cost each
+//!   packet time.
 //! - `forward`: from outside the bridge only answers and connections to published ports reach a container, even for a
 //!   neighbour of the host who knows the way to the subnet.
 //!
 //! Toward the bridge `postrouting` names the address. Masqueraded connections would be forgotten when the bridge loses it or
 //! goes down, and would hang though both are put back.
 //!
-//! Every packet between hosts passes `guard`, `strangers` and `tunnel`. Their rules therefore begin with fields of the
-//! header, which the kernel compares without a call.
+//! Every packet between hosts passes `guard`, `strangers` and `tunnel_output`. Their rules therefore begin with fields of
+//! the header, which the kernel compares without a call.
 //!
 //! IPv6 has a table of the same name, where some network has it. There containers that have IPv4 alone are behind a program of
 //! the host ([`super::relay`]), which reaches them by the rules of IPv4.
@@ -42,6 +42,9 @@ use crate::runtime::Publication;
 
 /// All hosts lead a client to the same container by it.
 pub(super) const AFFINITY_SEED: u32 = 0x726f_7374;
+
+/// What commit 89596bf called `tunnel_output`. The word is a keyword in nft 1.1.7, so only netlink can name that chain.
+pub(super) const OBSOLETE_CHAIN: &str = "tunnel";
 
 /// A set that is told its size is a faster kind of table.
 const MOST_HOSTS: u32 = 16_384;
@@ -156,8 +159,8 @@ flush set ip {table} hosts
 {add}add rule ip {table} strangers ip protocol udp udp dport {port} ip saddr @hosts iifname != \"{bridge}\" notrack accept
 add rule ip {table} strangers udp dport {port} iifname \"{bridge}\" drop
 add rule ip {table} strangers udp dport {port} fib daddr type local drop
-flush chain ip {table} tunnel
-add rule ip {table} tunnel ip protocol udp udp dport {port} ip daddr @hosts notrack
+flush chain ip {table} tunnel_output
+add rule ip {table} tunnel_output ip protocol udp udp dport {port} ip daddr @hosts notrack
 "
         )
     }
@@ -176,7 +179,7 @@ add table ip {table}
 add set ip {table} hosts {{ type ipv4_addr; size {MOST_HOSTS}; }}
 add chain ip {table} published
 add chain ip {table} strangers {{ type filter hook prerouting priority -300; policy accept; }}
-add chain ip {table} tunnel {{ type filter hook output priority -300; policy accept; }}
+add chain ip {table} tunnel_output {{ type filter hook output priority -300; policy accept; }}
 add chain ip {table} guard {{ type filter hook prerouting priority -300; policy accept; }}
 add chain ip {table} forward {{ type filter hook forward priority 0; policy accept; }}
 add chain ip {table} prerouting {{ type nat hook prerouting priority -100; policy accept; }}

@@ -8,6 +8,7 @@ pub(super) mod host;
 mod hosts;
 mod names;
 mod networks;
+mod nft_versions;
 mod requests;
 mod shortcut;
 mod six;

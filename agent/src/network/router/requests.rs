@@ -101,7 +101,7 @@ add table inet {TABLE}
 delete table inet {TABLE}
 table inet {TABLE} {{
  set asked {{ typeof ct id; size 65536; flags dynamic,timeout; timeout 1m; }}
- map counters {{ type ifname : counter; }}
+ map request_counters {{ type ifname : counter; }}
  set counted {{ type ifname; }}
  chain count {{ type filter hook forward priority 10;
   iifname != @counted oifname != @counted return
@@ -109,7 +109,7 @@ table inet {TABLE} {{
   meta l4proto != {{ tcp, udp }} return
   tcp flags & psh == 0 return
   ct direction reply delete @asked {{ ct id }}
-  ct direction original ct id != @asked counter name oifname map @counters add @asked {{ ct id }}
+  ct direction original ct id != @asked counter name oifname map @request_counters add @asked {{ ct id }}
  }}
 }}
 "
@@ -121,13 +121,15 @@ table inet {TABLE} {{
 fn change(counted: &Counted, wanted: &Counted) -> String {
     let mut text = String::new();
     for name in counted.difference(wanted) {
-        let gone = format!("delete element inet {TABLE} counters {{ {name:?} }}\ndelete counter inet {TABLE} {name}");
+        let gone =
+            format!("delete element inet {TABLE} request_counters {{ {name:?} }}\ndelete counter inet {TABLE} {name}");
         writeln!(text, "{gone}\ndelete element inet {TABLE} counted {{ {name:?} }}")
             .expect("a String takes every write");
     }
     for name in wanted.difference(counted) {
-        let come =
-            format!("add counter inet {TABLE} {name}\nadd element inet {TABLE} counters {{ {name:?} : {name:?} }}");
+        let come = format!(
+            "add counter inet {TABLE} {name}\nadd element inet {TABLE} request_counters {{ {name:?} : {name:?} }}"
+        );
         writeln!(text, "{come}\nadd element inet {TABLE} counted {{ {name:?} }}").expect("a String takes every write");
     }
     text

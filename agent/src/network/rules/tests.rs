@@ -21,7 +21,7 @@ fn the_whole_batch() {
 add set ip roster hosts { type ipv4_addr; size 16384; }
 add chain ip roster published
 add chain ip roster strangers { type filter hook prerouting priority -300; policy accept; }
-add chain ip roster tunnel { type filter hook output priority -300; policy accept; }
+add chain ip roster tunnel_output { type filter hook output priority -300; policy accept; }
 add chain ip roster guard { type filter hook prerouting priority -300; policy accept; }
 add chain ip roster forward { type filter hook forward priority 0; policy accept; }
 add chain ip roster prerouting { type nat hook prerouting priority -100; policy accept; }
@@ -49,8 +49,8 @@ add element ip roster hosts { 10.0.0.2, 10.0.0.3 }
 add rule ip roster strangers ip protocol udp udp dport 7640 ip saddr @hosts iifname != "roster0" notrack accept
 add rule ip roster strangers udp dport 7640 iifname "roster0" drop
 add rule ip roster strangers udp dport 7640 fib daddr type local drop
-flush chain ip roster tunnel
-add rule ip roster tunnel ip protocol udp udp dport 7640 ip daddr @hosts notrack
+flush chain ip roster tunnel_output
+add rule ip roster tunnel_output ip protocol udp udp dport 7640 ip daddr @hosts notrack
 add rule ip roster published ip daddr 192.0.2.1 tcp dport 8080 dnat to 10.42.0.6:80
 add rule ip roster published tcp dport 8080 dnat to numgen inc mod 3 map { 0 : 10.42.0.2 . 80, 1 : 10.42.0.3 . 80, 2 : 10.42.0.4 . 80 }
 add rule ip roster published udp dport 53 dnat to 10.42.0.5:80
