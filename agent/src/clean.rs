@@ -11,6 +11,7 @@ use std::{
 };
 
 use futures::{StreamExt, stream};
+use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use roster_proto::id::TaskId;
 use tracing::info;
 
@@ -69,12 +70,8 @@ async fn stop<R: Runtime>(runtime: &R, task: &TaskId, grace: Duration) {
 pub fn directories(run_dir: &Path, data_dir: &Path, purge: bool, left: &mut Leftovers) {
     if purge {
         let volumes = data_dir.join("volumes");
-        // Those in memory would not last anyway.
         for volume in fs::read_dir(&volumes).into_iter().flatten().flatten().map(|entry| entry.path()) {
-            if disk::is_mounted(&volume.join("data")).unwrap_or(false) {
-                let removed = disk::unmount(&volume.join("data")).and_then(|()| delete(&volume));
-                left.note(&format!("remove {}", volume.display()), removed);
-            }
+            left.note(&format!("remove {}", volume.display()), remove_if_in_memory(&volume));
         }
         // Nobody can bring back what people keep in the others.
         let kept = fs::remove_dir(&volumes).is_err_and(|error| error.kind() != io::ErrorKind::NotFound);
@@ -85,6 +82,20 @@ pub fn directories(run_dir: &Path, data_dir: &Path, purge: bool, left: &mut Left
     }
     left.note("unmount the secrets and configs", files::unmount(run_dir));
     remove(run_dir, &RUN, true, left);
+}
+
+/// Removes a tmpfs volume, which would not survive a reboot anyway. A disk or a btrfs subvolume in its place stays, and so
+/// do files that the tmpfs hid.
+fn remove_if_in_memory(volume: &Path) -> io::Result<()> {
+    let data = volume.join("data");
+    if !data.is_dir() || !disk::is_mounted(&data)? || statfs(&data)?.filesystem_type() != TMPFS_MAGIC {
+        return Ok(());
+    }
+    disk::unmount(&data)?;
+    match fs::remove_dir(&data).and_then(|()| fs::remove_dir(volume)) {
+        Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(()),
+        removed => removed,
+    }
 }
 
 fn remove(directory: &Path, names: &[&str], whole: bool, left: &mut Leftovers) {
@@ -170,6 +181,47 @@ mod tests {
         let mut left = Leftovers::default();
         directories(&run, &data, true, &mut left);
         assert_eq!((left, data.exists()), (Leftovers::default(), false));
+    }
+
+    #[test]
+    fn the_purge_script_deletes_the_same_directories() {
+        let script = include_str!("../../deploy/purge.sh");
+        assert!(script.contains(&format!("for entry in {}; do", DATA.join(" "))));
+    }
+
+    #[test]
+    fn a_purge_removes_volumes_in_memory_and_no_others() {
+        use nix::{
+            mount::{MsFlags, mount},
+            sched::{CloneFlags, unshare},
+        };
+        let root = tempfile::tempdir().unwrap();
+        let (run, data) = (root.path().join("run"), root.path().join("data"));
+        // The mounts end with the thread's namespace.
+        let test = std::thread::spawn(move || {
+            unshare(CloneFlags::CLONE_NEWNS).expect("this test needs root");
+            mount(None::<&str>, "/", None::<&str>, MsFlags::MS_PRIVATE | MsFlags::MS_REC, None::<&str>).unwrap();
+            let volume = |name: &str| data.join("volumes").join(name).join("data");
+            let write = |name: &str| fs::write(volume(name).join("rows"), name).unwrap();
+            for name in ["plain", "memory", "hidden", "own_disk"] {
+                fs::create_dir_all(volume(name)).unwrap();
+            }
+            ["plain", "hidden"].into_iter().for_each(write);
+            // ramfs stands in for any file system but tmpfs.
+            for (name, kind) in [("memory", "tmpfs"), ("hidden", "tmpfs"), ("own_disk", "ramfs")] {
+                mount(Some(kind), &volume(name), Some(kind), MsFlags::empty(), None::<&str>).unwrap();
+            }
+            ["memory", "own_disk"].into_iter().for_each(write);
+
+            let mut left = Leftovers::default();
+            directories(&run, &data, true, &mut left);
+            assert_eq!(left, Leftovers::default());
+            assert!(!data.join("volumes/memory").exists());
+            for name in ["plain", "hidden", "own_disk"] {
+                assert_eq!(fs::read_to_string(volume(name).join("rows")).unwrap(), name);
+            }
+        });
+        test.join().unwrap();
     }
 
     #[test]

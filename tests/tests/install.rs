@@ -76,6 +76,47 @@ fn everything_is_put_in_its_place_and_taken_away_again() {
     assert_eq!(files(folder.path()), BTreeMap::new());
 }
 
+/// `tests/tests/package/purge` has volumes of a real agent in the default directory. These are the other layouts.
+#[test]
+fn a_purge_deletes_only_what_the_daemons_stored() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let root = folder.path().join("a root");
+    let deleted = ["var/lib/roster/controller/log/db", "disk/agent/images/index", "disk/agent/identity/key.pem"];
+    let kept = [
+        "disk/agent/lost+found/1234",
+        "disk/agent/volumes/shop_data/data/rows",
+        "srv/photos/1.jpg",
+        "var/lib/roster/cluster.backup",
+        // Of a second agent, as in `roster-agent --help`.
+        "var/lib/roster/two/volumes/shop_data/data/rows",
+        "var/lib/roster/volumes/shop_data/data/rows",
+    ];
+    for file in deleted.iter().chain(&kept).map(|file| root.join(file)) {
+        fs::create_dir_all(file.parent().expect("a directory")).expect("ours");
+        fs::write(file, "").expect("ours");
+    }
+    let agent = root.join("var/lib/roster/agent");
+    std::os::unix::fs::symlink(root.join("disk/agent"), &agent).expect("ours");
+    fs::create_dir_all(agent.join("trash/1/photos")).expect("ours");
+    let script =
+        r#"mount --bind "$1/srv/photos" "$1/disk/agent/trash/1/photos" && "$2" uninstall --purge --destdir "$1""#;
+    let mut purge = Command::new("unshare");
+    purge.args(["--mount", "sh", "-c", script, "sh"]).arg(&root).arg(repository().join("deploy/install"));
+    let said = run(&mut purge).unwrap_or_else(|error| panic!("{error}"));
+
+    assert!(agent.join("volumes/shop_data/data/rows").exists());
+    assert_eq!(files(&root).into_keys().filter(|file| file != "var/lib/roster/agent").collect::<Vec<_>>(), kept);
+    let said = said.replace(&format!("{}/var/lib/roster/", root.display()), "");
+    for line in [
+        "Not deleted: agent/trash, because a file system is mounted there or below it",
+        "Kept: agent/volumes, which has the data of volumes",
+        "Kept: cluster.backup",
+        "Kept: two",
+    ] {
+        assert!(said.lines().any(|one| one == line), "{line:?} is missing:\n{said}");
+    }
+}
+
 #[test]
 fn wrong_usage_is_told() {
     for (words, code, said) in [

@@ -21,8 +21,8 @@ fn package(arguments: &[&str], out: &Path) -> String {
     built.unwrap_or_else(|error| panic!("{error}")).trim().to_owned()
 }
 
-#[test]
-fn an_installed_package_does_the_main_job_and_goes_without_a_trace() {
+/// Runs a script of `tests/tests/package` on a throw-away host that has the package at hand, and returns its output.
+fn on_a_host(job: &str) -> String {
     let place = Cluster::empty();
     let folder = tempfile::tempdir().expect("a folder");
     let root = folder.path().join("root");
@@ -31,15 +31,28 @@ fn an_installed_package_does_the_main_job_and_goes_without_a_trace() {
         .netns
         .command("unshare")
         .args(["--mount", "sh"])
-        .arg(repository().join("tests/tests/package/main-job"))
+        .arg(repository().join("tests/tests/package/host"))
         .arg(&root)
         .arg(package(&[], folder.path()))
-        .arg(&place.name)
+        .arg(bin("rctl").parent().expect("a folder"))
+        .args([&place.name, job])
         .output()
         .expect("util-linux is there");
     let [said, errors] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
-    assert!(output.status.success() && said.ends_with("installed, used and removed\n"), "{said}{errors}");
-    assert!(said.contains("3 up"), "{said}{errors}");
+    assert!(output.status.success(), "{said}{errors}");
+    said.into_owned()
+}
+
+#[test]
+fn an_installed_package_does_the_main_job_and_goes_without_a_trace() {
+    let said = on_a_host("main-job");
+    assert!(said.contains("3 up") && said.ends_with("installed, used and removed\n"), "{said}");
+}
+
+#[test]
+fn volumes_survive_every_kind_of_purge_and_are_used_again() {
+    let said = on_a_host("purge");
+    assert!(said.ends_with("volumes survived 3 purges\n"), "{said}");
 }
 
 /// The machine that somebody sits at needs no daemon.

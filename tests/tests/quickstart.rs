@@ -4,28 +4,32 @@ use std::{fs, os::unix::fs::PermissionsExt, process::Command};
 
 use roster_tests::{
     cluster::{Cluster, bin, repository},
+    drive::Drive,
+    lab::run,
     leftovers,
 };
 
+/// Below the directory `root` of a cluster that is only there for its directory, name and network namespace.
+fn quickstart(place: &Cluster, argument: &str) -> String {
+    let output = place
+        .netns
+        .command(repository().join("deploy/quickstart"))
+        .arg(argument)
+        .env("ROSTER_ROOT", place.path("root"))
+        .env("ROSTER_NAME", &place.name)
+        .env("ROSTER_BIN", bin("rctl").parent().expect("a folder"))
+        .output()
+        .expect("bash runs it");
+    let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "quickstart {argument}: {}\n{text}", output.status);
+    text
+}
+
 #[test]
 fn up_twice_then_down_leaves_nothing() {
-    // Only for its folder, its name and its network namespace.
     let place = Cluster::empty();
     let root = place.path("root");
-    let quickstart = |argument: &str| {
-        let output = place
-            .netns
-            .command(repository().join("deploy/quickstart"))
-            .arg(argument)
-            .env("ROSTER_ROOT", &root)
-            .env("ROSTER_NAME", &place.name)
-            .env("ROSTER_BIN", bin("rctl").parent().expect("a folder"))
-            .output()
-            .expect("bash runs it");
-        let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "quickstart {argument}: {}\n{text}", output.status);
-        text
-    };
+    let quickstart = |argument: &str| quickstart(&place, argument);
     for (round, proof) in
         [("first", "replaced and healthy again after"), ("second", "These containers kept their processes")]
     {
@@ -42,6 +46,35 @@ fn up_twice_then_down_leaves_nothing() {
         assert!(!root.join(folder).exists(), "{folder} is left over");
     }
     quickstart("down");
+}
+
+#[test]
+fn down_keeps_volumes_and_the_data_of_an_installation() {
+    let place = Cluster::empty();
+    let root = place.path("root");
+    let data = root.join("var/lib/roster");
+    quickstart(&place, "up");
+    let spec = place.spec(
+        "name: shop\nservices:\n  db: {image: roster-hello, init: true, volumes: ['data:/data']}\nvolumes: {data: {}}\n",
+    );
+    let endpoint = format!("unix://{}", root.join("run/roster/controller.sock").display());
+    for arguments in [&["apply", &spec.to_string_lossy()][..], &["exec", "db", "sh", "-c", "echo 1 > /data/rows"]] {
+        let done = run(place.netns.command(bin("rctl")).args(["--endpoint", &endpoint]).args(arguments));
+        done.unwrap_or_else(|error| panic!("{error}"));
+    }
+
+    let config = root.join("etc/roster/roster.env");
+    fs::create_dir_all(root.join("etc/roster")).expect("ours");
+    fs::write(&config, "").expect("ours");
+    assert!(quickstart(&place, "down").contains("because Roster is also installed on this host"));
+    assert!(data.join("controller/log").exists() && data.join("agent/images").exists());
+    assert_eq!(leftovers::processes(&place.name, &root), [""; 0]);
+
+    fs::remove_file(config).expect("ours");
+    let said = quickstart(&place, "down");
+    assert!(said.contains("agent/volumes, which has the data") && !said.contains("Nothing is left"), "{said}");
+    assert_eq!(fs::read_to_string(data.join("agent/volumes/shop_data/data/rows")).expect("it stays"), "1\n");
+    assert!(!data.join("controller").exists() && !data.join("agent/images").exists());
 }
 
 #[test]
