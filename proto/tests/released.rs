@@ -2,16 +2,16 @@
 
 #[path = "../examples/contract.rs"]
 mod contract;
-
-use std::collections::BTreeSet;
-
-const RELEASED: &str = include_str!("../../tests/released/contract.txt");
+#[path = "../../tests/released/records.rs"]
+mod records;
 
 #[test]
 fn the_contract_has_all_that_was_released() {
     let today = contract::lines(roster_proto::wire::DESCRIPTORS);
-    let released: BTreeSet<String> = RELEASED.lines().map(str::to_owned).collect();
-    assert!(released.len() > 500, "the record is whole");
-    let missing: Vec<_> = released.difference(&today).map(String::as_str).collect();
-    assert!(missing.is_empty(), "released, and missing or changed today:\n{}", missing.join("\n"));
+    for (release, contract) in records::of_each_release("contract.txt") {
+        let contract = String::from_utf8(contract).expect("text");
+        assert!(contract.lines().count() > 500, "the record of {release} is whole");
+        let missing: Vec<&str> = contract.lines().filter(|line| !today.contains(*line)).collect();
+        assert!(missing.is_empty(), "released in {release}, and missing or changed today:\n{}", missing.join("\n"));
+    }
 }

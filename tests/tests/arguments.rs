@@ -1,15 +1,15 @@
-//! The daemons and `roster-runtime` take every command, option and variable that a release had: units, settings and
-//! containerd's shims are written for them.
+//! The daemons, `roster-runtime` and `roster-load` take every command, option and variable that a release had: units,
+//! settings and containerd's shims are written for them.
 //!
-//! `tests/released/arguments.txt` is what this test found with the release's programs (`ROSTER_RECORD=1`, with those
-//! beside the test).
+//! `arguments.txt` of each release in `tests/released` is what this test found with that release's programs beside it
+//! (`ROSTER_RECORD=DIRECTORY`).
 
-use std::{collections::BTreeSet, fs, process::Command};
+#[path = "../released/records.rs"]
+mod records;
 
-use roster_tests::{
-    cluster::{bin, repository},
-    lab::run,
-};
+use std::{collections::BTreeSet, fs, path::Path, process::Command};
+
+use roster_tests::{cluster::bin, lab::run};
 
 /// `roster-agent clean --purge`, `roster-agent --node=`, `roster-agent $ROSTER_NODE`: all that a command's help names,
 /// and that of the commands below it.
@@ -47,15 +47,16 @@ fn collect(command: &[&str], found: &mut BTreeSet<String>) {
 #[test]
 fn every_argument_and_variable_of_a_release_is_still_there() {
     let mut found = BTreeSet::new();
-    for program in ["roster-controller", "roster-agent", "roster-runtime"] {
+    for program in ["roster-controller", "roster-agent", "roster-runtime", "roster-load"] {
         collect(&[program], &mut found);
     }
-    let file = repository().join("tests/released/arguments.txt");
-    if std::env::var_os("ROSTER_RECORD").is_some() {
+    if let Some(record) = std::env::var_os("ROSTER_RECORD") {
         let lines: String = found.iter().map(|argument| format!("{argument}\n")).collect();
-        fs::write(&file, lines).expect("the repository is ours");
+        fs::write(Path::new(&record).join("arguments.txt"), lines).expect("the directory is ours");
     }
-    let released = fs::read_to_string(&file).expect("the arguments of the release");
-    let missing: Vec<&str> = released.lines().filter(|argument| !found.contains(*argument)).collect();
-    assert!(released.lines().count() > 100 && missing.is_empty(), "missing: {missing:#?}");
+    for (release, known) in records::of_each_release("arguments.txt") {
+        let known = String::from_utf8(known).expect("text");
+        let missing: Vec<&str> = known.lines().filter(|argument| !found.contains(*argument)).collect();
+        assert!(known.lines().count() > 100 && missing.is_empty(), "of {release}, missing: {missing:#?}");
+    }
 }

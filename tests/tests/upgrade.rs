@@ -3,15 +3,16 @@
 
 use std::{
     collections::BTreeSet,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::atomic::{AtomicBool, Ordering},
 };
 
 use nix::sys::signal::Signal;
 use roster_tests::{
+    cluster::repository,
     drive::{Drive, is_running, pid},
     lab::{
-        Daemon, Host,
+        Daemon, Host, run,
         trial::{Trial, programs},
     },
     wait,
@@ -44,7 +45,7 @@ fn web(trial: &Trial) -> BTreeSet<u32> {
 }
 
 /// Changes and requests, one after another, until it is over. Returns how many there were and what failed.
-fn use_it(trial: &Trial, over: &AtomicBool) -> (usize, Vec<String>) {
+fn use_it(trial: &Trial, port: u16, over: &AtomicBool) -> (usize, Vec<String>) {
     let operator = trial.done(trial.lab.operator());
     let mut failed = Vec::new();
     let mut count = 0;
@@ -55,12 +56,39 @@ fn use_it(trial: &Trial, over: &AtomicBool) -> (usize, Vec<String>) {
             failed.push(format!("scale: {}", scaled.stderr));
         }
         for name in HOSTS {
-            let url = format!("http://{}:8080/", trial.host(name).address);
+            let url = format!("http://{}:{port}/", trial.host(name).address);
             failed.extend(operator.get(&url).err().map(|error| format!("{url}: {error}")));
         }
         count += 1;
     }
     (count, failed)
+}
+
+/// Upgrades every daemon while the cluster is changed, and while the port is asked on every host.
+fn upgrade_under_load(trial: &Trial, port: u16) {
+    let over = AtomicBool::new(false);
+    let (count, failed) = std::thread::scope(|scope| {
+        let user = scope.spawn(|| use_it(trial, port, &over));
+        let upgrades = scope.spawn(|| {
+            for name in HOSTS {
+                for daemon in [Daemon::Controller, Daemon::Agent] {
+                    upgrade(trial, name, daemon);
+                }
+            }
+        });
+        // Also after a failed upgrade, or the test would never end.
+        let upgraded = upgrades.join();
+        over.store(true, Ordering::Relaxed);
+        upgraded.expect("every daemon is upgraded");
+        user.join().expect("it does not panic")
+    });
+    assert!(count > 0 && failed.is_empty(), "{} of {count} failed: {failed:#?}", failed.len());
+}
+
+/// `rctl apply` of today, where [`Trial`] runs the release's.
+fn apply_today(trial: &Trial, file: &Path) -> String {
+    let mut rctl = trial.done(trial.host("h1").command(programs().join("rctl")));
+    trial.done(run(rctl.args(["apply", "--timeout=60s", "--settle=1s"]).arg(file)))
 }
 
 #[test]
@@ -70,18 +98,8 @@ fn no_container_restarts_and_nothing_fails_while_each_host_is_upgraded() {
     let before = web(&trial);
     assert_eq!(before.len(), HOSTS.len());
 
-    let over = AtomicBool::new(false);
-    let (count, failed) = std::thread::scope(|scope| {
-        let user = scope.spawn(|| use_it(&trial, &over));
-        for name in HOSTS {
-            for daemon in [Daemon::Controller, Daemon::Agent] {
-                upgrade(&trial, name, daemon);
-            }
-        }
-        over.store(true, Ordering::Relaxed);
-        user.join().expect("it does not panic")
-    });
-    assert!(count > 0 && failed.is_empty(), "{} of {count} failed: {failed:#?}", failed.len());
+    upgrade_under_load(&trial, 8080);
+    apply_today(&trial, &trial.spec_file());
     assert_eq!(web(&trial), before, "a container was restarted");
 
     // What the old agents started, today's can enter, read and replace.
@@ -92,6 +110,47 @@ fn no_container_restarts_and_nothing_fails_while_each_host_is_upgraded() {
     let after = web(&trial);
     assert!(after.len() == HOSTS.len() && after.is_disjoint(&before), "{before:?} became {after:?}");
     trial.ok(&["rm", "u"]);
+    trial.until_no_traces();
+    trial.down();
+}
+
+/// Its one replica of `app` answers on every host, so requests cross the tunnel between old and new agents.
+#[test]
+fn a_stateful_stack_keeps_its_containers_and_data() {
+    let trial = Trial::up_of(3, 3, &released());
+    let stack = repository().join("tests/released/stacks/store");
+    let file = stack.join("compose.yaml");
+    trial.apply(SPEC);
+    trial.ok(&["network", "create", "outside"]);
+    trial.ok(&["volume", "create", "outside"]);
+    trial.ok(&["secret", "create", "outside", &stack.join("page").to_string_lossy()]);
+    for version in ["1", "2"] {
+        let mut apply = trial.rctl_command(&["apply", "--timeout=60s", "--settle=1s"]);
+        trial.done(run(apply.arg(&file).env("VERSION", version)));
+    }
+    let sh = |service: &str, script: &str| trial.ok(&["exec", service, "sh", "-c", script]);
+    sh("store/db", "for volume in data outside anonymous; do echo $volume > /$volume/rows; done");
+    let tasks = || -> Vec<_> {
+        let tasks = trial.json(&["ps", "store", "-o", "json"]);
+        tasks.iter().map(|task| ["id", "state", "pid"].map(|field| task[field].to_string())).collect()
+    };
+    let before = tasks();
+
+    upgrade_under_load(&trial, 8090);
+    let said = apply_today(&trial, &file);
+    assert!(said.contains("Nothing to do"), "{said}");
+    assert_eq!(tasks(), before, "a container was restarted, or a job ran again");
+
+    // New containers get the old data, secrets and image, also those of an earlier revision.
+    trial.ok(&["restart", "--settle=1s", "store/db"]);
+    trial.ok(&["rollback", "--settle=1s", "store"]);
+    let files =
+        "cat /data/migrations /data/rows /outside/rows /anonymous/rows /run/secrets/outside /run/secrets/password";
+    assert_eq!(sh("store/db", files), "migrated\ndata\noutside\nanonymous\ncopied\nof the stack");
+    assert_eq!(sh("store/app", "echo $VERSION; cat /www/page; wget -qO- database:8080"), "1\ncopied\nbuilt\ndb.1\n");
+    for stack in ["u", "store"] {
+        trial.ok(&["rm", "--volumes", stack]);
+    }
     trial.until_no_traces();
     trial.down();
 }

@@ -1,6 +1,9 @@
 //! What a release's agent left on a host is taken up whole by today's: images, ledger, logs and what failed.
 //! `tests/released` says how it was made.
 
+#[path = "../../../tests/released/records.rs"]
+mod records;
+
 use std::fs;
 
 use roster_agent::{
@@ -11,13 +14,19 @@ use roster_agent::{
 
 use crate::harness::{Host, task};
 
-const RECORDED: &[u8] = include_bytes!("../../../tests/released/agent.tar.gz");
-
 #[tokio::test]
 async fn what_a_released_agent_stored_is_taken_up_whole() {
+    for (release, archive) in records::of_each_release("agent.tar.gz") {
+        eprintln!("the data of {release}");
+        // fbd0efa did not build images.
+        take_up(&archive, if release == "fbd0efa" { 1 } else { 2 }).await;
+    }
+}
+
+async fn take_up(archive: &[u8], image_count: usize) {
     let mut host = Host::new();
     let data = host.config.data_dir.clone();
-    tar::Archive::new(flate2::read::GzDecoder::new(RECORDED)).unpack(&data).expect("an archive");
+    tar::Archive::new(flate2::read::GzDecoder::new(archive)).unpack(&data).expect("an archive");
     host.restart();
 
     let (_, journal, remembered) = ledger::open(&data.join("ledger")).expect("opened");
@@ -35,12 +44,17 @@ async fn what_a_released_agent_stored_is_taken_up_whole() {
     let images = ImageStore::open(&data.join("images")).expect("opened");
     let image = images.resolve("roster-hello").await.expect("read").expect("there");
     assert!(image.layers.iter().all(|layer| layer.join("www/cgi-bin/unhealthy").exists()), "{image:?}");
-    assert_eq!(images.list().await.expect("listed").len(), 1);
+    assert_eq!(images.list().await.expect("listed").len(), image_count);
 
-    let mut kept = fs::read_dir(data.join("kept")).expect("there").flatten();
-    let failed = kept.next().expect("one").file_name().into_string().expect("an id");
+    let kept = fs::read_dir(data.join("kept")).expect("there").flatten();
+    let mut kept = kept.map(|entry| entry.file_name().into_string().expect("an id"));
+    let is_the_job = |id: &String| {
+        let record = host.containers.kept_record(&task(id)).expect("read").expect("there");
+        record.ended.how == Exit::Code(3)
+    };
+    let failed = kept.find(is_the_job).expect("one");
     assert_eq!(host.phase(&failed), Some(Phase::Kept));
     let record = host.containers.kept_record(&task(&failed)).expect("read").expect("there");
-    assert_eq!((record.ended.how, record.figures.memory_peak.is_some()), (Exit::Code(3), true));
+    assert!(record.figures.memory_peak.is_some(), "{record:?}");
     assert_eq!(host.log(&failed).await, "last words\n");
 }

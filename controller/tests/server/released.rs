@@ -1,6 +1,9 @@
 //! What a release stored opens whole today: its log, and a backup of it. `tests/released` says how they were made.
 
-use std::fmt;
+#[path = "../../../tests/released/records.rs"]
+mod records;
+
+use std::{collections::BTreeSet, fmt};
 
 use roster_controller::{
     raft::{Alone, Store, StoreConfig},
@@ -16,14 +19,21 @@ use tokio_util::sync::CancellationToken;
 
 use crate::harness::Controller;
 
-const RECORDED: &[u8] = include_bytes!("../../../tests/released/controller.tar.gz");
+/// What one release's controller left.
+struct Recorded {
+    release: String,
+    /// Has the data directory, as `controller`.
+    dir: TempDir,
+    backup: Vec<u8>,
+}
 
-/// The data directory, and the backup beside it.
-fn unpacked() -> (TempDir, Vec<u8>) {
-    let dir = tempfile::tempdir().expect("a directory");
-    tar::Archive::new(flate2::read::GzDecoder::new(RECORDED)).unpack(dir.path()).expect("an archive");
-    let backup = std::fs::read(dir.path().join("backup")).expect("the backup");
-    (dir, backup)
+fn recorded() -> impl Iterator<Item = Recorded> {
+    records::of_each_release("controller.tar.gz").into_iter().map(|(release, archive)| {
+        let dir = tempfile::tempdir().expect("a directory");
+        tar::Archive::new(flate2::read::GzDecoder::new(&archive[..])).unpack(dir.path()).expect("an archive");
+        let backup = std::fs::read(dir.path().join("backup")).expect("the backup");
+        Recorded { release, dir, backup }
+    })
 }
 
 /// The encoded state in a backup: see `local/backup.rs`.
@@ -106,6 +116,12 @@ impl Stored {
         map.iter().find(|(name, _)| *name == Self::Text(key.to_owned())).map(|(_, value)| value)
     }
 
+    /// The names of a state's parts.
+    fn parts(&self) -> BTreeSet<&str> {
+        let Self::Map(all) = self else { panic!("a state has names") };
+        all.iter().map(|(name, _)| if let Self::Text(name) = name { name.as_str() } else { "?" }).collect()
+    }
+
     fn len(&self) -> usize {
         match self {
             Self::List(list) => list.len(),
@@ -137,16 +153,18 @@ impl Stored {
     }
 }
 
-fn compare(then: &Stored, now: &Stored, parts: &[&str]) {
+fn compare(release: &str, then: &Stored, now: &Stored, parts: &BTreeSet<&str>) {
     let mut lost = Vec::new();
     for part in parts {
         let (then, now) = (then.get(part).expect("it was stored"), now.get(part).expect("it is stored today"));
         then.lost(now, part, &mut lost);
     }
-    assert!(lost.is_empty(), "{}", lost.join("\n"));
+    assert!(lost.is_empty(), "of {release}:\n{}", lost.join("\n"));
 }
 
-const PARTS: [&str; 12] = [
+/// What every release stores.
+const PARTS: [&str; 13] = [
+    "events",
     "version",
     "plan_base",
     "intent_base",
@@ -161,47 +179,57 @@ const PARTS: [&str; 12] = [
     "requests",
 ];
 
+/// What the releases after fbd0efa store as well.
+const LATER_PARTS: [&str; 7] = ["volumes", "networks", "files", "history", "faults", "incidents", "forgotten_events"];
+
 #[test]
 fn a_released_snapshot_is_read_and_written_whole() {
-    let (_dir, backup) = unpacked();
-    let then = Stored::of(state_in(&backup));
-    let Stored::Map(all) = &then else { panic!("a state has names") };
-    let names = all.iter().map(|(name, _)| if let Stored::Text(name) = name { name.as_str() } else { "?" });
-    assert_eq!(names.filter(|name| *name != "events").collect::<std::collections::BTreeSet<_>>(), PARTS.into());
-    let count = |part: &str| then.get(part).map_or(0, Stored::len);
-    assert!(count("services") == 4 && count("tasks") > 8 && count("nodes") == 1 && count("events") > 20, "{then:?}");
-    let state = ClusterState::decode(state_in(&backup)).expect("today's state reads it");
-    compare(&then, &Stored::of(&state.encode()), &[&PARTS[..], &["events"]].concat());
+    for Recorded { release, backup, .. } in recorded() {
+        let then = Stored::of(state_in(&backup));
+        let later = if release == "fbd0efa" { &[][..] } else { &LATER_PARTS };
+        assert_eq!(then.parts(), PARTS.iter().chain(later).copied().collect(), "of {release}");
+        let count = |part: &str| then.get(part).map_or(0, Stored::len);
+        assert!(
+            count("services") >= 4 && count("tasks") > 8 && count("nodes") == 1 && count("events") > 20,
+            "{then:?}"
+        );
+        let state = ClusterState::decode(state_in(&backup)).expect("today's state reads it");
+        compare(&release, &then, &Stored::of(&state.encode()), &then.parts());
+    }
 }
 
 /// Every command of then is applied again. What is said of it in events may be put better today.
 #[tokio::test]
 async fn a_released_log_is_read_whole() {
-    let (dir, backup) = unpacked();
-    let shutdown = CancellationToken::new();
-    let config = StoreConfig::new(dir.path().join("controller"));
-    let (store, task) = Store::<ClusterState>::open(config, Alone, shutdown.clone()).await.expect("opened");
-    let now = Stored::of(&store.read().encode());
-    compare(&Stored::of(state_in(&backup)), &now, &PARTS);
-    shutdown.cancel();
-    task.ended().await.expect("closed");
+    for Recorded { release, dir, backup } in recorded() {
+        let shutdown = CancellationToken::new();
+        let config = StoreConfig::new(dir.path().join("controller"));
+        let (store, task) = Store::<ClusterState>::open(config, Alone, shutdown.clone()).await.expect("opened");
+        let (then, now) = (Stored::of(state_in(&backup)), Stored::of(&store.read().encode()));
+        compare(&release, &then, &now, &(&then.parts() - &["events"].into()));
+        shutdown.cancel();
+        task.ended().await.expect("closed");
+    }
 }
 
 #[tokio::test]
 async fn a_controller_goes_on_with_what_a_release_left() {
-    let (dir, _) = unpacked();
-    let data = dir.path().join("data");
-    std::fs::rename(dir.path().join("controller"), data).expect("where the controller looks");
-    let controller = Controller::start_in(dir, &[]).await;
-    let seen = controller.watch("its services", |seen| seen.services.len() == 4).await;
-    let services: Vec<_> = seen.services.iter().map(|service| service.id.as_str()).collect();
-    assert_eq!(services, ["hello/web", "shop/job", "shop/probe", "shop/web"]);
-    let mut cluster = ClusterClient::new(controller.channel());
-    let users = cluster.list_users(wire::ListUsersRequest {}).await.expect("listed").into_inner().users;
-    let users: Vec<_> = users.iter().map(|user| (user.name.as_str(), user.role.as_str())).collect();
-    assert_eq!(users, [("ann", "admin"), ("vic", "viewer")]);
-    let status = cluster.status(wire::ClusterStatusRequest {}).await.expect("status").into_inner();
-    let settings = status.settings.expect("settings");
-    assert_eq!((settings.replace_controller_after, settings.brake_for), (180_000_000, 0));
-    controller.stop().await;
+    for Recorded { release, dir, backup } in recorded() {
+        let count = Stored::of(state_in(&backup)).get("services").map_or(0, Stored::len);
+        let data = dir.path().join("data");
+        std::fs::rename(dir.path().join("controller"), data).expect("where the controller looks");
+        let controller = Controller::start_in(dir, &[]).await;
+        let seen = controller.watch("its services", |seen| seen.services.len() == count).await;
+        let services = seen.services.iter().map(|service| service.id.as_str());
+        let services: Vec<_> = services.filter(|id| id.starts_with("hello/") || id.starts_with("shop/")).collect();
+        assert_eq!(services, ["hello/web", "shop/job", "shop/probe", "shop/web"], "of {release}");
+        let mut cluster = ClusterClient::new(controller.channel());
+        let users = cluster.list_users(wire::ListUsersRequest {}).await.expect("listed").into_inner().users;
+        let users: Vec<_> = users.iter().map(|user| (user.name.as_str(), user.role.as_str())).collect();
+        assert_eq!(users, [("ann", "admin"), ("vic", "viewer")], "of {release}");
+        let status = cluster.status(wire::ClusterStatusRequest {}).await.expect("status").into_inner();
+        let settings = status.settings.expect("settings");
+        assert_eq!((settings.replace_controller_after, settings.brake_for), (180_000_000, 0), "of {release}");
+        controller.stop().await;
+    }
 }

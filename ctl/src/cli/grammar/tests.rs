@@ -1,3 +1,6 @@
+#[path = "../../../../tests/released/records.rs"]
+mod records;
+
 use std::collections::BTreeSet;
 
 use super::*;
@@ -173,13 +176,14 @@ fn the_command_is_found_behind_global_options() {
 /// The commands, options, values and arguments of a release: whoever uses them in a script goes on doing so.
 #[test]
 fn everything_that_was_released_is_still_understood() {
-    let released = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/released/rctl-commands.txt");
-    let released = std::fs::read_to_string(released).unwrap_or_else(|error| panic!("{released}: {error}"));
     let mut grammar = command();
     grammar.build();
-    let mut places: std::collections::BTreeMap<String, usize> = Default::default();
-    let missing: Vec<&str> = released.lines().filter(|line| !understands(&grammar, line, &mut places)).collect();
-    assert!(released.lines().count() > 300 && missing.is_empty(), "no longer understood: {missing:#?}");
+    for (release, lines) in records::of_each_release("rctl-commands.txt") {
+        let lines = String::from_utf8(lines).expect("text");
+        let mut places: std::collections::BTreeMap<String, usize> = Default::default();
+        let missing: Vec<&str> = lines.lines().filter(|line| !understands(&grammar, line, &mut places)).collect();
+        assert!(lines.lines().count() > 300 && missing.is_empty(), "of {release}, no longer understood: {missing:#?}");
+    }
 }
 
 /// `rctl ps --output=table,json`, `rctl ps -a`, `rctl ps [target]`, `rctl rm [targets]...`, `rctl inspect <target>`.
@@ -196,8 +200,13 @@ fn understands(grammar: &Command, line: &str, places: &mut std::collections::BTr
         }
         let (name, values) = word.split_once('=').unwrap_or((word, ""));
         let arg = match (name.strip_prefix("--"), name.strip_prefix('-')) {
-            (Some(long), _) => command.get_arguments().find(|arg| arg.get_long() == Some(long)),
-            (None, Some(short)) => command.get_arguments().find(|arg| arg.get_short() == short.chars().next()),
+            (Some(long), _) => command.get_arguments().find(|arg| {
+                arg.get_long().into_iter().chain(arg.get_all_aliases().unwrap_or_default()).any(|known| known == long)
+            }),
+            (None, Some(short)) => command.get_arguments().find(|arg| {
+                let mut known = arg.get_short().into_iter().chain(arg.get_all_short_aliases().unwrap_or_default());
+                known.any(|known| short.starts_with(known))
+            }),
             (None, None) => {
                 let place = places.entry(path.clone()).or_default();
                 *place += 1;

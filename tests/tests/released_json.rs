@@ -1,9 +1,12 @@
 //! What a release printed as JSON is still there: every field that scripts may read.
 //!
-//! `tests/released/rctl-json.txt` has the fields of that release, as this very test found them with its binaries
-//! (`ROSTER_RECORD=1`, with the release's programs in the folder of the tests' own).
+//! `rctl-json.txt` of each release in `tests/released` has the fields that this test found with that release's programs
+//! beside it (`ROSTER_RECORD=DIRECTORY`).
 
-use std::{collections::BTreeSet, fs};
+#[path = "../released/records.rs"]
+mod records;
+
+use std::{collections::BTreeSet, fs, path::Path};
 
 use roster_tests::{
     cluster::{Cluster, repository},
@@ -102,16 +105,71 @@ fn json_has_every_field_that_it_had() {
     ] {
         look(arguments);
     }
-    // The file's name is another each time.
-    let found: BTreeSet<String> = found.into_iter().map(|field| field.replace(&*file, "FILE")).collect();
-    let released = repository().join("tests/released/rctl-json.txt");
-    if std::env::var_os("ROSTER_RECORD").is_some() {
-        let lines: String = found.iter().map(|field| format!("{field}\n")).collect();
-        fs::write(&released, lines).expect("the repository is ours");
+
+    // What came after the first release: networks, volumes, secrets, jobs, builds, history and faults.
+    let store = repository().join("tests/released/stacks/store/compose.yaml");
+    let store = store.to_string_lossy();
+    let (keys, secret) = (store.replace("/store/compose", "/keys/compose"), store.replace("compose.yaml", "page"));
+    run(&["network", "create", "outside"]);
+    run(&["volume", "create", "outside"]);
+    run(&["secret", "create", "outside", &secret]);
+    look(&["plan", &store]);
+    for version in ["1", "2"] {
+        let applied = cluster.rctl_command(&["apply", "--settle=1s", &store]).env("VERSION", version).output();
+        let applied = Output::from(applied.expect("rctl starts"));
+        assert_eq!(applied.code, 0, "{applied:?}");
     }
-    let known = fs::read_to_string(&released).expect("the fields of the release");
-    let missing: Vec<&str> = known.lines().filter(|field| !found.contains(*field)).collect();
-    assert!(known.lines().count() > 200 && missing.is_empty(), "missing: {missing:#?}");
+    run(&["fault", "kill", "web.1"]);
+    wait::until("the incident to be over", || {
+        let incidents = run(&["incidents"]);
+        if incidents.contains("web.1") { Ok(()) } else { Err(incidents) }
+    });
+    run(&["fault", "squeeze", "store/db", "--cpus", "0.5", "--for", "5m"]);
+    for arguments in [
+        &["ps", "store"][..],
+        &["services", "store"],
+        &["inspect", "store/db"],
+        &["inspect", "store/db.1"],
+        &["inspect", "store/report"],
+        &["why", "store"],
+        &["why", "a"],
+        &["why", "vm1"],
+        &["history", "store"],
+        &["history", "store", "2"],
+        &["diff", "store", "1..2"],
+        &["rollout", "status", "store/app"],
+        &["rebalance", "--dry-run"],
+        &["network", "ls"],
+        &["network", "inspect", "store_back"],
+        &["network", "why", "store/app", "database"],
+        &["volume", "ls"],
+        &["volume", "inspect", "store_data"],
+        &["secret", "ls"],
+        &["config", "ls"],
+        &["fault", "ls"],
+        &["incidents"],
+        &["simulate", "--lose", "1", &file],
+        &["config", &keys],
+    ] {
+        look(arguments);
+    }
+    let image = run(&["image", "inspect", "store-app:1"]);
+    fields("image inspect", &serde_json::from_str(&image).expect("JSON"), &mut found);
+
+    // The files' paths are others each time.
+    let unnamed = |field: String| field.replace(&*file, "FILE").replace(&*store, "STORE").replace(&keys, "KEYS");
+    let found: BTreeSet<String> = found.into_iter().map(unnamed).collect();
+    if let Some(record) = std::env::var_os("ROSTER_RECORD") {
+        let lines: String = found.iter().map(|field| format!("{field}\n")).collect();
+        fs::write(Path::new(&record).join("rctl-json.txt"), lines).expect("the directory is ours");
+    }
+    for (release, known) in records::of_each_release("rctl-json.txt") {
+        let known = String::from_utf8(known).expect("text");
+        let missing: Vec<&str> = known.lines().filter(|field| !found.contains(*field)).collect();
+        assert!(known.lines().count() > 200 && missing.is_empty(), "of {release}, missing: {missing:#?}");
+    }
     cluster.ok(&["rm", "a"]);
+    cluster.ok(&["rm", "--volumes", "store"]);
+    cluster.ok(&["volume", "rm", "outside"]);
     cluster.down();
 }
