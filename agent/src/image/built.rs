@@ -157,8 +157,9 @@ impl Building {
             let writing = this.store.write_lock();
             let cache = {
                 let has_room = crate::room::has_room(&dir).map_err(|error| ImageError::io("measure", &dir, error))?;
+                let index = this.store.index();
                 let mut cache = lock(&this.store.built);
-                cache.trim();
+                cache.trim(&index);
                 if !has_room {
                     cache.clear();
                 }

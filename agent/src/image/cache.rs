@@ -4,11 +4,21 @@
 //! some day. Guarantees: a record is written only after its layer's files are on the disk; a file that cannot be read
 //! counts as empty. The records used longest ago go first.
 
-use std::{collections::BTreeMap, fs, path::Path, time::SystemTime};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::Path,
+    time::SystemTime,
+};
 
 use serde::{Deserialize, Serialize};
 
-use super::{built::BuiltLayer, digest::Digest, error::ImageError, index::write_durably};
+use super::{
+    built::BuiltLayer,
+    digest::Digest,
+    error::ImageError,
+    index::{Index, write_durably},
+};
 
 /// What may be kept for builds to come: bytes of layers, and days that nobody used them.
 const MOST_BYTES: u64 = 20 << 30;
@@ -30,7 +40,7 @@ struct Record {
 }
 
 impl BuildCache {
-    pub(super) fn read(path: &Path, is_there: &dyn Fn(Digest) -> bool) -> Self {
+    pub(super) fn read(path: &Path, index: &Index, is_there: &dyn Fn(Digest) -> bool) -> Self {
         let mut cache: Self = match fs::read(path).map(|bytes| serde_json::from_slice(&bytes)) {
             Ok(Ok(cache)) => cache,
             Ok(Err(error)) => {
@@ -40,7 +50,7 @@ impl BuildCache {
             Err(_) => Self::default(),
         };
         cache.layers.retain(|_, record| is_there(record.layer.chain));
-        cache.trim();
+        cache.trim(index);
         cache
     }
 
@@ -73,12 +83,16 @@ impl BuildCache {
         self.contents.insert(key, content);
     }
 
-    /// Forgets what nobody has used for long, and the oldest beyond what may be kept. Returns whether there was any.
-    pub(super) fn trim(&mut self) -> bool {
-        let (before, oldest) = (self.layers.len(), today().saturating_sub(MOST_DAYS));
-        self.layers.retain(|_, record| record.used >= oldest);
-        let mut by_age: Vec<(u64, Digest, u64)> =
-            self.layers.iter().map(|(key, record)| (record.used, *key, record.layer.size)).collect();
+    /// Forgets what nobody has used for long, and the oldest beyond what may be kept. The steps of the index's images stay:
+    /// they take no extra space, and without them an unchanged Dockerfile would give a new image and restart its service.
+    pub(super) fn trim(&mut self, index: &Index) {
+        let in_images: BTreeSet<Digest> =
+            index.images.values().flat_map(|image| &image.layers).map(|layer| layer.chain).collect();
+        let is_in_image = |record: &Record| in_images.contains(&record.layer.chain);
+        let oldest = today().saturating_sub(MOST_DAYS);
+        self.layers.retain(|_, record| record.used >= oldest || is_in_image(record));
+        let others = self.layers.iter().filter(|(_, record)| !is_in_image(record));
+        let mut by_age: Vec<_> = others.map(|(key, record)| (record.used, *key, record.layer.size)).collect();
         by_age.sort_unstable_by(|one, other| other.cmp(one));
         let mut total = 0u64;
         for (_, key, size) in by_age {
@@ -87,7 +101,6 @@ impl BuildCache {
                 self.layers.remove(&key);
             }
         }
-        before != self.layers.len()
     }
 
     /// All of it goes.
@@ -99,4 +112,35 @@ impl BuildCache {
 fn today() -> u64 {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     since.as_secs() / (24 * 60 * 60)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::image::index::{ImageRecord, LayerRecord};
+
+    #[test]
+    fn old_and_large_steps_are_forgotten_unless_an_image_has_them() {
+        let digest = |name: &str| Digest::of(name.as_bytes());
+        let (mut cache, mut index) = (BuildCache::default(), Index::default());
+        let steps = [
+            ("recent", 1, 1),
+            ("old", MOST_DAYS + 2, 1),
+            ("large", 2, MOST_BYTES),
+            ("old, in an image", MOST_DAYS + 2, 1),
+            ("large, in an image", 0, MOST_BYTES),
+        ];
+        for (name, days, size) in steps {
+            let layer = BuiltLayer { chain: digest(name), diff: digest(name), size };
+            cache.layers.insert(digest(name), Record { layer, used: today() - days });
+            if name.ends_with("in an image") {
+                let layers = vec![LayerRecord { chain: layer.chain, size }];
+                index.images.insert(digest(name), ImageRecord { layers, config_size: 0 });
+            }
+        }
+        cache.trim(&index);
+        let names = steps.iter().map(|(name, ..)| *name);
+        let kept: Vec<&str> = names.filter(|name| cache.layers.contains_key(&digest(name))).collect();
+        assert_eq!(kept, ["recent", "old, in an image", "large, in an image"]);
+    }
 }

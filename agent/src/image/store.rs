@@ -111,7 +111,8 @@ impl Store {
             index.write(&store.index_path())?;
         }
         store.set_index(index);
-        *lock(&store.built) = BuildCache::read(&store.builds_path(), &|chain| store.layer_path(chain).is_dir());
+        *lock(&store.built) =
+            BuildCache::read(&store.builds_path(), &store.index(), &|chain| store.layer_path(chain).is_dir());
         store.sweep(&writing)?;
         drop(writing);
         store.keep_reserve();
