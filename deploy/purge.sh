@@ -3,7 +3,7 @@
 # which runs after the package's files are gone.
 
 # purge_data ROOT: deletes the daemons' data from the default directories below ROOT, and prints what is left.
-# It deletes by name, so volumes and all files that Roster did not create stay, wherever they are.
+# It deletes by name, so volumes stay, and so does whatever users keep beside the daemons' directories.
 purge_data() {
     purged=$1/var/lib/roster purge_status=0
     # The same names as DATA in agent/src/clean.rs.
@@ -26,14 +26,18 @@ purge_data() {
     return "$purge_status"
 }
 
-# `rm --one-file-system` alone would empty a bind mount from the same file system.
+# `rm --one-file-system` alone would empty a bind mount from the same file system. A symbolic link stays too, because it
+# is the only hint of where the data was moved.
 delete_unless_mounted() {
-    [ -e "$1" ] || return 0
-    # Mount points are listed with symbolic links resolved. A link that is the last component is deleted, not followed.
-    resolved=$(realpath "${1%/*}")/${1##*/}
-    if findmnt --list --noheadings --output TARGET | sed 's,$,/,' | grep -qF -- "$resolved/"; then
-        echo "Not deleted: $1, because a file system is mounted there or below it"
-    else
-        rm -rf --one-file-system "$1"
+    [ -e "$1" ] && [ ! -L "$1" ] || return 0
+    if ! mount_points=$(sed 's,^\([^ ]* \)\{4\}\([^ ]*\).*, \2/,' /proc/self/mountinfo); then
+        echo "Not deleted: $1, because the list of mounted file systems cannot be read"
+        return
     fi
+    # The kernel lists them with links resolved, and with these characters escaped.
+    escaped=$(realpath "$1" | sed 's/\\/\\134/g; s/ /\\040/g; s/\t/\\011/g')
+    case $mount_points in
+        *" $escaped/"*) echo "Not deleted: $1, because a file system is mounted there or below it" ;;
+        *) rm -rf --one-file-system "$1" ;;
+    esac
 }

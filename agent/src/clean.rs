@@ -75,7 +75,9 @@ pub fn directories(run_dir: &Path, data_dir: &Path, purge: bool, left: &mut Left
         }
         // Nobody can bring back what people keep in the others.
         let kept = fs::remove_dir(&volumes).is_err_and(|error| error.kind() != io::ErrorKind::NotFound);
-        remove(data_dir, &DATA, !kept, left);
+        // A data directory on a disk of its own was made by the user. A missing one is no mount point.
+        let is_users = data_dir.is_symlink() || trash::is_mount_point(data_dir).unwrap_or(false);
+        remove(data_dir, &DATA, !kept && !is_users, left);
         if kept {
             info!("the volumes stay in {}: delete them by hand", volumes.display());
         }
@@ -111,8 +113,7 @@ fn delete(path: &PathBuf) -> io::Result<()> {
     let mut result = Ok(());
     for _ in 0..DELETIONS {
         result = match fs::symlink_metadata(path) {
-            // Containers' trees may be deeper than std's way of deleting them can go.
-            Ok(metadata) if metadata.is_dir() => absent_is_fine(trash::empty(path).and_then(|()| fs::remove_dir(path))),
+            Ok(metadata) if metadata.is_dir() => absent_is_fine(delete_directory(path)),
             Ok(_) => absent_is_fine(fs::remove_file(path)),
             Err(error) => absent_is_fine(Err(error)),
         };
@@ -123,12 +124,24 @@ fn delete(path: &PathBuf) -> io::Result<()> {
     result
 }
 
+fn delete_directory(path: &Path) -> io::Result<()> {
+    if trash::is_mount_point(path)? {
+        return Err(trash::mount_point_error());
+    }
+    // Containers' trees may be deeper than std's way of deleting them can go.
+    trash::empty(path).and_then(|()| fs::remove_dir(path))
+}
+
 fn absent_is_fine(result: io::Result<()>) -> io::Result<()> {
     result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
 #[cfg(test)]
 mod tests {
+    use nix::{
+        mount::{MsFlags, mount},
+        sched::{CloneFlags, unshare},
+    };
     use roster_proto::{assignment::Assignment, id::Slot, spec::TaskSpec, task::Desired};
 
     use super::*;
@@ -189,18 +202,59 @@ mod tests {
         assert!(script.contains(&format!("for entry in {}; do", DATA.join(" "))));
     }
 
-    #[test]
-    fn a_purge_removes_volumes_in_memory_and_no_others() {
-        use nix::{
-            mount::{MsFlags, mount},
-            sched::{CloneFlags, unshare},
-        };
+    /// Runs a test with its run and data directory, on a thread whose mounts end with it.
+    fn with_own_mounts(test: impl FnOnce(PathBuf, PathBuf) + Send + 'static) {
         let root = tempfile::tempdir().unwrap();
         let (run, data) = (root.path().join("run"), root.path().join("data"));
-        // The mounts end with the thread's namespace.
-        let test = std::thread::spawn(move || {
+        let thread = std::thread::spawn(move || {
             unshare(CloneFlags::CLONE_NEWNS).expect("this test needs root");
             mount(None::<&str>, "/", None::<&str>, MsFlags::MS_PRIVATE | MsFlags::MS_REC, None::<&str>).unwrap();
+            test(run, data);
+        });
+        thread.join().unwrap();
+    }
+
+    fn bind(source: &Path, target: &Path) {
+        fs::create_dir_all(target).unwrap();
+        mount(Some(source), target, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
+    }
+
+    #[test]
+    fn a_purge_enters_no_mounted_file_system_and_deletes_the_rest() {
+        with_own_mounts(|run, data| {
+            let photos = data.with_file_name("photos");
+            for directory in [&photos, &data.join("trash/1/other"), &data.join("trash/2"), &data.join("images")] {
+                fs::create_dir_all(directory).unwrap();
+                fs::write(directory.join("file"), "").unwrap();
+            }
+            let deep = format!("containers/{}", "d/".repeat(40));
+            ["trash/1/photos", "logs", &deep].into_iter().for_each(|place| bind(&photos, &data.join(place)));
+
+            let mut left = Leftovers::default();
+            directories(&run, &data, true, &mut left);
+            assert!(photos.join("file").exists());
+            assert!(["trash/1/other", "trash/2", "images"].iter().all(|deleted| !data.join(deleted).exists()));
+            let mounted = left.0.iter().filter(|line| line.contains("a file system is mounted there"));
+            assert_eq!(mounted.count(), 3, "{left:?}");
+        });
+    }
+
+    #[test]
+    fn a_data_directory_on_its_own_disk_is_purged_without_an_error() {
+        with_own_mounts(|run, data| {
+            let disk = data.with_file_name("disk");
+            ["images", "lost+found"].into_iter().for_each(|name| fs::create_dir_all(disk.join(name)).unwrap());
+            bind(&disk, &data);
+            let mut left = Leftovers::default();
+            directories(&run, &data, true, &mut left);
+            assert_eq!(left, Leftovers::default());
+            assert!(!disk.join("images").exists() && disk.join("lost+found").exists());
+        });
+    }
+
+    #[test]
+    fn a_purge_removes_volumes_in_memory_and_no_others() {
+        with_own_mounts(|run, data| {
             let volume = |name: &str| data.join("volumes").join(name).join("data");
             let write = |name: &str| fs::write(volume(name).join("rows"), name).unwrap();
             for name in ["plain", "memory", "hidden", "own_disk"] {
@@ -221,7 +275,6 @@ mod tests {
                 assert_eq!(fs::read_to_string(volume(name).join("rows")).unwrap(), name);
             }
         });
-        test.join().unwrap();
     }
 
     #[test]

@@ -58,6 +58,9 @@ fn everything_is_put_in_its_place_and_taken_away_again() {
         assert_eq!(installed.get(&format!("etc/systemd/system/{unit}.service")), Some(&0o644), "{installed:#?}");
     }
     assert_eq!(installed.get("etc/roster/roster.env"), Some(&0o644));
+    for page in files(&repository().join("docs")).keys() {
+        assert!(installed.contains_key(&format!("usr/local/share/doc/roster/docs/{page}")), "{page} is missing");
+    }
     assert_eq!(installed.get("usr/local/share/doc/roster/examples/hello-image"), Some(&0o755), "{installed:#?}");
     assert_eq!(installed.get("etc/needrestart/conf.d/roster.conf"), Some(&0o644), "{installed:#?}");
     let example = fs::read_to_string(folder.path().join("usr/local/share/doc/roster/examples/hello.yaml"));
@@ -80,7 +83,7 @@ fn everything_is_put_in_its_place_and_taken_away_again() {
 #[test]
 fn a_purge_deletes_only_what_the_daemons_stored() {
     let folder = tempfile::tempdir().expect("a folder");
-    let root = folder.path().join("a root");
+    let root = folder.path().join("a rööt");
     let deleted = ["var/lib/roster/controller/log/db", "disk/agent/images/index", "disk/agent/identity/key.pem"];
     let kept = [
         "disk/agent/lost+found/1234",
@@ -97,11 +100,15 @@ fn a_purge_deletes_only_what_the_daemons_stored() {
     }
     let agent = root.join("var/lib/roster/agent");
     std::os::unix::fs::symlink(root.join("disk/agent"), &agent).expect("ours");
-    fs::create_dir_all(agent.join("trash/1/photos")).expect("ours");
-    let script =
-        r#"mount --bind "$1/srv/photos" "$1/disk/agent/trash/1/photos" && "$2" uninstall --purge --destdir "$1""#;
+    // The other mounts make the kernel's list as long as on a host with many containers.
+    let script = r#"for place in disk/agent/trash/1/photos etc/roster/photos run/roster/agent/volumes/0; do
+            mkdir -p "$1/$place"
+            mount --bind "$1/srv/photos" "$1/$place"
+        done
+        for number in $(seq 400); do mkdir -p "$1/many/$number"; mount -t tmpfs tmpfs "$1/many/$number"; done
+        LC_ALL=C "$2" uninstall --purge --destdir "$1""#;
     let mut purge = Command::new("unshare");
-    purge.args(["--mount", "sh", "-c", script, "sh"]).arg(&root).arg(repository().join("deploy/install"));
+    purge.args(["--mount", "sh", "-ec", script, "sh"]).arg(&root).arg(repository().join("deploy/install"));
     let said = run(&mut purge).unwrap_or_else(|error| panic!("{error}"));
 
     assert!(agent.join("volumes/shop_data/data/rows").exists());

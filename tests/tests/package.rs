@@ -21,7 +21,7 @@ fn package(arguments: &[&str], out: &Path) -> String {
     built.unwrap_or_else(|error| panic!("{error}")).trim().to_owned()
 }
 
-/// Runs a script of `tests/tests/package` on a throw-away host that has the package at hand, and returns its output.
+/// Runs a script of `tests/tests/package` in a temporary copy of the root file system, and returns its output.
 fn on_a_host(job: &str) -> String {
     let place = Cluster::empty();
     let folder = tempfile::tempdir().expect("a folder");

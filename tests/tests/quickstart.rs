@@ -66,7 +66,7 @@ fn down_keeps_volumes_and_the_data_of_an_installation() {
     let config = root.join("etc/roster/roster.env");
     fs::create_dir_all(root.join("etc/roster")).expect("ours");
     fs::write(&config, "").expect("ours");
-    assert!(quickstart(&place, "down").contains("because Roster is also installed on this host"));
+    assert!(quickstart(&place, "down").contains("because Roster was also installed on this host"));
     assert!(data.join("controller/log").exists() && data.join("agent/images").exists());
     assert_eq!(leftovers::processes(&place.name, &root), [""; 0]);
 

@@ -64,7 +64,7 @@ fn use_it(trial: &Trial, port: u16, over: &AtomicBool) -> (usize, Vec<String>) {
     (count, failed)
 }
 
-/// Upgrades every daemon while the cluster is changed, and while the port is asked on every host.
+/// Upgrades every daemon while a service is scaled and HTTP requests go to the port on every host.
 fn upgrade_under_load(trial: &Trial, port: u16) {
     let over = AtomicBool::new(false);
     let (count, failed) = std::thread::scope(|scope| {

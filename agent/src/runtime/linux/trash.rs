@@ -4,7 +4,8 @@
 //! killed had not deleted yet is deleted by the next one.
 //!
 //! The trees were written by containers: they may be of any depth and hold any kind of file. Nothing is followed, and
-//! what lies deep is first moved up, so that neither descriptors nor the stack run out.
+//! what lies deep is first moved up, so that neither descriptors nor the stack run out. A file system that somebody mounted
+//! inside a tree is never entered.
 
 use std::{
     ffi::{CStr, OsStr},
@@ -25,8 +26,7 @@ use std::{
 use nix::{
     dir::{Dir, Type},
     errno::Errno,
-    fcntl::{OFlag, renameat},
-    sys::stat::Mode,
+    fcntl::{OFlag, OpenHow, ResolveFlag, openat2, renameat},
     unistd::{UnlinkatFlags, unlinkat},
 };
 
@@ -87,23 +87,45 @@ impl Trash {
     }
 }
 
-/// Deletes everything in `dir`, also while another does.
+/// Deletes everything in `dir`, also while another does. Mount points stay, and are an error once all else is deleted.
 pub(crate) fn empty(dir: &Path) -> io::Result<()> {
-    let top = open_dir(nix::fcntl::AT_FDCWD, dir)?;
-    let mut moved = 0;
+    let top = open_dir(nix::fcntl::AT_FDCWD, dir, ResolveFlag::empty())?;
+    let mut progress = Progress::default();
     // What was moved up is found by the next round.
-    while clear(&top, top.as_fd(), 0, &mut moved)? {}
-    Ok(())
+    while clear(&top, top.as_fd(), 0, &mut progress)? {}
+    if progress.has_mount_point { Err(mount_point_error()) } else { Ok(()) }
 }
 
-fn open_dir(at: impl AsFd, path: &Path) -> io::Result<OwnedFd> {
+/// Also of a bind mount from the same file system, which has no device number of its own.
+pub(crate) fn is_mount_point(path: &Path) -> io::Result<bool> {
+    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(true) };
+    let parent = fs::File::open(Path::new(".").join(parent))?;
+    match open_dir(&parent, Path::new(name), ResolveFlag::RESOLVE_NO_XDEV) {
+        Ok(_) => Ok(false),
+        Err(Errno::EXDEV) => Ok(true),
+        Err(error) => Err(error.into()),
+    }
+}
+
+pub(crate) fn mount_point_error() -> io::Error {
+    io::Error::new(io::ErrorKind::CrossesDevices, "a file system is mounted there or below it; unmount it first")
+}
+
+#[derive(Default)]
+struct Progress {
+    /// How many names [`move_up`] has tried.
+    moved: u64,
+    has_mount_point: bool,
+}
+
+fn open_dir(at: impl AsFd, path: &Path, resolve: ResolveFlag) -> nix::Result<OwnedFd> {
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-    Ok(nix::fcntl::openat(at, path, flags, Mode::empty())?)
+    openat2(at, path, OpenHow::new().flags(flags).resolve(resolve))
 }
 
 /// Says whether something was moved up into `top` instead. Entries are deleted while the directory is read: a container
 /// may have made millions.
-fn clear(top: &OwnedFd, at: BorrowedFd<'_>, depth: u32, moved: &mut u64) -> io::Result<bool> {
+fn clear(top: &OwnedFd, at: BorrowedFd<'_>, depth: u32, progress: &mut Progress) -> io::Result<bool> {
     let mut any_moved = false;
     let mut dir = Dir::from_fd(at.try_clone_to_owned()?)?;
     for entry in dir.iter() {
@@ -115,22 +137,31 @@ fn clear(top: &OwnedFd, at: BorrowedFd<'_>, depth: u32, moved: &mut u64) -> io::
         if entry.file_type() != Some(Type::Directory) {
             match unlinkat(at, name, UnlinkatFlags::NoRemoveDir) {
                 Ok(()) | Err(Errno::ENOENT) => continue,
+                Err(Errno::EBUSY) => {
+                    progress.has_mount_point = true;
+                    continue;
+                }
                 Err(Errno::EISDIR) => {}
                 Err(error) => return Err(error.into()),
             }
         }
+        let child = match open_dir(at, Path::new(OsStr::from_bytes(name.to_bytes())), ResolveFlag::RESOLVE_NO_XDEV) {
+            Err(Errno::ENOENT) => continue,
+            Err(Errno::EXDEV) => {
+                progress.has_mount_point = true;
+                continue;
+            }
+            child => child?,
+        };
         if depth == DEEPEST {
-            move_up(top, at, name, moved)?;
+            move_up(top, at, name, &mut progress.moved)?;
             any_moved = true;
             continue;
         }
-        let child = match open_dir(at, Path::new(OsStr::from_bytes(name.to_bytes()))) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            child => child?,
-        };
-        any_moved |= clear(top, child.as_fd(), depth + 1, moved)?;
+        any_moved |= clear(top, child.as_fd(), depth + 1, progress)?;
         match unlinkat(at, name, UnlinkatFlags::RemoveDir) {
             Ok(()) | Err(Errno::ENOENT) => {}
+            Err(Errno::ENOTEMPTY) if progress.has_mount_point => {}
             Err(error) => return Err(error.into()),
         }
     }
