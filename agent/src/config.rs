@@ -107,7 +107,7 @@ pub struct Flags {
     )]
     pub controller: String,
 
-    /// Images, logs, the ledger and the certificate; must survive reboots
+    /// Volumes, images, logs, the ledger and the certificate; must survive reboots
     #[arg(long, global = true, env = "ROSTER_DATA_DIR", value_name = "DIR", default_value = "/var/lib/roster/agent")]
     pub data_dir: PathBuf,
 
