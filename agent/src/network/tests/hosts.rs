@@ -241,19 +241,19 @@ fn a_connection_from_a_host_that_is_only_just_known_succeeds() {
         });
         let network = Network::open(config(&dir)).await.unwrap();
         network.arrange(&stage(WIRE, NEIGHBOUR, &[WEB]).0).await.unwrap();
+        network.publish(&[tcp(8080, &[(WEB.into(), 80)])]).await.unwrap();
         let router = there_dir.join("run/router/netns");
         let nft = |words: String| within(&router, move || run(&format!("nft {words}")));
         nft("flush map ip roster host_marks".into());
         nft("insert rule ip roster way_back tcp dport 80 counter".into());
 
-        let client = std::thread::spawn(|| {
-            let stream = TcpStream::connect_timeout(&(WEB, 80).into(), Duration::from_secs(20))?;
-            io::read_to_string(stream)
-        });
+        // The replies must return through the host that published the port, because only it can undo the DNAT.
+        let connect = || io::read_to_string(TcpStream::connect_timeout(&(WIRE, 8080).into(), Duration::from_secs(20))?);
+        let client = std::thread::spawn(move || within(&there, connect));
         until("the first packet", || !nft("list chain ip roster way_back".into()).contains("packets 0 ")).await;
         let mac = naming::tunnel_mac(WIRE).map(|byte| format!("{byte:02x}")).join(":");
         nft(format!("add element ip roster host_marks {{ {mac} : {} }}", naming::mark(WIRE)));
-        assert_eq!(client.join().unwrap().unwrap(), format!("web {WIRE}"));
+        assert_eq!(client.join().unwrap().unwrap(), format!("web {NEIGHBOUR}"));
     });
 }
 
