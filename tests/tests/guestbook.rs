@@ -2,9 +2,13 @@
 
 use std::process::Command;
 
-use nix::sys::signal::Signal;
+use nix::{
+    errno::Errno,
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
 use roster_tests::{
-    cluster::{repository, signal},
+    cluster::repository,
     drive::Drive,
     lab::{Daemon, trial::Trial},
     wait,
@@ -59,9 +63,12 @@ fn what_people_wrote_outlives_database_agent_and_host() {
     let found = |service: &str| trial.rctl(&["exec", service, "getent", "hosts", "db"]).code;
     assert_eq!((found("web.1"), found("proxy") == 0), (0, false));
 
-    for process in trial.done(trial.host("h1").contained()).iter().filter(|process| process.comm == "postgres") {
-        signal(process.pid, Signal::SIGKILL);
-    }
+    let processes = trial.done(trial.host("h1").contained());
+    let database = processes.iter().filter(|process| process.comm == "postgres");
+    let sent: Vec<_> =
+        database.map(|process| kill(Pid::from_raw(process.pid.cast_signed()), Signal::SIGKILL)).collect();
+    // Once one process is killed, the others end by themselves and may be gone before their signal.
+    assert!(sent.contains(&Ok(())) && sent.iter().all(|sent| matches!(sent, Ok(()) | Err(Errno::ESRCH))), "{sent:?}");
     until_read(&trial, "the database was killed", &["first"]);
     sign(&trial, "second");
 
