@@ -82,6 +82,13 @@ fn upgrade_under_load(trial: &Trial, port: u16) {
         upgraded.expect("every daemon is upgraded");
         user.join().expect("it does not panic")
     });
+    // Until then the cluster behaves as the release did.
+    wait::until("every controller to have announced today's protocol", || {
+        let status = trial.status().unwrap_or_default();
+        let controllers = status["controllers"].as_array().into_iter().flatten();
+        let protocols: BTreeSet<_> = controllers.map(|controller| controller["protocol"].as_u64()).collect();
+        if protocols.len() == 1 { Ok(()) } else { Err(status) }
+    });
     assert!(count > 0 && failed.is_empty(), "{} of {count} failed: {failed:#?}", failed.len());
 }
 
@@ -99,8 +106,8 @@ fn no_container_restarts_and_nothing_fails_while_each_host_is_upgraded() {
     assert_eq!(before.len(), HOSTS.len());
 
     upgrade_under_load(&trial, 8080);
-    apply_today(&trial, &trial.spec_file());
-    assert_eq!(web(&trial), before, "a container was restarted");
+    let said = apply_today(&trial, &trial.spec_file());
+    assert_eq!(web(&trial), before, "a container was restarted:\n{said}");
 
     // What the old agents started, today's can enter, read and replace.
     let name = format!("u/web.{}", "h2");

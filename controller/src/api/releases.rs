@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use roster_proto::{
     feature::Feature,
-    id::NetworkName,
+    id::{NetworkName, ServiceId, ServiceName},
     spec::{DEFAULT_NETWORK, EndpointMode, NetworkSpec, ServiceSpec, StackSpec},
 };
 use tonic::Status;
@@ -51,7 +51,7 @@ pub(super) fn in_use(own: &RangeInclusive<u32>, state: &ClusterState) -> RangeIn
 
 /// The stack as all controllers keep it: what an earlier one would drop must not be in the others' state either.
 pub(super) fn known_to_all(state: &ClusterState, mut stack: StackSpec) -> Result<StackSpec, Status> {
-    let older = state.controllers.values().any(|controller| controller.protocol < FEATURES);
+    let older = !all_know_features(state) || is_unchanged_since_first_release(state, &stack);
     if older {
         do_without_default(&mut stack);
     }
@@ -64,6 +64,28 @@ pub(super) fn known_to_all(state: &ClusterState, mut stack: StackSpec) -> Result
         stack.services.values_mut().for_each(|service| service.task.environment_unset.clear());
     }
     Ok(stack)
+}
+
+/// Whether the first release, which had neither history nor networks, created all these services, and they still run as
+/// the file says. Moving them to their stack's network would restart them, so that waits for the file's next change.
+fn is_unchanged_since_first_release(state: &ClusterState, stack: &StackSpec) -> bool {
+    let first_revision = state.history.get(&stack.name).and_then(|history| history.revisions.first());
+    let stored = |name| {
+        let service = state.services.get(&ServiceId { stack: stack.name.clone(), name })?;
+        first_revision.is_none_or(|first| first.number == 1 && service.created < first.at).then_some(service)
+    };
+    let could_be = |(name, wanted): (&ServiceName, &ServiceSpec)| {
+        wanted.endpoint_mode == EndpointMode::default() && stored(name.clone()).is_some()
+    };
+    if !stack.services.iter().all(could_be) {
+        return false;
+    }
+    let mut as_then = stack.clone();
+    do_without_default(&mut as_then);
+    as_then.services.into_iter().all(|(name, mut wanted)| {
+        wanted.task.environment_unset.clear();
+        wanted.features().is_empty() && stored(name).is_some_and(|service| service.spec.task == wanted.task)
+    })
 }
 
 /// Services that are on their stack's network alone are on the one that all share, as they were before.
