@@ -247,6 +247,9 @@ impl Network {
         let mut tasks: Vec<TaskId> = names.into_iter().filter_map(|name| TaskId::new(name).ok()).collect();
         let links = self.links().await?;
         tasks.extend(links.iter().filter_map(|link| self.task_of(link)));
+        // A task's DNS settings are written before its namespace exists and deleted after it. An agent that ends in between
+        // leaves only them, and they would keep the router for ever.
+        tasks.extend(self.connected()?.into_keys());
         tasks.sort_unstable();
         tasks.dedup();
         Ok(tasks)

@@ -320,3 +320,21 @@ fn a_subnet_that_the_host_uses_is_refused_with_words() {
         assert!(run("ip -o link").lines().count() == 2);
     });
 }
+
+#[test]
+fn a_task_of_which_only_its_dns_settings_are_left_is_found_and_removed() {
+    on_a_host(|dir| async move {
+        let network = Network::open(config(&dir)).await.unwrap();
+        let mut stage = Stage::of(vec![("front", view(1, &[("s/web", Some(200))]))]);
+        let web = stage.join(&network, "s/web.1", &[("front", 11)]).await;
+        // The agent ends in the middle of the task's removal.
+        netns::remove(&web).unwrap();
+        drop(network);
+
+        let network = Network::open(config(&dir)).await.unwrap();
+        assert_eq!(network.attached().await.unwrap(), [task("s-web-1")]);
+        network.arrange(&Directory::default()).await.unwrap();
+        network.detach(&task("s-web-1")).await.unwrap();
+        assert!(!dir.join("run/router").exists());
+    });
+}
