@@ -82,8 +82,8 @@ fn everything_is_put_in_its_place_and_taken_away_again() {
 /// `tests/tests/package/purge` has volumes of a real agent in the default directory. These are the other layouts.
 #[test]
 fn a_purge_deletes_only_what_the_daemons_stored() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let root = folder.path().join("a rööt");
+    let directory = tempfile::tempdir().expect("a directory");
+    let root = directory.path().join("a rööt");
     let deleted = ["var/lib/roster/controller/log/db", "disk/agent/images/index", "disk/agent/identity/key.pem"];
     let kept = [
         "disk/agent/lost+found/1234",

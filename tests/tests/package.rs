@@ -24,8 +24,8 @@ fn package(arguments: &[&str], out: &Path) -> String {
 /// Runs a script of `tests/tests/package` in a temporary copy of the root file system, and returns its output.
 fn on_a_host(job: &str) -> String {
     let place = Cluster::empty();
-    let folder = tempfile::tempdir().expect("a folder");
-    let root = folder.path().join("root");
+    let directory = tempfile::tempdir().expect("a directory");
+    let root = directory.path().join("root");
     std::fs::create_dir(&root).expect("ours");
     let output = place
         .netns
@@ -33,8 +33,8 @@ fn on_a_host(job: &str) -> String {
         .args(["--mount", "sh"])
         .arg(repository().join("tests/tests/package/host"))
         .arg(&root)
-        .arg(package(&[], folder.path()))
-        .arg(bin("rctl").parent().expect("a folder"))
+        .arg(package(&[], directory.path()))
+        .arg(bin("rctl").parent().expect("a directory"))
         .args([&place.name, job])
         .output()
         .expect("util-linux is there");

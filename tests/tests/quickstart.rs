@@ -17,7 +17,7 @@ fn quickstart(place: &Cluster, argument: &str) -> String {
         .arg(argument)
         .env("ROSTER_ROOT", place.path("root"))
         .env("ROSTER_NAME", &place.name)
-        .env("ROSTER_BIN", bin("rctl").parent().expect("a folder"))
+        .env("ROSTER_BIN", bin("rctl").parent().expect("a directory"))
         .output()
         .expect("bash runs it");
     let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);

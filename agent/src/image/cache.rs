@@ -21,9 +21,9 @@ use super::{
 };
 
 /// What may be kept for builds to come: bytes of layers, and days that nobody used them.
-const MOST_BYTES: u64 = 20 << 30;
-const MOST_DAYS: u64 = 30;
-const MOST_CONTENTS: usize = 50_000;
+const MAX_BYTES: u64 = 20 << 30;
+const MAX_DAYS: u64 = 30;
+const MAX_CONTENTS: usize = 50_000;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -77,7 +77,7 @@ impl BuildCache {
     }
 
     pub(super) fn keep_content(&mut self, key: Digest, content: Digest) {
-        if self.contents.len() >= MOST_CONTENTS {
+        if self.contents.len() >= MAX_CONTENTS {
             self.contents.clear();
         }
         self.contents.insert(key, content);
@@ -89,7 +89,7 @@ impl BuildCache {
         let in_images: BTreeSet<Digest> =
             index.images.values().flat_map(|image| &image.layers).map(|layer| layer.chain).collect();
         let is_in_image = |record: &Record| in_images.contains(&record.layer.chain);
-        let oldest = today().saturating_sub(MOST_DAYS);
+        let oldest = today().saturating_sub(MAX_DAYS);
         self.layers.retain(|_, record| record.used >= oldest || is_in_image(record));
         let others = self.layers.iter().filter(|(_, record)| !is_in_image(record));
         let mut by_age: Vec<_> = others.map(|(key, record)| (record.used, *key, record.layer.size)).collect();
@@ -97,7 +97,7 @@ impl BuildCache {
         let mut total = 0u64;
         for (_, key, size) in by_age {
             total = total.saturating_add(size);
-            if total > MOST_BYTES {
+            if total > MAX_BYTES {
                 self.layers.remove(&key);
             }
         }
@@ -125,10 +125,10 @@ mod tests {
         let (mut cache, mut index) = (BuildCache::default(), Index::default());
         let steps = [
             ("recent", 1, 1),
-            ("old", MOST_DAYS + 2, 1),
-            ("large", 2, MOST_BYTES),
-            ("old, in an image", MOST_DAYS + 2, 1),
-            ("large, in an image", 0, MOST_BYTES),
+            ("old", MAX_DAYS + 2, 1),
+            ("large", 2, MAX_BYTES),
+            ("old, in an image", MAX_DAYS + 2, 1),
+            ("large, in an image", 0, MAX_BYTES),
         ];
         for (name, days, size) in steps {
             let layer = BuiltLayer { chain: digest(name), diff: digest(name), size };
