@@ -18,7 +18,9 @@ use crate::{
     },
 };
 
-pub(super) async fn tasks(args: Ps, client: &mut Client) -> Result<Ending, Error> {
+pub(super) async fn tasks(mut args: Ps, client: &mut Client) -> Result<Ending, Error> {
+    let filters: Result<Vec<_>, _> = args.listing.filter.iter().map(|filter| filter.for_tasks()).collect();
+    args.listing.filter = filters.map_err(Error::Usage)?.concat();
     let readings = args.target.as_deref().map_or_else(|| vec![wire::Filter::default()], target::readings);
     let (_, answer) = target::first_that_exists(readings, |filter| {
         let client = client.clone();

@@ -28,7 +28,49 @@ impl FromStr for Filter {
     }
 }
 
+/// The states of tasks, and Docker's names for them.
+const TASK_STATES: [(&str, &[&str]); 16] = [
+    ("new", &[]),
+    ("pending", &[]),
+    ("assigned", &[]),
+    ("preparing", &[]),
+    ("starting", &[]),
+    ("running", &[]),
+    ("complete", &[]),
+    ("failed", &[]),
+    ("rejected", &[]),
+    ("shutdown", &[]),
+    ("orphaned", &[]),
+    ("unknown", &[]),
+    ("created", &["assigned", "preparing", "starting"]),
+    ("restarting", &["pending"]),
+    ("exited", &["complete", "failed", "shutdown"]),
+    ("dead", &["rejected", "orphaned"]),
+];
+
 impl Filter {
+    /// The same for a list of tasks, where a state that does not exist would match nothing without a word.
+    pub fn for_tasks(&self) -> Result<Vec<Self>, String> {
+        let value = self.value.to_lowercase();
+        let with = |field: &str, value: &str| Self {
+            field: field.to_owned(),
+            value: value.to_owned(),
+            excludes: self.excludes,
+        };
+        if !matches!(self.field.to_lowercase().as_str(), "state" | "status") {
+            return Ok(vec![self.clone()]);
+        }
+        match TASK_STATES.iter().find(|(name, _)| *name == value) {
+            Some((_, [])) => Ok(vec![with("state", &value)]),
+            Some((_, states)) => Ok(states.iter().map(|state| with("state", state)).collect()),
+            None if value == "paused" => Ok(vec![with("paused", "true")]),
+            None => {
+                let names = TASK_STATES.map(|(name, _)| name).join(", ");
+                Err(format!("--filter: no task has the state {:?}: there are {names} and paused", self.value))
+            }
+        }
+    }
+
     /// Names may be given in part, and ids by their beginning; labels as KEY or KEY=VALUE.
     fn fits(&self, entry: &Value) -> bool {
         let (wanted, field) = (self.value.to_lowercase(), self.field.to_lowercase());
@@ -113,6 +155,18 @@ mod tests {
                 "{filters:?}"
             );
         }
+    }
+
+    #[test]
+    fn a_task_state_is_ours_or_dockers_and_nothing_else() {
+        let values = |text: &str| {
+            let filters = text.parse::<Filter>().unwrap().for_tasks()?;
+            Ok::<_, String>(filters.iter().map(|filter| filter.value.as_str()).collect::<Vec<_>>().join(" "))
+        };
+        assert_eq!(values("status=exited").unwrap(), "complete failed shutdown");
+        assert_eq!(values("state=Running").unwrap(), "running");
+        assert_eq!(values("name=nonsense").unwrap(), "nonsense");
+        assert!(values("state=nonsense").unwrap_err().contains("no task has the state \"nonsense\""));
     }
 
     #[test]
