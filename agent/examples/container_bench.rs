@@ -125,6 +125,8 @@ impl Bench {
             ports: Vec::new(),
             paused: false,
             shares_with: None,
+            identities: [].into(),
+            depends_on: [].into(),
             volumes: Default::default(),
             addresses: [].into(),
         };

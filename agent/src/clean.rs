@@ -27,8 +27,8 @@ use crate::{
 /// Containers ended at a time.
 const AT_ONCE: usize = 16;
 /// Of the directories under the agent's own; anything else in there is not ours to delete.
-const DATA: [&str; 10] =
-    ["images", "builds", "containers", "disks", "kept", "logs", "base", "trash", "ledger", "identity"];
+const DATA: [&str; 11] =
+    ["images", "builds", "containers", "disks", "kept", "logs", "base", "trash", "ledger", "identity", "sources"];
 const RUN: [&str; 9] = ["tasks", "builds", "trash", "netns", "volumes", "files", "lease", "lock", network::KEY_FILE];
 /// Another thread of this process may be deleting in the same directory.
 const DELETIONS: u32 = 5;
@@ -161,6 +161,8 @@ mod tests {
                 ports: Vec::new(),
                 paused: false,
                 shares_with: None,
+                identities: [].into(),
+                depends_on: [].into(),
                 volumes: Default::default(),
                 addresses: [].into(),
             };

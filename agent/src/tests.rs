@@ -142,6 +142,8 @@ fn assignment(name: &str, desired: Desired, spec: TaskSpec) -> Assignment {
         ports: Vec::new(),
         paused: false,
         shares_with: None,
+        identities: [].into(),
+        depends_on: [].into(),
         volumes: Default::default(),
         addresses: [].into(),
     }

@@ -63,6 +63,7 @@ impl From<Refusal> for Status {
             | Refusal::PausedSingleton(_)
             | Refusal::PortTaken { .. }
             | Refusal::NodeBusy { .. }
+            | Refusal::OnlyCopy { .. }
             | Refusal::UnknownNetwork { .. }
             | Refusal::NetworkOfAnother { .. }
             | Refusal::NetworkInUse { .. }

@@ -56,6 +56,7 @@ mod scrape;
 pub mod serve;
 pub mod state;
 pub mod status;
+mod survey;
 pub mod telemetry;
 mod vault;
 
@@ -350,6 +351,7 @@ async fn serve(
         shutdown: stopping.clone(),
     };
     let faults = Faults::new(cluster.clone(), broker.clone());
+    let data = leader::data::Data::new(cluster.clone(), broker.clone());
     let images = Images::new(cluster.clone(), broker.clone(), config.image_care);
     let figures: Arc<Figures> = Arc::default();
     let dispatcher = Dispatcher {
@@ -394,6 +396,7 @@ async fn serve(
     servers.spawn(until_stopped(Box::pin(reconciler.run())));
     servers.spawn(until_stopped(Box::pin(vault.keep())));
     servers.spawn(until_stopped(Box::pin(faults.run())));
+    servers.spawn(until_stopped(Box::pin(data.run())));
     servers.spawn(until_stopped(Box::pin(images.run())));
     servers.spawn(until_stopped(Box::pin(Autoscaler::new(cluster.clone(), figures.clone()).run())));
     servers.spawn(until_stopped(Box::pin(Busy::new(cluster.clone(), figures).run())));

@@ -7,10 +7,13 @@ use std::ops::RangeInclusive;
 /// Raise the last when a message or a command that older controllers do not know, or understand otherwise, would break a
 /// promise. Keep the one before for one release, so that controllers can be upgraded one after the other; until every
 /// controller in the state speaks the new one, propose nothing that only it knows.
-pub const PROTOCOLS: RangeInclusive<u32> = 1..=3;
+pub const PROTOCOLS: RangeInclusive<u32> = 1..=4;
 
-/// That which knows every [`roster_proto::feature::Feature`], `environment_unset`, and what is kept of updates.
+/// That which knows every [`roster_proto::feature::Feature`] that specs ask for, `environment_unset`, and what is kept of updates.
 pub(crate) const FEATURES: u32 = 3;
+
+/// That which knows the identities of volumes, pinned bind mounts, jobs, and the order in which services stop.
+pub(crate) const DATA: u32 = 4;
 
 /// Whether there is a version that both sides speak; the other one's oldest is 0 when it speaks `newest` alone.
 pub(crate) fn speaks(own: &RangeInclusive<u32>, newest: u32, oldest: u32) -> bool {

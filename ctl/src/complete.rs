@@ -210,7 +210,9 @@ pub fn images(current: &OsStr) -> Vec<CompletionCandidate> {
 
 pub fn volumes(current: &OsStr) -> Vec<CompletionCandidate> {
     let names = asked(async |transport| {
-        let answer = client::volumes_over(transport).list(wire::ListVolumesRequest::default()).await?;
+        let answer = client::volumes_over(transport)
+            .list(wire::ListVolumesRequest { spares_data: true, ..Default::default() })
+            .await?;
         Ok(answer.into_inner().volumes.into_iter().map(|volume| volume.name).collect())
     });
     fitting(current, names)

@@ -12,7 +12,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    id::{NetworkName, ServiceId, Slot, TaskId, Version, VolumeName},
+    id::{NetworkName, ServiceId, ServiceName, Slot, TaskId, Version, VolumeName},
     network::{NetworkDiff, NetworkView},
     spec::{FileId, FileSystem, Protocol, TaskSpec},
     task::Desired,
@@ -40,6 +40,23 @@ pub struct Assignment {
     /// Those of its volumes that are to be mounted first.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<VolumeName, FileSystem>,
+    /// What the node must find of its volumes before it mounts them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub identities: BTreeMap<VolumeName, VolumeIdentity>,
+    /// The services of its stack that stop after it when the host shuts down.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub depends_on: BTreeSet<ServiceName>,
+}
+
+/// Tells a volume's data from another directory of the same name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeIdentity {
+    /// As in the volume's mark on disk.
+    pub epoch: Version,
+    /// The node has had its data, so an empty directory is not the volume.
+    pub filled: bool,
+    /// Data with an earlier epoch, or with none, was given up.
+    pub abandoned_before: Option<Version>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

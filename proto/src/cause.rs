@@ -1,6 +1,12 @@
 //! Why a task is not running: exactly one cause, as data, and in words through `Display`.
 
-use std::{collections::BTreeSet, fmt, net::Ipv4Addr, time::Duration};
+use std::{
+    collections::BTreeSet,
+    fmt,
+    net::Ipv4Addr,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -67,6 +73,15 @@ pub enum Cause {
         /// What it needs of that node.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         volume: Option<VolumeName>,
+        /// The same of a bind mount: its source.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        directory: Option<PathBuf>,
+    },
+    /// For the data of a volume, which its node should have and does not.
+    VolumeMissing {
+        volume: VolumeName,
+        /// What is there instead.
+        found: String,
     },
     /// For its node, which vanished together with most others: the brake holds, and nothing is moved.
     Braked {
@@ -114,6 +129,7 @@ pub enum Cause {
     OomKilled {
         limit: Option<u64>,
     },
+    /// With no `failures`, the container still runs: its last probe failed, and more must fail before it is replaced.
     Unhealthy {
         failures: u32,
         output: String,
@@ -136,7 +152,10 @@ pub enum Cause {
         error: String,
     },
     /// The shim was killed, and with it the container.
-    ShimLost,
+    ShimLost {
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        host_restarted: bool,
+    },
     NodeLost {
         node: NodeId,
     },
@@ -231,6 +250,11 @@ pub enum RejectReason {
         volume: VolumeName,
         nodes: Vec<NodeId>,
     },
+    /// Other nodes have the data in the source of its bind mount.
+    DirectoryElsewhere {
+        source: PathBuf,
+        nodes: Vec<NodeId>,
+    },
     /// Of the service's `deploy.placement`.
     Constraint {
         constraint: String,
@@ -241,6 +265,20 @@ pub enum RejectReason {
     MostReplicas {
         most: u32,
     },
+}
+
+impl Cause {
+    /// The task's node does not answer, so what it reported last may no longer be true.
+    pub fn silent_node(&self) -> Option<&NodeId> {
+        match self {
+            Cause::NodeDown { node, .. }
+            | Cause::Braked { node, .. }
+            | Cause::WaitsForLease { node, .. }
+            | Cause::InMaintenance { node, .. }
+            | Cause::MayStillRun { node, .. } => Some(node),
+            _ => None,
+        }
+    }
 }
 
 impl fmt::Display for Cause {
@@ -254,9 +292,19 @@ impl fmt::Display for Cause {
             }
             Cause::NoNode { rejections } => {
                 write!(f, "no node can take it: ")?;
-                for (i, rejection) in rejections.iter().enumerate() {
-                    let separator = if i == 0 { "" } else { "; " };
-                    write!(f, "{separator}{} {}", rejection.node, rejection.reason)?;
+                // The nodes that lack the same data say nothing new after the first.
+                let (mut lacking, mut separator) = (Vec::new(), "");
+                for Rejection { node, reason } in rejections {
+                    if !reason.is_data() {
+                        write!(f, "{separator}{node} {reason}")?;
+                    } else if !lacking.contains(&reason) {
+                        lacking.push(reason);
+                        match rejections.iter().filter(|other| other.reason == *reason).count() - 1 {
+                            0 => write!(f, "{separator}{node} {reason}")?,
+                            more => write!(f, "{separator}{node} (and {more} more) {reason}")?,
+                        }
+                    }
+                    separator = "; ";
                 }
                 if are_apart(rejections) {
                     write!(f, "; bring its volumes to one node with `rctl volume export` and `rctl volume import`")?;
@@ -273,12 +321,14 @@ impl fmt::Display for Cause {
                 write!(f, "waits for address {address} of network {network}, which {holder} has")
             }
             Cause::Dependencies { unmet } => write!(f, "waits for {}", Unmet::list(unmet)),
-            Cause::NodeDown { node, since, volume: None } => {
-                write!(f, "node {node} has been Down since {since} and no other node can take it")
+            Cause::NodeDown { node, since, volume, directory } => {
+                f.write_str(&node_down(node, &format!("since {since}"), volume.as_ref(), directory.as_deref()))
             }
-            Cause::NodeDown { node, since, volume: Some(volume) } => {
-                write!(f, "node {node}, which has its volume {volume}, has been Down since {since}")
-            }
+            Cause::VolumeMissing { volume, found } => write!(
+                f,
+                "waits for the data of volume {volume}: {found}; restore it, or start \
+                 empty with `rctl volume rm --force {volume}`"
+            ),
             Cause::Braked { node, since, until } => {
                 write!(f, "too many nodes vanished at once, so nothing is moved off node {node} since {since}")?;
                 if let Some(until) = until {
@@ -314,6 +364,7 @@ impl fmt::Display for Cause {
             Cause::OomKilled { limit: None } => write!(f, "killed by the kernel: the host is out of memory"),
             Cause::Unhealthy { failures, output } => {
                 match failures {
+                    0 => write!(f, "its last health probe failed")?,
                     1 => write!(f, "unhealthy: a probe failed")?,
                     _ => write!(f, "unhealthy: {failures} probes in a row failed")?,
                 }
@@ -328,7 +379,8 @@ impl fmt::Display for Cause {
                 write!(f, "{what} is impossible here: {reason}")
             }
             Cause::StartFailed { step, error } => write!(f, "cannot start: {step}: {error}"),
-            Cause::ShimLost => write!(f, "its shim was killed, and the container with it"),
+            Cause::ShimLost { host_restarted: true } => write!(f, "the host was restarted"),
+            Cause::ShimLost { host_restarted: false } => write!(f, "its shim was killed, and the container with it"),
             Cause::NodeLost { node } => write!(f, "node {node} was lost"),
             Cause::LeaseLost => write!(
                 f,
@@ -339,6 +391,33 @@ impl fmt::Display for Cause {
                 write!(f, "gave up after {attempts} restarts: {last}")
             }
         }
+    }
+}
+
+/// [`Cause::NodeDown`] in words; `when` is `since MOMENT` or `for DURATION`.
+pub fn node_down(node: &NodeId, when: &str, volume: Option<&VolumeName>, directory: Option<&Path>) -> String {
+    match (volume, directory) {
+        (Some(volume), _) => format!(
+            "node {node}, which has its volume {volume}, has been Down {when}; `rctl volume rm --force {volume}` gives \
+             that data up"
+        ),
+        (None, Some(source)) => format!(
+            "node {node}, which has its directory {}, has been Down {when}; `x-pin: false` on the mount starts it elsewhere, without that data",
+            source.display()
+        ),
+        (None, None) => format!("node {node} has been Down {when} and no other node can take it"),
+    }
+}
+
+fn some_names(nodes: &[NodeId]) -> String {
+    let names: Vec<&str> = nodes.iter().take(NAMED).map(NodeId::as_str).collect();
+    names.join(", ") + if nodes.len() > NAMED { " and others" } else { "" }
+}
+
+impl RejectReason {
+    /// The task's data is on other nodes, which waiting does not change.
+    pub fn is_data(&self) -> bool {
+        matches!(self, Self::VolumeElsewhere { .. } | Self::DirectoryElsewhere { .. })
     }
 }
 
@@ -373,9 +452,10 @@ impl fmt::Display for RejectReason {
             RejectReason::NoDevice { device } => write!(f, "has no {device}"),
             RejectReason::OldAgent { lacks } => write!(f, "runs an agent that does not know {lacks} yet: upgrade it"),
             RejectReason::VolumeElsewhere { volume, nodes } => {
-                let names: Vec<&str> = nodes.iter().take(NAMED).map(NodeId::as_str).collect();
-                let more = if nodes.len() > NAMED { " and others" } else { "" };
-                write!(f, "lacks the volume {volume}, which is on {}{more}", names.join(", "))
+                write!(f, "lacks the volume {volume}, which is on {}", some_names(nodes))
+            }
+            RejectReason::DirectoryElsewhere { source, nodes } => {
+                write!(f, "lacks the data in {}, which is on {}", source.display(), some_names(nodes))
             }
             RejectReason::Constraint { constraint, has: None } => write!(f, "does not meet {constraint}"),
             RejectReason::Constraint { constraint, has: Some(has) } => {

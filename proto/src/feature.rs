@@ -42,13 +42,15 @@ pub enum Feature {
     Secrets,
     /// Getting images from other nodes, and learning what their names mean by now. No spec asks for it.
     SharedImages,
+    /// Marks that tell a volume's data from another directory of its name. No spec asks for it.
+    VolumeIdentity,
     /// [`Mount::Volume`]
     Volumes,
 }
 
 impl Feature {
     /// In order of their names.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Autoscale,
         Self::AvailableSingletons,
         Self::Builds,
@@ -66,6 +68,7 @@ impl Feature {
         Self::Schedules,
         Self::Secrets,
         Self::SharedImages,
+        Self::VolumeIdentity,
         Self::Volumes,
     ];
 
@@ -89,6 +92,7 @@ impl Feature {
             Self::Schedules => "schedules",
             Self::Secrets => "secrets",
             Self::SharedImages => "shared_images",
+            Self::VolumeIdentity => "volume_identity",
             Self::Volumes => "volumes",
         }
     }

@@ -1,6 +1,6 @@
 //! What the controller tells people: services as they are, plans before they happen, events as they come.
 
-use std::{collections::BTreeMap, net::Ipv4Addr};
+use std::{collections::BTreeMap, net::Ipv4Addr, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
@@ -60,6 +60,12 @@ pub struct ServiceView {
     /// People took its last update back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undone: Option<Undone>,
+    /// What a replica leaves on its node when it moves, in words.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub local_data: Vec<String>,
+    /// A node that does not answer, for which a replica waits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waits_for_node: Option<NodeId>,
 }
 
 /// Why no further replica is updated until people resume the rollout.
@@ -205,6 +211,19 @@ pub struct ServicePlan {
     /// What decides how many replicas it has, where that is its load.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scaling: Option<String>,
+    /// Bind mounts that restrict where its replicas can run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub directories: Vec<DirectoryPin>,
+    /// Ways in which it may lose data or leave it behind.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DirectoryPin {
+    pub source: PathBuf,
+    /// That have its data, or will.
+    pub nodes: Vec<NodeId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -212,6 +231,12 @@ pub struct VolumePin {
     pub volume: VolumeName,
     /// That have its data, or will.
     pub nodes: Vec<NodeId>,
+    /// It has no data yet.
+    #[serde(default)]
+    pub is_new: bool,
+    /// The cluster had no record of it, and takes over what is on the node's disk.
+    #[serde(default)]
+    pub is_found: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -329,6 +354,15 @@ pub struct VolumeView {
     pub services: Vec<ServiceId>,
     /// On the nodes that answered.
     pub here: Vec<NodeVolume>,
+    /// Stacks that prevent its removal with its own stack: they declare it external, or no longer declare it.
+    pub kept_for: Vec<StackName>,
+}
+
+impl VolumeView {
+    /// What nodes have under its name that the cluster has no record of.
+    pub fn unknown(&self) -> impl Iterator<Item = &NodeVolume> {
+        self.here.iter().filter(|here| !self.nodes.contains(&here.node))
+    }
 }
 
 /// What one node has of a volume.
@@ -340,6 +374,10 @@ pub struct NodeVolume {
     pub path: String,
     /// When it was asked for.
     pub bytes: Option<u64>,
+    /// From its mark on disk, if it has one.
+    pub epoch: Option<Version>,
+    /// Other file systems that are mounted inside it.
+    pub mount_points: Vec<String>,
 }
 
 /// An image of one node's store.

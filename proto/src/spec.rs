@@ -20,6 +20,7 @@ mod kernel;
 pub mod naming;
 mod networks;
 pub mod order;
+pub mod placeholders;
 mod placement;
 mod rights;
 pub mod rules;
@@ -36,7 +37,7 @@ pub use self::{
     placement::{Attribute, Constraint, Placement, PlacementError},
     rights::{Device, IpcMode, PidMode, Rights, Seccomp},
     schedule::{Overlap, Schedule},
-    volumes::{FileSystem, VolumeSpec},
+    volumes::{FileSystem, VolumeSpec, is_socket_name},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,6 +87,12 @@ pub struct ServiceSpec {
     /// Its number of replicas follows its load; `mode` says with how many it begins.
     #[serde(default, skip_serializing_if = "is_default")]
     pub autoscale: Option<Autoscale>,
+    /// Its containers run to completion: `replicated-job`, `global-job`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub job: bool,
+    /// `x-pin` of its bind mounts, by source.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub pins: BTreeMap<PathBuf, bool>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -480,6 +487,8 @@ impl ServiceSpec {
             schedule: None,
             canary: 0,
             autoscale: None,
+            job: false,
+            pins: BTreeMap::new(),
         }
     }
 }

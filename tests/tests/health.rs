@@ -106,3 +106,20 @@ fn a_program_that_soon_dies_fails_the_apply_also_when_nothing_has_changed() {
     }
     cluster.down();
 }
+
+#[test]
+fn the_first_failed_probe_is_shown_by_ps_and_apply() {
+    let cluster = Cluster::start();
+    let spec = cluster.spec(
+        "name: h\nservices:\n  web: {image: roster-hello, init: true, network_mode: none, \
+         healthcheck: {test: 'curl -f localhost', start_period: 1h, start_interval: 100ms}}\n",
+    );
+    cluster.ok(&["apply", "--detach", &spec.to_string_lossy()]);
+    wait::until("the probe's output", || {
+        let said = cluster.ok(&["ps"]);
+        if said.contains("Running (starting)") && said.contains("curl: not found") { Ok(()) } else { Err(said) }
+    });
+    let applied = cluster.rctl(&["apply", "--timeout=2s", &spec.to_string_lossy()]);
+    assert!(applied.code == 3 && applied.stderr.contains("its last health probe failed: "), "{applied:?}");
+    cluster.down();
+}

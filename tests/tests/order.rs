@@ -181,3 +181,44 @@ fn fifty_services_on_three_hosts_come_up_in_their_order() {
     assert_eq!(hosts.len(), 3, "{hosts:?}");
     trial.down();
 }
+
+#[test]
+fn dependents_stop_first_and_still_reach_what_they_depend_on() {
+    let cluster = Cluster::start();
+    let out = cluster.path("out");
+    cluster.apply(&format!(
+        "name: s
+services:
+  db: {{image: roster-hello, init: true, hostname: 'db-{{{{.Task.Slot}}}}'}}
+  app:
+    image: roster-hello
+    depends_on: [db]
+    volumes: ['{}:/out']
+    environment: {{WHO: '{{{{.Service.Name}}}} on {{{{.Node.ID}}}} {{{{.Other}}}}'}}
+    command: [sh, -c, 'trap \"sleep 1; timeout 5 wget -qO /dev/null db:8080 && echo $$WHO > /out/saved; exit\" TERM; sleep inf & wait']
+",
+        out.display()
+    ));
+    assert_eq!(cluster.ok(&["exec", "db", "hostname"]), "db-1\n");
+    cluster.ok(&["rm", "s/db", "s/app"]);
+    assert_eq!(fs::read_to_string(out.join("saved")).expect("db answered"), "s_app on vm1 {{.Other}}\n");
+    cluster.down();
+}
+
+#[test]
+fn apply_waits_for_a_job_and_reports_its_result() {
+    let cluster = Cluster::start();
+    let apply = |code: u8| {
+        let job = format!(
+            "name: s\nservices:\n  job: {{image: roster-hello, network_mode: none, restart: 'no', \
+             command: [sh, -c, 'sleep 1; exit {code}'], deploy: {{mode: replicated-job}}}}\n"
+        );
+        cluster.rctl(&["apply", "--settle=0s", &cluster.spec(&job).to_string_lossy()])
+    };
+    let failed = apply(7);
+    assert!(failed.code == 3 && failed.stderr.contains("exited with code 7"), "{failed:?}");
+    let done = apply(0);
+    assert!(done.code == 0 && done.stdout.contains("1 finished"), "{done:?}");
+    assert!(cluster.ok(&["restart", "--settle=0s", "job"]).contains("1 finished"));
+    cluster.down();
+}

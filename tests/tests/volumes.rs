@@ -2,7 +2,13 @@
 
 use std::fs;
 
-use roster_tests::{cluster::Cluster, drive::Drive, wait};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use roster_tests::{
+    cluster::Cluster,
+    drive::{Drive, is_running},
+    lab::trial::Trial,
+    wait,
+};
 
 /// It counts its starts in a named volume, and in one of its own.
 fn spec(extra: &str) -> String {
@@ -21,7 +27,7 @@ volumes: {{data: {{labels: {{keep: forever}}}}}}
     )
 }
 
-fn starts(cluster: &Cluster, path: &str) -> usize {
+fn starts(cluster: &impl Drive, path: &str) -> usize {
     cluster.ok(&["exec", "db", "cat", path]).lines().count()
 }
 
@@ -29,7 +35,7 @@ fn starts(cluster: &Cluster, path: &str) -> usize {
 fn data_stays_until_somebody_removes_it() {
     let mut cluster = Cluster::start();
     let plan = cluster.rctl(&["plan", &cluster.spec(&spec("")).to_string_lossy()]);
-    assert!(plan.stdout.contains("volume shop_data keeps it on vm1\n"), "{plan:?}");
+    assert!(plan.stdout.contains("volume shop_data will be created on vm1 and keeps it there\n"), "{plan:?}");
     cluster.apply(&spec(""));
 
     // Over an update, the agent's death, and the stack's removal.
@@ -89,4 +95,159 @@ fn data_stays_until_somebody_removes_it() {
     cluster.ok(&["volume", "rm", "copy"]);
     assert_eq!(cluster.ok(&["volume", "prune", "--all"]), "no volume is unused\n");
     cluster.down();
+}
+
+#[track_caller]
+fn until_says(cluster: &impl Drive, arguments: &[&str], text: &str) {
+    wait::until(text, || {
+        let said = cluster.ok(arguments);
+        if said.contains(text) { Ok(()) } else { Err(said) }
+    });
+}
+
+#[track_caller]
+fn refusal(cluster: &impl Drive, arguments: &[&str]) -> String {
+    let output = cluster.rctl(arguments);
+    assert_ne!(output.code, 0, "{output:?}");
+    output.stderr
+}
+
+/// Once it runs, and has written its line.
+#[track_caller]
+fn until_starts(cluster: &impl Drive, count: usize) {
+    wait::until(&format!("start number {count}"), || {
+        let said = cluster.rctl(&["exec", "db", "cat", "/data/starts"]);
+        if said.code == 0 && said.stdout.lines().count() == count { Ok(()) } else { Err(said) }
+    });
+}
+
+#[test]
+fn removal_spares_external_volumes_other_stacks_and_what_is_mounted_inside() {
+    let cluster = Cluster::start();
+    cluster.apply(&spec(""));
+    cluster.apply(&spec("").replace("name: shop", "name: shop_old"));
+    cluster.ok(&["rm", "shop_old"]);
+    cluster.apply(&spec("").replace("{labels: {keep: forever}}", "{name: shop_data, external: true}"));
+    let said = cluster.ok(&["rm", "--volumes", "shop"]);
+    assert!(said.contains("kept shop_data: the file declares it external"), "{said}");
+    let left = cluster.ok(&["volume", "ls", "-q"]);
+    let left: Vec<&str> = left.lines().collect();
+    assert!(matches!(left[..], [own, "shop_data", "shop_old_data"] if own.starts_with("_shop_old_db.1_")), "{left:?}");
+
+    let (share, inside) = (cluster.path("share"), cluster.path("agent/volumes/shop_data/data/photos"));
+    for directory in [&share, &inside] {
+        fs::create_dir(directory).expect("created");
+    }
+    fs::write(share.join("photo"), "").expect("written");
+    mount(Some(&share), &inside, None::<&str>, MsFlags::MS_BIND, None::<&str>).expect("mounted");
+    let refused = cluster.rctl(&["volume", "rm", "shop_data"]);
+    let unmounted = umount2(&inside, MntFlags::MNT_DETACH);
+    assert!(refused.stderr.contains("mounted inside volume shop_data") && refused.code == 1, "{refused:?}");
+    assert_eq!((unmounted, share.join("photo").exists()), (Ok(()), true));
+    // The refusal has left it usable.
+    cluster.apply(&spec(""));
+    until_starts(&cluster, 2);
+    cluster.ok(&["rm", "--volumes", "shop"]);
+    cluster.ok(&["volume", "prune", "--all", "--yes"]);
+    cluster.down();
+}
+
+#[test]
+fn a_replica_never_starts_without_its_volume_and_abandoned_data_stays_away() {
+    let trial = Trial::up(3, 1);
+    let on_h3 = spec("deploy: {placement: {constraints: [node.id == h3]}}");
+    let volumes = trial.host("h3").agent_data().join("volumes");
+    let archive = trial.spec_file().with_file_name("data.tar").to_string_lossy().into_owned();
+    trial.apply(&on_h3);
+    trial.ok(&["volume", "export", "shop_data", "-o", &archive]);
+
+    // The host comes back with an empty disk, and gets a backup.
+    trial.kill("h3");
+    until_says(&trial, &["ps"], "Unknown");
+    until_says(&trial, &["services"], "waits for node h3");
+    assert!(refusal(&trial, &["node", "rm", "h3"]).contains("node h3 has the only copy of volume shop_data"));
+    fs::remove_dir_all(&volumes).expect("removed");
+    trial.start("h3");
+    until_says(&trial, &["ps"], "waits for the data of volume shop_data");
+    assert!(!volumes.join("shop_data").exists());
+    trial.ok(&["volume", "import", "shop_data", &archive]);
+    until_starts(&trial, 2);
+
+    // Its data is given up while the host is off.
+    trial.kill("h3");
+    trial.until_nodes("Down", &["h3"]);
+    trial.ok(&["volume", "rm", "--force", "shop_data"]);
+    trial.start("h3");
+    until_starts(&trial, 1);
+    let listed = trial.json(&["volume", "ls", "-o", "json", "-f", "name=abandoned"]);
+    assert_eq!((listed.len(), &listed[0]["unknown_on"][0]), (1, &"h3".into()), "{listed:?}");
+    let abandoned = listed[0]["name"].as_str().expect("a name");
+
+    // A volume that the cluster has no record of is not pruned, and takes a service of its name to its node.
+    trial.ok(&["rm", "--volumes", "shop"]);
+    trial.ok(&["volume", "prune", "--all", "--yes"]);
+    let plan = trial.apply(&spec("").replace("{labels: {keep: forever}}", &format!("{{name: {abandoned}}}")));
+    assert!(plan.contains(&format!("volume {abandoned} was found on h3")), "{plan}");
+    until_starts(&trial, 3);
+    let stays = refusal(&trial, &["node", "drain", "h3"]);
+    assert!(stays.contains("shop/db.1") && stays.contains("rctl volume import --node NODE"), "{stays}");
+    trial.down();
+}
+
+#[test]
+fn a_drain_keeps_a_replica_with_its_directory_and_names_what_others_leave() {
+    let trial = Trial::up(2, 1);
+    let directory = tempfile::tempdir_in("/var/tmp").expect("created");
+    let root = directory.path();
+    // The lab's hosts share their files, as hosts do a network share.
+    fs::create_dir_all(root.join("share/old")).expect("created");
+    fs::create_dir_all(root.join("context")).expect("created");
+    fs::write(root.join("context/Dockerfile"), "FROM roster-hello\nVOLUME /var/db/data\n").expect("written");
+    trial.ok(&["build", "-t", "with-volume", &root.join("context").to_string_lossy()]);
+    let file = |pin: &str| {
+        let common = "network_mode: none, init: true, command: [sh, -c, 'touch /data/file; sleep inf']";
+        format!(
+            "name: s
+services:
+  db: {{image: roster-hello, {common}, volumes: [{{type: bind, source: {root}/new, target: /data, {pin}}}]}}
+  shared: {{image: roster-hello, {common}, volumes: ['{root}/share:/data', '{root}/docker.sock:/docker.sock']}}
+  cache: {{image: with-volume, {common}}}
+",
+            root = root.display()
+        )
+    };
+    let nodes = || -> Vec<String> {
+        let tasks = trial.until_tasks("all to run", 3, is_running);
+        tasks.iter().map(|task| format!("{} {}", task["service"], task["node"]).replace('"', "")).collect()
+    };
+    let warnings = |file: &str| trial.rctl(&["plan", &trial.spec(file).to_string_lossy()]).stderr;
+    assert!(warnings(&file("")).contains("s/cache: the image's VOLUME /var/db/data is an anonymous volume"));
+    let above = "name: a\nservices: {db: {image: with-volume, volumes: ['v:/var/db']}}\nvolumes: {v: }\n";
+    assert!(warnings(above).contains("VOLUME /var/db/data hides that part of volume a_v"));
+
+    trial.ok(&["node", "pause", "h1"]);
+    trial.apply(&file(""));
+    assert!(!root.join("docker.sock").exists());
+    wait::until("the image's volume to be known", || {
+        let said = warnings(&file(""));
+        if said.contains("leaves behind its anonymous volumes") { Ok(()) } else { Err(said) }
+    });
+    trial.ok(&["node", "activate", "h1"]);
+    let said = refusal(&trial, &["node", "drain", "h2", "--timeout=5s"]);
+    assert!(said.contains(&format!("its data in {}/new keeps it there", root.display())), "{said}");
+    until_says(&trial, &["events"], "cache.1 leaves data on h2: its anonymous volumes");
+    wait::until("the others to move", || {
+        if nodes() == ["cache h1", "db h2", "shared h1"] { Ok(()) } else { Err(nodes()) }
+    });
+
+    // The disk with its directory is not mounted.
+    fs::rename(root.join("new"), root.join("away")).expect("renamed");
+    trial.ok(&["kill", "db"]);
+    until_says(&trial, &["ps"], "/new does not exist on node h2");
+    fs::rename(root.join("away"), root.join("new")).expect("renamed");
+
+    trial.apply(&file("x-pin: false"));
+    trial.ok(&["node", "drain", "h2"]);
+    assert_eq!(nodes(), ["cache h1", "db h1", "shared h1"]);
+    trial.down();
 }

@@ -251,6 +251,8 @@ impl Builder {
             ports: Vec::new(),
             paused: false,
             shares_with: None,
+            identities: [].into(),
+            depends_on: [].into(),
             volumes: BTreeMap::new(),
             addresses: BTreeMap::new(),
         }

@@ -18,14 +18,16 @@ use crate::{
     runtime::{Probed, Runtime},
 };
 
-/// A container's health changed.
+/// A container's health changed, or its probes began to fail or to pass again.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Change {
     pub task: TaskId,
     pub health: Health,
     /// When the first of the probes that decided it began.
     pub since: BootTime,
-    /// In a row, and what the last of them wrote; of meaning when unhealthy.
+    /// Whether the last probe did.
+    pub passed: bool,
+    /// In a row, and what the last probe that failed wrote.
     pub failures: u32,
     pub output: String,
 }
@@ -49,7 +51,7 @@ pub async fn probe_until_unhealthy<R: Runtime>(
 ) {
     let Subject { task, check, started, taken_back } = subject;
     let mut verdict = Verdict::new(started);
-    let mut since = started;
+    let (mut since, mut passed) = (started, true);
     let mut pause = if taken_back {
         Duration::ZERO
     } else {
@@ -65,10 +67,11 @@ pub async fn probe_until_unhealthy<R: Runtime>(
         if finding.passed || verdict.failures() == 0 {
             since = began;
         }
-        if verdict.observe(&check, finding, now) {
+        let result_changed = std::mem::replace(&mut passed, finding.passed) != finding.passed;
+        if verdict.observe(&check, finding, now) || result_changed {
             let health = verdict.health();
             let output = verdict.output().to_owned();
-            let change = Change { task: task.clone(), health, since, failures: verdict.failures(), output };
+            let change = Change { task: task.clone(), health, since, passed, failures: verdict.failures(), output };
             if changes.send(change).await.is_err() || health == Health::Unhealthy {
                 return;
             }

@@ -19,6 +19,8 @@ async fn probed(taken_back: bool) -> (Arc<MemoryRuntime>, TaskId, mpsc::Receiver
         ports: Vec::new(),
         paused: false,
         shares_with: None,
+        identities: [].into(),
+        depends_on: [].into(),
         volumes: Default::default(),
         addresses: [].into(),
     };

@@ -109,8 +109,8 @@ impl Verdict {
         if finding.passed {
             self.failures = 0;
             self.health = Health::Healthy;
-        } else if !self.in_start_period(check, now) {
-            self.failures = self.failures.saturating_add(1);
+        } else {
+            self.failures = self.failures.saturating_add(u32::from(!self.in_start_period(check, now)));
             self.output = finding.output;
             if self.failures >= check.retries {
                 self.health = Health::Unhealthy;

@@ -24,6 +24,8 @@ fn set(generation: u64, tasks: &[&str]) -> AssignmentSet {
         ports: Vec::new(),
         paused: false,
         shares_with: None,
+        identities: [].into(),
+        depends_on: [].into(),
         volumes: Default::default(),
         addresses: [].into(),
     };

@@ -187,8 +187,11 @@ impl<R: Runtime> Reconciler<R> {
         if !matches!(local.phase, Some(Phase::Running(_))) || self.current.set.as_ref().is_some_and(paused) {
             return;
         }
-        info!(task = %change.task, health = %change.health, "health changed");
+        if local.facts.health != change.health {
+            info!(task = %change.task, health = %change.health, "health changed");
+        }
         local.facts.health = change.health;
+        local.facts.failed_probe = (!change.passed).then(|| change.output.clone());
         if change.health == Health::Unhealthy {
             if let Some(upkeep) = self.upkeep.get_mut(&change.task) {
                 upkeep.pace.unwell = Some(change.since);

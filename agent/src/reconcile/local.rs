@@ -65,6 +65,8 @@ pub struct Facts {
     pub forgotten: bool,
     pub health: Health,
     pub unhealthy: Option<Unhealthy>,
+    /// The output of a probe that failed, until one passes.
+    pub failed_probe: Option<String>,
     pub stopping: Option<Stopping>,
     /// How it ended. Never changes again.
     pub outcome: Option<TaskStatus>,
@@ -125,6 +127,7 @@ impl Default for Facts {
             forgotten: false,
             health: Health::None,
             unhealthy: None,
+            failed_probe: None,
             stopping: None,
             outcome: None,
             acknowledged: false,
@@ -253,7 +256,9 @@ impl Facts {
     /// The failure that ends the task, if trying again makes no sense any more.
     pub fn fatal(&self) -> Option<&Trouble> {
         [(Verb::Prepare, PREPARE_TRIES), (Verb::Start, START_TRIES)].into_iter().find_map(|(verb, tries)| {
-            self.troubles.get(&verb).filter(|trouble| !trouble.transient || trouble.failures >= tries)
+            // Whatever its restart policy is, a task waits for its data.
+            let trouble = self.troubles.get(&verb).filter(|it| !matches!(it.cause, Cause::VolumeMissing { .. }));
+            trouble.filter(|trouble| !trouble.transient || trouble.failures >= tries)
         })
     }
 }
@@ -278,8 +283,9 @@ fn running(assignment: &Assignment, facts: &Facts, started: &Started) -> TaskSta
         Why::Told(reason) => Some(Cause::Stopping { reason: reason.clone(), kill_at: stopping.kill_at.wall }),
         Why::Unhealthy | Why::Unwanted => None,
     });
+    let failed_probe = || facts.failed_probe.clone().map(|output| Cause::Unhealthy { failures: 0, output });
     TaskStatus {
-        cause: cause.or_else(|| facts.unhealthy.as_ref().map(Unhealthy::cause)).or(waits),
+        cause: cause.or_else(|| facts.unhealthy.as_ref().map(Unhealthy::cause)).or(waits).or_else(failed_probe),
         health: facts.health,
         pid: Some(started.pid),
         address: started.address,
@@ -327,11 +333,17 @@ fn by_exit(exit: Exit) -> (TaskState, Cause) {
         Exit::Code(code) => (TaskState::Failed, Cause::Exited { code }),
         Exit::Signal(signal) => (TaskState::Failed, Cause::Signaled { signal }),
         Exit::OutOfMemory { limit } => (TaskState::Failed, Cause::OomKilled { limit }),
-        Exit::ShimLost => (TaskState::Failed, Cause::ShimLost),
+        Exit::ShimLost => (TaskState::Failed, Cause::ShimLost { host_restarted: false }),
         Exit::LeaseLost => (TaskState::Failed, Cause::LeaseLost),
         Exit::Severed => (TaskState::Shutdown, Cause::Stopped { reason: StopReason::Severed }),
         Exit::Unattended => (TaskState::Failed, Cause::Unattended),
     }
+}
+
+/// The last status of a task whose container has vanished without a record of its end.
+pub fn lost_status(facts: &Facts, now: Moment) -> TaskStatus {
+    let host_restarted = facts.started.is_some_and(|started| now.wall.since(started) > now.boot.0);
+    last_status(TaskState::Failed, Cause::ShimLost { host_restarted }, now.wall, facts)
 }
 
 /// The last status of a task that could not be made.

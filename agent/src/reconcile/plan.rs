@@ -237,12 +237,8 @@ fn toward(assignment: &Assignment, networks: &Networks, footing: Footing, local:
         (Some(Phase::Running(_)), None) if assignment.paused != facts.frozen => pause(assignment, facts, now),
         (Some(Phase::Running(_)), None) => look_up_healthcheck(assignment, facts),
         (Some(Phase::Broken | Phase::Kept) | None, Some(reason)) => settle(task, stopped_status(reason, facts, now)),
-        (Some(Phase::Kept), None) => {
-            settle(task, local::last_status(TaskState::Failed, Cause::ShimLost, now.wall, facts))
-        }
-        (Some(Phase::Broken) | None, None) if facts.started.is_some() => {
-            settle(task, local::last_status(TaskState::Failed, Cause::ShimLost, now.wall, facts))
-        }
+        (Some(Phase::Kept), None) => settle(task, local::lost_status(facts, now)),
+        (Some(Phase::Broken) | None, None) if facts.started.is_some() => settle(task, local::lost_status(facts, now)),
         (Some(Phase::Broken) | None, None) if footing.partner == Partner::Gone => {
             settle(task, stopped_status(&StopReason::Severed, facts, now))
         }

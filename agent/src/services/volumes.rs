@@ -10,21 +10,27 @@ use bytes::{Buf, Bytes};
 use futures::StreamExt;
 use roster_proto::{
     id::VolumeName,
-    spec::{FileSystem, VolumeSpec},
+    spec::VolumeSpec,
     wire::{self, volume_answer::Answer, volume_request::Request},
 };
 use roster_tree::TreeError;
-use tokio::{runtime::Handle, sync::mpsc};
+use tokio::{
+    runtime::Handle,
+    sync::{Semaphore, mpsc},
+};
 
 use super::files::PART;
 use crate::{
-    runtime::linux::{LinuxRuntime, VolumeError},
+    runtime::linux::{LinuxRuntime, Source, VolumeError, WantedVolume},
     session::{Archive, Failure},
     telemetry::Chain,
 };
 
 /// Told in one part of an answer.
 const TOLD: usize = 1000;
+
+/// The leader asks about paths periodically. A file server that hangs must not take one thread after another.
+static LOOKUPS: Semaphore = Semaphore::const_new(16);
 
 type Answers = mpsc::Sender<wire::VolumeAnswer>;
 
@@ -50,38 +56,64 @@ pub(super) async fn answer(
             }
             Ok(())
         }
+        Request::Identify(wire::VolumeIdentities { volumes }) => {
+            let mut first_error = Ok(());
+            for (name, identity) in volumes {
+                first_error = first_error.and(runtime.identify_volume(parse(name)?, identity.into()).await);
+            }
+            Ok(first_error?)
+        }
         Request::Export(place) => {
-            let (name, file_system) = place_of(place)?;
             let out = BufWriter::with_capacity(PART, Outlet(answers));
-            Ok(runtime.export_volume(&name, file_system.as_ref(), out).await?)
+            Ok(runtime.export_volume(&wanted(place)?, out).await?)
         }
         Request::Import(place) => {
-            let (name, file_system) = place_of(place)?;
             let incoming = Incoming { archive, runtime: Handle::current(), current: Bytes::new() };
-            Ok(runtime.import_volume(&name, file_system.as_ref(), incoming).await?)
+            Ok(runtime.import_volume(&wanted(place)?, incoming).await?)
         }
         Request::Missing(wire::PathList { paths }) => {
-            let missing = |path: &String| !Path::new(path).exists();
-            let look = move || paths.into_iter().filter(missing).collect();
-            let paths = tokio::task::spawn_blocking(look).await;
-            let paths = paths.map_err(|error| Failure::Unavailable(format!("looking for paths broke: {error}")))?;
-            _ = answers.send(said(Answer::Missing(wire::PathList { paths }))).await;
+            let busy = |_| Failure::Unavailable("earlier lookups of paths still wait for a file system".to_owned());
+            let (permit, runtime) = (LOOKUPS.try_acquire().map_err(busy)?, Arc::clone(runtime));
+            let lists = tokio::task::spawn_blocking(move || {
+                let _permit = permit;
+                inspect(&runtime, paths)
+            })
+            .await;
+            for list in lists.map_err(|error| Failure::Unavailable(format!("looking for paths broke: {error}")))? {
+                _ = answers.send(said(list)).await;
+            }
             Ok(())
         }
     }
+}
+
+fn inspect(runtime: &LinuxRuntime, paths: Vec<String>) -> [Answer; 3] {
+    let found: Vec<_> = paths.into_iter().map(|path| (runtime.inspect_source(Path::new(&path)), path)).collect();
+    let those = |wanted: fn(Option<Source>) -> bool| wire::PathList {
+        paths: found.iter().filter(|(source, _)| wanted(*source)).map(|(_, path)| path.clone()).collect(),
+    };
+    [
+        Answer::Missing(those(|source| source.is_none())),
+        Answer::Empty(those(|source| source.is_some_and(|source| source.is_empty))),
+        Answer::Created(those(|source| source.is_some_and(|source| source.is_created))),
+    ]
 }
 
 fn said(answer: Answer) -> wire::VolumeAnswer {
     wire::VolumeAnswer { answer: Some(answer) }
 }
 
-fn parsed(names: Vec<String>) -> Result<Vec<VolumeName>, Failure> {
-    names.into_iter().map(|name| VolumeName::new(name).map_err(|error| Failure::Invalid(error.to_string()))).collect()
+fn parse(name: String) -> Result<VolumeName, Failure> {
+    VolumeName::new(name).map_err(|error| Failure::Invalid(error.to_string()))
 }
 
-fn place_of(wire::VolumePlace { name, spec }: wire::VolumePlace) -> Result<(VolumeName, Option<FileSystem>), Failure> {
-    let name = VolumeName::new(name).map_err(|error| Failure::Invalid(error.to_string()))?;
-    Ok((name, VolumeSpec::from(spec.unwrap_or_default()).file_system))
+fn parsed(names: Vec<String>) -> Result<Vec<VolumeName>, Failure> {
+    names.into_iter().map(parse).collect()
+}
+
+fn wanted(wire::VolumePlace { name, spec, identity }: wire::VolumePlace) -> Result<WantedVolume, Failure> {
+    let file_system = VolumeSpec::from(spec.unwrap_or_default()).file_system;
+    Ok(WantedVolume { name: parse(name)?, file_system, identity: identity.map(Into::into) })
 }
 
 /// To the asker, at the asker's pace.
@@ -123,7 +155,7 @@ impl Read for Incoming {
 impl From<VolumeError> for Failure {
     fn from(error: VolumeError) -> Self {
         match error {
-            VolumeError::Impossible { .. } => Failure::Precondition(error.to_string()),
+            VolumeError::Impossible { .. } | VolumeError::Missing { .. } => Failure::Precondition(error.to_string()),
             VolumeError::Failed { .. } => Failure::Unavailable(error.to_string()),
             VolumeError::Tree(error @ TreeError::Archive(_)) => Failure::Invalid(error.to_string()),
             VolumeError::Tree(error) => Failure::Unavailable(Chain(&error).to_string()),

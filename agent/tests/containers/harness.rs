@@ -204,6 +204,8 @@ pub(crate) fn assignment(name: &str, spec: TaskSpec) -> Assignment {
         ports: Vec::new(),
         paused: false,
         shares_with: None,
+        identities: [].into(),
+        depends_on: [].into(),
         volumes: Default::default(),
         addresses: [].into(),
     }

@@ -46,10 +46,13 @@ impl Files for Api {
     }
 }
 
+pub(super) fn is_viewer(extensions: &tonic::Extensions) -> bool {
+    extensions.get::<Origin>().is_some_and(|origin| origin.caller.starts_with("viewer/"))
+}
+
 /// A plan tells whether a content is the present one: who may not know it must not be able to guess it so.
 pub(super) fn refuse_guesses<T>(request: &Request<T>, stack: &StackSpec) -> Result<(), Status> {
-    let is_viewer = request.extensions().get::<Origin>().is_some_and(|origin| origin.caller.starts_with("viewer/"));
-    if is_viewer && stack.files.values().any(|source| matches!(source, FileSource::Open(_))) {
+    if is_viewer(request.extensions()) && stack.files.values().any(|source| matches!(source, FileSource::Open(_))) {
         return Err(Status::permission_denied(
             "a viewer may not plan a stack that brings secrets or configs; that takes an operator or admin",
         ));

@@ -159,6 +159,8 @@ fn changes(before: Option<&StackSpec>, after: &StackSpec) -> Vec<ServicePlan> {
         volumes: Vec::new(),
         hold: None,
         scaling: None,
+        directories: Vec::new(),
+        warnings: Vec::new(),
     };
     let gone = earlier.keys().filter(|name| !after.services.contains_key(*name));
     let gone = gone.map(|name| plan(name, ServiceAction::Remove, Vec::new()));

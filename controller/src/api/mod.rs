@@ -114,6 +114,8 @@ impl Control for Api {
     async fn plan(&self, request: Request<wire::PlanRequest>) -> Reply<wire::PlanResponse> {
         let state = read(&self.cluster, &request).await?;
         let (metadata, extensions, request) = request.into_parts();
+        // The paths of hosts may hold secrets.
+        let with_paths = !files::is_viewer(&extensions);
         let stack = match request.earlier {
             Some(earlier) => releases::known_to_all(&state, history::earlier(&state, &earlier)?.0)?,
             None => {
@@ -122,7 +124,8 @@ impl Control for Api {
                 self.vault.seal(&state, stack, true).await?
             }
         };
-        Ok(Response::new(self.plan_of(state, stack, request.prune, request.choices).await?))
+        let found = crate::survey::of_stack(&self.broker, &state, &stack, with_paths).await;
+        Ok(Response::new(self.plan_of(state, stack, request.prune, found, request.choices).await?))
     }
 
     async fn apply(&self, request: Request<wire::ApplyRequest>) -> Reply<wire::ApplyResponse> {
@@ -142,9 +145,10 @@ impl Control for Api {
         };
         let record = history::record(&state, &stack, by, again)?;
         let (prune, base) = (request.prune, request.base.map(Version));
-        let command = Command::PutStack { stack: stack.clone(), prune, base, record };
+        let found = crate::survey::of_stack(&self.broker, &state, &stack, true).await;
+        let command = Command::PutStack { stack: stack.clone(), prune, base, record, found: Box::new(found.clone()) };
         // Side by side: the work begins before its description is ready.
-        let plan = self.plan_of(state, stack, prune, false);
+        let plan = self.plan_of(state, stack, prune, found, false);
         let (plan, changed) = tokio::join!(plan, change(&self.cluster, id, command));
         let changed = changed?;
         Ok(Response::new(wire::ApplyResponse { version: changed.version.0, plan: plan?.plan }))

@@ -181,7 +181,9 @@ fn simulated_node(state: &ClusterState, node: &NodeId) -> wire::SimulatedNode {
 fn unplaced((task, cause): (Arc<Task>, Cause)) -> wire::UnplacedReplica {
     let reason = match cause {
         // Since when would be a moment of the simulation, which means nothing to people.
-        Cause::NodeDown { volume: None, .. } => "its node is lost, and no other can take it".to_owned(),
+        Cause::NodeDown { volume: None, directory: None, .. } => {
+            "its node is lost, and no other can take it".to_owned()
+        }
         cause => cause.to_string(),
     };
     wire::UnplacedReplica { replica: task.name(), reason }

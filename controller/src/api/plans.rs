@@ -8,7 +8,10 @@ use tonic::Status;
 use super::{Api, filter::Selection};
 use crate::{
     plan::{choice_of_slots, choices, foresee},
-    state::{ClusterState, command::Refusal},
+    state::{
+        ClusterState,
+        command::{Findings, Refusal},
+    },
 };
 
 impl Api {
@@ -18,11 +21,12 @@ impl Api {
         state: Arc<ClusterState>,
         stack: StackSpec,
         prune: bool,
+        found: Findings,
         with_choices: bool,
     ) -> Result<wire::PlanResponse, Status> {
         let now = self.cluster.now();
         let planned = tokio::task::spawn_blocking(move || {
-            let (plan, after) = foresee(&state, &stack, prune, now)?;
+            let (plan, after) = foresee(&state, &stack, prune, found, now)?;
             let choices = if with_choices { choice_of_slots(&after, &stack.name) } else { BTreeMap::new() };
             Ok::<_, Refusal>((plan, choices))
         });

@@ -1,16 +1,19 @@
 //! What may be proposed while controllers of earlier releases are members.
 
-use std::ops::RangeInclusive;
+use std::{ops::RangeInclusive, sync::Arc};
 
 use roster_proto::{
     feature::Feature,
     id::{NetworkName, ServiceId, ServiceName},
-    spec::{DEFAULT_NETWORK, EndpointMode, NetworkSpec, ServiceSpec, StackSpec},
+    spec::{DEFAULT_NETWORK, EndpointMode, NetworkSpec, ServiceSpec, StackSpec, placeholders},
 };
 use tonic::Status;
 
 pub(super) use crate::protocol::FEATURES;
-use crate::state::{ClusterState, Rollout};
+use crate::{
+    protocol::DATA,
+    state::{ClusterState, Rollout, Service},
+};
 
 /// The controllers' protocol that knows what one does with containers: [`Command::Restart`], [`Command::RunOnce`].
 ///
@@ -45,8 +48,11 @@ pub(super) fn in_use(own: &RangeInclusive<u32>, state: &ClusterState) -> RangeIn
         || !state.settings.rebalance
         || state.security.files_key.is_some()
         || state.services.values().any(|service| is_new(&service.spec) || service.rollout != Rollout::default());
-    let oldest = if needs_features { FEATURES.max(*own.start()) } else { *own.start() };
-    oldest..=*own.end()
+    let has_data = |it: &Arc<Service>| it.spec.job || it.has_image_volumes || it.spec.task.sources().next().is_some();
+    let needs_data = state.tracks_data() && (!state.volumes.is_empty() || state.services.values().any(has_data));
+    let needed = [(needs_features, FEATURES), (needs_data, DATA)];
+    let oldest = needed.into_iter().filter_map(|(is_needed, protocol)| is_needed.then_some(protocol));
+    oldest.fold(*own.start(), u32::max)..=*own.end()
 }
 
 /// The stack as all controllers keep it: what an earlier one would drop must not be in the others' state either.
@@ -62,6 +68,16 @@ pub(super) fn known_to_all(state: &ClusterState, mut stack: StackSpec) -> Result
     if older {
         // Such a cluster does without, as the earlier release did.
         stack.services.values_mut().for_each(|service| service.task.environment_unset.clear());
+    }
+    for (name, spec) in &mut stack.services {
+        if !spec.pins.is_empty() || spec.task.hostname.as_deref().is_some_and(placeholders::has_any) {
+            all_know(state, DATA, "does not know `x-pin` and placeholders in `hostname`")?;
+        }
+        // Earlier releases did not store that a service is a job. That alone is no change of its file.
+        let stored = state.services.get(&ServiceId::new(stack.name.clone(), name.clone()));
+        let is_same =
+            |stored: &Arc<Service>| !stored.spec.job && ServiceSpec { job: true, ..stored.spec.clone() } == *spec;
+        spec.job = spec.job && state.tracks_data() && !stored.is_some_and(is_same);
     }
     Ok(stack)
 }

@@ -191,7 +191,7 @@ impl Problems {
             self.require(fits, &at("user"), || format!("{:?} is not USER[:GROUP]", brief(user)));
         }
         if let Some(hostname) = &task.hostname {
-            self.require(is_hostname(hostname), &at("hostname"), || {
+            self.require(is_hostname(&roster_proto::spec::placeholders::masked(hostname)), &at("hostname"), || {
                 format!("{:?} is not a host name: use up to 63 letters, digits, '-' or '.'", brief(hostname))
             });
         }

@@ -11,6 +11,7 @@ use std::{
 use futures::future::join_all;
 use roster_proto::{
     id::{NodeId, VolumeName},
+    report::NodeVolume,
     spec::VolumeSpec,
     wire::{self, volume_answer::Answer, volume_request::Request as Asked, volumes_server::Volumes},
 };
@@ -18,14 +19,16 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     Api, Reply, ReplyStream, change,
+    files::is_viewer,
     releases::{FEATURES, all_know},
     validate::validated_volume,
 };
 use crate::{
-    dispatch::broker::{AskError, AskErrors, Broker, Part},
+    dispatch::broker::{AskError, AskErrors, Broker},
     forward::request_id,
-    state::command::Command,
+    state::{ClusterState, command::Command},
     status::invalid_id,
+    survey::{self, ask},
 };
 
 #[tonic::async_trait]
@@ -33,14 +36,19 @@ impl Volumes for Api {
     type ExportStream = ReplyStream<wire::ExportVolumeResponse>;
 
     async fn list(&self, request: Request<wire::ListVolumesRequest>) -> Reply<wire::ListVolumesResponse> {
-        let wire::ListVolumesRequest { names, measure } = request.into_inner();
+        let is_viewer = is_viewer(request.extensions());
+        let wire::ListVolumesRequest { names, measure, spares_data } = request.into_inner();
         let names = parsed(names)?;
         let state = self.cluster.read();
-        let asked = Asked::List(wire::VolumesHere { names: texts(&names), measure });
-        // What a node that does not answer has is in the records, but for the replicas' own.
-        let (answers, _) = ask_all(&self.broker, view::ready(&state), &asked).await;
-        let here = answers.into_iter().flat_map(|(node, answers)| view::told(&node, answers)).collect();
-        let volumes = view::all(&state, &names, here).into_iter().map(Into::into).collect();
+        let mut volumes = view::all(&state, &names, on_nodes(&self.broker, &state, &names, measure).await);
+        if !spares_data {
+            volumes.retain(|view| view.name.is_of_replica() || state.volumes.contains_key(&view.name));
+            volumes.iter_mut().filter(|view| !view.kept_for.is_empty()).for_each(|view| view.stack = None);
+        }
+        for mounted in volumes.iter_mut().filter(|_| is_viewer).filter_map(|view| view.spec.file_system.as_mut()) {
+            mounted.options = mounted.options_without_password();
+        }
+        let volumes = volumes.into_iter().map(Into::into).collect();
         Ok(Response::new(wire::ListVolumesResponse { volumes }))
     }
 
@@ -56,10 +64,15 @@ impl Volumes for Api {
 
     async fn remove(&self, request: Request<wire::RemoveVolumesRequest>) -> Reply<wire::RemoveVolumesResponse> {
         let wire::RemoveVolumesRequest { names, force } = request.into_inner();
-        let (own, named): (BTreeSet<_>, BTreeSet<_>) =
-            parsed(names)?.into_iter().partition(|name: &VolumeName| name.is_of_replica());
+        let names = parsed(names)?;
         let state = self.cluster.read();
-        view::refuse_used(&state, &own)?;
+        let here = if names.is_empty() { Vec::new() } else { on_nodes(&self.broker, &state, &names, false).await };
+        let is_unrecorded = |name: &VolumeName| {
+            name.is_of_replica() || !state.volumes.contains_key(name) && here.iter().any(|here| here.name == *name)
+        };
+        let (unrecorded, named): (BTreeSet<_>, BTreeSet<_>) = names.into_iter().partition(is_unrecorded);
+        view::refuse_used(&state, &unrecorded)?;
+        view::refuse_mount_points(&here)?;
         if !force {
             view::refuse_unreachable(&state, &named)?;
         }
@@ -74,12 +87,12 @@ impl Volumes for Api {
             named.into_iter().filter(|name| state.volumes.get(name).is_some_and(|volume| volume.removing)).collect();
         let mut of_nodes: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
         for volume in gone.iter().filter_map(|name| state.volumes.get(name)) {
-            for node in volume.nodes.keys().filter(|node| state.node_is_ready(node)) {
+            for node in volume.all_nodes().into_iter().filter(|node| state.node_is_ready(node)) {
                 of_nodes.entry(node.clone()).or_default().push(volume.name.to_string());
             }
         }
-        for node in view::ready(&state).into_iter().filter(|_| !own.is_empty()) {
-            of_nodes.entry(node).or_default().extend(own.iter().map(ToString::to_string));
+        for found in here.into_iter().filter(|here| unrecorded.contains(&here.name)) {
+            of_nodes.entry(found.node).or_default().push(found.name.into());
         }
         let removals = of_nodes
             .into_iter()
@@ -99,7 +112,7 @@ impl Volumes for Api {
         let name = VolumeName::new(name).map_err(invalid_id)?;
         let state = self.cluster.read();
         let node = files::source(&state, &self.broker, &name, node.as_deref()).await?;
-        let (place, broker) = (files::place(&state, &name), Arc::clone(&self.broker));
+        let (place, broker) = (files::place(&state, &name, &node), Arc::clone(&self.broker));
         Ok(self.stream(async move |replies| files::export(&broker, &node, place, replies).await))
     }
 
@@ -130,41 +143,9 @@ fn parsed(names: Vec<String>) -> Result<Vec<VolumeName>, Status> {
     names.into_iter().map(|name| VolumeName::new(name).map_err(invalid_id)).collect()
 }
 
-fn texts(names: &[VolumeName]) -> Vec<String> {
-    names.iter().map(ToString::to_string).collect()
-}
-
-fn request(asked: Asked) -> wire::request::Request {
-    wire::request::Request::Volume(wire::VolumeRequest { request: Some(asked) })
-}
-
-/// The whole answer of one node.
-async fn ask(broker: &Arc<Broker>, node: &NodeId, asked: Asked) -> Result<Vec<Answer>, AskError> {
-    let mut answer = broker.ask(node, request(asked)).await?;
-    let mut parts = Vec::new();
-    while let Some(part) = answer.next().await {
-        if let Part::Volume(wire::VolumeAnswer { answer: Some(said) }) = part? {
-            parts.push(said);
-        }
-    }
-    Ok(parts)
-}
-
-async fn ask_all(
-    broker: &Arc<Broker>,
-    nodes: Vec<NodeId>,
-    asked: &Asked,
-) -> (Vec<(NodeId, Vec<Answer>)>, Vec<AskError>) {
-    let all = nodes.into_iter().map(async |node| {
-        let answers = ask(broker, &node, asked.clone()).await?;
-        Ok::<_, AskError>((node, answers))
-    });
-    let (mut answered, mut errors) = (Vec::new(), Vec::new());
-    for answer in join_all(all).await {
-        match answer {
-            Ok(answer) => answered.push(answer),
-            Err(error) => errors.push(error),
-        }
-    }
-    (answered, errors)
+/// What the nodes that answer have of these volumes, or of all.
+async fn on_nodes(broker: &Arc<Broker>, state: &ClusterState, names: &[VolumeName], measure: bool) -> Vec<NodeVolume> {
+    let asked = survey::listing(names, measure);
+    let of_node = async |node: NodeId| Some(survey::listed(&node, ask(broker, &node, asked.clone()).await.ok()?));
+    join_all(survey::ready(state).into_iter().map(of_node)).await.into_iter().flatten().flatten().collect()
 }

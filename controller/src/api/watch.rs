@@ -147,7 +147,7 @@ mod tests {
         world.put(&[("web", spec)], false);
         world.plan();
         let new = world.state.tasks.values().find(|task| task.replaces.is_some()).cloned().expect("it was begun");
-        world.report(&new, TaskState::Rejected, Some(Cause::ShimLost));
+        world.report(&new, TaskState::Rejected, Some(Cause::ShimLost { host_restarted: false }));
         world.plan();
 
         let listed: Vec<_> = current_tasks(&world.state, &Selection::default())

@@ -6,6 +6,7 @@
 
 pub mod autoscale;
 pub mod busy;
+pub mod data;
 pub mod faults;
 pub mod figures;
 pub mod images;

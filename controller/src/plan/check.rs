@@ -8,7 +8,7 @@ use roster_proto::{
     task::{Desired, Task, TaskState},
 };
 
-use super::{Plan, clock::Clock, placement, volumes};
+use super::{Plan, clock::Clock, placement};
 use crate::state::{ClusterState, command::Change, overlap};
 
 /// Something that must never be.
@@ -133,7 +133,7 @@ pub fn check_plan(state: &ClusterState, plan: &Plan, clock: &Clock) -> Vec<Viola
             let spec = task.and_then(|task| Some((task, after.task_spec(task)?)));
             violations.extend(
                 spec.filter(|(task, spec)| {
-                    volumes::pins(&after, spec, &task.slot).iter().any(|volume| !volume.is_on(node))
+                    matches!(task.slot, Slot::Replica(_)) && after.volumes_of(spec).any(|volume| !volume.is_on(node))
                 })
                 .map(|(task, _)| Violation::ApartFromVolume { task: task.id.clone() }),
             );

@@ -17,6 +17,7 @@ use super::{
     rest::Memory,
     schedule::{Ask, Hosts},
     sharing::{self, Partner},
+    together,
 };
 use crate::state::{ClusterState, Service, command::Change};
 
@@ -58,6 +59,11 @@ impl Room {
     fn take(&mut self, state: &ClusterState, ask: &Ask<'_>) -> Option<NodeId> {
         self.hosts();
         self.hosts.get_mut()?.take(state, ask)
+    }
+
+    fn take_previous_node(&mut self, state: &ClusterState, ask: &Ask<'_>) -> Option<NodeId> {
+        self.hosts();
+        self.hosts.get_mut()?.take_previous_node(state, ask)
     }
 }
 
@@ -218,20 +224,26 @@ impl Draft {
             Partner::Missing(_) => return None,
         };
         // Each may go elsewhere than its siblings.
-        let pinned =
-            matches!(slot, Slot::Node(_)) || beside.is_some() || service.spec.placement.max_replicas_per_node > 0;
-        if !pinned && self.refused.as_ref() == Some(&kind) {
+        let pinned = matches!(slot, Slot::Node(_))
+            || beside.is_some()
+            || service.spec.placement.max_replicas_per_node > 0
+            || !service.spec.pins.is_empty();
+        let is_refused = !pinned && self.refused.as_ref() == Some(&kind);
+        let placed = || self.state.tasks_in(&service.id, slot).filter(|task| task.node.is_some());
+        // A job's next run is new work.
+        let is_same_run = |last: &Arc<Task>| !service.spec.is_job() || last.spec_version == version;
+        let restarts =
+            placed().next_back().is_some_and(is_same_run) && placed().all(|task| task.status.state.is_terminal());
+        if is_refused && !restarts || self.lacks_address(service, version, lost).is_some() {
             return None;
         }
-        let ask = Ask::of(&self.state, service, slot, version).map(|ask| ask.beside(beside.as_ref()));
-        let node = match self.lacks_address(service, version, lost) {
-            None => ask.and_then(|ask| self.room.take(&self.state, &ask)),
-            Some(_) => None,
-        };
+        let beside = beside.or_else(|| together::node(&self.state, self.room.hosts(), service, slot));
+        let ask = Ask::of(&self.state, service, slot, version)?.beside(beside.as_ref());
+        let node = if is_refused { None } else { self.room.take(&self.state, &ask) };
         if node.is_none() && !pinned {
             self.refused = Some(kind);
         }
-        node
+        node.or_else(|| restarts.then(|| self.room.take_previous_node(&self.state, &ask)).flatten())
     }
 
     /// Starts another task of the slot on this node, beside the one that it has; false where that cannot be.
@@ -266,7 +278,10 @@ impl Draft {
             let cause = match &explained {
                 // Others are bound to a node of their own.
                 Some((known, cause))
-                    if *known == kind && matches!(slot, Slot::Replica(_)) && !sharing::shares(&service) =>
+                    if *known == kind
+                        && matches!(slot, Slot::Replica(_))
+                        && !sharing::shares(&service)
+                        && service.spec.pins.is_empty() =>
                 {
                     cause.clone()
                 }
@@ -297,6 +312,7 @@ impl Draft {
         if let Some(cause) = self.lacks_address(service, version, None) {
             return cause;
         }
+        let beside = beside.or_else(|| together::node(&self.state, self.room.hosts(), service, slot));
         let ask = Ask::of(&self.state, service, slot, version).map(|ask| ask.beside(beside.as_ref()));
         let rejections = ask.map(|ask| self.room.hosts().explain(&ask)).unwrap_or_default();
         Cause::NoNode { rejections }

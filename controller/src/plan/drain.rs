@@ -16,7 +16,7 @@ use roster_proto::{
 
 use super::{
     draft::{Creation, Draft},
-    hold, placement, rollout,
+    hold, placement, restart, rollout,
     schedule::{Ask, Hosts, MAX_REJECTIONS},
     slot,
     wanted::Wanted,
@@ -76,6 +76,10 @@ pub(super) fn explain(draft: &mut Draft, stuck: &[Stuck]) {
         if draft.full() {
             return;
         }
+        // That it waits for its data is more important, and `volume rm --force` goes by it.
+        if matches!(task.status.cause, Some(Cause::VolumeMissing { .. })) {
+            continue;
+        }
         if let Some(cause) =
             leaving.why_not(&draft.state, service, task).filter(|cause| task.status.cause.as_ref() != Some(cause))
         {
@@ -102,7 +106,9 @@ impl Leaving {
 
     /// True when the task is on its way.
     fn send(&mut self, draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>) -> bool {
-        match rollout::order(&draft.state, service, task) {
+        // `start-first` is the user's choice for updates. A move never runs two writers on the same data.
+        let writes = draft.state.task_spec(task).is_some_and(|spec| rollout::writes_shared_data(spec));
+        match if writes { UpdateOrder::StopFirst } else { rollout::order(&draft.state, service, task) } {
             UpdateOrder::StopFirst => {
                 let moves = self.set_aside(&draft.state, service, task);
                 if moves {
@@ -163,7 +169,7 @@ fn unwelcome(draft: &Draft) -> impl Iterator<Item = &Arc<Task>> {
 /// Runs on a node that answers, and not in the middle of a hand-over.
 fn stays(state: &ClusterState, task: &Task) -> bool {
     let node = task.node.as_ref().and_then(|node| state.nodes.get(node));
-    let once = state.services.get(&task.service).is_some_and(|it| it.one_off.is_some() || it.awaits_run());
+    let once = state.services.get(&task.service).is_some_and(|service| restart::runs_once(service, task));
     task.desired == Desired::Run
         && !once
         // It goes when the one it shares with does.

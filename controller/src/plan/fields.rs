@@ -103,6 +103,10 @@ fn of_service(spec: &ServiceSpec) -> Fields {
         }
         schedule.starting_deadline.iter().for_each(|most| put("x-schedule.starting_deadline", duration(*most)));
     }
+    if spec.job {
+        put("deploy.mode", if spec.mode == Mode::Global { "global-job" } else { "replicated-job" }.to_owned());
+    }
+    spec.pins.iter().for_each(|(source, pin)| put(&format!("x-pin of {}", source.display()), pin.to_string()));
     if spec.canary > 0 {
         put("x-canary", spec.canary.to_string());
     }

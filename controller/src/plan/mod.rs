@@ -18,6 +18,7 @@
 mod check;
 mod choices;
 mod clock;
+mod directories;
 mod draft;
 mod drain;
 mod fields;
@@ -29,6 +30,7 @@ mod placement;
 mod preview;
 mod reap;
 mod rebalance;
+mod removal;
 mod rest;
 mod restart;
 mod rollback;
@@ -40,6 +42,7 @@ mod simulate;
 mod slot;
 #[cfg(test)]
 pub(crate) mod tests;
+mod together;
 mod view;
 mod volumes;
 mod wanted;

@@ -24,6 +24,15 @@ pub(super) fn allows(state: &ClusterState, service: &Service, node: &Node) -> bo
     placement.constraints.is_empty() || unmet(placement, node, state.has_controller(node)).is_none()
 }
 
+/// Those of the nodes that exist and meet the service's constraints.
+pub(super) fn allowed<'a>(
+    state: &ClusterState,
+    service: &Service,
+    nodes: impl IntoIterator<Item = &'a NodeId>,
+) -> BTreeSet<&'a NodeId> {
+    nodes.into_iter().filter(|node| state.nodes.get(*node).is_some_and(|node| allows(state, service, node))).collect()
+}
+
 /// Whether the task may be bound to the node, with all that is there.
 pub(super) fn admits(state: &ClusterState, task: &Task, node: &NodeId) -> bool {
     let (Some(service), Some(node)) = (state.services.get(&task.service), state.nodes.get(node)) else { return true };

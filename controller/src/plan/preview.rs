@@ -4,6 +4,8 @@
 //! Placements are those the planner would choose if every task came up at once; what happens meanwhile may change
 //! them.
 
+mod data;
+
 use std::{collections::BTreeSet, sync::Arc};
 
 use roster_proto::{
@@ -15,10 +17,10 @@ use roster_proto::{
     time::Timestamp,
 };
 
-use super::{MAX_CHANGES, fields, order, rest::Memory, volumes, wanted::Wanted};
+use super::{MAX_CHANGES, fields, order, rest::Memory, wanted::Wanted};
 use crate::state::{
     ClusterState, MAX_WANTED, Service,
-    command::{Command, Entry, Outcome, Refusal},
+    command::{Command, Entry, Findings, Outcome, Refusal},
 };
 
 /// Rounds of planning in which the copy must settle: a batch is stopped, replaced, up; and as many more as the bound
@@ -27,7 +29,7 @@ const MAX_ROUNDS: usize = 8 + 4 * (MAX_WANTED as usize / MAX_CHANGES);
 
 /// What `PutStack` with these arguments would do now. Refused as it would be.
 pub fn preview(state: &ClusterState, stack: &StackSpec, prune: bool, now: Timestamp) -> Result<StackPlan, Refusal> {
-    foresee(state, stack, prune, now).map(|(plan, _)| plan)
+    foresee(state, stack, prune, Findings::default(), now).map(|(plan, _)| plan)
 }
 
 /// The same, with the state that the cluster would come to.
@@ -35,10 +37,11 @@ pub fn foresee(
     state: &ClusterState,
     stack: &StackSpec,
     prune: bool,
+    found: Findings,
     now: Timestamp,
 ) -> Result<(StackPlan, ClusterState), Refusal> {
     let mut after = state.clone();
-    let put = Command::PutStack { stack: stack.clone(), prune, base: None, record: None };
+    let put = Command::PutStack { stack: stack.clone(), prune, base: None, record: None, found: Box::new(found) };
     if let Outcome::Refused(refusal) = apply(&mut after, now, put) {
         return Err(refusal);
     }
@@ -84,13 +87,17 @@ impl Comparison<'_> {
             ServiceAction::Remove => Vec::new(),
             _ => fields::difference(before.map(|s| &s.spec), asked.map(|s| &s.spec)),
         };
-        let volumes = asked.and_then(|_| self.after.services.get(id)).map(|service| volumes::told(self.after, service));
+        let settled = asked.and_then(|_| self.after.services.get(id));
+        let pins = settled.map(|service| data::pins([self.before, self.asked, self.after], service));
+        let (volumes, directories) = pins.unwrap_or_default();
         ServicePlan {
             service: id.clone(),
             action,
             fields,
             slots: self.slots(id),
-            volumes: volumes.unwrap_or_default(),
+            volumes,
+            directories,
+            warnings: asked.map(|service| data::warnings(self.asked, service)).unwrap_or_default(),
             hold: asked.and_then(|asked| asked.hold()),
             scaling: asked.and_then(|service| scaling(service)),
         }
@@ -132,18 +139,7 @@ impl Comparison<'_> {
         };
         let task = if action == SlotAction::Stop { before } else { after };
         let unplaced = |task: &&Arc<Task>| {
-            let cause = task.status.cause.as_ref();
-            let waits = matches!(
-                cause,
-                Some(
-                    Cause::NodeDown { .. }
-                        | Cause::Braked { .. }
-                        | Cause::WaitsForLease { .. }
-                        | Cause::InMaintenance { .. }
-                        | Cause::MayStillRun { .. }
-                )
-            );
-            task.node.is_none() || waits
+            task.node.is_none() || task.status.cause.as_ref().and_then(Cause::silent_node).is_some()
         };
         SlotPlan {
             slot,
@@ -220,7 +216,8 @@ pub(super) fn obey(state: &mut ClusterState, now: Timestamp) -> bool {
                 Some(TaskReport { task: task.id.clone(), status: TaskStatus::new(TaskState::Shutdown, now) })
             }
             Desired::Run if end.contains(&task.service) => {
-                Some(TaskReport { task: task.id.clone(), status: TaskStatus::new(TaskState::Complete, now) })
+                let status = TaskStatus { started: Some(now), ..TaskStatus::new(TaskState::Complete, now) };
+                Some(TaskReport { task: task.id.clone(), status })
             }
             Desired::Run if task.status.state < TaskState::Running => {
                 let status = TaskStatus { health: Health::Healthy, ..TaskStatus::new(TaskState::Running, now) };

@@ -161,8 +161,13 @@ pub(super) fn fixed(state: &ClusterState, service: &Service) -> Option<&'static 
         Some("shares namespaces with another service")
     } else if rollout::is_alone(spec) {
         Some("has an address of its own")
-    } else if spec.mounts.iter().any(keeps_data) || !volumes::pins(state, spec, &slot).is_empty() {
+    } else if service.has_image_volumes
+        || spec.mounts.iter().any(keeps_data)
+        || !volumes::pins(state, service, spec, &slot).is_empty()
+    {
         Some("keeps data on its nodes, in volumes or in folders of the host")
+    } else if rollout::writes_shared_data(spec) {
+        Some("writes to a volume, and a move would run two containers of a replica on it")
     } else {
         None
     }

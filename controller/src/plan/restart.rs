@@ -51,6 +51,9 @@ pub(super) fn decide(state: &ClusterState, service: &Service, last: &Task, clock
     let stopped = last.desired != Desired::Run;
     let severed = Cause::Stopped { reason: StopReason::Severed };
     let other_spec = last.spec_version != hold::next_version(state, service, Some(last));
+    if !other_spec && was_interrupted(service, last) {
+        return Restart::Finished;
+    }
     if !other_spec && last.status.cause == Some(severed) {
         return Restart::Now { attempt: last.attempt };
     }
@@ -78,6 +81,20 @@ pub(super) fn decide(state: &ClusterState, service: &Service, last: &Task, clock
     }
     let until = clock.now.plus(left);
     Restart::After { left, attempt: failures, cause: Cause::Backoff { until, failures, last: Box::new(why) } }
+}
+
+/// Whether no other task may take this one's place: it is a one-off, a job's run whose spec is gone, or has `restart: "no"`.
+pub(super) fn runs_once(service: &Service, task: &Task) -> bool {
+    let never = service.spec.restart.condition == RestartCondition::Never;
+    service.one_off.is_some() || service.awaits_run() || never && task.spec_version == service.spec_version
+}
+
+/// A task with `restart: "no"` was interrupted, and may have begun its work.
+pub(super) fn was_interrupted(service: &Service, task: &Task) -> bool {
+    let is_lost = task.status.state == TaskState::Orphaned && task.desired == Desired::Stop(StopReason::Moved);
+    let is_severed = task.status.cause == Some(Cause::Stopped { reason: StopReason::Severed });
+    let interrupted = is_severed && task.status.started.is_some() || task.status.cause == Some(Cause::LeaseLost);
+    service.spec.restart.condition == RestartCondition::Never && (is_lost || interrupted)
 }
 
 /// How long a task that was made for a later moment still has to wait.

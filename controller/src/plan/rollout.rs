@@ -102,6 +102,11 @@ pub(super) fn is_alone(spec: &TaskSpec) -> bool {
     spec.singleton || spec.shares_with().is_some() || has_own_address()
 }
 
+/// Whether a task on another node could write to the same files.
+pub(super) fn writes_shared_data(spec: &TaskSpec) -> bool {
+    spec.writable_volumes().next().is_some() || spec.writable_sources().next().is_some()
+}
+
 /// Whether an updated task has shown that it works. `Err` holds how long that will take, if only time is missing.
 ///
 /// A slot that failed before must run through the monitored time; one that did not is believed at once, unless the update

@@ -75,7 +75,10 @@ pub fn simulate(nodes: Vec<Pretended>, stack: StackSpec) -> Result<ClusterState,
         let generation = state.nodes.get(&node.name).map_or(Version(0), |node| node.generation);
         carry_out(&mut state, Command::SettleNode { node: node.name, generation })?;
     }
-    carry_out(&mut state, Command::PutStack { stack, prune: false, base: None, record: None })?;
+    carry_out(
+        &mut state,
+        Command::PutStack { stack, prune: false, base: None, record: None, found: Default::default() },
+    )?;
     settle(&mut state, None, NOW);
     Ok(state)
 }
@@ -144,7 +147,7 @@ fn controller(id: PeerId, host: &NodeId) -> ControllerInfo {
         name: ControllerName::new("pretended").expect("letters are a name"),
         address: format!("{host}:0"),
         release: String::new(),
-        protocol: 0,
+        protocol: crate::protocol::DATA,
         spare: false,
         leaving: false,
         silent_since: None,

@@ -13,9 +13,10 @@ use super::{
     draft::{Creation, Draft},
     hold,
     lost::{Whereabouts, whereabouts},
-    rebalance,
+    rebalance, removal,
     restart::{self, Restart},
-    rollback, rollout, runs, sharing, volumes,
+    rollback, rollout, runs, sharing,
+    volumes::{self, Data},
     wanted::Wanted,
 };
 use crate::state::{Service, command::Change};
@@ -29,6 +30,9 @@ const LOOKS: usize = 3;
 const NOTICEABLE: Duration = Duration::from_secs(1);
 
 pub(super) fn tend_service(draft: &mut Draft, service: &Arc<Service>) {
+    if removal::waits_for(&draft.state, service).is_some() {
+        return stop_unstarted(draft, service);
+    }
     let service = &rollback::tend(draft, service);
     let service = &runs::tend(draft, service);
     let wanted = Wanted::of(&draft.state, service, &draft.clock);
@@ -53,6 +57,16 @@ pub(super) fn tend_service(draft: &mut Draft, service: &Arc<Service>) {
         }
     }
     rollout::tend(draft, service, &wanted);
+}
+
+/// What has no node yet serves nobody, and need not wait for the dependents of a service that is being removed.
+fn stop_unstarted(draft: &mut Draft, service: &Service) {
+    let unbound = |task: &&Arc<Task>| task.node.is_none() && !task.status.state.is_terminal();
+    for task in draft.state.tasks_of(&service.id).filter(unbound).cloned().collect::<Vec<_>>() {
+        if !draft.full() {
+            stop(draft, &task, StopReason::Removed);
+        }
+    }
 }
 
 fn stop_surplus(draft: &mut Draft, service: &Service, slot: &Slot) {
@@ -223,9 +237,9 @@ pub(super) fn refill(draft: &mut Draft, service: &Arc<Service>, slot: &Slot) {
 /// A task on a node that no longer answers is replaced only where another node can take the slot: what still runs
 /// there is worth more than nothing.
 ///
-/// What runs once has no other, nor has a job's run whose spec is gone: it is lost with its node.
+/// What runs once has no other: it is lost with its node.
 fn move_away(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>, node: NodeId) {
-    if service.one_off.is_some() || service.awaits_run() {
+    if restart::runs_once(service, task) {
         draft.push(Change::OrphanTask { task: task.id.clone(), cause: Cause::NodeLost { node } });
         return;
     }
@@ -247,8 +261,12 @@ fn move_away(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>, node: 
         return;
     }
     let since = draft.state.nodes.get(&node).map_or(draft.clock.now, |node| node.since);
-    let volume = volumes::keeps(&draft.state, service, &task.slot, &node);
-    explain(draft, task, Cause::NodeDown { node, since, volume });
+    let (volume, directory) = match volumes::keeps(&draft.state, service, &task.slot, &node) {
+        Some(Data::Volume(name)) => (Some(name.clone()), None),
+        Some(Data::Directory(source)) => (None, Some(source.to_owned())),
+        None => (None, None),
+    };
+    explain(draft, task, Cause::NodeDown { node, since, volume, directory });
 }
 
 pub(super) fn explain(draft: &mut Draft, task: &Task, cause: Cause) {

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use roster_proto::{
+    cause::Cause,
     id::{ServiceId, Slot},
     report::ServiceView,
     task::{Desired, Task, TaskState},
 };
 
-use super::{clock::Clock, restart, rollout, runs, wanted::Wanted};
+use super::{clock::Clock, removal, restart, rollout, runs, wanted::Wanted};
 use crate::state::{ClusterState, Service};
 
 /// `None` when there is no such service.
@@ -30,7 +31,10 @@ pub fn service_view(state: &ClusterState, id: &ServiceId, clock: &Clock) -> Opti
         finished: 0,
         removing: service.removing,
         converged: !service.removing && service.rebalance.is_none(),
-        waits: rollout::waits(state, service, &wanted, clock),
+        waits: match removal::waits_for(state, service) {
+            Some(task) => Some(format!("waits for {} to stop", task.name())),
+            None => rollout::waits(state, service, &wanted, clock),
+        },
         created: service.created,
         updated_at: service.updated_at,
         one_off: service.one_off.as_ref().map(|it| it.of.clone()),
@@ -40,6 +44,8 @@ pub fn service_view(state: &ClusterState, id: &ServiceId, clock: &Clock) -> Opti
         runs: runs::view(state, service, clock),
         scaled: service.scaled.clone(),
         unmeasured: service.unmeasured.clone(),
+        local_data: state.local_data(service),
+        waits_for_node: None,
     };
     for slot in wanted.slots() {
         count_slot(state, service, &slot, &mut view);
@@ -63,6 +69,8 @@ fn count_slot(state: &ClusterState, service: &Service, slot: &Slot, view: &mut S
     let updated = task.spec_version == service.spec_version;
     let finished = updated && is_finished(state, service, task);
     let alone = state.tasks_in(&service.id, slot).filter(|task| !task.status.state.is_terminal()).count() <= 1;
+    let silent = task.status.cause.as_ref().filter(|_| !task.status.state.is_terminal()).and_then(Cause::silent_node);
+    view.waits_for_node = view.waits_for_node.take().or_else(|| silent.cloned());
     view.up += u32::from(up);
     view.updated += u32::from(updated);
     view.finished += u32::from(finished);
@@ -78,9 +86,10 @@ fn is_finished(cluster: &ClusterState, service: &Service, task: &Task) -> bool {
     if service.one_off.is_some() {
         return state.is_terminal();
     }
-    let gave_up = matches!(task.status.cause, Some(roster_proto::cause::Cause::GaveUp { .. }));
+    let gave_up = matches!(task.status.cause, Some(Cause::GaveUp { .. }));
     let by_itself = matches!(state, TaskState::Complete | TaskState::Failed | TaskState::Rejected);
-    task.desired == Desired::Run && (gave_up || (by_itself && restart::finished(cluster, service, state)))
+    restart::was_interrupted(service, task)
+        || task.desired == Desired::Run && (gave_up || (by_itself && restart::finished(cluster, service, state)))
 }
 
 /// The task that stands for each slot of the service, in order of the slots.

@@ -1,39 +1,66 @@
-//! Volumes whose data is on some nodes only: tasks that use them go there.
+//! Data that is on some nodes only: tasks that use it go there.
 //!
-//! A volume's first task goes wherever there is room, and every other task that uses it follows, also those of the same
-//! service. In global mode each node has data of its own.
+//! A volume's first task goes to a node that suits all who need it ([`super::together`]), and every other task that uses
+//! it follows, also those of the same service. In global mode each node has data of its own. [`super::directories`] does
+//! the same for bind mounts.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use roster_proto::{
+    cause::RejectReason,
     id::{NodeId, Slot, VolumeName},
-    report::VolumePin,
-    spec::{Mode, TaskSpec},
+    spec::TaskSpec,
 };
 
+use super::{directories, placement};
 use crate::state::{ClusterState, Service, Volume};
 
-/// Those that say where a task of the slot can run.
-pub(super) fn pins<'a>(state: &'a ClusterState, spec: &'a TaskSpec, slot: &Slot) -> Vec<&'a Arc<Volume>> {
-    match slot {
-        Slot::Replica(_) => state.volumes_of(spec).filter(|volume| !volume.nodes.is_empty()).collect(),
-        Slot::Node(_) => Vec::new(),
+/// The nodes that have some data of a task; never none.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Pin<'a> {
+    pub(super) data: Data<'a>,
+    pub(super) nodes: BTreeSet<&'a NodeId>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Data<'a> {
+    Volume(&'a VolumeName),
+    /// The source of a bind mount.
+    Directory(&'a Path),
+}
+
+impl Pin<'_> {
+    /// Of a node that is not among its own.
+    pub(super) fn rejection(&self) -> RejectReason {
+        let nodes = self.nodes.iter().copied().cloned().collect();
+        match self.data {
+            Data::Volume(volume) => RejectReason::VolumeElsewhere { volume: volume.clone(), nodes },
+            Data::Directory(source) => RejectReason::DirectoryElsewhere { source: source.to_owned(), nodes },
+        }
     }
 }
 
-/// The volume that keeps a task of the slot on the node.
-pub(super) fn keeps(state: &ClusterState, service: &Service, slot: &Slot, node: &NodeId) -> Option<VolumeName> {
-    let pins = pins(state, service.task_spec(), slot);
-    pins.into_iter().find(|volume| volume.nodes.contains_key(node)).map(|volume| volume.name.clone())
-}
-
-/// For people, before it happens.
-pub(super) fn told(state: &ClusterState, service: &Service) -> Vec<VolumePin> {
-    if service.spec.mode == Mode::Global {
+/// Everything that restricts where a task of the slot can run.
+pub(super) fn pins<'a>(state: &'a ClusterState, service: &'a Service, spec: &'a TaskSpec, slot: &Slot) -> Vec<Pin<'a>> {
+    if matches!(slot, Slot::Node(_)) {
         return Vec::new();
     }
-    let pins = state.volumes_of(service.task_spec()).filter(|volume| !volume.nodes.is_empty());
-    // One may be mounted in several places.
-    let pins: BTreeMap<_, _> = pins.map(|volume| (&volume.name, volume.nodes.keys().cloned().collect())).collect();
-    pins.into_iter().map(|(name, nodes)| VolumePin { volume: name.clone(), nodes }).collect()
+    let of_volume = |volume: &'a Arc<Volume>| {
+        let nodes = match volume.nodes.is_empty() {
+            true => placement::allowed(state, service, &volume.per_node),
+            false => volume.nodes.keys().collect(),
+        };
+        Pin { data: Data::Volume(&volume.name), nodes }
+    };
+    let of_source =
+        |source| Pin { data: Data::Directory(source), nodes: directories::nodes(state, service, slot, source) };
+    let sources = spec.sources().filter(|_| state.tracks_data()).map(of_source);
+    state.volumes_of(spec).map(of_volume).chain(sources).filter(|pin| !pin.nodes.is_empty()).collect()
+}
+
+/// The data that keeps a task of the slot on the node.
+pub(super) fn keeps<'a>(state: &'a ClusterState, service: &'a Service, slot: &Slot, node: &NodeId) -> Option<Data<'a>> {
+    let pins = pins(state, service, service.task_spec(), slot);
+    let is_sole = |pin: &&Pin<'_>| matches!(pin.data, Data::Volume(_)) || pin.nodes.len() == 1;
+    pins.iter().filter(is_sole).find(|pin| pin.nodes.contains(node)).map(|pin| pin.data)
 }

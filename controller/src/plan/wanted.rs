@@ -136,18 +136,26 @@ impl Standing {
     }
 }
 
-/// A node that takes new tasks; one that is paused or does not answer keeps what it has.
+/// A node that takes new tasks; one that is paused or does not answer keeps what it has. A slot that has run with
+/// `restart: "no"` stays in any case: if it were forgotten, it would run again.
 fn wants_global(state: &ClusterState, service: &Service, id: &NodeId) -> bool {
     let Some(node) = state.nodes.get(id) else { return false };
-    let kept = || {
-        state
-            .tasks_in(&service.id, &Slot::Node(id.clone()))
-            .any(|task| task.node.is_some() && !task.status.state.is_terminal() && task.desired == Desired::Run)
+    let slot = Slot::Node(id.clone());
+    let placed = || state.tasks_in(&service.id, &slot).filter(|task| task.node.is_some());
+    let last = placed().next_back();
+    let lives = || placed().any(|task| !task.status.state.is_terminal() && task.desired == Desired::Run);
+    let has_run = |last: &Arc<Task>| {
+        let is_done = restart::finished(state, service, last.status.state) && last.desired == Desired::Run;
+        last.spec_version == service.spec_version && (is_done || restart::was_interrupted(service, last))
     };
     match (node.state, node.current_availability()) {
+        _ if last.is_some_and(has_run) && placement::allows(state, service, node) => true,
         (_, Availability::Drain) => false,
-        (NodeState::Down, _) => kept(),
+        (NodeState::Down, _) => lives(),
         (NodeState::Ready, Availability::Active) => placement::allows(state, service, node),
-        (NodeState::Ready, Availability::Pause) => placement::allows(state, service, node) && kept(),
+        (NodeState::Ready, Availability::Pause) => {
+            let crashed = |last: &Arc<Task>| last.desired == Desired::Run && last.status.state != TaskState::Rejected;
+            placement::allows(state, service, node) && (lives() || service.runs.is_none() && last.is_some_and(crashed))
+        }
     }
 }

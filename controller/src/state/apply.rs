@@ -9,6 +9,7 @@ mod change;
 mod controllers;
 mod faults;
 mod files;
+mod findings;
 mod history;
 mod incidents;
 mod maintenance;
@@ -24,6 +25,7 @@ mod rollout;
 mod runs;
 mod security;
 mod stack;
+mod upgrade;
 mod volumes;
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -76,6 +78,9 @@ impl ClusterState {
         let mut next = self.clone();
         let mut edit = Edit::new(&mut next, version, entry.at);
         let result = edit.command(&entry.command);
+        if !self.tracks_data() && edit.state.tracks_data() {
+            edit.begin_tracking_data();
+        }
         edit.tell_networks();
         if matches!(
             entry.command,
@@ -130,6 +135,8 @@ impl ClusterState {
             | Command::UseFilesKey { .. } => {}
             // People's plans hold: it says how many, not what or where.
             Command::ApplyPlan { .. } | Command::Autoscale { .. } => self.plan_base = version,
+            // Users' plans hold too: each apply asks the nodes again.
+            Command::NoteFindings { .. } => self.plan_base = version,
             Command::PutStack { .. }
             | Command::RemoveStack { .. }
             | Command::RemoveService { .. }
@@ -184,9 +191,12 @@ impl<'a> Edit<'a> {
 
     fn command(&mut self, command: &Command) -> Result<(), Refusal> {
         match command {
-            Command::PutStack { stack, prune, base, record } => self
-                .put_stack(stack, *prune, *base)
-                .map(|()| record.iter().for_each(|record| self.remember(stack, record))),
+            Command::PutStack { stack, prune, base, record, found } => {
+                self.put_stack(stack, *prune, *base)?;
+                record.iter().for_each(|record| self.remember(stack, record));
+                self.note_findings(found);
+                Ok(())
+            }
             Command::RemoveStack { stack } => self.remove_stack(stack),
             Command::RemoveService { service } => self.remove_service(service),
             Command::Scale { replicas } => self.scale(replicas),
@@ -243,6 +253,10 @@ impl<'a> Edit<'a> {
                 Ok(())
             }
             Command::FillVolume { volume, node } => self.fill_volume(volume, node),
+            Command::NoteFindings { found } => {
+                self.note_findings(found);
+                Ok(())
+            }
             Command::BeginFault { fault } => self.begin_fault(fault),
             Command::EndFaults { faults, end } => {
                 self.end_faults(faults, end);
@@ -283,6 +297,12 @@ impl<'a> Edit<'a> {
         }
         if let Some(before) = before {
             self.state.addresses.take_back(&before.addresses);
+            let is_same = before.stops_before().eq(service.stops_before()) && before.directories == service.directories;
+            if self.state.tracks_data() && !is_same {
+                let live = self.state.tasks_of(&service.id).filter(|task| !task.status.state.is_terminal());
+                let nodes: BTreeSet<NodeId> = live.filter_map(|task| task.node.clone()).collect();
+                nodes.iter().for_each(|node| self.raise_generation(node));
+            }
         }
         self.state.addresses.give(&service.addresses);
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use roster_proto::{
     fault::Fault,
-    id::{NodeId, Version},
+    id::{NodeId, Version, VolumeName},
     incident::Incident,
     node::Node,
     report::Event,
@@ -68,6 +68,8 @@ struct SnapshotRef<'a> {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     volumes: Vec<&'a Volume>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
+    abandoned: Vec<(&'a (NodeId, VolumeName), &'a Version)>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     networks: Vec<&'a Network>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     files: Vec<&'a StoredFile>,
@@ -106,6 +108,8 @@ struct Snapshot {
     #[serde(default)]
     volumes: Vec<Arc<Volume>>,
     #[serde(default)]
+    abandoned: Vec<((NodeId, VolumeName), Version)>,
+    #[serde(default)]
     networks: Vec<Arc<Network>>,
     #[serde(default)]
     files: Vec<Arc<StoredFile>>,
@@ -140,6 +144,7 @@ impl ClusterState {
             departed: self.departed.iter().collect(),
             requests: self.requests.iter().collect(),
             volumes: self.volumes.values().map(Arc::as_ref).collect(),
+            abandoned: self.abandoned.iter().collect(),
             networks: self.networks.values().map(Arc::as_ref).collect(),
             files: self.files.values().map(Arc::as_ref).collect(),
             history: self.history.values().map(Arc::as_ref).collect(),
@@ -173,6 +178,7 @@ impl ClusterState {
             departed: snapshot.departed.into_iter().collect::<Departed>(),
             requests: snapshot.requests.into_iter().collect(),
             volumes: snapshot.volumes.into_iter().map(|volume| (volume.name.clone(), volume)).collect(),
+            abandoned: snapshot.abandoned.into_iter().collect(),
             files: snapshot.files.into_iter().map(|file| (file.id.clone(), file)).collect(),
             history: snapshot.history.into_iter().map(|history| (history.stack.clone(), history)).collect(),
             faults: snapshot.faults.into_iter().map(|fault| (fault.id.clone(), fault)).collect(),

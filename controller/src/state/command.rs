@@ -2,7 +2,10 @@
 
 mod refusal;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+};
 
 use roster_proto::{
     cause::Cause,
@@ -20,7 +23,9 @@ use roster_proto::{
 use serde::{Deserialize, Serialize};
 
 pub use self::refusal::Refusal;
-use super::{AuthorityRecord, Grant, Holder, OneOff, Record, Secret, TokenRole, UserRole, controllers::Settings};
+use super::{
+    AuthorityRecord, Directory, Grant, Holder, OneOff, Record, Secret, TokenRole, UserRole, controllers::Settings,
+};
 
 /// A command with the moment it was proposed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +54,9 @@ pub enum Command {
         /// For the stack's history.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         record: Option<Record>,
+        /// What the nodes already have of the stack's data.
+        #[serde(default, skip_serializing_if = "Findings::is_empty")]
+        found: Box<Findings>,
     },
     RemoveStack {
         stack: StackName,
@@ -182,6 +190,9 @@ pub enum Command {
         volume: VolumeName,
         node: NodeId,
     },
+    NoteFindings {
+        found: Findings,
+    },
 
     /// Its node is about to be told. Nothing happens when it is there already.
     BeginFault {
@@ -291,6 +302,25 @@ pub enum Command {
         base: Version,
         changes: Vec<Change>,
     },
+}
+
+/// What the nodes said about the data on their disks. Whatever no longer exists is ignored.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Findings {
+    /// Of volumes that have no node yet: the nodes that have a directory of that name, with the epoch of its mark.
+    pub volumes: BTreeMap<VolumeName, BTreeMap<NodeId, Option<Version>>>,
+    pub directories: BTreeMap<ServiceId, BTreeMap<PathBuf, Directory>>,
+    /// Services of which a replica has an anonymous volume.
+    pub anonymous: BTreeSet<ServiceId>,
+    /// Entries of [`super::Abandoned`] whose directories have been renamed.
+    pub renamed: BTreeSet<(NodeId, VolumeName, Version)>,
+}
+
+impl Findings {
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// What people do with the rollouts of services.

@@ -137,6 +137,7 @@ impl ClusterState {
             security.revoked.insert(holder, at);
         }
         self.controllers = [(me.id, Arc::new(me))].into_iter().collect();
+        self.migrate(at);
         self
     }
 

@@ -8,10 +8,12 @@
 //! Absent: clocks, randomness, files, and any decision about what to do next, which is [`crate::plan`]'s.
 
 mod apply;
+mod assignments;
 mod brake;
 mod codec;
 pub mod command;
 pub mod controllers;
+mod directories;
 mod files;
 mod history;
 mod index;
@@ -29,12 +31,13 @@ mod volumes;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::Ipv4Addr,
+    path::PathBuf,
     sync::Arc,
 };
 
 use imbl::{OrdMap, Vector};
 use roster_proto::{
-    assignment::{Assignment, AssignmentSet, PublishedPort},
+    assignment::PublishedPort,
     fault::Fault,
     feature::Feature,
     id::{FaultId, NetworkName, NodeId, PeerId, ServiceId, ServiceName, Slot, StackName, TaskId, Version, VolumeName},
@@ -51,6 +54,7 @@ pub use self::{
     apply::Applied,
     brake::{Brake, WINDOW as BRAKE_WINDOW},
     codec::CodecError,
+    directories::{Directory, Presence},
     files::StoredFile,
     history::{History, Record, Revision},
     index::Tasks,
@@ -65,7 +69,7 @@ pub use self::{
     rollout::{Earlier, Rollout},
     security::{AuthorityRecord, Grant, Holder, Secret, Security, TokenRecord, TokenRole, UserRecord, UserRole},
     timeline::{Forgotten, Pack},
-    volumes::{Hold, Volume},
+    volumes::{Abandoned, Hold, Volume},
 };
 use self::{
     brake::Departed,
@@ -76,6 +80,7 @@ use self::{
     timeline::Timeline,
 };
 pub(crate) use self::{brake::too_many, ports::overlap};
+use crate::protocol::DATA;
 
 /// Clones are cheap: a reader keeps a whole version while the log moves on.
 ///
@@ -90,6 +95,7 @@ pub struct ClusterState {
     pub tasks: OrdMap<TaskId, Arc<Task>>,
     pub nodes: OrdMap<NodeId, Arc<Node>>,
     pub volumes: OrdMap<VolumeName, Arc<Volume>>,
+    pub abandoned: Abandoned,
     /// Secrets and configs.
     pub files: OrdMap<FileId, Arc<StoredFile>>,
     /// What was applied.
@@ -155,6 +161,15 @@ pub struct Service {
     /// Of a job on a schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runs: Option<Runs>,
+    /// The sources that it is pinned to, as far as the nodes have been asked about them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub directories: BTreeMap<PathBuf, Directory>,
+    /// A replica was seen with an anonymous volume, which an image's `VOLUME` makes without the spec saying so.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_image_volumes: bool,
+    /// It is being removed, and stays reachable by its name until the services that depend on it have stopped.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub stops_last: bool,
 }
 
 /// How far a job is in its schedule.
@@ -199,6 +214,7 @@ impl Service {
         if spec.autoscale.is_none() {
             self.scaled = None;
         }
+        self.directories.retain(|source, _| spec.pinned_sources().any(|pinned| pinned == source));
         self.spec = spec;
     }
 
@@ -303,6 +319,11 @@ impl ClusterState {
         self.requests.get(request).is_some()
     }
 
+    /// Whether all controllers know [`DATA`]. Until then, each must make the same state of the log as the earlier ones.
+    pub fn tracks_data(&self) -> bool {
+        self.controllers.values().all(|controller| controller.protocol >= DATA)
+    }
+
     /// Whether its agent does.
     pub fn node_knows(&self, node: &NodeId, feature: Feature) -> bool {
         self.nodes.get(node).is_some_and(|node| node.description.features.iter().any(|known| known == feature.name()))
@@ -315,30 +336,5 @@ impl ClusterState {
     /// Runs, is well as far as is known, and its node answers.
     pub fn is_up(&self, task: &Task) -> bool {
         task.is_up() && task.node.as_ref().is_some_and(|node| self.node_is_ready(node))
-    }
-
-    /// Everything the node should run or is still to stop. Empty, of generation 0, for a node that never registered.
-    pub fn assignment_set(&self, node: &NodeId) -> AssignmentSet {
-        let generation = self.nodes.get(node).map_or(Version(0), |node| node.generation);
-        let assignment = |task: &Arc<Task>| {
-            let spec = self.task_spec(task)?;
-            let mounted = |volume: &Arc<Volume>| Some((volume.name.clone(), volume.spec.file_system.clone()?));
-            let assignment = Assignment {
-                task: task.id.clone(),
-                service: task.service.clone(),
-                slot: task.slot.clone(),
-                desired: task.desired.clone(),
-                spec: Arc::clone(spec),
-                ports: self.ports_of(task),
-                paused: task.paused,
-                shares_with: task.shares_with.clone(),
-                volumes: self.volumes_of(spec).filter_map(mounted).collect(),
-                addresses: task.addresses.clone(),
-            };
-            Some((task.id.clone(), assignment))
-        };
-        let tasks = self.tasks_on(node).filter_map(assignment).collect();
-        let kept = self.index.kept_on(node).cloned().collect();
-        AssignmentSet { generation, tasks, kept, networks: self.views_of(node) }
     }
 }

@@ -182,7 +182,7 @@ pub(super) fn free_subnet(state: &ClusterState) -> Option<Subnet> {
 
 /// The service's part in the networks of its latest spec: what others are told of it.
 pub(super) fn endpoints(service: &Service) -> BTreeMap<&NetworkName, Endpoint> {
-    if service.removing || service.one_off.is_some() {
+    if service.removing && !service.stops_last || service.one_off.is_some() {
         return BTreeMap::new();
     }
     let endpoint = |connection: &Connection| Endpoint {

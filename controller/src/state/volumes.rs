@@ -1,9 +1,13 @@
 //! Volumes: what they are, who uses them, and which nodes have their data.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use roster_proto::{
-    id::{NodeId, ServiceId, StackName, VolumeName},
+    assignment::VolumeIdentity,
+    id::{NodeId, ServiceId, StackName, Version, VolumeName},
     spec::{TaskSpec, VolumeSpec},
     time::Timestamp,
 };
@@ -22,7 +26,20 @@ pub struct Volume {
     pub created: Timestamp,
     /// Its data is being removed: nobody may begin to use it.
     pub removing: bool,
+    /// Its identity, which nodes store beside its data. `None` until all controllers know [`crate::protocol::DATA`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub epoch: Option<Version>,
+    /// Nodes with separate data under its name, as global services make it. No replica waits for these.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub per_node: BTreeSet<NodeId>,
+    /// Stacks that prevent its removal with its own stack: they declare it external, or no longer declare it.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub kept_for: BTreeSet<StackName>,
 }
+
+/// Data that was given up while its node could not remove it, with the first epoch that is not affected. An entry stays
+/// until the node has renamed the directory.
+pub type Abandoned = imbl::OrdMap<(NodeId, VolumeName), Version>;
 
 /// How sure it is that a node has a volume's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,9 +55,27 @@ impl Volume {
     pub fn is_on(&self, node: &NodeId) -> bool {
         self.nodes.is_empty() || self.nodes.contains_key(node)
     }
+
+    /// Every node that has data under its name.
+    pub fn all_nodes(&self) -> BTreeSet<&NodeId> {
+        self.nodes.keys().chain(&self.per_node).collect()
+    }
+
+    pub fn has_data(&self) -> bool {
+        self.nodes.values().any(|hold| *hold == Hold::Filled)
+    }
 }
 
 impl ClusterState {
+    /// What the node must find of the volume. Another file system has no mark.
+    pub fn identity(&self, volume: &Volume, node: &NodeId) -> Option<VolumeIdentity> {
+        Some(VolumeIdentity {
+            epoch: volume.epoch.filter(|_| volume.spec.file_system.is_none())?,
+            filled: volume.nodes.get(node) == Some(&Hold::Filled),
+            abandoned_before: self.abandoned.get(&(node.clone(), volume.name.clone())).copied(),
+        })
+    }
+
     /// The volumes that the spec names.
     pub fn volumes_of<'a>(&'a self, spec: &'a TaskSpec) -> impl Iterator<Item = &'a Arc<Volume>> {
         spec.volumes().filter_map(|name| self.volumes.get(name))

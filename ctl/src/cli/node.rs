@@ -40,7 +40,10 @@ Examples:
 Tasks move as in an update of their service: in its order, and only so many at a time, however many nodes are drained. A \
 task that fits on no other node stays where it is, with the reason. Waits until the nodes are empty and tells what moved \
 where. If something is left after --timeout, rctl says what and why and ends with exit code 3; the nodes stay drained, and \
-it leaves as soon as it can. Ctrl-C stops only the waiting. Files in bind mounts do not move along.
+it leaves as soon as it can. Ctrl-C stops only the waiting.
+
+Data does not move. A replica with a named volume stays, and so does a single replica with a writable bind mount whose \
+files no other node has. Anonymous volumes are left behind. A container with `restart: \"no\"` runs to its end.
 
 Examples:
   rctl node drain vm1
@@ -50,7 +53,7 @@ Examples:
 
     /// Let nodes take tasks again, after a drain, a pause or maintenance
     #[command(after_help = "\
-Tasks that moved away stay there; new tasks go to the emptiest nodes first.
+New tasks go to the emptiest nodes first. After 30 seconds, replicas move back until services are spread evenly.
 
 Examples:
   rctl node activate vm1 vm2")]
@@ -92,7 +95,8 @@ Examples:
 
     /// Remove nodes from the cluster, and refuse their certificates
     #[command(after_help = "\
-A node must be Down, or drained and empty. With --force it is removed in any state: its tasks start elsewhere, while \
+A node must be Down, or drained and empty, and must not have the only copy of a volume or of a pinned directory. With \
+--force it is removed in any state: replicas that need its data wait for that, others start elsewhere, while \
 containers that still run there keep running until its agent stops. To come back, a host needs a new token (`rctl token \
 create`).
 
@@ -150,7 +154,7 @@ pub enum LabelChange {
 pub struct RemoveNodes {
     #[command(flatten)]
     pub nodes: Nodes,
-    /// Even if the node is Ready and tasks may still run there
+    /// Even if tasks may still run there, or it has the only copy of some data
     #[arg(long)]
     pub force: bool,
 }

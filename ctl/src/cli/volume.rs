@@ -12,7 +12,8 @@ use crate::complete;
 pub enum Volume {
     /// List the volumes, and where their data is
     #[command(after_help = "\
-A volume whose name begins with _ is one replica's own: its file names none, as in `volumes: [/data]`.
+A volume whose name begins with _ is one replica's own: its file names none, as in `volumes: [/data]`. \
+\"vm2 (unknown)\" is data on that node's disk that the cluster has no record of.
 
 Examples:
   rctl volume ls
@@ -47,8 +48,8 @@ Examples:
 
     /// Remove volumes with all their data
     #[command(after_help = "\
-A volume that a service uses is not removed. With --force, data on nodes that do not answer is given up: a service that \
-waits for it starts on another node with an empty volume.
+A volume that a service uses is not removed. With --force, data that is missing on its node, or is on a node that does not \
+answer, is given up: a service that waits for it starts with an empty volume. If the node returns, that data is renamed.
 
 Examples:
   rctl volume rm shop_data
@@ -57,7 +58,7 @@ Examples:
 
     /// Remove the volumes that no service uses
     #[command(after_help = "\
-Only those that replicas had for themselves; with --all, also those that have a name.
+Only those that replicas had for themselves; with --all, also those that have a name, unless they are unknown.
 
 Examples:
   rctl volume prune
@@ -109,7 +110,7 @@ pub struct RemoveVolumes {
     /// Their names
     #[arg(required = true, value_name = "VOLUME", add = ArgValueCompleter::new(complete::volumes))]
     pub names: Vec<String>,
-    /// Give up data on nodes that do not answer
+    /// Give up data that is missing, or on nodes that do not answer
     #[arg(short, long)]
     pub force: bool,
 }

@@ -11,7 +11,7 @@ use roster_proto::{
 use super::{
     beside,
     build::{self, Choices},
-    converge, now, tags, write_out,
+    converge, data, now, tags, write_out,
 };
 use crate::{
     cli::{Apply, Files, Plan, Waiting},
@@ -66,6 +66,7 @@ where
     let wanted = Wanted::File(loaded.stack.clone().into());
     let plan = ask_for_plan(&mut client, &wanted, args.spec.prune).await?;
     beside::warn(&loaded.stack, &plan, &loaded.folder, wishes).await;
+    data::warn(&loaded.stack, &plan, |_| true, wishes).await;
     match args.output.output.document(&PlanView::from(&plan)) {
         Some(document) => write_out(&document)?,
         None => write_out(&render::plan::plan(&plan, now()))?,
@@ -82,14 +83,20 @@ where
     build::services(&mut loaded.stack, &loaded.builds, &Choices::default(), args.quiet, wishes).await?;
     tags::look_up(&mut loaded, true, &mut client).await?;
     let wanted = Wanted::File(loaded.stack.clone().into());
-    let mut told = false;
+    let (mut told, mut unchecked) = (false, BTreeSet::new());
     let carried = carry_out(&mut client, &wanted, args.spec.prune, args.quiet, async |plan| {
         if !std::mem::replace(&mut told, true) {
             beside::warn(&loaded.stack, plan, &loaded.folder, wishes).await;
+            let left = data::warn(&loaded.stack, plan, data::is_changed, wishes).await;
+            unchecked.extend(left.into_iter().map(|service| service.service.clone()));
         }
     });
-    let carried = carried.await?;
-    converged(&mut client, carried, args.waiting, args.quiet).await
+    let (version, plan) = carried.await?;
+    let ending = converged(&mut client, (version, plan.clone()), args.waiting, args.quiet).await?;
+    // The nodes have pulled their images by now.
+    let unchecked = plan.services.iter().filter(|service| unchecked.contains(&service.service));
+    data::warn_of_images(&loaded.stack, unchecked.collect(), wishes).await;
+    Ok(ending)
 }
 
 /// Applies it as planned, and plans again if the cluster changed in between. `look` sees each plan before it is printed.

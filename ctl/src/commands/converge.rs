@@ -12,9 +12,10 @@ use std::{
 };
 
 use roster_proto::{
-    cause::Brief,
+    cause::{Brief, Cause},
     id::{ServiceId, Version},
     report::{LogLine, RolledBack, ServiceView, Undone},
+    spec::{Condition, RestartCondition},
     task::Task,
     whole::Versions,
     wire,
@@ -49,6 +50,17 @@ struct Seen {
     tasks: Vec<Task>,
 }
 
+impl Seen {
+    /// It is a job, or others wait for it to complete, and it has not ended: that it runs says nothing about its result.
+    fn is_still_running(&self, view: &ServiceView) -> bool {
+        let awaits_it = |other: &ServiceView| {
+            let dependency = other.spec.depends_on.get(&view.id.name).filter(|_| other.id.stack == view.id.stack);
+            dependency.is_some_and(|dependency| dependency.condition == Condition::Completed)
+        };
+        view.up > 0 && (view.spec.is_job() || self.services.iter().any(awaits_it))
+    }
+}
+
 enum Verdict {
     Reached,
     /// It cannot get there by itself.
@@ -71,7 +83,8 @@ impl Goal {
         // How a job's last run ended says nothing about this change.
         let ran_before = |view: &ServiceView| view.runs.is_some() && view.spec_version < self.version;
         let rests = |view: &ServiceView| {
-            !view.removing && (view.converged || ran_before(view) || held::rests(view, &seen.tasks))
+            let is_done = view.converged && !seen.is_still_running(view);
+            !view.removing && (is_done || ran_before(view) || held::rests(view, &seen.tasks))
         };
         let reached = self.services.iter().all(|id| present(id).is_some_and(rests))
             && self.gone.iter().all(|id| present(id).is_none());
@@ -346,6 +359,9 @@ async fn explain(client: &mut Client, goal: &Goal, seen: &Seen, verdict: &Verdic
     for view in seen.services.iter().filter(|view| !view.converged) {
         let _ = writeln!(out, "  {}", list::service_line(view, &seen.tasks));
     }
+    for view in seen.services.iter().filter(|view| view.converged && seen.is_still_running(view)) {
+        let _ = writeln!(out, "  {}: the job is still running; `rctl logs -f {0}` follows it", view.id);
+    }
     let waiting = in_the_way(seen);
     for task in waiting.iter().take(TASKS_TOLD) {
         let why = task.status.cause.as_ref().map(|cause| format!(": {}", list::cause(cause, now())));
@@ -356,6 +372,13 @@ async fn explain(client: &mut Client, goal: &Goal, seen: &Seen, verdict: &Verdic
         for line in last_lines(client, spoke.as_str()).await {
             let _ = writeln!(out, "    | {}", clean(&String::from_utf8_lossy(&line.line)));
         }
+    }
+    for view in seen.services.iter().filter(|view| keeps_completing(view, &waiting)) {
+        let _ = writeln!(
+            out,
+            "  {} exits with code 0 and is restarted; if it is meant to run once, set `restart: \"no\"`",
+            view.id
+        );
     }
     match waiting.len().saturating_sub(TASKS_TOLD) {
         0 => {}
@@ -369,6 +392,17 @@ async fn explain(client: &mut Client, goal: &Goal, seen: &Seen, verdict: &Verdic
     }
     out.truncate(out.trim_end().len());
     out
+}
+
+/// Docker Compose does not restart a service without `restart`, so its files leave that out of one-shot services.
+fn keeps_completing(view: &ServiceView, waiting: &[&Task]) -> bool {
+    let completed = |cause: &Cause| match cause {
+        Cause::Backoff { last, .. } => **last == Cause::Exited { code: 0 },
+        cause => *cause == Cause::Exited { code: 0 },
+    };
+    let mut tasks = waiting.iter().filter(|task| task.service == view.id);
+    view.spec.restart.condition == RestartCondition::Always
+        && tasks.any(|task| task.status.cause.as_ref().is_some_and(completed))
 }
 
 /// The tasks that keep their services from being as wanted: first those that ended, then those that say why they wait.

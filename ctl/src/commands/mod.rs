@@ -8,6 +8,7 @@ mod config;
 mod containers;
 mod context;
 mod converge;
+mod data;
 mod events;
 mod experiment;
 mod fault;

@@ -1,10 +1,10 @@
 //! `rm`: stacks and services.
 
-use std::collections::BTreeSet;
+use std::{cmp::Reverse, collections::BTreeSet};
 
 use roster_proto::{id::Version, report::ServiceView, wire};
 
-use super::{all, converge, volume};
+use super::{all, converge, volume, write_out};
 use crate::{
     cli::Rm,
     client::{self, Wishes},
@@ -21,12 +21,17 @@ pub(super) async fn run(args: Rm, wishes: &Wishes) -> Result<Ending, Error> {
     let services: Vec<ServiceView> =
         all(client::services(client, wire::ListServicesRequest::default()).await?.services)?;
     // All names are understood before anything is removed.
-    let doomed = args.targets.iter().map(|target| understand(target, &services)).collect::<Result<Vec<_>, _>>()?;
+    let mut doomed = args.targets.iter().map(|target| understand(target, &services)).collect::<Result<Vec<_>, _>>()?;
     let stacks: Vec<String> = doomed.iter().filter_map(Doomed::stack).map(str::to_owned).collect();
     if args.volumes && stacks.len() < doomed.len() {
         let text = "--volumes removes those of whole stacks: `rctl volume rm` removes others";
         return Err(Error::Usage(text.to_owned()));
     }
+    // A service only waits for dependents that are being removed already.
+    doomed.sort_by_cached_key(|target| match target {
+        Doomed::Stack(_) => Reverse(usize::MAX),
+        Doomed::Service(service) => Reverse(dependencies(service, &services)),
+    });
     let mut version = Version(0);
     let mut gone = BTreeSet::new();
     for target in doomed {
@@ -46,18 +51,32 @@ pub(super) async fn run(args: Rm, wishes: &Wishes) -> Result<Ending, Error> {
         converge::say_detached(version);
         return Ok(Ending::Done);
     }
-    let goal = converge::Goal { version, services: BTreeSet::new(), gone };
+    let goal = converge::Goal { version, services: BTreeSet::new(), gone: gone.clone() };
     let ending = converge::wait(client, goal, args.waiting, false).await?;
     if args.volumes && matches!(ending, Ending::Done) {
         let client = &mut client::volumes(wishes).await?;
         for stack in stacks {
-            let names = volume::of_stack(client, &stack).await?;
+            let (names, kept) = volume::of_stack(client, &stack, &gone).await?;
+            write_out(&kept)?;
             if !names.is_empty() {
                 volume::remove(client, names, false).await?;
             }
         }
     }
     Ok(ending)
+}
+
+/// How many services it depends on, directly or not: always more than any of those does.
+fn dependencies(service: &str, services: &[ServiceView]) -> usize {
+    let (mut found, mut next) = (BTreeSet::new(), vec![service.to_owned()]);
+    while let Some(name) = next.pop() {
+        if let Some(view) =
+            services.iter().find(|view| view.id.to_string() == name).filter(|_| found.insert(name.clone()))
+        {
+            next.extend(view.spec.depends_on.keys().map(|other| format!("{}/{other}", view.id.stack)));
+        }
+    }
+    found.len()
 }
 
 impl Doomed {
@@ -135,6 +154,8 @@ mod tests {
             undone: None,
             scaled: None,
             unmeasured: None,
+            local_data: Vec::new(),
+            waits_for_node: None,
         };
         names.iter().map(view).collect()
     }

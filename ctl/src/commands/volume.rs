@@ -1,8 +1,13 @@
 //! `volume ls|inspect|create|rm|prune|export|import`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use roster_proto::{id::VolumeName, report::VolumeView, spec::FileSystem, wire};
+use roster_proto::{
+    id::{ServiceId, VolumeName},
+    report::VolumeView,
+    spec::FileSystem,
+    wire,
+};
 
 use super::{
     all, confirm,
@@ -47,7 +52,9 @@ pub(super) async fn run(args: Volume, wishes: &Wishes) -> Result<Ending, Error> 
         Volume::Create(args) => create(args, &mut client).await?,
         Volume::Rm(RemoveVolumes { names, force }) => remove(&mut client, names, force).await?,
         Volume::Prune { all, sure } => {
-            let unused = |volume: &VolumeView| volume.services.is_empty() && (all || volume.name.is_of_replica());
+            // After a restore from an older backup, an unknown volume may be the only copy of a database.
+            let is_known = |volume: &VolumeView| volume.created.0 != 0;
+            let unused = |it: &VolumeView| it.services.is_empty() && (all && is_known(it) || it.name.is_of_replica());
             let found = listed(&mut client, Vec::new(), false).await?;
             let names: Vec<String> = found.iter().filter(|volume| unused(volume)).map(|v| v.name.to_string()).collect();
             if names.is_empty() {
@@ -67,25 +74,38 @@ pub(super) async fn run(args: Volume, wishes: &Wishes) -> Result<Ending, Error> 
 }
 
 pub(super) async fn listed(client: &mut Volumes, names: Vec<String>, measure: bool) -> Result<Vec<VolumeView>, Error> {
-    all(client.list(wire::ListVolumesRequest { names, measure }).await?.into_inner().volumes)
+    all(client.list(wire::ListVolumesRequest { names, measure, spares_data: true }).await?.into_inner().volumes)
 }
 
-/// Of the stack's file, and its replicas' own.
-pub(super) async fn of_stack(client: &mut Volumes, stack: &str) -> Result<Vec<String>, Error> {
-    let all = listed(client, Vec::new(), false).await?;
-    let replicas = format!("_{stack}_");
-    let of_stack = |volume: &&VolumeView| {
-        volume.stack.as_ref().is_some_and(|of| of.as_str() == stack) || volume.name.as_str().starts_with(&replicas)
-    };
-    Ok(all.iter().filter(of_stack).map(|volume| volume.name.to_string()).collect())
+/// Those of the stack's file and the anonymous ones of these services, which were the stack's; and a line about each that is
+/// not removed with the stack.
+pub(super) async fn of_stack(
+    client: &mut Volumes,
+    stack: &str,
+    services: &BTreeSet<ServiceId>,
+) -> Result<(Vec<String>, String), Error> {
+    // With the service's name: that of another stack may begin with this one's.
+    let services = services.iter().filter(|id| id.stack.as_str() == stack);
+    let prefixes: Vec<String> = services.map(|id| format!("_{stack}_{}.", id.name)).collect();
+    let (mut names, mut kept) = (Vec::new(), String::new());
+    for VolumeView { name, stack: owner, kept_for, .. } in listed(client, Vec::new(), false).await? {
+        let is_declared = owner.is_some_and(|owner| owner.as_str() == stack);
+        match kept_for.iter().find(|other| other.as_str() != stack).or(kept_for.first()).filter(|_| is_declared) {
+            Some(other) if other.as_str() != stack => kept += &format!("kept {name}: stack {other} declares it too\n"),
+            Some(_) => kept += &format!("kept {name}: the file declares it external, or no longer declares it\n"),
+            None if is_declared || prefixes.iter().any(|it| name.as_str().starts_with(it)) => names.push(name.into()),
+            None => {}
+        }
+    }
+    Ok((names, kept))
 }
 
 pub(super) async fn remove(client: &mut Volumes, names: Vec<String>, force: bool) -> Result<(), Error> {
     client.remove(wire::RemoveVolumesRequest { names: names.clone(), force }).await?;
     // What is used stays, without the data that was lost.
     let left = if force { listed(client, names.clone(), false).await? } else { Vec::new() };
-    let told = |name: &String| match left.iter().any(|volume| volume.name.as_str() == name) {
-        true => format!("gave up the data of {name} on nodes that do not answer\n"),
+    let told = |name: &String| match left.iter().any(|volume| volume.name.as_str() == name && volume.created.0 != 0) {
+        true => format!("gave up the data of {name}: its services start with an empty volume\n"),
         false => format!("removed {name}\n"),
     };
     write_out(&names.iter().map(told).collect::<String>())

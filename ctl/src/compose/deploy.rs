@@ -34,6 +34,7 @@ pub(super) struct Deploy {
     pub(super) restart: RestartPolicy,
     pub(super) placement: Placement,
     pub(super) rollback: Option<UpdatePolicy>,
+    pub(super) job: bool,
 }
 
 /// The mode needs `scale`, the restart policy needs `restart`: so this reads all three keys.
@@ -46,8 +47,8 @@ pub(super) fn read(context: &mut Context<'_>, service: &Fields<'_>) -> (Mode, De
     if let Some(fields) = &fields {
         policies(context, service, fields, plain.is_some(), &mut deploy);
     }
-    let is_job = fields.as_ref().and_then(|fields| fields.get("mode")).is_some_and(is_job);
-    if is_job || schedule::entry(service).is_some() {
+    deploy.job = fields.as_ref().and_then(|fields| fields.get("mode")).is_some_and(is_job);
+    if deploy.job || schedule::entry(service).is_some() {
         let policy = fields.as_ref().and_then(|fields| fields.get("restart_policy"));
         let written = match policy {
             Some(policy) => policy.entry("condition").map(|entry| &entry.value),

@@ -4,11 +4,11 @@
 //! they exist is the node's to say; here only a file that seems to be forgotten is warned of.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     path::{Path, PathBuf},
 };
 
-use roster_proto::spec::{Mount, Propagation, TmpfsOptions};
+use roster_proto::spec::{Mount, Propagation, TmpfsOptions, is_socket_name};
 
 use super::{
     context::{Context, Fields, clean},
@@ -34,14 +34,19 @@ const PROPAGATIONS: [(&str, Propagation); 6] = [
 const TMPFS_OPTIONS: [&str; 11] =
     ["size", "mode", "uid", "gid", "nr_inodes", "ro", "rw", "exec", "noexec", "suid", "nosuid"];
 
-pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> Vec<Mount> {
-    let mut mounts = Vec::new();
+/// Whether a replica stays with the data in the source of a bind mount.
+const PIN: &str = "x-pin";
+
+/// The mounts, and `x-pin` by source.
+pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> (Vec<Mount>, BTreeMap<PathBuf, bool>) {
+    let (mut mounts, mut pins) = (Vec::new(), BTreeMap::new());
     if let Some(node) = fields.get("volumes") {
         for item in context.list(node, "volumes").unwrap_or_default() {
             let mount = match &item.value {
                 Value::Mapping(_) => long(context, item),
                 _ => context.item(item, "volumes").and_then(|text| short(context, text, item.span)),
             };
+            pins.extend(mount.as_ref().and_then(|mount| pin(context, item, mount)));
             mounts.extend(mount.map(|mount| (mount, item.span)));
         }
     }
@@ -55,7 +60,17 @@ pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> Vec<Mount>
             mounts.extend(mount.map(|mount| (mount, item.span)));
         }
     }
-    unique(context, mounts)
+    (unique(context, mounts), pins)
+}
+
+fn pin(context: &mut Context<'_>, item: &Node, mount: &Mount) -> Option<(PathBuf, bool)> {
+    let entry = item.entry(PIN)?;
+    let Mount::Bind { source, .. } = mount else {
+        let help = "remove it: a replica always stays with a named volume, and never with an anonymous one";
+        context.error(entry.key_span, format!("`{PIN}` is only for bind mounts")).help(help);
+        return None;
+    };
+    Some((source.clone(), context.boolean(&entry.value, PIN)?))
 }
 
 /// At one place there can only be one, and the last counts, as for Compose. It keeps the first one's turn, for the order
@@ -180,7 +195,12 @@ fn warn_of_missing_file(context: &mut Context<'_>, source: &Path, target: &Path,
         let message = "the service uses Docker's socket, and Roster runs without Docker";
         let help = "it works only on a node that runs Docker too, and shows only Docker's own containers";
         context.warning(span, message).help(help);
-    } else if is_missing_file(source, target) {
+    } else if source.starts_with("/var/lib/docker") {
+        let message = "the service reads Docker's files, and Roster runs without Docker";
+        context
+            .warning(span, message)
+            .help("it finds nothing there about Roster's containers; `rctl logs` has their output");
+    } else if !is_socket_name(source) && is_missing_file(source, target) {
         let message =
             format!("{} is not on this machine: a node without it makes a folder in its place", source.display());
         let help =

@@ -75,6 +75,7 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
     let environment = environment::read(context, &fields);
     let kernel = kernel::read(context, &fields, &network, &rights.ipc);
     let singleton = singleton(context, &fields, &mode, deploy.update.order);
+    let (mounts, pins) = mounts::read(context, &fields);
     let task = TaskSpec {
         networks: Vec::new(),
         names: Names::default(),
@@ -90,7 +91,7 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
         labels: deploy::container_labels(context, &fields),
         network,
         ports: ports.iter().map(|(port, _)| port.clone()).collect(),
-        mounts: mounts::read(context, &fields),
+        mounts,
         read_only: boolean(context, &fields, "read_only"),
         init: boolean(context, &fields, "init"),
         tty: boolean(context, &fields, "tty"),
@@ -121,6 +122,8 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
         schedule: schedule::read(context, &fields),
         canary: canary(context, &fields, &mode),
         autoscale: autoscale::read(context, &fields),
+        job: deploy.job,
+        pins,
         mode,
         restart: deploy.restart,
         update: deploy.update,

@@ -118,8 +118,14 @@ pub(super) fn hostname(context: &mut Context<'_>, node: &Node) -> Option<String>
             && !part.starts_with('-')
             && !part.ends_with('-')
     };
-    if text.len() > MAX_HOSTNAME || !text.split('.').all(label) {
-        let help = "write letters, digits, `-` and `_`, at most 63 between two dots and 64 in all";
+    let masked = roster_proto::spec::placeholders::masked(text);
+    if masked.len() > MAX_HOSTNAME || !masked.split('.').all(label) {
+        let help = match masked.contains("{{") {
+            true => {
+                "the placeholders are those of Swarm, such as {{.Service.Name}}, {{.Node.Hostname}} and {{.Task.Slot}}"
+            }
+            false => "write letters, digits, `-` and `_`, at most 63 between two dots and 64 in all",
+        };
         context.error(node.span, format!("{} is not a host name", quoted(text))).help(help);
         return None;
     }

@@ -44,11 +44,9 @@ pub fn cause(cause: &Cause, now: Timestamp) -> String {
         Cause::Stopping { reason, kill_at } => {
             format!("stopping ({reason}), killed in {}", Brief(kill_at.since(now)))
         }
-        Cause::NodeDown { node, since, volume: None } => {
-            format!("node {node} has been Down for {} and no other node can take it", ago(now, *since))
-        }
-        Cause::NodeDown { node, since, volume: Some(volume) } => {
-            format!("node {node}, which has its volume {volume}, has been Down for {}", ago(now, *since))
+        Cause::NodeDown { node, since, volume, directory } => {
+            let when = format!("for {}", ago(now, *since));
+            roster_proto::cause::node_down(node, &when, volume.as_ref(), directory.as_deref())
         }
         Cause::MayStillRun { node, since } => format!(
             "node {node} has been Down for {}, and its container may still run there; if the host is off, say so with \
@@ -68,6 +66,7 @@ pub fn cause(cause: &Cause, now: Timestamp) -> String {
 
 pub fn state_style(task: &Task) -> Style {
     match (task.status.state, task.status.health) {
+        _ if is_unknown(task) => BAD,
         (TaskState::Running, Health::Unhealthy) => BAD,
         (TaskState::Running, _) if task.status.paused => BUSY,
         (TaskState::Running, Health::Starting) => BUSY,
@@ -78,9 +77,15 @@ pub fn state_style(task: &Task) -> Style {
     }
 }
 
+/// Its node does not answer, so its last report may no longer be true.
+pub fn is_unknown(task: &Task) -> bool {
+    !task.status.state.is_terminal() && task.status.cause.as_ref().and_then(Cause::silent_node).is_some()
+}
+
 /// `Running (healthy)`.
 pub fn state(task: &Task) -> String {
     match (task.status.state, task.status.health) {
+        _ if is_unknown(task) => "Unknown".to_owned(),
         (TaskState::Running, Health::None) if task.status.paused => "Running (paused)".to_owned(),
         (TaskState::Running, health) if task.status.paused => format!("Running (paused, {health})"),
         (TaskState::Running, health) if health != Health::None => format!("Running ({health})"),
@@ -120,7 +125,10 @@ pub fn tasks(tasks: &[Task], wide: bool, now: Timestamp) -> Table {
 /// What a service is about, in a word or a sentence.
 pub fn service_state(view: &ServiceView) -> (String, Style) {
     if view.removing {
-        return ("removing".to_owned(), BUSY);
+        return (view.waits.as_ref().map_or_else(|| "removing".to_owned(), |waits| format!("removing: {waits}")), BUSY);
+    }
+    if let Some(node) = view.waits_for_node.as_ref().filter(|_| view.waits.is_none()) {
+        return (format!("waits for node {node}"), BAD);
     }
     if view.one_off.is_some() {
         return match (view.converged, view.finished > 0) {
@@ -134,6 +142,7 @@ pub fn service_state(view: &ServiceView) -> (String, Style) {
         Some(waits) => (format!("updating: {waits}"), BUSY),
         None if view.runs.is_some() && view.up == 0 => ("scheduled".to_owned(), FAINT),
         None if view.converged && view.finished > 0 && view.up == 0 => ("finished".to_owned(), FAINT),
+        None if view.converged && view.spec.is_job() => ("running".to_owned(), GOOD),
         None if view.converged && view.unmeasured.is_some() => ("ok, load unknown".to_owned(), BUSY),
         None if view.converged => match &view.hold {
             None => ("ok".to_owned(), GOOD),
@@ -202,6 +211,8 @@ pub fn services(services: &[ServiceView], wide: bool, now: Timestamp) -> Table {
     for view in services {
         let mode = match view.spec.mode {
             _ if view.one_off.is_some() => "once",
+            _ if view.spec.schedule.is_some() => "scheduled",
+            _ if view.spec.job => "job",
             Mode::Global => "global",
             Mode::Replicated { .. } if view.spec.autoscale.is_some() => "autoscaled",
             Mode::Replicated { .. } => "replicated",
@@ -357,7 +368,15 @@ pub fn event(event: &Event, wide: bool) -> String {
         Subject::Controller { controller } => format!("controller {controller}"),
         Subject::Cluster => "cluster".to_owned(),
     };
-    let cause = event.cause.as_ref().map(|cause| format!(": {cause}")).unwrap_or_default();
-    let text = super::table::clean(&format!("{}{cause}", event.message));
-    format!("{FAINT}{}{FAINT:#}  {subject:<24}  {text}", event.at)
+    format!("{FAINT}{}{FAINT:#}  {subject:<24}  {}", event.at, with_cause(event, Cause::to_string))
+}
+
+/// The event's message, followed by its cause in these words.
+pub(super) fn with_cause(event: &Event, words: impl FnOnce(&Cause) -> String) -> String {
+    let text = match (event.cause.as_ref().map(words), event.message.strip_suffix("waits")) {
+        (Some(cause), Some(who)) if cause.starts_with("waits") => format!("{who}{cause}"),
+        (Some(cause), _) => format!("{}: {cause}", event.message),
+        (None, _) => event.message.clone(),
+    };
+    super::table::clean(&text)
 }

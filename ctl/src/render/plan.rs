@@ -4,8 +4,8 @@ use std::fmt::Write;
 
 use anstyle::Style;
 use roster_proto::{
-    id::Slot,
-    report::{FieldChange, ServiceAction, ServicePlan, SlotAction, SlotPlan, StackPlan},
+    id::{NodeId, Slot},
+    report::{FieldChange, ServiceAction, ServicePlan, SlotAction, SlotPlan, StackPlan, VolumePin},
     time::Timestamp,
 };
 
@@ -73,16 +73,31 @@ pub fn plan(plan: &StackPlan, now: Timestamp) -> String {
     out
 }
 
-/// Which volume says where the service runs.
+/// Which data says where the service runs.
 fn pins(out: &mut String, service: &ServicePlan) {
-    for pin in &service.volumes {
-        let nodes: Vec<&str> = pin.nodes.iter().map(|node| node.as_str()).collect();
-        let who = match service.slots.iter().filter(|slot| slot.action != SlotAction::Stop).count() {
-            0 => continue,
-            1 => "it".to_owned(),
-            count => format!("all {count} replicas"),
+    let who = match service.slots.iter().filter(|slot| slot.action != SlotAction::Stop).count() {
+        0 => return,
+        1 => "it".to_owned(),
+        count => format!("all {count} replicas"),
+    };
+    let named = |nodes: &[NodeId]| nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ");
+    for VolumePin { volume, nodes, is_new, is_found } in &service.volumes {
+        let nodes = named(nodes);
+        let _ = match (is_new, is_found) {
+            (true, _) => writeln!(out, "    volume {volume} will be created on {nodes} and keeps {who} there"),
+            (_, true) => {
+                writeln!(out, "    volume {volume} was found on {nodes}, with its data, and keeps {who} there")
+            }
+            _ => writeln!(out, "    volume {volume} keeps {who} on {nodes}"),
         };
-        let _ = writeln!(out, "    volume {} keeps {who} on {}", pin.volume, nodes.join(", "));
+    }
+    for pin in &service.directories {
+        let _ = writeln!(
+            out,
+            "    directory {} keeps {who} on {}",
+            clean(&pin.source.to_string_lossy()),
+            named(&pin.nodes)
+        );
     }
 }
 

@@ -129,7 +129,10 @@ pub fn compose(spec: &ServiceSpec) -> Value {
         .put("hostname", json!(task.hostname))
         .put("labels", json!(task.labels))
         .put("ports", task.ports.iter().map(port).collect::<Vec<_>>())
-        .put("volumes", task.mounts.iter().filter(|mount| !is_short(mount)).map(mount).collect::<Vec<_>>())
+        .put(
+            "volumes",
+            task.mounts.iter().filter(|mount| !is_short(mount)).map(|it| pinned(it, spec)).collect::<Vec<_>>(),
+        )
         .put("tmpfs", task.mounts.iter().filter(|mount| is_short(mount)).map(mount).collect::<Vec<_>>())
         .put("read_only", task.read_only)
         .put("init", task.init)
@@ -211,9 +214,10 @@ fn deploy(spec: &ServiceSpec) -> Value {
         .put("memory", json!(resources.reservations.memory))
         .done();
     let mut out = Object::default();
+    let job = if spec.job { "-job" } else { "" };
     match spec.mode {
-        Mode::Replicated { replicas } => out.put("mode", "replicated").put("replicas", replicas),
-        Mode::Global => out.put("mode", "global"),
+        Mode::Replicated { replicas } => out.put("mode", format!("replicated{job}")).put("replicas", replicas),
+        Mode::Global => out.put("mode", format!("global{job}")),
     };
     out.put("labels", json!(spec.labels))
         .put("endpoint_mode", networks::endpoint_mode(spec.endpoint_mode))
@@ -299,6 +303,16 @@ fn port(port: &Port) -> Value {
 /// A tmpfs with options that `volumes` has no words for.
 fn is_short(mount: &Mount) -> bool {
     matches!(mount, Mount::Tmpfs { options, .. } if *options != TmpfsOptions::default())
+}
+
+fn pinned(it: &Mount, spec: &ServiceSpec) -> Value {
+    let mut written = mount(it);
+    if let Mount::Bind { source, .. } = it
+        && let Some(pin) = spec.pins.get(source)
+    {
+        written["x-pin"] = json!(pin);
+    }
+    written
 }
 
 fn mount(mount: &Mount) -> Value {

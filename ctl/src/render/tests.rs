@@ -131,6 +131,8 @@ fn service() -> ServiceView {
         undone: None,
         scaled: None,
         unmeasured: None,
+        local_data: Vec::new(),
+        waits_for_node: None,
     }
 }
 
@@ -239,6 +241,8 @@ fn replicas_with_a_gap_between_their_numbers_are_told_apart() {
         volumes: Vec::new(),
         hold: None,
         scaling: None,
+        directories: Vec::new(),
+        warnings: Vec::new(),
     };
     let stack = StackPlan {
         stack: "hello".parse().unwrap(),
@@ -286,18 +290,29 @@ fn a_plan_tells_fields_and_slots() {
                 volumes: vec![VolumePin {
                     volume: "hello_data".parse().unwrap(),
                     nodes: vec!["vm1".parse().unwrap(), "vm2".parse().unwrap()],
+                    is_new: false,
+                    is_found: false,
                 }],
                 hold: Some(RolloutHold::Canary { replicas: 2 }),
                 scaling: Some("x-autoscale decides how many: 99 requests a second, 50 wanted for each".into()),
+                directories: Vec::new(),
+                warnings: Vec::new(),
             },
             ServicePlan {
                 service: id("db"),
                 action: ServiceAction::Create,
                 fields: vec![],
                 slots: vec![stuck],
-                volumes: vec![VolumePin { volume: "hello_db".parse().unwrap(), nodes: vec!["vm1".parse().unwrap()] }],
+                volumes: vec![VolumePin {
+                    volume: "hello_db".parse().unwrap(),
+                    nodes: vec!["vm1".parse().unwrap()],
+                    is_new: true,
+                    is_found: false,
+                }],
                 hold: None,
                 scaling: None,
+                directories: Vec::new(),
+                warnings: Vec::new(),
             },
             ServicePlan {
                 service: id("old"),
@@ -307,6 +322,8 @@ fn a_plan_tells_fields_and_slots() {
                 volumes: vec![],
                 hold: None,
                 scaling: None,
+                directories: Vec::new(),
+                warnings: Vec::new(),
             },
             ServicePlan {
                 service: id("extra"),
@@ -316,6 +333,8 @@ fn a_plan_tells_fields_and_slots() {
                 volumes: vec![],
                 hold: None,
                 scaling: None,
+                directories: Vec::new(),
+                warnings: Vec::new(),
             },
         ],
     };

@@ -73,7 +73,7 @@ impl From<&Task> for TaskView {
                 Desired::Run => "run".to_owned(),
                 Desired::Stop(_) => "stop".to_owned(),
             },
-            state: status.state.to_string(),
+            state: if super::list::is_unknown(task) { "Unknown".to_owned() } else { status.state.to_string() },
             health: match status.health {
                 roster_proto::task::Health::None => None,
                 other => Some(other.to_string()),
@@ -337,6 +337,10 @@ pub struct ServicePlanView {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hold: Option<HoldInfo>,
     pub scaling: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub directories: Vec<roster_proto::report::DirectoryPin>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -369,6 +373,8 @@ impl From<&ServicePlan> for ServicePlanView {
             volumes: plan.volumes.clone(),
             hold: plan.hold.as_ref().map(HoldInfo::from),
             scaling: plan.scaling.clone(),
+            directories: plan.directories.clone(),
+            warnings: plan.warnings.clone(),
             slots: plan
                 .slots
                 .iter()

@@ -22,6 +22,8 @@ pub struct VolumeDocument {
     pub services: Vec<String>,
     /// That have its data.
     pub nodes: Vec<String>,
+    /// That have data under its name of which the cluster has no record.
+    pub unknown_on: Vec<String>,
     /// By node.
     pub mountpoints: BTreeMap<String, String>,
     /// By node, when it was measured.
@@ -32,7 +34,11 @@ pub struct VolumeDocument {
 impl From<&VolumeView> for VolumeDocument {
     fn from(view: &VolumeView) -> Self {
         let options = view.spec.file_system.iter().flat_map(|mounted| {
-            [("type", mounted.kind.clone()), ("o", without_password(mounted)), ("device", mounted.device.clone())]
+            [
+                ("type", mounted.kind.clone()),
+                ("o", mounted.options_without_password()),
+                ("device", mounted.device.clone()),
+            ]
         });
         Self {
             name: view.name.to_string(),
@@ -42,6 +48,7 @@ impl From<&VolumeView> for VolumeDocument {
             stack: view.stack.as_ref().map(ToString::to_string),
             services: view.services.iter().map(ToString::to_string).collect(),
             nodes: view.nodes.iter().map(ToString::to_string).collect(),
+            unknown_on: view.unknown().map(|here| here.node.to_string()).collect(),
             mountpoints: view.here.iter().map(|here| (here.node.to_string(), here.path.clone())).collect(),
             size: view.here.iter().filter_map(|here| Some((here.node.to_string(), here.bytes?))).collect(),
             created: (view.created.0 != 0).then(|| view.created.to_string()),
@@ -49,22 +56,14 @@ impl From<&VolumeView> for VolumeDocument {
     }
 }
 
-/// Its options, for screens and logs.
-fn without_password(FileSystem { options, .. }: &FileSystem) -> String {
-    // Two commas are one of the password's.
-    let options = options.replace(",,", "\0");
-    let shown = options.split(',').map(|option| match option.split_once('=') {
-        Some((key @ ("password" | "pass"), _)) => format!("{key}=********"),
-        _ => option.to_owned(),
-    });
-    shown.collect::<Vec<_>>().join(",").replace('\0', ",,")
-}
-
 /// The node, or the server.
 fn place(view: &VolumeView) -> String {
     match &view.spec.file_system {
         Some(mounted) if !view.spec.is_local() => format!("{} {}", mounted.kind, exported(mounted)),
-        _ => joined(&view.nodes),
+        _ => {
+            let unknown = view.unknown().map(|here| format!("{} (unknown)", here.node));
+            joined(&view.nodes.iter().map(ToString::to_string).chain(unknown).collect::<Vec<_>>())
+        }
     }
 }
 
@@ -97,7 +96,7 @@ pub fn details(view: &VolumeView, now: Timestamp) -> String {
         line(
             &mut out,
             "Mounted",
-            format!("type {}, device {}, options {}", mounted.kind, mounted.device, without_password(mounted)),
+            format!("type {}, device {}, options {}", mounted.kind, mounted.device, mounted.options_without_password()),
         );
     }
     for (key, value) in &view.spec.labels {
@@ -150,7 +149,7 @@ mod tests {
             ("", ""),
         ] {
             let options = written.to_owned();
-            assert_eq!(without_password(&FileSystem { options, ..FileSystem::default() }), shown);
+            assert_eq!(FileSystem { options, ..FileSystem::default() }.options_without_password(), shown);
         }
     }
 }

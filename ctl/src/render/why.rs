@@ -136,8 +136,8 @@ pub fn why(known: &Known, now: Timestamp) -> String {
 
 fn events(out: &mut String, events: &[Event], now: Timestamp) {
     for event in events {
-        let cause = event.cause.as_ref().map(|cause| format!(": {}", list::cause(cause, now))).unwrap_or_default();
-        let text = clean(&format!("{}{cause}", event.message));
+        // Durations are those of the event's moment.
+        let text = list::with_cause(event, |cause| list::cause(cause, event.at));
         let _ = writeln!(out, "{FAINT}{:>6} ago{FAINT:#}  {text}", ago(now, event.at));
     }
 }

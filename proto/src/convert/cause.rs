@@ -1,8 +1,9 @@
 //! Causes and rejections.
 
-use super::{ConvertError, address, enumeration, list, name, networks::subnet, order, port, volumes};
+use super::{ConvertError, address, enumeration, list, name, networks::subnet, optional, order, port, volumes};
 use crate::{
     cause::{Cause, RejectReason, Rejection},
+    report::DirectoryPin,
     time::Timestamp,
     wire,
 };
@@ -33,9 +34,17 @@ impl From<Cause> for wire::Cause {
             Cause::Dependencies { unmet } => {
                 Kind::Dependencies(w::Dependencies { unmet: unmet.into_iter().map(Into::into).collect() })
             }
-            Cause::NodeDown { node, since, volume } => {
-                Kind::NodeDown(w::NodeDown { node: node.into(), since: since.into(), volume: volume.map(Into::into) })
-            }
+            Cause::NodeDown { node, since, volume, directory } => Kind::NodeDown(w::NodeDown {
+                node: node.into(),
+                since: since.into(),
+                volume: volume.map(Into::into),
+                directory: directory.map(|source| source.display().to_string()),
+            }),
+            Cause::VolumeMissing { volume, found } => Kind::StartFailed(w::StartFailed {
+                step: format!("find the data of volume {volume}"),
+                error: found,
+                missing_volume: Some(volume.into()),
+            }),
             Cause::Pulling { image } => Kind::Pulling(image),
             Cause::Stopping { reason, kill_at } => {
                 Kind::Stopping(w::Stopping { reason: wire::StopReason::from(reason).into(), kill_at: kill_at.into() })
@@ -47,8 +56,10 @@ impl From<Cause> for wire::Cause {
             Cause::Stopped { reason } => Kind::Stopped(wire::StopReason::from(reason).into()),
             Cause::ImageUnavailable { image, reason } => Kind::ImageUnavailable(w::ImageUnavailable { image, reason }),
             Cause::Impossible { what, reason } => Kind::Impossible(w::Impossible { what, reason }),
-            Cause::StartFailed { step, error } => Kind::StartFailed(w::StartFailed { step, error }),
-            Cause::ShimLost => Kind::ShimLost(w::ShimLost {}),
+            Cause::StartFailed { step, error } => {
+                Kind::StartFailed(w::StartFailed { step, error, missing_volume: None })
+            }
+            Cause::ShimLost { host_restarted } => Kind::ShimLost(w::ShimLost { host_restarted }),
             Cause::NodeLost { node } => Kind::NodeLost(node.into()),
             Cause::LeaseLost => Kind::LeaseLost(w::LeaseLost {}),
             Cause::AwaitsAttach { until } => Kind::AwaitsAttach(until.into()),
@@ -112,6 +123,7 @@ fn from_wire(cause: wire::Cause, depth: usize) -> Result<Cause, ConvertError> {
             node: name("node", &w.node)?,
             since: Timestamp(w.since),
             volume: w.volume.map(|volume| name("volume", &volume)).transpose()?,
+            directory: w.directory.map(Into::into),
         },
         Kind::Pulling(image) => Cause::Pulling { image },
         Kind::Stopping(w) => Cause::Stopping {
@@ -125,8 +137,11 @@ fn from_wire(cause: wire::Cause, depth: usize) -> Result<Cause, ConvertError> {
         Kind::Stopped(reason) => Cause::Stopped { reason: enumeration::<wire::StopReason, _>("stopped", reason)? },
         Kind::ImageUnavailable(w) => Cause::ImageUnavailable { image: w.image, reason: w.reason },
         Kind::Impossible(w) => Cause::Impossible { what: w.what, reason: w.reason },
-        Kind::StartFailed(w) => Cause::StartFailed { step: w.step, error: w.error },
-        Kind::ShimLost(_) => Cause::ShimLost,
+        Kind::StartFailed(w) => match w.missing_volume {
+            Some(volume) => Cause::VolumeMissing { volume: name("missing_volume", &volume)?, found: w.error },
+            None => Cause::StartFailed { step: w.step, error: w.error },
+        },
+        Kind::ShimLost(w) => Cause::ShimLost { host_restarted: w.host_restarted },
         Kind::Braked(w) => {
             Cause::Braked { node: name("node", &w.node)?, since: Timestamp(w.since), until: w.until.map(Timestamp) }
         }
@@ -145,7 +160,13 @@ fn from_wire(cause: wire::Cause, depth: usize) -> Result<Cause, ConvertError> {
 impl From<Rejection> for wire::Rejection {
     fn from(rejection: Rejection) -> Self {
         use wire::rejection::{Down, Draining, HostPort, Paused, Reason, Shortage, UnmetConstraint, VolumeElsewhere};
+        let mut directory = None;
         let reason = match rejection.reason {
+            RejectReason::DirectoryElsewhere { source, nodes } => {
+                let constraint = format!("having the data in {}", source.display());
+                directory = Some(DirectoryPin { source, nodes }.into());
+                Reason::Constraint(UnmetConstraint { constraint, has: None })
+            }
             RejectReason::Down => Reason::Down(Down {}),
             RejectReason::Paused => Reason::Paused(Paused {}),
             RejectReason::Draining => Reason::Draining(Draining {}),
@@ -167,7 +188,7 @@ impl From<Rejection> for wire::Rejection {
             RejectReason::Constraint { constraint, has } => Reason::Constraint(UnmetConstraint { constraint, has }),
             RejectReason::MostReplicas { most } => Reason::MostReplicas(most),
         };
-        Self { node: rejection.node.into(), reason: Some(reason) }
+        Self { node: rejection.node.into(), reason: Some(reason), directory }
     }
 }
 
@@ -175,6 +196,10 @@ impl TryFrom<wire::Rejection> for Rejection {
     type Error = ConvertError;
     fn try_from(rejection: wire::Rejection) -> Result<Self, ConvertError> {
         use wire::rejection::Reason;
+        let node = name("node", &rejection.node)?;
+        if let Some(DirectoryPin { source, nodes }) = optional("directory", rejection.directory)? {
+            return Ok(Self { node, reason: RejectReason::DirectoryElsewhere { source, nodes } });
+        }
         let reason = match rejection.reason.ok_or_else(|| ConvertError::missing("reason"))? {
             Reason::Down(_) => RejectReason::Down,
             Reason::Paused(_) => RejectReason::Paused,
@@ -196,6 +221,6 @@ impl TryFrom<wire::Rejection> for Rejection {
             Reason::Constraint(w) => RejectReason::Constraint { constraint: w.constraint, has: w.has },
             Reason::MostReplicas(most) => RejectReason::MostReplicas { most },
         };
-        Ok(Self { node: name("node", &rejection.node)?, reason })
+        Ok(Self { node, reason })
     }
 }

@@ -43,6 +43,8 @@ impl From<ServiceView> for wire::ServiceView {
             undone: view.undone.map(Into::into),
             scaled: view.scaled.map(Into::into),
             unmeasured: view.unmeasured,
+            local_data: view.local_data,
+            waits_for_node: view.waits_for_node.map(Into::into),
         }
     }
 }
@@ -72,6 +74,8 @@ impl TryFrom<wire::ServiceView> for ServiceView {
             undone: view.undone.map(Into::into),
             scaled: optional("scaled", view.scaled)?,
             unmeasured: view.unmeasured,
+            local_data: view.local_data,
+            waits_for_node: view.waits_for_node.map(|node| name("waits_for_node", &node)).transpose()?,
         })
     }
 }
@@ -204,6 +208,8 @@ impl From<ServicePlan> for wire::ServicePlan {
             volumes: plan.volumes.into_iter().map(Into::into).collect(),
             hold: plan.hold.map(Into::into),
             scaling: plan.scaling,
+            directories: plan.directories.into_iter().map(Into::into).collect(),
+            warnings: plan.warnings,
         }
     }
 }
@@ -223,6 +229,8 @@ impl TryFrom<wire::ServicePlan> for ServicePlan {
             volumes: list("volumes", plan.volumes)?,
             hold: optional("hold", plan.hold)?,
             scaling: plan.scaling,
+            directories: list("directories", plan.directories)?,
+            warnings: plan.warnings,
         })
     }
 }

@@ -27,6 +27,8 @@ impl From<Assignment> for wire::Assignment {
             shares_with: assignment.shares_with.map(Into::into),
             volumes: volumes::to_wire(assignment.volumes),
             addresses: texts(assignment.addresses),
+            identities: volumes::to_wire(assignment.identities),
+            depends_on: assignment.depends_on.into_iter().map(Into::into).collect(),
         }
     }
 }
@@ -45,6 +47,8 @@ impl TryFrom<wire::Assignment> for Assignment {
             shares_with: assignment.shares_with.map(|id| name("shares_with", &id)).transpose()?,
             volumes: volumes::from_wire(assignment.volumes)?,
             addresses: addresses("addresses", assignment.addresses)?,
+            identities: volumes::from_wire(assignment.identities)?,
+            depends_on: assignment.depends_on.iter().map(|it| name("depends_on", it)).collect::<Result<_, _>>()?,
         })
     }
 }

@@ -80,6 +80,8 @@ impl From<ServiceSpec> for wire::ServiceSpec {
             schedule: spec.schedule.map(Into::into),
             canary: spec.canary,
             autoscale: spec.autoscale.map(Into::into),
+            job: spec.job,
+            pins: spec.pins.into_iter().map(|(source, pin)| (source.display().to_string(), pin)).collect(),
         }
     }
 }
@@ -106,6 +108,8 @@ impl TryFrom<wire::ServiceSpec> for ServiceSpec {
             schedule: optional("schedule", spec.schedule)?,
             canary: spec.canary,
             autoscale: optional("autoscale", spec.autoscale)?,
+            job: spec.job,
+            pins: spec.pins.into_iter().map(|(source, pin)| (source.into(), pin)).collect(),
         })
     }
 }

@@ -104,7 +104,7 @@ fn every_task_state_survives() {
                 desired: Desired::Stop(StopReason::Moved),
                 status: TaskStatus {
                     health,
-                    cause: Some(Cause::ShimLost),
+                    cause: Some(Cause::ShimLost { host_restarted: false }),
                     pid: Some(12),
                     address: Some(Ipv4Addr::new(10, 209, 0, 2)),
                     started: Some(Timestamp(1)),
@@ -164,6 +164,12 @@ fn a_diff_turns_one_set_into_the_other() {
         paused: false,
         shares_with: Some("t9".parse().expect("a name")),
         volumes: BTreeMap::from([(volume(), file_system())]),
+        identities: [(
+            "data".parse().unwrap(),
+            crate::assignment::VolumeIdentity { epoch: Version(3), filled: true, abandoned_before: Some(Version(2)) },
+        )]
+        .into(),
+        depends_on: ["db".parse().unwrap()].into(),
         addresses: BTreeMap::from([("hello_default".parse().unwrap(), Ipv4Addr::new(10, 1, 0, 7))]),
     };
     let set = |generation, assignments: Vec<Assignment>| AssignmentSet {
@@ -206,7 +212,7 @@ fn what_is_malformed_is_named() {
 
 #[test]
 fn causes_nested_without_end_are_refused() {
-    let mut cause = wire::Cause::from(Cause::ShimLost);
+    let mut cause = wire::Cause::from(Cause::ShimLost { host_restarted: false });
     for _ in 0..10 {
         cause = wire::Cause {
             kind: Some(wire::cause::Kind::GaveUp(Box::new(wire::cause::GaveUp {

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use super::{ConvertError, name, nested};
 use crate::{
-    id::{NodeId, VolumeName},
-    report::{NodeVolume, VolumePin, VolumeView},
+    assignment::VolumeIdentity,
+    id::{NodeId, Version, VolumeName},
+    report::{DirectoryPin, NodeVolume, VolumePin, VolumeView},
     spec::{FileSystem, VolumeSpec},
     time::Timestamp,
     wire,
@@ -48,22 +49,48 @@ pub(super) fn nodes(names: &[String]) -> Result<Vec<NodeId>, ConvertError> {
     names.iter().map(|node| name("nodes", node)).collect()
 }
 
+impl From<VolumeIdentity> for wire::VolumeIdentity {
+    fn from(VolumeIdentity { epoch, filled, abandoned_before }: VolumeIdentity) -> Self {
+        Self { epoch: epoch.0, filled, abandoned_before: abandoned_before.map(Into::into) }
+    }
+}
+
+impl From<wire::VolumeIdentity> for VolumeIdentity {
+    fn from(wire::VolumeIdentity { epoch, filled, abandoned_before }: wire::VolumeIdentity) -> Self {
+        Self { epoch: Version(epoch), filled, abandoned_before: abandoned_before.map(Version) }
+    }
+}
+
 impl From<VolumePin> for wire::VolumePin {
-    fn from(pin: VolumePin) -> Self {
-        Self { volume: pin.volume.into(), nodes: pin.nodes.into_iter().map(Into::into).collect() }
+    fn from(VolumePin { volume, nodes, is_new, is_found }: VolumePin) -> Self {
+        Self { volume: volume.into(), nodes: nodes.into_iter().map(Into::into).collect(), is_new, is_found }
     }
 }
 
 impl TryFrom<wire::VolumePin> for VolumePin {
     type Error = ConvertError;
     fn try_from(pin: wire::VolumePin) -> Result<Self, ConvertError> {
-        Ok(Self { volume: name("volume", &pin.volume)?, nodes: nodes(&pin.nodes)? })
+        let (is_new, is_found) = (pin.is_new, pin.is_found);
+        Ok(Self { volume: name("volume", &pin.volume)?, nodes: nodes(&pin.nodes)?, is_new, is_found })
+    }
+}
+
+impl From<DirectoryPin> for wire::DirectoryPin {
+    fn from(pin: DirectoryPin) -> Self {
+        Self { source: pin.source.display().to_string(), nodes: pin.nodes.into_iter().map(Into::into).collect() }
+    }
+}
+
+impl TryFrom<wire::DirectoryPin> for DirectoryPin {
+    type Error = ConvertError;
+    fn try_from(pin: wire::DirectoryPin) -> Result<Self, ConvertError> {
+        Ok(Self { source: pin.source.into(), nodes: nodes(&pin.nodes)? })
     }
 }
 
 impl From<NodeVolume> for wire::NodeVolume {
-    fn from(volume: NodeVolume) -> Self {
-        Self { name: volume.name.into(), node: volume.node.into(), path: volume.path, bytes: volume.bytes }
+    fn from(NodeVolume { name, node, path, bytes, epoch, mount_points }: NodeVolume) -> Self {
+        Self { name: name.into(), node: node.into(), path, bytes, epoch: epoch.map(Into::into), mount_points }
     }
 }
 
@@ -75,6 +102,8 @@ impl TryFrom<wire::NodeVolume> for NodeVolume {
             node: name("node", &volume.node)?,
             path: volume.path,
             bytes: volume.bytes,
+            epoch: volume.epoch.map(Version),
+            mount_points: volume.mount_points,
         })
     }
 }
@@ -89,6 +118,7 @@ impl From<VolumeView> for wire::VolumeView {
             nodes: view.nodes.into_iter().map(Into::into).collect(),
             services: view.services.into_iter().map(Into::into).collect(),
             here: view.here.into_iter().map(Into::into).collect(),
+            kept_for: view.kept_for.into_iter().map(Into::into).collect(),
         }
     }
 }
@@ -104,6 +134,7 @@ impl TryFrom<wire::VolumeView> for VolumeView {
             nodes: nodes(&view.nodes)?,
             services: view.services.iter().map(|service| name("services", service)).collect::<Result<_, _>>()?,
             here: view.here.into_iter().map(|volume| nested("here", volume)).collect::<Result<_, _>>()?,
+            kept_for: view.kept_for.iter().map(|stack| name("kept_for", stack)).collect::<Result<_, _>>()?,
         })
     }
 }

@@ -114,7 +114,7 @@ fn world(nodes: usize, tasks_per_node: usize) -> Result<(World, f64), String> {
         (name, ServiceSpec::of_image("image", each))
     });
     let stack = StackSpec::of_services("bench".parse().expect("a name"), services.collect());
-    world.apply(Command::PutStack { stack, prune: false, base: None, record: None });
+    world.apply(Command::PutStack { stack, prune: false, base: None, record: None, found: Default::default() });
     let took = world.settle()?;
     let running = world.state.tasks.values().filter(|task| task.status.state == TaskState::Running).count();
     if running == replicas {

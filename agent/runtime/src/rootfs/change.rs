@@ -50,8 +50,7 @@ pub(crate) fn chroot_into(root: &OwnedFd) -> Result<(), StartError> {
 /// is covered.
 pub(super) fn move_over(root: &OwnedFd) -> Result<(), StartError> {
     let path = fs::read_link(format!("/proc/self/fd/{}", root.as_raw_fd())).step(step)?;
-    let text = fs::read("/proc/self/mountinfo").step(step)?;
-    let places: Vec<_> = text.split(|byte| *byte == b'\n').filter_map(mount_point).collect();
+    let places = mount_points().step(step)?;
     // The latest first: what is mounted below something comes after it.
     for place in places.iter().rev().filter(|place| !path.starts_with(place) && !place.starts_with(&path)) {
         remove(place).step(|| format!("unmount {} of the host", place.display()))?;
@@ -77,6 +76,11 @@ fn remove(place: &Path) -> Result<(), Errno> {
         Err(Errno::EINVAL | Errno::EPERM) => Ok(()),
         Err(error) => Err(error),
     }
+}
+
+/// Of this process's mount namespace, in the order in which they were mounted.
+pub fn mount_points() -> std::io::Result<Vec<PathBuf>> {
+    Ok(fs::read("/proc/self/mountinfo")?.split(|byte| *byte == b'\n').filter_map(mount_point).collect())
 }
 
 /// The fifth field of a line of mountinfo, proc_pid_mountinfo(5), where `\040` is a space.

@@ -43,6 +43,7 @@ use oci_spec::runtime::{Mount, Spec};
 pub(crate) use self::change::chroot_into;
 pub use self::{
     cgroup::Hierarchy,
+    change::mount_points,
     host_mount::{HostMount, Prepared},
     options::MOUNT_OPTIONS,
     root::Root,

@@ -49,6 +49,8 @@ fn assignment(name: &str, desired: Desired) -> Assignment {
         }],
         paused: false,
         shares_with: None,
+        identities: [].into(),
+        depends_on: [].into(),
         volumes: Default::default(),
         addresses: [].into(),
     }

@@ -257,7 +257,7 @@ impl Containers {
         }
     }
 
-    pub(super) fn volumes(&self) -> &Volumes {
+    pub(super) fn volumes(&self) -> &Arc<Volumes> {
         &self.volumes
     }
 

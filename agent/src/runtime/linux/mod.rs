@@ -28,17 +28,21 @@ use std::{
 
 use roster_proto::{
     assignment::Assignment,
+    assignment::VolumeIdentity,
     cause::Cause,
     fault::Squeeze,
     id::{NodeId, TaskId, VolumeName},
     report::NodeVolume,
-    spec::{FileSystem, NetworkMode, Protocol, TaskSpec},
+    spec::{NetworkMode, Protocol, TaskSpec},
     wire::live_work::Work,
 };
 use roster_shim::foreign::ForeignRuntime;
 use tokio::sync::Mutex;
 
-pub use self::{containers::Seen, volumes::VolumeError};
+pub use self::{
+    containers::Seen,
+    volumes::{Source, VolumeError, Wanted as WantedVolume},
+};
 use self::{
     containers::{
         Containers, ContainersConfig, OpenError, RootImage,
@@ -206,24 +210,33 @@ impl LinuxRuntime {
         volumes::blocking(move || containers.remove_volume(&name)).await
     }
 
+    /// Marks the volume if it has no mark, and renames data of its name that was given up.
+    pub async fn identify_volume(&self, name: VolumeName, identity: VolumeIdentity) -> Result<(), VolumeError> {
+        let containers = self.containers.clone();
+        volumes::blocking(move || containers.volumes().identify(&name, identity)).await
+    }
+
+    /// What is at the source of a bind mount. Blocks for as long as its file server does not answer.
+    pub fn inspect_source(&self, source: &Path) -> Option<Source> {
+        self.containers.volumes().inspect(source)
+    }
+
     /// A volume's files as a tar archive.
     pub async fn export_volume(
         &self,
-        name: &VolumeName,
-        file_system: Option<&FileSystem>,
+        volume: &WantedVolume,
         to: impl Write + Send + 'static,
     ) -> Result<(), VolumeError> {
-        self.containers.volumes().export(name, file_system, to).await
+        self.containers.volumes().export(volume, to).await
     }
 
     /// Adds the files of a tar archive, and replaces those of the same names.
     pub async fn import_volume(
         &self,
-        name: &VolumeName,
-        file_system: Option<&FileSystem>,
+        volume: &WantedVolume,
         from: impl Read + Send + 'static,
     ) -> Result<(), VolumeError> {
-        self.containers.volumes().import(name, file_system, from).await
+        self.containers.volumes().import(volume, from).await
     }
 
     async fn image(&self, spec: &TaskSpec) -> Result<Image, RuntimeError> {

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! DATA/volumes/NAME/data     its files
+//! DATA/volumes/NAME/mark     its identity: see [`mark`]
 //! DATA/volumes/NAME/...      the image's files, on their way there: see [`fill`]
 //! RUN/volumes/N              what is mounted there while a container is being made, or its files are read
 //! ```
@@ -14,7 +15,11 @@ mod archive;
 mod declared;
 mod fill;
 mod kept;
+mod mark;
 mod mounting;
+mod sources;
+#[cfg(test)]
+mod tests;
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -36,14 +41,15 @@ use nix::{
     sys::stat::fstat,
 };
 use roster_proto::{
-    assignment::Assignment,
+    assignment::{Assignment, VolumeIdentity},
     cause::Cause,
     id::{NodeId, VolumeName},
     spec::{FileSystem, Mount},
 };
 use roster_tree::TreeError;
 
-pub(super) use self::declared::with_declared;
+pub use self::sources::Source;
+pub(super) use self::{declared::with_declared, sources::without_absent_sockets};
 use super::disk::{self, private_dir};
 use crate::runtime::RuntimeError;
 
@@ -55,6 +61,8 @@ pub enum VolumeError {
     /// As long as nobody does something about it.
     #[error("{what} is impossible here: {reason}")]
     Impossible { what: String, reason: String },
+    #[error("the data of volume {volume} is missing: {found}")]
+    Missing { volume: VolumeName, found: String },
     #[error("cannot {step}: {source}")]
     Failed { step: String, source: io::Error },
     #[error(transparent)]
@@ -66,6 +74,9 @@ impl From<VolumeError> for RuntimeError {
         match error {
             VolumeError::Impossible { what, reason } => {
                 RuntimeError { cause: Cause::Impossible { what, reason }, transient: false }
+            }
+            VolumeError::Missing { volume, found } => {
+                RuntimeError { cause: Cause::VolumeMissing { volume, found }, transient: true }
             }
             VolumeError::Failed { step, source } => super::failure::failed(step, source),
             VolumeError::Tree(error) => super::failure::failed("copy a volume's files".to_owned(), error),
@@ -87,12 +98,24 @@ fn failed(step: String) -> impl FnOnce(io::Error) -> VolumeError {
 #[derive(Debug)]
 pub(super) struct Volumes {
     dir: PathBuf,
+    /// See [`sources`].
+    sources: PathBuf,
     /// Where things are mounted for a while.
     places: PathBuf,
     node: NodeId,
     next: AtomicU64,
     /// Held while the image's files are copied into one.
     filling: Mutex<HashMap<VolumeName, Arc<Mutex<()>>>>,
+    /// Held while a mark is compared or written.
+    marking: Mutex<()>,
+}
+
+/// A volume as the controller knows it.
+#[derive(Clone, Debug)]
+pub struct Wanted {
+    pub name: VolumeName,
+    pub file_system: Option<FileSystem>,
+    pub identity: Option<VolumeIdentity>,
 }
 
 /// What a task's mounts of volumes are to show, as long as this lives: by their places in the container.
@@ -132,8 +155,9 @@ impl Volumes {
         for place in fs::read_dir(&places)? {
             drop(Place(place?.path()));
         }
-        let dir = data_dir.join("volumes");
-        Ok(Self { dir, places, node, next: AtomicU64::new(0), filling: Mutex::default() })
+        let (dir, sources) = (data_dir.join("volumes"), data_dir.join("sources"));
+        let (filling, marking) = Default::default();
+        Ok(Self { dir, sources, places, node, next: AtomicU64::new(0), filling, marking })
     }
 
     /// Makes what the task's mounts need of this node. `layers` are the image's, uppermost first.
@@ -144,13 +168,16 @@ impl Volumes {
     ) -> Result<Ready, VolumeError> {
         let mut ready = Ready::default();
         for mount in &assignment.spec.mounts {
-            let Mount::Volume { name, target, no_copy, subpath, .. } = mount else {
-                self.check(mount)?;
-                continue;
-            };
+            if let Mount::Bind { source, target, create_source, .. } = mount.clone() {
+                let this = Arc::clone(self);
+                blocking(move || this.provide(&source, &target, create_source)).await?;
+            }
+            let Mount::Volume { name, target, no_copy, subpath, .. } = mount else { continue };
             let own = || VolumeName::of_replica(&assignment.service, &assignment.slot, target);
             let name = name.clone().unwrap_or_else(own);
-            let volume = self.mount(&name, assignment.volumes.get(&name)).await?;
+            let (file_system, identity) =
+                (assignment.volumes.get(&name).cloned(), assignment.identities.get(&name).copied());
+            let volume = self.mount(&Wanted { name: name.clone(), file_system, identity }).await?;
             let (this, target) = (Arc::clone(self), target.clone());
             let (no_copy, subpath, layers) = (*no_copy, subpath.clone(), layers.clone());
             let work = move || {
@@ -170,47 +197,25 @@ impl Volumes {
         Ok(ready)
     }
 
-    /// What is to be bound must be there, unless it is made.
-    fn check(&self, mount: &Mount) -> Result<(), VolumeError> {
-        let Mount::Bind { source, target, create_source: false, .. } = mount else { return Ok(()) };
-        match fs::symlink_metadata(source) {
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-                Err(VolumeError::Impossible {
-                    what: format!("the bind mount on {}", target.display()),
-                    reason: format!("its source {} does not exist on node {}", source.display(), self.node),
-                })
-            }
-            // Whatever else is wrong is told when it is mounted.
-            _ => Ok(()),
-        }
-    }
-
     fn home(&self, name: &VolumeName) -> PathBuf {
         self.dir.join(name.as_str())
     }
 
     /// Where its files are, mounted if need be.
-    pub(super) async fn mount(
-        &self,
-        name: &VolumeName,
-        file_system: Option<&FileSystem>,
-    ) -> Result<Volume, VolumeError> {
+    async fn mount(self: &Arc<Self>, wanted: &Wanted) -> Result<Volume, VolumeError> {
+        let Wanted { name, file_system, identity } = wanted;
         let data = self.home(name).join("data");
-        let own = || -> io::Result<()> {
-            private_dir(&self.home(name))?;
-            match fs::create_dir(&data) {
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-                made => made,
-            }
+        let claim = || {
+            let (this, name, identity) = (Arc::clone(self), name.clone(), *identity);
+            blocking(move || this.claim(&name, identity))
         };
-        let make = || own().map_err(failed(format!("make the folder {}", data.display())));
         match file_system {
             None => {
-                make()?;
+                claim().await?;
                 Ok(Volume { path: data, home: Some(self.home(name)), mounted: None })
             }
             Some(memory) if memory.kind == TMPFS => {
-                make()?;
+                claim().await?;
                 let is_mounted = disk::is_mounted(&data).map_err(failed(format!("look at {}", data.display())))?;
                 if !is_mounted {
                     mounting::mount(name, memory, &data, &self.node).await?;
@@ -227,22 +232,27 @@ impl Volumes {
 
     /// Its files as a tar archive.
     pub(super) async fn export(
-        &self,
-        name: &VolumeName,
-        file_system: Option<&FileSystem>,
+        self: &Arc<Self>,
+        wanted: &Wanted,
         to: impl Write + Send + 'static,
     ) -> Result<(), VolumeError> {
-        let volume = self.mount(name, file_system).await?;
+        let volume = self.mount(wanted).await?;
         blocking(move || Ok(archive::write(&volume.path, to)?)).await
     }
 
+    /// A volume that is not there yet appears only once it is complete: replicas may be waiting for it.
     pub(super) async fn import(
-        &self,
-        name: &VolumeName,
-        file_system: Option<&FileSystem>,
+        self: &Arc<Self>,
+        wanted: &Wanted,
         from: impl Read + Send + 'static,
     ) -> Result<(), VolumeError> {
-        let volume = self.mount(name, file_system).await?;
+        let (this, name, home) = (Arc::clone(self), wanted.name.clone(), self.home(&wanted.name));
+        if let Some(identity) = wanted.identity
+            && blocking(move || this.reserve(&name, identity)).await?
+        {
+            return blocking(move || archive::create(&home, from)).await;
+        }
+        let volume = self.mount(wanted).await?;
         blocking(move || Ok(archive::read(&volume.path, from)?)).await
     }
 

@@ -127,6 +127,8 @@ fn once(of: &ServiceSpec, request: wire::RunRequest) -> Result<ServiceSpec, Stat
         placement: Placement { constraints: of.placement.constraints.clone(), ..Placement::default() },
         affinity: false,
         autoscale: None,
+        job: false,
+        pins: of.pins.clone(),
     })
 }
 

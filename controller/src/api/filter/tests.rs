@@ -24,7 +24,10 @@ fn cluster() -> ClusterState {
     for (stack, services) in [("hello", ["web", "cache"]), ("shop", ["web", "worker"])] {
         let services = services.map(|name| (name.parse().expect("a name"), ServiceSpec::of_image("img", 2)));
         let stack = StackSpec::of_services(stack.parse().expect("a name"), services.into());
-        apply(&mut state, Command::PutStack { stack, prune: false, base: None, record: None });
+        apply(
+            &mut state,
+            Command::PutStack { stack, prune: false, base: None, record: None, found: Default::default() },
+        );
     }
     let tasks = [("ab1", "hello/web", 1, "vm1"), ("ab2", "hello/web", 2, "vm2"), ("ab12", "shop/worker", 1, "vm1")];
     let changes = tasks.into_iter().flat_map(|(id, service, slot, node)| {
@@ -140,7 +143,7 @@ fn what_is_gone_is_known_by_its_events() {
         let remove = Command::RemoveService { service: service.clone() };
         let tasks: Vec<TaskId> = state.tasks_of(&service).map(|task| task.id.clone()).collect();
         state.apply(version(&state), &Entry::new(Timestamp(100), remove));
-        let cause = || roster_proto::cause::Cause::ShimLost;
+        let cause = || roster_proto::cause::Cause::ShimLost { host_restarted: false };
         let end = |task: &TaskId| {
             [Change::OrphanTask { task: task.clone(), cause: cause() }, Change::RemoveTask { task: task.clone() }]
         };

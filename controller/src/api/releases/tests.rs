@@ -95,7 +95,10 @@ fn a_stack_of_the_first_release_moves_to_its_network_only_when_it_changes() {
     };
     let put = |state: &mut ClusterState, at: u8, stack: StackSpec, has_history: bool| {
         let record = has_history.then(|| Record::new(&stack, "ann".to_owned(), None).expect("packed"));
-        let entry = Entry::new(Timestamp(at.into()), Command::PutStack { stack, prune: false, base: None, record });
+        let entry = Entry::new(
+            Timestamp(at.into()),
+            Command::PutStack { stack, prune: false, base: None, record, found: Default::default() },
+        );
         assert_eq!(state.apply(Version(at.into()), &entry).outcome, Outcome::Applied);
     };
     let moves = |state: &ClusterState, stack: StackSpec| {

@@ -1,6 +1,6 @@
 //! A volume's files, on their way from a node or to one.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 use roster_proto::{
@@ -12,7 +12,7 @@ use roster_proto::{
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
-use super::{ask_all, request, view};
+use super::on_nodes;
 use crate::{
     api::{
         filter::resolve_node,
@@ -26,15 +26,19 @@ use crate::{
     },
     state::{ClusterState, command::Command, command::Refusal},
     status::invalid_id,
+    survey::{self, request},
 };
 
 /// An archive travels on in pieces of at most this size.
 const CHUNK: usize = 256 * 1024;
 
 /// What a node must know of it.
-pub(super) fn place(state: &ClusterState, name: &VolumeName) -> wire::VolumePlace {
-    let spec = state.volumes.get(name).map(|volume| volume.spec.clone().into());
-    wire::VolumePlace { name: name.to_string(), spec }
+pub(super) fn place(state: &ClusterState, name: &VolumeName, node: &NodeId) -> wire::VolumePlace {
+    let volume = state.volumes.get(name);
+    // What other nodes have under its name is not the volume, and can be exported whatever its mark says.
+    let identity = volume.filter(|volume| volume.all_nodes().contains(node)).and_then(|it| state.identity(it, node));
+    let spec = volume.map(|volume| volume.spec.clone().into());
+    wire::VolumePlace { name: name.to_string(), spec, identity: identity.map(Into::into) }
 }
 
 /// The node to read it on.
@@ -46,18 +50,18 @@ pub(super) async fn source(
 ) -> Result<NodeId, Status> {
     let node = node.map(|node| resolve_node(state, node)).transpose()?;
     let found: Vec<NodeId> = match state.volumes.get(name) {
-        Some(volume) if !volume.spec.is_local() => view::ready(state),
-        Some(volume) => volume.nodes.keys().cloned().collect(),
-        None if name.is_of_replica() => {
-            let asked = Asked::List(wire::VolumesHere { names: vec![name.to_string()], measure: false });
-            let (answers, _) = ask_all(broker, view::ready(state), &asked).await;
-            answers
-                .into_iter()
-                .filter(|(node, said)| !view::told(node, said.clone()).is_empty())
-                .map(|(n, _)| n)
-                .collect()
+        Some(volume) if !volume.spec.is_local() => survey::ready(state),
+        Some(volume) if node.as_ref().map_or(!volume.nodes.is_empty(), |node| volume.nodes.contains_key(node)) => {
+            volume.nodes.keys().cloned().collect()
         }
-        None => return Err(Refusal::NoSuchVolume(name.clone()).into()),
+        recorded => {
+            let here = on_nodes(broker, state, std::slice::from_ref(name), false).await;
+            if here.is_empty() && recorded.is_none() && !name.is_of_replica() {
+                return Err(Refusal::NoSuchVolume(name.clone()).into());
+            }
+            let per_node = recorded.into_iter().flat_map(|volume| volume.per_node.iter().cloned());
+            here.into_iter().map(|here| here.node).chain(per_node).collect::<BTreeSet<_>>().into_iter().collect()
+        }
     };
     let is_local = state.volumes.get(name).is_none_or(|volume| volume.spec.is_local());
     match (node, &found[..]) {
@@ -112,7 +116,7 @@ pub(super) async fn import(
         }
         cluster.change(Command::FillVolume { volume: name.clone(), node: node.clone() }).await?;
     }
-    let asked = request(Asked::Import(place(&cluster.read(), &name)));
+    let asked = request(Asked::Import(place(&cluster.read(), &name, &node)));
     let (mut answer, upload) = broker.ask_with_upload(&node, asked).await?;
     let sent = async {
         while let Some(message) = archive.message().await? {
@@ -149,8 +153,15 @@ async fn target(
     name: &VolumeName,
     node: Option<&str>,
 ) -> Result<NodeId, Status> {
-    let has_data = state.volumes.get(name).is_some_and(|volume| !volume.nodes.is_empty());
-    if has_data || name.is_of_replica() {
+    let holders = state.volumes.get(name).map(|volume| volume.all_nodes()).unwrap_or_default();
+    let wanted = node.map(|node| resolve_node(state, node)).transpose()?;
+    if let (Some(wanted), Some(holder)) = (wanted.filter(|wanted| !holders.contains(wanted)), holders.first()) {
+        return Err(Status::failed_precondition(format!(
+            "volume {name} is on node {holder}: to move it to {wanted}, remove the services that use it, export it, and \
+             remove it with `rctl volume rm {name}` before the import"
+        )));
+    }
+    if !holders.is_empty() || name.is_of_replica() {
         return source(state, broker, name, node).await;
     }
     if let Some(node) = node {

@@ -3,29 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use roster_proto::{
-    id::{NodeId, ServiceId, VolumeName},
+    id::{ServiceId, VolumeName},
     report::{NodeVolume, VolumeView},
     spec::VolumeSpec,
     time::Timestamp,
-    wire::volume_answer::Answer,
 };
 use tonic::Status;
 
 use crate::state::{ClusterState, Volume};
-
-pub(super) fn ready(state: &ClusterState) -> Vec<NodeId> {
-    state.nodes.keys().filter(|node| state.node_is_ready(node)).cloned().collect()
-}
-
-/// What the node has.
-pub(super) fn told(node: &NodeId, answers: Vec<Answer>) -> Vec<NodeVolume> {
-    let lists = answers.into_iter().filter_map(|answer| match answer {
-        Answer::List(list) => Some(list.volumes),
-        _ => None,
-    });
-    let volumes = lists.flatten().filter_map(|volume| NodeVolume::try_from(volume).ok());
-    volumes.map(|volume| NodeVolume { node: node.clone(), ..volume }).collect()
-}
 
 /// Those of these names, or all, in order of their names.
 pub(super) fn all(state: &ClusterState, names: &[VolumeName], here: Vec<NodeVolume>) -> Vec<VolumeView> {
@@ -37,8 +22,6 @@ pub(super) fn all(state: &ClusterState, names: &[VolumeName], here: Vec<NodeVolu
     for found in here {
         let view = match views.get_mut(&found.name) {
             Some(view) => view,
-            // Files of a volume that was given up.
-            None if !found.name.is_of_replica() => continue,
             None => views.entry(found.name.clone()).or_insert_with(|| VolumeView {
                 name: found.name.clone(),
                 spec: VolumeSpec::default(),
@@ -47,6 +30,7 @@ pub(super) fn all(state: &ClusterState, names: &[VolumeName], here: Vec<NodeVolu
                 nodes: Vec::new(),
                 services: own.get(&found.name).cloned().into_iter().collect(),
                 here: Vec::new(),
+                kept_for: Vec::new(),
             }),
         };
         if found.name.is_of_replica() {
@@ -63,9 +47,10 @@ fn recorded_view(state: &ClusterState, volume: &Volume) -> VolumeView {
         spec: volume.spec.clone(),
         stack: volume.stack.clone(),
         created: volume.created,
-        nodes: volume.nodes.keys().cloned().collect(),
+        nodes: volume.all_nodes().into_iter().cloned().collect(),
         services: state.users_of(&volume.name).cloned().collect(),
         here: Vec::new(),
+        kept_for: volume.kept_for.iter().cloned().collect(),
     }
 }
 
@@ -98,9 +83,19 @@ pub(super) fn refuse_used(state: &ClusterState, own: &BTreeSet<VolumeName>) -> R
     }
 }
 
+/// Before anything is removed, so that a refusal leaves every volume usable.
+pub(super) fn refuse_mount_points(here: &[NodeVolume]) -> Result<(), Status> {
+    match here.iter().find_map(|volume| Some((volume, volume.mount_points.first()?))) {
+        None => Ok(()),
+        Some((NodeVolume { name, node, .. }, path)) => Err(Status::failed_precondition(format!(
+            "another file system is mounted inside volume {name}, on {path} of node {node}: unmount it first"
+        ))),
+    }
+}
+
 pub(super) fn refuse_unreachable(state: &ClusterState, names: &BTreeSet<VolumeName>) -> Result<(), Status> {
     for volume in names.iter().filter_map(|name| state.volumes.get(name)) {
-        if let Some(node) = volume.nodes.keys().find(|node| !state.node_is_ready(node)) {
+        if let Some(node) = volume.all_nodes().into_iter().find(|node| !state.node_is_ready(node)) {
             return Err(Status::failed_precondition(format!(
                 "volume {} has data on node {node}, which does not answer: try again when it does, or give that data up \
                  with --force",

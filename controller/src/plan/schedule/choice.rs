@@ -15,6 +15,7 @@ use super::{
     ranking::{Crowd, Ranking},
     score::{self, Rank},
 };
+use crate::plan::volumes::Data;
 use crate::state::ClusterState;
 
 /// What the planner compares of two nodes, in this order; the place in the order of names comes last.
@@ -60,8 +61,8 @@ impl Hosts {
         if let Some(partner) = task.shares_with.as_ref().and_then(|partner| state.tasks.get(partner)) {
             return Some(ChoiceReason::Partner { task: partner.name() });
         }
-        if let Some(volume) = ask.volumes.iter().find(|volume| volume.nodes.len() == 1) {
-            return Some(ChoiceReason::Volume { volume: volume.name.clone() });
+        if let Some(Data::Volume(volume)) = ask.pins.iter().find(|pin| pin.nodes.len() == 1).map(|pin| pin.data) {
+            return Some(ChoiceReason::Volume { volume: volume.clone() });
         }
         if able.is_empty() {
             return Some(ChoiceReason::Sole);

@@ -8,11 +8,11 @@ use super::{Ask, Host, Hosts, filter};
 pub(in crate::plan) const MAX_REJECTIONS: usize = 64;
 
 impl Hosts {
-    /// Every node's first reason against the task, in order of the nodes' names; those that have the data of its volumes
+    /// Every node's first reason against the task, in order of the nodes' names; those that have its data
     /// come first.
     pub(in crate::plan) fn explain(&self, ask: &Ask<'_>) -> Vec<Rejection> {
         let (near, far): (Vec<_>, Vec<_>) =
-            self.candidates(ask).iter().partition(|host| ask.volumes.iter().all(|volume| volume.is_on(&host.node.id)));
+            self.candidates(ask).iter().partition(|host| ask.pins.iter().all(|pin| pin.nodes.contains(&host.node.id)));
         let rejection = |host: &Host| {
             let reason = filter::rejection(host, ask)?;
             Some(Rejection { node: host.node.id.clone(), reason })

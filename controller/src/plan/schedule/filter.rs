@@ -6,11 +6,14 @@ use roster_proto::{
 };
 
 use super::{Ask, Host};
-use crate::{plan::placement, state::overlap};
+use crate::{
+    plan::{placement, volumes::Pin},
+    state::overlap,
+};
 
 /// The first reason that stands against it; `None` when the node can take it.
 pub(super) fn rejection(host: &Host, ask: &Ask<'_>) -> Option<RejectReason> {
-    volumes(host, ask)
+    data(host, ask)
         .or_else(|| constraint(host, ask))
         .or_else(|| state(host))
         .or_else(|| agent(host, ask))
@@ -21,11 +24,20 @@ pub(super) fn rejection(host: &Host, ask: &Ask<'_>) -> Option<RejectReason> {
         .or_else(|| replicas(host, ask))
 }
 
+/// Whether it is rejected for temporary reasons at most: its state, and what else runs there.
+pub(super) fn suits(host: &Host, ask: &Ask<'_>) -> bool {
+    [data, constraint, agent, runtime, device].iter().all(|check| check(host, ask).is_none())
+}
+
+/// Whether nothing stands against it but that it is paused, drained or under maintenance.
+pub(super) fn can_restart(host: &Host, ask: &Ask<'_>) -> bool {
+    let has_room = [room, ports, replicas].iter().all(|check| check(host, ask).is_none());
+    host.node.state == NodeState::Ready && suits(host, ask) && has_room
+}
+
 /// First, because it does not pass.
-fn volumes(host: &Host, ask: &Ask<'_>) -> Option<RejectReason> {
-    let elsewhere = ask.volumes.iter().find(|volume| !volume.is_on(&host.node.id))?;
-    let nodes = elsewhere.nodes.keys().cloned().collect();
-    Some(RejectReason::VolumeElsewhere { volume: elsewhere.name.clone(), nodes })
+fn data(host: &Host, ask: &Ask<'_>) -> Option<RejectReason> {
+    ask.pins.iter().find(|pin| !pin.nodes.contains(&host.node.id)).map(Pin::rejection)
 }
 
 /// Neither does this.

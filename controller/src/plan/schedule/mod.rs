@@ -20,13 +20,13 @@ use roster_proto::{
     feature::Feature,
     id::{NodeId, ServiceId, Slot, Version},
     node::Node,
-    spec::{Placement, Protocol, Resources},
+    spec::{Placement, Protocol, Reservations, Resources},
 };
 
 pub(super) use self::{balance::Spread, explain::MAX_REJECTIONS};
 use self::{home::home, ranking::Ranking, score::Rank};
-use super::volumes;
-use crate::state::{ClusterState, Service, Volume};
+use super::volumes::{self, Pin};
+use crate::state::{ClusterState, Service};
 
 /// What a task needs of a node.
 pub(super) struct Ask<'a> {
@@ -43,8 +43,10 @@ pub(super) struct Ask<'a> {
     /// By their names in CDI files.
     devices: &'a [String],
     features: Vec<Feature>,
-    /// Whose data is on some nodes only.
-    volumes: Vec<&'a Arc<Volume>>,
+    /// Its data that is on some nodes only.
+    pins: Vec<Pin<'a>>,
+    /// It leaves data behind when it moves, so it does not move for an even spread.
+    has_anonymous_volumes: bool,
 }
 
 /// The nodes with what is promised on each.
@@ -82,8 +84,9 @@ impl<'a> Ask<'a> {
         if state.is_on_default_alone(&service.id, spec) {
             features.retain(|feature| *feature != Feature::Networks);
         }
-        let volumes = volumes::pins(state, spec, slot);
-        Some(Self { features, volumes, ..Self::of_placed(service, slot, version)? })
+        let pins = volumes::pins(state, service, spec, slot);
+        let has_anonymous_volumes = service.has_image_volumes || spec.has_anonymous_volumes();
+        Some(Self { features, pins, has_anonymous_volumes, ..Self::of_placed(service, slot, version)? })
     }
 
     /// What a task takes on the node that it has, whatever it needed to come there.
@@ -105,7 +108,8 @@ impl<'a> Ask<'a> {
             runtime: spec.runtime.as_deref(),
             devices: &spec.rights.cdi,
             features: Vec::new(),
-            volumes: Vec::new(),
+            pins: Vec::new(),
+            has_anonymous_volumes: false,
         })
     }
 
@@ -116,11 +120,7 @@ impl<'a> Ask<'a> {
 
     /// The one node that it can go to, whatever room the others have.
     fn goal(&self) -> Option<&'a NodeId> {
-        let sole = |volume: &&'a Arc<Volume>| {
-            let mut nodes = volume.nodes.keys();
-            nodes.next().filter(|_| nodes.next().is_none())
-        };
-        self.only.or_else(|| self.volumes.iter().find_map(sole))
+        self.only.or_else(|| self.pins.iter().find(|pin| pin.nodes.len() == 1)?.nodes.first().copied())
     }
 }
 
@@ -161,7 +161,7 @@ impl Hosts {
         let best = ranking.best(&self.hosts);
         let stays = |home: &usize| {
             let able = self.hosts.get(*home).is_some_and(|host| filter::rejection(host, ask).is_none());
-            able && best.is_none_or(|best| ranking.crowd(*home) <= ranking.crowd(best))
+            able && (ask.has_anonymous_volumes || best.is_none_or(|best| ranking.crowd(*home) <= ranking.crowd(best)))
         };
         let taken = home.filter(stays).or(best);
         if let Some(host) = taken.and_then(|place| self.hosts.get_mut(place)) {
@@ -173,6 +173,34 @@ impl Hosts {
         }
         self.ranking = Some(ranking);
         taken.and_then(|place| self.hosts.get(place)).map(|host| host.node.id.clone())
+    }
+
+    /// For a task that no node takes: the node of its predecessor, even if that takes no new tasks. Otherwise one crash
+    /// on a paused node would stop a database until somebody acts.
+    pub(super) fn take_previous_node(&mut self, state: &ClusterState, ask: &Ask<'_>) -> Option<NodeId> {
+        let home = home(state, ask.service, ask.slot).filter(|home| ask.only.is_none_or(|only| only == *home))?;
+        self.get_mut(home).filter(|host| filter::can_restart(host, ask))?.promise(ask);
+        self.ranking = None;
+        Some(home.clone())
+    }
+
+    /// The node for services that must run together, each with its number of replicas that are still to be placed. The
+    /// first is placed now. A node that is full or silent is chosen if no other suits them: that is temporary; data on two nodes is not.
+    pub(super) fn best_for_all(&self, asks: &[(Ask<'_>, u64)]) -> Option<NodeId> {
+        let (first, _) = asks.first()?;
+        let total = |of: fn(&Reservations) -> Option<u64>| {
+            let each =
+                asks.iter().map(|(ask, count)| of(&ask.resources.reservations).unwrap_or(0).saturating_mul(*count));
+            each.fold(0, u64::saturating_add)
+        };
+        let (nano_cpus, memory) = (total(|it| it.nano_cpus), total(|it| it.memory));
+        let suited = self.hosts.iter().filter(|host| asks.iter().all(|(ask, _)| filter::suits(host, ask)));
+        let order = |host: &&Host| {
+            let is_full = nano_cpus > host.free_nano_cpus() || memory > host.free_memory();
+            let refuses_any = asks.iter().any(|(ask, count)| *count > 0 && filter::rejection(host, ask).is_some());
+            (filter::rejection(host, first).is_some(), is_full || refuses_any, score::rank(host, 0))
+        };
+        suited.min_by_key(order).map(|host| host.node.id.clone())
     }
 
     /// How good the node is for another replica, beside others with as many; `None` when it can take none.

@@ -211,7 +211,13 @@ fn thousands_of_tasks_are_planned_in_one_go_each() {
     let services: Vec<(String, ServiceSpec)> =
         (0..20).map(|n| (format!("s{n}"), ServiceSpec::of_image("app:1", 100))).collect();
     let services: Vec<(&str, ServiceSpec)> = services.iter().map(|(n, s)| (n.as_str(), s.clone())).collect();
-    let put = Command::PutStack { stack: stack_of(&services), prune: true, base: None, record: None };
+    let put = Command::PutStack {
+        stack: stack_of(&services),
+        prune: true,
+        base: None,
+        record: None,
+        found: Default::default(),
+    };
     assert_eq!(world.apply(put), Outcome::Applied);
     let changes = world.plan();
     assert_eq!(changes.len(), 4_000);

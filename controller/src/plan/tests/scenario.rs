@@ -21,6 +21,10 @@
 //! clock [+|-]DURATION                   the controller's clock is set, or another controller leads, with another clock
 //! clock NODE [+|-]DURATION              how far the node's clock is ahead of the right time
 //! volume-rm NAME [force]                 its data is to be removed
+//! survey SERVICE NODE:PRESENCE...        what the nodes say they have at its pinned sources
+//! image-volumes SERVICE                  a node says that a replica has an anonymous volume
+//! protocol N                             the only controller speaks this version
+//! volume NAME | events TEXT              its record; the events that contain the text
 //! tasks | view SERVICE | why SERVICE | wake | preview SERVICE [KEY=VALUE]...
 //! ```
 
@@ -30,7 +34,7 @@ use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
 
 use roster_proto::{
     cause::Cause,
-    id::{ServiceId, TaskId},
+    id::{PeerId, ServiceId, TaskId},
     node::{Availability, NodeState},
     spec::ServiceSpec,
     task::{Desired, StopReason, Task, TaskState},
@@ -41,7 +45,8 @@ use super::world::{World, node_id, service_id, stack_of};
 use crate::{
     plan::{self, preview},
     state::{
-        command::{Change, Command, Outcome, RolloutAction},
+        Presence,
+        command::{Change, Command, Findings, Outcome, RolloutAction},
         controllers::Settings,
     },
 };
@@ -142,6 +147,32 @@ impl Stage {
                 let volumes = [name.parse().expect("a name")].into();
                 self.command(Command::BeginRemovingVolumes { volumes, force: force == ["force"] });
             }
+            ("survey", [name, answers @ ..]) => self.survey(name, answers),
+            ("image-volumes", [name]) => {
+                let found = Findings { anonymous: [service_id(name)].into(), ..Findings::default() };
+                self.command(Command::NoteFindings { found });
+            }
+            ("protocol", [number]) => self.command(Command::PutController {
+                id: PeerId(1),
+                name: "c".parse().expect("a name"),
+                address: String::new(),
+                release: String::new(),
+                protocol: number.parse().expect("a number"),
+                spare: false,
+            }),
+            ("volume", [name]) => {
+                let state = &self.world.state;
+                let volume = state.volumes.values().find(|volume| volume.name.as_str() == *name).expect("a volume");
+                let (nodes, per_node, abandoned) = (&volume.nodes, &volume.per_node, &state.abandoned);
+                self.say(&format!(
+                    "epoch {:?}, on {nodes:?}, per node {per_node:?}, abandoned {abandoned:?}",
+                    volume.epoch
+                ));
+            }
+            ("events", [text]) => {
+                let messages = self.world.events.iter().filter(|message| message.contains(text));
+                messages.cloned().collect::<Vec<_>>().iter().for_each(|message| self.say(message));
+            }
             ("advance", [time]) => self.world.advance(duration(time)),
             ("clock", [time]) => self.world.set_clock(signed(time)),
             ("clock", [node, time]) => self.world.set_clock_of(node, signed(time)),
@@ -196,6 +227,23 @@ impl Stage {
             self.specs = specs;
         }
         self.tell(outcome);
+    }
+
+    fn survey(&mut self, name: &str, answers: &[&str]) {
+        let answer = |text: &&str| match text.split_once(':').expect("NODE:PRESENCE") {
+            (node, "empty") => (node_id(node), Presence::Empty),
+            (node, "files") => (node_id(node), Presence::Files),
+            (node, "created") => (node_id(node), Presence::Created),
+            (node, _) => (node_id(node), Presence::Nothing),
+        };
+        let (state, answers) = (&self.world.state, answers.iter().map(answer).collect());
+        let service = &state.services[&service_id(name)];
+        let records = service.spec.pinned_sources().map(|source| {
+            let before = service.directories.get(source).cloned().unwrap_or_default();
+            (source.to_owned(), before.updated(state.holder_of(service, None, source), &answers))
+        });
+        let found = Findings { directories: [(service.id.clone(), records.collect())].into(), ..Findings::default() };
+        self.command(Command::NoteFindings { found });
     }
 
     fn prune(&mut self, names: &[&str]) {
@@ -375,6 +423,10 @@ impl Stage {
                     for pin in service.volumes {
                         self.say(&format!("  volume {} on {:?}", pin.volume, pin.nodes));
                     }
+                    for pin in service.directories {
+                        self.say(&format!("  directory {} on {:?}", pin.source.display(), pin.nodes));
+                    }
+                    service.warnings.iter().for_each(|text| self.say(&format!("  warning: {text}")));
                     if let Some(hold) = service.hold {
                         self.say(&format!("  {hold:?}"));
                     }

@@ -17,6 +17,7 @@ macro_rules! scenarios {
 }
 
 scenarios! {
+    anonymous_volumes
     autoscale
     brake
     brake_by_hand
@@ -35,6 +36,8 @@ scenarios! {
     clock_set_under_brake
     create_and_scale
     devices
+    directory_pins
+    directory_shared
     down_before_start
     drain_and_pause
     drain_fits_nowhere
@@ -47,6 +50,7 @@ scenarios! {
     global
     history_is_bounded
     host_ports
+    job_at_most_once
     jobs_finish
     maintenance
     maintenance_and_the_brake
@@ -92,6 +96,7 @@ scenarios! {
     rebalance_zones
     rejected_backs_off
     removal
+    removal_order
     removal_undone
     remove_node
     remove_node_singleton
@@ -99,6 +104,7 @@ scenarios! {
     restart_backoff
     restart_backoff_is_capped
     restart_delay_zero
+    restart_in_place
     restart_of_what_ended
     restart_on_a_lost_node
     restart_one
@@ -108,6 +114,7 @@ scenarios! {
     restart_then_update
     rollback
     rollback_start_first
+    rollback_to_last_success
     rollout_all_at_once
     rollout_tolerates
     rollout_changes_its_mind
@@ -148,9 +155,14 @@ scenarios! {
     sharing_global
     sharing_when_draining
     spread
+    two_writers
     update_stays_even
+    volume_abandoned
     volume_anywhere
     volume_is_given_up
+    volume_of_global_service
+    volume_upgrade
+    volumes_together
     why_there
     volumes_apart
     volume_pins

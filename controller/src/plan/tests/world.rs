@@ -35,6 +35,7 @@ pub(crate) struct World {
     /// How far the hosts' clocks are ahead, in microseconds.
     ahead: BTreeMap<NodeId, i64>,
     pub(crate) log: Vec<(Version, Entry)>,
+    pub(crate) events: Vec<String>,
     /// The leader's.
     memory: Memory,
     seed: u64,
@@ -58,6 +59,7 @@ impl World {
         let entry = Entry::new(at, command);
         let applied = self.state.apply(version, &entry);
         self.log.push((version, entry));
+        self.events.extend(applied.events.into_iter().map(|event| event.message));
         self.clock.look_at(&self.state, self.now, self.steady);
         applied.outcome
     }
@@ -117,7 +119,7 @@ impl World {
 
     pub(crate) fn put(&mut self, services: &[(&str, ServiceSpec)], prune: bool) -> Outcome {
         let stack = stack_of(services);
-        self.apply(Command::PutStack { stack, prune, base: None, record: None })
+        self.apply(Command::PutStack { stack, prune, base: None, record: None, found: Default::default() })
     }
 
     /// One task of a service's spec, as `rctl run` makes it.

@@ -19,6 +19,7 @@ use super::Edit;
 use crate::state::{
     Service,
     command::{Change, Refusal},
+    networks::endpoints,
 };
 
 impl Edit<'_> {
@@ -126,8 +127,19 @@ impl Edit<'_> {
         next.shares_with = shares_with.cloned();
         next.status = TaskStatus::new(TaskState::Assigned, self.at);
         self.tell_task(&next, || format!("{} is assigned to {node}", next.name()));
+        self.tell_data_left(&next, node);
         self.begin(&next);
         self.put_task(next);
+    }
+
+    fn tell_data_left(&mut self, task: &Task, node: &NodeId) {
+        let Some(service) = self.state.services.get(&task.service).filter(|_| !self.silent) else { return };
+        let last = self.state.tasks_in(&task.service, &task.slot).rfind(|last| last.status.started.is_some());
+        let Some(former) = last.and_then(|last| last.node.clone()).filter(|former| former != node) else { return };
+        let left = self.state.local_data(service);
+        if !left.is_empty() && self.state.tracks_data() {
+            self.tell_task(task, || format!("{} leaves data on {former}: {}", task.name(), left.join(", ")));
+        }
     }
 
     /// What the service waited for was there when the first task of its latest spec was bound.
@@ -201,6 +213,7 @@ impl Edit<'_> {
         if removing && self.state.tasks_of(id).next().is_none() {
             if let Some(service) = self.state.services.remove(id) {
                 self.state.addresses.take_back(&service.addresses);
+                self.renamed.extend(endpoints(&service).into_keys().cloned());
             }
             self.changed = true;
             self.drop_unused_networks();

@@ -11,7 +11,13 @@ use roster_proto::{
 };
 
 use super::Edit;
-use crate::state::{Holder, MAX_LABEL_NAME, MAX_LABEL_VALUE, MAX_NODE_LABELS, MAX_NODES, command::Refusal};
+use crate::state::{
+    ClusterState, Holder, MAX_LABEL_NAME, MAX_LABEL_VALUE, MAX_NODE_LABELS, MAX_NODES, Presence, Volume,
+    command::Refusal,
+};
+
+/// Volumes and directories named in one message.
+const MAX_NAMED: usize = 5;
 
 impl Edit<'_> {
     pub(super) fn register_node(&mut self, id: &NodeId, description: &NodeDescription) -> Result<(), Refusal> {
@@ -86,15 +92,7 @@ impl Edit<'_> {
                 self.tell_node(id, || format!("node {id} is Ready"));
                 // It answers again: its tasks no longer wait for it.
                 self.forget_causes(id, |cause| {
-                    matches!(
-                        cause,
-                        Cause::NodeDown { .. }
-                            | Cause::Braked { .. }
-                            | Cause::WaitsForLease { .. }
-                            | Cause::InMaintenance { .. }
-                            | Cause::MayStillRun { .. }
-                            | Cause::Dependencies { .. }
-                    )
+                    cause.silent_node().is_some() || matches!(cause, Cause::Dependencies { .. })
                 });
                 self.note_return(id);
             }
@@ -200,13 +198,20 @@ impl Edit<'_> {
         if let Some(task) = tasks.iter().find(may_run).filter(|_| !force) {
             return Err(Refusal::NotFenced { node: id.clone(), task: task.name() });
         }
+        let data = if self.state.tracks_data() { only_copies(self.state, id) } else { Vec::new() };
+        if !data.is_empty() && !force {
+            return Err(Refusal::OnlyCopy { node: id.clone(), data: some_of(&data) });
+        }
         self.revoke(Holder::Agent(id.to_string()))?;
         for task in &tasks {
             self.orphan_task(&task.id, &Cause::NodeLost { node: id.clone() });
         }
         self.changed = true;
         self.state.nodes.remove(id);
-        self.tell_node(id, || format!("node {id} is removed"));
+        self.tell_node(id, || match data.is_empty() {
+            true => format!("node {id} is removed"),
+            false => format!("node {id} is removed with the only copy of {}", some_of(&data)),
+        });
         self.note_return(id);
         Ok(())
     }
@@ -247,7 +252,11 @@ impl Edit<'_> {
         if task.node.as_ref() != Some(node) {
             return;
         }
-        let Some(status) = next_status(task, &report.status) else { return };
+        let Some(mut status) = next_status(task, &report.status) else { return };
+        // Controllers of earlier releases drop the field.
+        if let Some(Cause::ShimLost { host_restarted }) = &mut status.cause {
+            *host_restarted &= self.state.tracks_data();
+        }
         let before = task.status.clone();
         let mut next = Task::clone(task);
         next.status = status;
@@ -260,6 +269,25 @@ impl Edit<'_> {
         } else if before.health != next.status.health && next.status.health != Health::None {
             self.tell_task(&next, || format!("{} is {} on {node}", next.name(), next.status.health));
         }
+    }
+}
+
+/// The data that no other node has, in words.
+fn only_copies(state: &ClusterState, node: &NodeId) -> Vec<String> {
+    let is_only = |volume: &&Arc<Volume>| volume.has_data() && volume.nodes.keys().eq([node]);
+    let volumes = state.volumes.values().filter(is_only).map(|volume| format!("volume {}", volume.name));
+    let directories = state.services.values().filter(|service| !service.removing).flat_map(|service| {
+        let only =
+            service.directories.iter().filter(|(_, it)| it.presence >= Presence::Files && it.nodes.iter().eq([node]));
+        only.map(|(source, _)| format!("{} of service {}", source.display(), service.id))
+    });
+    volumes.chain(directories).collect()
+}
+
+fn some_of(data: &[String]) -> String {
+    match data.split_at_checked(MAX_NAMED) {
+        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => data.join(", "),
     }
 }
 

@@ -39,6 +39,9 @@ impl Edit<'_> {
             scaled: None,
             unmeasured: None,
             rebalance: None,
+            directories: BTreeMap::new(),
+            has_image_volumes: false,
+            stops_last: false,
         });
         self.refuse_beyond_limits()?;
         self.tell_service(id, || format!("{id} is to run once, for {of}"));

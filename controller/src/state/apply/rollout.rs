@@ -6,6 +6,7 @@ use roster_proto::{
     id::ServiceId,
     report::Paused,
     spec::{FailureAction, ServiceSpec},
+    task::{Health, Task},
 };
 
 use super::Edit;
@@ -28,6 +29,7 @@ impl Edit<'_> {
         let rollout = &before.rollout;
         let same_task = before.spec.task == spec.task;
         let under_way = self.is_under_way(before);
+        let is_unproven = under_way || rollout.on_trial && !self.has_passed(before);
         let earlier = match &rollout.earlier {
             // Only what surrounds its tasks is another one: that is so wherever it goes back to.
             Some(earlier) if same_task => {
@@ -35,7 +37,7 @@ impl Edit<'_> {
                 Some(Earlier { spec: Arc::new(around), ..earlier.clone() })
             }
             // What was still on its way proved nothing.
-            Some(earlier) if rollout.on_trial || under_way => Some(Earlier { until: self.at, ..earlier.clone() }),
+            Some(earlier) if is_unproven => Some(Earlier { until: self.at, ..earlier.clone() }),
             _ if same_task => None,
             _ => {
                 let spec = Arc::new(before.spec.clone());
@@ -55,6 +57,20 @@ impl Edit<'_> {
         let has_others = (1..slots).contains(&spec.canary) && self.state.slots_of(&before.id).next().is_some();
         let canary = (rollout.canary || !same_task) && earlier.is_some() && has_others;
         Rollout { earlier, on_trial, canary, paused: rollout.paused.clone(), rolled_back: None, undone: None }
+    }
+
+    /// Whether `apply` has reported its update as successful, which may be before the trial ends: every replica has
+    /// passed its healthcheck or, without one, has run for the monitored time.
+    fn has_passed(&self, service: &Service) -> bool {
+        let passed = |task: &Arc<Task>| {
+            let ran = task.status.started.is_some_and(|at| self.at.since(at) >= service.spec.update.monitor);
+            task.spec_version == service.spec_version
+                && self.state.is_up(task)
+                && (task.status.health == Health::Healthy || ran)
+        };
+        let current = |slot| self.state.current_task(&service.id, slot);
+        let passes: Vec<bool> = self.state.slots_of(&service.id).filter_map(current).map(passed).collect();
+        self.state.tracks_data() && !passes.is_empty() && !passes.contains(&false)
     }
 
     /// Some of its tasks still run another task spec; the same one under another version is a restart.

@@ -51,6 +51,7 @@ impl Edit<'_> {
                 reported.push((id, message));
             }
         }
+        self.note_kept_volumes(stack);
         self.decide_ports(&touched)?;
         self.connect(&touched)?;
         self.refuse_beyond_limits()?;
@@ -129,6 +130,9 @@ impl Edit<'_> {
         let Some(service) = self.state.services.get(id).filter(|service| !service.removing) else { return };
         let mut next = Service::clone(service);
         next.removing = true;
+        let needs_it =
+            |other: &Arc<Service>| other.id.stack == id.stack && other.stops_before().any(|it| *it == id.name);
+        next.stops_last = self.state.tracks_data() && self.state.services.values().any(needs_it);
         next.rollout = Rollout::default();
         self.state.addresses.unfix(id);
         next.version = self.version;
@@ -160,6 +164,9 @@ impl Edit<'_> {
                 scaled: None,
                 unmeasured: None,
                 rebalance: None,
+                directories: BTreeMap::new(),
+                has_image_volumes: false,
+                stops_last: false,
             };
             return Some((service, format!("{id} is created")));
         };
@@ -167,7 +174,7 @@ impl Edit<'_> {
             return None;
         }
         let mut next = Service::clone(before);
-        next.removing = false;
+        (next.removing, next.stops_last) = (false, false);
         next.version = self.version;
         next.updated_at = self.at;
         if before.spec.task != spec.task {

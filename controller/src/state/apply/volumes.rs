@@ -7,10 +7,11 @@ use std::{
 };
 
 use roster_proto::{
-    id::{NodeId, StackName, VolumeName},
+    cause::Cause,
+    id::{NodeId, Slot, StackName, Version, VolumeName},
     report::Subject,
     spec::{StackSpec, VolumeSpec},
-    task::Task,
+    task::{Desired, StopReason, Task},
 };
 
 use super::Edit;
@@ -43,6 +44,39 @@ impl Edit<'_> {
         Ok(())
     }
 
+    /// Removing a stack's volumes spares those that its file has stopped claiming, and those that other stacks declare.
+    pub(super) fn note_kept_volumes(&mut self, stack: &StackSpec) {
+        let tracked: Vec<Arc<Volume>> = self
+            .state
+            .volumes
+            .values()
+            .filter(|volume| volume.epoch.is_some() && volume.stack.is_some())
+            .cloned()
+            .collect();
+        for volume in tracked {
+            let is_owner = volume.stack.as_ref() == Some(&stack.name);
+            let is_kept = match stack.volumes.get(&volume.name) {
+                Some(declared) => declared.external || !is_owner,
+                // A service that is not in the file may still use it.
+                None => {
+                    let mut services = self.state.services.values().filter(|it| it.id.stack == stack.name);
+                    let was_kept = volume.kept_for.contains(&stack.name);
+                    (is_owner || was_kept)
+                        && match services.any(|it| !it.removing && it.spec.task.volumes().any(|it| *it == volume.name))
+                        {
+                            true => was_kept,
+                            false => is_owner,
+                        }
+                }
+            };
+            if is_kept != volume.kept_for.contains(&stack.name) {
+                let mut next = Volume::clone(&volume);
+                _ = if is_kept { next.kept_for.insert(stack.name.clone()) } else { next.kept_for.remove(&stack.name) };
+                self.put_volume(next);
+            }
+        }
+    }
+
     pub(super) fn create_volume(&mut self, name: &VolumeName, spec: &VolumeSpec) -> Result<(), Refusal> {
         match self.state.volumes.get(name) {
             None => self.add_volume(name, spec, None),
@@ -65,6 +99,9 @@ impl Edit<'_> {
             nodes: BTreeMap::new(),
             created: self.at,
             removing: false,
+            epoch: self.state.tracks_data().then(|| self.next_epoch(name)),
+            per_node: BTreeSet::new(),
+            kept_for: BTreeSet::new(),
         });
         self.tell_volume(stack, || format!("volume {name} is created"));
         Ok(())
@@ -72,8 +109,8 @@ impl Edit<'_> {
 
     /// Nobody may use them from now on. All or none.
     ///
-    /// With `force`, the data of one that is used is given up where no node that has it answers: its services begin with
-    /// an empty one elsewhere.
+    /// With `force`, the data of one that is used is given up if no node that answers has it: its services begin with an
+    /// empty one.
     pub(super) fn begin_removing_volumes(&mut self, names: &BTreeSet<VolumeName>, force: bool) -> Result<(), Refusal> {
         for name in names {
             let volume = self.state.volumes.get(name).cloned().ok_or_else(|| Refusal::NoSuchVolume(name.clone()))?;
@@ -84,14 +121,57 @@ impl Edit<'_> {
                 }
                 continue;
             };
-            let is_lost = !volume.nodes.is_empty() && !volume.nodes.keys().any(|node| self.state.node_is_ready(node));
-            if !force || !is_lost {
+            let has_it = |node: &NodeId| self.state.node_is_ready(node) && !self.is_missing_on(name, node);
+            if !force || volume.nodes.is_empty() || volume.nodes.keys().any(has_it) {
                 return Err(Refusal::VolumeInUse { volume: name.clone(), service });
             }
-            self.put_volume(Volume { nodes: BTreeMap::new(), ..Volume::clone(&volume) });
-            self.tell_volume(volume.stack.as_ref(), || format!("the data of volume {name} is given up with its nodes"));
+            self.give_up_data(&volume);
         }
         Ok(())
+    }
+
+    fn is_missing_on(&self, name: &VolumeName, node: &NodeId) -> bool {
+        let waits = |task: &Arc<Task>| matches!(&task.status.cause, Some(Cause::VolumeMissing { volume, .. }) if volume == name);
+        self.state.tasks_on(node).any(waits)
+    }
+
+    fn give_up_data(&mut self, volume: &Volume) {
+        let (name, epoch) = (&volume.name, self.next_epoch(&volume.name));
+        let mut next = Volume { nodes: BTreeMap::new(), ..volume.clone() };
+        if volume.epoch.is_some() {
+            next.epoch = Some(epoch);
+            next.per_node.retain(|node| !volume.nodes.contains_key(node));
+        }
+        self.put_volume(next);
+        for node in volume.nodes.keys().filter(|_| volume.epoch.is_some()) {
+            self.abandon(volume, node, epoch);
+            // A container that still runs there would go on with the old data when its node returns.
+            for task in self.users_on(name, node) {
+                self.stop_task(&task.id, &StopReason::Restarted);
+            }
+        }
+        self.tell_volume(volume.stack.as_ref(), || format!("the data of volume {name} is given up with its nodes"));
+    }
+
+    /// Later than every mark of this name. An adopted mark may be from another cluster, whose log was longer.
+    fn next_epoch(&self, name: &VolumeName) -> Version {
+        let current =
+            self.state.volumes.get(name).and_then(|volume| volume.epoch).map(|it| Version(it.0.saturating_add(1)));
+        let abandoned =
+            self.state.abandoned.iter().filter(|((_, other), _)| other == name).map(|(_, version)| *version);
+        abandoned.chain(current).fold(self.version, Version::max)
+    }
+
+    fn abandon(&mut self, volume: &Volume, node: &NodeId, before: Version) {
+        if self.state.identity(volume, node).is_none() {
+            return;
+        }
+        // Entries of nodes that never return would pile up.
+        if self.state.abandoned.len() >= MAX_VOLUMES {
+            let oldest = self.state.abandoned.iter().min_by_key(|(_, version)| **version).map(|(key, _)| key.clone());
+            oldest.iter().for_each(|key| _ = self.state.abandoned.remove(key));
+        }
+        self.state.abandoned.insert((node.clone(), volume.name.clone()), before);
     }
 
     /// Their data is gone.
@@ -99,7 +179,10 @@ impl Edit<'_> {
         for name in names {
             let Some(volume) = self.state.volumes.get(name).filter(|volume| volume.removing).cloned() else { continue };
             self.changed = true;
+            let epoch = self.next_epoch(name);
             self.state.volumes.remove(name);
+            // With `force`, any of them may have failed to remove it. Those that did not confirm that at once.
+            volume.all_nodes().into_iter().for_each(|node| self.abandon(&volume, node, epoch));
             self.tell_volume(volume.stack.as_ref(), || format!("volume {name} is removed"));
         }
     }
@@ -110,7 +193,7 @@ impl Edit<'_> {
         if !self.state.nodes.contains_key(node) {
             return Err(Refusal::NoSuchNode(node.clone()));
         }
-        if volume.spec.is_local() {
+        if volume.spec.is_local() && !volume.per_node.contains(node) {
             self.hold(&volume, node, Some(Hold::Filled));
         }
         Ok(())
@@ -125,11 +208,21 @@ impl Edit<'_> {
         let volumes: Vec<Arc<Volume>> =
             self.state.volumes_of(&spec).filter(|volume| volume.spec.is_local()).cloned().collect();
         for volume in volumes {
+            let is_tracked = volume.epoch.is_some();
+            // Its data may just have been given up.
+            let begins = !ended && self.state.node_is_ready(node) && (!is_tracked || task.desired == Desired::Run);
+            if is_tracked && matches!(task.slot, Slot::Node(_)) {
+                if begins && !volume.per_node.contains(node) {
+                    let per_node = volume.per_node.iter().chain([node]).cloned().collect();
+                    self.put_volume(Volume { per_node, ..Volume::clone(&volume) });
+                }
+                continue;
+            }
             match volume.nodes.get(node) {
                 Some(Hold::Promised) if ran => self.hold(&volume, node, Some(Hold::Filled)),
                 Some(Hold::Promised) if ended && !self.is_awaited(&volume, node) => self.hold(&volume, node, None),
                 // What was given up on a node that does not answer stays so.
-                None if !ended && self.state.node_is_ready(node) => {
+                None if begins => {
                     self.hold(&volume, node, Some(if ran { Hold::Filled } else { Hold::Promised }));
                 }
                 Some(_) | None => {}
@@ -138,8 +231,21 @@ impl Edit<'_> {
     }
 
     fn is_awaited(&self, volume: &Volume, node: &NodeId) -> bool {
-        let specs = self.state.tasks_on(node).filter_map(|task| self.state.task_spec(task));
-        specs.flat_map(|spec| spec.volumes()).any(|name| *name == volume.name)
+        let holds = |task: &Arc<Task>| volume.epoch.is_none() || matches!(task.slot, Slot::Replica(_));
+        self.users_on(&volume.name, node).iter().any(holds)
+    }
+
+    fn users_on(&self, name: &VolumeName, node: &NodeId) -> Vec<Arc<Task>> {
+        let uses =
+            |task: &&Arc<Task>| self.state.task_spec(task).is_some_and(|spec| spec.volumes().any(|it| it == name));
+        self.state.tasks_on(node).filter(uses).cloned().collect()
+    }
+
+    /// The volume's identity on the node has changed, which is part of the assignments that use it.
+    pub(super) fn refresh_assignments(&mut self, name: &VolumeName, node: &NodeId) {
+        if !self.users_on(name, node).is_empty() {
+            self.raise_generation(node);
+        }
     }
 
     fn hold(&mut self, volume: &Volume, node: &NodeId, hold: Option<Hold>) {
@@ -151,12 +257,18 @@ impl Edit<'_> {
         self.put_volume(next);
     }
 
-    fn put_volume(&mut self, volume: Volume) {
+    pub(super) fn put_volume(&mut self, volume: Volume) {
         self.changed = true;
-        self.state.volumes.insert(volume.name.clone(), Arc::new(volume));
+        let volume = Arc::new(volume);
+        let Some(before) = self.state.volumes.insert(volume.name.clone(), Arc::clone(&volume)) else { return };
+        for node in before.all_nodes().union(&volume.all_nodes()) {
+            if self.state.identity(&before, node) != self.state.identity(&volume, node) {
+                self.refresh_assignments(&volume.name, node);
+            }
+        }
     }
 
-    fn tell_volume(&mut self, stack: Option<&StackName>, message: impl FnOnce() -> String) {
+    pub(super) fn tell_volume(&mut self, stack: Option<&StackName>, message: impl FnOnce() -> String) {
         let subject = stack.map_or(Subject::Cluster, |stack| Subject::Stack { stack: stack.clone() });
         self.tell(subject, message, None);
     }

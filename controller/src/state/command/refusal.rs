@@ -123,6 +123,10 @@ pub enum Refusal {
         "the singleton {task} may still run on node {node} until its lease there has run out: wait until it is replaced, or use --force when you know that the node is off"
     )]
     NotFenced { node: NodeId, task: String },
+    #[error(
+        "node {node} has the only copy of {data}: move that first (`rctl volume export`, `rctl volume import`), or use --force; replicas that need it then wait until it is back or given up"
+    )]
+    OnlyCopy { node: NodeId, data: String },
     #[error("node {0} answers: only a node that is Down can be fenced")]
     NodeAnswers(NodeId),
     #[error("node {node} was given no label {label}{}", agents(.own))]

@@ -40,7 +40,7 @@ fn with_content(content: &str) -> Command {
 fn bringing(services: &[(&str, ServiceSpec)], files: &[(&str, FileSource)]) -> Command {
     let Command::PutStack { mut stack, base, .. } = put(services) else { panic!("it puts a stack") };
     stack.files = files.iter().map(|(name, source)| (file(name), source.clone())).collect();
-    Command::PutStack { stack, prune: true, base, record: None }
+    Command::PutStack { stack, prune: true, base, record: None, found: Default::default() }
 }
 
 fn contents(state: &ClusterState) -> Vec<String> {

@@ -6,7 +6,7 @@ use crate::state::{MAX_REVISIONS, MAX_REVISIONS_BYTES, Record, command::Change};
 fn applied(services: &[(&str, ServiceSpec)], by: &str) -> Command {
     let Command::PutStack { stack, prune, base, .. } = put(services) else { panic!("it puts a stack") };
     let record = Some(Record::new(&stack, by.to_owned(), None).expect("it can be packed"));
-    Command::PutStack { stack, prune, base, record }
+    Command::PutStack { stack, prune, base, record, found: Default::default() }
 }
 
 fn numbers(state: &ClusterState) -> Vec<u32> {

@@ -35,7 +35,13 @@ fn node() -> NodeId {
 
 fn put(services: &[(&str, ServiceSpec)]) -> Command {
     let services = services.iter().map(|(name, spec)| (id(name).name, spec.clone())).collect();
-    Command::PutStack { stack: StackSpec::of_services(id("x").stack, services), prune: false, base: None, record: None }
+    Command::PutStack {
+        stack: StackSpec::of_services(id("x").stack, services),
+        prune: false,
+        base: None,
+        record: None,
+        found: Default::default(),
+    }
 }
 
 fn web(replicas: u32) -> ServiceSpec {
@@ -142,7 +148,9 @@ fn a_users_base_outlives_plans_and_reports_but_not_specs_and_nodes() {
     let mut state = running();
     let base = state.plan_base;
     let with_base = |services: &[(&str, ServiceSpec)]| match put(services) {
-        Command::PutStack { stack, prune, .. } => Command::PutStack { stack, prune, base: Some(base), record: None },
+        Command::PutStack { stack, prune, .. } => {
+            Command::PutStack { stack, prune, base: Some(base), record: None, found: Default::default() }
+        }
         other => other,
     };
     assert_eq!(report_all(&mut state, TaskState::Failed), Outcome::Applied);

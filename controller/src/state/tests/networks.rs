@@ -32,7 +32,7 @@ fn subnet(text: &str) -> NetworkSpec {
 fn put_on(spec: &NetworkSpec, services: &[(&str, ServiceSpec)]) -> Command {
     let Command::PutStack { mut stack, base, .. } = put(services) else { panic!("it puts a stack") };
     stack.networks.insert(network(), spec.clone());
-    Command::PutStack { stack, prune: true, base, record: None }
+    Command::PutStack { stack, prune: true, base, record: None, found: Default::default() }
 }
 
 fn ready(claims: Vec<Claim>) -> ClusterState {

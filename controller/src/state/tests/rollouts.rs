@@ -31,7 +31,7 @@ fn reading(content: &str) -> Command {
     let Command::PutStack { mut stack, .. } = put(&[("web", spec)]) else { panic!("it puts a stack") };
     let sealed = Sealed { revision: content.to_owned(), size: 1, bytes: content.to_owned().into() };
     stack.files = kinds.map(|kind| (file(kind), FileSource::Sealed(sealed.clone()))).into();
-    Command::PutStack { stack, prune: false, base: None, record: None }
+    Command::PutStack { stack, prune: false, base: None, record: None, found: Default::default() }
 }
 
 #[test]

@@ -34,6 +34,8 @@ fn view(name: &str, up: u32, finished: u32) -> ServiceView {
         undone: None,
         scaled: None,
         unmeasured: None,
+        local_data: Vec::new(),
+        waits_for_node: None,
     }
 }
 

@@ -180,11 +180,15 @@ impl Driver<'_> {
             return Ok(());
         }
         let answer = self.client.remove_stack(wire::RemoveStackRequest { stack: stack.to_owned() }).await?;
-        let goal = converge::Goal { version: Version(answer.into_inner().version), services: BTreeSet::new(), gone };
+        let goal = converge::Goal {
+            version: Version(answer.into_inner().version),
+            services: BTreeSet::new(),
+            gone: gone.clone(),
+        };
         let waiting = Waiting { detach: false, timeout: PATIENCE, settle: None };
         converge::wait(&mut self.client, goal, waiting, true).await?;
         let mut volumes = client::volumes(self.wishes).await?;
-        let names = volume::of_stack(&mut volumes, stack).await?;
+        let (names, _) = volume::of_stack(&mut volumes, stack, &gone).await?;
         if !names.is_empty() {
             volumes.remove(wire::RemoveVolumesRequest { names, force: false }).await?;
         }

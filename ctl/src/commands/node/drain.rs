@@ -8,10 +8,11 @@ use std::{
 };
 
 use roster_proto::{
-    cause::{Brief, Cause},
+    cause::{Brief, Cause, RejectReason},
     id::{ServiceId, Slot, TaskId},
     node::Availability as Wanted,
     report::ServiceView,
+    spec::RestartCondition,
     task::{Desired, Task},
     wire::{self, node::Availability},
 };
@@ -40,7 +41,9 @@ pub(super) async fn drain(args: Drain, client: &mut Client) -> Result<Ending, Er
         return Ok(Ending::Done);
     }
     let began = Instant::now();
-    let mut departure = Departure::default();
+    let services: Vec<ServiceView> =
+        all(client::services(client, wire::ListServicesRequest::default()).await?.services)?;
+    let mut departure = Departure { services, ..Departure::default() };
     let left = tokio::select! {
         left = departure.watch(client, &names, args.timeout) => left?,
         interrupt = tokio::signal::ctrl_c() => {
@@ -53,9 +56,7 @@ pub(super) async fn drain(args: Drain, client: &mut Client) -> Result<Ending, Er
         write_out(&format!("{spoken}: drained, in {}\n", Brief(began.elapsed())))?;
         return Ok(Ending::Done);
     }
-    let services: Vec<ServiceView> =
-        all(client::services(client, wire::ListServicesRequest::default()).await?.services)?;
-    Err(Error::NotConverged(stays(&left, &services, args.timeout, &names)))
+    Err(Error::NotConverged(stays(&left, &departure.services, began.elapsed(), &names)))
 }
 
 /// Of several, none takes what leaves another: all are paused before the first is emptied.
@@ -79,10 +80,11 @@ struct Departure {
     /// Gone, and not known to be anywhere else yet.
     away: BTreeMap<(ServiceId, Slot), Task>,
     stuck: BTreeSet<TaskId>,
+    services: Vec<ServiceView>,
 }
 
 impl Departure {
-    /// The tasks that are still there when the time is over.
+    /// The tasks that are still there when the time is over, or as soon as their data keeps all of them there.
     async fn watch(
         &mut self,
         client: &mut Client,
@@ -97,7 +99,7 @@ impl Departure {
             }
             for task in left.iter().filter(|task| matches!(task.status.cause, Some(Cause::NoNode { .. }))) {
                 if let Some(cause) = task.status.cause.as_ref().filter(|_| self.stuck.insert(task.id.clone())) {
-                    anstream::eprintln!("{} stays: {}", task.name(), clean(&lists::cause(cause, now())));
+                    anstream::eprintln!("{} stays: {}", full_name(task), clean(&lists::cause(cause, now())));
                 }
             }
             let now_here = left.iter().map(|task| (task.id.clone(), task.clone())).collect();
@@ -106,7 +108,10 @@ impl Departure {
             self.away.extend(gone.map(|task| ((task.service.clone(), task.slot.clone()), task)));
             self.follow(client).await?;
             let over = timeout > Duration::ZERO && began.elapsed() >= timeout;
-            if over || left.is_empty() && self.away.is_empty() {
+            if over
+                || self.away.is_empty()
+                    && left.iter().all(|task| matches!(kept_by(task), Some(RejectReason::VolumeElsewhere { .. })))
+            {
                 return Ok(left);
             }
             sleep(LOOK).await;
@@ -127,7 +132,7 @@ impl Departure {
             };
             let left = |gone: &Task| match current.iter().find(|task| task.slot == gone.slot) {
                 Some(next) if next.id != gone.id => match (&next.node, &next.status.cause) {
-                    (Some(node), _) => Some(format!("moved to {node}")),
+                    (Some(node), _) => Some(format!("moved to {node}{}", left_behind(&self.services, gone))),
                     (None, Some(cause)) => Some(format!("left, and waits: {}", lists::cause(cause, now()))),
                     (None, None) => None,
                 },
@@ -138,7 +143,7 @@ impl Departure {
             self.away.retain(|(of, _), gone| {
                 let news = if *of == service { left(gone) } else { None };
                 if let Some(news) = &news {
-                    anstream::eprintln!("{} {}", gone.name(), clean(news));
+                    anstream::eprintln!("{} {}", full_name(gone), clean(news));
                 }
                 news.is_none()
             });
@@ -159,17 +164,35 @@ async fn left_on(client: &Client, nodes: &BTreeSet<String>) -> Result<Vec<Task>,
     Ok(left)
 }
 
+/// Several stacks may have a `db.1`.
+fn full_name(task: &Task) -> String {
+    format!("{}/{}", task.service.stack, task.name())
+}
+
+fn left_behind(services: &[ServiceView], gone: &Task) -> String {
+    let view = services.iter().find(|view| view.id == gone.service).filter(|view| !view.local_data.is_empty());
+    let said = |(view, node): (&ServiceView, _)| format!(", and left on {node}: {}", view.local_data.join(", "));
+    view.zip(gone.node.as_ref()).map(said).unwrap_or_default()
+}
+
+/// The data that no node has which could take the task.
+fn kept_by(task: &Task) -> Option<&RejectReason> {
+    let Some(Cause::NoNode { rejections }) = &task.status.cause else { return None };
+    let others = || rejections.iter().filter(|it| Some(&it.node) != task.node.as_ref()).map(|it| &it.reason);
+    others().next().filter(|_| others().all(RejectReason::is_data))
+}
+
 fn counted(count: usize) -> String {
     if count == 1 { "one task".to_owned() } else { format!("{count} tasks") }
 }
 
-fn stays(left: &[Task], services: &[ServiceView], timeout: Duration, nodes: &BTreeSet<String>) -> String {
+fn stays(left: &[Task], services: &[ServiceView], waited: Duration, nodes: &BTreeSet<String>) -> String {
     let is = if left.len() == 1 { "is" } else { "are" };
-    let mut out = format!("{} {is} still there after {}:\n", counted(left.len()), Brief(timeout));
+    let mut out = format!("{} {is} still there after {}:\n", counted(left.len()), Brief(waited));
     for task in left.iter().take(TASKS_TOLD) {
         let node = task.node.as_ref().map(ToString::to_string).unwrap_or_default();
         let why = why(task, services);
-        let _ = writeln!(out, "  {} ({}) on {node}: {}", task.name(), task.id, clean(&why));
+        let _ = writeln!(out, "  {} ({}) on {node}: {}", full_name(task), task.id, clean(&why));
     }
     if left.len() > TASKS_TOLD {
         let _ = writeln!(out, "  and {} more: `rctl ps --node NODE` lists them", left.len() - TASKS_TOLD);
@@ -188,6 +211,24 @@ fn why(task: &Task, services: &[ServiceView]) -> String {
     let once = services.iter().any(|view| view.id == task.service && view.one_off.is_some());
     let job = |view: &&ServiceView| view.id == task.service && view.runs.is_some();
     let changed = services.iter().find(job).is_some_and(|view| view.spec_version != task.spec_version);
+    let never = |view: &ServiceView| view.id == task.service && view.spec.restart.condition == RestartCondition::Never;
+    match kept_by(task) {
+        Some(RejectReason::VolumeElsewhere { volume, .. }) => {
+            return format!(
+                "its volume {volume} keeps it there. To move both: `rctl rm {}`, `rctl volume export {volume} -o data.tar`, \
+                 `rctl volume rm {volume}`, `rctl volume import --node NODE {volume} data.tar`, then apply again",
+                task.service
+            );
+        }
+        Some(RejectReason::DirectoryElsewhere { source, .. }) => {
+            return format!(
+                "its data in {} keeps it there. To move it: stop it, copy that directory to another node, and apply with \
+                 `x-pin: false` on the mount and a placement constraint for that node",
+                source.display()
+            );
+        }
+        _ => {}
+    }
     match (&task.status.cause, &task.desired) {
         (Some(cause), _) => lists::cause(cause, now()),
         (None, Desired::Run) if changed => {
@@ -195,6 +236,9 @@ fn why(task: &Task, services: &[ServiceView]) -> String {
         }
         (None, Desired::Run) if once => {
             format!("`rctl run` started it, and it stays to its end; `rctl rm {}` ends it", task.service)
+        }
+        (None, Desired::Run) if services.iter().any(never) => {
+            format!("it has `restart: \"no\"`, so it runs until it exits; `rctl rm {}` ends it", task.service)
         }
         (None, Desired::Run) => "waiting for its turn: only so many replicas of its service move at a time".to_owned(),
         (None, Desired::Stop(reason)) => format!("it is being stopped ({reason})"),

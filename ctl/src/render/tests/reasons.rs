@@ -125,6 +125,8 @@ fn why_a_file_would_fit_or_not() {
         volumes: Vec::new(),
         hold: None,
         scaling: None,
+        directories: Vec::new(),
+        warnings: Vec::new(),
     };
     let slots = vec![slot(1, Some("vm1"), None), slot(2, None, Some(none())), slot(3, None, Some(none()))];
     let services = vec![

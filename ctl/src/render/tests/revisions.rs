@@ -15,6 +15,8 @@ fn what_was_applied_and_what_came_of_it() {
         volumes: Vec::new(),
         hold: None,
         scaling: None,
+        directories: Vec::new(),
+        warnings: Vec::new(),
     };
     let revision = |number, again, changes| Revision {
         stack: "hello".parse().unwrap(),

@@ -35,6 +35,8 @@ fn revisions_differ_service_by_service() {
         volumes: Vec::new(),
         hold: None,
         scaling: None,
+        directories: Vec::new(),
+        warnings: Vec::new(),
     };
     let field = FieldChange { path: "image".into(), before: Some("a:1".into()), after: Some("a:2".into()) };
     let changes = StackPlan {

@@ -78,6 +78,7 @@ fn volumes_of(stack: &mut StackSpec) -> Vec<VolumeView> {
             });
         }
         views.push(VolumeView {
+            kept_for: Vec::new(),
             name: name.clone(),
             stack: (!spec.external).then(|| stack.name.clone()),
             spec: VolumeSpec { external: false, ..spec.clone() },

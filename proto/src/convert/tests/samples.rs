@@ -171,6 +171,8 @@ pub(super) fn full_spec() -> ServiceSpec {
             ..Schedule::of("0 3 * * *")
         }),
         canary: 2,
+        job: true,
+        pins: [("/srv".into(), false)].into(),
         autoscale: Some(Autoscale {
             min: 2,
             max: 9,
@@ -247,6 +249,7 @@ pub(super) fn causes() -> Vec<Cause> {
                 RejectReason::VolumeElsewhere { volume: volume(), nodes: vec![node()] },
                 RejectReason::Constraint { constraint: "node.id == a".into(), has: Some("b".into()) },
                 RejectReason::MostReplicas { most: 2 },
+                RejectReason::DirectoryElsewhere { source: "/srv".into(), nodes: vec![node()] },
             ]
             .map(|reason| Rejection { node: node(), reason })
             .to_vec(),
@@ -265,8 +268,9 @@ pub(super) fn causes() -> Vec<Cause> {
             address: Ipv4Addr::new(10, 0, 0, 9),
             holder: "b.1".into(),
         },
-        Cause::NodeDown { node: node(), since: at, volume: None },
-        Cause::NodeDown { node: node(), since: at, volume: Some(volume()) },
+        Cause::NodeDown { node: node(), since: at, volume: None, directory: Some("/srv".into()) },
+        Cause::VolumeMissing { volume: volume(), found: "nothing".into() },
+        Cause::NodeDown { node: node(), since: at, volume: Some(volume()), directory: None },
         Cause::Pulling { image: "a".into() },
         Cause::Stopping { reason: StopReason::Updated, kill_at: at },
         exited.clone(),
@@ -278,7 +282,7 @@ pub(super) fn causes() -> Vec<Cause> {
         Cause::ImageUnavailable { image: "a".into(), reason: "b".into() },
         Cause::Impossible { what: "a".into(), reason: "b".into() },
         Cause::StartFailed { step: "a".into(), error: "b".into() },
-        Cause::ShimLost,
+        Cause::ShimLost { host_restarted: true },
         Cause::LeaseLost,
         Cause::AwaitsAttach { until: Timestamp(9) },
         Cause::Unattended,

@@ -32,6 +32,8 @@ fn assignment(spec: TaskSpec) -> Assignment {
         ports: Vec::new(),
         paused: false,
         shares_with: None,
+        identities: [].into(),
+        depends_on: [].into(),
         volumes: Default::default(),
         addresses: [].into(),
     }

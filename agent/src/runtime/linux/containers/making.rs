@@ -21,7 +21,7 @@ use crate::{
             disk::private_dir,
             etc,
             failure::{blocking, failed},
-            volumes::{Ready, with_declared},
+            volumes::{Ready, with_declared, without_absent_sockets},
         },
     },
 };
@@ -34,6 +34,7 @@ impl Containers {
         image: RootImage<'_>,
         network: Network<'_>,
     ) -> Result<Started, RuntimeError> {
+        let assignment = &*without_absent_sockets(assignment);
         let assignment = &*with_declared(assignment, image.config);
         let lock = self.lock(&assignment.task);
         let _guard = lock.lock().await;

@@ -7,9 +7,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use nix::unistd::syncfs;
 use roster_tree::{Root, Target, TreeError, pack, unpack};
 use tar::{EntryType, Header};
 
+use super::{VolumeError, failed};
 use crate::image::decompress;
 
 /// Its own folder comes first, as `.`.
@@ -28,6 +30,20 @@ pub(super) fn read(volume: &Path, from: impl Read) -> Result<(), TreeError> {
     let set = chown(volume, Some(uid), Some(gid));
     set.and_then(|()| fs::set_permissions(volume, fs::Permissions::from_mode(mode & 0o7777)))
         .map_err(|source| TreeError::Io { action: "set the owner of", path: volume.to_owned(), source })
+}
+
+/// Makes a volume of the archive, which is on disk completely or not at all.
+pub(super) fn create(home: &Path, from: impl Read) -> Result<(), VolumeError> {
+    let step = || failed(format!("import into {}", home.display()));
+    let mode = fs::Permissions::from_mode(0o755);
+    let staged = tempfile::Builder::new().prefix("import").permissions(mode).tempdir_in(home).map_err(step())?;
+    read(staged.path(), from)?;
+    let commit = || {
+        syncfs(File::open(staged.path())?)?;
+        fs::rename(staged.path(), home.join("data"))?;
+        File::open(home)?.sync_all()
+    };
+    commit().map_err(step())
 }
 
 fn top(volume: &Path) -> Result<Root, TreeError> {

@@ -8,8 +8,9 @@ use std::{
 };
 
 use roster_proto::{id::VolumeName, report::NodeVolume};
+use roster_runtime::rootfs::mount_points;
 
-use super::{VolumeError, Volumes, failed};
+use super::{VolumeError, Volumes, failed, mark::Mark};
 use crate::runtime::linux::{disk, trash::Trash};
 
 impl Volumes {
@@ -24,16 +25,24 @@ impl Volumes {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries.map_err(failed(step()))?,
         };
-        let mut found = Vec::new();
+        let (mut found, mounted) = (Vec::new(), self.mount_points().map_err(failed(step()))?);
         for entry in entries {
             let entry = entry.map_err(failed(step()))?;
             // A name that is no volume's is not ours to judge.
             let name = entry.file_name().into_string().ok().and_then(|name| VolumeName::new(name).ok());
             let Some(name) = name.filter(|name| names.is_empty() || names.contains(name)) else { continue };
             let path = entry.path().join("data");
+            // An import that has not ended yet.
+            if fs::symlink_metadata(&path).is_err() {
+                continue;
+            }
             let bytes =
                 if measure { Some(size(&path).map_err(failed(format!("measure volume {name}")))?) } else { None };
-            found.push(NodeVolume { name, node: self.node.clone(), path: path.display().to_string(), bytes });
+            // A mark that cannot be read must not hide the volume. Whoever mounts it gets the error.
+            let epoch = Mark::read(&entry.path()).ok().flatten().map(|mark| mark.epoch);
+            let mount_points = self.inside(&name, &mounted);
+            let (node, path) = (self.node.clone(), path.display().to_string());
+            found.push(NodeVolume { name, node, path, bytes, epoch, mount_points });
         }
         found.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(found)
@@ -42,8 +51,29 @@ impl Volumes {
     /// Its files are deleted in the background.
     pub(in crate::runtime::linux) fn remove(&self, name: &VolumeName, trash: &Trash) -> Result<(), VolumeError> {
         let home = self.home(name);
+        let mounted = self.mount_points().map_err(failed(format!("remove volume {name}")))?;
+        if let Some(path) = self.inside(name, &mounted).first() {
+            let reason = format!("another file system is mounted on {path}; unmount it first");
+            return Err(VolumeError::Impossible { what: format!("removing volume {name}"), reason });
+        }
         let removed = disk::unmount(&home.join("data")).and_then(|()| trash.take(&home));
         removed.map_err(failed(format!("remove volume {name}")))
+    }
+
+    /// Those below the directory of all volumes, relative to it.
+    fn mount_points(&self) -> io::Result<Vec<PathBuf>> {
+        let top = match self.dir.canonicalize() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            top => top?,
+        };
+        Ok(mount_points()?.iter().filter_map(|path| path.strip_prefix(&top).ok()).map(Path::to_owned).collect())
+    }
+
+    /// Not `data` itself, which is unmounted when the volume is removed.
+    fn inside(&self, name: &VolumeName, mounted: &[PathBuf]) -> Vec<String> {
+        let data = Path::new(name.as_str()).join("data");
+        let inside = mounted.iter().filter(|path| path.starts_with(name.as_str()) && **path != data);
+        inside.map(|path| self.dir.join(path).display().to_string()).collect()
     }
 }
 

@@ -18,7 +18,7 @@ fn state() -> ClusterState {
     let services = BTreeMap::from([("web".parse().unwrap(), web)]);
     let stack = StackSpec::of_services("shop".parse().unwrap(), services);
     let mut state = ClusterState::default();
-    apply(&mut state, Command::PutStack { stack, prune: false, base: None, record: None });
+    apply(&mut state, Command::PutStack { stack, prune: false, base: None, record: None, found: Default::default() });
     state
 }
 

@@ -19,7 +19,7 @@ impl Bench {
         for (stack, services) in [("hello", ["web", "cache"]), ("shop", ["web", "worker"])] {
             let services = services.map(|name| (name.parse().expect("a name"), ServiceSpec::of_image("img", 3)));
             let stack = StackSpec::of_services(stack.parse().expect("a name"), services.into());
-            bench.apply(Command::PutStack { stack, prune: false, base: None, record: None });
+            bench.apply(Command::PutStack { stack, prune: false, base: None, record: None, found: Default::default() });
         }
         for (id, service, slot) in tasks {
             bench.add(id, service, *slot);

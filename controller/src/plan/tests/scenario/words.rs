@@ -102,6 +102,8 @@ pub(super) fn change_spec(spec: &mut ServiceSpec, options: &[&str]) {
                 spec.autoscale = Some(Autoscale { min, max, measure, target, down_after });
             }
             "volumes" => spec.task.mounts = value.split(',').map(volume).collect(),
+            "binds" => spec.task.mounts = value.split(',').map(bind).collect(),
+            "pin" => spec.pins = spec.task.sources().map(|source| (source.to_owned(), value == "true")).collect(),
             "cpus" => spec.task.resources.reservations.nano_cpus = Some(cpus(value)),
             "memory" => spec.task.resources.reservations.memory = Some(size(value)),
             "network" => spec.task.network = if value == "host" { NetworkMode::Host } else { NetworkMode::None },
@@ -119,6 +121,13 @@ fn volume(name: &str) -> Mount {
     let target = Path::new("/").join(name);
     let name = Some(name.parse().expect("a name"));
     Mount::Volume { name, target, read_only: false, no_copy: false, subpath: None }
+}
+
+/// `SOURCE[:ro]`
+fn bind(text: &str) -> Mount {
+    let source = text.trim_end_matches(":ro");
+    let (read_only, propagation) = (source != text, Default::default());
+    Mount::Bind { source: source.into(), target: source.into(), read_only, create_source: true, propagation }
 }
 
 /// `NAME:CONDITION[:restart][:optional]`

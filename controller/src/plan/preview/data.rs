@@ -1,0 +1,101 @@
+//! What a plan says about a service's data: where it keeps the replicas, and how it could be lost.
+
+use std::{collections::BTreeSet, path::Path, sync::Arc};
+
+use roster_proto::{
+    id::{NodeId, Slot},
+    report::{DirectoryPin, VolumePin},
+    spec::{Mode, UpdateOrder},
+};
+
+use crate::{
+    plan::{
+        rollout,
+        volumes::{self, Data, Pin},
+    },
+    state::{ClusterState, Service, Volume},
+};
+
+/// `before` is the state without the stack, `asked` has it with nothing done yet, and `after` has settled.
+pub(super) fn pins(
+    [before, asked, after]: [&ClusterState; 3],
+    service: &Service,
+) -> (Vec<VolumePin>, Vec<DirectoryPin>) {
+    let slots = after.slots_of(&service.id).take(1).chain(service.runs.map(|_| &Slot::Replica(1)));
+    let slots = slots.filter(|_| service.spec.mode != Mode::Global);
+    // One may be mounted in several places.
+    let pins: BTreeSet<Pin<'_>> =
+        slots.flat_map(|slot| volumes::pins(after, service, service.task_spec(), slot)).collect();
+    let (mut volumes, mut directories) = (Vec::new(), Vec::new());
+    for Pin { data, nodes } in pins {
+        let nodes: Vec<NodeId> = nodes.into_iter().cloned().collect();
+        match data {
+            Data::Volume(name) => {
+                let has_data = |state: &ClusterState| {
+                    state.volumes.get(name).is_some_and(|volume| volume.has_data() || !volume.per_node.is_empty())
+                };
+                let (is_new, is_found) = (!has_data(asked), has_data(asked) && !has_data(before));
+                volumes.push(VolumePin { volume: name.clone(), nodes, is_new, is_found });
+            }
+            Data::Directory(source) if nodes.len() < after.nodes.len() && !has_own_directories(service, source) => {
+                directories.push(DirectoryPin { source: source.to_owned(), nodes });
+            }
+            Data::Directory(_) => {}
+        }
+    }
+    (volumes, directories)
+}
+
+/// Each replica is pinned to its own node.
+fn has_own_directories(service: &Service, source: &Path) -> bool {
+    !service.spec.is_single() && service.spec.pins.get(source) == Some(&true)
+}
+
+pub(super) fn warnings(state: &ClusterState, service: &Service) -> Vec<String> {
+    let (spec, mut warnings) = (&service.spec, Vec::new());
+    let moves = state.nodes.len() > 1 && spec.mode != Mode::Global;
+    let is_pinned = |volume: &Arc<Volume>| volume.spec.is_local();
+    let left = state.local_data(service);
+    if moves && !left.is_empty() && !state.volumes_of(&spec.task).any(is_pinned) {
+        warnings.push(format!(
+            "a replica that moves to another node, in a drain or after a failure, leaves behind {}; a named volume, or \
+             `x-pin: true` on a bind mount, keeps it with its data",
+            left.join(", ")
+        ));
+    }
+    let starts_first = [Some(&spec.update), spec.rollback.as_ref()]
+        .into_iter()
+        .flatten()
+        .any(|it| it.order == UpdateOrder::StartFirst);
+    if starts_first && !rollout::is_alone(&spec.task) {
+        // Several replicas write to what they share at all times.
+        let is_sole_writer = spec.is_single() || spec.mode == Mode::Global;
+        let volumes = spec.task.writable_volumes().map(|name| format!("volume {name}"));
+        let sources = spec.task.writable_sources().map(|source| source.display().to_string());
+        let anonymous = service.has_image_volumes || spec.task.has_anonymous_volumes();
+        let mut written: BTreeSet<String> = volumes.chain(sources).filter(|_| is_sole_writer).collect();
+        written.extend(anonymous.then(|| "its anonymous volumes".to_owned()));
+        if !written.is_empty() {
+            warnings.push(format!(
+                "with `order: start-first`, the old and the new container write to {} at the same time, which corrupts \
+                 most databases; use `stop-first`",
+                Vec::from_iter(written).join(", ")
+            ));
+        }
+    }
+    let is_new = state.volumes_of(&spec.task).any(|it| it.spec.file_system.is_none() && it.all_nodes().is_empty())
+        || spec.pinned_sources().any(|source| state.holder_of(service, None, source).is_none());
+    if let Some(down) = state.nodes.keys().find(|node| is_new && !state.node_is_ready(node)) {
+        warnings
+            .push(format!("node {down} does not answer: if it has data of this service from before, that is not used"));
+    }
+    for volume in state.volumes_of(&spec.task).filter(|it| it.nodes.is_empty() && it.per_node.len() > 1 && moves) {
+        let nodes: Vec<&str> = volume.per_node.iter().map(NodeId::as_str).collect();
+        warnings.push(format!(
+            "{} each have separate data of volume {}, and it will use one of them; a placement constraint chooses which",
+            nodes.join(", "),
+            volume.name
+        ));
+    }
+    warnings
+}

@@ -1,0 +1,53 @@
+//! What the nodes found on their disks.
+
+use std::collections::BTreeMap;
+
+use roster_proto::id::{NodeId, Version, VolumeName};
+
+use super::Edit;
+use crate::state::{Hold, Service, Volume, command::Findings};
+
+impl Edit<'_> {
+    pub(super) fn note_findings(&mut self, found: &Findings) {
+        found.volumes.iter().for_each(|(name, nodes)| self.adopt_volume(name, nodes));
+        for (id, directories) in &found.directories {
+            let Some(service) = self.state.services.get(id) else { continue };
+            let mut next = Service::clone(service);
+            next.directories.extend(directories.clone());
+            next.directories.retain(|source, _| service.spec.pinned_sources().any(|pinned| pinned == source));
+            if next.directories != service.directories {
+                self.put_service(next);
+            }
+        }
+        for id in &found.anonymous {
+            if let Some(service) = self.state.services.get(id).filter(|service| !service.has_image_volumes) {
+                self.put_service(Service { has_image_volumes: true, ..Service::clone(service) });
+            }
+        }
+        for (node, name, version) in &found.renamed {
+            let key = (node.clone(), name.clone());
+            if self.state.abandoned.get(&key) == Some(version) {
+                self.changed = true;
+                self.state.abandoned.remove(&key);
+                self.refresh_assignments(name, node);
+            }
+        }
+    }
+
+    /// The cluster takes over data that it had no record of, as after a restore or a reinstallation. If several nodes have
+    /// some, it cannot tell which is meant: the first replica chooses among them.
+    fn adopt_volume(&mut self, name: &VolumeName, found: &BTreeMap<NodeId, Option<Version>>) {
+        let Some(volume) = self.state.volumes.get(name).filter(|volume| volume.all_nodes().is_empty()) else { return };
+        let mut next = Volume::clone(volume);
+        match found.first_key_value().filter(|_| found.len() == 1) {
+            Some((node, mark)) => {
+                next.nodes.insert(node.clone(), Hold::Filled);
+                next.epoch = mark.or(next.epoch);
+            }
+            None => next.per_node.extend(found.keys().cloned()),
+        }
+        let nodes: Vec<&str> = found.keys().map(NodeId::as_str).collect();
+        self.tell_volume(next.stack.as_ref(), || format!("volume {name} has data on {} already", nodes.join(", ")));
+        self.put_volume(next);
+    }
+}

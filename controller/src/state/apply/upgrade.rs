@@ -1,0 +1,61 @@
+//! The migration of the state once the last controller knows [`crate::protocol::DATA`].
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use roster_proto::{
+    id::{NodeId, Slot, Version},
+    spec::Mode,
+    task::Task,
+    time::Timestamp,
+};
+
+use super::Edit;
+use crate::state::{ClusterState, Volume};
+
+/// Of volumes from before there were epochs. A constant, so that the marks also fit a state from a backup of that time.
+const FIRST_EPOCH: Version = Version(0);
+
+impl ClusterState {
+    /// For a state whose controllers were replaced without a command. A state that is migrated already stays as it is.
+    pub(in crate::state) fn migrate(&mut self, at: Timestamp) {
+        let version = self.version;
+        if self.tracks_data() && self.volumes.values().any(|volume| volume.epoch.is_none()) {
+            Edit::new(self, version, at).begin_tracking_data();
+        }
+    }
+}
+
+impl Edit<'_> {
+    pub(super) fn begin_tracking_data(&mut self) {
+        let volumes: Vec<Arc<Volume>> = self.state.volumes.values().cloned().collect();
+        for volume in volumes.iter().filter(|volume| volume.epoch.is_none()) {
+            let mut next = Volume { epoch: Some(FIRST_EPOCH), ..Volume::clone(volume) };
+            if let Some(holders) = real_holders(self.state, volume) {
+                next.per_node = next.nodes.keys().filter(|node| !holders.contains(*node)).cloned().collect();
+                next.nodes.retain(|node, _| holders.contains(node));
+            }
+            self.put_volume(next);
+        }
+        // A revision that cannot be read is reported by `rctl history`, and leaves its volumes as they were.
+        let stacks: Vec<_> = self.state.history.values().filter_map(|it| it.revisions.last()?.stack().ok()).collect();
+        stacks.iter().for_each(|stack| self.note_kept_volumes(stack));
+        // Assignments name dependencies from now on.
+        let nodes: Vec<NodeId> = self.state.nodes.keys().cloned().collect();
+        nodes.iter().for_each(|node| self.raise_generation(node));
+    }
+}
+
+/// Earlier releases counted every node of a global service as a holder. `None` if the tasks do not tell which are.
+fn real_holders(state: &ClusterState, volume: &Volume) -> Option<BTreeSet<NodeId>> {
+    if volume.nodes.len() < 2 {
+        return None;
+    }
+    let users: Vec<_> = state.users_of(&volume.name).filter_map(|id| state.services.get(id)).collect();
+    let ran = |task: &&Arc<Task>| matches!(task.slot, Slot::Replica(_)) && task.status.started.is_some();
+    let last = users.iter().flat_map(|service| {
+        state.slots_of(&service.id).filter_map(|slot| state.tasks_in(&service.id, slot).rfind(ran)?.node.clone())
+    });
+    let holders: BTreeSet<NodeId> = last.filter(|node| volume.nodes.contains_key(node)).collect();
+    let only_global = !users.is_empty() && users.iter().all(|service| service.spec.mode == Mode::Global);
+    (only_global || !holders.is_empty()).then_some(holders)
+}

@@ -1,0 +1,85 @@
+//! What a node is told about its tasks.
+
+use std::{collections::BTreeSet, path::Path, sync::Arc};
+
+use roster_proto::{
+    assignment::{Assignment, AssignmentSet},
+    id::{NodeId, ServiceName, Version},
+    node::Node,
+    spec::{
+        Mount, TaskSpec,
+        placeholders::{self, Values},
+    },
+    task::Task,
+};
+
+use super::{ClusterState, Service, Volume};
+
+impl ClusterState {
+    /// Everything the node should run or is still to stop. Empty, of generation 0, for a node that never registered.
+    pub fn assignment_set(&self, id: &NodeId) -> AssignmentSet {
+        let node = self.nodes.get(id);
+        let generation = node.map_or(Version(0), |node| node.generation);
+        let assignment = |task: &Arc<Task>| Some((task.id.clone(), self.assignment(node?, task)?));
+        let tasks = self.tasks_on(id).filter_map(assignment).collect();
+        let kept = self.index.kept_on(id).cloned().collect();
+        AssignmentSet { generation, tasks, kept, networks: self.views_of(id) }
+    }
+
+    fn assignment(&self, node: &Node, task: &Task) -> Option<Assignment> {
+        let (service, spec) = (self.services.get(&task.service)?, self.task_spec(task)?);
+        let values = Values {
+            service: &service.id,
+            labels: &service.spec.labels,
+            node: node.id.as_str(),
+            hostname: &node.description.hostname,
+            architecture: &node.description.architecture,
+            task: task.id.as_str(),
+            slot: &task.slot,
+        };
+        let mounted = |volume: &Arc<Volume>| Some((volume.name.clone(), volume.spec.file_system.clone()?));
+        let identity = |volume: &Arc<Volume>| Some((volume.name.clone(), self.identity(volume, &node.id)?));
+        Some(Assignment {
+            task: task.id.clone(),
+            service: task.service.clone(),
+            slot: task.slot.clone(),
+            desired: task.desired.clone(),
+            spec: requiring_data(
+                service,
+                &node.id,
+                placeholders::expand(spec, &values).map_or_else(|| Arc::clone(spec), Arc::new),
+            ),
+            ports: self.ports_of(task),
+            paused: task.paused,
+            shares_with: task.shares_with.clone(),
+            volumes: self.volumes_of(spec).filter_map(mounted).collect(),
+            addresses: task.addresses.clone(),
+            identities: self.volumes_of(spec).filter_map(identity).collect(),
+            depends_on: if self.tracks_data() { service.stops_before().cloned().collect() } else { BTreeSet::new() },
+        })
+    }
+}
+
+/// Sources in which the service has data on the node are not created if they are absent.
+fn requiring_data(service: &Service, node: &NodeId, mut spec: Arc<TaskSpec>) -> Arc<TaskSpec> {
+    // Hosts empty these when they boot.
+    let is_temporary = |source: &Path| ["/tmp", "/run", "/var/run"].iter().any(|top| source.starts_with(top));
+    let is_expected = |source: &Path| {
+        !is_temporary(source) && service.directories.get(source).is_some_and(|record| record.is_expected_on(node))
+    };
+    if spec.sources().any(is_expected) {
+        for mount in &mut Arc::make_mut(&mut spec).mounts {
+            if let Mount::Bind { source, create_source, .. } = mount {
+                *create_source &= !is_expected(source);
+            }
+        }
+    }
+    spec
+}
+
+impl Service {
+    /// The services of its stack that it needs until it has stopped.
+    pub fn stops_before(&self) -> impl Iterator<Item = &ServiceName> {
+        self.spec.depends_on.keys().chain(self.spec.task.shares_with())
+    }
+}

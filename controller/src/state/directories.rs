@@ -1,0 +1,163 @@
+//! The sources of bind mounts: which nodes have the data that a service keeps in them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::Arc,
+};
+
+use roster_proto::{
+    id::{NodeId, Slot},
+    task::Task,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{ClusterState, Service};
+
+/// What the nodes said about a source that a service is pinned to.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Directory {
+    /// Where the service ran with it last. `None`: it has not run yet.
+    pub holder: Option<NodeId>,
+    /// What the holder has there; without a holder, what `nodes` have.
+    pub presence: Presence,
+    /// The nodes that have the same data, as far as can be told.
+    pub nodes: BTreeSet<NodeId>,
+}
+
+/// What one node has at a path, ordered by how likely it is to be the service's data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Presence {
+    /// Also an empty directory that Roster created.
+    #[default]
+    Nothing,
+    /// An empty directory that a user created.
+    Empty,
+    /// Files that a user put there, or a network file system.
+    Files,
+    /// Files in a directory that Roster created: no other node has these.
+    Created,
+}
+
+impl Directory {
+    /// After these nodes have answered. What was known of the others still holds.
+    pub fn updated(&self, holder: Option<&NodeId>, answers: &BTreeMap<NodeId, Presence>) -> Self {
+        let presence = match holder {
+            // Data that has vanished is still where the service belongs: its disk may only be unmounted.
+            Some(holder) => answers.get(holder).copied().max(self.nodes.contains(holder).then_some(self.presence)),
+            None => answers.values().copied().max(),
+        };
+        let presence = presence.unwrap_or_default();
+        let has_same = |other: Presence| match presence {
+            Presence::Nothing => false,
+            Presence::Created => holder.is_none() && other == Presence::Created,
+            Presence::Empty if holder.is_some() => matches!(other, Presence::Empty | Presence::Files),
+            Presence::Empty | Presence::Files => other == presence,
+        };
+        let answered = answers.iter().filter(|(_, other)| has_same(**other)).map(|(node, _)| node);
+        let silent = self.nodes.iter().filter(|node| presence == self.presence && !answers.contains_key(*node));
+        Self { holder: holder.cloned(), presence, nodes: answered.chain(silent).chain(holder).cloned().collect() }
+    }
+
+    /// An absent source is not created on such a node, or the service would start without its data.
+    pub fn is_expected_on(&self, node: &NodeId) -> bool {
+        self.holder.is_some() && self.presence >= Presence::Files && self.nodes.contains(node)
+    }
+
+    /// Several nodes have its files.
+    pub fn is_shared(&self) -> bool {
+        self.presence == Presence::Files && self.nodes.len() > 1
+    }
+}
+
+impl ClusterState {
+    /// The node on which the slot has used the source last, or is about to. Without a slot: the service's first.
+    pub fn holder_of<'a>(&'a self, service: &'a Service, slot: Option<&Slot>, source: &Path) -> Option<&'a NodeId> {
+        self.node_with(service, slot, source, |task| task.status.started.is_some() || !task.status.state.is_terminal())
+    }
+
+    /// The same of a service with one replica, without a task that may yet fail to start.
+    pub fn last_user_of<'a>(&'a self, service: &'a Service, source: &Path) -> Option<&'a NodeId> {
+        self.node_with(service, None, source, |task| task.status.started.is_some())
+    }
+
+    fn node_with<'a>(
+        &'a self,
+        service: &'a Service,
+        slot: Option<&Slot>,
+        source: &Path,
+        counts: fn(&Task) -> bool,
+    ) -> Option<&'a NodeId> {
+        let mounts = |task: &Task| self.task_spec(task).is_some_and(|spec| spec.sources().any(|it| it == source));
+        let used = |task: &&Arc<Task>| task.node.is_some() && counts(task) && mounts(task);
+        let of_slot = |slot: &Slot| self.tasks_in(&service.id, slot).rfind(used)?.node.as_ref();
+        let by_tasks = match slot {
+            Some(slot) => of_slot(slot),
+            None => self.slots_of(&service.id).find_map(of_slot),
+        };
+        // The tasks of a service that is scaled to zero are forgotten.
+        by_tasks.or_else(|| service.directories.get(source).filter(|_| service.spec.is_single())?.holder.as_ref())
+    }
+
+    /// What a replica of the service does not take to another node, in words.
+    pub fn local_data(&self, service: &Service) -> Vec<String> {
+        let anonymous = service.has_image_volumes || service.spec.task.has_anonymous_volumes();
+        // Files on another node may be a share, or a stale copy.
+        let is_pinned = |source: &Path| service.spec.pinned_sources().any(|pinned| pinned == source);
+        let stays = |source: &&Path| {
+            let may_move = service.directories.get(*source).is_some_and(|record| record.nodes.len() > 1);
+            !is_pinned(source) || may_move && !service.spec.pins.contains_key(*source)
+        };
+        let sources: BTreeSet<&Path> = service.spec.task.writable_sources().filter(stays).collect();
+        let sources = sources.into_iter().map(|source| format!("{} (unless it is shared storage)", source.display()));
+        anonymous.then(|| "its anonymous volumes".to_owned()).into_iter().chain(sources).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use Presence::*;
+
+    use super::*;
+
+    fn updated(before: &Directory, holder: Option<&str>, answers: &[(&str, Presence)]) -> Directory {
+        let node = |name: &str| NodeId::new(name).expect("a name");
+        before.updated(holder.map(node).as_ref(), &answers.iter().map(|(name, it)| (node(name), *it)).collect())
+    }
+
+    fn nodes(directory: &Directory) -> String {
+        directory.nodes.iter().map(NodeId::as_str).collect()
+    }
+
+    #[test]
+    fn only_nodes_with_files_of_a_user_count_as_having_the_data() {
+        let of = |own| {
+            let answers = [("a", own), ("b", Nothing), ("c", Empty), ("d", Files), ("e", Created)];
+            nodes(&updated(&Directory::default(), Some("a"), &answers))
+        };
+        assert_eq!([Nothing, Empty, Files, Created].map(of), ["a", "acd", "ad", "a"]);
+    }
+
+    #[test]
+    fn a_new_service_goes_where_its_data_is_most_likely() {
+        let of = |answers| nodes(&updated(&Directory::default(), None, answers));
+        assert_eq!(of(&[("a", Files), ("b", Created), ("c", Empty)]), "b");
+        assert_eq!(of(&[("a", Files), ("b", Files), ("c", Empty)]), "ab");
+        assert_eq!(of(&[("a", Nothing), ("b", Nothing)]), "");
+    }
+
+    #[test]
+    fn data_that_has_vanished_is_still_expected() {
+        let before = updated(&Directory::default(), Some("a"), &[("a", Files), ("b", Empty)]);
+        let after = updated(&before, Some("a"), &[("a", Nothing), ("b", Empty)]);
+        assert_eq!((nodes(&after).as_str(), after.presence), ("a", Files));
+    }
+
+    #[test]
+    fn what_a_silent_holder_had_is_remembered() {
+        let before = updated(&Directory::default(), Some("a"), &[("a", Files), ("b", Empty)]);
+        assert_eq!(nodes(&updated(&before, Some("a"), &[("b", Empty)])), "a");
+        assert_eq!(nodes(&updated(&before, Some("a"), &[("b", Files)])), "ab");
+        assert_eq!(nodes(&updated(&Directory::default(), Some("a"), &[("b", Files)])), "a");
+    }
+}

@@ -1,0 +1,157 @@
+//! Asks the nodes what they have on their disks: volumes, and the sources of bind mounts.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::future::join_all;
+use roster_proto::{
+    feature::Feature,
+    id::{NodeId, ServiceId, VolumeName},
+    report::NodeVolume,
+    spec::{ServiceSpec, StackSpec},
+    wire::{self, volume_answer::Answer, volume_request::Request as Asked},
+};
+
+use crate::{
+    dispatch::broker::{AskError, Broker, Part},
+    state::{ClusterState, Directory, Presence, command::Findings},
+};
+
+/// A node that has just failed, or whose file server has, must not hold up an apply for long.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The sources that services are pinned to, each with its holder.
+pub(crate) type Sources = BTreeMap<(ServiceId, PathBuf), Option<NodeId>>;
+
+pub(crate) fn request(asked: Asked) -> wire::request::Request {
+    wire::request::Request::Volume(wire::VolumeRequest { request: Some(asked) })
+}
+
+/// The whole answer of one node.
+pub(crate) async fn ask(broker: &Arc<Broker>, node: &NodeId, asked: Asked) -> Result<Vec<Answer>, AskError> {
+    let mut answer = broker.ask(node, request(asked)).await?;
+    let mut parts = Vec::new();
+    while let Some(part) = answer.next().await {
+        if let Part::Volume(wire::VolumeAnswer { answer: Some(said) }) = part? {
+            parts.push(said);
+        }
+    }
+    Ok(parts)
+}
+
+/// `None`: no answer in time. Callers treat that as not knowing, never as an empty disk.
+pub(crate) async fn ask_briefly(broker: &Arc<Broker>, node: &NodeId, asked: Asked) -> Option<Vec<Answer>> {
+    let answer = tokio::time::timeout(SURVEY_TIMEOUT, ask(broker, node, asked)).await.ok()?;
+    answer.inspect_err(|error| tracing::debug!(%node, %error, "the node did not say what it has on its disk")).ok()
+}
+
+/// The nodes that can be asked.
+pub(crate) fn ready(state: &ClusterState) -> Vec<NodeId> {
+    let can = |node: &&NodeId| state.node_is_ready(node) && state.node_knows(node, Feature::Volumes);
+    state.nodes.keys().filter(can).cloned().collect()
+}
+
+/// The request for the volumes of these names, or for all.
+pub(crate) fn listing<'a>(names: impl IntoIterator<Item = &'a VolumeName>, measure: bool) -> Asked {
+    Asked::List(wire::VolumesHere { names: names.into_iter().map(ToString::to_string).collect(), measure })
+}
+
+pub(crate) fn listed(node: &NodeId, answers: Vec<Answer>) -> Vec<NodeVolume> {
+    let lists = answers.into_iter().filter_map(|answer| match answer {
+        Answer::List(list) => Some(list.volumes),
+        _ => None,
+    });
+    let volumes = lists.flatten().filter_map(|volume| NodeVolume::try_from(volume).ok());
+    volumes.map(|volume| NodeVolume { node: node.clone(), ..volume }).collect()
+}
+
+/// What the nodes already have of data that the stack is about to place.
+pub(crate) async fn of_stack(
+    broker: &Arc<Broker>,
+    state: &ClusterState,
+    stack: &StackSpec,
+    with_paths: bool,
+) -> Findings {
+    if !state.tracks_data() {
+        return Findings::default();
+    }
+    let unplaced = |(name, spec): (_, &ServiceSpec)| {
+        let id = ServiceId::new(stack.name.clone(), Clone::clone(name));
+        let holder = |source| state.last_user_of(state.services.get(&id)?, source);
+        let sources = spec.pinned_sources().filter(|source| with_paths && spec.is_single() && holder(source).is_none());
+        sources.map(|source| ((id.clone(), source.to_owned()), None)).collect::<Vec<_>>()
+    };
+    let sources: Sources = stack.services.iter().flat_map(unplaced).collect();
+    let (mut found, directories) = tokio::join!(unrecorded(broker, state, stack), directories(broker, state, &sources));
+    found.directories = directories.directories;
+    found
+}
+
+async fn unrecorded(broker: &Arc<Broker>, state: &ClusterState, stack: &StackSpec) -> Findings {
+    let has_no_node = |name: &&VolumeName| match state.volumes.get(*name) {
+        Some(volume) => volume.spec.file_system.is_none() && volume.all_nodes().is_empty(),
+        None => stack.volumes.get(*name).is_some_and(|spec| spec.file_system.is_none()),
+    };
+    let names: Vec<&VolumeName> = stack.volumes.keys().filter(has_no_node).collect();
+    let mut found = Findings::default();
+    if names.is_empty() {
+        return found;
+    }
+    let asked = listing(names, false);
+    let of_node = async |node: NodeId| Some(listed(&node, ask_briefly(broker, &node, asked.clone()).await?));
+    for here in join_all(ready(state).into_iter().map(of_node)).await.into_iter().flatten().flatten() {
+        if !state.abandoned.contains_key(&(here.node.clone(), here.name.clone())) {
+            found.volumes.entry(here.name).or_default().insert(here.node, here.epoch);
+        }
+    }
+    found
+}
+
+/// The records of these sources that the nodes' answers change.
+pub(crate) async fn directories(broker: &Arc<Broker>, state: &ClusterState, sources: &Sources) -> Findings {
+    let mut found = Findings::default();
+    if sources.is_empty() {
+        return found;
+    }
+    let paths: BTreeSet<String> = sources.keys().map(|(_, source)| source.display().to_string()).collect();
+    let asked = Asked::Missing(wire::PathList { paths: paths.into_iter().collect() });
+    let of_node = async |node: NodeId| Some((presences(ask_briefly(broker, &node, asked.clone()).await?), node));
+    let answers: Vec<_> = join_all(ready(state).into_iter().map(of_node)).await.into_iter().flatten().collect();
+    for ((id, source), holder) in sources {
+        let presence = |listed: &BTreeMap<PathBuf, Presence>, node: &NodeId| match listed.get(source) {
+            Some(presence) => *presence,
+            None if state.node_knows(node, Feature::VolumeIdentity) || holder.as_ref() == Some(node) => Presence::Files,
+            // An older agent only says that the path exists.
+            None => Presence::Empty,
+        };
+        let answers = answers.iter().map(|(listed, node)| (node.clone(), presence(listed, node))).collect();
+        let before = state.services.get(id).and_then(|service| service.directories.get(source));
+        let next = before.unwrap_or(&Directory::default()).updated(holder.as_ref(), &answers);
+        if before != Some(&next) {
+            found.directories.entry(id.clone()).or_default().insert(source.clone(), next);
+        }
+    }
+    found
+}
+
+/// A path that is in none of the lists has files.
+fn presences(answers: Vec<Answer>) -> BTreeMap<PathBuf, Presence> {
+    let mut presences = BTreeMap::new();
+    for answer in answers {
+        let (list, presence) = match answer {
+            Answer::Missing(list) => (list, Presence::Nothing),
+            Answer::Empty(list) => (list, Presence::Empty),
+            Answer::Created(list) => (list, Presence::Created),
+            Answer::List(_) | Answer::Data(_) => continue,
+        };
+        for path in list.paths {
+            // In two lists: created, and still empty.
+            presences.entry(Path::new(&path).to_owned()).and_modify(|it| *it = Presence::Nothing).or_insert(presence);
+        }
+    }
+    presences
+}

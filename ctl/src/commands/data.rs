@@ -1,0 +1,106 @@
+//! Warnings of a plan about data: those of the controller, and those that only the images can tell.
+
+use std::{collections::BTreeSet, path::Path, time::Duration};
+
+use futures::future::join_all;
+use roster_proto::{
+    id::Slot,
+    report::{ServiceAction, ServicePlan, StackPlan},
+    spec::{Mount, StackSpec, TaskSpec},
+    wire,
+};
+use serde_json::Value;
+
+use crate::{
+    client::{self, Wishes},
+    render::{style::BUSY, table::clean},
+};
+
+/// A node that has just failed must not hold up an apply for the sake of a warning.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) fn is_changed(service: &ServicePlan) -> bool {
+    matches!(service.action, ServiceAction::Create | ServiceAction::Update)
+}
+
+/// Of these services. Returns those whose images no node has yet.
+pub(super) async fn warn<'a>(
+    stack: &StackSpec,
+    plan: &'a StackPlan,
+    wanted: impl Fn(&ServicePlan) -> bool,
+    wishes: &Wishes,
+) -> Vec<&'a ServicePlan> {
+    let services: Vec<&ServicePlan> = plan.services.iter().filter(|service| wanted(service)).collect();
+    for service in &services {
+        service.warnings.iter().for_each(|text| say(service, text));
+    }
+    warn_of_images(stack, services, wishes).await
+}
+
+/// The same as far as images are concerned.
+pub(super) async fn warn_of_images<'a>(
+    stack: &StackSpec,
+    services: Vec<&'a ServicePlan>,
+    wishes: &Wishes,
+) -> Vec<&'a ServicePlan> {
+    let task = |service: &ServicePlan| stack.services.get(&service.service.name).map(|spec| &spec.task);
+    let images: BTreeSet<&str> =
+        services.iter().filter_map(|service| task(service)).map(|it| it.image.as_str()).collect();
+    if images.is_empty() {
+        return Vec::new();
+    }
+    // A warning that cannot be checked does not stop the command.
+    let Ok(client) = client::library(wishes).await else { return Vec::new() };
+    let declared = images.into_iter().map(async |image| {
+        let request = wire::InspectImageRequest { reference: image.to_owned(), node: String::new() };
+        let config = tokio::time::timeout(INSPECT_TIMEOUT, client.clone().inspect(request))
+            .await
+            .ok()?
+            .ok()?
+            .into_inner()
+            .config;
+        Some((image, declared(&serde_json::from_slice(&config).ok()?)))
+    });
+    let declared: Vec<(&str, Vec<String>)> = join_all(declared).await.into_iter().flatten().collect();
+    let mut unknown = Vec::new();
+    for (service, task) in services.into_iter().filter_map(|service| Some((service, task(service)?))) {
+        match declared.iter().find(|(image, _)| *image == task.image) {
+            Some((_, paths)) => {
+                paths.iter().filter_map(|path| risk(task, service, path)).for_each(|text| say(service, &text))
+            }
+            None => unknown.push(service),
+        }
+    }
+    unknown
+}
+
+fn say(service: &ServicePlan, text: &str) {
+    anstream::eprintln!("{BUSY}warning:{BUSY:#} {}: {}", service.service, clean(text));
+}
+
+fn declared(config: &Value) -> Vec<String> {
+    config["config"]["Volumes"].as_object().into_iter().flat_map(|volumes| volumes.keys().cloned()).collect()
+}
+
+/// Of one `VOLUME` of the image.
+fn risk(task: &TaskSpec, service: &ServicePlan, path: &str) -> Option<String> {
+    let is_global = service.slots.iter().any(|slot| matches!(slot.slot, Slot::Node(_)));
+    let above = task.mounts.iter().filter(|mount| Path::new(path).starts_with(mount.target()));
+    let hidden = match above.max_by_key(|mount| mount.target().components().count()) {
+        Some(mount) if mount.target() == Path::new(path) => return None,
+        Some(Mount::Volume { name: Some(name), .. }) => format!("volume {name}"),
+        Some(Mount::Bind { source, read_only: false, .. }) => source.display().to_string(),
+        // The controller has said it, or the replica stays on its node anyway.
+        _ if !service.warnings.is_empty() || !service.volumes.is_empty() || is_global => return None,
+        _ => {
+            return Some(format!(
+                "the image's VOLUME {path} is an anonymous volume, which a replica leaves behind when it moves to another \
+                 node; mount a named volume there to keep it with its data"
+            ));
+        }
+    };
+    Some(format!(
+        "the image's VOLUME {path} hides that part of {hidden}: what is written there goes to an anonymous volume; mount it \
+         on {path} instead"
+    ))
+}
