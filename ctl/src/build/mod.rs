@@ -162,6 +162,10 @@ fn unused<'r>(recipe: &'r Recipe, file: &roster_dockerfile::Dockerfile) -> Vec<&
         .flat_map(|stage| &stage.instructions)
         .flat_map(|located| if let Instruction::Arg(args) = &located.instruction { &args[..] } else { &[] });
     let known: BTreeSet<&str> = file.globals.iter().chain(of_stages).map(|arg| arg.name.as_str()).collect();
+    // A name with a variable may turn out to be any of them.
+    if known.iter().any(|name| name.contains('$')) {
+        return Vec::new();
+    }
     let is_usual = |name: &str| {
         let name = name.to_ascii_uppercase();
         name.ends_with("_PROXY") || name.starts_with("BUILDKIT_") || name == "SOURCE_DATE_EPOCH"

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::mounts::Mount;
+use crate::mounts::MountFlag;
 
 /// From one FROM to the next.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,7 +64,7 @@ pub enum Program {
 pub struct Run {
     pub program: Program,
     pub heredocs: Vec<Heredoc>,
-    pub mounts: Vec<Mount>,
+    pub mounts: Vec<MountFlag>,
     /// Nothing but loopback.
     pub offline: bool,
 }

@@ -29,7 +29,7 @@ pub use self::{
     graph::{Base, Graph, Named, Options, Platform, Source},
     ignore::Ignore,
     instruction::{Arg, Copy, Health, Heredoc, Instruction, Located, Program, Run, Stage},
-    mounts::{Mount, MountKind, Sharing},
+    mounts::{MountFlag, MountKind, Sharing},
     parse::{Dockerfile, parse},
     settings::{Healthcheck, Settings},
     steps::{Action, CopyStep, RunMount, RunStep, Scene, Step, Steps},

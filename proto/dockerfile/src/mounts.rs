@@ -2,16 +2,20 @@
 
 use serde::Serialize;
 
-/// One mount of a RUN. Paths and names may hold variables, but for `from`.
+/// One `--mount` as it is written. Every value but `from` may contain variables.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mount {
-    pub kind: MountKind,
+pub struct MountFlag {
+    fields: Vec<(String, Option<String>)>,
+}
+
+/// One mount of a RUN, with its variables expanded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Mount {
+    pub(crate) kind: MountKind,
     /// Empty where the kind has a place of its own.
-    pub target: String,
-    /// A stage or an image; `None`: the context, or for a cache nothing.
-    pub from: Option<String>,
-    pub source: String,
-    pub read_only: bool,
+    pub(crate) target: String,
+    pub(crate) source: String,
+    pub(crate) read_only: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -33,22 +37,48 @@ pub enum Sharing {
     Locked,
 }
 
-pub(crate) fn parse(text: &str) -> Result<Mount, String> {
-    let mut fields = Vec::new();
-    for field in csv(text)? {
-        let (key, value) = field.split_once('=').map_or((field.as_str(), None), |(key, value)| (key, Some(value)));
-        fields.push((key.trim().to_ascii_lowercase(), value.map(str::to_owned)));
+impl MountFlag {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        let mut fields = Vec::new();
+        for field in csv(text)? {
+            let (key, value) = field.split_once('=').map_or((field.as_str(), None), |(key, value)| (key, Some(value)));
+            fields.push((key.trim().to_ascii_lowercase(), value.map(str::to_owned)));
+        }
+        let flag = Self { fields };
+        // Without variables, mistakes can be reported before the build starts.
+        if !text.contains('$') {
+            flag.expand(|value| Ok(value.to_owned()))?;
+        }
+        Ok(flag)
     }
+
+    /// A stage or an image; `None`: the context, or for a cache nothing.
+    pub(crate) fn from(&self) -> Option<&str> {
+        self.fields.iter().rfind(|(key, _)| key == "from")?.1.as_deref().filter(|name| !name.is_empty())
+    }
+
+    pub(crate) fn expand(&self, word: impl Fn(&str) -> Result<String, String>) -> Result<Mount, String> {
+        if let Some(from) = self.from().filter(|from| from.contains('$')) {
+            return Err(format!("--mount: from cannot contain variables: add `FROM {from} AS NAME` and use NAME"));
+        }
+        let expanded =
+            |(key, value): &(String, Option<String>)| Ok((key.clone(), value.as_deref().map(&word).transpose()?));
+        mount(self.fields.iter().map(expanded).collect::<Result<_, String>>()?)
+    }
+}
+
+fn mount(fields: Vec<(String, Option<String>)>) -> Result<Mount, String> {
     let kind = fields.iter().rfind(|(key, _)| key == "type").and_then(|(_, value)| value.clone());
     let kind = kind.unwrap_or_else(|| "bind".to_owned());
-    let (mut target, mut source, mut from, mut id) = (String::new(), String::new(), None, None);
+    let (mut target, mut source, mut id) = (String::new(), String::new(), None);
     let (mut mode, mut uid, mut gid, mut size, mut env) = (None, None, None, None, None);
     let (mut read_only, mut required, mut sharing) = (None, false, Sharing::Shared);
     for (key, value) in fields {
         let allowed = match key.as_str() {
             "type" | "target" | "dst" | "destination" => true,
-            "readonly" | "ro" | "readwrite" | "rw" => matches!(kind.as_str(), "bind" | "cache"),
-            "from" | "source" | "src" => matches!(kind.as_str(), "bind" | "cache"),
+            "readonly" | "ro" | "readwrite" | "rw" => kind != "tmpfs",
+            "from" => matches!(kind.as_str(), "bind" | "cache"),
+            "source" | "src" => matches!(kind.as_str(), "bind" | "cache" | "secret"),
             "id" | "mode" | "uid" | "gid" => matches!(kind.as_str(), "cache" | "secret" | "ssh"),
             "sharing" => kind == "cache",
             "size" => kind == "tmpfs",
@@ -76,8 +106,7 @@ pub(crate) fn parse(text: &str) -> Result<Mount, String> {
                 match key.as_str() {
                     "target" | "dst" | "destination" => target = value,
                     "source" | "src" => source = value,
-                    "from" => from = Some(value),
-                    "id" => id = Some(value),
+                    "id" => id = Some(value).filter(|id| !id.is_empty()),
                     "env" => env = Some(value),
                     "mode" => mode = Some(number(8)?),
                     "uid" => uid = Some(number(10)?),
@@ -111,6 +140,10 @@ pub(crate) fn parse(text: &str) -> Result<Mount, String> {
         },
         "tmpfs" => MountKind::Tmpfs { size },
         "secret" => {
+            // `source` is another name for a secret's id.
+            if !source.is_empty() && id.replace(std::mem::take(&mut source)).is_some() {
+                return Err("--mount=type=secret takes id or source, not both".to_owned());
+            }
             let of_target = || target.rsplit('/').next().map(str::to_owned).filter(|name| !name.is_empty());
             let id = id.or_else(of_target).ok_or("--mount=type=secret needs an id")?;
             MountKind::Secret { id, env, required, mode: mode.unwrap_or(0o400), uid, gid }
@@ -122,7 +155,7 @@ pub(crate) fn parse(text: &str) -> Result<Mount, String> {
         other => return Err(format!("--mount: type is bind, cache, tmpfs, secret or ssh, not {other:?}")),
     };
     let read_only = read_only.unwrap_or(kind == MountKind::Bind);
-    Ok(Mount { kind, target, from, source, read_only })
+    Ok(Mount { kind, target, source, read_only })
 }
 
 /// Fields between commas; one in double quotes may hold some.

@@ -6,7 +6,7 @@ use crate::{
     MAX_BYTES, Problem,
     instruction::{Arg, Copy, Health, Instruction, Located, Program, Run, Stage},
     lines::{self, Directives, Statement, heredoc},
-    mounts,
+    mounts::MountFlag,
     words::{self, Quotes},
 };
 
@@ -190,7 +190,7 @@ fn run(statement: &Statement, rest: &str, escape: char) -> Result<Run, String> {
     let (mut mounts, mut offline) = (Vec::new(), false);
     for (name, value) in flags {
         match (name.as_str(), value.as_deref()) {
-            ("mount", Some(value)) => mounts.push(mounts::parse(value)?),
+            ("mount", Some(value)) => mounts.push(MountFlag::parse(value)?),
             ("network", Some("default")) | ("security", Some("sandbox")) => {}
             ("network", Some("none")) => offline = true,
             ("network", Some("host")) => {

@@ -10,7 +10,7 @@ use crate::{
     graph::{Graph, Source},
     instruction::{Copy, Health, Heredoc, Instruction, Located, Program, Run},
     lines::heredoc,
-    mounts::{Mount, MountKind},
+    mounts::{Mount, MountFlag, MountKind},
     parse::kept,
     settings::{Healthcheck, Settings},
 };
@@ -161,10 +161,14 @@ impl Making<'_> {
             }
             Instruction::Arg(args) => {
                 for arg in args {
-                    let given = self.graph.options.args.get(&arg.name).cloned();
+                    let name = self.word(&arg.name)?;
+                    if name.is_empty() {
+                        return Err(format!("ARG {}: the name is empty after expansion", arg.name));
+                    }
+                    let given = self.graph.options.args.get(&name).cloned();
                     let default = arg.default.as_ref().map(|default| self.word(default)).transpose()?;
-                    let value = given.or(default).or_else(|| self.graph.globals.get(&arg.name).cloned());
-                    self.scene.variables.extend(value.map(|value| (arg.name.clone(), value)));
+                    let value = given.or(default).or_else(|| self.graph.globals.get(&name).cloned());
+                    self.scene.variables.extend(value.map(|value| (name, value)));
                 }
             }
             Instruction::Env(pairs) => {
@@ -292,39 +296,34 @@ impl Making<'_> {
         })
     }
 
-    fn mounts(&self, mounts: &[Mount]) -> Result<Vec<RunMount>, String> {
+    fn mounts(&self, flags: &[MountFlag]) -> Result<Vec<RunMount>, String> {
         let (mut found, mut agents) = (Vec::new(), 0);
-        for mount in mounts {
-            found.push(self.mount(mount, agents)?);
+        for flag in flags {
+            let mount = self.mount(flag, agents)?;
             agents += usize::from(matches!(mount.kind, MountKind::Ssh { .. }));
+            found.push(mount);
         }
         Ok(found)
     }
 
     /// `agents`: of SSH that come before it.
-    fn mount(&self, mount: &Mount, agents: usize) -> Result<RunMount, String> {
-        let mut kind = mount.kind.clone();
-        let written = self.word(&mount.target)?;
-        let target = match &mut kind {
-            MountKind::Secret { env: Some(_), .. } if written.is_empty() => String::new(),
-            MountKind::Secret { id, .. } if written.is_empty() => format!("/run/secrets/{id}"),
-            MountKind::Ssh { .. } if written.is_empty() => format!("/run/buildkit/ssh_agent.{agents}"),
-            MountKind::Cache { id, .. } => {
-                *id = self.word(id)?;
-                self.absolute(&written)
-            }
-            _ => self.absolute(&written),
+    fn mount(&self, flag: &MountFlag, agents: usize) -> Result<RunMount, String> {
+        let Mount { kind, target, source, read_only } = flag.expand(|value| self.word(value))?;
+        let target = match &kind {
+            MountKind::Secret { env: Some(_), .. } if target.is_empty() => String::new(),
+            MountKind::Secret { id, .. } if target.is_empty() => format!("/run/secrets/{id}"),
+            MountKind::Ssh { .. } if target.is_empty() => format!("/run/buildkit/ssh_agent.{agents}"),
+            _ => self.absolute(&target),
         };
         if target == "/" {
             return Err("--mount: nothing can be mounted on /".to_owned());
         }
-        let from = match (&mount.from, &kind) {
+        let from = match (flag.from(), &kind) {
             (Some(name), _) => Some(self.graph.source(self.stage, name)),
             (None, MountKind::Bind) => Some(Source::Context),
             (None, _) => None,
         };
-        let source = clean(&format!("/{}", self.word(&mount.source)?));
-        Ok(RunMount { kind, target, from, source, read_only: mount.read_only })
+        Ok(RunMount { kind, target, from, source: clean(&format!("/{source}")), read_only })
     }
 
     fn copy(&self, copy: &Copy, adds: bool) -> Result<CopyStep, String> {

@@ -1,4 +1,5 @@
 mod expansion;
 mod golden;
 mod ignoring;
+mod steps;
 mod wrong;

@@ -1,0 +1,46 @@
+//! Single properties of the steps that a Dockerfile expands to.
+
+use crate::{Action, Graph, MountKind, Options, RunStep, Scene, Sharing, Source, parse};
+
+fn graph(text: &str, args: &[(&str, &str)]) -> Graph {
+    let args = args.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+    Graph::new(parse(text).unwrap(), Options { args, ..Options::default() }).unwrap()
+}
+
+/// The action of the file's last instruction.
+fn last(text: &str, args: &[(&str, &str)]) -> Action {
+    let graph = graph(text, args);
+    graph.steps(graph.target, Scene::of_nothing()).unwrap().steps.pop().unwrap().action
+}
+
+fn last_run(text: &str, args: &[(&str, &str)]) -> RunStep {
+    match last(text, args) {
+        Action::Run(run) => run,
+        other => panic!("{text}: {other:?}"),
+    }
+}
+
+#[test]
+fn mount_options_are_expanded() {
+    let mount = |flag: &str| {
+        let text = format!("FROM a\nARG N=key U=7 M=0700 T=cache S=locked B=true\nRUN --mount={flag} x");
+        last_run(&text, &[]).mounts.remove(0)
+    };
+    let cache = MountKind::Cache { id: "/key".into(), sharing: Sharing::Locked, mode: 0o700, uid: 7, gid: 7 };
+    assert_eq!(mount("type=$T,target=/$N,uid=$U,gid=${U},mode=$M,sharing=$S").kind, cache);
+    assert_eq!(mount("type=tmpfs,target=/t,size=${U}k").kind, MountKind::Tmpfs { size: Some(7 << 10) });
+    assert!(matches!(mount("type=ssh,id=$N").kind, MountKind::Ssh { id, .. } if id == "key"));
+    for flag in ["id=$N", "src=$N,readonly", "target=/run/secrets/$N"] {
+        let secret = mount(&format!("type=secret,required=$B,{flag}"));
+        let kind = MountKind::Secret { id: "key".into(), env: None, required: true, mode: 0o400, uid: 0, gid: 0 };
+        assert_eq!((secret.kind, secret.target.as_str()), (kind, "/run/secrets/key"), "{flag}");
+    }
+    assert_eq!(mount("target=/t,from=").from, Some(Source::Context));
+}
+
+#[test]
+fn the_name_of_an_arg_is_expanded() {
+    let text = "FROM a\nENV N=SOURCE\nARG ${N}=file\nRUN x";
+    assert_eq!(last_run(text, &[]).env["SOURCE"], "file");
+    assert_eq!(last_run(text, &[("SOURCE", "given")]).env["SOURCE"], "given");
+}
