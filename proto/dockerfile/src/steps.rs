@@ -280,20 +280,30 @@ impl Making<'_> {
             }
             (program, _) => self.command(program),
         };
-        let declared = &self.scene.variables;
-        let given = &self.graph.options.args;
-        let is_proxy = |name: &str| PROXIES.contains(&name.to_ascii_uppercase().as_str());
-        let proxies = given.iter().filter(|(name, _)| is_proxy(name) && !declared.contains_key(*name));
         Ok(RunStep {
             args,
-            env: declared.clone(),
+            env: self.scene.variables.clone(),
             dir: self.absolute(""),
             user: self.scene.settings.user.clone(),
             mounts: self.mounts(&run.mounts)?,
             script,
             offline: run.offline,
-            proxies: proxies.map(|(name, value)| (name.clone(), value.clone())).collect(),
+            proxies: self.proxies(),
         })
+    }
+
+    /// Each proxy argument in upper and in lower case, because programs differ in which one they read.
+    fn proxies(&self) -> BTreeMap<String, String> {
+        let mut proxies = BTreeMap::new();
+        for (name, value) in &self.graph.options.args {
+            let Some(upper) = PROXIES.iter().find(|proxy| proxy.eq_ignore_ascii_case(name)) else { continue };
+            for spelling in [(*upper).to_owned(), upper.to_ascii_lowercase()] {
+                proxies.entry(spelling).or_insert_with(|| value.clone());
+            }
+            proxies.insert(name.clone(), value.clone());
+        }
+        proxies.retain(|name, _| !self.scene.variables.contains_key(name));
+        proxies
     }
 
     fn mounts(&self, flags: &[MountFlag]) -> Result<Vec<RunMount>, String> {

@@ -44,3 +44,11 @@ fn the_name_of_an_arg_is_expanded() {
     assert_eq!(last_run(text, &[]).env["SOURCE"], "file");
     assert_eq!(last_run(text, &[("SOURCE", "given")]).env["SOURCE"], "given");
 }
+
+#[test]
+fn proxy_arguments_are_set_in_both_cases() {
+    let args = [("http_proxy", "h"), ("NO_PROXY", "N"), ("no_proxy", "n"), ("FTP_PROXY", "f"), ("other", "o")];
+    let run = last_run("FROM a\nENV ftp_proxy=own\nRUN x", &args);
+    let proxies: Vec<String> = run.proxies.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    assert_eq!(proxies, ["FTP_PROXY=f", "HTTP_PROXY=h", "NO_PROXY=N", "http_proxy=h", "no_proxy=n"]);
+}
