@@ -37,7 +37,7 @@ impl Ignore {
     pub fn parse(text: &str) -> Result<Self, crate::Problem> {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let mut rules = Vec::new();
-        for (line, number) in text.lines().zip(1..) {
+        for (line, number) in text.lines().flat_map(|line| line.split('\r')).zip(1..) {
             if line.starts_with('#') || line.trim().is_empty() {
                 continue;
             }

@@ -1,5 +1,7 @@
 //! The lines of a Dockerfile put together to instructions: directives, continuations, comments, heredocs.
 
+use std::collections::HashMap;
+
 use crate::{
     Problem,
     instruction::Heredoc,
@@ -29,7 +31,12 @@ pub(crate) struct Statement {
 
 pub(crate) fn read(text: &str) -> Result<(Directives, Vec<Statement>), Problem> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    if text.trim_end().contains('\r') && !text.trim_end().contains('\n') {
+        return Err(Problem::new(1, "the lines end with CR alone: save the file with LF or CRLF line endings"));
+    }
     let mut lines = text.lines().zip(1u32..).peekable();
+    // The last line with each text, ignoring white space around it.
+    let last_lines: HashMap<&str, u32> = lines.clone().map(|(line, number)| (line.trim(), number)).collect();
     let mut directives = Directives { escape: '\\', syntax: None };
     let mut seen = Vec::new();
     while let Some((name, value)) = lines.peek().and_then(|(line, _)| directive(line)) {
@@ -67,12 +74,25 @@ pub(crate) fn read(text: &str) -> Result<(Directives, Vec<Statement>), Problem> 
         if text.trim().is_empty() {
             continue;
         }
-        let mut heredocs = if may_have_heredocs(&text) { heredocs(&text, directives.escape) } else { Vec::new() };
+        let later_line = |name: &str, after: u32| last_lines.get(name).copied().filter(|number| *number > after);
+        let mut heredocs = match may_have_heredocs(&text) {
+            true => heredocs(&text, directives.escape, |name| later_line(name, end).is_some()),
+            false => Vec::new(),
+        };
         for heredoc in &mut heredocs {
+            let start = end;
             loop {
                 let Some((content, number)) = lines.next() else {
-                    let text = format!("the heredoc ends nowhere: a line with {} alone is missing", heredoc.name);
-                    return Err(Problem::new(line, text));
+                    let name = &heredoc.name;
+                    return Err(match later_line(name, start) {
+                        Some(number) => Problem::new(
+                            number,
+                            format!("{name} does not end the heredoc of line {line}: remove the white space around it"),
+                        ),
+                        None => {
+                            Problem::new(line, format!("the heredoc ends nowhere: a line with {name} alone is missing"))
+                        }
+                    });
                 };
                 end = number;
                 let content = if heredoc.strips_tabs { content.trim_start_matches('\t') } else { content };
@@ -113,19 +133,37 @@ fn may_have_heredocs(text: &str) -> bool {
     text.contains("<<") && first.is_some_and(|word| WITH_HEREDOCS.contains(&word.as_str()))
 }
 
-/// Those that the words of the line announce, without their content.
-fn heredocs(text: &str, escape: char) -> Vec<Heredoc> {
+/// Those that the words of the line announce, without their content. `<< NAME` with a space counts only if `is_closed`,
+/// because it may also be a shift, as in `$((1 << 4))`.
+fn heredocs(text: &str, escape: char, is_closed: impl Fn(&str) -> bool) -> Vec<Heredoc> {
     let Ok(words) = words::split(text, escape, Quotes::Kept) else { return Vec::new() };
-    words.iter().filter_map(|word| heredoc(word, escape)).collect()
+    let found = join_heredoc_names(words).into_iter().filter_map(|(word, is_joined)| {
+        heredoc(&word, escape).filter(|heredoc| !is_joined || is_closed(&heredoc.name))
+    });
+    found.collect()
 }
 
-/// `<<NAME`, `<<-NAME`, `3<<"NAME"`.
+/// Makes one word of `<<` and the name after it. Says for each word whether it was joined.
+pub(crate) fn join_heredoc_names(words: Vec<String>) -> Vec<(String, bool)> {
+    let (mut joined, mut words) = (Vec::new(), words.into_iter());
+    while let Some(word) = words.next() {
+        let is_operator = matches!(word.trim_start_matches(|letter: char| letter.is_ascii_digit()), "<<" | "<<-");
+        joined.push(match is_operator {
+            true => (format!("{word} {}", words.next().unwrap_or_default()), true),
+            false => (word, false),
+        });
+    }
+    joined
+}
+
+/// `<<NAME`, `<< NAME`, `<<-NAME`, `3<<"NAME"`, and nothing after it.
 pub(crate) fn heredoc(word: &str, escape: char) -> Option<Heredoc> {
     let rest = word.trim_start_matches(|letter: char| letter.is_ascii_digit()).strip_prefix("<<")?;
     let (rest, strips_tabs) = rest.strip_prefix('-').map_or((rest, false), |rest| (rest, true));
-    if rest.is_empty() || rest.contains('<') {
+    let rest = rest.trim_start();
+    let [name]: [String; 1] = words::split(rest, escape, Quotes::Removed).ok()?.try_into().ok()?;
+    if name.is_empty() || rest.contains('<') {
         return None;
     }
-    let name = words::unquoted(rest, escape).ok().filter(|name| !name.is_empty())?;
     Some(Heredoc { expands: name == rest, name, strips_tabs, content: String::new() })
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::{
     MAX_BYTES, Problem,
     instruction::{Arg, Copy, Health, Instruction, Located, Program, Run, Stage},
-    lines::{self, Directives, Statement, heredoc},
+    lines::{self, Directives, Statement, heredoc, join_heredoc_names},
     mounts::MountFlag,
     words::{self, Quotes},
 };
@@ -244,6 +244,9 @@ fn copy(keyword: &str, statement: &Statement, rest: &str, escape: char) -> Resul
     };
     let usage = || format!("{keyword} needs at least one source and a destination");
     copy.target = words.pop().ok_or_else(usage)?;
+    if !statement.heredocs.is_empty() {
+        words = join_heredoc_names(words).into_iter().map(|(word, _)| word).collect();
+    }
     words.retain(|word| heredoc(word, escape).is_none());
     copy.heredocs = statement.heredocs.clone();
     copy.sources = words;

@@ -275,7 +275,7 @@ impl Making<'_> {
                 }
             }
             (Program::Shell(line), heredocs) => {
-                let whole = |all: String, Heredoc { content, name, .. }: &Heredoc| format!("{all}\n{content}{name}");
+                let whole = |all: String, Heredoc { content, name, .. }: &Heredoc| all + "\n" + content + name;
                 self.by_shell(heredocs.iter().fold(line.clone(), whole))
             }
             (program, _) => self.command(program),

@@ -24,6 +24,7 @@ const TABLE: &[(&str, &[&str], &[&str])] = &[
     ("# a\n\n  b  \n.", &["b"], &["a", "# a"]),
     ("./a/../b", &["b"], &["a"]),
     ("\u{feff}a\r\nb\r\n", &["a", "b"], &["c"]),
+    ("# comment\ra\rb\r", &["a", "b"], &["c"]),
     (".git\n*.md\n!README.md", &[".git/config", "a.md"], &["README.md", ".gitignore"]),
 ];
 

@@ -52,3 +52,17 @@ fn proxy_arguments_are_set_in_both_cases() {
     let proxies: Vec<String> = run.proxies.iter().map(|(name, value)| format!("{name}={value}")).collect();
     assert_eq!(proxies, ["FTP_PROXY=f", "HTTP_PROXY=h", "NO_PROXY=N", "http_proxy=h", "no_proxy=n"]);
 }
+
+#[test]
+fn heredocs_are_recognized_with_a_space_and_before_a_command() {
+    for (instruction, script) in [
+        ("RUN cat << END > /a\nhello\nEND", "cat << END > /a\nhello\nEND"),
+        ("RUN cat <<- 'END'\n\thello\n\tEND", "cat <<- 'END'\nhello\nEND"),
+        ("RUN << END\nhello\nEND", "hello\n"),
+        ("RUN <<END python3\nprint(1)\nEND", "<<END python3\nprint(1)\nEND"),
+        ("RUN echo $((1 << 4)) $(( 1 << N ))", "echo $((1 << 4)) $(( 1 << N ))"),
+    ] {
+        assert_eq!(last_run(&format!("FROM a\n{instruction}\n"), &[]).args, ["/bin/sh", "-c", script]);
+    }
+    assert_eq!(last("FROM a\nCOPY << E /a\nx\nE", &[]), last("FROM a\nCOPY <<E /a\nx\nE", &[]));
+}
