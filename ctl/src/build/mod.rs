@@ -316,8 +316,8 @@ fn read(recipe: &Recipe) -> Result<(String, String, Option<PathBuf>), Error> {
     }
 }
 
-fn text_of(file: &Path, bytes: Vec<u8>) -> Result<String, Error> {
-    String::from_utf8(bytes).map_err(|_| Error::Refused(format!("{} is no text in UTF-8", file.display())))
+pub fn text_of(file: &Path, bytes: Vec<u8>) -> Result<String, Error> {
+    roster_dockerfile::decode(bytes).map_err(|problem| Error::Refused(format!("{}: {problem}", file.display())))
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Error> {

@@ -224,12 +224,12 @@ fn given_dockerfile() -> Result<Dockerfile, Error> {
     let mut text = Vec::new();
     let read = std::io::stdin().read_to_end(&mut text);
     read.map_err(|error| Error::io("cannot read the Dockerfile from standard input", error))?;
-    match String::from_utf8(text) {
-        Ok(text) if !text.contains('\0') => Ok(Dockerfile::Text(text)),
-        _ => Err(Error::Refused(
+    if text.contains(&0) {
+        return Err(Error::Refused(
             "what comes by standard input is no Dockerfile: unpack an archive, and name its folder".to_owned(),
-        )),
+        ));
     }
+    build::text_of(Path::new("standard input"), text).map(Dockerfile::Text)
 }
 
 fn context(text: &str) -> Result<(String, Named), Error> {

@@ -228,10 +228,10 @@ fn all_of(name: &str, line: u32) -> Located {
     Located { line, end: line, text: format!("COPY --from={name} / /"), instruction: Instruction::Copy(copy) }
 }
 
-/// The stage of that name before another one.
+/// The last stage of that name before another one.
 fn named(file: &Dockerfile, before: usize, name: &str) -> Option<usize> {
     let name = name.to_ascii_lowercase();
-    file.stages[..before].iter().position(|stage| stage.name.as_ref() == Some(&name))
+    file.stages[..before].iter().rposition(|stage| stage.name.as_ref() == Some(&name))
 }
 
 fn chosen(file: &Dockerfile, name: &str) -> Result<usize, Problem> {

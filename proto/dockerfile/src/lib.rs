@@ -30,7 +30,7 @@ pub use self::{
     ignore::Ignore,
     instruction::{Arg, Copy, Health, Heredoc, Instruction, Located, Program, Run, Stage},
     mounts::{MountFlag, MountKind, Sharing},
-    parse::{Dockerfile, parse},
+    parse::{Dockerfile, decode, parse},
     settings::{Healthcheck, Settings},
     steps::{Action, CopyStep, RunMount, RunStep, Scene, Step, Steps},
 };

@@ -19,6 +19,21 @@ pub struct Dockerfile {
     pub stages: Vec<Stage>,
 }
 
+/// The text of a Dockerfile. Bytes that are not UTF-8 are allowed in comments, where they have no effect.
+pub fn decode(bytes: Vec<u8>) -> Result<String, Problem> {
+    let text = match String::from_utf8(bytes) {
+        Ok(text) => return Ok(text),
+        Err(error) => String::from_utf8_lossy(error.as_bytes()).into_owned(),
+    };
+    let is_damaged = |text: &str| text.contains(char::REPLACEMENT_CHARACTER);
+    for statement in lines::read(&text)?.1 {
+        if is_damaged(&statement.text) || statement.heredocs.iter().any(|heredoc| is_damaged(&heredoc.content)) {
+            return Err(Problem::new(statement.line, "the instruction is not valid UTF-8: save the file as UTF-8"));
+        }
+    }
+    Ok(text)
+}
+
 pub fn parse(text: &str) -> Result<Dockerfile, Problem> {
     if text.len() > MAX_BYTES {
         return Err(Problem::new(1, format!("the file has {} bytes, {MAX_BYTES} are allowed", text.len())));
@@ -30,11 +45,7 @@ pub fn parse(text: &str) -> Result<Dockerfile, Problem> {
         let wrong = |text| Problem::new(line, text);
         let (keyword, rest) = words::first(&statement.text);
         if keyword.eq_ignore_ascii_case("FROM") {
-            let stage = from(line, rest, directives.escape).map_err(wrong)?;
-            if stage.name.is_some() && stages.iter().any(|known| known.name == stage.name) {
-                return Err(wrong(format!("there are two stages {}", stage.name.unwrap_or_default())));
-            }
-            stages.push(stage);
+            stages.push(from(line, rest, directives.escape).map_err(wrong)?);
             continue;
         }
         let instruction = instruction(&statement, directives.escape).map_err(wrong)?;
@@ -210,9 +221,6 @@ fn run(statement: &Statement, rest: &str, escape: char) -> Result<Run, String> {
     }
     let program = program(rest);
     let heredocs = if matches!(program, Program::Shell(_)) { statement.heredocs.clone() } else { Vec::new() };
-    if program == Program::Exec(Vec::new()) {
-        return Err("RUN needs a command".to_owned());
-    }
     Ok(Run { program, heredocs, mounts, offline })
 }
 

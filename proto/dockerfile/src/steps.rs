@@ -153,6 +153,7 @@ impl Making<'_> {
         match instruction {
             Instruction::Add(copy) => return self.copy(copy, true).map(Action::Copy),
             Instruction::Copy(copy) => return self.copy(copy, false).map(Action::Copy),
+            Instruction::Run(Run { program: Program::Exec(words), .. }) if words.is_empty() => {}
             Instruction::Run(run) => return self.run(run).map(Action::Run),
             Instruction::Workdir(dir) => {
                 let path = self.absolute(&self.word(dir)?);

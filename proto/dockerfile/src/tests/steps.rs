@@ -1,6 +1,6 @@
 //! Single properties of the steps that a Dockerfile expands to.
 
-use crate::{Action, Graph, MountKind, Options, RunStep, Scene, Sharing, Source, parse};
+use crate::{Action, Graph, MountKind, Options, RunStep, Scene, Sharing, Source, decode, parse};
 
 fn graph(text: &str, args: &[(&str, &str)]) -> Graph {
     let args = args.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
@@ -65,4 +65,25 @@ fn heredocs_are_recognized_with_a_space_and_before_a_command() {
         assert_eq!(last_run(&format!("FROM a\n{instruction}\n"), &[]).args, ["/bin/sh", "-c", script]);
     }
     assert_eq!(last("FROM a\nCOPY << E /a\nx\nE", &[]), last("FROM a\nCOPY <<E /a\nx\nE", &[]));
+}
+
+#[test]
+fn a_repeated_stage_name_means_the_latest_stage() {
+    let graph = graph("FROM a AS x\nFROM b AS x\nFROM x AS x\nFROM c\nCOPY --from=x a b", &[]);
+    assert_eq!(graph.needed, [1, 2, 3]);
+}
+
+#[test]
+fn an_empty_command_list_does_nothing() {
+    assert_eq!(last("FROM a\nRUN []", &[]), Action::None);
+}
+
+#[test]
+fn other_encodings_are_allowed_only_in_comments() {
+    let text = decode(b"FROM a\n# caf\xe9\nRUN x\n".to_vec()).unwrap();
+    assert_eq!(last_run(&text, &[]).args, ["/bin/sh", "-c", "x"]);
+    for bytes in [&b"FROM a\nRUN echo caf\xe9"[..], b"FROM a\nCOPY <<E /a\n# caf\xe9\nE"] {
+        let problem = decode(bytes.to_vec()).unwrap_err().to_string();
+        assert!(problem.starts_with("line 2: the instruction is not valid UTF-8"), "{problem}");
+    }
 }

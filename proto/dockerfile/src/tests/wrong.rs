@@ -18,7 +18,6 @@ fn problems_are_told_with_their_line() {
         ("FROM", "line 1: write FROM IMAGE"),
         ("FROM a b", "line 1: write FROM IMAGE"),
         ("FROM a AS 1x", "line 1: a stage cannot be called \"1x\""),
-        ("FROM a AS x\nFROM b AS X", "line 2: there are two stages x"),
         ("FROM $NONE", "line 1: $NONE has no value"),
         ("FROM a\n\nRUNN x", "line 3: there is no instruction RUNN"),
         ("FROM a\nRUN", "line 2: RUN needs a command"),
