@@ -220,12 +220,15 @@ fn clear(dir: &OwnedFd, name: &OsStr) -> io::Result<()> {
 }
 
 /// No file of the tree is younger afterwards.
-pub(super) fn clamp_times(dir: &OwnedFd, latest: i64) -> io::Result<()> {
+pub(super) fn clamp_times(dir: &OwnedFd, latest: i64, depth: usize) -> io::Result<()> {
+    if depth > MAX_DEPTH {
+        return Err(io::Error::other("directories are nested too deep"));
+    }
     let limit = TimeSpec::new(latest, 0);
     for name in names(dir)? {
         let Some(stat) = stat_at(dir, &name)? else { continue };
         if file_type(&stat) == SFlag::S_IFDIR {
-            clamp_times(&open_dir(dir, &name)?.into(), latest)?;
+            clamp_times(&open_dir(dir, &name)?.into(), latest, depth + 1)?;
         }
         if stat.st_mtime > latest {
             utimensat(dir, name.as_os_str(), &limit, &limit, UtimensatFlags::NoFollowSymlink)?;

@@ -214,7 +214,7 @@ impl Build {
         let (building, below, epoch) = (self.building.clone(), below.to_vec(), self.epoch);
         let adopted = tokio::task::spawn_blocking(move || {
             if let Some(epoch) = epoch {
-                let clamped = File::open(&upper).and_then(|dir| clamp_times(&dir.into(), epoch));
+                let clamped = File::open(&upper).and_then(|dir| clamp_times(&dir.into(), epoch, 0));
                 clamped.map_err(|error| format!("cannot set the files' times: {error}"))?;
             }
             let layer = building.adopt(&below, &upper).map_err(|error| error.describe())?;

@@ -16,7 +16,10 @@ use futures::{
 use roster_dockerfile::{Action, Base, Graph, Named, Options, Platform, Problem, Scene, Settings, Step};
 use roster_proto::wire::{self, build_context::From as Origin, build_event::Event, build_question::Question};
 use serde_json::{Map, Value, json};
-use tokio::sync::{Mutex, OnceCell, mpsc};
+use tokio::{
+    sync::{Mutex, OnceCell, mpsc},
+    task::block_in_place,
+};
 
 use super::{
     Builder,
@@ -59,11 +62,18 @@ pub(super) struct Stage {
     /// Lowest first.
     pub(super) layers: Vec<BuiltLayer>,
     /// As the base image has it.
-    config: Map<String, Value>,
+    config: Arc<Map<String, Value>>,
     scene: Scene,
-    history: Vec<Value>,
+    /// One part for the base image and for each stage on it, shared so that many stages do not multiply it.
+    history: Vec<Arc<Vec<Value>>>,
     /// The image at the bottom.
     base: String,
+}
+
+impl Stage {
+    fn history(&self) -> impl Iterator<Item = &Value> {
+        self.history.iter().flat_map(|part| part.iter())
+    }
 }
 
 pub(super) struct Build {
@@ -91,7 +101,7 @@ pub(super) async fn build(
     events: mpsc::Sender<wire::BuildEvent>,
 ) -> Result<(), Failure> {
     let building = Arc::new(builder.images.building()?);
-    let said = match prepared(builder, building.clone(), order, events.clone()) {
+    let said = match block_in_place(|| prepared(builder, building.clone(), order, events.clone())) {
         Ok(build) => {
             let said = tokio::select! {
                 said = build.whole() => said,
@@ -189,7 +199,7 @@ impl Build {
         settings.labels.extend(self.order.labels.clone());
         let names = self.order.names.clone();
         let chains: Vec<String> = stage.layers.iter().map(|layer| layer.chain.to_string()).collect();
-        let written: Vec<&Value> = stage.history.iter().filter_map(|entry| entry.get("created_by")).collect();
+        let written: Vec<&Value> = stage.history().filter_map(|entry| entry.get("created_by")).collect();
         let key = Digest::of(json!(["image", chains, settings, written, self.epoch]).to_string().as_bytes());
         let failed = |error: crate::image::ImageError| plain(error.describe());
         // The same image as before, and not one that differs by its date.
@@ -199,7 +209,7 @@ impl Build {
         {
             return Ok(wire::BuildResult { image: id.to_string(), base: stage.base.clone() });
         }
-        let config = self.config(&stage, &settings).map_err(plain)?;
+        let config = block_in_place(|| self.config(&stage, &settings)).map_err(plain)?;
         self.building.remember_content(key, Digest::of(&config));
         self.building.save_cache().await.map_err(failed)?;
         let id = self.building.finish(config, stage.layers.clone(), names).await.map_err(failed)?;
@@ -207,7 +217,7 @@ impl Build {
     }
 
     fn config(&self, stage: &Stage, settings: &Settings) -> Result<Vec<u8>, String> {
-        let mut config = stage.config.clone();
+        let mut config = (*stage.config).clone();
         let mut settings = serde_json::to_value(settings).map_err(|error| error.to_string())?;
         // It is no setting but of the whole.
         let author = settings.as_object_mut().and_then(|settings| settings.remove("Author"));
@@ -222,7 +232,7 @@ impl Build {
         config.insert("created".to_owned(), json!(self.date()));
         config.insert("config".to_owned(), settings);
         config.insert("rootfs".to_owned(), json!({ "type": "layers", "diff_ids": diffs }));
-        config.insert("history".to_owned(), json!(stage.history));
+        config.insert("history".to_owned(), stage.history().cloned().collect());
         serde_json::to_vec(&config).map_err(|error| error.to_string())
     }
 
@@ -248,14 +258,14 @@ impl Build {
             Base::Image(name) => self.image(name).await.map_err(at)?,
             Base::Scratch => Arc::new(Stage {
                 layers: Vec::new(),
-                config: Map::new(),
+                config: Arc::default(),
                 scene: Scene::of_nothing(),
                 history: Vec::new(),
                 base: String::new(),
             }),
         };
-        let plan = self.graph.steps(index, base.scene.clone())?;
-        let (mut layers, mut history) = (base.layers.clone(), base.history.clone());
+        let plan = block_in_place(|| self.graph.steps(index, base.scene.clone()))?;
+        let (mut layers, mut history) = (base.layers.clone(), Vec::new());
         let count = plan.steps.iter().filter(|step| step.action != Action::None).count();
         let (count, mut number) = (u32::try_from(count).unwrap_or(u32::MAX), 0);
         for step in &plan.steps {
@@ -276,6 +286,7 @@ impl Build {
             history.push(json!({ "created": self.date(), "created_by": step.text, "empty_layer": made.is_none() }));
             layers.extend(made);
         }
+        let history = base.history.iter().cloned().chain([Arc::new(history)]).collect();
         Ok(Arc::new(Stage { layers, config: base.config.clone(), scene: plan.scene, history, base: base.base.clone() }))
     }
 
@@ -338,7 +349,13 @@ impl Build {
             .map_err(|error| format!("the settings of image {name} are malformed: {error}"))?;
         let history = config.get("history").and_then(Value::as_array).cloned().unwrap_or_default();
         let scene = Scene::of_image(settings.unwrap_or_default());
-        Ok(Arc::new(Stage { layers, config, scene, history, base: name.to_owned() }))
+        Ok(Arc::new(Stage {
+            layers,
+            config: Arc::new(config),
+            scene,
+            history: vec![Arc::new(history)],
+            base: name.to_owned(),
+        }))
     }
 
     /// Waits for a busy registry, as a step that people see. False: waiting would not help.

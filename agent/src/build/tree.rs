@@ -20,6 +20,7 @@ use roster_dockerfile::Ignore;
 
 /// Names that one pattern may fit.
 const MAX_MATCHES: usize = 100_000;
+const MAX_ACCOUNTS_BYTES: u64 = 16 << 20;
 
 #[derive(Debug)]
 pub(super) struct Tree(OwnedFd);
@@ -52,8 +53,17 @@ impl Tree {
         openat2(&self.0, inside, OpenHow::new().flags(flags).resolve(resolve))
     }
 
-    pub(super) fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        fs::read(through(&self.find(path, true)?))
+    /// The content of `/etc/passwd` or `/etc/group`, which an earlier step may have made huge, or a named pipe.
+    fn read_accounts(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let found = match self.find(path, true) {
+            Err(Errno::ENOENT) => return Ok(Vec::new()),
+            found => found?,
+        };
+        let metadata = fs::metadata(through(&found))?;
+        if !metadata.is_file() || metadata.len() > MAX_ACCOUNTS_BYTES {
+            return Err(io::Error::other(format!("it is not a regular file of at most {MAX_ACCOUNTS_BYTES} bytes")));
+        }
+        fs::read(through(&found))
     }
 
     /// The directory there, made with those above it where they are missing. Says whether it was made.
@@ -118,7 +128,9 @@ impl Tree {
     pub(super) fn owner(&self, text: &str) -> Result<Owner, String> {
         let (user, group) = text.split_once(':').map_or((text, None), |(user, group)| (user, Some(group)));
         let of_file = |file: &str, name: &str| -> Result<(u32, Option<u32>), String> {
-            let content = self.read(Path::new(file)).unwrap_or_default();
+            let content = self
+                .read_accounts(Path::new(file))
+                .map_err(|error| format!("cannot read the image's {file}: {error}"))?;
             let content = String::from_utf8_lossy(&content);
             let mut lines = content.lines().map(|line| line.split(':').collect::<Vec<_>>());
             let found = lines.find(|fields| fields.first() == Some(&name));

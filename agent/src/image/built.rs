@@ -180,6 +180,12 @@ impl Building {
     ) -> Result<String, ImageError> {
         let this = self.clone();
         blocking(move || {
+            // Other nodes and registries would refuse the image.
+            let limit = this.store.limits.document_bytes;
+            if config.len() as u64 > limit {
+                let what = "the size of the image's configuration (variables, labels, ports and history)".to_owned();
+                return Err(ImageError::TooLarge { what, limit });
+            }
             ParsedConfig::parse(&config, "the image that was built", &this.store.limits)?;
             let id = Digest::of(&config);
             let names = lasting(&names, id)?;

@@ -2,22 +2,18 @@
 
 use std::collections::BTreeMap;
 
-/// What is left of a variable without a value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unset {
-    Empty,
-    /// For text that somebody else expands further.
-    AsWritten,
-}
+use crate::budget::Budget;
 
 /// Depth of `${a:-${b:-…}}`.
 const MAX_DEPTH: usize = 32;
+/// An image's whole configuration may not be larger.
+const MAX_WORD_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Expander<'a> {
-    pub escape: char,
-    pub variables: &'a BTreeMap<String, String>,
-    pub unset: Unset,
+pub(crate) struct Expander<'a> {
+    pub(crate) escape: char,
+    pub(crate) variables: &'a BTreeMap<String, String>,
+    pub(crate) budget: &'a Budget,
 }
 
 struct Reader<'t> {
@@ -27,13 +23,17 @@ struct Reader<'t> {
 
 impl Expander<'_> {
     /// One word: quotes go, variables have their values.
-    pub fn word(&self, text: &str) -> Result<String, String> {
+    pub(crate) fn word(&self, text: &str) -> Result<String, String> {
         let mut reader = Reader { rest: text.chars().peekable(), depth: 0 };
-        self.until(&mut reader, None)
+        let word = self.until(&mut reader, None)?;
+        if word.len() > MAX_WORD_BYTES {
+            return Err(format!("a value expands to {} bytes, {MAX_WORD_BYTES} are allowed", word.len()));
+        }
+        Ok(word)
     }
 
     /// Text whose quotes mean nothing, as that of a heredoc.
-    pub fn text(&self, text: &str) -> Result<String, String> {
+    pub(crate) fn text(&self, text: &str) -> Result<String, String> {
         let mut reader = Reader { rest: text.chars().peekable(), depth: 0 };
         let mut out = String::new();
         while let Some(letter) = reader.rest.next() {
@@ -98,16 +98,16 @@ impl Expander<'_> {
             if name.is_empty() {
                 return Ok("$".to_owned());
             }
-            return Ok(self.value(&name).unwrap_or_else(|| self.left(&format!("${name}"))));
+            return Ok(self.value(&name)?.unwrap_or_default());
         }
         let name = name(reader);
         if name.is_empty() {
             return Err("${ needs the name of a variable".to_owned());
         }
-        let value = self.value(&name);
+        let value = self.value(&name)?;
         let first = reader.rest.next();
         let (filled, operator) = match first {
-            Some('}') => return Ok(value.unwrap_or_else(|| self.left(&format!("${{{name}}}")))),
+            Some('}') => return Ok(value.unwrap_or_default()),
             // With a colon an empty value counts as none.
             Some(':') => (value.as_ref().is_some_and(|value| !value.is_empty()), reader.rest.next()),
             operator => (value.is_some(), operator),
@@ -135,11 +135,11 @@ impl Expander<'_> {
             Some('?') if filled => value.unwrap_or_default(),
             Some('?') if word.is_empty() => return Err(format!("{name} has no value")),
             Some('?') => return Err(format!("{name}: {word}")),
-            Some('#') => trimmed(&value.unwrap_or_default(), &word, doubled, false),
-            Some('%') => trimmed(&value.unwrap_or_default(), &word, doubled, true),
+            Some('#') => self.trimmed(&value.unwrap_or_default(), &word, doubled, false)?,
+            Some('%') => self.trimmed(&value.unwrap_or_default(), &word, doubled, true)?,
             Some('/') => {
                 let new = self.until(reader, Some('}'))?;
-                replaced(&value.unwrap_or_default(), &word, &new, doubled)
+                self.replaced(&value.unwrap_or_default(), &word, &new, doubled)?
             }
             _ => {
                 return Err(format!(
@@ -151,15 +151,63 @@ impl Expander<'_> {
         Ok(found)
     }
 
-    fn value(&self, name: &str) -> Option<String> {
-        self.variables.get(name).cloned()
+    fn value(&self, name: &str) -> Result<Option<String>, String> {
+        let value = self.variables.get(name);
+        self.budget.spend(value.map_or(0, String::len))?;
+        Ok(value.cloned())
     }
 
-    fn left(&self, written: &str) -> String {
-        match self.unset {
-            Unset::Empty => String::new(),
-            Unset::AsWritten => written.to_owned(),
+    /// Without the shortest, or longest, beginning or end that fits the pattern.
+    fn trimmed(&self, value: &str, pattern: &str, longest: bool, end: bool) -> Result<String, String> {
+        let letters =
+            |text: &str| -> Vec<char> { if end { text.chars().rev().collect() } else { text.chars().collect() } };
+        let value = letters(value);
+        let lengths = self.matching_prefixes(&letters(pattern), &value)?;
+        let rest = value[if longest { lengths.last() } else { lengths.first() }.copied().unwrap_or(0)..].iter();
+        Ok(if end { rest.rev().collect() } else { rest.collect() })
+    }
+
+    fn replaced(&self, value: &str, pattern: &str, new: &str, all: bool) -> Result<String, String> {
+        let (value, pattern): (Vec<char>, Vec<char>) = (value.chars().collect(), pattern.chars().collect());
+        let (mut out, mut at) = (String::new(), 0);
+        while at < value.len() {
+            let Some(length) = self.matching_prefixes(&pattern, &value[at..])?.pop().filter(|length| *length > 0)
+            else {
+                out.push(value[at]);
+                at += 1;
+                continue;
+            };
+            self.budget.spend(new.len())?;
+            out.push_str(new);
+            at += length;
+            if !all {
+                break;
+            }
         }
+        out.extend(&value[at..]);
+        Ok(out)
+    }
+
+    /// The lengths of the prefixes of `text` that match a pattern with `*` and `?`, in ascending order.
+    fn matching_prefixes(&self, pattern: &[char], text: &[char]) -> Result<Vec<usize>, String> {
+        // `matches[n]`: the first n characters of the pattern match the text that has been read.
+        let stars = pattern.iter().take_while(|letter| **letter == '*').count();
+        let mut matches: Vec<bool> = (0..=pattern.len()).map(|length| length <= stars).collect();
+        let mut lengths = Vec::new();
+        for length in 0..=text.len() {
+            self.budget.spend(matches.len())?;
+            lengths.extend(matches[pattern.len()].then_some(length));
+            let Some(letter) = text.get(length).filter(|_| matches.contains(&true)) else { break };
+            let mut before = std::mem::take(&mut matches[0]);
+            for (at, wanted) in pattern.iter().enumerate() {
+                let now = match wanted {
+                    '*' => matches[at] || matches[at + 1],
+                    _ => before && (*wanted == '?' || wanted == letter),
+                };
+                before = std::mem::replace(&mut matches[at + 1], now);
+            }
+        }
+        Ok(lengths)
     }
 }
 
@@ -173,69 +221,4 @@ fn name(reader: &mut Reader<'_>) -> String {
         name.push(letter);
     }
     name
-}
-
-/// Without the shortest, or longest, beginning or end that fits the pattern.
-fn trimmed(value: &str, pattern: &str, longest: bool, end: bool) -> String {
-    let mut cuts: Vec<usize> = value.char_indices().map(|(at, _)| at).chain([value.len()]).collect();
-    if longest != end {
-        cuts.reverse();
-    }
-    let cut = cuts.into_iter().find(|at| fits(pattern, if end { &value[*at..] } else { &value[..*at] }));
-    match cut {
-        Some(at) if end => value[..at].to_owned(),
-        Some(at) => value[at..].to_owned(),
-        None => value.to_owned(),
-    }
-}
-
-fn replaced(value: &str, pattern: &str, new: &str, all: bool) -> String {
-    let (mut out, mut at) = (String::new(), 0);
-    while at < value.len() {
-        let ends = value[at..].char_indices().map(|(offset, letter)| at + offset + letter.len_utf8());
-        let found = ends.rev().find(|end| fits(pattern, &value[at..*end]));
-        match found {
-            Some(end) => {
-                out.push_str(new);
-                at = end;
-                if !all {
-                    break;
-                }
-            }
-            None => {
-                let letter = value[at..].chars().next().unwrap_or_default();
-                out.push(letter);
-                at += letter.len_utf8();
-            }
-        }
-    }
-    out.push_str(&value[at..]);
-    out
-}
-
-/// `*` and `?`, in time that does not grow faster than both lengths multiplied.
-fn fits(pattern: &str, text: &str) -> bool {
-    let (pattern, text): (Vec<char>, Vec<char>) = (pattern.chars().collect(), text.chars().collect());
-    let (mut p, mut t, mut star) = (0, 0, None);
-    while t < text.len() {
-        match pattern.get(p) {
-            Some('*') => {
-                star = Some((p, t));
-                p += 1;
-            }
-            Some(letter) if *letter == '?' || *letter == text[t] => {
-                p += 1;
-                t += 1;
-            }
-            _ => match star {
-                Some((at, from)) => {
-                    star = Some((at, from + 1));
-                    p = at + 1;
-                    t = from + 1;
-                }
-                None => return false,
-            },
-        }
-    }
-    pattern[p..].iter().all(|letter| *letter == '*')
 }

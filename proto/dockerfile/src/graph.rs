@@ -6,7 +6,8 @@ use serde::Serialize;
 
 use crate::{
     Problem,
-    expand::{Expander, Unset},
+    budget::Budget,
+    expand::Expander,
     instruction::{Copy, Instruction, Located, Stage},
     parse::Dockerfile,
 };
@@ -62,7 +63,7 @@ pub enum Source {
 }
 
 /// The stages of one build.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub struct Graph {
     pub file: Dockerfile,
     /// Of each stage of the file.
@@ -72,6 +73,7 @@ pub struct Graph {
     pub needed: Vec<usize>,
     pub(crate) options: Options,
     pub(crate) globals: BTreeMap<String, String>,
+    pub(crate) budget: Budget,
 }
 
 impl Platform {
@@ -112,11 +114,14 @@ impl Platform {
 
 impl Graph {
     pub fn new(mut file: Dockerfile, options: Options) -> Result<Self, Problem> {
+        let budget = Budget::default();
         let mut globals: BTreeMap<String, String> = options.platform.variables().collect();
         for arg in &file.globals {
             let value = match (options.args.get(&arg.name), &arg.default) {
                 (Some(given), _) => Some(given.clone()),
-                (None, Some(default)) => Some(expand(&file, &globals, default).map_err(|text| Problem::new(1, text))?),
+                (None, Some(default)) => {
+                    Some(expand(&file, &globals, &budget, default).map_err(|text| Problem::new(1, text))?)
+                }
                 (None, None) => None,
             };
             globals.extend(value.map(|value| (arg.name.clone(), value)));
@@ -130,7 +135,7 @@ impl Graph {
         for index in 0..file.stages.len() {
             let stage = &file.stages[index];
             let wrong = |text: String| Problem::new(stage.line, text);
-            let base = expand(&file, &globals, &stage.base).map_err(wrong)?;
+            let base = expand(&file, &globals, &budget, &stage.base).map_err(wrong)?;
             if base.is_empty() {
                 let text =
                     format!("{} has no value: set it with --build-arg, or give the ARG before FROM one", stage.base);
@@ -153,7 +158,7 @@ impl Graph {
             None => file.stages.len() - 1,
             Some(name) => chosen(&file, name)?,
         };
-        let mut graph = Self { file, bases, target, needed: Vec::new(), options, globals };
+        let mut graph = Self { file, bases, target, needed: Vec::new(), options, globals, budget };
         let (mut needed, mut open) = (BTreeSet::new(), vec![target]);
         while let Some(stage) = open.pop() {
             if needed.insert(stage) {
@@ -184,7 +189,8 @@ impl Graph {
     pub fn platform(&self, stage: usize) -> Result<Option<Platform>, Problem> {
         let of = &self.file.stages[stage];
         let Some(written) = &of.platform else { return Ok(None) };
-        let text = expand(&self.file, &self.globals, written).map_err(|text| Problem::new(of.line, text))?;
+        let text =
+            expand(&self.file, &self.globals, &self.budget, written).map_err(|text| Problem::new(of.line, text))?;
         let wrong = || Problem::new(of.line, format!("--platform={text} is no platform, such as linux/amd64"));
         Platform::parse(&text).ok_or_else(wrong).map(Some)
     }
@@ -210,8 +216,13 @@ impl Graph {
     }
 }
 
-fn expand(file: &Dockerfile, variables: &BTreeMap<String, String>, text: &str) -> Result<String, String> {
-    Expander { escape: file.directives.escape, variables, unset: Unset::Empty }.word(text)
+fn expand(
+    file: &Dockerfile,
+    variables: &BTreeMap<String, String>,
+    budget: &Budget,
+    text: &str,
+) -> Result<String, String> {
+    Expander { escape: file.directives.escape, variables, budget }.word(text)
 }
 
 /// As people write the name of an image: `docker.io/library/alpine:latest` is `alpine`.

@@ -4,10 +4,11 @@
 //! text ──parse──▶ Dockerfile ──Graph::new──▶ the stages that are needed ──steps──▶ what to do, and the image's settings
 //! ```
 //!
-//! The grammar is that of BuildKit's Dockerfile frontend. Guarantees: whatever the text, an answer comes in time linear in
-//! its length; every problem names its line. Absent: reading files, and knowing any image: what an image says of itself
+//! The grammar is that of BuildKit's Dockerfile frontend. Guarantees: whatever the text, an answer comes in bounded time
+//! and memory; every problem names its line. Absent: reading files, and knowing any image: what an image says of itself
 //! is an argument of [`Graph::steps`].
 
+mod budget;
 mod expand;
 mod git;
 mod graph;
@@ -24,7 +25,6 @@ mod words;
 mod tests;
 
 pub use self::{
-    expand::{Expander, Unset},
     git::GitAddress,
     graph::{Base, Graph, Named, Options, Platform, Source},
     ignore::Ignore,
@@ -37,6 +37,8 @@ pub use self::{
 
 /// Longer files are refused.
 pub const MAX_BYTES: usize = 4 << 20;
+const MAX_INSTRUCTIONS: usize = 10_000;
+const MAX_STAGES: usize = 1_000;
 
 /// What is wrong with a Dockerfile, and where.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

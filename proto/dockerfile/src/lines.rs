@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use crate::{
-    Problem,
+    MAX_INSTRUCTIONS, Problem,
     instruction::Heredoc,
     words::{self, Quotes},
 };
@@ -102,6 +102,9 @@ pub(crate) fn read(text: &str) -> Result<(Directives, Vec<Statement>), Problem> 
                 heredoc.content.push_str(content);
                 heredoc.content.push('\n');
             }
+        }
+        if statements.len() == MAX_INSTRUCTIONS {
+            return Err(Problem::new(line, format!("a Dockerfile may have at most {MAX_INSTRUCTIONS} instructions")));
         }
         statements.push(Statement { line, end, text: text.trim_end().to_owned(), heredocs });
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::{
-    MAX_BYTES, Problem,
+    MAX_BYTES, MAX_STAGES, Problem,
     instruction::{Arg, Copy, Health, Instruction, Located, Program, Run, Stage},
     lines::{self, Directives, Statement, heredoc, join_heredoc_names},
     mounts::MountFlag,
@@ -45,6 +45,9 @@ pub fn parse(text: &str) -> Result<Dockerfile, Problem> {
         let wrong = |text| Problem::new(line, text);
         let (keyword, rest) = words::first(&statement.text);
         if keyword.eq_ignore_ascii_case("FROM") {
+            if stages.len() == MAX_STAGES {
+                return Err(wrong(format!("a Dockerfile may have at most {MAX_STAGES} stages")));
+            }
             stages.push(from(line, rest, directives.escape).map_err(wrong)?);
             continue;
         }

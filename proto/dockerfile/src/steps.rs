@@ -6,7 +6,8 @@ use serde::Serialize;
 
 use crate::{
     Problem,
-    expand::{Expander, Unset},
+    budget::ELEMENT_COST,
+    expand::Expander,
     graph::{Graph, Source},
     instruction::{Copy, Health, Heredoc, Instruction, Located, Program, Run},
     lines::heredoc,
@@ -20,6 +21,10 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 const PROXIES: [&str; 5] = ["HTTP_PROXY", "HTTPS_PROXY", "FTP_PROXY", "NO_PROXY", "ALL_PROXY"];
 /// Where a heredoc lies that is a program of its own.
 const SCRIPTS: &str = "/dev/pipes";
+/// The memory of a step and of its entry in the image's history, apart from their texts.
+const STEP_COST: usize = 1 << 10;
+/// The memory of one byte of a compiled file pattern.
+const PATTERN_BYTE_COST: usize = 32;
 
 /// What is known at one point of a stage.
 #[derive(Clone, Debug, PartialEq)]
@@ -125,6 +130,8 @@ impl Graph {
     /// What a stage does on its base, whose scene is given.
     pub fn steps(&self, stage: usize, base: Scene) -> Result<Steps, Problem> {
         let of = &self.file.stages[stage];
+        let copied = self.budget.spend_on(&(&base.settings, &base.variables));
+        copied.map_err(|problem| Problem::new(of.line, problem))?;
         let mut making = Making { graph: self, stage, scene: Scene { has_command: false, ..base } };
         let mut steps = Vec::new();
         for text in std::mem::take(&mut making.scene.settings.on_build) {
@@ -150,13 +157,21 @@ struct Making<'g> {
 
 impl Making<'_> {
     fn apply(&mut self, instruction: &Instruction) -> Result<Action, String> {
+        let action = self.action(instruction)?;
+        self.graph.budget.spend(STEP_COST)?;
+        // CMD and ENTRYPOINT copy the shell, too.
+        self.graph.budget.spend_on(&(&action, &self.scene.settings.shell))?;
+        Ok(action)
+    }
+
+    fn action(&mut self, instruction: &Instruction) -> Result<Action, String> {
         match instruction {
             Instruction::Add(copy) => return self.copy(copy, true).map(Action::Copy),
             Instruction::Copy(copy) => return self.copy(copy, false).map(Action::Copy),
             Instruction::Run(Run { program: Program::Exec(words), .. }) if words.is_empty() => {}
             Instruction::Run(run) => return self.run(run).map(Action::Run),
             Instruction::Workdir(dir) => {
-                let path = self.absolute(&self.word(dir)?);
+                let path = self.absolute(&self.word(dir)?)?;
                 self.scene.settings.working_dir.clone_from(&path);
                 return Ok(Action::Workdir { path, user: self.scene.settings.user.clone() });
             }
@@ -169,12 +184,15 @@ impl Making<'_> {
                     let given = self.graph.options.args.get(&name).cloned();
                     let default = arg.default.as_ref().map(|default| self.word(default)).transpose()?;
                     let value = given.or(default).or_else(|| self.graph.globals.get(&name).cloned());
+                    self.graph.budget.spend(value.as_ref().map_or(0, String::len))?;
                     self.scene.variables.extend(value.map(|value| (name, value)));
                 }
             }
             Instruction::Env(pairs) => {
                 // All of one line see the values from before it.
                 for (name, value) in self.pairs(pairs)? {
+                    // `set_env` searches all variables.
+                    self.graph.budget.spend(self.scene.settings.env.len())?;
                     self.scene.settings.set_env(&name, &value);
                     self.scene.variables.insert(name, value);
                 }
@@ -198,6 +216,7 @@ impl Making<'_> {
                 for port in ports {
                     for port in self.word(port)?.split_whitespace() {
                         let exposed = exposed(port)?;
+                        self.graph.budget.spend(exposed.len() * ELEMENT_COST)?;
                         self.scene
                             .settings
                             .exposed_ports
@@ -228,7 +247,7 @@ impl Making<'_> {
 
     fn expander(&self) -> Expander<'_> {
         let escape = self.graph.file.directives.escape;
-        Expander { escape, variables: &self.scene.variables, unset: Unset::Empty }
+        Expander { escape, variables: &self.scene.variables, budget: &self.graph.budget }
     }
 
     fn word(&self, text: &str) -> Result<String, String> {
@@ -244,9 +263,10 @@ impl Making<'_> {
     }
 
     /// Counted from the working directory, without `.` and `..`.
-    fn absolute(&self, path: &str) -> String {
+    fn absolute(&self, path: &str) -> Result<String, String> {
         let dir = &self.scene.settings.working_dir;
-        clean(&if path.starts_with('/') { path.to_owned() } else { format!("{dir}/{path}") })
+        self.graph.budget.spend(dir.len())?;
+        Ok(clean(&if path.starts_with('/') { path.to_owned() } else { format!("{dir}/{path}") }))
     }
 
     fn command(&self, program: &Program) -> Vec<String> {
@@ -284,7 +304,7 @@ impl Making<'_> {
         Ok(RunStep {
             args,
             env: self.scene.variables.clone(),
-            dir: self.absolute(""),
+            dir: self.absolute("")?,
             user: self.scene.settings.user.clone(),
             mounts: self.mounts(&run.mounts)?,
             script,
@@ -324,7 +344,7 @@ impl Making<'_> {
             MountKind::Secret { env: Some(_), .. } if target.is_empty() => String::new(),
             MountKind::Secret { id, .. } if target.is_empty() => format!("/run/secrets/{id}"),
             MountKind::Ssh { .. } if target.is_empty() => format!("/run/buildkit/ssh_agent.{agents}"),
-            _ => self.absolute(&target),
+            _ => self.absolute(&target)?,
         };
         if target == "/" {
             return Err("--mount: nothing can be mounted on /".to_owned());
@@ -343,7 +363,7 @@ impl Making<'_> {
             || target.ends_with('/')
             || matches!(target.as_str(), "" | "." | "..")
             || target.ends_with("/.");
-        let mut absolute = self.absolute(&target);
+        let mut absolute = self.absolute(&target)?;
         if is_directory && absolute != "/" {
             absolute.push('/');
         }
@@ -357,16 +377,18 @@ impl Making<'_> {
         }
         let from = copy.from.as_ref().map_or(Source::Context, |name| self.graph.source(self.stage, name));
         let word = |text: &Option<String>| text.as_ref().map(|text| self.word(text)).transpose();
+        let (sources, exclude) = (self.words(&copy.sources)?, self.words(&copy.exclude)?);
+        self.graph.budget.spend(sources.iter().chain(&exclude).map(String::len).sum::<usize>() * PATTERN_BYTE_COST)?;
         Ok(CopyStep {
             from,
-            sources: self.words(&copy.sources)?,
+            sources,
             target: absolute,
             files,
             chown: word(&copy.chown)?,
             chmod: word(&copy.chmod)?,
             link: copy.link,
             parents: copy.parents,
-            exclude: self.words(&copy.exclude)?,
+            exclude,
             adds,
             checksum: word(&copy.checksum)?,
             unpack: copy.unpack,

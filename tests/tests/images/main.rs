@@ -185,6 +185,15 @@ fn what_is_wrong_is_told_with_its_line_and_leaves_nothing() {
         ("FROM --platform=linux/s390x roster-hello", "linux/s390x cannot be built on this node"),
         ("# syntax=example/other\nFROM roster-hello", "asks for another language"),
         ("FROM 127.0.0.1:1/none", "cannot get image 127.0.0.1:1/none"),
+        (&format!("FROM roster-hello\nENV A=x\n{}", "ENV A=$A$A\n".repeat(40)), "a value expands to 2097152 bytes"),
+        (
+            &format!("FROM roster-hello\nENV A=x\n{}", "ENV A=$A$A\n".repeat(20)),
+            "the size of the image's configuration",
+        ),
+        (
+            "FROM roster-hello\nRUN truncate -s 17M /etc/group\nCOPY --chown=0:a a /",
+            "cannot read the image's /etc/group",
+        ),
     ] {
         fs::write(&dockerfile, text).expect("written");
         let said = cluster.rctl(&["build", "-t", "x", &path]);

@@ -2,12 +2,12 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use crate::{Expander, Unset};
+use crate::{budget::Budget, expand::Expander};
 
 fn expand(text: &str) -> Result<String, String> {
     let variables = [("A", "one"), ("EMPTY", ""), ("PATHS", "/usr/local/lib.so.1"), ("U_2", "two")];
     let variables: BTreeMap<String, String> = variables.map(|(name, value)| (name.into(), value.into())).into();
-    Expander { escape: '\\', variables: &variables, unset: Unset::Empty }.word(text)
+    Expander { escape: '\\', variables: &variables, budget: &Budget::default() }.word(text)
 }
 
 #[test]
@@ -43,6 +43,9 @@ fn variables_and_quotes_are_replaced_as_buildkit_does() {
         ("${PATHS%%.*}", "/usr/local/lib"),
         ("${PATHS/l/L}", "/usr/Local/lib.so.1"),
         ("${PATHS//l/L}", "/usr/LocaL/Lib.so.1"),
+        ("${PATHS/l*l/?}", "/usr/?ib.so.1"),
+        ("${PATHS//.?/}", "/usr/local/libo"),
+        ("${A#x}${A%%x}${A#*}${A%%*}", "oneoneone"),
         ("$1", ""),
         ("ä$A", "äone"),
     ] {
