@@ -54,7 +54,7 @@ impl Copying<'_> {
         let made_by = self.owner.unwrap_or(Owner { uid: 0, gid: 0 });
         if is_dir(&found)? {
             // Of its own only what is in it goes there: where the directory is new, it looks as any other.
-            let (top, _) = self.to.directory(Path::new(target), made_by)?;
+            let top = self.to.directory(Path::new(target), made_by)?;
             let top: OwnedFd = File::open(through(&top))?.into();
             let dir: OwnedFd = File::open(through(&found))?.into();
             let mut job = Job { copying: self, top: top.try_clone()?, linked: HashMap::new() };
@@ -96,7 +96,7 @@ impl Copying<'_> {
             (false, Some(parent), Some(name)) => (parent, name),
             _ => (path, name),
         };
-        Ok((self.to.directory(dir, made_by)?.0, name.to_owned()))
+        Ok((self.to.directory(dir, made_by)?, name.to_owned()))
     }
 
     fn file(&self, from: &File, stat: &FileStat, dir: &OwnedFd, name: &OsStr) -> io::Result<()> {

@@ -197,7 +197,7 @@ impl<'t> Places<'t> {
             return Err(io::ErrorKind::InvalidInput.into());
         };
         if self.last.as_ref().is_none_or(|(last, _)| last != parent) {
-            self.last = Some((parent.to_owned(), self.tree.directory(parent, ROOT)?.0));
+            self.last = Some((parent.to_owned(), self.tree.directory(parent, ROOT)?));
         }
         let (_, dir) = self.last.as_ref().expect("just set");
         Ok((dir, name.to_owned()))

@@ -331,7 +331,7 @@ fn unpacked(from: &Tree, path: &Path, to: &Tree, target: &str) -> Result<bool, S
         return Ok(false);
     }
     file.rewind().map_err(cannot)?;
-    let (dir, _) = to.directory(Path::new(target), Owner { uid: 0, gid: 0 }).map_err(cannot)?;
+    let dir = to.directory(Path::new(target), Owner { uid: 0, gid: 0 }).map_err(cannot)?;
     let dir = File::open(super::tree::through(&dir)).map_err(cannot)?;
     let plain = decompress(&file, "the archive").map_err(cannot)?;
     let done = unpack(&Root::whole(dir), &Target::Within(PathBuf::from(".")), plain);

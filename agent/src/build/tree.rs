@@ -12,11 +12,12 @@ use std::{
 
 use nix::{
     errno::Errno,
-    fcntl::{OFlag, OpenHow, ResolveFlag, openat2},
+    fcntl::OFlag,
     sys::stat::{Mode, fchmod, fstat, mkdirat},
     unistd::{Gid, Uid, fchown},
 };
 use roster_dockerfile::Ignore;
+use roster_tree::links;
 
 /// Names that one pattern may fit.
 const MAX_MATCHES: usize = 100_000;
@@ -43,14 +44,7 @@ impl Tree {
 
     /// Also the last name is followed if it is a link, when that is wanted.
     pub(super) fn find(&self, path: &Path, follow: bool) -> nix::Result<OwnedFd> {
-        let inside = path.strip_prefix("/").unwrap_or(path);
-        let inside = if inside.as_os_str().is_empty() { Path::new(".") } else { inside };
-        let mut flags = OFlag::O_PATH | OFlag::O_CLOEXEC;
-        if !follow {
-            flags |= OFlag::O_NOFOLLOW;
-        }
-        let resolve = ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS;
-        openat2(&self.0, inside, OpenHow::new().flags(flags).resolve(resolve))
+        links::open(&self.0, path, if follow { OFlag::O_PATH } else { OFlag::O_PATH | OFlag::O_NOFOLLOW })
     }
 
     /// The content of `/etc/passwd` or `/etc/group`, which an earlier step may have made huge, or a named pipe.
@@ -66,25 +60,28 @@ impl Tree {
         fs::read(through(&found))
     }
 
-    /// The directory there, made with those above it where they are missing. Says whether it was made.
-    pub(super) fn directory(&self, path: &Path, owner: Owner) -> io::Result<(OwnedFd, bool)> {
+    /// The directory there, made with those above it where they are missing. A link to a missing directory gets its target.
+    pub(super) fn directory(&self, path: &Path, owner: Owner) -> io::Result<OwnedFd> {
         match self.find(path, true) {
-            Ok(found) if is_dir(&found)? => return Ok((found, false)),
+            Ok(found) if is_dir(&found)? => return Ok(found),
             Ok(_) => return Err(not_a_directory(path)),
             Err(Errno::ENOENT) => {}
             Err(errno) => return Err(errno.into()),
         }
-        let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Err(not_a_directory(path)) };
-        let (parent, _) = self.directory(parent, owner)?;
-        match mkdirat(&parent, name, Mode::from_bits_truncate(0o755)) {
-            // A link that leads nowhere has the name.
-            Err(Errno::EEXIST) => return Err(not_a_directory(path)),
-            made => made?,
+        let mut dir = self.0.try_clone()?;
+        for name in links::resolve(&self.0, path, true)?.iter().skip(1) {
+            let is_new = match mkdirat(&dir, name, Mode::from_bits_truncate(0o755)) {
+                Ok(()) => true,
+                Err(Errno::EEXIST) => false,
+                Err(errno) => return Err(errno.into()),
+            };
+            dir = open_dir(&dir, name)?.into();
+            if is_new {
+                fchown(&dir, Some(Uid::from_raw(owner.uid)), Some(Gid::from_raw(owner.gid)))?;
+                fchmod(&dir, Mode::from_bits_truncate(0o755))?;
+            }
         }
-        let made = open_dir(&parent, name)?;
-        fchown(&made, Some(Uid::from_raw(owner.uid)), Some(Gid::from_raw(owner.gid)))?;
-        fchmod(&made, Mode::from_bits_truncate(0o755))?;
-        Ok((made.into(), true))
+        Ok(dir)
     }
 
     /// The paths that a pattern fits, sorted; one without `*`, `?` and `[` is there or not.

@@ -8,6 +8,8 @@
 //! there is never written to but replaced; nothing but a regular file is opened. Deliberately absent: devices and sockets,
 //! extended attributes, and the sharing of hard-linked files when they are packed.
 
+#[cfg(target_os = "linux")]
+pub mod links;
 pub mod pack;
 pub mod read;
 mod root;

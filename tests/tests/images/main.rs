@@ -1,5 +1,6 @@
 //! Images that are built here, by `rctl` on the real kernel.
 
+mod files;
 mod full;
 mod git;
 mod import;

@@ -5,7 +5,7 @@ use std::{
     fs::File,
     io,
     os::fd::{AsRawFd, OwnedFd},
-    path::{Path, PathBuf},
+    path::Path,
 };
 
 use nix::{
@@ -15,6 +15,7 @@ use nix::{
 };
 
 use super::Root;
+use crate::links;
 
 /// How often the kernel may say that the tree changed while it looked.
 const TRIES: usize = 128;
@@ -42,25 +43,25 @@ impl Root {
     }
 
     fn open(&self, path: &Path, flags: OFlag) -> nix::Result<OwnedFd> {
-        let mut resolve = ResolveFlag::RESOLVE_NO_MAGICLINKS;
-        let relative: PathBuf;
-        let path = if self.follows {
-            resolve |= ResolveFlag::RESOLVE_IN_ROOT;
-            path
-        } else {
-            resolve |= ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
-            relative = Path::new(".").join(path);
-            &relative
+        let open = || {
+            if self.follows {
+                return links::open(&self.fd, path, flags);
+            }
+            let resolve =
+                ResolveFlag::RESOLVE_NO_MAGICLINKS | ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
+            openat2(
+                &self.fd,
+                &Path::new(".").join(path),
+                OpenHow::new().flags(flags | OFlag::O_CLOEXEC).resolve(resolve),
+            )
         };
-        let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
-        let how = OpenHow::new().flags(flags | OFlag::O_CLOEXEC).resolve(resolve);
         for _ in 1..TRIES {
-            match openat2(&self.fd, path, how) {
+            match open() {
                 Err(Errno::EAGAIN | Errno::EINTR) => {}
                 opened => return opened,
             }
         }
-        openat2(&self.fd, path, how)
+        open()
     }
 }
 

@@ -1,0 +1,57 @@
+//! What COPY, ADD and mounts do to files. Each Dockerfile checks its own result.
+
+use std::{fs, path::Path};
+
+use roster_tests::cluster::Cluster;
+use tar::EntryType;
+
+use super::{built, folder};
+
+/// Builds the instructions on the test image, and expects `command` to print these words afterwards.
+#[track_caller]
+fn expect(cluster: &Cluster, context: &Path, instructions: &str, command: &str, words: &str) {
+    let check = format!("RUN found=$(echo $({command})); echo \"$found\"; test \"$found\" = '{words}'");
+    fs::write(context.join("Dockerfile"), format!("FROM roster-hello\n{instructions}\n{check}\n")).expect("written");
+    built(cluster, context, &[]);
+}
+
+/// An archive of root's entries: `name/` is a directory, `name>target` a link, anything else an empty file.
+fn archive(entries: &[&str]) -> Vec<u8> {
+    let mut archive = tar::Builder::new(Vec::new());
+    for entry in entries {
+        let (name, target) = entry.split_once('>').unwrap_or((entry, ""));
+        let mut header = tar::Header::new_gnu();
+        header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
+        header.as_old_mut().linkname[..target.len()].copy_from_slice(target.as_bytes());
+        header.set_entry_type(match target {
+            "" if name.is_empty() || name.ends_with('/') => EntryType::Directory,
+            "" => EntryType::Regular,
+            _ => EntryType::Symlink,
+        });
+        header.set_mode(0o755);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_size(0);
+        header.set_cksum();
+        archive.append(&header, &[][..]).expect("in memory");
+    }
+    archive.into_inner().expect("in memory")
+}
+
+#[test]
+fn copy_and_add_give_the_files_that_docker_gives() {
+    let cluster = Cluster::start();
+    let context = folder(&[("p.json", ""), ("a/p.json", ""), ("a/b/p.json", ""), ("doc/a.md", ""), ("doc/b.txt", "")]);
+    let write = |name: &str, entries: &[&str]| fs::write(context.path().join(name), archive(entries)).expect("written");
+    let expect =
+        |instructions: &str, command: &str, words: &str| expect(&cluster, context.path(), instructions, command, words);
+
+    write("links.tar", &["d/", "d/up>..", "d/up/behind"]);
+    expect(
+        "RUN mkdir -p /t/d && ln -s .. /t/d/up && ln -s /t/made /t/dangling && ln -s ../run /t/d/run\n\
+         COPY p.json /t/d/up/\nCOPY p.json /t/d/run/app/\nADD links.tar /t/x\nWORKDIR /t/dangling",
+        "pwd -P; find /t -type f | sort",
+        "/t/made /t/p.json /t/run/app/p.json /t/x/behind",
+    );
+    cluster.down();
+}
