@@ -2,20 +2,16 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Seek},
+    io,
     path::{Path, PathBuf},
     time::SystemTime,
 };
 
 use roster_dockerfile::{CopyStep, Ignore, Source};
-use roster_tree::{
-    Root, Target,
-    read::{Bounds, TarReader, Trailer},
-    unpack,
-};
 use serde_json::json;
 
 use super::{
+    archive,
     chmod::Chmod,
     content,
     copy::{Copying, clamp_times},
@@ -24,9 +20,8 @@ use super::{
     tree::{Owner, Tree},
 };
 use crate::{
-    image::{BuiltLayer, Digest, decompress},
+    image::{BuiltLayer, Digest},
     runtime::linux::containers::kept::merged,
-    telemetry::Chain,
 };
 
 /// Of files that the Dockerfile holds.
@@ -96,7 +91,17 @@ impl Build {
         let said = CopyStep { from: Source::Context, sources: Vec::new(), exclude: Vec::new(), ..step.clone() };
         let arrived: Vec<_> = fetched.iter().map(|file| (&file.name, file.digest.to_string())).collect();
         let commits: Vec<_> = repositories.iter().map(|repository| json!([repository.key(), step.exclude])).collect();
-        let key = self.key(json!(["copy", said, content.map(|digest| digest.to_string()), arrived, commits]), below);
+        let mut key = json!(["copy", said, content.map(|digest| digest.to_string()), arrived, commits]);
+        // Older agents ignored these options, so their layers must not be reused. Other steps keep their keys.
+        let is_archive = |tree: &Tree, path: &Path| Ok(archive_at(tree, path, &step)?.is_some());
+        if (step.unpack == Some(true) && !fetched.is_empty())
+            || (step.adds
+                && step.chown.is_some()
+                && test_sources(files.as_ref(), &step, &work, is_archive)?.contains(&true))
+        {
+            key = json!(["archive", key]);
+        }
+        let key = self.key(key, below);
         if let Some(known) = self.known(key) {
             return Ok((Some(known), true));
         }
@@ -258,6 +263,28 @@ fn sources(tree: &Tree, step: &CopyStep) -> Result<Vec<(PathBuf, usize)>, String
     Ok(all)
 }
 
+/// The source as an archive, if the step unpacks it.
+fn archive_at(tree: &Tree, path: &Path, step: &CopyStep) -> Result<Option<File>, String> {
+    if !step.adds || step.unpack == Some(false) {
+        return Ok(None);
+    }
+    archive::open(tree, path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+}
+
+/// For each source that the step finds, whether `test` holds for it.
+fn test_sources(
+    files: Option<&Files>,
+    step: &CopyStep,
+    work: &Path,
+    test: impl Fn(&Tree, &Path) -> Result<bool, String>,
+) -> Result<Vec<bool>, String> {
+    let Some(files) = files else { return Ok(Vec::new()) };
+    tokio::task::block_in_place(|| {
+        let tree = files.open(work).map_err(|error| format!("cannot open the sources: {error}"))?;
+        sources(&tree, step)?.iter().map(|(path, _)| test(&tree, path)).collect()
+    })
+}
+
 /// What is copied, all of it on this node by now.
 struct Sources {
     files: Option<Files>,
@@ -294,10 +321,10 @@ fn copy(step: &CopyStep, from: &Sources, exclude: &Ignore, to: &Tree, place: &Pa
                 }
                 false => target.clone(),
             };
-            if step.adds && step.unpack != Some(false) && unpacked(&tree, &path, to, &target)? {
-                continue;
+            match archive_at(&tree, &path, step)? {
+                Some(file) => archive::unpack(&file, to, &target, owner).map_err(cannot(&shown))?,
+                None => copying.copy(&tree, &path, &target).map_err(cannot(&shown))?,
             }
-            copying.copy(&tree, &path, &target).map_err(cannot(&shown))?;
         }
     }
     for (name, content) in &step.files {
@@ -306,6 +333,12 @@ fn copy(step: &CopyStep, from: &Sources, exclude: &Ignore, to: &Tree, place: &Pa
         copying.write(content.as_bytes(), name, &step.target, looks).map_err(cannot(name))?;
     }
     for Fetched { name, path, modified, .. } in &from.fetched {
+        if step.unpack == Some(true)
+            && let Some(file) = File::open(path).and_then(archive::only_archive).map_err(cannot(name))?
+        {
+            archive::unpack(&file, to, &step.target, owner).map_err(cannot(name))?;
+            continue;
+        }
         let file = File::open(path).map_err(cannot(name))?;
         copying.write(file, name, &step.target, (FETCHED_MODE, *modified)).map_err(cannot(name))?;
     }
@@ -313,27 +346,4 @@ fn copy(step: &CopyStep, from: &Sources, exclude: &Ignore, to: &Tree, place: &Pa
         copying.copy(tree, Path::new("/"), &step.target).map_err(cannot("the repository"))?;
     }
     Ok(())
-}
-
-/// A tar archive, packed or not, told by what it is and not by its name; false: it is something else.
-fn unpacked(from: &Tree, path: &Path, to: &Tree, target: &str) -> Result<bool, String> {
-    let shown = path.display();
-    let cannot = |error: io::Error| format!("cannot read {shown}: {error}");
-    let found = from.find(path, true).map_err(|errno| cannot(errno.into()))?;
-    if super::tree::is_dir(&found).map_err(cannot)? {
-        return Ok(false);
-    }
-    let mut file = File::open(super::tree::through(&found)).map_err(cannot)?;
-    let bounds = Bounds { entries: u64::MAX, extension_bytes: 1 << 20 };
-    let is_archive = decompress(&file, "the file")
-        .is_ok_and(|plain| matches!(TarReader::new(plain, Trailer::Optional, bounds).next_entry(), Ok(Some(_))));
-    if !is_archive {
-        return Ok(false);
-    }
-    file.rewind().map_err(cannot)?;
-    let dir = to.directory(Path::new(target), Owner { uid: 0, gid: 0 }).map_err(cannot)?;
-    let dir = File::open(super::tree::through(&dir)).map_err(cannot)?;
-    let plain = decompress(&file, "the archive").map_err(cannot)?;
-    let done = unpack(&Root::whole(dir), &Target::Within(PathBuf::from(".")), plain);
-    done.map(|()| true).map_err(|error| format!("cannot unpack {shown}: {}", Chain(&error)))
 }

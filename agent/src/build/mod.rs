@@ -12,6 +12,7 @@
 //!
 //! Absent: steps for another processor, and the entitlements of single steps `--security=insecure` and `--network=host`.
 
+mod archive;
 mod caller;
 mod chmod;
 mod content;

@@ -11,6 +11,7 @@ use std::{
 };
 
 use nix::{
+    dir::Dir,
     errno::Errno,
     fcntl::{AtFlags, OFlag, openat},
     libc,
@@ -24,7 +25,7 @@ use tar::EntryType;
 
 use self::name::Name;
 use crate::{
-    TreeError,
+    MAX_DEPTH, TreeError,
     read::{Bounds, Entry, TarError, TarReader, Trailer, printable},
     root::{Root, is_dir},
 };
@@ -39,6 +40,9 @@ const EXTENSION_BYTES: u64 = 64 * 1024;
 pub enum Target {
     /// Every entry, as it is called, into a directory that is there. Directories that the archive leaves out are made.
     Within(PathBuf),
+    /// Every entry into the root, as ADD of a Dockerfile does: a directory replaces a file and the reverse. `owner` is a
+    /// user and a group for all entries.
+    Over { owner: Option<(u32, u32)> },
     /// One file or directory. Into a directory that is there under its own name, or what is in it when its `contents` are
     /// meant; else in the place of what is there, or where nothing is yet.
     Copy { path: PathBuf, contents: bool },
@@ -55,7 +59,17 @@ pub fn unpack(root: &Root, target: &Target, from: impl Read) -> Result<(), TreeE
         }
         unpacking = Some(Unpacking::new(root, path.clone(), Renamed::Nothing));
     }
-    while let Some(entry) = archive.next_entry()? {
+    if let Target::Over { .. } = target {
+        unpacking = Some(Unpacking { replaces: true, ..Unpacking::new(root, PathBuf::from("."), Renamed::Nothing) });
+    }
+    while let Some(mut entry) = archive.next_entry()? {
+        if let Target::Over { owner } = target {
+            (entry.uid, entry.gid) = owner.unwrap_or((entry.uid, entry.gid));
+            // Some programs write the top directory without a name.
+            if entry.path.is_empty() {
+                continue;
+            }
+        }
         let name = Name::parse(&entry.path)?;
         let unpacking = match &mut unpacking {
             Some(unpacking) => unpacking,
@@ -117,13 +131,15 @@ struct Unpacking<'a> {
     root: &'a Root,
     base: PathBuf,
     renamed: Renamed,
+    /// Directories and other entries may replace each other.
+    replaces: bool,
     /// Directories whose times are set when all that is in them is made, each in the one before it.
     open: Vec<(PathBuf, (i64, u32))>,
 }
 
 impl<'a> Unpacking<'a> {
     fn new(root: &'a Root, base: PathBuf, renamed: Renamed) -> Self {
-        Self { root, base, renamed, open: Vec::new() }
+        Self { root, base, renamed, replaces: false, open: Vec::new() }
     }
 
     /// Where a copy goes depends on what it is of and on what is there, as with cp(1) and Docker's.
@@ -205,6 +221,13 @@ impl<'a> Unpacking<'a> {
             let shown = shown.clone();
             move |error: Errno| cannot(action, &shown)(error.into())
         };
+        if self.replaces {
+            match entry.kind {
+                // A link to a directory stays, and is followed.
+                EntryType::Directory if is_directory(self.root, &shown)? => {}
+                _ => remove(&parent, last, 0).map_err(failed("replace"))?,
+            }
+        }
         match entry.kind {
             EntryType::Directory => {
                 self.make_directory(&parent, last, entry, &shown)?;
@@ -320,6 +343,25 @@ fn clear(parent: &OwnedFd, name: &OsStr, shown: &Path) -> Result<(), TreeError> 
         Err(Errno::EISDIR) => Err(TreeError::OntoDirectory(shown.to_owned())),
         Err(error) => Err(cannot("replace", shown)(error.into())),
     }
+}
+
+/// Removes what has that name, with everything in it.
+fn remove(parent: &OwnedFd, name: &OsStr, depth: usize) -> nix::Result<()> {
+    match unlinkat(parent, name, UnlinkatFlags::NoRemoveDir) {
+        Ok(()) | Err(Errno::ENOENT) => return Ok(()),
+        Err(Errno::EISDIR) if depth < MAX_DEPTH => {}
+        Err(error) => return Err(error),
+    }
+    let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+    let directory = openat(parent, name, flags, Mode::empty())?;
+    for entry in Dir::openat(&directory, ".", flags, Mode::empty())? {
+        let entry = entry?;
+        let inner = OsStr::from_bytes(entry.file_name().to_bytes());
+        if inner != "." && inner != ".." {
+            remove(&directory, inner, depth + 1)?;
+        }
+    }
+    unlinkat(parent, name, UnlinkatFlags::RemoveDir)
 }
 
 fn make_file(

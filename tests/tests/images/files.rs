@@ -1,6 +1,12 @@
 //! What COPY, ADD and mounts do to files. Each Dockerfile checks its own result.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    io::{BufRead, BufReader, Write},
+    net::TcpListener,
+    path::Path,
+    thread,
+};
 
 use roster_tests::cluster::Cluster;
 use tar::EntryType;
@@ -38,6 +44,22 @@ fn archive(entries: &[&str]) -> Vec<u8> {
     archive.into_inner().expect("in memory")
 }
 
+/// Answers every request on the cluster's loopback with this body. Returns the server's URL.
+fn serve(cluster: &Cluster, body: Vec<u8>) -> String {
+    let listener = cluster.netns.within(|| TcpListener::bind("127.0.0.1:0")).expect("a free port");
+    let url = format!("http://{}", listener.local_addr().expect("bound"));
+    thread::spawn(move || {
+        for mut client in listener.incoming().flatten() {
+            let lines = BufReader::new(&client).lines().map_while(Result::ok);
+            lines.take_while(|line| !line.is_empty()).for_each(drop);
+            let status = "200 OK";
+            let head = format!("HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", body.len());
+            client.write_all(&[head.as_bytes(), &body].concat()).expect("it waits for the response");
+        }
+    });
+    url
+}
+
 #[test]
 fn copy_and_add_give_the_files_that_docker_gives() {
     let cluster = Cluster::start();
@@ -52,6 +74,19 @@ fn copy_and_add_give_the_files_that_docker_gives() {
          COPY p.json /t/d/up/\nCOPY p.json /t/d/run/app/\nADD links.tar /t/x\nWORKDIR /t/dangling",
         "pwd -P; find /t -type f | sort",
         "/t/made /t/p.json /t/run/app/p.json /t/x/behind",
+    );
+    write("app.tar", &["", "dir/", "dir/file", "link>dir"]);
+    expect("ADD --chown=7:8 app.tar /app/", "stat -c %u:%g /app /app/* /app/dir/file", "7:8 7:8 7:8 7:8");
+    expect(
+        "RUN mkdir -p /app/link/deep && touch /app/dir /app/link/deep/file\nADD app.tar /app/",
+        "ls /app/link/",
+        "file",
+    );
+    let url = serve(&cluster, archive(&["file"]));
+    expect(
+        &format!("ADD --unpack=true --chown=7 {url}/a.tar /web/unpacked/\nADD {url}/a.tar /web/"),
+        "find /web -type f | sort; stat -c %u /web/unpacked/file",
+        "/web/a.tar /web/unpacked/file 7",
     );
     cluster.down();
 }
