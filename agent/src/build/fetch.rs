@@ -4,6 +4,7 @@ use std::{
     fs::File,
     io::Write,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use futures::StreamExt;
@@ -17,6 +18,11 @@ use crate::{image::Digest, telemetry::Chain};
 
 /// Of one file.
 const MAX_BYTES: u64 = 32 << 30;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a server may send nothing.
+const READ_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+/// BuildKit's name for a file whose URL has no path.
+const UNNAMED: &str = "__unnamed__";
 
 /// A file that has come.
 #[derive(Debug)]
@@ -107,11 +113,11 @@ pub(super) async fn all(addresses: &[String], checksum: Option<&str>, dir: &Path
 }
 
 async fn one(address: &str, path: PathBuf) -> Result<Fetched, String> {
-    let bare = address.split(['?', '#']).next().unwrap_or(address);
-    let name = bare.splitn(4, '/').nth(3).and_then(|path| path.rsplit('/').next()).filter(|name| !name.is_empty());
-    let name = name.ok_or_else(|| format!("{address} does not end in the name of a file"))?.to_owned();
     let failed = |error: reqwest::Error| format!("cannot fetch {address}: {}", Chain(&error));
-    let answer = reqwest::get(address).await.and_then(reqwest::Response::error_for_status).map_err(failed)?;
+    // Some servers, such as GitHub's API, refuse requests without a User-Agent.
+    let client = reqwest::Client::builder().user_agent(concat!("roster-agent/", env!("CARGO_PKG_VERSION")));
+    let client = client.connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT).build().map_err(failed)?;
+    let answer = client.get(address).send().await.and_then(reqwest::Response::error_for_status).map_err(failed)?;
     let modified = answer.headers().get("last-modified").and_then(|date| date.to_str().ok()).and_then(seconds);
     let cannot = |error: std::io::Error| format!("cannot keep {address}: {error}");
     let mut file = File::create_new(&path).map_err(cannot)?;
@@ -126,7 +132,18 @@ async fn one(address: &str, path: PathBuf) -> Result<Fetched, String> {
         hasher.update(&piece);
         file.write_all(&piece).map_err(cannot)?;
     }
-    Ok(Fetched { name, path, digest: Digest::finished(hasher), modified: modified.unwrap_or(0) })
+    Ok(Fetched {
+        name: file_name(address).to_owned(),
+        path,
+        digest: Digest::finished(hasher),
+        modified: modified.unwrap_or(0),
+    })
+}
+
+fn file_name(address: &str) -> &str {
+    let bare = address.split(['?', '#']).next().unwrap_or(address);
+    let name = bare.splitn(4, '/').nth(3).and_then(|path| Path::new(path).file_name()?.to_str());
+    name.unwrap_or(UNNAMED)
 }
 
 fn seconds(date: &str) -> Option<i64> {

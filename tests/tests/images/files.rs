@@ -44,15 +44,16 @@ fn archive(entries: &[&str]) -> Vec<u8> {
     archive.into_inner().expect("in memory")
 }
 
-/// Answers every request on the cluster's loopback with this body. Returns the server's URL.
+/// Answers every request with a User-Agent, on the cluster's loopback, with this body. Returns the server's URL.
 fn serve(cluster: &Cluster, body: Vec<u8>) -> String {
     let listener = cluster.netns.within(|| TcpListener::bind("127.0.0.1:0")).expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("bound"));
     thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
             let lines = BufReader::new(&client).lines().map_while(Result::ok);
-            lines.take_while(|line| !line.is_empty()).for_each(drop);
-            let status = "200 OK";
+            let request: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+            let has_agent = request.iter().any(|line| line.to_ascii_lowercase().starts_with("user-agent:"));
+            let status = if has_agent { "200 OK" } else { "403 Forbidden" };
             let head = format!("HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", body.len());
             client.write_all(&[head.as_bytes(), &body].concat()).expect("it waits for the response");
         }
@@ -88,5 +89,6 @@ fn copy_and_add_give_the_files_that_docker_gives() {
         "find /web -type f | sort; stat -c %u /web/unpacked/file",
         "/web/a.tar /web/unpacked/file 7",
     );
+    expect(&format!("ADD {url} /web/named\nADD {url}/?a=b {url}/dir/ /web/"), "ls /web", "__unnamed__ dir named");
     cluster.down();
 }
