@@ -28,6 +28,8 @@ use crate::{
 const HEREDOC_MODE: u32 = 0o644;
 /// Of files from the web.
 const FETCHED_MODE: u32 = 0o600;
+/// Files and directories that the sources of one step may match.
+const MAX_SOURCES: usize = 1_000_000;
 
 /// Files to read, and what stands for all that is in them.
 #[derive(Clone)]
@@ -86,7 +88,18 @@ impl Build {
         let fetched = fetch::all(&addresses, checksum, &work).await?;
         let files = if paths.is_empty() { None } else { Some(self.files(&step.from).await?) };
         let exclude = Ignore::of(&step.exclude)?;
-        let step = CopyStep { sources: paths, ..step.clone() };
+        let has_only_paths = paths.len() == step.sources.len();
+        let mut step = CopyStep { sources: paths, ..step.clone() };
+        if step.target_may_be_file && has_only_paths && !self.has_directory(below, &step.target, &work)? {
+            let is_file = |tree: &Tree, path: &Path| {
+                let directory =
+                    tree.existing_directory(path).map_err(|error| format!("cannot read the sources: {error}"))?;
+                Ok(directory.is_none() && archive_at(tree, path, &step)?.is_none())
+            };
+            if test_sources(files.as_ref(), &step, &work, is_file)? == [true] {
+                step.target.pop();
+            }
+        }
         let content = self.content(&step, files.as_ref(), &exclude, &work)?;
         let said = CopyStep { from: Source::Context, sources: Vec::new(), exclude: Vec::new(), ..step.clone() };
         let arrived: Vec<_> = fetched.iter().map(|file| (&file.name, file.digest.to_string())).collect();
@@ -122,7 +135,7 @@ impl Build {
         work: &Path,
     ) -> Result<Option<Digest>, String> {
         let Some(files) = files else { return Ok(None) };
-        let key = json!(["content", files.digest.to_string(), step.sources, step.exclude, step.parents]);
+        let key = json!(["sources", files.digest.to_string(), step.sources, step.exclude, step.parents]);
         let key = Digest::of(key.to_string().as_bytes());
         if let Some(known) = self.building.known_content(key) {
             return Ok(Some(known));
@@ -137,6 +150,14 @@ impl Build {
         Ok(Some(found))
     }
 
+    fn has_directory(&self, below: &[BuiltLayer], path: &str, work: &Path) -> Result<bool, String> {
+        let layers: Vec<PathBuf> = below.iter().rev().map(|layer| self.building.path(layer)).collect();
+        let found = tokio::task::block_in_place(|| {
+            Tree::of(merged(&with_empty(&layers, work)?, None, work)?).existing_directory(Path::new(path))
+        });
+        found.map(|found| found.is_some()).map_err(|error| format!("cannot look for {path}: {error}"))
+    }
+
     pub(super) async fn make_directory(
         &self,
         path: &str,
@@ -147,12 +168,7 @@ impl Build {
             return Ok((None, true));
         }
         let work = self.work_dir()?;
-        let layers: Vec<PathBuf> = below.iter().rev().map(|layer| self.building.path(layer)).collect();
-        let there = tokio::task::block_in_place(|| {
-            let tree = merged(&with_empty(&layers, &work)?, None, &work).map(Tree::of)?;
-            Ok(tree.find(Path::new(path), true).is_ok_and(|found| super::tree::is_dir(&found).unwrap_or(false)))
-        });
-        if there.map_err(|error: io::Error| format!("cannot look for {path}: {error}"))? {
+        if self.has_directory(below, path, &work)? {
             return Ok((None, true));
         }
         let (path, user) = (PathBuf::from(path), user.to_owned());
@@ -239,11 +255,13 @@ fn with_empty(layers: &[PathBuf], work: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Each with the number of directories above it that `--parents` leaves out: those before `/./`.
 fn sources(tree: &Tree, step: &CopyStep) -> Result<Vec<(PathBuf, usize)>, String> {
-    let mut all = Vec::new();
+    let (mut all, exclude) = (Vec::new(), Ignore::of(&step.exclude)?);
     for source in &step.sources {
-        let found = tree.matching(source).map_err(|error| format!("cannot look for {source}: {error}"))?;
+        let cannot = |error: io::Error| format!("cannot look for {source}: {error}");
+        let found = tree.matching(source, step.parents).map_err(cannot)?;
+        let is_pattern = source.contains(['*', '?', '[']);
         // A pattern may fit nothing.
-        if found.is_empty() && !source.contains(['*', '?', '[']) {
+        if found.is_empty() && !is_pattern {
             let place = match &step.from {
                 Source::Context if source.split('/').any(|part| part == "..") => {
                     "the context, and nothing outside of it can be copied: --build-context gives a name to another folder"
@@ -258,7 +276,18 @@ fn sources(tree: &Tree, step: &CopyStep) -> Result<Vec<(PathBuf, usize)>, String
         }
         let left_out = source.split_once("/./").map_or("", |(before, _)| before);
         let left_out = left_out.split('/').filter(|name| !matches!(*name, "" | ".")).count();
-        all.extend(found.into_iter().map(|path| (path, left_out)));
+        for path in found {
+            // A file is compared by the path that it gets below the target.
+            let skipped = if step.parents { 1 + left_out } else { path.iter().count() - 1 };
+            let copied: PathBuf = path.iter().skip(skipped).collect();
+            let is_excluded = is_pattern
+                && exclude.leaves_out(&copied.to_string_lossy())
+                && (step.parents || tree.existing_directory(&path).map_err(cannot)?.is_none());
+            all.extend((!is_excluded).then_some((path, left_out)));
+        }
+        if all.len() > MAX_SOURCES {
+            return Err(format!("the sources match more than {MAX_SOURCES} names: copy their directories instead"));
+        }
     }
     Ok(all)
 }

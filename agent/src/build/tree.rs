@@ -3,6 +3,7 @@
 //! Guarantees: nothing outside is reached, whatever links there are: each path is resolved by openat2(2) within the root.
 
 use std::{
+    collections::BTreeSet,
     ffi::{OsStr, OsString},
     fs::{self, File},
     io,
@@ -84,22 +85,28 @@ impl Tree {
         Ok(dir)
     }
 
-    /// The paths that a pattern fits, sorted; one without `*`, `?` and `[` is there or not.
-    pub(super) fn matching(&self, pattern: &str) -> io::Result<Vec<PathBuf>> {
+    /// The paths that a pattern fits, sorted; one without `*`, `?` and `[` is there or not. With `is_recursive`, `**` matches
+    /// any number of directories.
+    pub(super) fn matching(&self, pattern: &str, is_recursive: bool) -> io::Result<Vec<PathBuf>> {
         let mut found = vec![PathBuf::from("/")];
-        for part in Path::new(pattern).components() {
+        let mut parts = Path::new(pattern).components().peekable();
+        while let Some(part) = parts.next() {
             let Component::Normal(part) = part else { continue };
             let Some(wild) = part.to_str().filter(|part| part.contains(['*', '?', '['])) else {
                 found.iter_mut().for_each(|path| path.push(part));
                 continue;
             };
+            // A final `**` needs no search, because directories are copied with their content.
+            if is_recursive && wild.starts_with("**") && (wild != "**" || parts.peek().is_some()) {
+                found = self.with_subdirectories(found)?;
+                if wild == "**" {
+                    continue;
+                }
+            }
             let fits = Ignore::of(&[wild.to_owned()]).map_err(io::Error::other)?;
             let mut next = Vec::new();
             for dir in &found {
-                let Ok(dir_fd) = self.find(dir, true) else { continue };
-                if !is_dir(&dir_fd)? {
-                    continue;
-                }
+                let Some(dir_fd) = self.existing_directory(dir)? else { continue };
                 let names = names(&dir_fd)?;
                 next.extend(
                     names.iter().filter(|name| fits.leaves_out(&name.to_string_lossy())).map(|name| dir.join(name)),
@@ -110,6 +117,7 @@ impl Tree {
             }
             found = next;
         }
+        found.sort_unstable();
         let mut there = Vec::new();
         for path in found {
             match self.find(&path, true) {
@@ -119,6 +127,33 @@ impl Tree {
             }
         }
         Ok(there)
+    }
+
+    /// These directories and all below them. Links below them are not followed.
+    fn with_subdirectories(&self, mut pending: Vec<PathBuf>) -> io::Result<Vec<PathBuf>> {
+        let mut all = BTreeSet::new();
+        while let Some(dir) = pending.pop() {
+            let Some(dir_fd) = self.existing_directory(&dir)? else { continue };
+            if !all.insert(dir.clone()) {
+                continue;
+            }
+            for entry in fs::read_dir(through(&dir_fd))? {
+                let entry = entry?;
+                pending.extend(entry.file_type()?.is_dir().then(|| dir.join(entry.file_name())));
+            }
+            if all.len() + pending.len() > MAX_MATCHES {
+                return Err(io::Error::other(format!("** fits more than {MAX_MATCHES} directories")));
+            }
+        }
+        Ok(all.into_iter().collect())
+    }
+
+    pub(super) fn existing_directory(&self, path: &Path) -> io::Result<Option<OwnedFd>> {
+        match self.find(path, true) {
+            Ok(found) => Ok(is_dir(&found)?.then_some(found)),
+            Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP) => Ok(None),
+            Err(errno) => Err(errno.into()),
+        }
     }
 
     /// `USER[:GROUP]`, by names of its own passwd and group files or by numbers. Of a user alone the group is his number.

@@ -98,6 +98,9 @@ pub struct CopyStep {
     pub sources: Vec<String>,
     /// Absolute; with a slash at its end it is a directory.
     pub target: String,
+    /// The slash was added only because there are several sources, and they may match a single file.
+    #[serde(skip)]
+    pub target_may_be_file: bool,
     /// Files that the Dockerfile itself holds, by name.
     pub files: Vec<(String, String)>,
     pub chown: Option<String>,
@@ -359,10 +362,9 @@ impl Making<'_> {
 
     fn copy(&self, copy: &Copy, adds: bool) -> Result<CopyStep, String> {
         let target = self.word(&copy.target)?;
-        let is_directory = copy.sources.len() + copy.heredocs.len() > 1
-            || target.ends_with('/')
-            || matches!(target.as_str(), "" | "." | "..")
-            || target.ends_with("/.");
+        let names_directory =
+            target.ends_with('/') || matches!(target.as_str(), "" | "." | "..") || target.ends_with("/.");
+        let is_directory = names_directory || copy.sources.len() + copy.heredocs.len() > 1;
         let mut absolute = self.absolute(&target)?;
         if is_directory && absolute != "/" {
             absolute.push('/');
@@ -383,6 +385,7 @@ impl Making<'_> {
             from,
             sources,
             target: absolute,
+            target_may_be_file: is_directory && !names_directory && !copy.parents && files.is_empty(),
             files,
             chown: word(&copy.chown)?,
             chmod: word(&copy.chmod)?,

@@ -90,5 +90,11 @@ fn copy_and_add_give_the_files_that_docker_gives() {
         "/web/a.tar /web/unpacked/file 7",
     );
     expect(&format!("ADD {url} /web/named\nADD {url}/?a=b {url}/dir/ /web/"), "ls /web", "__unnamed__ dir named");
+    expect(
+        "COPY --parents **/p.json /t/all/\nCOPY --parents a/./**.json /t/below/\nCOPY --exclude=*.md doc/* /t/doc/\n\
+         COPY nothing* p.json /t/file\nCOPY nothing* p.json /t/doc",
+        "cd /t; find * -type f | sort",
+        "all/a/b/p.json all/a/p.json all/p.json below/b/p.json below/p.json doc/b.txt doc/p.json file",
+    );
     cluster.down();
 }
