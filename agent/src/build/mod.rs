@@ -6,13 +6,14 @@
 //!
 //! ```text
 //! DATA/builds/contexts/BOOT/HEX   what users sent to build from, by the digest of its list, for as long as the host runs
-//! DATA/builds/caches/HEX     of `RUN --mount=type=cache`, by its id's digest
+//! DATA/builds/caches/HEX     of `RUN --mount=type=cache`, by the digest of its identity
 //! DATA/builds/…, RUN/builds  containers of steps, as those of services (`runtime::linux::containers`)
 //! ```
 //!
 //! Absent: steps for another processor, and the entitlements of single steps `--security=insecure` and `--network=host`.
 
 mod archive;
+mod caches;
 mod caller;
 mod chmod;
 mod content;
@@ -28,17 +29,12 @@ mod stages;
 mod surroundings;
 mod tree;
 
-use std::{
-    collections::HashMap,
-    fs, io,
-    path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{fs, io, path::PathBuf, sync::Arc, time::Duration};
 
 use roster_proto::{id::TaskId, wire};
 use tokio::sync::{Semaphore, mpsc};
 
+use self::caches::PerCache;
 pub use self::caller::BuildInput;
 use crate::{
     image::ImageStore,
@@ -77,7 +73,9 @@ pub struct Builder {
     turns: Semaphore,
     at_once: u32,
     /// Held by who uses a cache that no two may use.
-    caches: Mutex<HashMap<PathBuf, Arc<tokio::sync::Mutex<()>>>>,
+    cache_locks: PerCache<tokio::sync::Mutex<()>>,
+    /// Held by every step that has a cache mounted.
+    cache_users: PerCache<()>,
     memory: Option<u64>,
 }
 
@@ -102,7 +100,8 @@ impl Builder {
             run_dir,
             turns: Semaphore::new(processors),
             at_once: u32::try_from(processors).unwrap_or(1),
-            caches: Mutex::default(),
+            cache_locks: PerCache::default(),
+            cache_users: PerCache::default(),
             memory: crate::capacity::memory().ok().map(|bytes| bytes / MEMORY_SHARE.1 * MEMORY_SHARE.0),
         })
     }
@@ -180,12 +179,6 @@ impl Builder {
         let dir = self.data_dir.join(what);
         fs::create_dir_all(&dir)?;
         Ok(dir)
-    }
-
-    fn cache_lock(&self, dir: &Path) -> Arc<tokio::sync::Mutex<()>> {
-        let mut caches = self.caches.lock().unwrap_or_else(PoisonError::into_inner);
-        caches.retain(|_, lock| Arc::strong_count(lock) > 1);
-        caches.entry(dir.to_owned()).or_default().clone()
     }
 }
 

@@ -5,16 +5,16 @@ use std::{
     fs, io,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
-use roster_dockerfile::{Ignore, MountKind, RunMount, RunStep, Sharing, Source};
+use roster_dockerfile::{Ignore, MountKind, RunMount, RunStep, Source};
 use roster_proto::spec::NetworkMode;
 use serde_json::json;
 use tokio::sync::OwnedMutexGuard;
 
 use super::{
     GIVEN, content,
-    context::use_now,
     copy::Copying,
     run::{Order, Place, hand_over},
     ssh::Socket,
@@ -28,7 +28,8 @@ use crate::image::{BuiltLayer, Digest};
 struct Held {
     /// Secrets, in memory: removed with the step.
     run_dir: PathBuf,
-    _caches: Vec<OwnedMutexGuard<()>>,
+    _cache_locks: Vec<OwnedMutexGuard<()>>,
+    caches: Vec<Arc<()>>,
     sockets: Vec<Socket>,
 }
 
@@ -63,20 +64,18 @@ impl Build {
         // All in one order, and before a turn is taken: else two steps could wait for each other.
         let mut locked = BTreeSet::new();
         for mount in &step.mounts {
-            if let MountKind::Cache { id, sharing: Sharing::Private | Sharing::Locked, .. } = &mount.kind {
-                locked.insert(self.cache_dir(id).map_err(cannot)?);
-            }
+            locked.extend(self.cache(mount).await?.filter(|cache| cache.is_exclusive).map(|cache| cache.dir));
         }
         let mut caches = Vec::new();
         for dir in locked {
-            caches.push(self.builder.cache_lock(&dir).lock_owned().await);
+            caches.push(self.builder.cache_locks.get(&dir).lock_owned().await);
         }
         let _turn = self.builder.turns.acquire().await.expect("the semaphore is never closed");
         let work = self.work_dir()?;
         let run_dir = self.builder.run_dir.join(GIVEN).join(format!("{:016x}", rand::random::<u64>()));
         fs::create_dir_all(&run_dir).map_err(cannot)?;
         fs::set_permissions(&run_dir, fs::Permissions::from_mode(0o700)).map_err(cannot)?;
-        let mut held = Held { run_dir, _caches: caches, sockets: Vec::new() };
+        let mut held = Held { run_dir, _cache_locks: caches, caches: Vec::new(), sockets: Vec::new() };
         let mut order = Order {
             args: step.args.clone(),
             env: step.env.iter().chain(&step.proxies).map(|(name, value)| (name.clone(), value.clone())).collect(),
@@ -94,8 +93,7 @@ impl Build {
             order.places.push(Place::Host { source, target: target.clone(), read_only: true });
         }
         for (number, mount) in step.mounts.iter().enumerate() {
-            let socket = self.mount(mount, number, &mut order, &held.run_dir, &work).await?;
-            held.sockets.extend(socket);
+            self.mount(mount, number, &mut order, &mut held, &work).await?;
         }
         let layers: Vec<PathBuf> = below.iter().map(|layer| self.building.path(layer)).collect();
         let upper = work.join("upper");
@@ -104,7 +102,7 @@ impl Build {
         self.adopt(key, below, upper).await.map(|layer| (Some(layer), false))
     }
 
-    async fn mounted_content(&self, mount: &RunMount) -> Result<Digest, String> {
+    pub(super) async fn mounted_content(&self, mount: &RunMount) -> Result<Digest, String> {
         let files = self.files(mount.from.as_ref().unwrap_or(&Source::Context)).await?;
         let key = Digest::of(json!(["mounted", files.digest.to_string(), mount.source]).to_string().as_bytes());
         if let Some(known) = self.building.known_content(key) {
@@ -125,9 +123,9 @@ impl Build {
         mount: &RunMount,
         number: usize,
         order: &mut Order,
-        run_dir: &Path,
+        held: &mut Held,
         work: &Path,
-    ) -> Result<Option<Socket>, String> {
+    ) -> Result<(), String> {
         let cannot = |error: io::Error| format!("cannot mount {}: {error}", mount.target);
         let target = mount.target.clone();
         match &mount.kind {
@@ -136,25 +134,11 @@ impl Build {
                 let source = self.bound(mount, &work.join(format!("bound-{number}"))).await?;
                 order.places.push(Place::Host { source, target, read_only: mount.read_only });
             }
-            MountKind::Cache { id, mode, uid, gid, .. } => {
-                let source = self.cache_dir(id).map_err(cannot)?;
-                if !source.is_dir() {
-                    let new = work.join(format!("cache-{number}"));
-                    match mount.from {
-                        // It begins with these files.
-                        Some(_) => _ = self.bound(&RunMount { read_only: false, ..mount.clone() }, &new).await?,
-                        None => fs::create_dir(&new).map_err(cannot)?,
-                    }
-                    fs::set_permissions(&new, fs::Permissions::from_mode(*mode)).map_err(cannot)?;
-                    std::os::unix::fs::chown(&new, Some(*uid), Some(*gid)).map_err(cannot)?;
-                    match fs::rename(&new, &source) {
-                        // Another step was faster.
-                        Err(_) if source.is_dir() => {}
-                        made => made.map_err(cannot)?,
-                    }
+            MountKind::Cache { .. } => {
+                if let Some(cache) = self.cache(mount).await? {
+                    held.caches.push(self.prepare_cache(&cache, mount, &work.join(format!("cache-{number}"))).await?);
+                    order.places.push(Place::Host { source: cache.dir, target, read_only: mount.read_only });
                 }
-                use_now(&source).map_err(cannot)?;
-                order.places.push(Place::Host { source, target, read_only: mount.read_only });
             }
             MountKind::Secret { id, env, required, mode, uid, gid } => {
                 let Some(secret) = self.order.secrets.get(id) else {
@@ -163,14 +147,14 @@ impl Build {
                             "the secret {id} is missing: give it with --secret id={id},src=FILE, or in a Compose file by `build.secrets`"
                         ))
                     } else {
-                        Ok(None)
+                        Ok(())
                     };
                 };
                 if let Some(name) = env {
                     order.env.insert(name.clone(), String::from_utf8_lossy(secret).into_owned());
                 }
                 if !target.is_empty() {
-                    let source = run_dir.join(format!("secret-{number}"));
+                    let source = held.run_dir.join(format!("secret-{number}"));
                     hand_over(&source, secret, *mode, *uid, *gid).map_err(cannot)?;
                     order.places.push(Place::Host { source, target, read_only: true });
                 }
@@ -180,25 +164,21 @@ impl Build {
                     return if *required {
                         Err(format!("the SSH agent {id} is missing: give it with --ssh {id}"))
                     } else {
-                        Ok(None)
+                        Ok(())
                     };
                 }
-                let source = run_dir.join(format!("ssh-{number}"));
+                let source = held.run_dir.join(format!("ssh-{number}"));
                 let socket = Socket::open(&source, id, *mode, *uid, *gid, self.caller.clone()).map_err(cannot)?;
                 order.env.entry("SSH_AUTH_SOCK".to_owned()).or_insert_with(|| target.clone());
                 order.places.push(Place::Host { source, target, read_only: false });
-                return Ok(Some(socket));
+                held.sockets.push(socket);
             }
         }
-        Ok(None)
-    }
-
-    fn cache_dir(&self, id: &str) -> io::Result<PathBuf> {
-        Ok(self.builder.caches()?.join(Digest::of(id.as_bytes()).hex()))
+        Ok(())
     }
 
     /// Where the files lie on this host: as they are, or a copy that may be written to.
-    async fn bound(&self, mount: &RunMount, copy: &Path) -> Result<PathBuf, String> {
+    pub(super) async fn bound(&self, mount: &RunMount, copy: &Path) -> Result<PathBuf, String> {
         let from = mount.from.clone().unwrap_or(Source::Context);
         let files = self.files(&from).await?;
         let source = PathBuf::from(&mount.source);

@@ -1,7 +1,8 @@
 //! One build: its stages side by side, and the image that comes out.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering},
@@ -89,6 +90,8 @@ pub(super) struct Build {
     stages: Vec<OnceCell<Arc<Stage>>>,
     images: Mutex<BTreeMap<String, Arc<OnceCell<Arc<Stage>>>>>,
     steps: AtomicU32,
+    /// The caches that `--no-cache` has emptied, which it does once for each build.
+    pub(super) emptied_caches: Mutex<BTreeSet<PathBuf>>,
     pub(super) clearing: Clearing,
     /// What `SOURCE_DATE_EPOCH` says.
     pub(super) epoch: Option<i64>,
@@ -169,6 +172,7 @@ fn prepared(
         events,
         images: Mutex::default(),
         steps: AtomicU32::new(1),
+        emptied_caches: Mutex::default(),
         clearing: Clearing::default(),
         epoch,
     })

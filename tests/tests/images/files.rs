@@ -98,3 +98,28 @@ fn copy_and_add_give_the_files_that_docker_gives() {
     );
     cluster.down();
 }
+
+#[test]
+fn a_cache_is_identified_by_its_owner_and_seed_and_emptied_by_no_cache() {
+    let cluster = Cluster::start();
+    let context = folder(&[]);
+    expect(
+        &cluster,
+        context.path(),
+        "RUN mkdir /seed && touch /seed/seeded\nFROM roster-hello\nARG U=7\n\
+         RUN --mount=type=cache,target=/c touch /c/plain\n\
+         RUN --mount=type=cache,target=/c,uid=$U stat -c %u /c > /found; ls /c >> /found\n\
+         RUN --mount=type=cache,target=/c,from=0,source=/seed ls /c >> /found\n\
+         RUN --mount=type=cache,target=/c ls /c >> /found",
+        "cat /found",
+        "7 seeded plain",
+    );
+    let dockerfile = "FROM roster-hello\nARG LINES\nRUN --mount=type=cache,target=/n echo >> /n/lines\n\
+                      RUN --mount=type=cache,target=/n test $(wc -l < /n/lines) = $LINES\n";
+    fs::write(context.path().join("Dockerfile"), dockerfile).expect("written");
+    for flags in ["--build-arg LINES=1", "--build-arg LINES=2", "--build-arg LINES=1 --no-cache"] {
+        built(&cluster, context.path(), &flags.split(' ').collect::<Vec<_>>());
+    }
+    assert_eq!(fs::read_dir(cluster.path("agent/builds/caches")).expect("there").count(), 4, "no old content stays");
+    cluster.down();
+}

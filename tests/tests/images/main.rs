@@ -144,7 +144,8 @@ fn caches_may_begin_with_files_and_modes_be_written_in_letters() {
     let folder = folder(&[("a/f", "1"), ("a/b/g", "2")]);
     let dockerfile = "FROM roster-hello AS seed\nRUN mkdir /seed && echo first > /seed/kept\nFROM roster-hello\n\
                       RUN --mount=type=cache,target=/cache,from=seed,source=/seed cat /cache/kept > /found; \
-                      echo second > /cache/kept\nRUN --mount=type=cache,target=/cache cat /cache/kept >> /found\n\
+                      echo second > /cache/kept\nRUN --mount=type=cache,target=/cache,from=seed,source=/seed \
+                      cat /cache/kept >> /found\n\
                       COPY --chmod=u=rwX,go= a /a\nRUN stat -c %a /a/f /a/b /a/b/g >> /found\n\
                       RUN test \"$(cat /found | tr '\\n' ' ')\" = 'first second 600 700 600 ' || { cat /found; false; }\n";
     fs::write(folder.path().join("Dockerfile"), dockerfile).expect("written");
