@@ -46,7 +46,7 @@ use crate::{
 
 /// Begins the names of steps' containers; those of tasks have no hyphen.
 const PREFIX: &str = "build-";
-/// Below the run directory: secrets and scripts of steps that run.
+/// Below the run directory: secrets and SSH sockets of steps that run.
 const GIVEN: &str = "given";
 /// How long a context or a cache is kept that no build has used, and how many of them.
 const CONTEXT_DAYS: u64 = 2;

@@ -88,7 +88,8 @@ impl Build {
             places: Vec::new(),
         };
         if let Some((target, text)) = &step.script {
-            let source = held.run_dir.join("script");
+            // Not in the run directory, because most hosts mount /run with noexec.
+            let source = work.join("script");
             hand_over(&source, text.as_bytes(), 0o755, 0, 0).map_err(cannot)?;
             order.places.push(Place::Host { source, target: target.clone(), read_only: true });
         }

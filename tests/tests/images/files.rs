@@ -8,7 +8,8 @@ use std::{
     thread,
 };
 
-use roster_tests::cluster::Cluster;
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use roster_tests::{cluster::Cluster, drive::Drive};
 use tar::EntryType;
 
 use super::{built, folder};
@@ -121,5 +122,18 @@ fn a_cache_is_identified_by_its_owner_and_seed_and_emptied_by_no_cache() {
         built(&cluster, context.path(), &flags.split(' ').collect::<Vec<_>>());
     }
     assert_eq!(fs::read_dir(cluster.path("agent/builds/caches")).expect("there").count(), 4, "no old content stays");
+    cluster.down();
+}
+
+#[test]
+fn a_heredoc_script_runs_where_the_run_directory_is_noexec() {
+    let cluster = Cluster::start();
+    let context = folder(&[("Dockerfile", "FROM roster-hello\nRUN <<EOF\n#!/bin/sh\necho $((6 * 7))\nEOF\n")]);
+    let given = cluster.path("agent-run").join("builds/given");
+    fs::create_dir_all(&given).expect("made");
+    mount(Some("tmpfs"), &given, Some("tmpfs"), MsFlags::MS_NOEXEC, Some("size=1m")).expect("root may mount");
+    let said = cluster.rctl(&["build", &context.path().to_string_lossy()]);
+    umount2(&given, MntFlags::MNT_DETACH).expect("it was mounted");
+    assert!(said.code == 0 && said.stderr.contains("  42\n"), "{said:?}");
     cluster.down();
 }
