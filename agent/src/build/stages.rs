@@ -328,11 +328,18 @@ impl Build {
         let mut times = 0;
         let found = loop {
             let mut found = if pulls { images.pull(name).await } else { images.ensure(name).await };
-            // Or nobody may have it without a login.
-            if matches!(found, Err(ImageError::Registry { transient: false, .. } | ImageError::Nowhere { .. }))
+            // The image may be private, or the registry may limit anonymous pulls.
+            let is_busy = |found: &Result<_, ImageError>| found.as_ref().is_err_and(|error| error.busy_for().is_some());
+            let is_refused =
+                matches!(found, Err(ImageError::Registry { transient: false, .. } | ImageError::Nowhere { .. }));
+            if (is_refused || is_busy(&found))
                 && let Some(login) = self.caller.ask(Question::Login(name.to_owned())).await?.login
             {
-                found = images.pull_as(name, login.into()).await;
+                let logged_in = images.pull_as(name, login.into()).await;
+                // A login that has expired does not end the wait for a busy registry.
+                if logged_in.is_ok() || is_busy(&logged_in) || !is_busy(&found) {
+                    found = logged_in;
+                }
             }
             match &found {
                 Err(error) if self.waited_out(error, times).await => times += 1,
