@@ -96,10 +96,17 @@ impl Context {
 
     /// Gives `take` everything that is no device, socket or named pipe: its path from here, and where it is.
     fn each(&self, take: Take<'_>) -> Result<(), Error> {
-        self.directory(Path::new(""), 0, take)
+        self.directory(Path::new(""), 0, &mut Vec::new(), take)
     }
 
-    fn directory(&self, at: &Path, depth: usize, take: Take<'_>) -> Result<(), Error> {
+    /// `waiting`: the directories down to `at` that are left out unless an exception matches something in them.
+    fn directory(
+        &self,
+        at: &Path,
+        depth: usize,
+        waiting: &mut Vec<(PathBuf, Metadata)>,
+        take: Take<'_>,
+    ) -> Result<(), Error> {
         let dir = self.folder.join(at);
         let cannot = |path: &Path, error| Error::io(format!("cannot read {} for the build", path.display()), error);
         if depth > MAX_DEPTH {
@@ -112,16 +119,21 @@ impl Context {
         for name in names {
             let (path, file) = (at.join(&name), dir.join(&name));
             let is_out = self.ignore.leaves_out(&path.to_string_lossy());
-            if is_out && !self.ignore.takes_back() {
+            if is_out && !self.ignore.takes_back_below(&path.to_string_lossy()) {
                 continue;
             }
             let metadata = fs::symlink_metadata(&file).map_err(|error| cannot(&file, error))?;
             if !is_out && (metadata.is_dir() || metadata.is_file() || metadata.is_symlink()) {
+                for (above, metadata) in waiting.drain(..) {
+                    let dir = self.folder.join(&above);
+                    take(&above, &dir, &metadata).map_err(|error| cannot(&dir, error))?;
+                }
                 take(&path, &file, &metadata).map_err(|error| cannot(&file, error))?;
             }
-            // Something in it may be taken back; the directory itself is then made by whoever unpacks it.
             if metadata.is_dir() {
-                self.directory(&path, depth + 1, take)?;
+                waiting.extend(is_out.then(|| (path.clone(), metadata)));
+                self.directory(&path, depth + 1, waiting, take)?;
+                waiting.pop_if(|(last, _)| *last == path);
             }
         }
         Ok(())
@@ -253,6 +265,23 @@ mod tests {
         write("deploy/Dockerfile.dockerignore", "*\n!a.txt");
         let dockerfile = folder.path().join("deploy/Dockerfile");
         assert_eq!(names(&Context::open(folder.path(), Some(&dockerfile)).unwrap()), ["a.txt"]);
+    }
+
+    #[test]
+    fn exceptions_bring_back_their_directories_and_open_no_others() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = |name: &str| folder.path().join(name);
+        // Reading this one fails, also for root.
+        fs::create_dir_all(path(&"deep/".repeat(MAX_DEPTH + 2))).unwrap();
+        for name in ["keys/empty", "keys/own"] {
+            fs::create_dir_all(path(name)).unwrap();
+        }
+        fs::write(path("keys/own/a.pub"), "").unwrap();
+        fs::set_permissions(path("keys"), std::os::unix::fs::PermissionsExt::from_mode(0o700)).unwrap();
+        fs::write(path(".dockerignore"), "*\n!keys/*/*.pub").unwrap();
+        let context = Context::open(folder.path(), None).unwrap();
+        assert_eq!(names(&context), ["keys/", "keys/own/", "keys/own/a.pub"]);
+        assert_eq!(context.list().unwrap().files[0].mode & 0o777, 0o700);
     }
 
     #[test]

@@ -71,6 +71,13 @@ impl Ignore {
         self.rules.iter().any(|rule| rule.takes_back)
     }
 
+    /// Whether an exception can match anything below this directory, which is left out. If not, it need not be read.
+    pub fn takes_back_below(&self, directory: &str) -> bool {
+        let inside = format!("{directory}/");
+        let later = self.rules.iter().rev().take_while(|rule| rule.takes_back || !rule.fits_or_above(directory));
+        later.filter(|rule| rule.takes_back).any(|rule| matches(&rule.pattern, &inside) != Match::No)
+    }
+
     pub fn is_empty(&self) -> bool {
         self.rules.is_empty()
     }
@@ -98,7 +105,7 @@ impl Rule {
 
     fn fits_or_above(&self, path: &str) -> bool {
         let above = path.char_indices().filter(|(_, letter)| *letter == '/').map(|(at, _)| &path[..at]);
-        above.chain([path]).any(|path| fits(&self.pattern, path))
+        above.chain([path]).any(|path| matches(&self.pattern, path) == Match::Whole)
     }
 }
 
@@ -143,12 +150,24 @@ fn pieces(text: &str) -> Result<Vec<Piece>, &'static str> {
     Ok(pieces)
 }
 
+#[derive(PartialEq, Eq)]
+enum Match {
+    No,
+    /// A longer path may match.
+    Prefix,
+    Whole,
+}
+
 /// Every piece keeps the set of places that it may have reached: no pattern makes this go back.
-fn fits(pattern: &[Piece], path: &str) -> bool {
+fn matches(pattern: &[Piece], path: &str) -> Match {
     let path: Vec<char> = path.chars().collect();
     let mut reached = vec![false; path.len() + 1];
     reached[0] = true;
+    let mut otherwise = Match::No;
     for piece in pattern {
+        if reached[path.len()] {
+            otherwise = Match::Prefix;
+        }
         let mut next = vec![false; path.len() + 1];
         let mut open = false;
         for at in 0..=path.len() {
@@ -180,5 +199,5 @@ fn fits(pattern: &[Piece], path: &str) -> bool {
         }
         reached = next;
     }
-    reached[path.len()]
+    if reached[path.len()] { Match::Whole } else { otherwise }
 }

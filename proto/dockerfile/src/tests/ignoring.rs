@@ -38,6 +38,22 @@ fn patterns_mean_what_they_mean_to_docker() {
 }
 
 #[test]
+fn a_directory_is_skipped_unless_an_exception_can_match_in_it() {
+    for (text, expected) in [
+        ("a\n*.md\n!README.md", false),
+        ("a\n!*.md\n!ab/c\n!a/c/d", false),
+        ("!**/keep\na", false),
+        ("a\n!a/b/c", true),
+        ("a\n!*/?/*.txt", true),
+        ("a\n!**/keep", true),
+        ("a\n!**.go", true),
+        ("a\n!a/b/**\nother", true),
+    ] {
+        assert_eq!(Ignore::parse(text).unwrap().takes_back_below("a/b"), expected, "{text:?}");
+    }
+}
+
+#[test]
 fn malformed_patterns_are_told_with_their_line() {
     assert_eq!(Ignore::parse("a\n[b").unwrap_err().to_string(), "line 2: a [ is not closed");
     assert_eq!(Ignore::parse("!").unwrap_err().to_string(), "line 1: a pattern must follow !");
