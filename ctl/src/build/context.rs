@@ -19,10 +19,12 @@ use roster_dockerfile::Ignore;
 use roster_proto::wire;
 use sha2::{Digest, Sha256};
 
+use super::input;
 use crate::error::Error;
 
 /// Directories within each other.
 const MAX_DEPTH: usize = 200;
+const MAX_IGNORE_BYTES: usize = 1 << 20;
 
 type Take<'a> = &'a mut dyn FnMut(&Path, &Path, &Metadata) -> io::Result<()>;
 
@@ -45,7 +47,7 @@ impl Context {
             PathBuf::from(name)
         });
         for file in beside.into_iter().chain([folder.join(".dockerignore")]) {
-            let text = match fs::read(&file) {
+            let text = match input::read_file(&file, MAX_IGNORE_BYTES) {
                 Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 Err(error) => return Err(Error::io(format!("cannot read {}", file.display()), error)),

@@ -3,6 +3,7 @@
 
 mod context;
 mod git;
+pub mod input;
 mod named;
 mod progress;
 mod screen;
@@ -11,7 +12,7 @@ mod supply;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs, io,
+    io,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
@@ -307,7 +308,7 @@ fn read(recipe: &Recipe) -> Result<(String, String, Option<PathBuf>), Error> {
         (Dockerfile::File(None), Some(folder)) => folder.join("Dockerfile"),
         (Dockerfile::File(None), None) => return Err(Error::Usage("name the folder to build from".to_owned())),
     };
-    match fs::read(&file) {
+    match input::read_file(&file, roster_dockerfile::MAX_BYTES) {
         Ok(bytes) => Ok((text_of(&file, bytes)?, file.display().to_string(), Some(file))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             Err(Error::Refused(format!("there is no {}; --file names another Dockerfile", file.display())))

@@ -1,6 +1,6 @@
 //! `build`: an image from a Dockerfile.
 
-use std::{collections::BTreeMap, env, fs, io::Read, path::Path};
+use std::{collections::BTreeMap, env, fs, path::Path};
 
 use roster_proto::{
     id::ServiceName,
@@ -12,12 +12,15 @@ use super::{
     registry, write_out,
 };
 use crate::{
-    build::{self, Dockerfile, Named, Recipe, Screen},
+    build::{self, Dockerfile, Named, Recipe, Screen, input},
     cli::{Build, StepNetwork},
     client::{self, Wishes},
     compose::{self, Builds, Options},
     error::{Ending, Error},
 };
+
+/// The controller refuses more, for all secrets of a build together.
+const MAX_SECRET_BYTES: usize = 1 << 20;
 
 /// What `rctl build` asks for beside what the file says.
 #[derive(Debug, Default)]
@@ -221,9 +224,8 @@ fn recipe(args: &Build, folder: &Path) -> Result<Recipe, Error> {
 
 /// From standard input.
 fn given_dockerfile() -> Result<Dockerfile, Error> {
-    let mut text = Vec::new();
-    let read = std::io::stdin().read_to_end(&mut text);
-    read.map_err(|error| Error::io("cannot read the Dockerfile from standard input", error))?;
+    let read = input::read_limited(std::io::stdin(), roster_dockerfile::MAX_BYTES);
+    let text = read.map_err(|error| Error::io("cannot read the Dockerfile from standard input", error))?;
     if text.contains(&0) {
         return Err(Error::Refused(
             "what comes by standard input is no Dockerfile: unpack an archive, and name its folder".to_owned(),
@@ -302,7 +304,8 @@ fn secret(text: &str) -> Result<(String, Vec<u8>), Error> {
         variable = file.take();
     }
     let read = |file: &str| {
-        fs::read(file).map_err(|error| Error::io(format!("cannot read the secret {id} from {file}"), error))
+        input::read_file(Path::new(file), MAX_SECRET_BYTES)
+            .map_err(|error| Error::io(format!("cannot read the secret {id} from {file}"), error))
     };
     let secret = match (file, variable) {
         (Some(file), None) => read(file)?,

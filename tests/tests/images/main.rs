@@ -202,6 +202,20 @@ fn what_is_wrong_is_told_with_its_line_and_leaves_nothing() {
         assert!(said.code == 1 && said.stderr.contains(words), "{text}: {said:?}");
     }
     fs::write(&dockerfile, "FROM roster-hello").expect("written");
+    let large = folder.path().join(".dockerignore");
+    fs::File::create(&large).and_then(|file| file.set_len(5 << 20)).expect("made");
+    let (file, secret) = (large.display().to_string(), format!("id=a,src={}", large.display()));
+    for (flags, words) in [
+        (["-f", &file], ".dockerignore: it is larger than 4 MiB"),
+        (["-f", "-"], "standard input: it is larger than 4 MiB"),
+        (["--secret", &secret], ".dockerignore: it is larger than 1 MiB"),
+        (["-t", "x"], ".dockerignore: it is larger than 1 MiB"),
+    ] {
+        let mut rctl = cluster.rctl_command(&["build", &path, flags[0], flags[1]]);
+        let said = rctl.stdin(fs::File::open(&large).expect("made")).output().expect("rctl starts");
+        assert!(String::from_utf8_lossy(&said.stderr).contains(words), "{flags:?}: {said:?}");
+    }
+    fs::remove_file(large).expect("made");
     let said = cluster.rctl(&["build", "-t", "No Name", &path]);
     assert!(said.code == 1 && said.stderr.contains("is not an image name"), "{said:?}");
     no_traces(&cluster);
