@@ -57,6 +57,10 @@ pub(super) fn commit(address: &GitAddress) -> Result<String, Error> {
 
 pub(super) fn fetch(address: &GitAddress, commit: &str, keep_git_dir: bool) -> Result<Checkout, Error> {
     let GitAddress { url, reference, folder } = address;
+    // It may come from a node, and git would take other text for an option.
+    if !(GitAddress { reference: commit.to_owned(), ..address.clone() }).is_commit() {
+        return Err(Error::Refused(format!("{commit:?} is not a commit of {url}")));
+    }
     let dir = TempDir::with_prefix("rctl-git-").map_err(|error| Error::io("cannot make a folder for git", error))?;
     let git = |arguments: &[&str]| git(dir.path(), arguments);
     git(&["init", "--quiet"])?;
@@ -170,6 +174,7 @@ mod tests {
         assert_eq!(text(&of(&format!("#{first}")), false), ("one".to_owned(), false));
 
         let refused = |rest: &str| commit(&of(rest)).map(|found| fetch(&of(rest), &found, false).map(drop));
+        assert!(fetch(&of(""), "--quiet", false).unwrap_err().to_string().contains("is not a commit"));
         assert!(refused("#v3").unwrap_err().to_string().ends_with("has no branch or tag v3"));
         assert!(refused("#v1:none").unwrap().unwrap_err().to_string().ends_with("has no folder none"));
         assert!(commit(&address("git://127.0.0.1:1/none").unwrap()).unwrap_err().to_string().contains("git ls-remote"));

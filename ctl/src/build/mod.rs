@@ -6,6 +6,7 @@ mod git;
 pub mod input;
 mod named;
 mod progress;
+mod scope;
 mod screen;
 mod ssh;
 mod supply;
@@ -31,6 +32,7 @@ use self::{
     context::{Context, Listing},
     git::Checkout,
     progress::Progress,
+    scope::Scope,
     ssh::Agents,
     supply::{Supply, request},
 };
@@ -188,10 +190,12 @@ pub async fn build(
     };
     let recipe = fetched.as_ref().map_or(recipe, |(recipe, _)| recipe);
     let (text, name, file) = read(recipe)?;
-    let unused = unused(recipe, &checked(&text, &name)?);
+    let parsed = checked(&text, &name)?;
+    let unused = unused(recipe, &parsed);
     if !unused.is_empty() {
         screen.say(&format!("warning: {name} has no ARG {}\n", unused.join(", ")));
     }
+    let scope = Scope::of(&parsed, recipe);
     let agents = Agents::open(&recipe.ssh)?;
     let context = recipe.folder.as_ref().map(|folder| Context::open(folder, file.as_deref())).transpose()?;
     let listing = match context {
@@ -224,7 +228,7 @@ pub async fn build(
     let queue = futures::stream::poll_fn(move |context| queue.poll_recv(context));
     let mut replies = client.build(queue).await?.into_inner();
     let mut progress = Progress::default();
-    let mut supply = Supply::new(named.folders, agents, requests);
+    let mut supply = Supply::new(named.folders, agents, scope, requests);
     let mut image = String::new();
     let mut clock = tokio::time::interval(REDRAWN);
     loop {
@@ -250,7 +254,7 @@ pub async fn build(
                 screen.say(&progress.tell(&event, Instant::now()));
                 match event {
                     Event::WantsContext(wants) => supply.send(wants),
-                    Event::Question(question) => supply.answer(question),
+                    Event::Question(question) => supply.answer(question, screen),
                     Event::Failed(failure) => {
                         let reason = supply.known();
                         return Err(reason.unwrap_or_else(|| Error::Refused(progress.failure(&failure, &text, &name))));

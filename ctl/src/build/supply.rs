@@ -17,7 +17,10 @@ use tokio::{sync::mpsc, task::JoinHandle};
 use super::{
     blocking,
     context::{Context, Listing},
-    git, ssh,
+    git,
+    scope::Scope,
+    screen::Screen,
+    ssh,
     ssh::Agents,
 };
 use crate::{error::Error, registry};
@@ -35,6 +38,7 @@ pub(super) fn request(part: build_request::Part) -> wire::BuildRequest {
 pub(super) struct Supply {
     requests: Requests,
     agents: Arc<Agents>,
+    scope: Arc<Scope>,
     wants: mpsc::UnboundedSender<wire::BuildWantsContext>,
     /// One archive after another, as they are wanted; ends early where one cannot be read. `None`: it has ended.
     sending: Option<JoinHandle<Result<(), Error>>>,
@@ -44,13 +48,14 @@ pub(super) struct Supply {
 
 impl Supply {
     /// `folders`: by the names that the order gives them.
-    pub(super) fn new(folders: BTreeMap<String, Listing>, agents: Agents, requests: Requests) -> Self {
+    pub(super) fn new(folders: BTreeMap<String, Listing>, agents: Agents, scope: Scope, requests: Requests) -> Self {
         let (wants, mut wanted) = mpsc::unbounded_channel::<wire::BuildWantsContext>();
         let (to, sent) = (requests.clone(), Arc::new(AtomicU64::new(0)));
-        let counted = sent.clone();
+        let scope = Arc::new(scope);
+        let (counted, allowed) = (sent.clone(), scope.clone());
         let sending = tokio::task::spawn_blocking(move || {
             while let Some(wants) = wanted.blocking_recv() {
-                match supplied(wants, &folders, &Outlet { requests: &to, sent: &counted }) {
+                match supplied(wants, &folders, &allowed, &Outlet { requests: &to, sent: &counted }) {
                     // Where nobody takes it any more, the node says why.
                     Err(_) if to.is_closed() => break,
                     sent => sent?,
@@ -58,7 +63,7 @@ impl Supply {
             }
             Ok(())
         });
-        Self { requests, agents: Arc::new(agents), wants, sending: Some(sending), sent }
+        Self { requests, agents: Arc::new(agents), scope, wants, sending: Some(sending), sent }
     }
 
     pub(super) fn send(&self, wants: wire::BuildWantsContext) {
@@ -90,8 +95,15 @@ impl Supply {
         Some(self.sent.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
     }
 
-    pub(super) fn answer(&self, question: wire::BuildQuestion) {
-        let (requests, agents) = (self.requests.clone(), self.agents.clone());
+    pub(super) fn answer(&self, question: wire::BuildQuestion, screen: &mut Screen) {
+        let (requests, agents, scope) = (self.requests.clone(), self.agents.clone(), self.scope.clone());
+        let mut may_log_in = true;
+        if let Some(Question::Login(image)) = &question.question
+            && let Err(warning) = scope.check_image(image)
+        {
+            screen.say(&format!("warning: {warning}\n"));
+            may_log_in = false;
+        }
         tokio::spawn(async move {
             let id = question.id;
             let answer = match question.question {
@@ -102,10 +114,12 @@ impl Supply {
                     };
                     said.map(|said| wire::BuildAnswer { id, ssh: said.into(), ..Default::default() })
                 }
-                Some(Question::Commit(address)) => blocking(move || git::commit(&git::address(&address)?))
+                Some(Question::Commit(address)) => blocking(move || git::commit(&scope.repository(&address)?))
                     .await
                     .map(|commit| wire::BuildAnswer { id, commit, ..Default::default() })
                     .map_err(|error| error.to_string()),
+                // The node goes on without a login, and reports the registry's own answer.
+                Some(Question::Login(_)) if !may_log_in => Ok(wire::BuildAnswer { id, ..Default::default() }),
                 Some(Question::Login(image)) => blocking(move || registry::for_image(&image))
                     .await
                     .map(|login| wire::BuildAnswer { id, login, ..Default::default() })
@@ -122,13 +136,14 @@ impl Supply {
 fn supplied(
     wants: wire::BuildWantsContext,
     folders: &BTreeMap<String, Listing>,
+    scope: &Scope,
     outlet: &Outlet<'_>,
 ) -> Result<(), Error> {
     match (wants.git, folders.get(&wants.name)) {
         (None, Some(listing)) => send(outlet, |out| listing.write(&wants.files, out)),
         (None, None) => Err(Error::Refused("there is no folder to send".to_owned())),
         (Some(wire::GitSource { address, commit, keep_git_dir }), _) => {
-            let files = git::fetch(&git::address(&address)?, &commit, keep_git_dir)?;
+            let files = git::fetch(&scope.repository(&address)?, &commit, keep_git_dir)?;
             send(outlet, |out| Context::whole(&files.folder).write(out))
         }
     }

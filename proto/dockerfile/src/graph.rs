@@ -200,16 +200,9 @@ impl Graph {
         if let Base::Stage(base) = self.bases[stage] {
             found.push(base);
         }
-        let mut of = |name: Option<&str>| {
-            if let Some(Source::Stage(used)) = name.map(|name| self.source(stage, name)) {
+        for name in self.file.stages[stage].instructions.iter().flat_map(|located| located.instruction.origins()) {
+            if let Source::Stage(used) = self.source(stage, name) {
                 found.push(used);
-            }
-        };
-        for located in &self.file.stages[stage].instructions {
-            match &located.instruction {
-                Instruction::Copy(copy) => of(copy.from.as_deref()),
-                Instruction::Run(run) => run.mounts.iter().for_each(|mount| of(mount.from())),
-                _ => {}
             }
         }
         found

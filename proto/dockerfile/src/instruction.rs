@@ -47,6 +47,17 @@ pub enum Instruction {
     Workdir(String),
 }
 
+impl Instruction {
+    /// The stages and images that `--from` and mounts name.
+    pub(crate) fn origins(&self) -> Vec<&str> {
+        match self {
+            Self::Copy(copy) => copy.from.as_deref().into_iter().collect(),
+            Self::Run(run) => run.mounts.iter().filter_map(MountFlag::origin).collect(),
+            _ => Vec::new(),
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Arg {
     pub name: String,

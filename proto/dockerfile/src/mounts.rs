@@ -53,12 +53,12 @@ impl MountFlag {
     }
 
     /// A stage or an image; `None`: the context, or for a cache nothing.
-    pub(crate) fn from(&self) -> Option<&str> {
+    pub(crate) fn origin(&self) -> Option<&str> {
         self.fields.iter().rfind(|(key, _)| key == "from")?.1.as_deref().filter(|name| !name.is_empty())
     }
 
     pub(crate) fn expand(&self, word: impl Fn(&str) -> Result<String, String>) -> Result<Mount, String> {
-        if let Some(from) = self.from().filter(|from| from.contains('$')) {
+        if let Some(from) = self.origin().filter(|from| from.contains('$')) {
             return Err(format!("--mount: from cannot contain variables: add `FROM {from} AS NAME` and use NAME"));
         }
         let expanded =

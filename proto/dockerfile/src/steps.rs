@@ -1,6 +1,6 @@
 //! The steps of one stage, with the values that variables have there.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
@@ -8,7 +8,8 @@ use crate::{
     Problem,
     budget::ELEMENT_COST,
     expand::Expander,
-    graph::{Graph, Source},
+    git::GitAddress,
+    graph::{Base, Graph, Source},
     instruction::{Copy, Health, Heredoc, Instruction, Located, Program, Run},
     lines::heredoc,
     mounts::{Mount, MountFlag, MountKind},
@@ -149,6 +150,53 @@ impl Graph {
             steps.push(Step { line: *line, end: *end, text: text.clone(), action });
         }
         Ok(Steps { steps, scene: making.scene })
+    }
+}
+
+/// What a build fetches from elsewhere.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct References {
+    pub images: BTreeSet<String>,
+    /// The URLs of git repositories.
+    pub repositories: BTreeSet<String>,
+}
+
+impl Graph {
+    /// The images and repositories that the needed stages name, as far as that is known without their base images.
+    pub fn references(&self) -> References {
+        let (mut found, mut scenes) = (References::default(), BTreeMap::<usize, Scene>::new());
+        for &stage in &self.needed {
+            let base = match &self.bases[stage] {
+                Base::Stage(base) => scenes.get(base),
+                Base::Image(image) => {
+                    found.images.insert(image.clone());
+                    None
+                }
+                Base::Scratch => None,
+            };
+            if base.is_some_and(|base| self.budget.spend_on(&(&base.settings, &base.variables)).is_err()) {
+                break;
+            }
+            let mut making = Making { graph: self, stage, scene: base.cloned().unwrap_or_else(Scene::of_nothing) };
+            let triggers = std::mem::take(&mut making.scene.settings.on_build);
+            let triggers: Vec<Instruction> = triggers.iter().filter_map(|text| kept(text, '\\').ok()).collect();
+            let own = self.file.stages[stage].instructions.iter().map(|located| &located.instruction);
+            for instruction in triggers.iter().chain(own) {
+                for name in instruction.origins() {
+                    if let Source::Image(image) = self.source(stage, name) {
+                        found.images.insert(image);
+                    }
+                }
+                // An instruction may fail here only for lack of the base image's variables. The build reports real errors.
+                if let Ok(Action::Copy(CopyStep { adds: true, sources, .. })) = making.apply(instruction) {
+                    found
+                        .repositories
+                        .extend(sources.iter().filter_map(|source| Some(GitAddress::parse(source)?.ok()?.url)));
+                }
+            }
+            scenes.insert(stage, making.scene);
+        }
+        found
     }
 }
 
@@ -352,7 +400,7 @@ impl Making<'_> {
         if target == "/" {
             return Err("--mount: nothing can be mounted on /".to_owned());
         }
-        let from = match (flag.from(), &kind) {
+        let from = match (flag.origin(), &kind) {
             (Some(name), _) => Some(self.graph.source(self.stage, name)),
             (None, MountKind::Bind) => Some(Source::Context),
             (None, _) => None,

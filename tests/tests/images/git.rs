@@ -123,6 +123,12 @@ fn repositories_are_built_from_and_added() {
         let said = build(&text);
         assert!(said.code == 1 && said.stderr.contains(words), "{text}: {said:?}");
     }
+    // Only the base image names the repository, so an option must allow it.
+    assert_eq!(build(&format!("ONBUILD ADD {SERVER}app /x")).code, 0);
+    let child = super::folder(&[("Dockerfile", "FROM added\nRUN test -f /x/README\n")]);
+    let said = cluster.rctl(&["build", &child.path().to_string_lossy()]);
+    assert!(said.code == 1 && said.stderr.contains("neither the Dockerfile nor an option names"), "{said:?}");
+    built(&cluster, child.path(), &["--build-context", &format!("app={SERVER}app")]);
     let said = cluster.rctl(&["build", "https://127.0.0.1/app.tar.gz"]);
     assert!(said.code == 1 && said.stderr.contains("neither a folder nor a git repository"), "{said:?}");
     no_traces(&cluster);

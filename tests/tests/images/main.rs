@@ -4,6 +4,7 @@ mod files;
 mod full;
 mod git;
 mod import;
+mod limited;
 mod login;
 mod registry;
 mod ssh;

@@ -1,0 +1,101 @@
+//! The registries and git repositories for which the node that builds may use the user's credentials.
+//!
+//! They are those that the Dockerfile and the options name. Otherwise a compromised node could ask for every registry
+//! password, and for every repository that the user can read.
+
+use std::collections::BTreeSet;
+
+use roster_dockerfile::{Dockerfile, GitAddress, Graph, Options, Platform};
+
+use super::{Named, Recipe, git};
+use crate::{error::Error, registry};
+
+/// `TARGETARCH` can select stages, and the node's architecture is not known here.
+const ARCHITECTURES: [&str; 7] = ["amd64", "arm64", "arm", "386", "riscv64", "ppc64le", "s390x"];
+
+#[derive(Debug, Default)]
+pub(super) struct Scope {
+    registries: BTreeSet<String>,
+    repositories: BTreeSet<String>,
+}
+
+impl Scope {
+    pub(super) fn of(file: &Dockerfile, recipe: &Recipe) -> Self {
+        let mut scope = Self::default();
+        let mut options = Options {
+            target: Some(recipe.target.clone()).filter(|target| !target.is_empty()),
+            args: recipe.args.clone(),
+            ..Options::default()
+        };
+        for (name, context) in &recipe.contexts {
+            let mut named = roster_dockerfile::Named::Files;
+            match context {
+                Named::Image(image) => {
+                    scope.registries.insert(registry::of_image(image).to_owned());
+                    named = roster_dockerfile::Named::Image(image.clone());
+                }
+                Named::Git(address) => scope.repositories.extend(git::address(address).map(|address| address.url)),
+                Named::Folder(_) | Named::Service(_) => {}
+            }
+            options.contexts.insert(name.clone(), named);
+        }
+        for platform in ARCHITECTURES.into_iter().filter_map(Platform::parse) {
+            // The node reports the error, if it occurs with its architecture.
+            let Ok(graph) = Graph::new(file.clone(), Options { platform, ..options.clone() }) else { continue };
+            let references = graph.references();
+            scope.registries.extend(references.images.iter().map(|image| registry::of_image(image).to_owned()));
+            scope.repositories.extend(references.repositories);
+        }
+        scope
+    }
+
+    /// The error is a warning for the user.
+    pub(super) fn check_image(&self, image: &str) -> Result<(), String> {
+        if self.registries.contains(registry::of_image(image)) {
+            return Ok(());
+        }
+        Err(format!(
+            "no login is sent for {image:?}, because neither the Dockerfile nor an option names its registry; if the \
+             base image's ONBUILD needs it, add --build-context NAME=docker-image://IMAGE"
+        ))
+    }
+
+    pub(super) fn repository(&self, address: &str) -> Result<GitAddress, Error> {
+        let address = git::address(address)?;
+        if self.repositories.contains(&address.url) {
+            return Ok(address);
+        }
+        Err(Error::Refused(format!(
+            "the node asks for the repository {:?}, which neither the Dockerfile nor an option names; if the base \
+             image's ONBUILD or ENV names it, add --build-context NAME=URL",
+            address.url
+        )))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_named_registries_and_repositories_are_allowed() {
+        let text = "ARG REGISTRY\nFROM $REGISTRY/a AS base-amd64\nENV HOST=git.example\n\
+                    ONBUILD COPY --from=trigger.example/a / /\nFROM unused.example/a\nFROM base-$TARGETARCH\n\
+                    RUN --mount=type=cache,target=/c,uid=$OF_THE_BASE --mount=from=mount.example/a,target=/m x\n\
+                    ADD https://$HOST/a.git#v$OF_THE_BASE /a\n";
+        let contexts = [("i", Named::Image("option.example/a".into())), ("g", Named::Git("git://option/b#c".into()))];
+        let recipe = Recipe {
+            args: [("REGISTRY".to_owned(), "arg.example".to_owned())].into(),
+            contexts: contexts.map(|(name, context)| (name.to_owned(), context)).into(),
+            ..Recipe::default()
+        };
+        let scope = Scope::of(&roster_dockerfile::parse(text).unwrap(), &recipe);
+        for registry in ["arg", "trigger", "mount", "option"] {
+            assert_eq!(scope.check_image(&format!("{registry}.example/b")), Ok(()));
+        }
+        assert!(["unused.example/a", "other.example/a"].iter().all(|image| scope.check_image(image).is_err()));
+        assert!(["https://git.example/a.git#v1:", "git://option/b"].iter().all(|url| scope.repository(url).is_ok()));
+        let refused = scope.repository("https://git.example/b.git").unwrap_err().to_string();
+        assert!(refused.contains("neither the Dockerfile nor an option names"), "{refused}");
+    }
+}
