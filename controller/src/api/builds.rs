@@ -3,7 +3,7 @@
 //! Guarantees: builds of one project go to the same node for as long as that is Ready, for there is what they can use
 //! again. A caller that goes away ends the build.
 
-use std::time::Duration;
+use std::{cmp::Reverse, time::Duration};
 
 use bytes::Bytes;
 use roster_proto::{
@@ -26,7 +26,7 @@ use super::{
     validate::image_reference_allowed,
 };
 use crate::{
-    dispatch::broker::{Answer, Part, Upload},
+    dispatch::broker::{Answer, AskError, AskErrors, Part, Upload},
     forward::Origin,
     state::ClusterState,
 };
@@ -53,16 +53,17 @@ impl Builds for Api {
         };
         let order = checked(begin.order.unwrap_or_default())?;
         let state = self.cluster.read();
-        let node = chosen(&state, &begin.node, &begin.project, &order.platform)?;
+        let nodes = candidates(&state, &begin.node, &begin.project, &order.platform)?;
+        let (answer, upload) = self.begin_build(&nodes, &order).await?;
+        let node = answer.node().clone();
         tracing::info!(%caller, %node, names = ?order.names, "building an image");
-        let (answer, upload) = self.broker.ask_with_upload(&node, AgentRequest::Build(order.clone())).await?;
         let (cluster, broker, reach) = (self.cluster.clone(), self.broker.clone(), Reach::of(begin.on_demand));
         Ok(self.stream(|replies| async move {
             if replies.send(Ok(reply(Reply::Node(node.to_string())))).await.is_err() {
                 return Ok(());
             }
             let result = tokio::select! {
-                built = follow(answer, &replies) => built?,
+                built = follow(answer, &replies, nodes.len() > 1) => built?,
                 broken = feed(input, upload) => match broken? {},
             };
             let Some(result) = result else { return Ok(()) };
@@ -77,12 +78,28 @@ impl Builds for Api {
     }
 }
 
+impl Api {
+    /// On the first of the nodes that takes the request. A node that has just failed is still Ready for some seconds.
+    async fn begin_build(&self, nodes: &[NodeId], order: &wire::BuildOrder) -> Result<(Answer, Upload), Status> {
+        let mut unreachable = Vec::new();
+        for node in nodes {
+            match self.broker.ask_with_upload(node, AgentRequest::Build(order.clone())).await {
+                Err(error @ (AskError::NoSession(_) | AskError::Lost(_) | AskError::Stalled(_))) => {
+                    unreachable.push(error)
+                }
+                asked => return Ok(asked?),
+            }
+        }
+        Err(AskErrors(unreachable).into())
+    }
+}
+
 fn reply(part: Reply) -> wire::BuildResponse {
     wire::BuildResponse { part: Some(part) }
 }
 
-/// Of all that are Ready the one that the project's name falls to: when one comes or goes, few projects move.
-fn chosen(state: &ClusterState, node: &str, project: &str, platform: &str) -> Result<NodeId, Status> {
+/// The Ready nodes that can build, in an order that depends on the project's name: when one comes or goes, few projects move.
+fn candidates(state: &ClusterState, node: &str, project: &str, platform: &str) -> Result<Vec<NodeId>, Status> {
     let named = if node.is_empty() { Vec::new() } else { vec![node.to_owned()] };
     let mut nodes = images::nodes(state, &named)?;
     nodes.retain(|node| state.node_knows(node, Feature::Builds));
@@ -94,8 +111,11 @@ fn chosen(state: &ClusterState, node: &str, project: &str, platform: &str) -> Re
     if node.is_empty() && !platform.is_empty() {
         nodes.retain(|node| is_for(&share::kind(state, node.as_str()), platform));
     }
-    let none = || Status::failed_precondition(format!("no node that is Ready can build for {platform}"));
-    nodes.into_iter().max_by_key(|node| weight(node, project)).ok_or_else(none)
+    if nodes.is_empty() {
+        return Err(Status::failed_precondition(format!("no node that is Ready can build for {platform}")));
+    }
+    nodes.sort_by_cached_key(|node| Reverse(weight(node, project)));
+    Ok(nodes)
 }
 
 /// `platform`: with or without the system's name, and a variant.
@@ -119,8 +139,16 @@ fn checked(order: wire::BuildOrder) -> Result<wire::BuildOrder, Status> {
 }
 
 /// What the node says, up to what came out; `None`: the build failed, which has been told.
-async fn follow(mut answer: Answer, replies: &Replies) -> Result<Option<wire::BuildResult>, Status> {
+async fn follow(
+    mut answer: Answer,
+    replies: &Replies,
+    has_other_nodes: bool,
+) -> Result<Option<wire::BuildResult>, Status> {
     while let Some(part) = answer.next().await {
+        if has_other_nodes && let Err(AskError::Lost(node)) = &part {
+            // Only the caller can start again, because it has the files. It may have gone, too.
+            _ = replies.send(Ok(reply(Reply::NodeLost(node.to_string())))).await;
+        }
         let Part::Build(event) = part? else {
             return Err(Status::internal(format!("node {} answered with something else", answer.node())));
         };
@@ -167,18 +195,18 @@ mod tests {
         world.apply(crate::state::command::Command::RegisterNode { node: node_id("old"), description: old.into() });
         world.set_node("old", roster_proto::node::NodeState::Ready);
         for project in ["a", "b", "c", "d"] {
-            assert_eq!(chosen(&world.state, "", project, "").expect("one"), node_id("new"));
+            assert_eq!(candidates(&world.state, "", project, "").expect("one"), [node_id("new")]);
         }
-        let refused = chosen(&world.state, "old", "a", "").expect_err("it cannot");
+        let refused = candidates(&world.state, "old", "a", "").expect_err("it cannot");
         assert!(refused.message().contains("upgrade it"), "{refused}");
 
         let features = roster_proto::feature::Feature::ALL.map(|feature| feature.name().to_owned()).to_vec();
         world.describe("arm", NodeDescription { architecture: "aarch64".to_owned(), features, ..Default::default() });
         for project in ["a", "b", "c", "d"] {
-            let node = chosen(&world.state, "", project, "linux/arm64/v8").expect("one");
-            assert_eq!(node, node_id("arm"));
+            let node = candidates(&world.state, "", project, "linux/arm64/v8").expect("one");
+            assert_eq!(node, [node_id("arm")]);
         }
-        let refused = chosen(&world.state, "", "a", "riscv64").expect_err("there is none");
+        let refused = candidates(&world.state, "", "a", "riscv64").expect_err("there is none");
         assert_eq!(refused.message(), "no node that is Ready can build for riscv64");
     }
 }

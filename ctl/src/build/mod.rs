@@ -43,6 +43,8 @@ use crate::{client::Transport, error::Error, render::list};
 const KEEP_GIT_DIR: &str = "BUILDKIT_CONTEXT_KEEP_GIT_DIR";
 /// Messages on their way out.
 const QUEUE: usize = 4;
+/// How often a build is started if its nodes fail.
+const MAX_ATTEMPTS: u32 = 3;
 /// How often a terminal shows what goes on.
 const REDRAWN: Duration = Duration::from_millis(200);
 
@@ -184,6 +186,29 @@ pub async fn build(
     project: &str,
     screen: &mut Screen,
 ) -> Result<Built, Error> {
+    let mut attempts = 1;
+    loop {
+        let mut lost = None;
+        let built = attempt(client, recipe, node, project, screen, &mut lost).await;
+        match lost {
+            Some(node) if attempts < MAX_ATTEMPTS => {
+                screen.say(&format!("warning: node {node} went away; building again\n"))
+            }
+            _ => return built,
+        }
+        attempts += 1;
+    }
+}
+
+/// `lost` is set to the node that was building if it has gone and another one can take over.
+async fn attempt(
+    client: &mut BuildsClient<Transport>,
+    recipe: &Recipe,
+    node: &str,
+    project: &str,
+    screen: &mut Screen,
+    lost: &mut Option<String>,
+) -> Result<Built, Error> {
     let fetched = match recipe.git.clone() {
         Some(address) => Some(fetched(address, recipe).await?),
         None => None,
@@ -250,6 +275,7 @@ pub async fn build(
         };
         match reply {
             Some(Reply::Node(_)) | None => {}
+            Some(Reply::NodeLost(node)) => *lost = Some(node),
             Some(Reply::Event(wire::BuildEvent { event: Some(event) })) => {
                 screen.say(&progress.tell(&event, Instant::now()));
                 match event {

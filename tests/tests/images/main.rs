@@ -12,10 +12,12 @@ mod surroundings;
 
 use std::{fs, path::Path, process::Command};
 
+use nix::sys::signal::Signal;
 use roster_tests::{
     cluster::{Cluster, repository},
     drive::Drive,
-    lab::trial::Trial,
+    lab::{Daemon, trial::Trial},
+    wait,
 };
 use tempfile::TempDir;
 
@@ -248,14 +250,14 @@ fn a_build_ends_with_its_caller_and_with_its_agent() {
             .stderr(std::process::Stdio::null())
             .spawn()
             .expect("rctl");
-        roster_tests::wait::until("the step's container", || if steps(&cluster) == 1 { Ok(()) } else { Err("none") });
+        wait::until("the step's container", || if steps(&cluster) == 1 { Ok(()) } else { Err("none") });
         if ends_by_agent {
             cluster.kill_agent();
             cluster.start_agent();
         } else {
             rctl.kill().expect("killed");
         }
-        roster_tests::wait::until("no container", || match steps(&cluster) {
+        wait::until("no container", || match steps(&cluster) {
             0 => Ok(()),
             left => Err(left),
         });
@@ -294,7 +296,29 @@ fn every_host_has_what_one_built() {
     trial.ok(&["image", "prune", "--all"]);
     let left = trial.ok(&["image", "ls"]);
     assert_eq!(left.lines().filter(|line| line.contains("made")).count(), 2, "{left}");
+
+    a_build_outlives_its_node(&trial);
     trial.down();
+}
+
+/// The step waits for a file in its cache, which only the second node gets.
+fn a_build_outlives_its_node(trial: &Trial) {
+    let step = "RUN --mount=type=cache,target=/c for i in $(seq 600); do test -e /c/go && exit; sleep 0.1; done; false";
+    let folder = folder(&[("Dockerfile", &format!("FROM made\n{step}\n"))]);
+    let cache_on = |host: &str| fs::read_dir(trial.host(host).agent_data().join("builds/caches")).ok()?.next()?.ok();
+    let (lost, said) = std::thread::scope(|scope| {
+        let build = scope.spawn(|| built(trial, folder.path(), &[]));
+        let (first, second) = wait::until("a node to build", || {
+            [("h1", "h2"), ("h2", "h1")].into_iter().find(|(host, _)| cache_on(host).is_some()).ok_or("none")
+        });
+        trial.signal(first, Daemon::Agent, Signal::SIGKILL);
+        let cache = wait::until("the other node to build", || cache_on(second).ok_or("it does not"));
+        fs::write(cache.path().join("go"), "").expect("written");
+        (first, build.join().expect("the build succeeds"))
+    });
+    assert!(said.contains(&format!("node {lost} went away; building again")), "{said}");
+    trial.start_daemon(lost, Daemon::Agent);
+    trial.until_nodes("Ready", &["h1", "h2"]);
 }
 
 #[test]
