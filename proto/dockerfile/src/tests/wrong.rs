@@ -58,21 +58,25 @@ fn files_that_expand_too_far_are_refused() {
     // Each line makes A ten times as long.
     let grown =
         |times: usize| format!("FROM a\nENV A=xxxxxxxxxx\n{}", format!("ENV A={}\n", "$A".repeat(10)).repeat(times));
+    // Spends most of the budget quickly, because exhausting it by comparisons takes seconds in a debug build.
+    let nearly_spent = || grown(5) + &"ARG B=$A\n".repeat(32);
     let over_budget = "expanding the Dockerfile goes over the limit of 64 MiB";
     for (text, expected) in [
         (grown(9), "line 8: a value expands to 10000000 bytes, 1048576 are allowed"),
         (format!("ARG A=xxxxxxxxxx\n{}FROM a", "ARG A=$A$A\n".repeat(40)), "a value expands to"),
         (grown(5) + "COPY <<E /a\n" + &"$A".repeat(10_000) + "\nE", over_budget),
         (grown(5) + "ENV B=${A//x/$A}", over_budget),
-        (grown(4) + "ENV B=${A//*y/z}", over_budget),
-        (grown(5) + &"RUN x\n".repeat(5_000), over_budget),
-        (format!("FROM a\nEXPOSE{}", " 1-65535".repeat(1_000)), over_budget),
+        (nearly_spent() + "ENV B=${A//*y/z}", over_budget),
+        (nearly_spent() + &"RUN x\n".repeat(5_000), over_budget),
+        (nearly_spent() + "EXPOSE" + &" 1-65535".repeat(1_000), over_budget),
         (format!("FROM a\n{}", "ENV A=1\n".repeat(20_000)), "line 10001: a Dockerfile may have at most 10000 instr"),
         ("FROM a\n".repeat(2_000), "line 1001: a Dockerfile may have at most 1000 stages"),
     ] {
         let said = problem(&text);
         assert!(said.contains(expected), "{expected}: {said}");
     }
+    let graph = Graph::new(parse(&nearly_spent()).unwrap(), Options::default()).unwrap();
+    assert!(graph.steps(0, Scene::of_nothing()).is_ok(), "the common part alone is within the limit");
 }
 
 #[test]
