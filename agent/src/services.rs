@@ -270,6 +270,10 @@ impl Services for HostServices {
         Ok(self.told(&images))
     }
 
+    fn lost_by_removal(&self, reference: &str, needed: BTreeSet<String>) -> Result<BTreeSet<String>, Failure> {
+        Ok(self.images.lost_by_removal(reference, needed)?)
+    }
+
     async fn remove(&self, reference: &str, in_use: BTreeSet<String>) -> Result<Vec<ImageInfo>, Failure> {
         // Under another name the image may stay, but a replacement of the task would look for this one.
         if in_use.iter().any(|used| is_same_reference(used, reference)) {

@@ -56,7 +56,7 @@ mod tests;
 mod unpack;
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
@@ -242,6 +242,20 @@ impl ImageStore {
     pub async fn remove(&self, reference: &str, in_use: &HashSet<String>) -> Result<Removed, ImageError> {
         let (store, reference, in_use) = (self.store.clone(), reference.to_owned(), in_use.clone());
         blocking(move || store.remove(&reference, &in_use)).await
+    }
+
+    /// Those of `needed` that name an image here now, and would not after [`Self::remove`]. Changes nothing.
+    pub fn lost_by_removal(
+        &self,
+        reference: &str,
+        mut needed: BTreeSet<String>,
+    ) -> Result<BTreeSet<String>, ImageError> {
+        let before = self.store.index();
+        let mut after = (*before).clone();
+        self.store.remove_from(&mut after, reference)?;
+        let has = |index, image: &str| matches!(self.store.find(index, image), Ok(Some(_)));
+        needed.retain(|image| has(&before, image) && !has(&after, image));
+        Ok(needed)
     }
 
     async fn image(&self, id: Digest) -> Result<Option<Image>, ImageError> {

@@ -269,9 +269,21 @@ impl Store {
     pub(super) fn remove(&self, text: &str, in_use: &HashSet<String>) -> Result<Removed, ImageError> {
         let writing = self.write_lock();
         let mut index = (*self.index()).clone();
-        let Some(id) = self.find(&index, text)? else {
-            return Err(not_here(text));
-        };
+        let (id, removed) = self.remove_from(&mut index, text)?;
+        if removed.deleted.as_ref().is_some_and(|id| in_use.contains(id)) {
+            return Err(ImageError::InUse { reference: text.to_owned() });
+        }
+        self.freeing(|| {
+            self.replace_index(&writing, index)?;
+            lock(&self.parsed).remove(&id);
+            self.sweep(&writing)
+        })?;
+        Ok(removed)
+    }
+
+    /// Applies a removal to a copy of the index. Returns the image's id, too.
+    pub(super) fn remove_from(&self, index: &mut Index, text: &str) -> Result<(Digest, Removed), ImageError> {
+        let id = self.find(index, text)?.ok_or_else(|| not_here(text))?;
         let by_name = match Reference::parse(text)? {
             Reference::Name(name) => Some(name),
             Reference::IdPrefix { name, .. } => name.filter(|name| index.names.contains_key(&name.to_string())),
@@ -289,9 +301,6 @@ impl Store {
             }
         };
         if goes {
-            if in_use.contains(&id.to_string()) {
-                return Err(ImageError::InUse { reference: text.to_owned() });
-            }
             removed
                 .untagged
                 .extend(index.names_of(id).iter().filter_map(|name| Name::parse(name).ok()).map(|n| n.familiar()));
@@ -299,12 +308,7 @@ impl Store {
             index.images.remove(&id);
             removed.deleted = Some(id.to_string());
         }
-        self.freeing(|| {
-            self.replace_index(&writing, index)?;
-            lock(&self.parsed).remove(&id);
-            self.sweep(&writing)
-        })?;
-        Ok(removed)
+        Ok((id, removed))
     }
 
     /// Removes the layers and blobs that no image refers to, no container uses, and nobody is about to refer to.

@@ -481,6 +481,10 @@ impl Services for MemoryServices {
         Ok(self.images.lock().expect("no panic under this lock").clone())
     }
 
+    fn lost_by_removal(&self, reference: &str, needed: BTreeSet<String>) -> Result<BTreeSet<String>, Failure> {
+        Ok(needed.into_iter().filter(|image| image == reference).collect())
+    }
+
     async fn remove(&self, reference: &str, in_use: BTreeSet<String>) -> Result<Vec<ImageInfo>, Failure> {
         if in_use.contains(reference) {
             return Err(Failure::Precondition(format!("{reference} is in use")));

@@ -30,7 +30,10 @@ use super::{
     live,
     services::{Archive, Failure, Services},
 };
-use crate::{image::is_same_reference, reconcile::Wanted};
+use crate::{
+    image::{ImageError, is_same_reference},
+    reconcile::Wanted,
+};
 
 /// Followed logs and image transfers at a time.
 const REQUESTS: usize = 256;
@@ -178,6 +181,11 @@ async fn produce<S: Services>(
         }
         request::Request::ImagePush(push) => return produce_push(services, push, answer).await,
         request::Request::ImageList(_) => services.images().await?,
+        request::Request::ImageRemoveCheck(check) => {
+            let seen = check_removal(services, wanted, check)?;
+            _ = answer.send(part(answer_part::Part::ImagesSeen(seen))).await;
+            return Ok(());
+        }
         request::Request::ImageRemove(remove) => services.remove(&remove.reference, images_in_use(wanted)).await?,
     };
     let images = wire::Images { images: images.into_iter().map(Into::into).collect() };
@@ -196,6 +204,20 @@ async fn lacks_base<S: Services>(services: &S, base: &str) -> Result<Option<Fail
     let why = wire::Failure::from(failure).message;
     let text = format!("it lacks {base}, which the image is made on ({why}): `rctl image load` that there first");
     Ok(Some(Failure::Precondition(text)))
+}
+
+fn check_removal<S: Services>(
+    services: &S,
+    wanted: &Wanted,
+    wire::ImageRemoveCheck { reference, needed }: wire::ImageRemoveCheck,
+) -> Result<wire::ImagesSeen, Failure> {
+    let in_use = images_in_use(wanted);
+    let lost = services.lost_by_removal(&reference, in_use.iter().cloned().chain(needed).collect())?;
+    if !lost.is_disjoint(&in_use) {
+        return Err(ImageError::InUse { reference }.into());
+    }
+    let images = lost.into_iter().map(|reference| wire::ImageSeen { reference, ..Default::default() });
+    Ok(wire::ImagesSeen { images: images.collect() })
 }
 
 fn images_in_use(wanted: &Wanted) -> BTreeSet<String> {

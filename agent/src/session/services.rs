@@ -176,6 +176,9 @@ pub trait Services: Send + Sync + 'static {
 
     fn images(&self) -> impl Future<Output = Result<Vec<ImageInfo>, Failure>> + Send;
 
+    /// Those of `needed` that this node has now, and would not have after [`Self::remove`].
+    fn lost_by_removal(&self, reference: &str, needed: BTreeSet<String>) -> Result<BTreeSet<String>, Failure>;
+
     /// Returns what was removed. `in_use`: the images, as written in their specs, that tasks of this node may need.
     fn remove(
         &self,

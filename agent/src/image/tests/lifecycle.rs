@@ -356,6 +356,13 @@ async fn removing_takes_only_what_nothing_else_needs() {
     let loaded = fixture.store.load(&docker_archive(&[one.clone(), two])[..]).await.unwrap();
     assert_eq!(loaded[0].layers[0], loaded[1].layers[0], "the base is there once");
 
+    let lost = |reference: &str| {
+        let needed = ["one", "uno:v1", "absent", "not a name", &loaded[0].id].map(str::to_owned);
+        Vec::from_iter(fixture.store.lost_by_removal(reference, needed.into()).unwrap())
+    };
+    assert_eq!(lost("one:latest"), ["one"], "the image stays under its other name");
+    assert_eq!(lost(&loaded[0].id), ["one", &loaded[0].id, "uno:v1"]);
+    assert!(lost("two").is_empty());
     let removed = fixture.store.remove("one", &none()).await.unwrap();
     assert_eq!((removed.untagged, removed.deleted), (vec!["one:latest".to_owned()], None));
     assert!(fixture.store.resolve("uno:v1").await.unwrap().is_some());
