@@ -116,6 +116,14 @@ fn names_filters_templates_and_completion() {
     completes(&["scale", "d"], &["db="]);
     completes(&["image", "rm", "ros"], &["roster-hello:latest"]);
 
+    // Several images at once: those that are refused do not stop the rest.
+    for name in ["one", "two"] {
+        cluster.ok(&["image", "tag", "roster-hello", name]);
+    }
+    let removed = cluster.rctl(&["image", "rm", "absent", "one", "roster-hello", "two"]);
+    assert_eq!((removed.code, removed.stdout.as_str()), (1, "removed one from vm1\nremoved two from vm1\n"));
+    assert!(removed.stderr.contains("no image absent") && removed.stderr.contains("is used by"), "{removed:?}");
+
     cluster.ok(&["rm", "-f", "a"]);
     cluster.until_no_traces();
     cluster.down();

@@ -46,8 +46,23 @@ fn an_image_on_one_node_is_enough() {
     trial.ok(&["build", "--node", "h1", &folder.path().to_string_lossy()]);
     trial.apply(&everywhere("only:here"));
     trial.until_running(3);
-    let listed = trial.ok(&["image", "ls"]);
-    assert_eq!(listed.lines().filter(|line| line.contains("only:here")).count(), 3, "{listed}");
+    let nodes = || holders(&trial, "only:here").into_values().flatten().collect::<Vec<_>>();
+    assert_eq!(nodes(), ["h1", "h2", "h3"]);
+
+    // A refused removal leaves it on the nodes that do not run it, too.
+    let is_refused = |arguments: &[&str], reason: &str| {
+        let before = nodes();
+        let refused = trial.rctl(&[&["image", "rm", "only:here"], arguments].concat());
+        assert!(refused.code == 1 && refused.stderr.contains(reason), "{refused:?}");
+        assert_eq!(nodes(), before);
+    };
+    trial.ok(&["rm", "shop"]);
+    trial.apply(&everywhere("only:here").replace("mode: global", "replicas: 1"));
+    is_refused(&[], "is used by a container");
+    trial.ok(&["scale", "web=0"]);
+    is_refused(&[], "is needed by shop/web");
+    trial.ok(&["image", "rm", "only:here", "--node", "h1", "--node", "h3"]);
+    is_refused(&["--node", "h2"], "is needed by shop/web");
     trial.down();
 }
 

@@ -2,6 +2,7 @@
 //! bring or make, which a few nodes keep for all ([`share`]).
 
 mod import;
+pub(super) mod remove;
 pub(super) mod resolve;
 pub(crate) mod share;
 
@@ -97,23 +98,12 @@ pub(super) async fn list(broker: &Arc<Broker>, nodes: &[NodeId]) -> Result<Image
     whole(join_all(nodes.iter().map(|node| ask(broker, node, request.clone()))).await)
 }
 
-/// The names of the nodes that had it. A node without it is an error only when all are.
-pub(super) async fn remove(broker: &Arc<Broker>, nodes: &[NodeId], reference: String) -> Result<Vec<String>, Status> {
-    checked(&reference)?;
-    let request = Request::ImageRemove(wire::ImageRemove { reference });
-    let answers = join_all(nodes.iter().map(|node| ask(broker, node, request.clone()))).await;
-    let (mut removed, mut absent, mut errors) = (Vec::new(), Vec::new(), Vec::new());
-    for (node, answer) in nodes.iter().zip(answers) {
-        match answer {
-            Ok(_) => removed.push(node.to_string()),
-            Err(error @ AskError::Failed { kind: wire::failure::Kind::NotFound, .. }) => absent.push(error),
-            Err(error) => errors.push(error),
-        }
-    }
-    match (errors.is_empty(), removed.is_empty()) {
-        (false, _) => Err(AskErrors(errors).into()),
-        (true, true) => Err(AskErrors(absent).into()),
-        (true, false) => Ok(removed),
+/// The error of a call that some nodes carried out and others did not. `done`: what the former did.
+pub(super) fn partial_failure(errors: Vec<AskError>, done: &str, nodes: &[String]) -> Status {
+    let status = Status::from(AskErrors(errors));
+    match nodes {
+        [] => status,
+        nodes => Status::new(status.code(), format!("{} ({done} {})", status.message(), nodes.join(", "))),
     }
 }
 

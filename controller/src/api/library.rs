@@ -40,7 +40,10 @@ impl Library for Api {
         }
         // A node without it is an error only when all are.
         match (errors.is_empty(), images.is_empty()) {
-            (false, _) => Err(AskErrors(errors).into()),
+            (false, _) => {
+                let tagged: Vec<String> = images.into_iter().map(|image| image.node).collect();
+                Err(images::partial_failure(errors, "it was tagged on", &tagged))
+            }
             (true, true) => Err(AskErrors(absent).into()),
             (true, false) => {
                 let state = self.cluster.read();
@@ -135,7 +138,8 @@ impl Library for Api {
         if errors.is_empty() {
             return Ok(Response::new(wire::PruneImagesResponse { nodes: pruned }));
         }
-        Err(AskErrors(errors).into())
+        let pruned: Vec<String> = pruned.into_iter().map(|pruned| pruned.node).collect();
+        Err(images::partial_failure(errors, "unused images were removed from", &pruned))
     }
 }
 

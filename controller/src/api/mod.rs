@@ -365,8 +365,9 @@ impl Control for Api {
 
     async fn remove_image(&self, request: Request<wire::RemoveImageRequest>) -> Reply<wire::RemoveImageResponse> {
         let wire::RemoveImageRequest { reference, nodes } = request.into_inner();
-        let nodes = images::nodes(&self.cluster.read(), &nodes)?;
-        let nodes = images::remove(&self.broker, &nodes, reference).await?;
+        let state = self.cluster.read();
+        let nodes = images::nodes(&state, &nodes)?;
+        let nodes = images::remove::remove(&state, &self.broker, &nodes, reference).await?;
         Ok(Response::new(wire::RemoveImageResponse { nodes }))
     }
 

@@ -1,10 +1,10 @@
 //! Images through the controller to the nodes.
 
 use bytes::Bytes;
-use roster_proto::wire::{self, answer_part::Part, load_image_request, request::Request};
-use tokio::sync::mpsc;
+use roster_proto::wire::{self, answer_part::Part, failure::Kind, load_image_request, request::Request};
+use tokio::{sync::mpsc, task::JoinHandle};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Streaming};
+use tonic::{Code, Status, Streaming};
 
 use crate::harness::{Agent, Controller, within};
 
@@ -122,7 +122,7 @@ async fn a_node_that_refuses_the_archive_says_why() {
     let loaded = tokio::spawn(async move { control.load_image(ReceiverStream::new(stream)).await });
     pieces.send(header(&["vm1"])).await.expect("the call is open");
     let request = agent.next_request().await;
-    let kind = wire::failure::Kind::Invalid.into();
+    let kind = Kind::Invalid.into();
     let failure = wire::Failure { kind, message: "the archive is no tar".to_owned(), busy_seconds: None };
     agent.answer(&request, vec![Part::Failure(failure)]).await.expect("answered");
     // It goes on sending until it is told.
@@ -193,17 +193,77 @@ async fn pull_and_remove() {
     assert_eq!(pulled.await.expect("it ends").expect("pulled").into_inner().images[0].node, "vm2");
 
     // Only one has it.
-    let mut control = controller.control();
-    let remove = wire::RemoveImageRequest { reference: "test:1".to_owned(), nodes: vec![] };
-    let removed = tokio::spawn(async move { control.remove_image(remove).await });
-    let (of_one, of_two) = (one.next_request().await, two.next_request().await);
-    let kind = wire::failure::Kind::NotFound.into();
-    let failure = wire::Failure { kind, message: "there is no image test:1".to_owned(), busy_seconds: None };
-    one.answer(&of_one, vec![Part::Failure(failure)]).await.expect("answered");
+    let removed = remove(&controller);
+    let of_one = checked(&mut one, failure(Kind::NotFound)).await;
+    checked(&mut two, nothing_lost()).await;
+    let of_two = two.next_request().await;
+    assert!(matches!(of_two.request, Some(Request::ImageRemove(_))), "{of_two:?}");
     two.answer(&of_two, vec![]).await.expect("answered");
-    assert_eq!(removed.await.expect("it ends").expect("removed").into_inner().nodes, ["vm2"]);
+    assert_eq!(removed.await.expect("it ends").expect("removed"), ["vm2"]);
 
     let status = one.answer(&of_one, vec![]).await.expect_err("answered before");
     assert_eq!(status.code(), Code::NotFound);
+    controller.stop().await;
+}
+
+fn remove(controller: &Controller) -> JoinHandle<Result<Vec<String>, Status>> {
+    let mut control = controller.control();
+    let remove = wire::RemoveImageRequest { reference: "test:1".to_owned(), nodes: vec![] };
+    tokio::spawn(async move { Ok(control.remove_image(remove).await?.into_inner().nodes) })
+}
+
+fn failure(kind: Kind) -> Part {
+    Part::Failure(wire::Failure { kind: kind.into(), message: "no".to_owned(), busy_seconds: None })
+}
+
+fn nothing_lost() -> Part {
+    Part::ImagesSeen(wire::ImagesSeen::default())
+}
+
+/// The agent's next request must be the check of a removal.
+async fn checked(agent: &mut Agent, verdict: Part) -> wire::Request {
+    let request = agent.next_request().await;
+    assert!(matches!(request.request, Some(Request::ImageRemoveCheck(_))), "{request:?}");
+    agent.answer(&request, vec![verdict]).await.expect("answered");
+    request
+}
+
+/// A removal that reached vm1 would be its next request in place of the next check.
+#[tokio::test]
+async fn a_refused_removal_reaches_no_node() {
+    let controller = Controller::start().await;
+    let (mut one, mut two) = (Agent::join(&controller, "vm1").await, Agent::join(&controller, "vm2").await);
+    let error = async |removal: JoinHandle<Result<Vec<String>, Status>>| {
+        within("the answer", removal).await.expect("it ends").expect_err("refused").message().to_owned()
+    };
+
+    let removal = remove(&controller);
+    checked(&mut one, nothing_lost()).await;
+    checked(&mut two, failure(Kind::Precondition)).await;
+    assert_eq!(error(removal).await, "node vm2: no (nothing was removed)");
+
+    // An older agent cannot check, and refuses the removal itself.
+    let removal = remove(&controller);
+    checked(&mut one, nothing_lost()).await;
+    checked(&mut two, failure(Kind::Invalid)).await;
+    let request = two.next_request().await;
+    two.answer(&request, vec![failure(Kind::Precondition)]).await.expect("answered");
+    assert_eq!(error(removal).await, "node vm2: no");
+
+    // A container starts between the check and the removal.
+    let removal = remove(&controller);
+    checked(&mut one, nothing_lost()).await;
+    checked(&mut two, nothing_lost()).await;
+    let (of_one, of_two) = (one.next_request().await, two.next_request().await);
+    one.answer(&of_one, vec![]).await.expect("answered");
+    two.answer(&of_two, vec![failure(Kind::Precondition)]).await.expect("answered");
+    assert_eq!(error(removal).await, "node vm2: no (it was removed from vm1)");
+
+    let removal = remove(&controller);
+    checked(&mut one, nothing_lost()).await;
+    two.next_request().await;
+    drop(two);
+    let message = error(removal).await;
+    assert!(message.starts_with("node vm2 went away") && message.ends_with("(nothing was removed)"), "{message}");
     controller.stop().await;
 }

@@ -144,12 +144,18 @@ Examples:
         #[command(flatten)]
         listing: Listing,
     },
-    /// Remove an image from the nodes, unless it is in use
-    #[command(after_help = "Examples:\n  rctl image rm shop:1.4")]
+    /// Remove images from the nodes, unless they are in use
+    #[command(after_help = "\
+An image stays on all nodes if a container uses it, if a service would be left without a copy, or if a node does not \
+respond. The other images are still removed.
+
+Examples:
+  rctl image rm shop:1.4
+  rctl image rm --node vm5 shop:1.2 shop:1.3")]
     Rm {
-        /// The image, by name or id
-        #[arg(value_name = "IMAGE", add = ArgValueCompleter::new(complete::images))]
-        reference: String,
+        /// The images, by name or id
+        #[arg(required = true, value_name = "IMAGE", add = ArgValueCompleter::new(complete::images))]
+        references: Vec<String>,
         #[command(flatten)]
         nodes: Nodes,
     },

@@ -21,7 +21,7 @@ use crate::{
     client::{Client, Wishes, now},
     error::{Ending, Error},
     registry::for_image,
-    render::{list, style::BUSY, views::ImageView},
+    render::{self, list, style::BUSY, views::ImageView},
 };
 
 /// Well below gRPC's 4 MiB message limit, large enough not to matter.
@@ -56,14 +56,31 @@ pub(super) async fn run(args: Image, client: &mut Client, wishes: &Wishes) -> Re
             let images: Vec<ImageInfo> = all(client.list_images(request).await?.into_inner().images)?;
             print_listing(&listing, images, |image| ImageView::from(image), list::images)?;
         }
-        Image::Rm { reference, nodes } => {
-            let request = wire::RemoveImageRequest { reference: reference.clone(), nodes: nodes.nodes };
-            for node in client.remove_image(request).await?.into_inner().nodes {
-                write_out(&format!("removed {reference} from {node}\n"))?;
+        Image::Rm { references, nodes } => remove(references, &nodes.nodes, client).await?,
+    }
+    Ok(Ending::Done)
+}
+
+/// As with Docker, an image that is refused does not keep the others from being removed.
+async fn remove(references: Vec<String>, nodes: &[String], client: &mut Client) -> Result<(), Error> {
+    let mut failure = None;
+    for reference in references {
+        let request = wire::RemoveImageRequest { reference: reference.clone(), nodes: nodes.to_vec() };
+        match client.remove_image(request).await {
+            Ok(removed) => {
+                for node in removed.into_inner().nodes {
+                    write_out(&format!("removed {reference} from {node}\n"))?;
+                }
+            }
+            // `main` prints the last error.
+            Err(status) => {
+                if let Some(earlier) = failure.replace(Error::from(status)) {
+                    anstream::eprintln!("{}", render::error(&earlier));
+                }
             }
         }
     }
-    Ok(Ending::Done)
+    failure.map_or(Ok(()), Err)
 }
 
 /// An archive of an image, or of files that become one.

@@ -35,8 +35,8 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(4);
 
 /// What is known of an image with a tag.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Seen {
-    is_here: bool,
+pub(super) struct Seen {
+    pub(super) is_here: bool,
     given: bool,
     /// To which the tag led when nodes pulled it.
     digests: BTreeSet<String>,
@@ -69,7 +69,7 @@ pub(in crate::api) async fn resolve(
         services.insert(service, (image, current));
     }
     let all: BTreeSet<&String> = services.values().map(|(image, _)| image).collect();
-    let seen = look(state, broker, &all).await;
+    let seen = look(broker, able(state), &all).await;
     let (services_of, seen_of, settled_of, logins_of) = (&services, &seen, &settled, &logins);
     let asked = all.into_iter().map(|image| async move {
         let of_it = services_of.iter().filter(|(_, (other, _))| other == image);
@@ -140,15 +140,19 @@ fn decided(image: &str, current: Option<&str>, seen: &Seen, said: &Said) -> (Opt
 }
 
 /// What the nodes have of these images.
-async fn look(state: &ClusterState, broker: &Arc<Broker>, images: &BTreeSet<&String>) -> BTreeMap<String, Seen> {
+pub(super) async fn look(
+    broker: &Arc<Broker>,
+    nodes: Vec<&NodeId>,
+    images: &BTreeSet<&String>,
+) -> BTreeMap<String, Seen> {
     let references: Vec<String> = images.iter().map(|image| (*image).clone()).collect();
     let mut seen: BTreeMap<String, Seen> = references.iter().map(|image| (image.clone(), Seen::default())).collect();
     if references.is_empty() {
         return seen;
     }
-    let answers = able(state).into_iter().map(|node| {
+    let answers = nodes.into_iter().map(|node| {
         let look = Request::ImageLook(wire::ImageLook { references: references.clone() });
-        async move { tokio::time::timeout(LOOK_WITHIN, part(broker, node, look)).await }
+        async move { tokio::time::timeout(LOOK_WITHIN, seen_by(broker, node, look)).await }
     });
     for image in join_all(answers).await.into_iter().filter_map(|answer| answer.ok()?.ok()).flatten() {
         if let Some(seen) = seen.get_mut(&image.reference) {
@@ -163,7 +167,7 @@ async fn look(state: &ClusterState, broker: &Arc<Broker>, images: &BTreeSet<&Str
 async fn ask(state: &ClusterState, broker: &Arc<Broker>, image: &str, login: Option<&wire::RegistryLogin>) -> Said {
     let Some(node) = able(state).choose(&mut rand::rng()).copied() else { return Said::Nothing };
     let resolve = wire::ImageResolve { reference: image.to_owned(), credentials: login.cloned() };
-    let asked = part(broker, node, Request::ImageResolve(resolve));
+    let asked = seen_by(broker, node, Request::ImageResolve(resolve));
     match tokio::time::timeout(ANSWER_WITHIN, asked).await {
         Ok(Ok(seen)) => match seen.into_iter().next() {
             Some(seen) => Said::Digest(seen.digest),
@@ -187,20 +191,24 @@ async fn private(
         _ => None,
     });
     let found: Vec<(String, String)> = found.collect();
-    let seen = look(state, broker, &found.iter().map(|(_, pinned)| pinned).collect()).await;
+    let seen = look(broker, able(state), &found.iter().map(|(_, pinned)| pinned).collect()).await;
     let nodes: Vec<String> = share::keepers(state).iter().map(ToString::to_string).collect();
     let lacking = found.into_iter().filter(|(_, pinned)| !seen[pinned].is_here);
     lacking.map(|(image, pinned)| wire::PrivateImage { image, pinned, nodes: nodes.clone() }).collect()
 }
 
-async fn part(broker: &Arc<Broker>, node: &NodeId, request: Request) -> Result<Vec<wire::ImageSeen>, AskError> {
+pub(super) async fn seen_by(
+    broker: &Arc<Broker>,
+    node: &NodeId,
+    request: Request,
+) -> Result<Vec<wire::ImageSeen>, AskError> {
     match broker.ask(node, request).await?.next().await.transpose()? {
         Some(Part::ImagesSeen(seen)) => Ok(seen),
         _ => Err(AskError::Lost(node.clone())),
     }
 }
 
-fn able(state: &ClusterState) -> Vec<&NodeId> {
+pub(super) fn able(state: &ClusterState) -> Vec<&NodeId> {
     let ready = state.nodes.values().filter(|node| node.state == NodeState::Ready).map(|node| &node.id);
     ready.filter(|node| state.node_knows(node, Feature::SharedImages)).collect()
 }
