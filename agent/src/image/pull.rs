@@ -187,6 +187,13 @@ impl Pull<'_> {
         if bytes.len() as u64 > limit {
             return Err(ImageError::TooLarge { what: format!("a manifest of {}", self.name.familiar()), limit });
         }
+        if bytes.trim_ascii_start().starts_with(b"<") {
+            let what = format!(
+                "it sent a web page in place of {}: check the registry's address, and whether a proxy wants a login",
+                self.name.familiar()
+            );
+            return Err(registry::failed(self.name, what, false));
+        }
         let found = Digest::of(bytes);
         match expected {
             Some(expected) if expected != found => Err(ImageError::DigestMismatch {

@@ -20,7 +20,7 @@ mod write;
 use std::{
     collections::HashMap,
     fmt,
-    sync::{Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -37,7 +37,7 @@ pub use self::{
 };
 use self::{
     refusal::{may_pass, refusal, rest_asked_for},
-    token::{Challenge, Token},
+    token::{Challenge, Purpose, Token},
 };
 use super::{
     error::ImageError,
@@ -52,9 +52,6 @@ const TLS_TIMEOUT: Duration = Duration::from_secs(2);
 /// For one that does not understand plain HTTP either.
 const PATIENT_TLS_TIMEOUT: Duration = Duration::from_secs(10);
 const REDIRECTS: usize = 10;
-/// What a token is for.
-const PULL: &str = "pull";
-const PUSH: &str = "pull,push";
 /// Of an answer that is an error or a token.
 const WORDS_BYTES: usize = 64 << 10;
 
@@ -68,6 +65,10 @@ const RESTS: usize = 3;
 /// How long a mirror that failed is not asked.
 const MIRROR_REST: Duration = Duration::from_secs(60);
 
+const RATE_LIMIT_HINT: &str =
+    " (a login may raise the limit: run `rctl login`, then `rctl apply` again or `rctl image pull`)";
+const BODY_LIMIT_HINT: &str = " (raise the request size limit of the registry or its proxy)";
+
 /// What is known of all registries. The clients are made when first needed: most nodes of a lab never pull.
 #[derive(Default)]
 pub(super) struct Registries {
@@ -77,6 +78,8 @@ pub(super) struct Registries {
     known: Mutex<HashMap<String, Known>>,
     places: Places,
     credentials: Option<Credentials>,
+    /// Asks the mirrors, which must never see the credentials. `None`: this is the anonymous one.
+    anonymous: Option<Arc<Registries>>,
 }
 
 /// As whom to ask, for one registry and as long as it takes.
@@ -95,6 +98,11 @@ impl fmt::Debug for Credentials {
 }
 
 impl Credentials {
+    /// For messages. An identity token comes without a user.
+    fn who(&self) -> String {
+        if self.user.is_empty() { "your login".to_owned() } else { format!("user {}", self.user) }
+    }
+
     fn basic(&self) -> String {
         format!("Basic {}", STANDARD.encode(format!("{}:{}", self.user, self.password)))
     }
@@ -109,7 +117,7 @@ struct Known {
     /// It wants the credentials themselves, and no token.
     wants_password: bool,
     /// By repository and by what is to be done there.
-    tokens: HashMap<String, Token>,
+    tokens: HashMap<(String, Purpose), Token>,
 }
 
 impl fmt::Debug for Registries {
@@ -124,8 +132,8 @@ impl Registries {
     }
 
     /// The same for somebody: nothing is known of them that others have found out.
-    pub(super) fn with(&self, credentials: Option<Credentials>) -> Self {
-        Self { credentials, places: self.places.clone(), ..Self::default() }
+    pub(super) fn with(self: &Arc<Self>, credentials: Option<Credentials>) -> Self {
+        Self { credentials, places: self.places.clone(), anonymous: Some(self.clone()), ..Self::default() }
     }
 
     /// Asks for `path` of the image's repository, mirrors first. What is returned is a success, or 416: the range asked
@@ -140,28 +148,29 @@ impl Registries {
     }
 
     async fn ask(&self, method: &Method, name: &Name, path: &str, headers: HeaderMap) -> Result<Response, ImageError> {
-        // What only somebody may have is on no mirror.
-        let mirrors = self.places.mirrors_of(&name.registry).filter(|_| self.credentials.is_none());
-        for mirror in mirrors {
-            let there = Name { registry: mirror.to_owned(), ..name.clone() };
-            match self.ask_at(method, &there, path, headers.clone()).await {
+        let anonymous = self.anonymous.as_deref().unwrap_or(self);
+        for mirror in self.places.mirrors_of(&name.registry) {
+            let there = mirror.name_of(name);
+            match anonymous.ask_at(method, mirror.root(), &there, path, headers.clone()).await {
                 Ok(response) => return Ok(response),
                 Err(error) => {
-                    tracing::debug!(mirror, error = error.describe(), "a mirror does not have it");
+                    tracing::debug!(mirror = there.registry, error = error.describe(), "a mirror does not have it");
                     let now = Instant::now();
-                    let mut known = self.known(&there);
+                    let mut known = anonymous.known(&there);
                     if error.is_transient() && known.rests_until.is_none_or(|until| until <= now) {
                         known.rests_until = Some(now + MIRROR_REST);
                     }
                 }
             }
         }
-        self.ask_at(method, name, path, headers).await
+        self.ask_at(method, "", name, path, headers).await
     }
 
+    /// `root`: what stands before `/v2` in the URL's path.
     async fn ask_at(
         &self,
         method: &Method,
+        root: &str,
         name: &Name,
         path: &str,
         headers: HeaderMap,
@@ -171,8 +180,8 @@ impl Registries {
         loop {
             self.rest(name).await?;
             let base = self.base(name, tls_timeout).await?;
-            let url = url(name, &format!("{base}/v2/{}/{path}", name.repository))?;
-            let answer = self.follow(method, name, url, &headers, self.authorization(name, PULL)).await;
+            let url = url(name, &format!("{base}{root}/v2/{}/{path}", name.repository))?;
+            let answer = self.follow(method, name, url, &headers, self.authorization(name, Purpose::Pull)).await;
             if self.is_trusted(name) {
                 self.known(name).is_plain = was_understood(&answer).then(|| base.starts_with("http:"));
                 if may_speak_otherwise(&answer) && tls_timeout < PATIENT_TLS_TIMEOUT {
@@ -187,7 +196,7 @@ impl Registries {
             }
             if status == StatusCode::UNAUTHORIZED && !is_authorized {
                 is_authorized = true;
-                self.authorize(name, &response, PULL).await?;
+                self.authorize(name, &response, Purpose::Pull).await?;
                 continue;
             }
             let asked_for = self.note_rest(name, &response);
@@ -195,48 +204,56 @@ impl Registries {
                 rests += 1;
                 continue;
             }
-            return Err(self.refused(name, response).await);
+            return Err(self.refused(name, response, Purpose::Pull).await);
         }
     }
 
     /// What goes with a request, as far as it is known.
-    fn authorization(&self, name: &Name, deed: &str) -> Option<String> {
+    fn authorization(&self, name: &Name, purpose: Purpose) -> Option<String> {
         let known = self.known(name);
         if known.wants_password {
             return self.credentials.as_ref().map(Credentials::basic);
         }
-        let token = known.tokens.get(&format!("{}:{deed}", name.repository)).and_then(Token::valid);
+        let token = known.tokens.get(&(name.repository.clone(), purpose)).and_then(Token::valid);
         token.map(|token| format!("Bearer {token}"))
     }
 
     /// Gets what a registry that refused a request wants to see.
-    async fn authorize(&self, name: &Name, refusal: &Response, deed: &str) -> Result<(), ImageError> {
+    async fn authorize(&self, name: &Name, refusal: &Response, purpose: Purpose) -> Result<(), ImageError> {
         match Challenge::of(refusal.headers().get_all(WWW_AUTHENTICATE)) {
             Some(challenge) => {
-                let token = self.token(name, &challenge, deed).await?;
-                self.known(name).tokens.insert(format!("{}:{deed}", name.repository), token);
+                let token = self.token(name, &challenge, purpose).await?;
+                self.known(name).tokens.insert((name.repository.clone(), purpose), token);
             }
             None if self.credentials.is_some() => self.known(name).wants_password = true,
-            None => return Err(self.not_allowed(name)),
+            None => return Err(self.not_allowed(name, purpose)),
         }
         Ok(())
     }
 
-    async fn refused(&self, name: &Name, response: Response) -> ImageError {
+    async fn refused(&self, name: &Name, response: Response, purpose: Purpose) -> ImageError {
         match response.status() {
-            StatusCode::UNAUTHORIZED => self.not_allowed(name),
-            _ => refusal(name, response).await,
+            StatusCode::UNAUTHORIZED => self.not_allowed(name, purpose),
+            StatusCode::TOO_MANY_REQUESTS if purpose == Purpose::Pull && self.credentials.is_none() => {
+                refusal(name, response, RATE_LIMIT_HINT).await
+            }
+            StatusCode::PAYLOAD_TOO_LARGE => refusal(name, response, BODY_LIMIT_HINT).await,
+            _ => refusal(name, response, "").await,
         }
     }
 
-    fn not_allowed(&self, name: &Name) -> ImageError {
-        match &self.credentials {
-            None => not_public(name),
-            Some(credentials) => {
-                let what = format!("{} is not there, or not for {}", name.familiar(), credentials.user);
-                failed(name, what, false)
-            }
-        }
+    fn not_allowed(&self, name: &Name, purpose: Purpose) -> ImageError {
+        let (image, login) = (name.familiar(), format!("run `rctl login {}`", name.registry));
+        let what = match (self.credentials.as_ref().map(Credentials::who), purpose) {
+            (_, Purpose::Login) => "the user or the password is wrong".to_owned(),
+            (None, Purpose::Pull) => format!("{image} requires a login, or does not exist: {login}"),
+            (None, Purpose::Push) => format!("pushing {image} requires a login: {login}"),
+            (None, Purpose::Search) => format!("searching requires a login: {login}"),
+            (Some(who), Purpose::Pull) => format!("{who} may not pull {image}, or it does not exist"),
+            (Some(who), Purpose::Push) => format!("{who} may not push {image}"),
+            (Some(who), Purpose::Search) => format!("{who} may not list its images"),
+        };
+        failed(name, what, false)
     }
 
     fn known(&self, name: &Name) -> Entry<'_> {
@@ -248,7 +265,8 @@ impl Registries {
         let until = self.known(name).rests_until;
         let left = until.and_then(|until| until.checked_duration_since(Instant::now())).unwrap_or_default();
         if left > PATIENCE {
-            let what = format!("{}: it asked to be left alone for {} s more", name.familiar(), left.as_secs());
+            let hint = if self.anonymous.is_none() { RATE_LIMIT_HINT } else { "" };
+            let what = format!("{}: it asked to be left alone for {} s more{hint}", name.familiar(), left.as_secs());
             return Err(busy(name, what, left));
         }
         tokio::time::sleep(left).await;
@@ -337,7 +355,7 @@ impl Registries {
         Err(failed(name, format!("{}: it redirects without end", name.familiar()), false))
     }
 
-    async fn token(&self, name: &Name, challenge: &Challenge, deed: &str) -> Result<Token, ImageError> {
+    async fn token(&self, name: &Name, challenge: &Challenge, purpose: Purpose) -> Result<Token, ImageError> {
         let url = url(name, &challenge.realm)?;
         let server = url.host_str().unwrap_or_default().to_owned();
         if self.credentials.is_some() && url.scheme() != "https" && !self.is_trusted_at(&url) {
@@ -345,7 +363,7 @@ impl Registries {
                 format!("{}: it wants a password to be sent to {server} where others can read it", name.familiar());
             return Err(failed(name, what, false));
         }
-        let url = challenge.url(url, &name.repository, deed);
+        let url = challenge.url(url, &name.repository, purpose);
         let response = match &self.credentials {
             Some(Credentials { identity_token, .. }) if !identity_token.is_empty() => {
                 let client = self.client(name, self.is_trusted_at(&url))?;
@@ -360,7 +378,7 @@ impl Registries {
         };
         let status = response.status();
         if matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
-            return Err(self.not_allowed(name));
+            return Err(self.not_allowed(name, purpose));
         }
         if !status.is_success() {
             let rest = self.note_rest(name, &response).unwrap_or_default();
@@ -443,11 +461,6 @@ fn may_speak_otherwise(answer: &Result<Response, ImageError>) -> bool {
         Ok(response) => response.status() == StatusCode::BAD_REQUEST,
         Err(error) => error.is_transient(),
     }
-}
-
-fn not_public(name: &Name) -> ImageError {
-    let what = format!("{} is not there or not public (no credentials were given: see `rctl login`)", name.familiar());
-    failed(name, what, false)
 }
 
 fn url(name: &Name, text: &str) -> Result<Url, ImageError> {

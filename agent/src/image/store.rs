@@ -37,7 +37,7 @@ const PARSED_IMAGES: usize = 128;
 pub(super) struct Store {
     root: PathBuf,
     pub(super) limits: Limits,
-    pub(super) registries: Registries,
+    pub(super) registries: Arc<Registries>,
     pub(super) downloads: Arc<Downloads>,
     index: RwLock<Arc<Index>>,
     writing: Mutex<()>,
@@ -81,7 +81,7 @@ impl Store {
             root: root.to_owned(),
             downloads: Arc::new(Downloads::new(downloads.clone(), limits.download_bytes)),
             limits,
-            registries: Registries::new(places),
+            registries: Arc::new(Registries::new(places)),
             index: RwLock::default(),
             writing: Mutex::default(),
             pins: Mutex::default(),

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, path::PathBuf, str::FromStr};
 
 use reqwest::{Certificate, ClientBuilder, Url};
 
-use crate::image::reference::{DEFAULT_REGISTRY, is_registry};
+use crate::image::reference::{DEFAULT_REGISTRY, Name, is_component, is_registry};
 
 #[derive(Clone, Debug, Default)]
 pub struct Places {
@@ -26,6 +26,22 @@ pub struct BadAuthority {
 pub struct Mirror {
     of: String,
     registry: Registry,
+    /// What stands before `/v2` in its URLs: empty, or `/PATH`.
+    root: String,
+    /// What stands before the repositories' names, such as a project of Harbor: empty, or `PATH/`.
+    namespace: String,
+}
+
+impl Mirror {
+    pub(super) fn root(&self) -> &str {
+        &self.root
+    }
+
+    /// The image's name at this mirror.
+    pub(super) fn name_of(&self, name: &Name) -> Name {
+        let repository = format!("{}{}", self.namespace, name.repository);
+        Name { registry: self.registry.host.clone(), repository, version: name.version.clone() }
+    }
 }
 
 /// `HOST[:PORT]`, as image names begin with it.
@@ -78,8 +94,8 @@ impl Places {
         }
     }
 
-    pub(super) fn mirrors_of(&self, registry: &str) -> impl Iterator<Item = &str> {
-        self.mirrors.iter().filter(move |mirror| mirror.of == registry).map(|mirror| mirror.registry.host.as_str())
+    pub(super) fn mirrors_of(&self, registry: &str) -> impl Iterator<Item = &Mirror> {
+        self.mirrors.iter().filter(move |mirror| mirror.of == registry)
     }
 }
 
@@ -105,8 +121,23 @@ impl FromStr for Mirror {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (of, registry) = text.split_once('=').unwrap_or((DEFAULT_REGISTRY, text));
-        Ok(Self { of: of.parse::<Registry>()?.host, registry: registry.parse()? })
+        let (of, url) = text.split_once('=').unwrap_or((DEFAULT_REGISTRY, text));
+        let host_begins = url.find("://").map_or(0, |at| at + "://".len());
+        let (registry, path) = url.split_at(url[host_begins..].find('/').map_or(url.len(), |at| host_begins + at));
+        let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
+        if !parts.iter().all(|part| is_component(part)) {
+            return Err("a mirror's path has lower-case letters and digits, with '.', '_', '-' or '/' between them");
+        }
+        let (root, namespace) = match parts.iter().position(|part| *part == "v2") {
+            Some(at) => (&parts[..at], &parts[at + 1..]),
+            None => (&parts[..0], &parts[..]),
+        };
+        Ok(Self {
+            of: of.parse::<Registry>()?.host,
+            registry: registry.parse()?,
+            root: root.iter().map(|part| format!("/{part}")).collect(),
+            namespace: namespace.iter().map(|part| format!("{part}/")).collect(),
+        })
     }
 }
 
@@ -118,13 +149,27 @@ mod tests {
     fn mirrors_are_told_in_several_ways() {
         let hosts = |mirrors: &[&str], of: &str| -> Vec<String> {
             let mirrors: Vec<Mirror> = mirrors.iter().map(|mirror| mirror.parse().expect("a mirror")).collect();
-            Places::new(&[], &mirrors).mirrors_of(of).map(str::to_owned).collect()
+            Places::new(&[], &mirrors).mirrors_of(of).map(|mirror| mirror.registry.host.clone()).collect()
         };
         let all = ["https://one.lan", "ghcr.io=two.lan:5000", "docker.io=http://Three.lan/"];
         assert_eq!(hosts(&all, "docker.io"), ["one.lan", "three.lan"]);
         assert_eq!(hosts(&all, "ghcr.io"), ["two.lan:5000"]);
-        for wrong in ["", "ftp://one.lan", "docker.io=", "one.lan/path", "a b"] {
+        for wrong in ["", "ftp://one.lan", "docker.io=", "one.lan/../a", "one.lan/a?b", "ghcr.io/a=one.lan", "a b"] {
             assert!(wrong.parse::<Mirror>().is_err(), "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn a_mirror_may_have_a_path() {
+        let name = Name::parse("web").expect("a name");
+        for (url, root, repository) in [
+            ("https://harbor.lan/hub/", "", "hub/library/web"),
+            ("harbor.lan/v2/hub", "", "hub/library/web"),
+            ("https://harbor.lan/api/docker/hub/v2", "/api/docker/hub", "library/web"),
+        ] {
+            let mirror: Mirror = url.parse().expect("a mirror");
+            let there = mirror.name_of(&name);
+            assert_eq!((&*there.registry, mirror.root(), &*there.repository), ("harbor.lan", root, repository));
         }
     }
 

@@ -28,7 +28,8 @@ struct Word {
     message: String,
 }
 
-pub(super) async fn refusal(name: &Name, response: Response) -> ImageError {
+/// `hint` is appended to the message.
+pub(super) async fn refusal(name: &Name, response: Response, hint: &str) -> ImageError {
     let (status, rest) = (response.status(), rest_asked_for(&response).unwrap_or_default());
     // What cannot be read or is not of that form says nothing more than the status does.
     let bytes = read(name, response, WORDS_BYTES).await.unwrap_or_default();
@@ -42,6 +43,7 @@ pub(super) async fn refusal(name: &Name, response: Response) -> ImageError {
     for word in words.errors.iter().filter(|word| !word.message.is_empty()) {
         what = format!("{what}: {}", word.message);
     }
+    what += hint;
     if may_pass(status) || has(&["TOOMANYREQUESTS"]) { busy(name, what, rest) } else { failed(name, what, false) }
 }
 

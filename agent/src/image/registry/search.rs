@@ -6,7 +6,7 @@ use std::time::Duration;
 use reqwest::{Response, StatusCode, Url, header::LINK};
 use serde::{Deserialize, de::DeserializeOwned};
 
-use super::{Credentials, Registries, TLS_TIMEOUT, failed, read, url};
+use super::{Credentials, Purpose, Registries, TLS_TIMEOUT, failed, read, url, write::TRIES};
 use crate::image::{
     ImageStore,
     error::ImageError,
@@ -104,13 +104,15 @@ impl Registries {
     }
 
     async fn asked(&self, name: &Name, address: Url) -> Result<Response, ImageError> {
-        let answer = self.send(name, address, &|client, url| Ok(client.get(url).timeout(TIMEOUT))).await?;
+        let answer = self
+            .send_at_most(TRIES, Purpose::Search, name, address, &|client, url| Ok(client.get(url).timeout(TIMEOUT)))
+            .await?;
         match answer.status() {
             status if status.is_success() => Ok(answer),
             StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED => {
                 Err(failed(name, format!("{} does not tell what images it has", name.registry), false))
             }
-            _ => Err(self.refused(name, answer).await),
+            _ => Err(self.refused(name, answer, Purpose::Search).await),
         }
     }
 }

@@ -15,6 +15,15 @@ const USUAL_LIFETIME: u64 = 60;
 /// Not used so shortly before its end.
 const MARGIN: Duration = Duration::from_secs(5);
 
+/// What a request is for, which decides the scope of its token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Purpose {
+    Pull,
+    Push,
+    Login,
+    Search,
+}
+
 /// Where to get a token, and for what.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Challenge {
@@ -37,16 +46,26 @@ impl Challenge {
         })
     }
 
-    pub(super) fn url(&self, mut realm: Url, repository: &str, deed: &str) -> Url {
-        let usual = format!("repository:{repository}:{deed}");
-        let mut query = realm.query_pairs_mut();
-        if let Some(service) = &self.service {
-            query.append_pair("service", service);
-        }
+    /// The scopes are those that Docker asks for. Some token servers refuse a repository that the user may not push
+    /// to, or create it, so a login names none. Others grant `pull` on a new repository only together with `push`.
+    pub(super) fn url(&self, mut realm: Url, repository: &str, purpose: Purpose) -> Url {
         // To mount a blob takes two.
-        for scope in self.scope.as_deref().unwrap_or(&usual).split_whitespace() {
-            query.append_pair("scope", scope);
+        let mut scopes: Vec<&str> = self.scope.iter().flat_map(|scope| scope.split_whitespace()).collect();
+        let prefix = format!("repository:{repository}:");
+        let (pull, push) = (format!("{prefix}pull"), format!("{prefix}pull,push"));
+        match purpose {
+            Purpose::Pull if scopes.is_empty() => scopes.push(&pull),
+            Purpose::Push => {
+                let is_included = |actions: &str| actions.split(',').all(|action| matches!(action, "pull" | "push"));
+                scopes.retain(|scope| !scope.strip_prefix(&prefix).is_some_and(is_included));
+                scopes.push(&push);
+            }
+            Purpose::Login => scopes.clear(),
+            Purpose::Pull | Purpose::Search => {}
         }
+        let mut query = realm.query_pairs_mut();
+        query.extend_pairs(self.service.iter().map(|service| ("service", service)));
+        query.extend_pairs(scopes.iter().map(|scope| ("scope", scope)));
         drop(query);
         realm
     }
@@ -103,10 +122,27 @@ mod tests {
     fn a_token_is_asked_for_as_the_registry_says() {
         let found =
             challenge(r#"Basic realm="x", Bearer realm="https://a.example/token?x=y",service="the hub""#).unwrap();
-        let url = found.url(Url::parse(&found.realm).unwrap(), "team/web", "pull");
+        let url = found.url(Url::parse(&found.realm).unwrap(), "team/web", Purpose::Pull);
         assert_eq!(url.as_str(), "https://a.example/token?x=y&service=the+hub&scope=repository%3Ateam%2Fweb%3Apull");
         assert_eq!(challenge("Basic realm=\"x\""), None);
         assert_eq!(challenge("nonsense,,=\""), None);
+    }
+
+    #[test]
+    fn the_scope_depends_on_the_purpose() {
+        let scopes = |named: &str, purpose| -> Vec<String> {
+            let found = challenge(&format!(r#"Bearer realm="https://a.example/token",scope="{named}""#)).unwrap();
+            let url = found.url(Url::parse(&found.realm).unwrap(), "web", purpose);
+            url.query_pairs().map(|(_, scope)| scope.into_owned()).collect()
+        };
+        assert!(scopes("", Purpose::Login).is_empty() && scopes("repository:*:pull", Purpose::Login).is_empty());
+        assert_eq!(scopes("registry:catalog:*", Purpose::Search), ["registry:catalog:*"]);
+        assert_eq!(scopes("repository:hub/web:pull", Purpose::Pull), ["repository:hub/web:pull"]);
+        for named in ["", "repository:web:pull", "repository:web:push,pull"] {
+            assert_eq!(scopes(named, Purpose::Push), ["repository:web:pull,push"]);
+        }
+        let mount = scopes("repository:web:pull,push repository:base:pull", Purpose::Push);
+        assert_eq!(mount, ["repository:base:pull", "repository:web:pull,push"]);
     }
 
     #[test]

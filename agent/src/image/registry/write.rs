@@ -13,17 +13,19 @@ use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio_util::io::ReaderStream;
 
 use super::{
-    AUTHORIZATION, CONNECT_TIMEOUT, PATIENCE, PUSH, Registries, TLS_TIMEOUT, failed, may_pass, unreachable, url,
+    AUTHORIZATION, CONNECT_TIMEOUT, PATIENCE, Purpose, Registries, TLS_TIMEOUT, failed, may_pass, unreachable, url,
 };
 use crate::image::{digest::Digest, error::ImageError, reference::Name};
 
 /// For one blob.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(3600);
-const TRIES: u32 = 5;
+pub(super) const TRIES: u32 = 5;
 /// Before the second try; doubled for each.
 const DELAY: Duration = Duration::from_millis(500);
 /// More than this some registries refuse in one piece.
-const PIECE: u64 = 4 << 20;
+const MAX_PIECE: u64 = 4 << 20;
+/// A piece that a proxy refuses is halved, down to this size. nginx allows 1 MiB by default.
+const MIN_PIECE: u64 = 64 << 10;
 
 type MakeRequest<'a> = &'a (dyn Fn(&Client, Url) -> io::Result<RequestBuilder> + Sync);
 
@@ -35,21 +37,20 @@ struct Upload<'a> {
     size: u64,
     /// Where the next request goes.
     place: Url,
+    /// The size of the next pieces.
+    piece: u64,
 }
 
 impl Registries {
     /// Whether the credentials count there.
     pub(in crate::image) async fn verify(&self, name: &Name) -> Result<(), ImageError> {
         let address = format!("{}/v2/", self.base(name, TLS_TIMEOUT).await?);
-        let answer = self.send(name, url(name, &address)?, &|client, url| Ok(client.get(url))).await?;
-        if answer.status().is_success() {
-            return Ok(());
-        }
+        let get = |client: &Client, url| Ok(client.get(url));
+        let answer = self.send_at_most(TRIES, Purpose::Login, name, url(name, &address)?, &get).await?;
         match answer.status() {
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-                Err(failed(name, "the user or the password is wrong".to_owned(), false))
-            }
-            _ => Err(self.refused(name, answer).await),
+            status if status.is_success() => Ok(()),
+            StatusCode::FORBIDDEN => Err(self.not_allowed(name, Purpose::Login)),
+            _ => Err(self.refused(name, answer, Purpose::Login).await),
         }
     }
 
@@ -61,7 +62,7 @@ impl Registries {
         match answer.status() {
             status if status.is_success() => Ok(size),
             StatusCode::NOT_FOUND => Ok(None),
-            _ => Err(self.refused(name, answer).await),
+            _ => Err(self.refused(name, answer, Purpose::Push).await),
         }
     }
 
@@ -82,7 +83,7 @@ impl Registries {
 
     pub(in crate::image) async fn put_blob(&self, name: &Name, digest: Digest, path: &Path) -> Result<(), ImageError> {
         let size = path.metadata().map_err(|error| ImageError::io("read", path, error))?.len();
-        let mut upload = Upload { name, digest, path, size, place: self.begin(name).await? };
+        let mut upload = Upload { name, digest, path, size, place: self.begin(name).await?, piece: MAX_PIECE };
         let (mut tries, mut arrived) = (0, None);
         loop {
             let sent = match arrived {
@@ -123,14 +124,15 @@ impl Registries {
             let body = Body::wrap_stream(ReaderStream::with_capacity(file, 256 << 10));
             Ok(binary(client.put(url), size).body(body))
         };
-        let answer = self.send_at_most(1, name, with_digest(upload.place.clone(), digest), &whole).await?;
+        let answer =
+            self.send_at_most(1, Purpose::Push, name, with_digest(upload.place.clone(), digest), &whole).await?;
         match answer.status() {
             status if status.is_success() => Ok(()),
             StatusCode::PAYLOAD_TOO_LARGE | StatusCode::RANGE_NOT_SATISFIABLE => {
                 upload.place = self.begin(name).await?;
                 self.put_pieces(upload, 0).await
             }
-            _ => Err(self.refused(name, answer).await),
+            _ => Err(self.refused(name, answer, Purpose::Push).await),
         }
     }
 
@@ -139,7 +141,7 @@ impl Registries {
         let cannot = |error| ImageError::io("read", path, error);
         let mut file = tokio::fs::File::open(path).await.map_err(cannot)?;
         while at < size {
-            let mut piece = vec![0; usize::try_from(PIECE.min(size - at)).unwrap_or_default()];
+            let mut piece = vec![0; usize::try_from(upload.piece.min(size - at)).unwrap_or_default()];
             file.seek(io::SeekFrom::Start(at)).await.map_err(cannot)?;
             file.read_exact(&mut piece).await.map_err(cannot)?;
             let end = at + piece.len() as u64;
@@ -147,13 +149,17 @@ impl Registries {
             let patch = |client: &Client, url| {
                 Ok(binary(client.patch(url), piece.len() as u64).header(CONTENT_RANGE, &range).body(piece.clone()))
             };
-            let answer = self.send_at_most(1, name, upload.place.clone(), &patch).await?;
+            let answer = self.send_at_most(1, Purpose::Push, name, upload.place.clone(), &patch).await?;
+            if answer.status() == StatusCode::PAYLOAD_TOO_LARGE && end - at > MIN_PIECE {
+                upload.piece = (end - at).next_power_of_two() / 2;
+                continue;
+            }
             upload.place = self.next_place(name, answer).await?;
             at = end;
         }
         let end = with_digest(upload.place.clone(), digest);
         let answer = self.send(name, end, &|client, url| Ok(binary(client.put(url), 0))).await?;
-        if answer.status().is_success() { Ok(()) } else { Err(self.refused(name, answer).await) }
+        if answer.status().is_success() { Ok(()) } else { Err(self.refused(name, answer, Purpose::Push).await) }
     }
 
     pub(in crate::image) async fn put_manifest(
@@ -166,7 +172,7 @@ impl Registries {
         let address = self.address(name, &format!("manifests/{reference}")).await?;
         let put = |client: &Client, url| Ok(client.put(url).header(CONTENT_TYPE, media_type).body(manifest.to_vec()));
         let answer = self.send(name, address, &put).await?;
-        if answer.status().is_success() { Ok(()) } else { Err(self.refused(name, answer).await) }
+        if answer.status().is_success() { Ok(()) } else { Err(self.refused(name, answer, Purpose::Push).await) }
     }
 
     async fn begin(&self, name: &Name) -> Result<Url, ImageError> {
@@ -178,7 +184,7 @@ impl Registries {
     /// Where the upload goes on.
     async fn next_place(&self, name: &Name, answer: Response) -> Result<Url, ImageError> {
         if !answer.status().is_success() {
-            return Err(self.refused(name, answer).await);
+            return Err(self.refused(name, answer, Purpose::Push).await);
         }
         let location = answer.headers().get(LOCATION).and_then(|location| location.to_str().ok());
         let place = location.and_then(|location| answer.url().join(location).ok());
@@ -191,14 +197,15 @@ impl Registries {
     }
 
     /// With what allows it; again, as long as that may help. What is returned may be a refusal.
-    pub(super) async fn send(&self, name: &Name, url: Url, make: MakeRequest<'_>) -> Result<Response, ImageError> {
-        self.send_at_most(TRIES, name, url, make).await
+    async fn send(&self, name: &Name, url: Url, make: MakeRequest<'_>) -> Result<Response, ImageError> {
+        self.send_at_most(TRIES, Purpose::Push, name, url, make).await
     }
 
     /// What has content is not simply repeated: a part of it may have arrived.
-    async fn send_at_most(
+    pub(super) async fn send_at_most(
         &self,
         most: u32,
+        purpose: Purpose,
         name: &Name,
         url: Url,
         make: MakeRequest<'_>,
@@ -214,14 +221,14 @@ impl Registries {
             // An upload may go elsewhere, by an address that says enough itself.
             let registry = Url::parse(&self.base(name, TLS_TIMEOUT).await?).ok();
             let is_registry = registry.is_some_and(|registry| registry.origin() == url.origin());
-            if let Some(authorization) = self.authorization(name, PUSH).filter(|_| is_registry) {
+            if let Some(authorization) = self.authorization(name, purpose).filter(|_| is_registry) {
                 request = request.header(AUTHORIZATION, authorization);
             }
             let answer = request.send().await.map_err(|error| unreachable(name, &error));
             tries += 1;
             match answer {
                 Ok(answer) if answer.status() == StatusCode::UNAUTHORIZED && !is_authorized => {
-                    match self.authorize(name, &answer, PUSH).await {
+                    match self.authorize(name, &answer, purpose).await {
                         Ok(()) => {
                             is_authorized = true;
                             continue;

@@ -277,6 +277,19 @@ async fn a_registry_that_lies_is_not_believed() {
 }
 
 #[tokio::test]
+async fn a_web_page_is_not_taken_for_a_manifest() {
+    let mut script = Script::default();
+    script.manifest("latest", "\n<!DOCTYPE html><title>Sign in</title>", "text/html");
+    let (name, _script) = script.serve().await;
+    let fixture = Fixture::new();
+    for error in
+        [fixture.store.pull(&name).await.unwrap_err(), fixture.store.resolve_tag(&name, None).await.unwrap_err()]
+    {
+        assert!(error.to_string().contains("it sent a web page"), "{error}");
+    }
+}
+
+#[tokio::test]
 async fn what_may_pass_is_told_from_what_will_not() {
     let source = ImageSource::hello("web");
     for (status, transient) in [
@@ -292,6 +305,8 @@ async fn what_may_pass_is_told_from_what_will_not() {
         script.answers.get_mut("/v2/web/manifests/latest").unwrap().0 = status;
         let error = pull_refused(script).await;
         assert_eq!(error.is_transient(), transient, "{status}: {error}");
+        let is_rate_limit = status == StatusCode::TOO_MANY_REQUESTS;
+        assert_eq!(error.to_string().contains("a login may raise the limit"), is_rate_limit, "{error}");
     }
 }
 

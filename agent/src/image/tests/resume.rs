@@ -189,8 +189,8 @@ async fn a_token_server_that_fails_is_not_a_refusal() {
     for (status, transient, words) in [
         (StatusCode::SERVICE_UNAVAILABLE, true, "its token server 127.0.0.1 answers 503"),
         (StatusCode::TOO_MANY_REQUESTS, true, "its token server 127.0.0.1 answers 429"),
-        (StatusCode::UNAUTHORIZED, false, "not there or not public"),
-        (StatusCode::FORBIDDEN, false, "not there or not public"),
+        (StatusCode::UNAUTHORIZED, false, "requires a login, or does not exist"),
+        (StatusCode::FORBIDDEN, false, "requires a login, or does not exist"),
     ] {
         let fixture = Fixture::new();
         let mut script = Script { wants_token: true, ..Script::default() };

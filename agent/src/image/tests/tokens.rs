@@ -28,7 +28,7 @@ use super::{
     build::{ImageSource, Tar, docker_archive},
     registry::{Registry, ann, push},
 };
-use crate::image::{ErrorKind, ImageError};
+use crate::image::{ErrorKind, ImageError, Places, limits::Limits};
 
 /// What goes wrong once, with a request whose method and path fit.
 #[derive(Clone, Copy, Debug)]
@@ -61,6 +61,10 @@ struct Front {
     half: Mutex<Option<String>>,
     /// Bytes of blobs that have reached the registry.
     uploaded: Mutex<usize>,
+    /// Larger request bodies are refused with 413.
+    body_limit: Mutex<Option<usize>>,
+    /// Of all tokens that were asked for.
+    scopes: Mutex<Vec<String>>,
 }
 
 impl Front {
@@ -87,6 +91,8 @@ impl Front {
             faults: Mutex::default(),
             half: Mutex::default(),
             uploaded: Mutex::default(),
+            body_limit: Mutex::default(),
+            scopes: Mutex::default(),
         });
         let shared = front.clone();
         let app = axum::Router::new().fallback(move |request: Request<Body>| {
@@ -140,6 +146,9 @@ impl Front {
             };
         }
         let mut content = to_bytes(body, usize::MAX).await.unwrap();
+        if self.body_limit.lock().unwrap().is_some_and(|limit| content.len() > limit) {
+            return status(413).body(Body::empty()).unwrap();
+        }
         let lies = matches!(fault, Some(Fault::Lie));
         if lies && parts.method == Method::PUT {
             content = lie(&content);
@@ -189,6 +198,7 @@ impl Front {
             .query_pairs()
             .filter(|(name, _)| name == "scope")
             .filter_map(|(_, scope)| {
+                self.scopes.lock().unwrap().push(scope.to_string());
                 let [kind, name, deeds] = scope.split(':').collect::<Vec<_>>().try_into().ok()?;
                 let deeds: Vec<&str> = deeds.split(',').filter(|deed| is_ann || *deed == "pull").collect();
                 (is_ann || name.starts_with("public/")).then(|| json!({"type": kind, "name": name, "actions": deeds}))
@@ -232,13 +242,17 @@ async fn tokens_open_a_registry_to_whom_they_are_given() {
     let (fixture, id) = with(&[&own, &public]).await;
     fixture.store.verify(&front.address, ann("secret")).await.unwrap();
     let wrong = fixture.store.verify(&front.address, ann("wrong")).await.unwrap_err();
-    assert!(!wrong.is_transient(), "{wrong}");
+    assert!(!wrong.is_transient() && wrong.to_string().ends_with("the user or the password is wrong"), "{wrong}");
+    assert_eq!(*front.scopes.lock().unwrap(), [""; 0], "a login names no repository");
 
     for name in [&own, &public] {
         let refused = push(&fixture, name, None).await.unwrap_err();
-        assert!(refused.to_string().contains("rctl login"), "{refused}");
+        assert!(
+            refused.to_string().contains(&format!("pushing {name} requires a login: run `rctl login")),
+            "{refused}"
+        );
         let refused = push(&fixture, name, Some(ann("wrong"))).await.unwrap_err();
-        assert!(refused.to_string().contains("not for ann"), "{refused}");
+        assert!(refused.to_string().contains("user ann may not push"), "{refused}");
         push(&fixture, name, Some(ann("secret"))).await.unwrap();
     }
     let other = Fixture::new();
@@ -291,6 +305,40 @@ async fn a_push_goes_on_where_it_broke_off_if_the_registry_tells() {
     assert_eq!(uploaded("resumed", Some(Fault::Half { tells: true })).await, once);
     assert!(uploaded("anew", Some(Fault::Half { tells: false })).await > once);
     assert_eq!(uploaded("pieces", Some(Fault::Status(413))).await, once);
+}
+
+#[tokio::test]
+async fn pieces_shrink_until_a_proxy_takes_them() {
+    let front = Front::start().await;
+    let name = format!("{}/team/web:1", front.address);
+    let incompressible: Vec<u8> = std::iter::repeat_with(rand::random).take(600_000).collect();
+    let source = ImageSource::new(&name, vec![Tar::new().file("a", incompressible).finish()]);
+    let fixture = Fixture::new();
+    fixture.store.load(&docker_archive(std::slice::from_ref(&source))[..]).await.unwrap();
+
+    *front.body_limit.lock().unwrap() = Some(10_000);
+    let refused = push(&fixture, &name, Some(ann("secret"))).await.unwrap_err();
+    assert!(refused.to_string().contains("raise the request size limit"), "{refused}");
+    *front.body_limit.lock().unwrap() = Some(200_000);
+    push(&fixture, &name, Some(ann("secret"))).await.unwrap();
+    assert_eq!(Fixture::new().store.pull_as(&name, ann("secret")).await.unwrap().id, source.id());
+}
+
+#[tokio::test]
+async fn a_mirror_is_asked_with_a_login_too_and_never_gets_it() {
+    let mirror = Front::start().await;
+    let [public, private] = ["public/hub/web:1", "team/hub/web:1"].map(|name| format!("{}/{name}", mirror.address));
+    let (fixture, id) = with(&[&public, &private]).await;
+    let pulled_through = async |name: &str, path: &str| {
+        push(&fixture, name, Some(ann("secret"))).await.unwrap();
+        let mirror = format!("127.0.0.1:1=http://{}/{path}", mirror.address).parse().unwrap();
+        let node = Fixture::with(Limits::default(), Places::new(&[], &[mirror]));
+        node.store.pull_as("127.0.0.1:1/web:1", ann("secret")).await.map(|image| image.id)
+    };
+    assert_eq!(pulled_through(&public, "public/hub").await.unwrap(), id);
+    // The login would open this repository of the mirror. The registry itself is down.
+    let error = pulled_through(&private, "team/hub").await.unwrap_err();
+    assert!(error.to_string().starts_with("registry 127.0.0.1:1:"), "{error}");
 }
 
 #[tokio::test]
