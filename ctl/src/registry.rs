@@ -65,7 +65,15 @@ impl Logins {
         Ok(Self { path, config })
     }
 
+    /// Some credential helpers answer with empty fields when they have no login.
     pub(crate) fn find(&self, registry: &str) -> Result<Option<RegistryLogin>, Error> {
+        let is_complete = |login: &RegistryLogin| {
+            !login.identity_token.is_empty() || (!login.user.is_empty() && !login.password.is_empty())
+        };
+        Ok(self.stored(registry)?.filter(is_complete))
+    }
+
+    fn stored(&self, registry: &str) -> Result<Option<RegistryLogin>, Error> {
         let key = key(registry);
         if let Some(helper) = self.helper(key) {
             let answer = call(&helper, "get", key.as_bytes())?;
@@ -84,9 +92,7 @@ impl Logins {
             .as_deref()
             .and_then(|pair| pair.split_once(':'))
             .map_or_else(|| (text("username"), text("password")), |(user, password)| (user.into(), password.into()));
-        let credentials = RegistryLogin { user, password, identity_token: text("identitytoken") };
-        let is_empty = credentials.user.is_empty() && credentials.identity_token.is_empty();
-        Ok(Some(credentials).filter(|_| !is_empty))
+        Ok(Some(RegistryLogin { user, password, identity_token: text("identitytoken") }))
     }
 
     /// Returns where they are kept.
@@ -107,7 +113,7 @@ impl Logins {
     pub(crate) fn forget(mut self, registry: &str) -> Result<bool, Error> {
         let key = key(registry);
         if let Some(helper) = self.helper(key) {
-            let known = call(&helper, "get", key.as_bytes())?.is_some();
+            let known = self.find(registry)?.is_some();
             if known {
                 call(&helper, "erase", key.as_bytes())?;
             }

@@ -104,5 +104,9 @@ fn a_login_opens_the_registry_until_the_logout() {
         says(1, "rctl login", rctl(&["push", &name], "right"));
         says(1, "rctl login", rctl(&["image", "pull", &name], "right"));
     }
+    // What docker-credential-pass 0.6 answers when it has no login.
+    fs::write(home.join("docker-credential-test.kept"), r#"{"Username": "", "Secret": ""}"#).expect("ours");
+    says(1, "requires a login", rctl(&["image", "pull", &name], "right"));
+    says(0, "there was no login", rctl(&["logout", REGISTRY], "right"));
     cluster.down();
 }
