@@ -198,8 +198,9 @@ impl Services for HostServices {
         references.iter().filter_map(|reference| self.images.origin(reference)).collect()
     }
 
-    async fn resolve(&self, reference: &str, credentials: Option<wire::RegistryLogin>) -> Result<String, Failure> {
-        Ok(self.images.resolve_tag(reference, credentials.map(Into::into)).await?)
+    async fn resolve(&self, asked: wire::ImageResolve) -> Result<String, Failure> {
+        let wire::ImageResolve { reference, credentials, download } = asked;
+        Ok(self.images.remote_digest(&reference, credentials.map(Into::into), download).await?)
     }
 
     async fn inspect(&self, reference: &str) -> Result<wire::ImageDetails, Failure> {

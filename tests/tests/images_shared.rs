@@ -280,6 +280,24 @@ fn what_only_a_login_gets_runs_on_every_node() {
     assert!(applied.status.success() && said.contains("with your login"), "{applied:?}");
     trial.until_running(3);
 
+    // Also by its digest.
+    let pinned = trial.ok(&["services", "--format", "{{.Image}}"]);
+    assert!(pinned.contains("@sha256:"), "{pinned}");
+    trial.ok(&["rm", "shop"]);
+    wait::until("no node to have it", || {
+        trial.ok(&["image", "prune", "--all"]);
+        let left = trial.json(&["image", "ls", "-o", "json"]);
+        if left.is_empty() { Ok(()) } else { Err(left) }
+    });
+    let spec = trial.spec(&everywhere(pinned.trim())).to_string_lossy().into_owned();
+    let planned = trial.rctl(&["plan", &spec]).stderr;
+    assert!(
+        planned.starts_with("warning: service web: registry ") && planned.contains("requires a login"),
+        "{planned}"
+    );
+    let applied = as_ann(&["apply", "--timeout=60s", &spec]);
+    assert!(applied.status.success(), "{applied:?}");
+
     // Also what is built on it.
     trial.ok(&["rm", "shop"]);
     trial.ok(&["image", "prune", "--all"]);

@@ -77,8 +77,14 @@ impl ImageStore {
         Some(wire::ImageSeen { reference: reference.to_owned(), given, digest })
     }
 
-    /// The manifest's digest to which a tag leads at its registry now.
-    pub async fn resolve_tag(&self, reference: &str, credentials: Option<Credentials>) -> Result<String, ImageError> {
-        Ok(pull::resolve(&self.store, &Name::parse(reference)?, credentials).await?.to_string())
+    /// The digest of the manifest to which the name leads at its registry now. `download`: by GET instead of HEAD, which
+    /// shows whether a rate limit would refuse a pull.
+    pub async fn remote_digest(
+        &self,
+        reference: &str,
+        credentials: Option<Credentials>,
+        download: bool,
+    ) -> Result<String, ImageError> {
+        Ok(pull::resolve(&self.store, &Name::parse(reference)?, credentials, download).await?.to_string())
     }
 }

@@ -63,19 +63,27 @@ pub(super) async fn resolve(
     store: &Arc<Store>,
     name: &Name,
     credentials: Option<Credentials>,
+    download: bool,
 ) -> Result<Digest, ImageError> {
     let own = credentials.is_some().then(|| store.registries.with(credentials));
     let registries = own.as_ref().unwrap_or(&store.registries);
-    let NameVersion::Tag(tag) = &name.version else {
-        let reason = "only a tag can lead elsewhere".to_owned();
-        return Err(ImageError::BadReference { reference: name.familiar(), reason });
-    };
-    let accept = HeaderMap::from_iter([(ACCEPT, MANIFESTS)]);
-    let answer = registries.head(name, &format!("manifests/{tag}"), accept).await?;
-    match said_digest(answer.headers()) {
-        Some(digest) => Ok(digest),
+    let (reference, expected) = manifest_reference(name);
+    if !download {
+        let accept = HeaderMap::from_iter([(ACCEPT, MANIFESTS)]);
+        let answer = registries.head(name, &format!("manifests/{reference}"), accept).await?;
         // Not every registry says it.
-        None => Ok(Digest::of(&Pull { name, store, registries }.fetch_manifest(tag, None).await?)),
+        if let Some(digest) = expected.or_else(|| said_digest(answer.headers())) {
+            return Ok(digest);
+        }
+    }
+    Ok(Digest::of(&Pull { name, store, registries }.fetch_manifest(&reference, expected).await?))
+}
+
+/// The tag or digest by which the manifest is requested, and the digest that it must have.
+fn manifest_reference(name: &Name) -> (String, Option<Digest>) {
+    match &name.version {
+        NameVersion::Tag(tag) => (tag.clone(), None),
+        NameVersion::Digest(digest) => (digest.to_string(), Some(*digest)),
     }
 }
 
@@ -152,14 +160,7 @@ impl Pull<'_> {
     /// The manifest for this host, and the digests by which the image can be named: the index's and its own.
     async fn manifest(&self) -> Result<(ImageManifest, Vec<Digest>), ImageError> {
         let mut digests = Vec::new();
-        let mut reference = match &self.name.version {
-            NameVersion::Tag(tag) => tag.clone(),
-            NameVersion::Digest(digest) => digest.to_string(),
-        };
-        let mut expected = match &self.name.version {
-            NameVersion::Digest(digest) => Some(*digest),
-            NameVersion::Tag(_) => None,
-        };
+        let (mut reference, mut expected) = manifest_reference(self.name);
         for _ in 0..self.store.limits.index_depth {
             let bytes = self.fetch_manifest(&reference, expected).await?;
             digests.push(Digest::of(&bytes));

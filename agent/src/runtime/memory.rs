@@ -437,8 +437,8 @@ impl Services for MemoryServices {
         Vec::new()
     }
 
-    async fn resolve(&self, reference: &str, _: Option<wire::RegistryLogin>) -> Result<String, Failure> {
-        Err(Failure::NotFound(reference.to_owned()))
+    async fn resolve(&self, asked: wire::ImageResolve) -> Result<String, Failure> {
+        Err(Failure::NotFound(asked.reference))
     }
 
     async fn inspect(&self, reference: &str) -> Result<wire::ImageDetails, Failure> {

@@ -133,8 +133,9 @@ async fn produce<S: Services>(
             _ = answer.send(part(answer_part::Part::ImagesSeen(seen))).await;
             return Ok(());
         }
-        request::Request::ImageResolve(wire::ImageResolve { reference, credentials }) => {
-            let digest = services.resolve(&reference, credentials).await?;
+        request::Request::ImageResolve(asked) => {
+            let reference = asked.reference.clone();
+            let digest = services.resolve(asked).await?;
             let images = vec![wire::ImageSeen { reference, given: false, digest }];
             _ = answer.send(part(answer_part::Part::ImagesSeen(wire::ImagesSeen { images }))).await;
             return Ok(());

@@ -137,12 +137,8 @@ pub trait Services: Send + Sync + 'static {
     /// Where the images are from, of those that are here.
     fn look(&self, references: &[String]) -> Vec<wire::ImageSeen>;
 
-    /// The digest to which a tag leads at its registry now.
-    fn resolve(
-        &self,
-        reference: &str,
-        credentials: Option<wire::RegistryLogin>,
-    ) -> impl Future<Output = Result<String, Failure>> + Send;
+    /// The digest to which a name leads at its registry now.
+    fn resolve(&self, asked: wire::ImageResolve) -> impl Future<Output = Result<String, Failure>> + Send;
 
     fn inspect(&self, reference: &str) -> impl Future<Output = Result<wire::ImageDetails, Failure>> + Send;
 

@@ -12,10 +12,14 @@ use crate::{client::Client, compose::Loaded, error::Error, registry::for_image};
 /// one. `pull`: what only this user's logins get is brought to the cluster.
 pub(super) async fn look_up(loaded: &mut Loaded, pull: bool, client: &mut Client) -> Result<(), Error> {
     let services = &mut loaded.stack.services;
-    let images = services.iter().map(|(name, service)| (name.to_string(), service.task.image.clone()));
+    // What was just built is named by a digest that no registry knows.
+    let images = services
+        .iter()
+        .filter(|(name, service)| !loaded.builds.contains_key(*name) || !service.task.image.contains('@'));
+    let images = images.map(|(name, service)| (name.to_string(), service.task.image.clone()));
     let mut request = wire::ResolveImagesRequest {
         stack: loaded.stack.name.to_string(),
-        images: images.filter(|(_, image)| !image.contains('@')).collect(),
+        images: images.collect(),
         settled: loaded.settled.iter().map(ToString::to_string).collect(),
         logins: BTreeMap::new(),
     };
@@ -31,6 +35,13 @@ pub(super) async fn look_up(loaded: &mut Loaded, pull: bool, client: &mut Client
     for image in &answer.refused {
         request.logins.extend(for_image(image)?.map(|login| (image.clone(), login)));
     }
+    for image in answer.absent.iter().filter(|_| pull) {
+        match for_image(image) {
+            Ok(login) => request.logins.extend(login.map(|login| (image.clone(), login))),
+            // Most images need none.
+            Err(error) => warn_of(&[format!("{image} is pulled without a login: {error}")]),
+        }
+    }
     if !request.logins.is_empty() {
         answer = client.resolve_images(request.clone()).await?.into_inner();
     }
@@ -41,7 +52,7 @@ pub(super) async fn look_up(loaded: &mut Loaded, pull: bool, client: &mut Client
         }
     }
     for wire::PrivateImage { image, pinned, nodes } in answer.private.into_iter().filter(|_| pull) {
-        anstream::eprintln!("Pulling {image} with your login, for the nodes have none.");
+        anstream::eprintln!("Pulling {image} with your login, because the nodes cannot pull it anonymously.");
         let credentials = request.logins.get(&image).cloned();
         super::registry::pull(client, wire::PullImageRequest { reference: pinned, nodes, credentials }).await?;
     }

@@ -72,11 +72,13 @@ fn what_was_pushed_is_found() {
     cluster.down();
 }
 
-/// Stands before the registry, on port 5001, and answers 502 to so many of the next requests.
-fn gateway(cluster: &Cluster) -> Arc<AtomicUsize> {
+/// The status with further headers, and the body.
+type Response = (&'static str, &'static str);
+
+/// A proxy for the registry, on port 5001. `intercept` sees each GET and HEAD request, and may answer it.
+fn gateway(cluster: &Cluster, intercept: impl Fn(&str) -> Option<Response> + Clone + Send + 'static) {
     let listener = cluster.netns.within(|| TcpListener::bind("127.0.0.1:5001")).expect("the port is free");
-    let failures = Arc::new(AtomicUsize::new(0));
-    let (left, netns) = (failures.clone(), cluster.netns.clone());
+    let netns = cluster.netns.clone();
     let serve = move |mut client: &TcpStream| {
         let registry = netns.within(|| TcpStream::connect(REGISTRY))?;
         let (mut answers, mut back) = (registry.try_clone()?, client.try_clone()?);
@@ -84,8 +86,9 @@ fn gateway(cluster: &Cluster) -> Arc<AtomicUsize> {
         let mut buffer = [0; 1 << 16];
         while let length @ 1.. = client.read(&mut buffer)? {
             let is_request = buffer.starts_with(b"GET /") || buffer.starts_with(b"HEAD /");
-            if is_request && left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
-                client.write_all(b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\n\r\n")?;
+            if is_request && let Some((head, body)) = intercept(&String::from_utf8_lossy(&buffer[..length])) {
+                let response = format!("HTTP/1.1 {head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+                client.write_all(response.as_bytes())?;
             } else {
                 (&registry).write_all(&buffer[..length])?;
             }
@@ -98,7 +101,43 @@ fn gateway(cluster: &Cluster) -> Arc<AtomicUsize> {
             thread::spawn(move || serve(&client));
         }
     });
-    failures
+}
+
+/// Gives everybody a token, and refuses anonymous downloads of the manifests of `limited`.
+fn rate_limit(request: &str) -> Option<Response> {
+    let has = |header: &str| request.to_ascii_lowercase().contains(header);
+    if request.starts_with("GET /token") {
+        Some(("200 OK", if has("authorization: basic") { r#"{"token": "ann"}"# } else { r#"{"token": "nobody"}"# }))
+    } else if !has("authorization: bearer") {
+        Some(("401 Unauthorized\r\nWWW-Authenticate: Bearer realm=\"http://127.0.0.1:5001/token\"", ""))
+    } else if request.starts_with("GET /v2/limited/manifests/") && has("bearer nobody") {
+        Some(("429 Too Many Requests\r\nRetry-After: 600", ""))
+    } else {
+        None
+    }
+}
+
+#[test]
+fn apply_uses_the_login_when_anonymous_pulls_are_over_the_limit() {
+    let cluster = Cluster::start();
+    // "ann:secret"
+    let home = super::folder(&[("config.json", r#"{"auths": {"127.0.0.1:5001": {"auth": "YW5uOnNlY3JldA=="}}}"#)]);
+    let _registry = Registry::start(&cluster, home.path());
+    wait::until("the registry", || cluster.netns.within(|| TcpStream::connect(REGISTRY)));
+    gateway(&cluster, rate_limit);
+    // By the third, the node knows of the limit and does not even look the tag up anonymously.
+    for (image, takes_login) in [("open:1", false), ("limited:1", true), ("other:1", true)] {
+        cluster.ok(&["image", "tag", "roster-hello", &format!("{REGISTRY}/{image}")]);
+        cluster.ok(&["push", &format!("{REGISTRY}/{image}")]);
+        let spec = cluster.spec(&format!(
+            "name: r\nservices:\n  s: {{image: '127.0.0.1:5001/{image}', command: 'true', restart: 'no', network_mode: none}}\n"
+        ));
+        let mut apply = cluster.rctl_command(&["apply", "--timeout=60s", &spec.to_string_lossy()]);
+        let applied = apply.env("DOCKER_CONFIG", home.path()).output().expect("rctl starts");
+        let said = String::from_utf8_lossy(&applied.stderr);
+        assert!(applied.status.success() && said.contains("with your login") == takes_login, "{applied:?}");
+    }
+    cluster.down();
 }
 
 #[test]
@@ -108,7 +147,12 @@ fn a_registry_that_fails_for_a_while_is_waited_for_aloud() {
     let (data, context) = (super::folder(&[]), super::folder(&[("Dockerfile", &format!("FROM {NAME}\n"))]));
     let _registry = Registry::start(&cluster, data.path());
     wait::until("the registry", || cluster.netns.within(|| TcpStream::connect(REGISTRY)));
-    let failures = gateway(&cluster);
+    let failures = Arc::new(AtomicUsize::new(0));
+    let left = failures.clone();
+    gateway(&cluster, move |_| {
+        let fails = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok();
+        fails.then_some(("502 Bad Gateway", ""))
+    });
     cluster.ok(&["image", "tag", "roster-hello", NAME]);
     let outlasts = |times, arguments: &[&str]| {
         failures.store(times, Ordering::Relaxed);

@@ -166,9 +166,10 @@ async fn where_a_tag_leads_is_known_without_a_pull() {
     let (name, script) = script.serve().await;
     let digest = Digest::of(manifest.as_bytes()).to_string();
     // This one does not say it in a header, so its manifest is looked at.
-    assert_eq!(fixture.store.resolve_tag(&name, None).await.unwrap(), digest);
+    assert_eq!(fixture.store.remote_digest(&name, None, false).await.unwrap(), digest);
     assert!(script.asked("/blobs/").is_empty());
-    assert!(fixture.store.resolve_tag(&format!("{name}@{digest}"), None).await.is_err());
+    let unknown = format!("{name}@{}", Digest::of(b"absent"));
+    assert_eq!(fixture.store.remote_digest(&unknown, None, false).await.unwrap_err().kind(), ErrorKind::NotFound);
     assert!(fixture.store.origin(&name).is_none(), "it is not here");
 
     fixture.store.pull(&name).await.unwrap();
@@ -282,9 +283,10 @@ async fn a_web_page_is_not_taken_for_a_manifest() {
     script.manifest("latest", "\n<!DOCTYPE html><title>Sign in</title>", "text/html");
     let (name, _script) = script.serve().await;
     let fixture = Fixture::new();
-    for error in
-        [fixture.store.pull(&name).await.unwrap_err(), fixture.store.resolve_tag(&name, None).await.unwrap_err()]
-    {
+    for error in [
+        fixture.store.pull(&name).await.unwrap_err(),
+        fixture.store.remote_digest(&name, None, false).await.unwrap_err(),
+    ] {
         assert!(error.to_string().contains("it sent a web page"), "{error}");
     }
 }

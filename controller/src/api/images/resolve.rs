@@ -48,6 +48,8 @@ enum Said {
     /// It was not asked.
     Nothing,
     Digest(String),
+    /// A digest that only the login gets: the image is private, or anonymous pulls are over their limit.
+    Private(String),
     /// Why not. It may tell somebody who has logged in.
     Refused(String),
     Failed(String),
@@ -63,7 +65,7 @@ pub(in crate::api) async fn resolve(
     let wire::ResolveImagesRequest { stack, images, settled, logins } = request;
     let stack = StackName::new(stack).map_err(invalid_id)?;
     let mut services = BTreeMap::new();
-    for (service, image) in images.into_iter().filter(|(_, image)| has_tag(image)) {
+    for (service, image) in images.into_iter().filter(|(_, image)| !is_id(image)) {
         let id = ServiceId::new(stack.clone(), ServiceName::new(service.as_str()).map_err(invalid_id)?);
         let current = state.services.get(&id).map(|service| service.spec.task.image.clone());
         services.insert(service, (image, current));
@@ -86,25 +88,40 @@ pub(in crate::api) async fn resolve(
 
     let mut answer = wire::ResolveImagesResponse::default();
     for (service, (image, current)) in &services {
-        let said = if settled.contains(service) && current.is_some() { &Said::Nothing } else { &said[image] };
+        let keeps = settled.contains(service) && current.is_some() && !has_digest(image);
+        let said = if keeps { &Said::Nothing } else { &said[image] };
         let (pinned, problem) = decided(image, current.as_deref(), &seen[image], said);
         answer.images.extend(pinned.map(|pinned| (service.clone(), pinned)));
         answer.problems.extend(problem.map(|problem| format!("service {service}: {problem}")));
     }
     let refused = said.iter().filter(|(_, said)| matches!(said, Said::Refused(_)));
     answer.refused = refused.map(|(image, _)| image.clone()).collect();
-    answer.private = private(state, broker, &logins, &said).await;
+    let keepers: Vec<String> = share::keepers(state).iter().map(ToString::to_string).collect();
+    for (image, pinned) in absent(state, broker, &said).await {
+        match (&said[image], pinned) {
+            (Said::Private(_), Some(pinned)) => {
+                answer.private.push(wire::PrivateImage { image: image.clone(), pinned, nodes: keepers.clone() });
+            }
+            _ => answer.absent.push(image.clone()),
+        }
+    }
     Ok(answer)
 }
 
-/// Of the names that images can have, only a tag can come to mean another one.
-fn has_tag(image: &str) -> bool {
-    let is_id = image.len() >= 12 && image.bytes().all(|byte| byte.is_ascii_hexdigit());
-    !image.contains('@') && !image.starts_with("sha256:") && !is_id
+/// No registry can be asked for an id.
+fn is_id(image: &str) -> bool {
+    image.starts_with("sha256:") || (image.len() >= 12 && image.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
+fn has_digest(image: &str) -> bool {
+    image.contains('@')
 }
 
 /// As it is kept in a spec. A tag that is not written is one all the same.
 fn pinned(image: &str, digest: &str) -> String {
+    if has_digest(image) {
+        return image.to_owned();
+    }
     let has_tag = image.rsplit('/').next().is_some_and(|last| last.contains(':'));
     format!("{image}{}@{digest}", if has_tag { "" } else { ":latest" })
 }
@@ -114,6 +131,10 @@ fn is_pinned(image: &str, current: &str) -> bool {
 }
 
 fn is_to_be_asked(image: &str, current: Option<&str>, seen: &Seen, settled: bool) -> bool {
+    // A digest never means another image: the only question is whether pulling it takes a login.
+    if has_digest(image) {
+        return !seen.is_here;
+    }
     let is_new = current.is_none_or(|current| current != image && !is_pinned(image, current));
     let from_registry = !seen.is_here || !seen.digests.is_empty() || current.is_some_and(|it| is_pinned(image, it));
     !seen.given && from_registry && (!settled || (is_new && !seen.is_here))
@@ -121,21 +142,29 @@ fn is_to_be_asked(image: &str, current: Option<&str>, seen: &Seen, settled: bool
 
 /// What the spec is to have in place of the image, and what there is to say.
 fn decided(image: &str, current: Option<&str>, seen: &Seen, said: &Said) -> (Option<String>, Option<String>) {
+    if has_digest(image) {
+        return (None, if let Said::Refused(why) = said { Some(why.clone()) } else { None });
+    }
     let current = current.filter(|current| is_pinned(image, current) || *current == image);
     match (said, current) {
         // It was applied before that was looked at, and is that one.
-        (Said::Digest(digest), Some(current)) if current == image && seen.digests.contains(digest) => (None, None),
-        (Said::Digest(digest), _) => (Some(pinned(image, digest)), None),
+        (Said::Digest(digest) | Said::Private(digest), Some(current))
+            if current == image && seen.digests.contains(digest) =>
+        {
+            (None, None)
+        }
+        (Said::Digest(digest) | Said::Private(digest), _) => (Some(pinned(image, digest)), None),
         _ if seen.given => (None, None),
         (Said::Nothing, current) => (current.filter(|current| *current != image).map(str::to_owned), None),
         (Said::Refused(why) | Said::Failed(why), Some(current)) => {
             let kept = Some(current.to_owned()).filter(|current| current != image);
-            (kept, Some(format!("it keeps the image that it has, for nobody says what {image} is now ({why})")))
+            (kept, Some(format!("it keeps the image that it has, because {image} cannot be looked up: {why}")))
         }
-        (Said::Refused(why) | Said::Failed(why), None) if !seen.is_here => {
-            (None, Some(format!("nobody says what {image} is ({why}): each node will ask when it needs it")))
+        (Said::Refused(_) | Said::Failed(_), None) if seen.is_here => (None, None),
+        (Said::Refused(why), None) => (None, Some(why.clone())),
+        (Said::Failed(why), None) => {
+            (None, Some(format!("{why}; each node will try to pull {image} when it needs it")))
         }
-        (Said::Refused(_) | Said::Failed(_), None) => (None, None),
     }
 }
 
@@ -164,37 +193,49 @@ pub(super) async fn look(
     seen
 }
 
+/// The login counts only where an anonymous pull would fail. Otherwise nodes pull when they need the image, and a login
+/// that has expired does no harm.
 async fn ask(state: &ClusterState, broker: &Arc<Broker>, image: &str, login: Option<&wire::RegistryLogin>) -> Said {
     let Some(node) = able(state).choose(&mut rand::rng()).copied() else { return Said::Nothing };
-    let resolve = wire::ImageResolve { reference: image.to_owned(), credentials: login.cloned() };
-    let asked = seen_by(broker, node, Request::ImageResolve(resolve));
-    match tokio::time::timeout(ANSWER_WITHIN, asked).await {
+    let ask = |credentials, download| {
+        ask_node(broker, node, wire::ImageResolve { reference: image.to_owned(), credentials, download })
+    };
+    let Some(login) = login else { return ask(None, false).await };
+    match futures::join!(ask(None, true), ask(Some(login.clone()), false)) {
+        (public @ Said::Digest(_), _) => public,
+        (_, Said::Digest(digest)) => Said::Private(digest),
+        (_, failure) => failure,
+    }
+}
+
+async fn ask_node(broker: &Arc<Broker>, node: &NodeId, resolve: wire::ImageResolve) -> Said {
+    match tokio::time::timeout(ANSWER_WITHIN, seen_by(broker, node, Request::ImageResolve(resolve))).await {
         Ok(Ok(seen)) => match seen.into_iter().next() {
             Some(seen) => Said::Digest(seen.digest),
             None => Said::Failed(format!("node {node} has no answer")),
         },
-        Ok(Err(error @ AskError::Failed { kind: Kind::Precondition, .. })) => Said::Refused(error.to_string()),
+        // Every node would be refused, so the message names none.
+        Ok(Err(AskError::Failed { kind: Kind::Precondition, message, .. })) => Said::Refused(message),
         Ok(Err(error)) => Said::Failed(error.to_string()),
         Err(_) => Said::Failed(format!("node {node}: no answer within {} s", ANSWER_WITHIN.as_secs())),
     }
 }
 
-/// Images that nodes cannot get by themselves.
-async fn private(
+/// The images that were looked up and that no node has, pinned; and unpinned those whose lookup failed, as at a rate limit.
+async fn absent<'a>(
     state: &ClusterState,
     broker: &Arc<Broker>,
-    logins: &BTreeMap<String, wire::RegistryLogin>,
-    said: &BTreeMap<String, Said>,
-) -> Vec<wire::PrivateImage> {
-    let found = said.iter().filter_map(|(image, said)| match said {
-        Said::Digest(digest) if logins.contains_key(image) => Some((image.clone(), pinned(image, digest))),
+    said: &'a BTreeMap<String, Said>,
+) -> Vec<(&'a String, Option<String>)> {
+    let asked = said.iter().filter_map(|(image, said)| match said {
+        Said::Digest(digest) | Said::Private(digest) => Some((image, Some(pinned(image, digest)))),
+        Said::Failed(_) => Some((image, None)),
         _ => None,
     });
-    let found: Vec<(String, String)> = found.collect();
-    let seen = look(broker, able(state), &found.iter().map(|(_, pinned)| pinned).collect()).await;
-    let nodes: Vec<String> = share::keepers(state).iter().map(ToString::to_string).collect();
-    let lacking = found.into_iter().filter(|(_, pinned)| !seen[pinned].is_here);
-    lacking.map(|(image, pinned)| wire::PrivateImage { image, pinned, nodes: nodes.clone() }).collect()
+    let mut asked: Vec<_> = asked.collect();
+    let found = look(broker, able(state), &asked.iter().filter_map(|(_, pinned)| pinned.as_ref()).collect()).await;
+    asked.retain(|(_, pinned)| pinned.as_ref().is_none_or(|pinned| !found[pinned].is_here));
+    asked
 }
 
 pub(super) async fn seen_by(
@@ -202,8 +243,10 @@ pub(super) async fn seen_by(
     node: &NodeId,
     request: Request,
 ) -> Result<Vec<wire::ImageSeen>, AskError> {
-    match broker.ask(node, request).await?.next().await.transpose()? {
-        Some(Part::ImagesSeen(seen)) => Ok(seen),
+    let mut answer = broker.ask(node, request).await?;
+    // Read to its end: an answer that is dropped earlier is cancelled.
+    match (answer.next().await.transpose()?, answer.next().await.transpose()?) {
+        (Some(Part::ImagesSeen(seen)), None) => Ok(seen),
         _ => Err(AskError::Lost(node.clone())),
     }
 }
@@ -226,13 +269,12 @@ mod tests {
     }
 
     #[test]
-    fn only_tags_can_mean_something_else() {
-        for image in ["web", "web:1", "127.0.0.1:5000/web", "team/web:beef"] {
-            assert!(has_tag(image), "{image}");
+    fn ids_digests_and_tags_are_told_apart() {
+        for image in ["web", "web:1", "127.0.0.1:5000/web", "team/web:beef", "web@sha256:1"] {
+            assert!(!is_id(image), "{image}");
         }
-        for image in ["web@sha256:1", "web:1@sha256:1", "sha256:0123456789ab", "0123456789ab"] {
-            assert!(!has_tag(image), "{image}");
-        }
+        assert!(is_id("sha256:0123456789ab") && is_id("0123456789ab"));
+        assert_eq!(pinned("web@sha256:1", "sha256:1"), "web@sha256:1");
         assert_eq!(pinned("127.0.0.1:5000/web", "sha256:1"), "127.0.0.1:5000/web:latest@sha256:1");
         assert!(is_pinned("web", "web:latest@sha256:1") && is_pinned("web:1", "web:1@sha256:1"));
         assert!(!is_pinned("web", "web:1@sha256:1") && !is_pinned("web", "web:latest"));
@@ -252,6 +294,9 @@ mod tests {
         assert!(!is_to_be_asked("web:1", Some("web:1@sha256:1"), &nothing, true));
         assert!(!is_to_be_asked("web:1", None, &pulled("sha256:1"), true));
         assert!(is_to_be_asked("web:1", None, &nothing, true));
+        // By digest: as long as no node has it.
+        assert!(is_to_be_asked("web@sha256:1", Some("web@sha256:1"), &nothing, true));
+        assert!(!is_to_be_asked("web@sha256:1", None, &unknown, false));
     }
 
     #[test]
@@ -268,11 +313,16 @@ mod tests {
 
         let (kept, problem) = decided("web:1", Some("web:1@sha256:1"), &nothing, &failed);
         assert_eq!(kept, pin("1"));
-        insta::assert_snapshot!(problem.expect("words"), @"it keeps the image that it has, for nobody says what web:1 is now (no route)");
+        insta::assert_snapshot!(problem.expect("words"), @"it keeps the image that it has, because web:1 cannot be looked up: no route");
         let (kept, problem) = decided("web:1", Some("other:1"), &nothing, &failed);
         assert_eq!(kept, None);
-        insta::assert_snapshot!(problem.expect("words"), @"nobody says what web:1 is (no route): each node will ask when it needs it");
+        insta::assert_snapshot!(problem.expect("words"), @"no route; each node will try to pull web:1 when it needs it");
         assert_eq!(decided("web:1", None, &pulled("sha256:1"), &failed), (None, None));
+        let refused = Said::Refused("log in".to_owned());
+        for image in ["web:1", "web:1@sha256:1"] {
+            assert_eq!(decided(image, None, &nothing, &refused), (None, Some("log in".to_owned())));
+        }
+        assert_eq!(decided("web@sha256:2", None, &nothing, &newest), (None, None), "a digest stays as it is written");
 
         assert_eq!(decided("web:1", Some("web:1@sha256:1"), &pulled("sha256:1"), &Said::Nothing), (pin("1"), None));
         assert_eq!(decided("web:1", Some("web:1@sha256:1"), &given(), &Said::Nothing), (None, None));
