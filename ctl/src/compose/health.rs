@@ -58,13 +58,20 @@ fn test(context: &mut Context<'_>, node: &Node) -> Option<HealthTest> {
         ("NONE", []) => Some(HealthTest::Disabled),
         ("CMD", [_, ..]) => Some(HealthTest::Command(arguments.to_vec())),
         ("CMD-SHELL", [line]) => Some(HealthTest::Shell(line.clone())),
+        // As Docker runs it.
+        ("CMD-SHELL", [line, ..]) => {
+            let message =
+                format!("`test`: CMD-SHELL runs only {}; the other words become $0, $1 and so on", quoted(line));
+            context.warning(node.span, message).help("write the command line as one string, or use CMD");
+            Some(HealthTest::Command([&["/bin/sh".to_owned(), "-c".to_owned()], arguments].concat()))
+        }
         ("NONE" | "CMD" | "CMD-SHELL", _) => {
             let message = format!(
                 "`test`: {kind} takes {}",
                 match kind {
                     "NONE" => "no arguments",
                     "CMD" => "a program to run",
-                    _ => "exactly one command line",
+                    _ => "a command line",
                 }
             );
             context.error(node.span, message).help(FORMS);

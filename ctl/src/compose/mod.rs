@@ -294,7 +294,7 @@ fn model(given: Given, options: &Options, diagnostics: &mut Diagnostics) -> Opti
     let mut root = resolver.model(documents, &paths)?;
     let left_out =
         profiles::select(&mut resolver.context(), &mut root, &profiles::active(&options.profiles, &variables));
-    names::lower(&mut resolver.context(), &mut root);
+    names::normalize(&mut resolver.context(), &mut root);
     Some(Model { name, root, left_out, sources: resolver.sources })
 }
 

@@ -1,14 +1,17 @@
-//! Service names with capitals, which Roster does not have: `DB` becomes `db`, here and wherever other services name it.
-//! Host names are the same in either case, so programs find it by both. And containers that are named by their own name
-//! (`container:db-1`), which are services of the same file.
+//! Service names with capitals or dots, which Roster does not have: `DB` becomes `db` and `shop.db` becomes `shop-db`, here
+//! and wherever other services name it. Programs still find it by the written name: DNS ignores case, and a name with dots
+//! stays as an alias. And containers that are named by their own name (`container:db-1`), which are services of the same file.
 
 use std::collections::{HashMap, HashSet};
 
-use roster_proto::id::ServiceName;
+use roster_proto::{
+    id::ServiceName,
+    spec::{DEFAULT_NETWORK, naming},
+};
 
 use super::{
     context::Context,
-    problem::quoted,
+    problem::{Span, quoted},
     yaml::{Entry, Node, Value},
 };
 
@@ -17,11 +20,11 @@ const LISTS: [&str; 3] = ["depends_on", "links", "volumes_from"];
 /// Keys that name another after `service:`.
 const SHARES: [&str; 3] = ["network_mode", "ipc", "pid"];
 
-pub(super) fn lower(context: &mut Context<'_>, root: &mut Node) {
+pub(super) fn normalize(context: &mut Context<'_>, root: &mut Node) {
     let Value::Mapping(entries) = &mut root.value else { return };
     let Some(services) = entries.iter_mut().find(|entry| entry.key == "services") else { return };
     let Value::Mapping(services) = &mut services.value.value else { return };
-    let taken: HashSet<String> = services.iter().map(|service| service.key.clone()).collect();
+    let mut taken: HashSet<String> = services.iter().map(|service| service.key.clone()).collect();
     let containers = containers(services);
     for service in services.iter_mut() {
         let Value::Mapping(fields) = &mut service.value.value else { continue };
@@ -34,13 +37,22 @@ pub(super) fn lower(context: &mut Context<'_>, root: &mut Node) {
     }
     let mut changed = HashMap::new();
     for service in services.iter_mut() {
-        let lower = service.key.to_ascii_lowercase();
-        if lower == service.key || taken.contains(&lower) || ServiceName::new(lower.as_str()).is_err() {
+        let name = service.key.to_ascii_lowercase().replace('.', "-");
+        let has_dot = service.key.contains('.');
+        let is_valid = ServiceName::new(name.as_str()).is_ok() && (!has_dot || naming::host_name(&service.key).is_ok());
+        if !is_valid || !taken.insert(name.clone()) {
             continue;
         }
-        let message = format!("the service {} is called {} here", quoted(&service.key), quoted(&lower));
-        context.warning(service.key_span, message).help("write its name in lower case");
-        changed.insert(std::mem::replace(&mut service.key, lower.clone()), lower);
+        let message = format!("the service {} is called {} here", quoted(&service.key), quoted(&name));
+        let help = match has_dot {
+            true => "its networks know it by both names; `rctl` takes only the one without dots",
+            false => "write its name in lower case",
+        };
+        context.warning(service.key_span, message).help(help);
+        if has_dot {
+            add_alias(service);
+        }
+        changed.insert(std::mem::replace(&mut service.key, name.clone()), name);
     }
     if changed.is_empty() {
         return;
@@ -49,6 +61,52 @@ pub(super) fn lower(context: &mut Context<'_>, root: &mut Node) {
         let Value::Mapping(fields) = &mut service.value.value else { continue };
         fields.iter_mut().for_each(|field| rename(field, &changed));
     }
+}
+
+/// Makes the service's name an alias on each of its networks. What is malformed is left for its reader to report.
+fn add_alias(service: &mut Entry) {
+    let (span, alias) = (service.key_span, Value::Scalar { text: service.key.clone(), plain: false });
+    let mode = service.value.entry("network_mode").map(|entry| &entry.value.value);
+    if matches!(mode, Some(Value::Scalar { text, .. }) if !text.is_empty()) {
+        return;
+    }
+    let Some(networks) = child(&mut service.value, "networks", span) else { return };
+    if networks.is_empty() {
+        networks.value = Value::Mapping(vec![empty_entry(DEFAULT_NETWORK, span)]);
+    }
+    if let Value::Sequence(items) = &networks.value {
+        let entry = |item: &Node| match &item.value {
+            Value::Scalar { text, .. } => Some(empty_entry(text, item.span)),
+            _ => None,
+        };
+        let Some(entries) = items.iter().map(entry).collect() else { return };
+        networks.value = Value::Mapping(entries);
+    }
+    let Value::Mapping(networks) = &mut networks.value else { return };
+    for aliases in networks.iter_mut().filter_map(|network| child(&mut network.value, "aliases", span)) {
+        let alias = Node::new(span, alias.clone());
+        match &mut aliases.value {
+            Value::Sequence(items) => items.push(alias),
+            Value::Null => aliases.value = Value::Sequence(vec![alias]),
+            _ => {}
+        }
+    }
+}
+
+/// The value of a mapping's key, which is added if it is missing.
+fn child<'n>(node: &'n mut Node, key: &str, span: Span) -> Option<&'n mut Node> {
+    if node.is_null() {
+        node.value = Value::Mapping(Vec::new());
+    }
+    let Value::Mapping(entries) = &mut node.value else { return None };
+    if !entries.iter().any(|entry| entry.key == key) {
+        entries.push(empty_entry(key, span));
+    }
+    entries.iter_mut().find(|entry| entry.key == key).map(|entry| &mut entry.value)
+}
+
+fn empty_entry(key: &str, span: Span) -> Entry {
+    Entry { key: key.to_owned(), key_span: span, value: Node::new(span, Value::Null) }
 }
 
 /// Services by the names of their only containers.
@@ -61,7 +119,7 @@ fn containers(services: &[Entry]) -> HashMap<String, String> {
 }
 
 fn rename(field: &mut Entry, changed: &HashMap<String, String>) {
-    let lowered = |text: &mut String, prefix: &str| {
+    let renamed = |text: &mut String, prefix: &str| {
         let Some(rest) = text.strip_prefix(prefix) else { return };
         let name = rest.split(':').next().unwrap_or_default();
         if let Some(new) = changed.get(name) {
@@ -69,16 +127,16 @@ fn rename(field: &mut Entry, changed: &HashMap<String, String>) {
         }
     };
     match &mut field.value.value {
-        Value::Scalar { text, .. } if SHARES.contains(&field.key.as_str()) => lowered(text, "service:"),
+        Value::Scalar { text, .. } if SHARES.contains(&field.key.as_str()) => renamed(text, "service:"),
         Value::Sequence(items) if LISTS.contains(&field.key.as_str()) => {
             for item in items {
                 if let Value::Scalar { text, .. } = &mut item.value {
-                    lowered(text, "");
+                    renamed(text, "");
                 }
             }
         }
         Value::Mapping(entries) if LISTS.contains(&field.key.as_str()) => {
-            entries.iter_mut().for_each(|entry| lowered(&mut entry.key, ""));
+            entries.iter_mut().for_each(|entry| renamed(&mut entry.key, ""));
         }
         _ => {}
     }

@@ -241,6 +241,10 @@ impl<'a> Builder<'a> {
                     return Err(Stop);
                 }
                 let at = self.source.last_text(place(self.source, *error.marker()));
+                if let Some(span) = no_break_space(self.source, at) {
+                    let message = "this is a no-break space (U+00A0), which YAML does not take for a space";
+                    return Err(self.stop(span, message, "write an ordinary space in its place"));
+                }
                 let message = format!("this is not valid YAML: {}", error.info());
                 let help = yaml_help(self.source, at, error.info());
                 self.diagnostics.error(self.source, Span { start: at, end: at }, message).help(help);
@@ -335,6 +339,8 @@ impl<'a> Builder<'a> {
     }
 
     fn scalar(&mut self, text: Cow<'_, str>, style: ScalarStyle, tag: Option<&Tag>, span: Span) -> Value {
+        // Some programs write the tag that `<<` has implicitly.
+        let tag = tag.filter(|tag| !(text == "<<" && tag.is_yaml_core_schema() && tag.suffix == "merge"));
         let is_string = self.check_tag(tag, span) == Some("str");
         let plain = style == ScalarStyle::Plain && !is_string;
         if plain && matches!(&*text, "" | "~" | "null" | "Null" | "NULL") {
@@ -453,6 +459,22 @@ fn mark(tag: Option<&Tag>) -> Mark {
 
 fn place(source: &Source, marker: saphyr_parser::Marker) -> Place {
     Place { file: source.number, line: marker.line(), column: marker.col() + 1 }
+}
+
+/// A no-break space in the indentation or after the key, which the parser may notice only a line or two later.
+fn no_break_space(source: &Source, error: Place) -> Option<Span> {
+    const SPACE: char = '\u{a0}';
+    let lines = source.text().split_inclusive('\n').take(error.line).scan(0, |end, line| {
+        *end += line.len();
+        Some((*end - line.len(), line))
+    });
+    let lines: Vec<_> = lines.filter(|(_, line)| !line.trim().is_empty() && !line.trim().starts_with('#')).collect();
+    lines.into_iter().rev().take(3).find_map(|(start, line)| {
+        let at = line.find(SPACE)?;
+        let before = line[..at].trim_start_matches([' ', '-']);
+        let is_key = before.strip_suffix(':').is_some_and(|key| !key.contains([' ', '"', '\'']));
+        (before.is_empty() || is_key).then(|| source.span(start + at..start + at + SPACE.len_utf8()))
+    })
 }
 
 fn yaml_help(source: &Source, at: Place, info: &str) -> &'static str {

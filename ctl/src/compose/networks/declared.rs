@@ -59,7 +59,8 @@ fn one(context: &mut Context<'_>, entry: &Entry, stack: &StackName) -> Option<(N
         return Some((name, Some(spec)));
     }
     for key in ["driver", "driver_opts", "ipam", "internal", "attachable", "enable_ipv4", "enable_ipv6", "labels"] {
-        if let Some(entry) = fields.entry(key) {
+        // `docker compose config --format json` prints `ipam: {}`.
+        if let Some(entry) = fields.entry(key).filter(|entry| !entry.value.is_empty()) {
             context
                 .error(entry.key_span, format!("`{key}` cannot be set for an external network, which is there already"))
                 .help("remove it; `rctl network create` sets it");
@@ -135,6 +136,11 @@ fn mtu(context: &mut Context<'_>, node: &Node) -> Option<u32> {
         if name == "com.docker.network.bridge.name" {
             let help = "remove it from files that are for Roster alone";
             context.warning(span, format!("`{name}` has no effect: one bridge serves all networks")).help(help);
+            continue;
+        }
+        if name == "encrypted" {
+            let message = "`encrypted` has no effect: encryption between hosts is a setting of the whole cluster";
+            context.warning(span, message).help("`rctl cluster status` shows whether traffic is encrypted");
             continue;
         }
         if name == "com.docker.network.enable_ipv6" && value == Some("false") {

@@ -75,3 +75,74 @@ fn options_of_a_volume_without_their_comma_are_told_and_mean_nothing() {
         assert!(warnings[0].to_string().contains(help), "{warnings:?}");
     }
 }
+
+#[test]
+fn an_external_network_may_have_empty_settings() {
+    let text = r#"{"services": {"web": {"image": "a", "networks": {"front": null}}},
+        "networks": {"front": {"name": "front", "ipam": {}, "external": true}}}"#;
+    assert_eq!(said(text), [""; 0]);
+    assert_eq!(said(&text.replace("{}", r#"{"driver": "default"}"#)).len(), 1);
+}
+
+#[test]
+fn further_words_of_cmd_shell_are_the_shells_arguments() {
+    let body = "healthcheck: {test: [CMD-SHELL, pg_isready, -d, shop]}";
+    let words = ["/bin/sh", "-c", "pg_isready", "-d", "shop"].map(str::to_owned);
+    assert_eq!(task(body).healthcheck.expect("a healthcheck").test, HealthTest::Command(words.into()));
+    let said = said(&format!("services: {{db: {{image: a, {body}}}}}"));
+    assert!(said.len() == 1 && said[0].contains("runs only \"pg_isready\""), "{said:?}");
+}
+
+#[test]
+fn a_merge_key_may_have_its_tag() {
+    assert!(service("x-base: &base {init: true}\n!!merge <<: *base").task.init);
+    assert!(said("services: {web: {image: !!merge a}}")[0].starts_with("unknown YAML tag"));
+}
+
+#[test]
+fn swarms_option_for_encryption_is_a_warning() {
+    let text = "services: {web: {image: a}}\nnetworks: {default: {driver_opts: {encrypted: ''}}}";
+    let (_, warnings) = read_with(text, &[]).expect("it is accepted");
+    assert!(warnings.len() == 1 && warnings[0].to_string().contains("rctl cluster status"), "{warnings:?}");
+}
+
+#[test]
+fn a_service_name_with_dots_becomes_an_alias() {
+    let text = "services:
+  shop.db: {image: a}
+  shop.cache: {image: a, networks: [default, back]}
+  shop.web: {image: a, depends_on: [shop.db], links: ['shop.cache:cache'], networks: {back: {aliases: [www]}}}
+  shop.side: {image: a, network_mode: 'service:shop.db'}
+networks: {back: }
+";
+    let (stack, warnings) = read_with(text, &[]).unwrap_or_else(|problems| panic!("{problems}"));
+    assert_eq!(warnings.len(), 4, "{warnings:?}");
+    let service = |name: &str| &stack.services[&name.parse().expect("a name")];
+    let aliases = |name: &str| -> Vec<String> {
+        service(name).task.networks.iter().map(|it| Vec::from_iter(it.aliases.clone()).join(" ")).collect()
+    };
+    assert_eq!(aliases("shop-db"), ["shop.db"]);
+    assert_eq!(aliases("shop-cache"), ["shop.cache", "shop.cache"]);
+    assert_eq!(aliases("shop-web"), ["shop.web www"]);
+    assert_eq!(service("shop-web").task.names.links["cache"].as_str(), "shop-cache");
+    assert_eq!(service("shop-side").task.network, NetworkMode::Service("shop-db".parse().expect("a name")));
+    for refused in ["{a.b: {image: a}, a-b: {image: a}}", "{a..b: {image: a}}"] {
+        assert!(said(&format!("services: {refused}"))[0].ends_with("is not allowed"), "{refused}");
+    }
+}
+
+#[test]
+fn a_no_break_space_is_named_as_the_cause() {
+    for (body, line) in [
+        ("image:_a\n    init: true", 3),
+        ("init: true\n    image:_a\n\n    # comment\n    tty: true", 4),
+        ("init: true\n    image:_a", 4),
+        ("volumes:_\n      - a:/a\n    image: a", 3),
+    ] {
+        let text = format!("services:\n  web:\n    {}\n", body.replace('_', "\u{a0}"));
+        let told = read_with(&text, &[]).expect_err("it is no mapping").to_string();
+        assert!(told.contains("no-break space") && told.contains(&format!("spec.yaml:{line}:")), "{told}");
+    }
+    let other = said("services:\n  web:\n    command: echo a:\u{a0}b\n    image: [a\n");
+    assert!(other[0].starts_with("this is not valid YAML"), "{other:?}");
+}
