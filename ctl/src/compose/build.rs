@@ -89,7 +89,7 @@ pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> Option<Rec
         dockerfile,
         names: fields.get("tags").and_then(|node| context.texts(node, "tags")).unwrap_or_default(),
         target,
-        args: arguments(context, &fields),
+        args: fields.get("args").map(|node| arguments(context, node)).unwrap_or_default(),
         labels: labels(context, &fields),
         no_cache: switch(context, "no_cache"),
         pull: switch(context, "pull"),
@@ -230,8 +230,7 @@ fn ssh(context: &mut Context<'_>, fields: &Fields<'_>) -> Vec<String> {
 }
 
 /// One without a value has that of the environment, and is left out where it has none there.
-fn arguments(context: &mut Context<'_>, fields: &Fields<'_>) -> BTreeMap<String, String> {
-    let Some(node) = fields.get("args") else { return BTreeMap::new() };
+pub(super) fn arguments(context: &mut Context<'_>, node: &Node) -> BTreeMap<String, String> {
     let mut arguments = BTreeMap::new();
     for (name, value, span) in context.pairs(node, "args") {
         let value = value.map(str::to_owned).or_else(|| context.variables(span).get(&name).map(str::to_owned));

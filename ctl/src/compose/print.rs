@@ -12,6 +12,34 @@ use super::{
 };
 use crate::{build::Named, render::spec};
 
+/// Keys for which Compose refuses a number or a boolean, though their text may look like one.
+const STRINGS: [&str; 22] = [
+    "command",
+    "container_name",
+    "content",
+    "cpuset",
+    "dns_search",
+    "dockerfile",
+    "domainname",
+    "entrypoint",
+    "environment",
+    "hostname",
+    "image",
+    "interval",
+    "name",
+    "source",
+    "start_interval",
+    "start_period",
+    "stop_grace_period",
+    "stop_signal",
+    "subpath",
+    "test",
+    "timeout",
+    "user",
+];
+/// The only lists in which Compose takes numbers.
+const LISTS_OF_NUMBERS: [&str; 3] = ["expose", "group_add", "ports"];
+
 /// The tree of a spec that has been read without an error.
 pub(super) fn document(context: &mut Context<'_>, name: &str, root: &Node) -> Json {
     let mut out = Map::from_iter([("name".to_owned(), name.into())]);
@@ -106,6 +134,17 @@ fn build(context: &mut Context<'_>, node: &Node) -> Json {
         let span = node.entry("context").map_or(node.span, |entry| entry.value.span);
         out["context"] = json!(place(context, span, folder));
     }
+    if let Some(Value::Scalar { text, .. }) = node.entry("target").map(|entry| &entry.value.value) {
+        out["target"] = json!(text);
+    }
+    if let Some(entry) = node.entry("args").filter(|entry| !entry.value.is_null()) {
+        // One without a value takes it from `.env`, which is not there when the print is read elsewhere.
+        let arguments = super::build::arguments(context, &entry.value);
+        out["args"] = match entry.value.value {
+            Value::Sequence(_) => arguments.iter().map(|(name, value)| format!("{name}={value}")).collect(),
+            _ => json!(arguments),
+        };
+    }
     if let Some(entry) = node.entry("additional_contexts") {
         let contexts = context.pairs(&entry.value, "additional_contexts").into_iter();
         let contexts = contexts.map(|(name, text, span)| (name, json!(place(context, span, text.unwrap_or_default()))));
@@ -170,10 +209,14 @@ fn plain(key: &str, node: &Node) -> Json {
         // There, the type is all that is known.
         _ if key.starts_with("x-") => super::json::value(node),
         Value::Null | Value::Told => Json::Null,
-        Value::Sequence(items) => Json::Array(items.iter().map(|item| plain("", item)).collect()),
+        Value::Sequence(_) => list(node, |item| match &item.value {
+            Value::Scalar { text, .. } if !LISTS_OF_NUMBERS.contains(&key) => json!(text),
+            _ => plain("", item),
+        }),
         Value::Mapping(entries) => {
             Json::Object(entries.iter().map(|entry| (entry.key.clone(), plain(&entry.key, &entry.value))).collect())
         }
+        Value::Scalar { text, .. } if STRINGS.contains(&key) => json!(text),
         Value::Scalar { text: written, .. } => {
             let value = super::json::value(node);
             let is_same = !value.is_string() && serde_json::to_string(&value).is_ok_and(|text| text == *written);

@@ -25,3 +25,36 @@ fn hosts_are_the_same_in_any_order() {
 fn a_list_of_nothing_is_nothing() {
     assert_eq!(service("dns: ['']\ndns_search: ['']\ndns_opt: ['']").task.names, Default::default());
 }
+
+#[test]
+fn the_print_has_the_values_of_build_arguments_and_strings_stay_strings() {
+    let text = "services:
+  web:
+    image: ${IMAGE:-1234}
+    build: {args: [BASE, NOWHERE, A=1], target: 2}
+    command:
+      - ${PIN:-1234}
+      - ${FLAG:-true}
+    user: 1000
+    healthcheck: {test: [CMD, true], retries: 3}
+    ports: [80]
+    init: true
+  db: {build: {args: {BASE: }}}
+";
+    let directory = folder(&[("compose.yaml", text), (".env", "BASE='a$b'")]);
+    let options = Options { project_name: Some("shop".to_owned()), ..Options::default() };
+    let file = [directory.path().join("compose.yaml")];
+    let services = &resolve(&file, &options).expect("it is right").document["services"];
+    let context = directory.path();
+    let web = serde_json::json!({
+        "image": "1234",
+        "build": {"context": context, "args": ["A=1", "BASE=a$$b"], "target": "2"},
+        "command": ["1234", "true"],
+        "user": "1000",
+        "healthcheck": {"test": ["CMD", "true"], "retries": 3},
+        "ports": [80],
+        "init": true,
+    });
+    assert_eq!(services["web"], web);
+    assert_eq!(services["db"]["build"]["args"]["BASE"], "a$$b");
+}
