@@ -52,6 +52,7 @@ mod print;
 mod problem;
 mod profiles;
 mod project;
+mod proxies;
 mod resolve;
 mod rights;
 mod schedule;
@@ -349,6 +350,10 @@ fn services(
         }
     }
     ports::check_published(context, &published);
+    let specs = entries.iter().filter_map(|entry| {
+        Some((entry.key.as_str(), entry.key_span, services.get(&ServiceName::new(entry.key.as_str()).ok()?)?))
+    });
+    proxies::warn(context, specs);
     let is_named = |name: &ServiceName| entries.iter().any(|entry| entry.key == name.as_str());
     for (name, unfit) in sharing::problems(&services, is_named) {
         if let Some(span) = spans.get(&name) {

@@ -146,3 +146,17 @@ fn a_no_break_space_is_named_as_the_cause() {
     let other = said("services:\n  web:\n    command: echo a:\u{a0}b\n    image: [a\n");
     assert!(other[0].starts_with("this is not valid YAML"), "{other:?}");
 }
+
+#[test]
+fn labels_for_a_proxy_that_reads_docker_get_one_warning() {
+    let warnings = said(
+        "services:
+  off: {image: a, labels: [traefik.enable=false, caddyshack=1, traefik]}
+  web: {image: a, deploy: {labels: {traefik.enable: true, traefik.http.routers.web.rule: a}}}
+  api: {image: a, labels: {caddy_0.reverse_proxy: a}}
+",
+    );
+    let expected = "the labels for Traefik on the service \"web\" and 1 more have no effect";
+    assert!(warnings.len() == 1 && warnings[0].starts_with(expected), "{warnings:?}");
+    assert!(said("services: {web: {image: a, labels: {caddy: example.org}}}")[0].contains("for Caddy"));
+}
