@@ -47,7 +47,28 @@ pub(super) fn read(context: &mut Context<'_>, service: &Fields<'_>) -> Option<Sc
 
 fn expression(context: &mut Context<'_>, node: &Node, key: &str) -> Option<String> {
     let text = context.word(node, key)?;
-    context.fit(node.span, cron(text)).map(|_| text.split_whitespace().collect::<Vec<_>>().join(" "))
+    context.fit(node.span, cron(text))?;
+    let fields: Vec<&str> = text.split_whitespace().collect();
+    if let [minute, hour, day, month, weekday] = fields[..]
+        && differs_from_crontab(day, weekday)
+    {
+        let message = format!("the job runs on days that match `{day}` or `{weekday}`; crontab would require both");
+        let help = format!(
+            "write `{minute} {hour} {day} {month} +{weekday}` to require both, or a range such as `1-31/2` in place of `*/2` for either"
+        );
+        context.warning(node.span, message).help(help);
+    }
+    Some(fields.join(" "))
+}
+
+/// crontab requires both day fields to match if one begins with `*`, even with a step. Following it would silently change
+/// schedules that are stored, and controllers of different releases would disagree about them.
+fn differs_from_crontab(day: &str, weekday: &str) -> bool {
+    let is_any = |field: &str| matches!(field.split(',').next(), Some("*" | "?"));
+    (day.starts_with("*/") || weekday.starts_with("*/"))
+        && !is_any(day)
+        && !is_any(weekday)
+        && !weekday.starts_with('+')
 }
 
 fn overlap(context: &mut Context<'_>, node: &Node) -> Option<Overlap> {

@@ -160,3 +160,16 @@ fn labels_for_a_proxy_that_reads_docker_get_one_warning() {
     assert!(warnings.len() == 1 && warnings[0].starts_with(expected), "{warnings:?}");
     assert!(said("services: {web: {image: a, labels: {caddy: example.org}}}")[0].contains("for Caddy"));
 }
+
+#[test]
+fn days_that_crontab_reads_differently_get_a_warning() {
+    let warnings = |cron: &str| {
+        let text = format!("services: {{job: {{image: a, x-schedule: '{cron}'}}}}");
+        read_with(&text, &[]).unwrap_or_else(|problems| panic!("{problems}")).1
+    };
+    assert!(warnings("0 3 */2 * MON")[0].to_string().contains("write `0 3 */2 * +MON`"));
+    assert_eq!(warnings("0 3 1 * */2").len(), 1);
+    for same in ["0 3 */2 * *", "0 3 * * */2", "0 3 1-31/2 * MON", "0 3 */2 * +MON", "0 3 1 * +*/2", "@daily"] {
+        assert_eq!(warnings(same), [], "{same}");
+    }
+}

@@ -26,6 +26,9 @@ fn crons_words_are_understood() {
         ("0 0 L * *", ["2026-01-31T00:00Z", "2026-02-28T00:00Z"]),
         // As cron has it: either day.
         ("0 12 1 * SUN", ["2026-02-01T12:00Z", "2026-02-08T12:00Z"]),
+        // Stored schedules keep this meaning; `+` gives that of crontab.
+        ("0 3 */2 * MON", ["2026-01-31T03:00Z", "2026-02-01T03:00Z"]),
+        ("0 3 */2 * +MON", ["2026-02-09T03:00Z", "2026-02-23T03:00Z"]),
         ("0 0 29 2 *", ["2028-02-29T00:00Z", "2032-02-29T00:00Z"]),
     ] {
         assert_eq!(runs(cron, "UTC", "2026-01-30T12:00:00Z", 2), expected, "{cron}");
