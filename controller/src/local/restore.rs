@@ -42,7 +42,9 @@ impl Local {
             joined: now,
         };
         let (services, nodes) = (state.services.len(), state.nodes.len());
-        let mut forgotten: Vec<_> = state.controllers.values().map(|known| known.name.to_string()).collect();
+        // Users are told to empty these, which must not include this host.
+        let others = state.controllers.values().filter(|known| known.name != me.name && known.address != me.address);
+        let mut forgotten: Vec<_> = others.map(|known| known.name.to_string()).collect();
         forgotten.sort();
         let mut state = state.restored(me, now);
         let key = header.key();

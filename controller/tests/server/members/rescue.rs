@@ -97,6 +97,7 @@ async fn nothing_is_restored_over_what_is_there_unless_forced() {
     let refused = restore(&c1, &saved, false).await.expect_err("it holds something");
     assert!(refused.message().contains(&founded.cluster), "{refused}");
     let told = restore(&c1, &saved, true).await.expect("forced");
+    assert_eq!(told.forgotten, names(&[]), "this host is not among those that are to be emptied");
     let c1 = c1.until_leading().await;
     assert_eq!(c1.services().await.expect("listed"), ["hello/web"]);
     assert!(c1.apply("on").await.expect("applied").version > told.version);
