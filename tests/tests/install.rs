@@ -65,6 +65,12 @@ fn everything_is_put_in_its_place_and_taken_away_again() {
     assert_eq!(installed.get("etc/needrestart/conf.d/roster.conf"), Some(&0o644), "{installed:#?}");
     let example = fs::read_to_string(folder.path().join("usr/local/share/doc/roster/examples/hello.yaml"));
     assert!(!example.expect("it is there").contains("deploy/"), "it names a file of the checkout");
+    let examples = folder.path().join("usr/local/share/doc/roster/examples");
+    assert_eq!(files(&examples.join("guestbook")).get("images"), Some(&0o755), "{installed:#?}");
+    // `config` also reads the files that they name.
+    for example in ["autoscale.yaml", "guestbook/compose.yaml"] {
+        run(Command::new(bin("rctl")).args(["config", "-q"]).arg(examples.join(example))).expect("it is complete");
+    }
 
     // A newer version leaves what an administrator wrote.
     let config = folder.path().join("etc/roster/roster.env");

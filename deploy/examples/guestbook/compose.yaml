@@ -4,7 +4,7 @@
 # Hosts that do not reach Docker Hub need the images first. These are made from Debian's packages:
 #   deploy/examples/guestbook/images /tmp/images
 #   for image in /tmp/images/*.tar; do rctl image load "$image"; done
-# It needs a cluster of one host, because networks do not span hosts yet. Docker Compose runs this file too.
+# It runs on one host or many. Docker Compose runs this file too.
 name: guestbook
 
 services:
