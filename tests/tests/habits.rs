@@ -116,6 +116,14 @@ fn names_filters_templates_and_completion() {
     completes(&["scale", "d"], &["db="]);
     completes(&["image", "rm", "ros"], &["roster-hello:latest"]);
 
+    // Commands that take an image in Docker.
+    for command in ["inspect", "history"] {
+        for image in ["roster-hello", "roster-hello:latest", "ghcr.io/team/shop"] {
+            let told = cluster.rctl(&[command, image]);
+            assert!(told.code == 1 && told.stderr.contains(&format!("`rctl image {command}")), "{told:?}");
+        }
+    }
+
     // Several images at once: those that are refused do not stop the rest.
     for name in ["one", "two"] {
         cluster.ok(&["image", "tag", "roster-hello", name]);

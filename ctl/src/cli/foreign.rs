@@ -180,7 +180,16 @@ pub(super) const WORDS: &[(&str, Answer)] = &[
     ("system info", Same("cluster status")),
     ("system events", Same("events")),
     ("system df", Say("`rctl image ls` shows the size of images, `rctl stats` what containers use")),
-    ("system prune", Say("Roster removes containers that have ended; `rctl image rm IMAGE` removes an image")),
+    (
+        "system prune",
+        Say(
+            "`rctl image prune` removes unused images, `rctl volume prune` unused volumes; containers that have exited are removed automatically",
+        ),
+    ),
+    (
+        "container prune",
+        Say("containers that have exited are removed automatically; `rctl rm STACK` removes a stack with all of them"),
+    ),
     // Hosts and controllers.
     ("init", Say("use `rctl cluster init`")),
     ("join", Say("use `rctl cluster join TOKEN --agent`, or `--controller`")),

@@ -104,6 +104,11 @@ pub fn parse(mut words: Vec<OsString>) -> Result<Cli, Error> {
         let error = match grammar.clone().try_get_matches_from(&words) {
             Ok(matches) => return Cli::from_arg_matches(&matches),
             Err(error) if error.kind() == ErrorKind::InvalidSubcommand => error,
+            Err(error) if is_docker_host(&error) => {
+                let text =
+                    "there is no `-H`: use `--endpoint HOST:PORT` with `--credentials FILE`, or `--context NAME`\n";
+                return Err(Error::raw(ErrorKind::UnknownArgument, text));
+            }
             Err(error) => return Err(modest(error)),
         };
         let at = command_begins(&grammar, &words);
@@ -124,6 +129,10 @@ pub fn parse(mut words: Vec<OsString>) -> Result<Cli, Error> {
         }
     }
     Err(Error::raw(ErrorKind::InvalidSubcommand, "there is no such command: `rctl --help` lists what there is\n"))
+}
+
+fn is_docker_host(error: &Error) -> bool {
+    matches!(error.get(ContextKind::InvalidArg), Some(ContextValue::String(option)) if option == "-H")
 }
 
 /// Where the words of the command begin, behind the program's name and the global options before it.

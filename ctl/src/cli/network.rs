@@ -78,6 +78,9 @@ pub struct CreateNetwork {
     /// Its name
     #[arg(value_name = "NETWORK")]
     pub name: String,
+    /// Has no effect: every network spans all hosts
+    #[arg(short, long, value_parser = ["bridge", "overlay"])]
+    pub driver: Option<String>,
     /// Its addresses, such as 10.7.0.0/24 [default: some that no host uses]
     #[arg(long, value_name = "CIDR")]
     pub subnet: Option<Subnet>,

@@ -6,6 +6,7 @@ use roster_proto::{
     report::{Revision, ServiceView, StackPlan},
     wire,
 };
+use tonic::{Code, Status};
 
 use super::{
     all,
@@ -22,7 +23,14 @@ use crate::{
 pub(super) async fn list(args: History, client: &mut Client) -> Result<Ending, Error> {
     let request = wire::RevisionsRequest { stack: args.stack.unwrap_or_default() };
     let stack = request.stack.clone();
-    let mut revisions: Vec<Revision> = all(client.revisions(request).await?.into_inner().revisions)?;
+    let answer = client.revisions(request).await.map_err(|status| match status.code() {
+        // `docker history` takes an image.
+        Code::NotFound | Code::InvalidArgument => {
+            Status::new(status.code(), format!("{}; for an image, use `rctl image history {stack}`", status.message()))
+        }
+        _ => status,
+    });
+    let mut revisions: Vec<Revision> = all(answer?.into_inner().revisions)?;
     if let Some(number) = args.revision {
         revisions.retain(|revision| revision.number == number);
         let Some(revision) = revisions.first() else {

@@ -61,6 +61,10 @@ enum Found {
 
 pub(super) async fn run(args: Inspect, client: &mut Client) -> Result<Ending, Error> {
     let how = How { format: args.output.output, shape: &args.shape };
+    let has_registry = args.target.rsplit_once('/').is_some_and(|(before, _)| before.contains(['.', '/']));
+    if has_registry || args.target.contains([':', '@']) {
+        return Err(Error::NotFound(format!("only images have such names: use `rctl image inspect {}`", args.target)));
+    }
     let mut found = Vec::new();
     if matches!(args.kind, None | Some(Kind::Service)) && !target::is_replica(&args.target) {
         found.extend(service(client, &args.target).await?);
@@ -81,7 +85,8 @@ pub(super) async fn run(args: Inspect, client: &mut Client) -> Result<Ending, Er
         }
         (None, _) => {
             return Err(Error::NotFound(format!(
-                "there is no {} {:?}: `rctl services`, `rctl ps` and `rctl node ls` list what there is",
+                "there is no {} {:?}: `rctl services`, `rctl ps` and `rctl node ls` list what there is. For other things, \
+                 use `rctl image inspect`, `rctl volume inspect` or `rctl network inspect`",
                 match args.kind {
                     None => "service, task or node",
                     Some(Kind::Service) => "service",
