@@ -285,7 +285,7 @@ Examples:
     /// Write all files of a container as a tar archive
     Export(Export),
 
-    /// Make an image from a container's files, on every node
+    /// Make an image from a container's files
     Commit(Commit),
 
     /// Send a signal to the main process of containers
@@ -338,7 +338,7 @@ Examples:
     #[command(subcommand, arg_required_else_help = true)]
     Experiment(Experiment),
 
-    /// Build an image from a Dockerfile, for every node
+    /// Build an image from a Dockerfile
     #[command(after_help = build::HELP)]
     Build(Box<Build>),
 

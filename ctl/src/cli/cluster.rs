@@ -123,9 +123,12 @@ Examples:
   rctl cluster release")]
     Release,
 
-    /// Write the cluster's whole state to a file, without stopping anything
+    /// Write the controllers' state to a file, without stopping anything
     #[command(after_help = "\
 The file contains the key of the cluster's authority, and the key to all secrets: keep it as safe as a password.
+
+It has services, networks, secrets, configs, users and history, but neither images nor the data of volumes: save those \
+with `rctl image save` and `rctl volume export`.
 
 Examples:
   rctl cluster backup roster.backup
