@@ -137,7 +137,11 @@ Examples:
         nodes: Nodes,
     },
     /// List the nodes' images
-    #[command(after_help = "Examples:\n  rctl image ls\n  rctl image ls --filter names=shop\n  rctl image ls -q")]
+    #[command(after_help = "\
+The table has one row for each name of an image; -o wide names all its nodes. JSON, YAML and --format have one entry \
+for each image and node.
+
+Examples:\n  rctl image ls\n  rctl image ls --filter names=shop\n  rctl image ls -q")]
     Ls {
         #[command(flatten)]
         nodes: Nodes,

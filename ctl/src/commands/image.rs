@@ -48,13 +48,20 @@ pub(super) async fn run(args: Image, client: &mut Client, wishes: &Wishes) -> Re
         }
         Image::Pull { reference, nodes } => {
             let credentials = for_image(&reference)?;
-            let request = wire::PullImageRequest { reference, nodes: nodes.nodes, credentials };
-            report("pulled", &all(super::registry::pull(client, request).await?)?)?;
+            let request = wire::PullImageRequest { reference: reference.clone(), nodes: nodes.nodes, credentials };
+            for image in super::registry::pull(client, request).await? {
+                write_out(&format!("pulled {reference} on {}\n", image.node))?;
+            }
         }
         Image::Ls { nodes, listing } => {
             let request = wire::ListImagesRequest { nodes: nodes.nodes };
             let images: Vec<ImageInfo> = all(client.list_images(request).await?.into_inner().images)?;
-            print_listing(&listing, images, |image| ImageView::from(image), list::images)?;
+            print_listing(
+                &listing,
+                images,
+                |image| ImageView::from(image),
+                |images, wide| list::images(images, wide, now()),
+            )?;
         }
         Image::Rm { references, nodes } => remove(references, &nodes.nodes, client).await?,
     }

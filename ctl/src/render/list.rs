@@ -1,5 +1,7 @@
 //! Listings: one table each, a few columns by default, more with `-o wide`.
 
+use std::collections::BTreeMap;
+
 use anstyle::Style;
 use roster_proto::{
     cause::{Brief, Bytes, Cause, Cpus},
@@ -326,22 +328,29 @@ pub fn image_name(name: &str) -> &str {
     &name[..name.len() - digits.len().saturating_sub(DIGITS)]
 }
 
-pub fn images(images: &[ImageInfo], wide: bool) -> Table {
-    let mut table = Table::new(["NAME", "ID", "SIZE", "CREATED", "NODE"]);
+/// One row for each name of an image, by name. Nodes that have different images under one name show as several rows.
+pub fn images(images: &[ImageInfo], wide: bool, now: Timestamp) -> Table {
+    const MAX_NODES: usize = 5;
+    let mut rows: BTreeMap<(bool, &str, &str), Vec<&ImageInfo>> = BTreeMap::new();
     for image in images {
-        let id = image.id.strip_prefix("sha256:").unwrap_or(&image.id);
-        let id = if wide { id } else { id.get(..12).unwrap_or(id) };
-        let unnamed = ["<none>".to_owned()];
-        let names = if image.names.is_empty() { &unnamed[..] } else { &image.names };
-        for name in names {
-            table.row([
-                (if wide { name } else { image_name(name) }).into(),
-                id.into(),
-                Bytes(image.size).to_string().into(),
-                image.created.clone().unwrap_or_else(|| "-".to_owned()).into(),
-                image.node.to_string().into(),
-            ]);
+        for name in image.names.iter().map(String::as_str).chain(image.names.is_empty().then_some("<none>")) {
+            rows.entry((image.names.is_empty(), name, &image.id)).or_default().push(image);
         }
+    }
+    let mut table = Table::new(["NAME", "ID", "SIZE", "CREATED", "NODES"]);
+    for ((_, name, id), copies) in rows {
+        let id = id.strip_prefix("sha256:").unwrap_or(id);
+        let created = copies[0].created.as_ref().and_then(|text| text.parse::<jiff::Timestamp>().ok());
+        // Reproducible builds set it to 1970 or earlier.
+        let created = created.and_then(|at| u64::try_from(at.as_microsecond()).ok()).filter(|at| *at > 0);
+        let nodes: Vec<&str> = copies.iter().map(|image| image.node.as_str()).collect();
+        table.row([
+            (if wide { name } else { image_name(name) }).into(),
+            (if wide { id } else { id.get(..12).unwrap_or(id) }).into(),
+            bytes(copies[0].size).into(),
+            created.map_or_else(|| "-".to_owned(), |at| ago_or_ahead(now, Timestamp(at))).into(),
+            (if wide || nodes.len() <= MAX_NODES { nodes.join(",") } else { format!("{} nodes", nodes.len()) }).into(),
+        ]);
     }
     table
 }

@@ -208,7 +208,13 @@ fn services_nodes_images_events() {
         created: None,
         labels: Default::default(),
     };
-    insta::assert_snapshot!("images", plain(&list::images(&[image], false).render()));
+    let on = |node: usize, image: &ImageInfo| ImageInfo { node: format!("vm{node}").parse().unwrap(), ..image.clone() };
+    let created = Some(before(7200).to_string());
+    let app = ImageInfo { id: "sha256:aa".into(), names: vec!["app:1".into()], created, ..image.clone() };
+    let unnamed = ImageInfo { id: "sha256:bb".into(), names: Vec::new(), ..image.clone() };
+    let mut images = vec![unnamed, on(1, &image), on(2, &image)];
+    images.extend((1..=6).map(|node| on(node, &app)));
+    insta::assert_snapshot!("images", plain(&list::images(&images, false, NOW).render()));
     let event = Event {
         version: Version(12),
         at: NOW,

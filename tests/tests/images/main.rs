@@ -294,7 +294,7 @@ fn every_host_has_what_one_built() {
     );
     trial.until_running(1);
     trial.ok(&["image", "prune", "--all"]);
-    let left = trial.ok(&["image", "ls"]);
+    let left = trial.ok(&["image", "ls", "--format", "{{.Node}} {{.Names}}"]);
     assert_eq!(left.lines().filter(|line| line.contains("made")).count(), 2, "{left}");
 
     a_build_outlives_its_node(&trial);

@@ -161,7 +161,7 @@ fn a_registry_that_fails_for_a_while_is_waited_for_aloud() {
         said.stdout
     };
     let pushed = outlasts(7, &["push", NAME]);
-    outlasts(1, &["image", "pull", NAME]);
+    assert_eq!(outlasts(1, &["image", "pull", NAME]), format!("pulled {NAME} on vm1\n"), "without its other names");
     outlasts(1, &["build", "--pull", &context.path().to_string_lossy()]);
 
     // A base by its digest, a file by its address, and a copy that is linked.
