@@ -115,7 +115,19 @@ fn told(micros: Option<u64>) -> Cell {
 
 pub fn table(incidents: &[Incident], now: Timestamp) -> Table {
     let mut table = Table::new([
-        "AGO", "STACK", "TASK", "FROM", "TO", "DETECT", "DECIDE", "ASSIGN", "PULL", "START", "READY", "SUM", "REASON",
+        "AGO",
+        "STACK",
+        "TASK",
+        "FROM",
+        "TO",
+        "DETECT(ms)",
+        "DECIDE(ms)",
+        "ASSIGN(ms)",
+        "PULL(ms)",
+        "START(ms)",
+        "READY(ms)",
+        "SUM(ms)",
+        "REASON",
     ]);
     let or_dash = |node: Option<String>| node.unwrap_or_else(|| "-".to_owned());
     for incident in incidents {
@@ -133,6 +145,10 @@ pub fn table(incidents: &[Incident], now: Timestamp) -> Table {
         cells.extend(columns(incident).map(|(_, took)| told(took)));
         cells.push(cause(&incident.cause, now).into());
         table.row(cells);
+    }
+    // The percentiles of one incident would only repeat it.
+    if incidents.len() < 2 {
+        return table;
     }
     let known = known(incidents);
     table.row([]);

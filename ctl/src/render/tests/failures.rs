@@ -30,6 +30,7 @@ fn failures_with_their_steps_and_percentiles() {
         incident(4, Cause::Exited { code: 3 }, [Some(900), None, None, None, None, None], None),
     ];
     insta::assert_snapshot!("incidents", plain(&incidents::table(&incidents, NOW).render()));
+    assert_eq!(incidents::table(&incidents[..1], NOW).render().lines().count(), 2, "no percentiles of one");
     let view = incidents::IncidentsView::from(&incidents[1..3]);
     insta::assert_snapshot!("incidents_json", Format::Json.document(&view).unwrap());
 }
