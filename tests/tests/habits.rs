@@ -133,6 +133,17 @@ fn names_filters_templates_and_completion() {
     assert!(removed.stderr.contains("no image absent") && removed.stderr.contains("is used by"), "{removed:?}");
 
     cluster.ok(&["rm", "-f", "a"]);
+
+    // A service with a dot in its name is found by that name.
+    cluster.apply(
+        "name: b\nservices:\n  shop.web: {image: roster-hello, init: true, stop_grace_period: 1s}\n  \
+         client: {image: roster-hello, init: true, command: sleep inf, depends_on: [shop.web]}\n",
+    );
+    wait::until("its page", || {
+        let page = cluster.rctl(&["exec", "client", "wget", "-qO-", "http://shop.web:8080/"]);
+        if page.stdout.contains("shop-web.1") { Ok(()) } else { Err(page) }
+    });
+    cluster.ok(&["rm", "b"]);
     cluster.until_no_traces();
     cluster.down();
 }
