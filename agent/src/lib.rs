@@ -116,7 +116,7 @@ pub async fn run<R: Runtime, S: Services>(
         subnet: config.subnet,
         obstacles: config.obstacles,
         is_cut_off: config.is_cut_off,
-        tunnel: Mutex::default(),
+        source_address: Mutex::default(),
         tunnel_key: config.tunnel_key,
         since: config.since,
         board,

@@ -97,6 +97,11 @@ impl Membership {
         Ok(seen.member.clone())
     }
 
+    /// The controllers' addresses, without reading the disk. Empty for a node that has joined no cluster.
+    pub fn controllers(&self) -> Vec<String> {
+        self.lock().member.as_ref().map(|member| member.identity.controllers.clone()).unwrap_or_default()
+    }
+
     /// The disk has another identity than was last looked at.
     pub fn is_stale(&self) -> bool {
         let seen = self.lock().stamp;

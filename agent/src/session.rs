@@ -10,6 +10,7 @@
 //! * A node that has joined a cluster speaks to its controllers by TLS and to nobody else ([`crate::membership`]); one
 //!   that has not, to the controller of its own machine. Joining takes effect without a restart.
 
+mod address;
 mod answer;
 mod conversation;
 mod figures;
@@ -22,7 +23,7 @@ mod services;
 
 use std::{
     net::Ipv4Addr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -68,11 +69,7 @@ use crate::{
 const RECONNECT: Backoff = Backoff { base: Duration::from_millis(10), cap: Duration::from_secs(1) };
 /// Between two looks whether this node has joined a cluster meanwhile.
 const JOIN_CHECK: Duration = Duration::from_secs(1);
-/// Between two looks whether the host still has its address.
-const ADDRESS_CHECK: Duration = Duration::from_millis(500);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// For the name of a controller.
-const LOOKUP: Duration = Duration::from_millis(500);
 /// Messages between the session and its stream.
 const OUTBOX: usize = 8;
 /// Largest message taken: a set of some ten thousand tasks.
@@ -131,9 +128,9 @@ pub struct Sessions<S> {
     pub obstacles: Obstacles,
     /// Whether containers of other hosts cannot be reached.
     pub is_cut_off: watch::Receiver<bool>,
-    /// Where other hosts reach this one.
-    pub tunnel: Mutex<Option<Ipv4Addr>>,
-    /// By which they are to know it.
+    /// The source address of this host's connections to the controllers.
+    pub source_address: Mutex<Option<Ipv4Addr>>,
+    /// This host's public WireGuard key.
     pub tunnel_key: watch::Receiver<Option<TunnelKey>>,
     /// When the session began, while there is one.
     pub since: watch::Sender<Option<Instant>>,
@@ -210,13 +207,12 @@ impl<S: Services> Sessions<S> {
                 return self.tell(trail, &Chain(&error).to_string());
             }
         };
-        if let Some(member) = &member {
-            self.find_tunnel(member).await;
-        }
+        let controllers = self.membership.controllers();
+        self.find_address(&controllers).await;
         let told = self.changing();
         let opened = tokio::select! {
             opened = self.search(member.as_deref(), trail) => opened,
-            () = self.moved(member.as_deref()) => None,
+            () = self.address_replaced(controllers) => None,
         };
         let Some(opened) = opened else { return };
         let controller = opened.controller.clone();
@@ -241,7 +237,8 @@ impl<S: Services> Sessions<S> {
         let end = tokio::select! {
             end = conversation.go_on() => end,
             () = certificate => Err(SessionError::NewIdentity),
-            () = self.moved(member.as_deref()) => Err(SessionError::NewAddress),
+            // Looks the address up again at once: the route to the controllers may have appeared during the search.
+            () = self.address_replaced(Vec::new()) => Err(SessionError::NewAddress),
             never = contents => match never {},
             never = figures => match never {},
         };
@@ -311,44 +308,10 @@ impl<S: Services> Sessions<S> {
         let claims = capacity::claims(&self.bridge, self.subnet).map_err(unknown).unwrap_or_default();
         let routes6 = capacity::routes6(&self.bridge).map_err(unknown).unwrap_or_default();
         let found = self.cdi.look();
-        let warnings = [self.obstacles.borrow().as_slice(), &found.problems].concat();
+        let mut warnings = [self.obstacles.borrow().as_slice(), &found.problems].concat();
+        warnings.extend(self.address_warning());
         let (tunnel, tunnel_key) = (self.tunnel(), *self.tunnel_key.borrow());
         Changing { warnings, claims, routes6, devices: found.names(), tunnel, tunnel_key }
-    }
-
-    /// Finds out where other hosts reach this one: as they reach its controller, or it reaches theirs. The last answer
-    /// holds while names cannot be looked up.
-    async fn find_tunnel(&self, member: &Member) {
-        let mut found = None;
-        for controller in &member.identity.controllers {
-            let addresses = tokio::time::timeout(LOOKUP, tokio::net::lookup_host(controller)).await;
-            let addresses = addresses.into_iter().flatten().flatten();
-            found = addresses.filter_map(capacity::source_toward).find(|address| !address.is_loopback());
-            if found.is_some() {
-                break;
-            }
-        }
-        // A controller's host may know itself by its loopback alone.
-        let uplink = || capacity::addresses(&self.bridge).ok()?.first()?.parse().ok();
-        let mut tunnel = self.tunnel.lock().unwrap_or_else(PoisonError::into_inner);
-        *tunnel = found.or(*tunnel).or_else(uplink);
-    }
-
-    /// Ends when the host has lost its address and has another. A connection from the old one would only fall silent.
-    async fn moved(&self, member: Option<&Member>) {
-        let own = || *self.tunnel.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some((member, before)) = member.zip(own()) else { return std::future::pending().await };
-        while own() == Some(before) {
-            tokio::time::sleep(ADDRESS_CHECK).await;
-            if std::net::UdpSocket::bind((before, 0)).is_err() {
-                self.find_tunnel(member).await;
-            }
-        }
-    }
-
-    fn tunnel(&self) -> Option<Ipv4Addr> {
-        let found = *self.tunnel.lock().unwrap_or_else(PoisonError::into_inner);
-        found.filter(|_| !*self.is_cut_off.borrow())
     }
 
     fn hello(&self) -> wire::AgentMessage {

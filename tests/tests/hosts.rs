@@ -7,6 +7,7 @@ use roster_tests::{
     clients::Outsiders,
     drive::{Drive, is_running},
     lab::{Daemon, OPERATOR, trial::Trial},
+    netns::Netns,
     wait,
 };
 
@@ -94,6 +95,47 @@ fn every_host_leads_to_every_replica() {
     client_reaches(&trial, "h3", "web", &answers);
     trial.start("h2");
     client_reaches(&trial, "h2", "web", &answers);
+    trial.down();
+}
+
+/// Runs a shell script in a network namespace of the lab.
+#[track_caller]
+fn shell(netns: &Netns, script: &str) {
+    let output = netns.command("sh").args(["-ec", script]).output().expect("a shell");
+    assert!(output.status.success(), "{script}: {output:?}");
+}
+
+/// Waits until the clients on both hosts reach the replicas on both.
+#[track_caller]
+fn both_hosts_reach_each_other(trial: &Trial) {
+    // h2 first: `rctl exec` there waits for its agent's session.
+    for host in ["h2", "h1"] {
+        client_reaches(trial, host, "web", &["web.1", "web.2"]);
+    }
+}
+
+/// Under maintenance, so that the node keeps its tasks.
+#[track_caller]
+fn stop_agent(trial: &Trial, host: &str) {
+    trial.ok(&["node", "maintenance", host]);
+    trial.signal(host, Daemon::Agent, Signal::SIGTERM);
+}
+
+#[test]
+fn a_host_joins_the_tunnel_when_it_gets_its_address() {
+    let trial = Trial::up(2, 1);
+    trial.apply(SHOP);
+    let (h2, netns) = (trial.host("h2"), trial.done(trial.host("h2").here()));
+    stop_agent(&trial, "h2");
+    shell(&netns, "ip address flush dev eth0");
+    let logged = h2.log(Daemon::Agent).len();
+    trial.start_daemon("h2", Daemon::Agent);
+    wait::until("the agent to fail to connect", || {
+        let log = h2.log(Daemon::Agent).split_off(logged);
+        if log.contains("no session with a controller") { Ok(()) } else { Err(log) }
+    });
+    shell(&netns, &format!("ip address add {}/24 dev eth0; ip route add default via {OPERATOR}", h2.address));
+    both_hosts_reach_each_other(&trial);
     trial.down();
 }
 

@@ -41,7 +41,10 @@ pub enum NetworkError {
     RouterRules { source: NftError },
     #[error("this host's kernel has no VXLAN: load the module vxlan, or install a kernel that has it")]
     NoTunnels,
-    #[error("something else on this host uses UDP port {port} for tunnels, perhaps another Roster agent")]
+    #[error(
+        "another program on this host uses UDP port {port}, perhaps another Roster agent: stop it, or choose another port \
+         with `rctl cluster set overlay-port=N`"
+    )]
     TunnelTaken { port: u16 },
     #[error("packets between hosts do without their shortcut, which the kernel refuses: {0}")]
     Shortcut(#[source] io::Error),

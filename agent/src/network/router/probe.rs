@@ -14,6 +14,7 @@ use std::{
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 use roster_proto::id::NodeId;
 
+use super::Trouble;
 use crate::network::{Network, NetworkError, blocking, netns, six};
 
 /// For all answers together.
@@ -31,10 +32,13 @@ const ECHO_REPLY: u8 = 129;
 pub(super) type Missed = BTreeMap<Ipv4Addr, u32>;
 
 impl Network {
-    /// Asks every host that should answer. What is to be told of those that do not.
+    /// Asks every host that should answer. Returns a warning if one does not, or if this host has no tunnel.
     pub(in crate::network) async fn probe(&self) -> Result<Option<String>, NetworkError> {
         let (hosts, port, netns, tunnel) = {
             let routing = self.routing.lock().await;
+            if let Some(Trouble { why, .. }) = &routing.trouble {
+                return Ok(Some(format!("containers on this host and on other hosts cannot reach each other: {why}")));
+            }
             let beyond = &routing.directory.beyond;
             let Some((router, tunnel)) = routing.router.as_ref().and_then(|it| Some((it, it.tunnel.as_ref()?))) else {
                 return Ok(None);

@@ -185,7 +185,11 @@ impl Network {
             inside.set_up(index).await?;
             Ok(index)
         };
-        let index = steps.await.map_err(failed())?;
+        // The device binds its port only when it is set up.
+        let index = steps.await.map_err(|source| match netlink::errno(&source) {
+            Some(Errno::EADDRINUSE) => NetworkError::TunnelTaken { port },
+            _ => failed()(source),
+        })?;
         let Behind { hosts, broken, ways } = Behind::default();
         Ok(Tunnel { own, port, wireguard, own_key, keys, index, six, hosts, broken, ways, removals })
     }

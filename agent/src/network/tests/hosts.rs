@@ -226,6 +226,21 @@ add rule ip closed input udp dport 7640 drop";
     });
 }
 
+#[test]
+fn a_host_that_cannot_open_its_tunnel_has_a_warning_until_it_can() {
+    on_a_host(|dir| async move {
+        neighbour(&dir).await;
+        let other_program = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, TUNNEL_PORT)).unwrap();
+        let network = Network::open(config(&dir)).await.unwrap();
+        network.arrange(&stage(WIRE, NEIGHBOUR, &[]).0).await.unwrap();
+        let warning = network.probe().await.unwrap().unwrap();
+        assert!(warning.contains("cannot reach each other") && warning.contains("7640"), "{warning}");
+        drop(other_program);
+        network.mend_router().await.unwrap();
+        assert_eq!(network.probe().await.unwrap(), None);
+    });
+}
+
 /// The first packet may arrive before the router has the mark of its host. A connection without a mark would hang.
 #[test]
 fn a_connection_from_a_host_that_is_only_just_known_succeeds() {
