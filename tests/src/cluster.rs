@@ -21,9 +21,9 @@ use crate::{drive::Drive, leftovers, netns::Netns, wait};
 /// The image that `deploy/hello/build` makes.
 pub const IMAGE: &str = "roster-hello";
 
-/// A tmpfs wherever Linux runs, also where a container or an image has none on /run.
-const SHARED_MEMORY: &str = "/dev/shm";
 const AGENT_RUN: &str = "agent-run";
+/// The flags with which Debian and Ubuntu mount /run.
+pub(crate) const RUN_MOUNT_FLAGS: MsFlags = MsFlags::MS_NOEXEC.union(MsFlags::MS_NOSUID).union(MsFlags::MS_NODEV);
 
 static CLUSTERS: AtomicU32 = AtomicU32::new(0);
 
@@ -33,33 +33,46 @@ pub struct Cluster {
     pub name: String,
     pub netns: Netns,
     root: TempDir,
-    run: TempDir,
+    run: Tmpfs,
     /// A file system of its own for one of the daemons' folders.
     disk: Option<SmallDisk>,
     controller: Option<Child>,
     agent: Option<Child>,
 }
 
-/// So that a test can fill it: a tmpfs, gone with this.
+/// So that a test can fill it.
 #[derive(Debug)]
 struct SmallDisk {
     folder: &'static str,
-    mounted: TempDir,
+    mounted: Tmpfs,
 }
 
 impl SmallDisk {
     fn new(folder: &'static str, size: &str) -> io::Result<Self> {
-        let mounted = TempDir::with_prefix("roster-test-disk-")?;
-        let options = format!("size={size},mode=0700");
-        mount(Some("tmpfs"), mounted.path(), Some("tmpfs"), MsFlags::empty(), Some(options.as_str()))?;
-        Ok(Self { folder, mounted })
+        Ok(Self { folder, mounted: Tmpfs::new(MsFlags::empty(), &format!("size={size},mode=0700"))? })
     }
 }
 
-impl Drop for SmallDisk {
+/// A temporary directory with a tmpfs of its own.
+#[derive(Debug)]
+struct Tmpfs(TempDir);
+
+impl Tmpfs {
+    fn new(flags: MsFlags, options: &str) -> io::Result<Self> {
+        let directory = TempDir::with_prefix("roster-test-tmpfs-")?;
+        mount(Some("tmpfs"), directory.path(), Some("tmpfs"), flags, Some(options))?;
+        Ok(Self(directory))
+    }
+
+    fn path(&self) -> &Path {
+        self.0.path()
+    }
+}
+
+impl Drop for Tmpfs {
     fn drop(&mut self) {
-        if let Err(error) = umount2(self.mounted.path(), MntFlags::MNT_DETACH) {
-            eprintln!("left over: {}: {error}", self.mounted.path().display());
+        if let Err(error) = umount2(self.path(), MntFlags::MNT_DETACH) {
+            eprintln!("left over: {}: {error}", self.path().display());
         }
     }
 }
@@ -116,7 +129,7 @@ impl Cluster {
             name: format!("rt{}x{number}", std::process::id()),
             netns: Netns::new().expect("root may make network namespaces"),
             root: TempDir::with_prefix("roster-test-").expect("a temporary folder"),
-            run: TempDir::with_prefix_in("roster-test-", SHARED_MEMORY).expect("a temporary folder in memory"),
+            run: Tmpfs::new(RUN_MOUNT_FLAGS, "mode=0755").expect("root may mount"),
             disk: None,
             controller: None,
             agent: None,
@@ -127,11 +140,11 @@ impl Cluster {
     pub fn path(&self, name: &str) -> PathBuf {
         let small = self.disk.as_ref().filter(|disk| Path::new(name).starts_with(disk.folder));
         let folder = match small {
-            Some(disk) => &disk.mounted,
-            None if name == AGENT_RUN => &self.run,
-            None => &self.root,
+            Some(disk) => disk.mounted.path(),
+            None if name == AGENT_RUN => self.run.path(),
+            None => self.root.path(),
         };
-        folder.path().join(name)
+        folder.join(name)
     }
 
     /// Leaves not a byte of the small file system, until the file that is returned is deleted. What was given back
@@ -256,7 +269,7 @@ impl Cluster {
     pub fn down(mut self) {
         self.remove_everything().expect("clean works");
         let mut left = leftovers::of(&self.name, self.root.path(), &self.netns);
-        left.extend(leftovers::mounts(self.run.path()));
+        left.extend(leftovers::mounts(&self.path(AGENT_RUN)));
         assert!(left.is_empty(), "left over: {left:#?}\nagent log:\n{}", self.log("roster-agent"));
         for folder in ["agent", AGENT_RUN] {
             assert!(!self.path(folder).exists(), "{folder} is left over");

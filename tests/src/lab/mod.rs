@@ -26,7 +26,7 @@ use std::{
 };
 
 use nix::{
-    mount::{MntFlags, umount2},
+    mount::{MntFlags, mount, umount2},
     sys::signal::Signal,
 };
 use serde::{Deserialize, Serialize};
@@ -338,6 +338,9 @@ impl Lab {
         for folder in [&host.run, &host.data] {
             fs::create_dir_all(folder).map_err(Error::io("make", folder))?;
         }
+        let mounted =
+            mount(Some("tmpfs"), &host.run, Some("tmpfs"), crate::cluster::RUN_MOUNT_FLAGS, Some("mode=0755"));
+        mounted.map_err(|error| Error::io("mount a tmpfs on", &host.run)(error.into()))?;
         let file = host.netns_file();
         let netns = Netns::pin(&file).map_err(Error::io("make the network namespace", &file))?;
         switch.plug(&host.name, host.address, &netns, &file)

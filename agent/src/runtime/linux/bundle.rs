@@ -340,7 +340,8 @@ fn mounts(contents: &Contents<'_>) -> Result<Vec<OciMount>, OciSpecError> {
     mounts.extend(described::mounts(&contents.cdi.mounts)?);
     // Last, for their places may lie in a volume.
     for (source, target) in contents.kept {
-        let options = ["bind", "ro", "nosuid", "nodev", "rprivate"].map(str::to_owned).to_vec();
+        // A bind mount inherits `noexec` from its source, and Debian and Ubuntu mount /run with it.
+        let options = ["bind", "ro", "exec", "nosuid", "nodev", "rprivate"].map(str::to_owned).to_vec();
         mounts.push(mount(&target.to_string_lossy(), "bind", Some(source), options)?);
     }
     Ok(mounts)

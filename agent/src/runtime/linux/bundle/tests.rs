@@ -139,7 +139,7 @@ fn the_rest_follows_the_spec_and_the_image() {
     assert_eq!(targets[targets.len() - 3..], ["/a", "/a/b", "/run/secrets/password"]);
     let options = |from_end: usize| mounts[mounts.len() - from_end].options().clone().unwrap_or_default();
     assert_eq!(options(2), ["rbind", "rslave", "rnodev", "rro"]);
-    assert_eq!(options(1), ["bind", "ro", "nosuid", "nodev", "rprivate"]);
+    assert_eq!(options(1), ["bind", "ro", "exec", "nosuid", "nodev", "rprivate"]);
     let annotations = spec.annotations().as_ref().expect("annotations");
     assert_eq!(annotations[ANNOTATION_CREATE], "/host");
     assert_eq!(annotations[ANNOTATION_INIT], "true");
