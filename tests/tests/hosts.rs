@@ -1,6 +1,6 @@
 //! Services over several hosts: names, addresses and published ports work from everywhere.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, fs::File};
 
 use nix::sys::signal::Signal;
 use roster_tests::{
@@ -255,5 +255,52 @@ fn services_run_on_the_nodes_that_they_ask_for() {
         let why = trial.ok(&["why", "far"]);
         if why.contains(line) { Ok(()) } else { Err(why) }
     });
+    trial.down();
+}
+
+/// As with Vagrant: the default route of every host uses a NAT interface with the same address.
+#[test]
+fn hosts_with_two_interfaces_use_the_one_that_leads_to_the_cluster() {
+    let trial = Trial::hosts(3, 3);
+    let start_controller = |name: &str, advertise: Option<&str>| {
+        let host = trial.host(name);
+        let mut command = trial.done(host.command(host.bin.join("roster-controller")));
+        command.args(["--wait", "--listen=0.0.0.0:7640"]).env_remove("ROSTER_CONTROLLER_ADVERTISE");
+        command.args(advertise.map(|address| format!("--advertise={address}")));
+        let log = File::create(host.log_file(Daemon::Controller)).expect("a log file");
+        let mut child = command.stderr(log).spawn().expect("the controller starts");
+        std::thread::spawn(move || child.wait());
+    };
+    let until_ok = |name: &str, arguments: &[&str]| {
+        wait::until(&format!("{arguments:?} on {name}"), || trial.lab.rctl(trial.host(name), arguments))
+    };
+    let token = |printed: &str, flag: &str| {
+        let line = printed.lines().find(|line| line.ends_with(flag)).expect("a join command");
+        line.split_whitespace().nth(3).expect("a token").to_owned()
+    };
+    for name in ["h1", "h2"] {
+        let nat = "ip link add nat0 type veth peer name nat1; ip link set nat0 up; ip link set nat1 up
+            ip address add 10.0.2.15/24 dev nat0; ip route replace default via 10.0.2.2";
+        shell(&trial.done(trial.host(name).here()), nat);
+        start_controller(name, None);
+    }
+    let printed = until_ok("h1", &["cluster", "init"]);
+    assert!(printed.contains("reach it at 10.0.2.15:7640.\nThis host also has 10.77.0.1:7640."), "{printed}");
+    for flag in ["--controller", "--agent"] {
+        wait::until("the join to name the cause", || {
+            let output = trial.on("h2").rctl(&["cluster", "join", &token(&printed, flag), flag]);
+            let is_explained = output.stderr.contains("The token leads to this host itself (10.0.2.15:7640)");
+            if is_explained { Ok(()) } else { Err(output) }
+        });
+    }
+
+    // What `init` advises.
+    trial.signal("h1", Daemon::Controller, Signal::SIGTERM);
+    start_controller("h1", Some("10.77.0.1:7640"));
+    let printed = until_ok("h1", &["cluster", "init"]);
+    assert!(printed.contains("reach it at 10.77.0.1:7640.") && !printed.contains("also has"), "{printed}");
+    let joined = until_ok("h2", &["cluster", "join", &token(&printed, "--controller"), "--controller"]);
+    assert!(joined.contains("reach it at 10.77.0.2:7640."), "{joined}");
+    until_ok("h2", &["node", "ls"]);
     trial.down();
 }

@@ -17,7 +17,7 @@ impl Local {
             return Err(LocalError::AgentToken);
         }
         self.refuse_unless_blank("join").await?;
-        let (name, address) = (self.name(&request.name)?, self.address(&request.address)?);
+        let (name, address) = (self.name(&request.name)?, self.address(&request.address, &token.addresses).await?);
         let enroll = wire::EnrollRequest {
             name: name.to_string(),
             address: address.clone(),
@@ -33,12 +33,12 @@ impl Local {
         self.home.pass(Step::JoinKeyKept)?;
         let identity = roster_tls::enroll_with(key, &token, enroll).await.map_err(LocalError::Enroll)?;
         let peer = Join::peer(&identity).ok_or(LocalError::NoPeer)?;
-        let home = self.home.clone();
+        let (home, joined_as) = (self.home.clone(), address.clone());
         let cluster = identity.cluster.clone();
-        tokio::task::spawn_blocking(move || home.begin_join(&identity, &address)).await??;
+        tokio::task::spawn_blocking(move || home.begin_join(&identity, &joined_as)).await??;
         tracing::info!(cluster, %name, %peer, "joins a cluster");
         self.close_store().await;
         self.life.begin_anew();
-        Ok(wire::JoinResponse { cluster, peer: peer.0 })
+        Ok(wire::JoinResponse { cluster, peer: peer.0, address })
     }
 }

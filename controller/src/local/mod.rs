@@ -5,6 +5,7 @@
 //! controller begins anew as what it has become, and each that a crash cuts off can be made again. Nothing is thrown
 //! away that is not there a second time, unless the caller said so in as many words.
 
+mod address;
 mod backup;
 mod error;
 mod found;
@@ -14,11 +15,7 @@ mod life;
 mod recover;
 mod restore;
 
-use std::{
-    net::{Ipv4Addr, SocketAddr, UdpSocket},
-    sync::Arc,
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use roster_proto::{
     id::ControllerName,
@@ -97,22 +94,6 @@ impl Local {
         first.parse().map_err(|_| LocalError::HostName(format!("{host:?} is no name for a controller")))
     }
 
-    /// Where the others reach this controller.
-    fn address(&self, asked: &str) -> Result<String, LocalError> {
-        let configured = self.config.advertised();
-        let address = match asked {
-            "" => configured.or_else(|| own_address(self.config.listen?)).ok_or(LocalError::NoAddress)?,
-            asked => asked.to_owned(),
-        };
-        if let Some(configured) = self.config.advertised().filter(|configured| *configured != address) {
-            return Err(LocalError::OtherAddress { asked: address, configured });
-        }
-        match address.rsplit_once(':') {
-            Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0) => Ok(address),
-            _ => Err(LocalError::BadAddress(address)),
-        }
-    }
-
     /// Whether nothing is lost when this controller is emptied.
     async fn refuse_unless_blank(&self, verb: &'static str) -> Result<(), LocalError> {
         match &self.here {
@@ -142,18 +123,6 @@ impl Local {
         let (store, task) = Store::<ClusterState>::open(config, Alone, life.store_shutdown()).await?;
         Ok(Opened { cluster: Cluster::new(store, Arc::new(Metrics::default())), life, task })
     }
-}
-
-/// The address from which this host reaches others, for a controller that listens on all it has.
-fn own_address(listen: SocketAddr) -> Option<String> {
-    if !listen.ip().is_unspecified() || listen.port() == 0 {
-        return None;
-    }
-    // Nothing is sent: that a datagram socket connects only looks the route up. The address is one of RFC 5737's.
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-    socket.connect((Ipv4Addr::new(192, 0, 2, 1), listen.port())).ok()?;
-    let own = socket.local_addr().ok()?.ip();
-    (!own.is_unspecified()).then(|| SocketAddr::new(own, listen.port()).to_string())
 }
 
 /// A store that is open for a moment.
@@ -208,7 +177,8 @@ impl local_server::Local for Local {
 
 impl Local {
     async fn found(self, request: wire::InitRequest) -> Result<wire::InitResponse, LocalError> {
-        let (name, address) = (self.name(&request.name)?, self.address(&request.address)?);
+        let (name, address) = (self.name(&request.name)?, self.address(&request.address, &[]).await?);
+        let other_addresses = self.other_addresses(&request.address, &address);
         let first = First { home: self.home.clone(), name, address, protocol: *self.config.protocols.end() };
         let founded = match &self.here {
             Here::Member(cluster, _) => first.found_again(cluster).await?,
@@ -228,6 +198,8 @@ impl Local {
             cluster: founded.cluster.to_string(),
             controller_token: founded.controller_token.to_string(),
             agent_token: founded.agent_token.to_string(),
+            address: first.address,
+            other_addresses,
         })
     }
 }

@@ -24,7 +24,7 @@ impl Local {
     ) -> Result<wire::RestoreResponse, LocalError> {
         let first = next(&mut parts).await?.unwrap_or_default();
         self.refuse_unless_free(first.force).await?;
-        let (name, address) = (self.name(&first.name)?, self.address(&first.address)?);
+        let (name, address) = (self.name(&first.name)?, self.address(&first.address, &[]).await?);
         let bytes = receive(first.data, parts).await?;
         let (header, state) = tokio::task::spawn_blocking(move || backup::read(&bytes)).await??;
         let cluster = header.cluster.clone().ok_or(BackupError::NoCluster)?;

@@ -224,7 +224,7 @@ pub struct Join {
     /// Join without a vote, and replace a controller that is gone for good
     #[arg(long, conflicts_with = "agent")]
     pub spare: bool,
-    /// Where the others reach this controller [default: this host's address and the port the controller listens on]
+    /// Where the others reach this controller [default: the address from which this host reaches the cluster]
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "agent")]
     pub advertise: Option<String>,
     /// The controller's name [default: the host's name]

@@ -1,6 +1,10 @@
 //! What is done on the host itself: the controller there is told by its unix socket, the agent by its data directory.
 
-use std::{fmt::Write, time::Duration};
+use std::{
+    fmt::Write,
+    net::{SocketAddr, UdpSocket},
+    time::Duration,
+};
 
 use roster_proto::{
     id::NodeId,
@@ -26,8 +30,18 @@ pub(super) async fn init(args: Init, wishes: &Wishes) -> Result<Ending, Error> {
     let mut client = LocalClient::new(controller.clone());
     let request =
         wire::InitRequest { name: args.name.unwrap_or_default(), address: args.advertise.unwrap_or_default() };
-    let wire::InitResponse { cluster, controller_token, agent_token } = client.init(request).await?.into_inner();
+    let wire::InitResponse { cluster, controller_token, agent_token, address, other_addresses } =
+        client.init(request).await?.into_inner();
     let mut out = format!("Started cluster {cluster}, with this host's controller as the first.\n");
+    out += &address_line(&address);
+    if let Some(example) = other_addresses.first() {
+        let _ = writeln!(
+            out,
+            "This host also has {}. If other hosts need such an address instead, set ROSTER_CONTROLLER_ADVERTISE={example} in \
+             /etc/roster/roster.env, restart roster-controller, and run `rctl cluster init` again for new tokens.",
+            other_addresses.join(", ")
+        );
+    }
     let agent = match args.no_agent || !args.agent.agent_data_dir.is_dir() {
         true => Ok(None),
         false => adopt_agent(&agent_token, &args.agent, &controller).await.map(Some),
@@ -50,6 +64,29 @@ pub(super) async fn init(args: Init, wishes: &Wishes) -> Result<Ending, Error> {
              ... --agent` as above."
         ))),
     }
+}
+
+/// Empty for a controller of an earlier release, which does not report its address.
+fn address_line(address: &str) -> String {
+    if address.is_empty() { String::new() } else { format!("Other hosts reach it at {address}.\n") }
+}
+
+/// Explains a failed connection if all addresses in the token are this host's own, as where all hosts have the same address
+/// on a NAT interface.
+fn with_address_hint(error: Error, token: &Token) -> Error {
+    let is_own = |address: &String| {
+        let address = address.parse::<SocketAddr>();
+        address.is_ok_and(|address| !address.ip().is_loopback() && UdpSocket::bind((address.ip(), 0)).is_ok())
+    };
+    if !token.addresses.iter().all(is_own) {
+        return error;
+    }
+    Error::Refused(format!(
+        "{error}\nThe token leads to this host itself ({}). If the cluster's controller is on another host, set \
+         ROSTER_CONTROLLER_ADVERTISE there to an address that only that host has, restart the controller, and make a new token \
+         with `rctl token create`.",
+        token.addresses.join(", ")
+    ))
 }
 
 /// Enrols this host's agent, by way of this host's controller: the agent may have a session there, by the socket that
@@ -89,6 +126,7 @@ async fn join_agent(args: Join, wishes: &Wishes) -> Result<Ending, Error> {
             // Perhaps by this very agent, which without a certificate has found the controller of its own host.
             candidate.ask_own(candidate.key()?, wishes).await.ok_or(status)?
         }
+        Err(error @ EnrollError::Connect(_)) => return Err(with_address_hint(refused(error), &args.token)),
         ended => ended.map_err(refused)?,
     };
     candidate.take(&identity)?;
@@ -168,14 +206,18 @@ async fn join_controller(args: Join, wishes: &Wishes) -> Result<Ending, Error> {
         address: args.advertise.unwrap_or_default(),
         spare: args.spare,
     };
-    let wire::JoinResponse { cluster, peer } = client.join(request).await?.into_inner();
+    let wire::JoinResponse { cluster, peer, address } = match client.join(request).await {
+        Err(status) if status.code() == Code::Unavailable => return Err(with_address_hint(status.into(), &args.token)),
+        response => response?.into_inner(),
+    };
     let next = match args.spare {
         true => "It catches up, then stands by as a spare",
         false => "It catches up, then votes",
     };
     write_out(&format!(
         "This host's controller joins cluster {cluster} as {peer:016x}. {next}; `rctl cluster status` shows its \
-         progress.\n"
+         progress.\n{}",
+        address_line(&address)
     ))?;
     Ok(Ending::Done)
 }
