@@ -136,6 +136,13 @@ pub struct Flags {
     #[arg(long, global = true, env = "ROSTER_DNS", value_name = "ADDRESS", value_delimiter = ',', value_parser = name_server)]
     pub dns: Vec<Ipv4Addr>,
 
+    /// The IPv4 address at which other hosts reach this one [default: the one from which it reaches the controllers]
+    ///
+    /// Other hosts send containers' packets there, and accept them only from there. Set it on hosts behind 1:1 NAT, such
+    /// as cloud servers with a public address that is on none of their interfaces.
+    #[arg(long, global = true, env = "ROSTER_ADVERTISE", value_name = "ADDRESS", value_parser = advertised_address)]
+    pub advertise: Option<Ipv4Addr>,
+
     /// The nftables table for published ports
     #[arg(long, global = true, env = "ROSTER_NFT_TABLE", value_name = "NAME", default_value = "roster", value_parser = plain_name)]
     pub nft_table: String,
@@ -250,6 +257,8 @@ pub struct Config {
     /// Left out of the host's addresses.
     pub bridge: String,
     pub subnet: Subnet,
+    /// The tunnel's address, if the operator has set it.
+    pub advertise: Option<Ipv4Addr>,
     /// What stands in the containers' way on this host.
     pub obstacles: Obstacles,
     /// Whether it keeps them from those of other hosts.
@@ -290,6 +299,7 @@ impl Flags {
             runtimes: self.runtimes.iter().map(|(name, _)| name.clone()).collect(),
             bridge: self.bridge.clone(),
             subnet: self.subnet,
+            advertise: self.advertise,
             obstacles: network.obstacles(),
             is_cut_off: network.is_cut_off(),
             tunnel_key: network.public_key(),
@@ -351,6 +361,14 @@ fn name_server(text: &str) -> Result<Ipv4Addr, String> {
         Ok(address) => Ok(address),
         Err(_) => Err("write an IPv4 address, for containers have no IPv6".to_owned()),
     }
+}
+
+fn advertised_address(text: &str) -> Result<Ipv4Addr, String> {
+    let address: Ipv4Addr = text.parse().map_err(|_| "write an IPv4 address without a port, such as 203.0.113.7")?;
+    if address.is_loopback() || address.is_unspecified() || address.is_multicast() || address.is_broadcast() {
+        return Err("other hosts cannot reach this host at that address".to_owned());
+    }
+    Ok(address)
 }
 
 fn runtime(text: &str) -> Result<(String, ForeignRuntime), String> {

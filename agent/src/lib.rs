@@ -116,6 +116,7 @@ pub async fn run<R: Runtime, S: Services>(
         subnet: config.subnet,
         obstacles: config.obstacles,
         is_cut_off: config.is_cut_off,
+        advertise: config.advertise,
         source_address: Mutex::default(),
         tunnel_key: config.tunnel_key,
         since: config.since,

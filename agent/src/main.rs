@@ -185,6 +185,7 @@ impl Host {
                 run_dir: flags.run_dir.clone(),
                 table: flags.nft_table.clone(),
                 dns: flags.dns.clone(),
+                advertise: flags.advertise,
                 name_server: vec![std::env::current_exe()?.into(), "names".into()],
             })
             .await?,

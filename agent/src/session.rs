@@ -128,6 +128,8 @@ pub struct Sessions<S> {
     pub obstacles: Obstacles,
     /// Whether containers of other hosts cannot be reached.
     pub is_cut_off: watch::Receiver<bool>,
+    /// The tunnel's address, if the operator has set it. Otherwise it is `source_address`.
+    pub advertise: Option<Ipv4Addr>,
     /// The source address of this host's connections to the controllers.
     pub source_address: Mutex<Option<Ipv4Addr>>,
     /// This host's public WireGuard key.

@@ -81,6 +81,7 @@ impl Bench {
             runtimes: Default::default(),
             bridge: "roster0".into(),
             subnet: "10.209.0.0/16".parse().unwrap(),
+            advertise: None,
             obstacles: self.obstacles.subscribe(),
             is_cut_off: watch::Sender::default().subscribe(),
             tunnel_key: self.tunnel_key.subscribe(),

@@ -122,7 +122,7 @@ fn stop_agent(trial: &Trial, host: &str) {
 }
 
 #[test]
-fn a_host_joins_the_tunnel_when_it_gets_its_address() {
+fn a_host_joins_the_tunnel_with_a_late_address_and_behind_nat() {
     let trial = Trial::up(2, 1);
     trial.apply(SHOP);
     let (h2, netns) = (trial.host("h2"), trial.done(trial.host("h2").here()));
@@ -135,6 +135,26 @@ fn a_host_joins_the_tunnel_when_it_gets_its_address() {
         if log.contains("no session with a controller") { Ok(()) } else { Err(log) }
     });
     shell(&netns, &format!("ip address add {}/24 dev eth0; ip route add default via {OPERATOR}", h2.address));
+    both_hosts_reach_each_other(&trial);
+
+    // The lab's gateway maps 203.0.113.N to 10.77.0.N.
+    let nat = "echo 1 > /proc/sys/net/ipv4/ip_forward; nft -f - << END
+        table ip cloud {
+            chain arriving { type nat hook prerouting priority -100;
+                dnat to ip daddr map { 203.0.113.1 : 10.77.0.1, 203.0.113.2 : 10.77.0.2 }
+            }
+            chain leaving { type nat hook postrouting priority 100;
+                snat to ip saddr map { 10.77.0.1 : 203.0.113.1, 10.77.0.2 : 203.0.113.2 }
+            }
+        }\nEND";
+    shell(&trial.done(trial.lab.operator()), nat);
+    for (name, address) in [("h1", "203.0.113.1"), ("h2", "203.0.113.2")] {
+        let only_nat = "nft 'add table ip cloud; add chain ip cloud arriving { type filter hook input priority 0; };
+            add rule ip cloud arriving ip saddr 10.77.0.0/24 udp dport 7640 drop'";
+        shell(&trial.done(trial.host(name).here()), only_nat);
+        stop_agent(&trial, name);
+        trial.done(trial.host(name).start(Daemon::Agent, &["--advertise", address]));
+    }
     both_hosts_reach_each_other(&trial);
     trial.down();
 }

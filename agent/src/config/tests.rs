@@ -42,6 +42,15 @@ fn name_servers_are_addresses_that_containers_reach() {
 }
 
 #[test]
+fn the_advertised_address_is_one_that_other_hosts_can_reach() {
+    let advertise = |text: &str| parse(&["--advertise", text]).map(|cli| cli.flags.advertise);
+    assert_eq!(advertise("203.0.113.7"), Ok(Some([203, 0, 113, 7].into())));
+    for wrong in ["127.0.0.1", "0.0.0.0", "224.0.0.1", "255.255.255.255", "fd00::1", "vm1", "203.0.113.7:7640"] {
+        assert!(advertise(wrong).is_err(), "{wrong}");
+    }
+}
+
+#[test]
 fn runtimes_have_a_name_and_a_program() {
     let cli = parse(&["--runtime", "runsc=/usr/bin/runsc --network=host", "--runtime", "crun=/usr/bin/crun"]).unwrap();
     let names: Vec<_> = cli.flags.runtimes.iter().map(|(name, runtime)| format!("{name} {runtime}")).collect();

@@ -94,6 +94,8 @@ pub struct NetworkConfig {
     pub table: String,
     /// Name servers for containers; empty: the host's.
     pub dns: Vec<Ipv4Addr>,
+    /// The tunnel's address, if the operator has set it. Behind NAT it is on none of this host's interfaces.
+    pub advertise: Option<Ipv4Addr>,
     /// The program that calls [`names::serve`], with its arguments; the directory comes after them, and is where it runs.
     pub name_server: Vec<OsString>,
 }

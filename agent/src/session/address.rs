@@ -62,7 +62,11 @@ impl<S> Sessions<S> {
     }
 
     fn tunnel_address(&self) -> Option<Ipv4Addr> {
-        self.source_address()
+        self.advertise.filter(|_| self.has_joined()).or(self.source_address())
+    }
+
+    fn has_joined(&self) -> bool {
+        !self.membership.controllers().is_empty()
     }
 
     /// What the controllers are told. `None` takes this host out of the other hosts' tunnels.
@@ -71,8 +75,7 @@ impl<S> Sessions<S> {
     }
 
     pub(super) fn address_warning(&self) -> Option<String> {
-        let has_joined = !self.membership.controllers().is_empty();
-        warning(has_joined, self.tunnel_address(), &self.remote.borrow().hosts)
+        warning(self.has_joined(), self.tunnel_address(), &self.remote.borrow().hosts)
     }
 }
 

@@ -73,8 +73,9 @@ fn warning<'a>(silent: impl Iterator<Item = (&'a Ipv4Addr, &'a NodeId)>, port: u
     };
     (!all.is_empty()).then(|| {
         format!(
-            "containers here do not reach those on {named}{others}: no answer on UDP port {port}; let it in, in the \
-             firewalls of this host and of those, or choose another with `rctl cluster set overlay-port=N`"
+            "containers here do not reach those on {named}{others}: no answer on UDP port {port}. Allow it in the firewalls \
+             of both hosts, without a condition on the connection's state, or choose another with `rctl cluster set \
+             overlay-port=N`. Hosts behind NAT need ROSTER_ADVERTISE"
         )
     })
 }

@@ -107,6 +107,13 @@ impl Network {
         Ok(())
     }
 
+    /// The source address of the tunnel's packets. Behind NAT it is unspecified, so that the kernel chooses it by the route.
+    async fn source_address(&self, own: Ipv4Addr) -> Result<Ipv4Addr, rtnetlink::Error> {
+        let is_behind_nat =
+            self.config.advertise == Some(own) && !self.netlink.local_addresses().await?.contains(&own.into());
+        Ok(if is_behind_nat { Ipv4Addr::UNSPECIFIED } else { own })
+    }
+
     /// Takes back the device that there is, or makes one.
     pub(super) async fn open_tunnel(
         &self,
@@ -156,7 +163,9 @@ impl Network {
         // travels by the router's, to that which encrypts.
         let (maker, end, mtu) = match &wireguard {
             Some(_) => (inside, wireguard::end(own), wireguard::mtu_within(mtu)),
-            None => (&self.netlink, own.into(), mtu.saturating_sub(OVERHEAD)),
+            None => {
+                (&self.netlink, self.source_address(own).await.map_err(failed())?.into(), mtu.saturating_sub(OVERHEAD))
+            }
         };
         let made = maker.add_tunnel(DEVICE, (own, end), port, mtu, router.netns.file.as_fd()).await;
         made.map_err(|source| match netlink::errno(&source) {

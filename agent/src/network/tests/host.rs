@@ -68,6 +68,7 @@ pub(super) fn config(run_dir: &Path) -> NetworkConfig {
         run_dir: run_dir.join("run"),
         table: "roster".into(),
         dns: Vec::new(),
+        advertise: None,
         name_server: name_server(),
     }
 }
