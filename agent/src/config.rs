@@ -2,8 +2,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fs, io,
     net::{Ipv4Addr, SocketAddr},
-    path::PathBuf,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
@@ -247,6 +249,8 @@ pub struct Metrics(pub Option<SocketAddr>);
 #[derive(Clone, Debug)]
 pub struct Config {
     pub node: NodeId,
+    /// Tells this host from a clone with the same node name: see [`instance`].
+    pub instance: String,
     /// `unix:///path` or `http://address:port`.
     pub controller: String,
     /// Holds the directories `ledger` and `identity`.
@@ -281,6 +285,8 @@ pub enum ConfigError {
     Capacity(#[from] CapacityError),
     #[error("the host name does not make a node name: {0}; give one with --node")]
     Node(#[from] InvalidId),
+    #[error("cannot read the host's boot ID or the run directory")]
+    Instance(#[source] io::Error),
     #[error("cannot use this node's identity")]
     Identity(#[from] IdentityError),
     #[error(
@@ -293,6 +299,7 @@ impl Flags {
     pub fn config(&self, network: &Network, files: Arc<Files>, cdi: Arc<Cdi>) -> Result<Config, ConfigError> {
         Ok(Config {
             node: self.node()?,
+            instance: instance(&self.run_dir).map_err(ConfigError::Instance)?,
             controller: self.controller.clone(),
             data_dir: self.data_dir.clone(),
             labels: self.labels.iter().cloned().collect(),
@@ -325,6 +332,12 @@ impl Flags {
             (None, None) => NodeId::new(capacity::default_node_name()?)?,
         })
     }
+}
+
+/// The same after a restart of the agent. Different after a reboot, on another host, and for another agent of this host.
+fn instance(run_dir: &Path) -> io::Result<String> {
+    let (boot, directory) = (fs::read_to_string("/proc/sys/kernel/random/boot_id")?, fs::metadata(run_dir)?);
+    Ok(format!("{}-{}-{}", boot.trim(), directory.dev(), directory.ino()))
 }
 
 fn controller(text: &str) -> Result<String, String> {

@@ -111,6 +111,8 @@ pub async fn run<R: Runtime, S: Services>(
         endpoint,
         membership: Membership::new(&config.data_dir, config.node.clone()),
         node: config.node,
+        instance: config.instance,
+        duplicates: Default::default(),
         description,
         bridge: config.bridge,
         subnet: config.subnet,

@@ -13,6 +13,7 @@
 mod address;
 mod answer;
 mod conversation;
+mod duplicate;
 mod figures;
 mod files;
 mod live;
@@ -47,10 +48,13 @@ use tonic::{
 };
 use tracing::{info, warn};
 
-pub use self::services::{Archive, Failure, Services};
 use self::{
     conversation::Conversation,
     search::{Opened, Search, Way},
+};
+pub use self::{
+    duplicate::Duplicates,
+    services::{Archive, Failure, Services},
 };
 use crate::{
     capacity,
@@ -118,6 +122,9 @@ pub struct Sessions<S> {
     pub endpoint: Endpoint,
     pub membership: Membership,
     pub node: NodeId,
+    /// Tells this host from a clone with the same node name.
+    pub instance: String,
+    pub duplicates: Duplicates,
     /// As it was when the agent began, but for its addresses: a host gets some only after it has booted, or others later.
     pub description: NodeDescription,
     /// Of the containers' own, which is nobody's way to this host.
@@ -255,7 +262,7 @@ impl<S: Services> Sessions<S> {
         }
     }
 
-    /// `None`: this node's identity has changed meanwhile.
+    /// `None`: this node's identity has changed meanwhile, or another host has it.
     async fn search(&self, member: Option<&Member>, trail: &mut Trail) -> Option<Opened> {
         let (way, addresses) = match member {
             Some(member) => (Way::Tls(member.tls.clone()), trail.order(&member.identity.controllers)),
@@ -277,6 +284,10 @@ impl<S: Services> Sessions<S> {
                 Ok(()) = hopeless.changed() => {
                     let troubles = hopeless.borrow_and_update().clone();
                     self.tell(trail, &troubles);
+                }
+                () = search.duplicate.notified(), if !self.was_refused() => {
+                    self.give_up_tasks();
+                    return None;
                 }
                 _ = join_check.tick() => {
                     if self.membership.is_stale() {
@@ -312,16 +323,20 @@ impl<S: Services> Sessions<S> {
         let found = self.cdi.look();
         let mut warnings = [self.obstacles.borrow().as_slice(), &found.problems].concat();
         warnings.extend(self.address_warning());
+        warnings.extend(self.duplicates.warnings(Instant::now()));
         let (tunnel, tunnel_key) = (self.tunnel(), *self.tunnel_key.borrow());
         Changing { warnings, claims, routes6, devices: found.names(), tunnel, tunnel_key }
     }
 
     fn hello(&self) -> wire::AgentMessage {
+        let was_refused = self.was_refused();
         search::hello(wire::Hello {
             node: self.node.to_string(),
             description: Some(self.description().into()),
             generation: self.wanted.borrow().set.as_ref().map_or(0, |set| set.generation.0),
             protocol: *AGENT_PROTOCOLS.end(),
+            instance: self.instance.clone(),
+            was_refused,
         })
     }
 }

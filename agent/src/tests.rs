@@ -75,6 +75,7 @@ impl Bench {
     fn agent(&self) -> Agent {
         let config = Config {
             node: NodeId::new("vm1").unwrap(),
+            instance: "boot".into(),
             controller: Controller::url(self.path()),
             data_dir: self.path().join("data"),
             labels: Default::default(),

@@ -324,3 +324,47 @@ fn hosts_with_two_interfaces_use_the_one_that_leads_to_the_cluster() {
     until_ok("h2", &["node", "ls"]);
     trial.down();
 }
+
+#[test]
+fn a_cloned_host_is_refused_while_the_original_responds() {
+    let trial = Trial::up(3, 1);
+    stop_agent(&trial, "h3");
+    trial.apply(
+        "name: shop
+services:
+  db:
+    image: roster-hello
+    init: true
+    stop_grace_period: 1s
+    deploy: {placement: {constraints: [node.hostname == h2]}}
+",
+    );
+    let running = trial.running();
+    let (original, clone) = (trial.host("h2"), trial.host("h3"));
+    // Without the journal, the clone takes the ledger's task for one that has not started yet.
+    let copy = format!(
+        "cd {}; rm -r identity ledger; cp -a {1}/identity {1}/ledger .; rm ledger/journal",
+        clone.agent_data().display(),
+        original.agent_data().display()
+    );
+    shell(&trial.done(clone.here()), &copy);
+    trial.done(clone.start(Daemon::Agent, &["--node=h2"]));
+    wait::until("the warning", || {
+        let node = trial.ok(&["node", "inspect", "h2"]);
+        if node.contains("another host at 10.77.0.3 has this node's identity") { Ok(()) } else { Err(node) }
+    });
+
+    // The original keeps the node across a restart of its agent.
+    trial.signal("h2", Daemon::Agent, Signal::SIGKILL);
+    trial.start_daemon("h2", Daemon::Agent);
+    wait::until("the original to respond", || {
+        let output = trial.rctl(&["exec", "db", "true"]);
+        if output.code == 0 { Ok(()) } else { Err(output) }
+    });
+    wait::until("only the original's container to run", || {
+        if trial.running() == running { Ok(()) } else { Err(trial.running()) }
+    });
+    let tasks = trial.all_tasks();
+    assert!(tasks.len() == 1 && is_running(&tasks[0]), "{tasks:?}");
+    trial.down();
+}

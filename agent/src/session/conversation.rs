@@ -38,6 +38,8 @@ pub(super) struct Conversation<'a, S> {
     /// To be told: nothing runs that this generation does not want.
     settled_at: Option<Version>,
     applied: watch::Receiver<Version>,
+    /// The controller waits for `Alive`.
+    is_alive_due: bool,
     /// As the controller knows it.
     told: Changing,
     /// What it wants to know of what is used here.
@@ -64,6 +66,7 @@ impl<'a, S: Services> Conversation<'a, S> {
             settled: sessions.settled.clone(),
             settled_at: None,
             applied: fresh(&sessions.applied),
+            is_alive_due: false,
             told,
             measure,
         }
@@ -73,7 +76,7 @@ impl<'a, S: Services> Conversation<'a, S> {
     pub(super) async fn go_on(&mut self) -> Result<std::convert::Infallible, SessionError> {
         let outbox = self.outbox.clone();
         loop {
-            let errand = self.pulse.is_due() || self.settled_at.is_some() || self.has_applied();
+            let errand = self.is_alive_due || self.pulse.is_due() || self.settled_at.is_some() || self.has_applied();
             let deadline = self.pulse.deadline();
             tokio::select! {
                 message = next(&mut self.inbound) => self.hear(message?)?,
@@ -141,6 +144,10 @@ impl<'a, S: Services> Conversation<'a, S> {
                     warn!("cannot write down what the leader says of the cluster: {}", Chain(&error));
                 }
             }
+            controller_message::Message::Duplicate(duplicate) => {
+                self.sessions.duplicates.note(duplicate.address, Instant::now());
+                self.is_alive_due = true;
+            }
             controller_message::Message::Welcome(_) => return Err(SessionError::Unexpected("a second Welcome")),
         }
         Ok(())
@@ -181,6 +188,9 @@ impl<'a, S: Services> Conversation<'a, S> {
 
     /// The next small message that is due.
     fn errand(&mut self) -> Option<agent_message::Message> {
+        if mem::take(&mut self.is_alive_due) {
+            return Some(agent_message::Message::Alive(wire::Alive {}));
+        }
         if self.pulse.is_due() {
             let description = self.news().map(Into::into);
             return Some(agent_message::Message::Heartbeat(wire::Heartbeat { description, ..self.pulse.beat() }));

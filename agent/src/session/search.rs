@@ -20,7 +20,7 @@ use roster_proto::{
 };
 use rustls::ClientConfig;
 use tokio::{
-    sync::{mpsc, watch},
+    sync::{Notify, mpsc, watch},
     time::Instant,
 };
 use tokio_stream::wrappers::ReceiverStream;
@@ -74,6 +74,8 @@ pub(super) struct Search {
     troubles: Mutex<BTreeMap<String, String>>,
     /// Each time all that are asked have failed, in the words of each.
     pub(super) hopeless: watch::Sender<String>,
+    /// Notified when the leader refuses this agent because another host has the node's session.
+    pub(super) duplicate: Notify,
 }
 
 impl Search {
@@ -85,6 +87,7 @@ impl Search {
             named: watch::Sender::new(None),
             troubles: Mutex::default(),
             hopeless: watch::Sender::default(),
+            duplicate: Notify::new(),
         }
     }
 
@@ -123,7 +126,10 @@ impl Search {
                 Err(error) => error,
             };
             failures += 1;
-            let pace = if error.is_unwelcome() { UNWELCOME } else { RETRY };
+            if error.is_duplicate() {
+                self.duplicate.notify_one();
+            }
+            let pace = if error.is_unwelcome() || error.is_duplicate() { UNWELCOME } else { RETRY };
             let leader = error.leader();
             self.note(&address, &error, count);
             if let Some(leader) = leader.filter(|leader| *leader != address && matches!(self.way, Way::Tls(_))) {
@@ -220,6 +226,10 @@ impl SessionError {
 
     fn is_answer(&self) -> bool {
         matches!(self, SessionError::Refused(status) if std::error::Error::source(status).is_none())
+    }
+
+    fn is_duplicate(&self) -> bool {
+        matches!(self, SessionError::Refused(status) if status.code() == Code::AlreadyExists)
     }
 
     fn is_unwelcome(&self) -> bool {

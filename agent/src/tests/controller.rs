@@ -329,6 +329,7 @@ impl Dispatch for Service {
                     }
                     agent_message::Message::Settled(settled) => heard.settled.push(settled.generation),
                     agent_message::Message::Applied(applied) => heard.applied.push(applied.version),
+                    agent_message::Message::Alive(_) => panic!("no Duplicate was sent"),
                     agent_message::Message::Figures(_) => heard.figures += 1,
                     agent_message::Message::Statuses(batch) => {
                         let reports = batch.reports.into_iter().map(|report| TaskReport::try_from(report).unwrap());

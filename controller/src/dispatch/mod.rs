@@ -9,6 +9,7 @@
 //! ([`crate::plan`]).
 
 pub mod broker;
+mod duplicate;
 mod files;
 mod followers;
 mod images;

@@ -22,7 +22,7 @@ use tokio::sync::{mpsc, watch};
 use tonic::{Status, Streaming};
 
 use super::{
-    Dispatcher, FIRST_MESSAGE, measure, remote,
+    Dispatcher, FIRST_MESSAGE, duplicate, measure, remote,
     sessions::{Outbound, Session},
 };
 use crate::{
@@ -44,6 +44,15 @@ pub(super) struct SessionTask {
     pub(super) origin: Option<Origin>,
     pub(super) inbound: Streaming<wire::AgentMessage>,
     pub(super) outbound: Outbound,
+}
+
+/// A validated [`wire::Hello`].
+pub(super) struct Hello {
+    pub(super) node: NodeId,
+    pub(super) description: NodeDescription,
+    protocol: u32,
+    pub(super) instance: String,
+    pub(super) was_refused: bool,
 }
 
 struct Batch {
@@ -92,7 +101,9 @@ impl SessionTask {
     }
 
     async fn converse(&mut self) -> Result<(), Status> {
-        let (node, description, protocol) = self.hello().await?;
+        let hello = self.hello().await?;
+        duplicate::check(&self.dispatcher, &hello).await?;
+        let Hello { node, description, protocol, instance, .. } = hello;
         let knows = |wanted: Feature| description.features.iter().any(|feature| feature == wanted.name());
         let (overlays, measures) = (knows(Feature::Overlay), knows(Feature::Autoscale));
         let command = Command::RegisterNode { node: node.clone(), description: description.into() };
@@ -101,12 +112,18 @@ impl SessionTask {
         let by_root_here = self.origin.as_ref().is_some_and(is_root_here);
         let session = self.dispatcher.sessions.open(node, by_root_here, self.outbound.clone());
         tracing::info!(node = %session.node, "an agent's session begins");
+        let welcome = wire::Welcome { heartbeat_period: micros(self.dispatcher.liveness.period()) };
+        send(&session, wire::controller_message::Message::Welcome(welcome)).await?;
+        // After the Welcome, which must be the first message.
+        if !instance.is_empty() {
+            session.instance.get_or_init(|| instance);
+        }
         let end = self.attend(&session, protocol, overlays, measures).await;
         tracing::info!(node = %session.node, "an agent's session ended");
         end
     }
 
-    pub(super) async fn hello(&mut self) -> Result<(NodeId, NodeDescription, u32), Status> {
+    pub(super) async fn hello(&mut self) -> Result<Hello, Status> {
         let first = tokio::time::timeout(FIRST_MESSAGE, self.inbound.message())
             .await
             .map_err(|_| Status::deadline_exceeded("no Hello came"))??;
@@ -120,7 +137,13 @@ impl SessionTask {
             return Err(misfit(&node, &description, hello.protocol));
         }
         tracing::debug!(%node, generation = hello.generation, "hello");
-        Ok((node, description, hello.protocol))
+        Ok(Hello {
+            node,
+            description,
+            protocol: hello.protocol,
+            instance: hello.instance,
+            was_refused: hello.was_refused,
+        })
     }
 
     async fn attend(&mut self, session: &Session, protocol: u32, overlays: bool, measures: bool) -> Result<(), Status> {
@@ -129,8 +152,6 @@ impl SessionTask {
         let (beats, beats_here) = watch::channel(0);
         // Of the other nodes' replicas, by the state's version; those that hear nothing of them need not wait.
         let (told, told_here) = watch::channel(if overlays { Version(0) } else { Version(u64::MAX) });
-        let welcome = wire::Welcome { heartbeat_period: micros(dispatcher.liveness.period()) };
-        send(session, wire::controller_message::Message::Welcome(welcome)).await?;
         tokio::select! {
             end = receive(dispatcher, session, &mut self.inbound, batches, beats) => end,
             end = confirm(dispatcher, session, beats_here) => end,
@@ -201,6 +222,7 @@ async fn receive(
             Some(wire::agent_message::Message::Applied(applied)) => {
                 dispatcher.followers.confirm(session.number(), Version(applied.version));
             }
+            Some(wire::agent_message::Message::Alive(_)) => session.alive.notify_waiters(),
             Some(wire::agent_message::Message::Figures(figures)) => dispatcher.figures.heard(node, figures),
             Some(wire::agent_message::Message::Statuses(batch)) => {
                 let reports: Result<Vec<TaskReport>, ConvertError> =

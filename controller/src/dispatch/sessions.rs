@@ -1,13 +1,14 @@
 //! Which agents are connected now.
 //!
-//! Guarantees: at most one session per node; a newer one ends the older. Absent: anything about a node's health, which
-//! is [`crate::leader::liveness`]'s: a session that ends says nothing about the node before its deadline.
+//! Guarantees: at most one session per node; a newer one ends the older, unless [`super::duplicate`] refuses it. Absent:
+//! anything about a node's health, which is [`crate::leader::liveness`]'s: a session that ends says nothing about the node
+//! before its deadline.
 
 use std::{
     collections::BTreeMap,
     ops::Deref,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -15,7 +16,7 @@ use std::{
 
 use roster_proto::{id::NodeId, wire};
 use tokio::{
-    sync::{mpsc, watch},
+    sync::{Notify, mpsc, watch},
     time::Instant,
 };
 use tokio_util::sync::CancellationToken;
@@ -41,6 +42,10 @@ pub(crate) struct Session {
     pub(crate) node: NodeId,
     /// It came by this controller's own socket: the agent is of this host, and root's.
     pub(crate) by_root_here: bool,
+    /// As in the agent's Hello. Not set if the agent does not respond to `Duplicate`.
+    pub(super) instance: OnceLock<String>,
+    /// Notified when the agent has responded to `Duplicate`.
+    pub(super) alive: Notify,
     number: u64,
     outbound: Outbound,
     closed: CancellationToken,
@@ -82,7 +87,8 @@ impl Sessions {
     pub(crate) fn open(self: &Arc<Self>, node: NodeId, by_root_here: bool, outbound: Outbound) -> OpenSession {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let closed = CancellationToken::new();
-        let session = Arc::new(Session { node: node.clone(), by_root_here, number, outbound, closed });
+        let (instance, alive) = Default::default();
+        let session = Arc::new(Session { node: node.clone(), by_root_here, instance, alive, number, outbound, closed });
         if let Some(older) = self.lock().insert(node, session.clone()) {
             older.closed.cancel();
         }

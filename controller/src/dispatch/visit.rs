@@ -15,7 +15,7 @@ use tonic::Status;
 
 use super::{
     Dispatcher,
-    session::{SessionTask, micros, send},
+    session::{Hello, SessionTask, micros, send},
     sessions::Session,
 };
 use crate::{doors::is_root_here, status::retry_safe};
@@ -25,7 +25,10 @@ const LOOK: Duration = Duration::from_millis(200);
 
 impl SessionTask {
     pub(super) async fn visit(&mut self) -> Result<(), Status> {
-        let (node, _, _) = self.hello().await?;
+        let Hello { node, was_refused, .. } = self.hello().await?;
+        if was_refused {
+            return Err(retry_safe("nobody leads, and another host may be this node"));
+        }
         let by_root_here = self.origin.as_ref().is_some_and(is_root_here);
         let dispatcher = self.dispatcher.clone();
         let session = dispatcher.sessions.open(node, by_root_here, self.outbound.clone());

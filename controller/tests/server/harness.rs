@@ -238,6 +238,7 @@ impl Agent {
             Message::Request(request) => self.requests.push(request),
             Message::Cancel(id) => self.cancelled.push(id),
             Message::HeartbeatAck(_) | Message::Controllers(_) | Message::Remote(_) | Message::Measure(_) => {}
+            Message::Duplicate(_) => panic!("only for agents with an instance"),
             Message::Welcome(_) | Message::Set(_) => panic!("only at the beginning"),
         }
         Ok(())
@@ -346,7 +347,7 @@ pub(crate) fn hello(node: &str) -> wire::Hello {
         ..Default::default()
     };
     let protocol = *roster_proto::AGENT_PROTOCOLS.end();
-    wire::Hello { node: node.to_owned(), description: Some(description.into()), generation: 0, protocol }
+    wire::Hello { node: node.to_owned(), description: Some(description.into()), protocol, ..Default::default() }
 }
 
 async fn send(messages: &mpsc::Sender<wire::AgentMessage>, message: wire::agent_message::Message) {

@@ -4,7 +4,9 @@ use roster_proto::{
     whole,
     wire::{self, agent_message::Message, dispatch_client::DispatchClient},
 };
-use tonic::{Code, Status};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Status, Streaming};
 
 use crate::harness::{Agent, Controller, converged, hello, nodes, stack, within};
 
@@ -38,6 +40,59 @@ async fn a_newer_session_replaces_the_older() {
 
     controller.apply(stack("hello", &[("web", 1)])).await.expect("applied");
     second.work_until(controller.watch("convergence", converged)).await;
+    controller.stop().await;
+}
+
+type Session = (mpsc::Sender<wire::AgentMessage>, Streaming<wire::ControllerMessage>);
+
+/// Asks for the session of vm1, and reads the Welcome.
+async fn open(controller: &Controller, instance: &str, was_refused: bool) -> Result<Session, Status> {
+    let hello = wire::Hello { instance: instance.to_owned(), was_refused, ..hello("vm1") };
+    let (outbound, messages) = mpsc::channel(4);
+    outbound.send(wire::AgentMessage { message: Some(Message::Hello(hello)) }).await.expect("there is room");
+    let mut dispatch = DispatchClient::new(controller.connect().await);
+    let mut inbound = dispatch.session(ReceiverStream::new(messages)).await?.into_inner();
+    within("a Welcome", inbound.message()).await?;
+    Ok((outbound, inbound))
+}
+
+/// Reads until the controller reports a duplicate (true) or ends the session (false).
+async fn is_asked((_, inbound): &mut Session) -> bool {
+    while let Ok(Some(message)) = within("a message", inbound.message()).await {
+        if matches!(message.message, Some(wire::controller_message::Message::Duplicate(_))) {
+            return true;
+        }
+    }
+    false
+}
+
+#[tokio::test]
+async fn another_host_gets_the_session_only_if_the_first_does_not_respond() {
+    let controller = Controller::start().await;
+    let mut first = open(&controller, "original", false).await.expect("a session");
+    let mut restarted = open(&controller, "original", false).await.expect("a session");
+    assert!(!is_asked(&mut first).await, "a restarted agent does not wait for its old connection");
+
+    let respond = async {
+        assert!(is_asked(&mut restarted).await);
+        let alive = wire::AgentMessage { message: Some(Message::Alive(wire::Alive {})) };
+        restarted.0.send(alive).await.expect("the session is open");
+    };
+    let (clone, ()) = tokio::join!(open(&controller, "clone", false), respond);
+    assert_eq!(clone.expect_err("the original responds").code(), Code::AlreadyExists);
+
+    let _rebooted = open(&controller, "rebooted", false).await.expect("nobody responds");
+    controller.stop().await;
+}
+
+#[tokio::test]
+async fn a_refused_host_gets_the_session_only_when_the_node_is_down() {
+    let controller = Controller::start_with(&["--heartbeat", "1s"]).await;
+    drop(Agent::join(&controller, "vm1").await);
+    let refused = open(&controller, "clone", true).await.expect_err("the original's agent may be restarting");
+    assert_eq!(refused.code(), Code::AlreadyExists);
+    controller.node_becomes("vm1", wire::node::State::Down).await;
+    let _clone = open(&controller, "clone", true).await.expect("the original is gone");
     controller.stop().await;
 }
 

@@ -200,8 +200,8 @@ fn hello(node: &str, description: NodeDescription) -> wire::Hello {
     wire::Hello {
         node: node.to_owned(),
         description: Some(description.into()),
-        generation: 0,
         protocol: *AGENT_PROTOCOLS.end(),
+        ..Default::default()
     }
 }
 

@@ -1,0 +1,55 @@
+//! Refuses a second host with a node's identity, such as a cloned virtual machine.
+//!
+//! The host that has the session keeps it while it responds. A restarted agent has the same instance and replaces its old
+//! session at once. A rebooted host has another, and waits at most [`RESPONSE_TIMEOUT`] for its old connection.
+
+use std::time::Duration;
+
+use roster_proto::wire::{self, controller_message::Message};
+use tonic::Status;
+
+use super::{
+    Dispatcher,
+    session::{Hello, send},
+    sessions::Session,
+};
+
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) async fn check(dispatcher: &Dispatcher, hello: &Hello) -> Result<(), Status> {
+    let node = &hello.node;
+    let is_other_host = |open: &Session| open.instance.get().is_some_and(|instance| *instance != hello.instance);
+    let other_responds = match dispatcher.sessions.get(node).filter(|open| is_other_host(open)) {
+        Some(open) => responds(&open, hello).await,
+        None => false,
+    };
+    // Without this, a clone could win the session whenever the original's agent restarts or the leader changes.
+    let keeps_its_tasks = || {
+        let state = dispatcher.cluster.read();
+        state.node_is_ready(node) || state.nodes.get(node).is_some_and(|node| node.maintenance.is_some())
+    };
+    if other_responds || (hello.was_refused && keeps_its_tasks()) {
+        return Err(Status::already_exists(format!(
+            "another host is node {node}. If this host is a clone, stop its agent, run `roster-agent clean --purge`, and join \
+             it under another name"
+        )));
+    }
+    Ok(())
+}
+
+async fn responds(open: &Session, hello: &Hello) -> bool {
+    let description = &hello.description;
+    let address = description.tunnel.or_else(|| description.addresses.first()?.parse().ok());
+    let duplicate = wire::Duplicate { address: address.map(|address| address.to_string()).unwrap_or_default() };
+    let response = async {
+        // Created first, so that it sees an immediate response.
+        let alive = open.alive.notified();
+        send(open, Message::Duplicate(duplicate)).await.ok()?;
+        alive.await;
+        Some(())
+    };
+    tokio::select! {
+        response = tokio::time::timeout(RESPONSE_TIMEOUT, response) => matches!(response, Ok(Some(()))),
+        () = open.closed().cancelled() => false,
+    }
+}
