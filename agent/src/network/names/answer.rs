@@ -109,10 +109,15 @@ fn answer(question: &Message, records: Vec<Record>, transport: Transport) -> Rep
     let mut response = response(question, ResponseCode::NoError);
     response.insert_answers(records);
     let limit = usize::from(question.max_payload());
-    match response.to_vec() {
-        Ok(bytes) if transport == Transport::Udp && bytes.len() > limit => encoded(&response.truncate()),
-        Ok(bytes) => Reply::Answer(bytes),
-        Err(_) => error(question, ResponseCode::ServFail),
+    // A truncated response keeps the records that fit: musl before 1.2.4 and busybox do not ask again by TCP.
+    loop {
+        let Ok(bytes) = response.to_vec() else { return error(question, ResponseCode::ServFail) };
+        if transport == Transport::Tcp || bytes.len() <= limit || response.answers.is_empty() {
+            return Reply::Answer(bytes);
+        }
+        response.metadata.truncation = true;
+        // The header and the question do not shrink, so this can take another round.
+        response.answers.truncate(response.answers.len() * limit / bytes.len());
     }
 }
 

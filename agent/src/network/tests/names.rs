@@ -14,6 +14,7 @@ use hickory_proto::{
 use roster_proto::spec::Names;
 
 use super::{
+    hosts::replica,
     networks::{Stage, name, view},
     *,
 };
@@ -53,7 +54,10 @@ fn asks_for(from: &Path, of: &str, kind: RecordType) -> String {
 }
 
 fn asks_at(server: &'static str, from: &Path, of: &str, kind: RecordType) -> String {
-    let question = question(of, kind);
+    told(&exchange(server, from, question(of, kind)))
+}
+
+fn exchange(server: &'static str, from: &Path, question: Vec<u8>) -> Vec<u8> {
     within(from, move || {
         let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
         socket.set_read_timeout(Some(Duration::from_secs(15))).unwrap();
@@ -61,7 +65,7 @@ fn asks_at(server: &'static str, from: &Path, of: &str, kind: RecordType) -> Str
         socket.send(&question).unwrap();
         let mut buffer = [0; 4096];
         let length = socket.recv(&mut buffer).unwrap();
-        told(&buffer[..length])
+        buffer[..length].to_vec()
     })
 }
 
@@ -213,5 +217,21 @@ fn guests_on_the_hosts_network_get_the_names_of_their_own_stack() {
             network.detach(&task(stack)).await.unwrap();
         }
         assert!(!dir.join("run/router").exists());
+    });
+}
+
+#[test]
+fn a_response_that_is_too_long_for_udp_keeps_the_addresses_that_fit() {
+    on_a_host(|dir| async move {
+        let network = Network::open(config(&dir)).await.unwrap();
+        let mut stage = Stage::of(vec![("front", view(1, &[("s/web", None)]))]);
+        let client = stage.join(&network, "s/client.1", &[("front", 11)]).await;
+        stage.0.replicas.extend((100..200).map(|last| Arc::new(replica("s/web", [10, 201, 1, last]))));
+        network.arrange(&stage.0).await.unwrap();
+        let response = exchange("127.0.0.11:53", &client, question("web.", RecordType::A));
+        let message = Message::from_vec(&response).unwrap();
+        assert!(response.len() <= 512 && message.metadata.truncation, "{} bytes: {message:?}", response.len());
+        assert!(message.answers.len() >= 29, "{message:?}");
+        assert_eq!(asks_by_tcp("127.0.0.11:53", &client, "web.").split(' ').count(), 100);
     });
 }
