@@ -127,8 +127,8 @@ fn beyond(
         let addresses: Box<[_]> = named.map(|(network, address)| (network.clone(), *address)).collect();
         if !addresses.is_empty() {
             let (service, name) = (replica.service.clone(), replica.name.clone());
-            let ready = replica.standing == Standing::Ready;
-            replicas.push(Arc::new(Replica { service, name, addresses, ready }));
+            let (ready, node_is_down) = (replica.standing == Standing::Ready, replica.standing == Standing::Silent);
+            replicas.push(Arc::new(Replica { service, name, addresses, ready, node_is_down }));
         }
         if let Some(address) = replica.published_at.filter(|_| !replica.ports.is_empty()) {
             match replica.standing {
@@ -188,5 +188,6 @@ fn replica(set: &AssignmentSet, assignment: &Assignment, local: &Local) -> Optio
         name: assignment.name().into(),
         addresses,
         ready: local.facts.is_serving(),
+        node_is_down: false,
     })
 }
