@@ -55,8 +55,9 @@ pub struct Replica {
     pub name: Arc<str>,
     /// No map, which has room for eleven: there may be thousands of replicas, most with one address.
     pub addresses: Box<[(NetworkName, Ipv4Addr)]>,
-    /// False: its healthcheck has not succeeded yet.
+    /// False: its healthcheck has not succeeded yet, or its node is Down.
     pub ready: bool,
+    pub node_is_down: bool,
 }
 
 /// By each virtual address, who is behind it.
@@ -89,9 +90,14 @@ impl Directory {
     /// Healthy replicas; those that are still starting only where there is none. Members of a cluster that must find each
     /// other before any of them is healthy would never come up otherwise.
     fn backends(&self) -> Backends<'_> {
-        let of = |ready: bool| {
+        self.preferring(|replica| replica.ready)
+    }
+
+    /// For each service the preferred replicas, or the others if it has none.
+    fn preferring(&self, is_preferred: impl Fn(&Replica) -> bool) -> Backends<'_> {
+        let of = |preferred: bool| {
             let mut found = Backends::new();
-            for replica in self.replicas.iter().filter(|replica| replica.ready == ready) {
+            for replica in self.replicas.iter().filter(|replica| is_preferred(replica) == preferred) {
                 for (network, address) in &replica.addresses {
                     found.entry((network, &replica.service)).or_default().push(*address);
                 }
@@ -120,18 +126,20 @@ impl Directory {
     /// What names mean on each network.
     pub(super) fn zones(&self) -> BTreeMap<NetworkName, Zone> {
         let backends = self.backends();
+        // Replicas that are still starting are included: members of a cluster wait for each other by `tasks.NAME`.
+        let running = self.preferring(|replica| !replica.node_is_down);
         let mut zones: BTreeMap<NetworkName, Zone> = BTreeMap::new();
         for (network, view) in &self.networks {
             let zone = zones.entry(network.clone()).or_default();
             zone.ranges = view.settings.subnets.iter().map(|subnet| (subnet.network(), subnet.prefix())).collect();
             zone.ipv6 = view.settings.ipv6;
             for (service, endpoint) in &view.services {
-                let behind = backends.get(&(network, service)).cloned().unwrap_or_default();
-                let stands_for = endpoint.address.map_or_else(|| behind.clone(), |address| vec![address]);
+                let among = |all: &Backends<'_>| all.get(&(network, service)).cloned().unwrap_or_default();
+                let stands_for = endpoint.address.map_or_else(|| among(&backends), |address| vec![address]);
                 zone.hosts.extend(endpoint.address.map(|address| (address, service.name.as_str().into())));
                 let aliases = endpoint.aliases.iter().map(|alias| alias.to_ascii_lowercase());
                 for name in aliases.chain([service.name.to_string()]).collect::<BTreeSet<_>>() {
-                    zone.add(format!("tasks.{name}").into(), service, behind.clone(), false);
+                    zone.add(format!("tasks.{name}").into(), service, among(&running), false);
                     zone.add(name.into(), service, stands_for.clone(), endpoint.address.is_some());
                 }
             }

@@ -153,6 +153,15 @@ fn names_of_networks_are_known_there_and_others_are_asked_for_outside() {
         assert_eq!(asks_for(&client, "example.org.", RecordType::A), "192.0.2.99");
         assert_eq!(*asked.lock().unwrap(), ["db.", "example.org."]);
 
+        for (last, node_is_down) in [(21, false), (22, true)] {
+            let addresses = [(name("s_front"), [10, 201, 1, last].into())].into();
+            let (service, name) = ("s/each".parse().unwrap(), format!("each.{last}").into());
+            stage.0.replicas.push(Arc::new(Replica { service, name, addresses, ready: false, node_is_down }));
+        }
+        network.arrange(&stage.0).await.unwrap();
+        assert_eq!(asks_for(&client, "each.", RecordType::A), "10.201.1.13 10.201.1.14");
+        assert_eq!(asks_for(&client, "tasks.each.", RecordType::A), "10.201.1.13 10.201.1.14 10.201.1.21");
+
         stage.0.replicas.retain(|replica| &*replica.name != "each.1");
         network.arrange(&stage.0).await.unwrap();
         assert_eq!(asks_for(&client, "each.", RecordType::A), "10.201.1.14");

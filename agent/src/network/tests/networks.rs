@@ -70,6 +70,7 @@ impl Stage {
             service,
             addresses: legs.into_iter().map(|leg| (leg.network, leg.address)).collect(),
             ready: true,
+            node_is_down: false,
         }));
         attachment.netns
     }
