@@ -1,7 +1,7 @@
 //! From a question to its answer, as messages of DNS (RFC 1035). Pure but for the order of the addresses.
 //!
-//! A name that is known answers every type of question, if only with nothing: a client that is told that `db` has no
-//! such name when it asks for IPv6 gives up the IPv4 address too (musl does).
+//! A known name gets an empty response for types of record that it lacks: a client that is told that `db` does not exist
+//! when it asks for IPv6 gives up the IPv4 address too (musl does). [`OF_PUBLIC_ZONE`] has the exceptions.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -19,6 +19,9 @@ use super::lookup::{Found, View};
 const REVERSE: &str = ".in-addr.arpa";
 const REVERSE6: &str = ".ip6.arpa";
 const TTL_OF_NAMES: u32 = 0;
+/// Forwarded for an alias that may be a public domain. CNAME, MX and HTTPS are not: they would lead clients past the service.
+const OF_PUBLIC_ZONE: [RecordType; 5] =
+    [RecordType::TXT, RecordType::SOA, RecordType::NS, RecordType::CAA, RecordType::SRV];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Transport {
@@ -77,6 +80,9 @@ fn records(query: &Query, view: &View<'_>) -> Option<Result<Vec<Record>, Respons
             Ok(None) => Some(Err(ResponseCode::NXDomain)),
             Err(_) => None,
         };
+    }
+    if OF_PUBLIC_ZONE.contains(&query.query_type()) && view.is_domain(text) && !view.asker.internal {
+        return None;
     }
     let Found { mut addresses, ttl } = view.addresses(text)?;
     // Most clients take the first.

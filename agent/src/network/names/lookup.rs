@@ -7,6 +7,7 @@ use super::{Asker, Entry, Zone};
 /// Seconds for which a client may keep an answer. Replicas come and go.
 const TTL_OF_REPLICAS: u32 = 0;
 const TTL_OF_SERVICE: u32 = 60;
+const TASKS: &str = "tasks.";
 
 /// The answer's addresses are none for a name that is known and has none at the moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +30,12 @@ impl View<'_> {
             return self.own(service);
         }
         self.own(name).or_else(|| self.anybody(name)).or_else(|| self.on_one_network(name))
+    }
+
+    /// Whether it is an alias with a dot, such as `shop.example`, and not a name that Roster has derived.
+    pub(super) fn is_domain(&self, name: &str) -> bool {
+        let is_alias = |zone: &Zone| zone.names.contains_key(name) && zone.replicas(name.to_owned()).next().is_none();
+        name.contains('.') && !name.starts_with(TASKS) && self.networks.iter().any(|(_, zone)| is_alias(zone))
     }
 
     /// What its own stack means by it, on whatever network, goes before what others on a shared network do.

@@ -108,7 +108,8 @@ fn names_of_networks_are_known_there_and_others_are_asked_for_outside() {
         let asked = upstream();
         let network = Network::open(NetworkConfig { dns: vec![HOST], ..config(&dir) }).await.unwrap();
         let mut front = view(1, &[("s/web", Some(200)), ("s/each", None), ("other/web", Some(201))]);
-        front.services.get_mut(&"s/web".parse().unwrap()).unwrap().aliases = ["Shop".to_owned()].into();
+        front.services.get_mut(&"s/web".parse().unwrap()).unwrap().aliases =
+            ["Shop".to_owned(), "shop.example".to_owned()].into();
         let mut inside = view(2, &[("s/db", Some(200)), ("s/web", None)]);
         inside.settings.internal = true;
         let mut stage = Stage::of(vec![("s_front", front), ("s_inside", inside)]);
@@ -152,6 +153,18 @@ fn names_of_networks_are_known_there_and_others_are_asked_for_outside() {
         assert_eq!(asks_for(&each, "db.", RecordType::A), "192.0.2.99");
         assert_eq!(asks_for(&client, "example.org.", RecordType::A), "192.0.2.99");
         assert_eq!(*asked.lock().unwrap(), ["db.", "example.org."]);
+
+        // Only the zone's own records of a public domain come from outside.
+        for kind in [RecordType::TXT, RecordType::SOA, RecordType::NS] {
+            assert_eq!(asks_for(&client, "shop.example.", kind), "192.0.2.99", "{kind}");
+            for own in ["shop.", "web.2.", "tasks.web.", "web.s_front."] {
+                assert_eq!(asks_for(&client, own, kind), "", "{kind} {own}");
+            }
+        }
+        assert_eq!(asks_for(&client, "shop.example.", RecordType::A), "10.201.1.200");
+        for kind in [RecordType::AAAA, RecordType::MX, RecordType::HTTPS] {
+            assert_eq!(asks_for(&client, "shop.example.", kind), "", "{kind}");
+        }
 
         for (last, node_is_down) in [(21, false), (22, true)] {
             let addresses = [(name("s_front"), [10, 201, 1, last].into())].into();
