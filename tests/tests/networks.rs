@@ -51,7 +51,7 @@ fn services_find_each_other_on_their_networks_alone() {
     let applied = cluster.apply(SHOP);
     assert!(applied.contains("+ network shop_front  create"), "{applied}");
 
-    for name in ["web", "site", "upstream", "WEB", "web.shop_front", "tasks.web"] {
+    for name in ["web", "site", "upstream", "WEB", "web.shop_front", "tasks.web", "shop_web", "tasks.shop_web"] {
         reaches(&cluster, "proxy.1", name, &["web.1", "web.2"]);
     }
     reaches(&cluster, "proxy.1", "web.2", &["web.2"]);
@@ -78,6 +78,8 @@ fn services_find_each_other_on_their_networks_alone() {
     ];
     let why =
         |question: &str| cluster.ok(&["network", "why"].into_iter().chain(question.split(' ')).collect::<Vec<_>>());
+    let by_stack = why("proxy shop_web");
+    assert!(by_stack.contains("it is shop/web, on the network shop_front"), "{by_stack}");
     // What is wrong with the machine that runs the test is told, too.
     let told = questions.map(why).concat();
     insta::assert_snapshot!(

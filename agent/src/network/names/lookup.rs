@@ -86,18 +86,28 @@ impl Zone {
     /// (`shop-web-2`), unless their stack means something else by it. These are not written down: there may be thousands.
     fn called(&self, name: &str) -> Vec<&Entry> {
         let mut called: Vec<&Entry> = self.names.get(name).into_iter().flatten().collect();
-        let by_container_name = at_hyphens(name)
+        let by_container_name = splits(name, '-')
             .flat_map(|(stack, host)| self.by_host_name(host).filter(move |replica| replica.stack.as_str() == stack));
         for replica in self.by_host_name(name).chain(by_container_name) {
             if !called.iter().any(|entry| entry.stack == replica.stack) {
                 called.push(replica);
             }
         }
-        called
+        if called.is_empty() { self.by_swarm_name(name) } else { called }
+    }
+
+    /// `STACK_NAME` and `tasks.STACK_NAME`, as Swarm names services. Both parts may have underscores.
+    fn by_swarm_name(&self, name: &str) -> Vec<&Entry> {
+        let (prefix, name) = name.strip_prefix(TASKS).map_or(("", name), |name| (TASKS, name));
+        let of_stack = |(stack, service)| {
+            let entries = self.names.get(&*format!("{prefix}{service}")).into_iter().flatten();
+            entries.filter(move |entry| entry.stack.as_str() == stack)
+        };
+        splits(name, '_').flat_map(of_stack).collect()
     }
 
     fn by_host_name(&self, name: &str) -> impl Iterator<Item = &Entry> {
-        at_hyphens(name).flat_map(|(service, slot)| self.replicas(format!("{service}.{slot}")))
+        splits(name, '-').flat_map(|(service, slot)| self.replicas(format!("{service}.{slot}")))
     }
 
     fn replicas(&self, name: String) -> impl Iterator<Item = &Entry> {
@@ -116,9 +126,9 @@ impl Zone {
     }
 }
 
-/// What is before and after each hyphen.
-fn at_hyphens(text: &str) -> impl Iterator<Item = (&str, &str)> {
-    text.match_indices('-').map(|(at, _)| (&text[..at], &text[at + 1..]))
+/// What is before and after each separator.
+fn splits(text: &str, separator: char) -> impl Iterator<Item = (&str, &str)> {
+    text.match_indices(separator).map(|(at, found)| (&text[..at], &text[at + found.len()..]))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,6 +162,24 @@ mod tests {
             zone.hosts.insert(Ipv4Addr::new(10, 0, 0, *last), name.split_once('/').unwrap().1.into());
         }
         zone
+    }
+
+    #[test]
+    fn services_have_the_names_that_swarm_would_give_them() {
+        let services =
+            [("s/web", 1), ("my_blog/web", 2), ("s/tasks.web", 3), ("s/my_db", 4), ("s/api", 5), ("t/s_api", 6)];
+        let zone = zone(&[], &services);
+        let called = |name: &str| -> Vec<u8> {
+            zone.called(name).into_iter().map(|entry| entry.addresses[0].octets()[3]).collect()
+        };
+        assert_eq!(called("s_web"), [1]);
+        assert_eq!(called("my_blog_web"), [2]);
+        assert_eq!(called("tasks.s_web"), [3]);
+        assert_eq!(called("s_my_db"), [4]);
+        assert_eq!(called("s_api"), [6], "a service has the name already");
+        for nobody in ["t_web", "tasks.t_web", "_web", "s_"] {
+            assert_eq!(called(nobody), [0u8; 0], "{nobody}");
+        }
     }
 
     #[test]
