@@ -13,6 +13,7 @@
 //! long as the container, whatever the last directory says. The router goes with the last container that needs it.
 
 mod fast_path;
+mod half_closed;
 mod join;
 mod probe;
 mod requests;
@@ -362,6 +363,7 @@ impl Network {
             liberal.map_err(NetworkError::file("turn on", LIBERAL))?;
             routing.arranged.send_replace(true);
         }
+        half_closed::extend_timeouts(&router.netns);
         match self.open_fast_path(&router.netns).await {
             Ok(path) => router.fast_path = Some(path),
             Err(error) => warn!("the containers' network works without its fast path: {}", Chain(&error)),

@@ -339,3 +339,27 @@ fn a_task_of_which_only_its_dns_settings_are_left_is_found_and_removed() {
         assert!(!dir.join("run/router").exists());
     });
 }
+
+#[test]
+fn a_half_closed_connection_is_tracked_for_an_hour() {
+    on_a_host(|dir| async move {
+        let network = Network::open(config(&dir)).await.unwrap();
+        let mut stage = Stage::of(vec![("front", view(1, &[("s/web", Some(200))]))]);
+        let web = stage.join(&network, "s/web.1", &[("front", 11)]).await;
+        network.arrange(&stage.0).await.unwrap();
+        network.publish(&[tcp(8080, &[([10, 201, 1, 11].into(), 80)])]).await.unwrap();
+        let _server = within(&web, || std::net::TcpListener::bind("0.0.0.0:80").unwrap());
+        let client = std::net::TcpStream::connect((HOST, 8080)).unwrap();
+        client.shutdown(std::net::Shutdown::Write).unwrap();
+
+        // A line has the seconds that are left just before the state.
+        let seconds_left = || {
+            let table = fs::read_to_string("/proc/thread-self/net/nf_conntrack").unwrap();
+            let (before, _) = table.split_once(" CLOSE_WAIT")?;
+            before.rsplit(' ').next()?.parse::<u32>().ok()
+        };
+        until("the FIN to be acknowledged", || seconds_left().is_some()).await;
+        assert!(seconds_left() > Some(3000), "on the host");
+        assert!(within(&dir.join("run/router/netns"), seconds_left) > Some(3000), "in the router");
+    });
+}
