@@ -214,6 +214,18 @@ impl Netlink {
         self.0.neighbours().add(interface, address.into()).link_layer_address(&mac).replace().execute().await
     }
 
+    /// Deletes the permanent IPv4 and IPv6 neighbours of an interface.
+    pub(super) async fn delete_permanent_neighbours(&self, interface: u32) -> Result<(), Error> {
+        let _turn = self.1.lock().await;
+        let all: Vec<_> = self.0.neighbours().get().execute().try_collect().await?;
+        for neighbour in all {
+            if neighbour.header.ifindex == interface && neighbour.header.state == NeighbourState::Permanent {
+                self.0.neighbours().del(neighbour).execute().await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Nobody behind another port of the bridge can take this hardware address over (bridge(8), `static sticky`).
     pub(super) async fn pin(&self, port: u32, mac: [u8; 6]) -> Result<(), Error> {
         let entry = self.0.neighbours().add_bridge(port, &mac).state(NeighbourState::Noarp);

@@ -175,6 +175,7 @@ impl Network {
         }
         self.routed().clear();
         errors.extend(self.delete_pair(&naming::router(&self.config.bridge)).await.err());
+        errors.extend(self.delete_router_neighbours().await.err());
         let removed = blocking(move || {
             process::end(&directory).map_err(NetworkError::file("end the name server in", &directory))?;
             let netns = directory.join(process::NETNS);
@@ -183,6 +184,13 @@ impl Network {
         });
         errors.extend(removed.await.err());
         NetworkError::all(errors)
+    }
+
+    /// The next router has another address, so its entries would not replace these.
+    async fn delete_router_neighbours(&self) -> Result<(), NetworkError> {
+        let Some(bridge) = self.link(&self.config.bridge).await? else { return Ok(()) };
+        let deleted = self.netlink.delete_permanent_neighbours(bridge.index).await;
+        deleted.map_err(NetworkError::netlink("delete the router's neighbour entries"))
     }
 
     /// Makes whatever differs from what `routing` says; costs next to nothing where nothing does.

@@ -363,3 +363,17 @@ fn a_half_closed_connection_is_tracked_for_an_hour() {
         assert!(within(&dir.join("run/router/netns"), seconds_left) > Some(3000), "in the router");
     });
 }
+
+#[test]
+fn a_router_leaves_no_neighbour_entries() {
+    on_a_host(|dir| async move {
+        let network = Network::open(config(&dir)).await.unwrap();
+        let mut front = view(1, &[]);
+        front.settings.ipv6 = Some("fd12:3456:789a::/64".parse().unwrap());
+        let entries = || run("ip neighbour show nud permanent").lines().count();
+        network.arrange(&Stage::of(vec![("front", front)]).0).await.unwrap();
+        assert_eq!(entries(), 2);
+        network.arrange(&Directory::default()).await.unwrap();
+        assert_eq!(entries(), 0);
+    });
+}
