@@ -153,6 +153,13 @@ fn those_that_share_a_network_reach_each_other_whatever_the_hosts_firewall() {
             let answer = asks(netns, NEIGHBOUR.octets(), 80);
             assert_eq!(answer.is_ok_and(|(_, seen)| seen == WIRE.to_string()), gets_out, "{}", netns.display());
         }
+        // Scripts find the host by `ip route`.
+        serve(Path::new("/proc/thread-self/ns/net"), 81, "host");
+        for (netns, gets_out) in places.iter().zip([true, true, true, true, false]) {
+            assert!(within(netns, || run("ip route")).starts_with("default via 169.254.1.1 "));
+            let answer = asks(netns, [169, 254, 1, 1], 81);
+            assert_eq!(answer.is_ok_and(|(name, _)| name == "host"), gets_out, "{}", netns.display());
+        }
         // Also from a neighbour who knows the way, as on the bridge.
         within(&neighbour, || run("ip route add 10.201.0.0/16 via 198.51.100.1"));
         assert!(!within(&neighbour, || connects([10, 201, 1, 11], 80)));

@@ -88,7 +88,10 @@ fn a_network_more_is_loaded_with_everything() {
     assert!(text.starts_with("add table ip roster\ndelete table ip roster\n"), "{text}");
     assert!(text.contains("elements = { 10.1.0.0/24 . 10.1.0.0/24, 10.2.0.0/24 . 10.2.0.0/24 }"), "{text}");
     // The gateway stands for the host, but not where there is no way outside.
-    assert!(text.ends_with("add element ip roster single { 10.1.0.1 : 10.209.0.1 }\n"), "{text}");
+    assert!(
+        text.ends_with("add element ip roster single { 10.1.0.1 : 10.209.0.1, 169.254.1.1 : 10.209.0.1 }\n"),
+        "{text}"
+    );
 }
 
 #[test]
