@@ -359,7 +359,8 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
         let Some(own_key) = *network.public_key().borrow() else {
-            return eprintln!("this kernel has no WireGuard: tests/vm network has one that does");
+            assert_eq!(std::env::var_os("ROSTER_NEEDS_WIREGUARD"), None, "this kernel should have WireGuard");
+            return eprintln!("this kernel has no WireGuard: tests/vm quick has one that does");
         };
         let there = neighbour(&dir).await;
         let there_dir = dir.join("there");
