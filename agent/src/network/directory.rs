@@ -73,6 +73,17 @@ pub(super) struct Target {
 /// The addresses on one network that a service's name leads to.
 type Backends<'a> = BTreeMap<(&'a NetworkName, &'a ServiceId), Vec<Ipv4Addr>>;
 
+impl Beyond {
+    /// Leaves out a node that has this host's address, such as a Down one that had it before. The kernel refuses routes to it.
+    pub(super) fn drop_own_address(&mut self) {
+        if let Some(own) = self.own
+            && self.hosts.remove(&own).is_some()
+        {
+            self.ways.retain(|_, host| *host != own);
+        }
+    }
+}
+
 impl Directory {
     /// Nobody here needs a way to a network.
     pub(super) fn is_empty(&self) -> bool {

@@ -132,6 +132,7 @@ impl Network {
     pub async fn arrange(&self, directory: &Directory) -> Result<(), NetworkError> {
         let mut routing = self.routing.lock().await;
         routing.directory = directory.clone();
+        routing.directory.beyond.drop_own_address();
         if !six::is_there() {
             routing.directory.do_without_six();
         }

@@ -242,6 +242,21 @@ fn a_host_that_cannot_open_its_tunnel_has_a_warning_until_it_can() {
     });
 }
 
+#[test]
+fn a_node_that_had_this_hosts_address_does_not_break_the_tunnel() {
+    on_a_host(|dir| async move {
+        neighbour(&dir).await;
+        let network = Network::open(config(&dir)).await.unwrap();
+        let mut stage = stage(WIRE, NEIGHBOUR, &[WEB]);
+        stage.0.beyond.hosts.insert(WIRE, Host { node: "gone".parse().unwrap(), silent: true, key: None });
+        stage.0.beyond.ways.insert(CLIENT.into(), WIRE);
+        network.arrange(&stage.0).await.unwrap();
+        assert!(!*network.is_cut_off().borrow());
+        let routes = ways(&dir.join("run/router/netns"));
+        assert!(routes.contains("10.201.1.11 via 198.51.100.2") && !routes.contains("10.201.1.20"), "{routes}");
+    });
+}
+
 /// The first packet may arrive before the router has the mark of its host. A connection without a mark would hang.
 #[test]
 fn a_connection_from_a_host_that_is_only_just_known_succeeds() {
