@@ -353,6 +353,10 @@ services:
         let node = trial.ok(&["node", "inspect", "h2"]);
         if node.contains("another host at 10.77.0.3 has this node's identity") { Ok(()) } else { Err(node) }
     });
+    let listed = trial.rctl(&["node", "ls"]);
+    assert!(listed.stderr.contains("warning: h2: another host at 10.77.0.3"), "{listed:?}");
+    let events = trial.ok(&["events"]);
+    assert!(events.contains("node h2 has a warning: another host at 10.77.0.3"), "{events}");
 
     // The original keeps the node across a restart of its agent.
     trial.signal("h2", Daemon::Agent, Signal::SIGKILL);

@@ -80,12 +80,16 @@ async fn ls(listing: &Listing, client: &mut Client) -> Result<Ending, Error> {
     let Listed { nodes, load, brake, faults, settling } = listed(client).await?;
     list::say_if_empty(listing, &nodes, "no node has joined yet: start roster-agent on a host");
     let of = |node: &Node| load.get(&node.id).copied().unwrap_or_default();
+    let warnings = cluster::node_warnings(&nodes);
     print_listing(
         listing,
         nodes,
         |node| NodeView::new(node, of(node)),
         |nodes, wide| lists::nodes(nodes, of, wide, now()),
     )?;
+    if listing.is_for_people() {
+        anstream::eprint!("{warnings}");
+    }
     fault::warn(listing, faults)?;
     if listing.is_for_people() {
         tell_settling(&settling, None);

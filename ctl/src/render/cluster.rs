@@ -2,9 +2,14 @@
 
 mod access;
 
-use std::fmt::Write;
+use std::{collections::BTreeMap, fmt::Write};
 
-use roster_proto::{cause::Brief, time::Timestamp, wire};
+use roster_proto::{
+    cause::Brief,
+    node::{Node, NodeState},
+    time::Timestamp,
+    wire,
+};
 use serde::Serialize;
 
 pub use self::access::{TokenInfo, UserInfo, token_limits, tokens, users};
@@ -314,6 +319,23 @@ fn renewal_warning(late: &[String]) -> String {
             late.join(", ")
         ),
     }
+}
+
+/// The warnings of Ready nodes, one line each. Nodes with the same warning share its line.
+pub fn node_warnings(nodes: &[Node]) -> String {
+    let mut by_warning: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for node in nodes.iter().filter(|node| node.state == NodeState::Ready) {
+        for warning in &node.description.warnings {
+            by_warning.entry(warning).or_default().push(node.id.as_str());
+        }
+    }
+    let mut out = String::new();
+    for (warning, names) in by_warning {
+        let more = if names.len() > NAMED { format!(" and {} more", names.len() - NAMED) } else { String::new() };
+        let named = names[..names.len().min(NAMED)].join(", ");
+        let _ = writeln!(out, "{BUSY}warning:{BUSY:#} {named}{more}: {}", clean(warning));
+    }
+    out
 }
 
 /// What holds, since when, and how it ends.

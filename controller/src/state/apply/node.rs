@@ -26,8 +26,11 @@ impl Edit<'_> {
         };
         if before.description != *description {
             let mut next = Node::clone(before);
-            next.description = description.clone();
+            let known = std::mem::replace(&mut next.description, description.clone()).warnings;
             self.put_node(next);
+            for warning in description.warnings.iter().filter(|warning| !known.contains(warning)) {
+                self.tell_node(id, || format!("node {id} has a warning: {warning}"));
+            }
             self.place_anew(self.placed_on(id));
         }
         Ok(())
