@@ -15,6 +15,8 @@ services:
   db:
     <<: *service
     container_name: the-db
+    hostname: post
+    domainname: site.example
     networks: {back: {ipv4_address: 10.77.0.9}}
   proxy:
     <<: *service
@@ -55,7 +57,7 @@ fn services_find_each_other_on_their_networks_alone() {
         reaches(&cluster, "proxy.1", name, &["web.1", "web.2"]);
     }
     reaches(&cluster, "proxy.1", "web.2", &["web.2"]);
-    for name in ["db", "the-db", "10.77.0.9"] {
+    for name in ["db", "the-db", "post.site.example", "10.77.0.9"] {
         reaches(&cluster, "web.1", name, &["db.1"]);
     }
     reaches(&cluster, "side.1", "127.0.0.1", &["db.1"]);

@@ -185,9 +185,10 @@ pub(super) fn endpoints(service: &Service) -> BTreeMap<&NetworkName, Endpoint> {
     if service.removing && !service.stops_last || service.one_off.is_some() {
         return BTreeMap::new();
     }
+    let full_name = service.task_spec().full_host_name();
     let endpoint = |connection: &Connection| Endpoint {
         address: service.addresses.get(&connection.network).copied(),
-        aliases: connection.aliases.clone(),
+        aliases: connection.aliases.iter().chain(&full_name).cloned().collect(),
         affinity: service.spec.affinity,
     };
     service.task_spec().networks.iter().map(|connection| (&connection.network, endpoint(connection))).collect()

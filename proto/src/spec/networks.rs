@@ -99,3 +99,10 @@ pub enum EndpointMode {
     /// `dnsrr`: the addresses of the replicas.
     Replicas,
 }
+
+impl super::TaskSpec {
+    /// `HOSTNAME.DOMAINNAME`, if the service has both. Other containers find the service by it.
+    pub fn full_host_name(&self) -> Option<String> {
+        Some(format!("{}.{}", self.hostname.as_ref()?, self.names.domainname.as_ref()?))
+    }
+}

@@ -89,11 +89,12 @@ impl Known {
     fn bearers(&self, name: &str) -> Vec<Bearer<'_>> {
         let mut bearers = Vec::new();
         for service in self.named() {
+            let full_name = service.spec.task.full_host_name();
             for Connection { network, aliases, .. } in &service.spec.task.networks {
                 let name = name.strip_suffix(&format!(".{network}").to_ascii_lowercase()).unwrap_or(name);
                 let of_all = name.strip_prefix("tasks.").unwrap_or(name);
                 let without_stack = of_all.strip_prefix(&format!("{}_", service.id.stack)).unwrap_or(of_all);
-                let mut names = aliases.iter().map(String::as_str).chain([service.id.name.as_str()]);
+                let mut names = aliases.iter().chain(&full_name).map(String::as_str).chain([service.id.name.as_str()]);
                 if names.any(|own| own.eq_ignore_ascii_case(of_all) || own.eq_ignore_ascii_case(without_stack)) {
                     bearers.push(Bearer { service, network, replica: None });
                 } else if let Some(replica) = self.replicas(service).find(|task| is_called(task, name)) {
