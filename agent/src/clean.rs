@@ -7,18 +7,16 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
 };
 
 use futures::{StreamExt, stream};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
-use roster_proto::id::TaskId;
 use tracing::info;
 
 use crate::{
     files, network,
     runtime::{
-        Phase, Runtime,
+        Runtime,
         linux::{disk, trash},
     },
     telemetry::Chain,
@@ -43,27 +41,15 @@ impl Leftovers {
     }
 }
 
-/// Stops and removes every container: stop signal, `grace`, SIGKILL. Returns how many there were.
-pub async fn containers<R: Runtime>(runtime: &Arc<R>, grace: Duration, left: &mut Leftovers) -> usize {
+/// Removes every container, and kills those that [`crate::shutdown`] has not stopped. Returns how many there were.
+pub async fn containers<R: Runtime>(runtime: &Arc<R>, left: &mut Leftovers) -> usize {
     let found = left.note("list the containers", runtime.list().await).unwrap_or_default();
-    let ends = found.iter().map(|observed| async {
-        if matches!(observed.phase, Phase::Running(_)) {
-            stop(&**runtime, &observed.task, grace).await;
-        }
-        (&observed.task, runtime.remove(&observed.task).await)
-    });
+    let ends = found.iter().map(|observed| async { (&observed.task, runtime.remove(&observed.task).await) });
     let ends: Vec<_> = stream::iter(ends).buffer_unordered(AT_ONCE).collect().await;
     for (task, end) in ends {
         left.note(&format!("remove the container of task {task}"), end);
     }
     found.len()
-}
-
-/// What does not stop in time, or cannot be told to, is killed by its removal.
-async fn stop<R: Runtime>(runtime: &R, task: &TaskId, grace: Duration) {
-    if !grace.is_zero() && runtime.stop(task).await.is_ok() {
-        _ = tokio::time::timeout(grace, runtime.ended(task)).await;
-    }
 }
 
 /// Removes what the agent keeps in its run directory, and with `purge` in its data directory.
@@ -142,13 +128,18 @@ mod tests {
         mount::{MsFlags, mount},
         sched::{CloneFlags, unshare},
     };
-    use roster_proto::{assignment::Assignment, id::Slot, spec::TaskSpec, task::Desired};
+    use roster_proto::{
+        assignment::Assignment,
+        id::{Slot, TaskId},
+        spec::TaskSpec,
+        task::Desired,
+    };
 
     use super::*;
     use crate::runtime::memory::{self, MemoryRuntime};
 
     #[tokio::test]
-    async fn everything_is_stopped_and_removed() {
+    async fn everything_is_removed() {
         let runtime = Arc::new(MemoryRuntime::default());
         for (name, command) in [("a", "sleep"), ("b", "stubborn")] {
             let spec = TaskSpec { command: Some(vec![command.into()]), ..TaskSpec::of_image("web") };
@@ -169,12 +160,12 @@ mod tests {
             runtime.start(&assignment, &[]).await.unwrap();
         }
         let mut left = Leftovers::default();
-        assert_eq!(containers(&runtime, Duration::from_millis(20), &mut left).await, 2);
+        assert_eq!(containers(&runtime, &mut left).await, 2);
         assert_eq!(left, Leftovers::default());
         assert_eq!(runtime.list().await.unwrap(), []);
 
         runtime.fail("list", [memory::error("read", false)]);
-        containers(&runtime, Duration::ZERO, &mut left).await;
+        containers(&runtime, &mut left).await;
         assert_eq!(left.0, ["list the containers: cannot start: read: as the test wants"]);
     }
 

@@ -70,15 +70,18 @@ Exit status:
 pub enum Command {
     /// Stop and remove every container of this agent, with its networks, cgroups and published ports
     ///
-    /// Use the same flags as for the agent, and stop the agent first: this is refused while it runs. What cannot be
-    /// removed is listed at the end.
+    /// Use the same flags as for the agent, and stop the agent first: this is refused while it runs. Containers stop
+    /// before those that they depend on. What cannot be removed is listed at the end.
     Clean {
         /// Remove the data directory too: images, logs, the ledger and the node's certificate. Volumes with data stay
         #[arg(long)]
         purge: bool,
-        /// Seconds between the stop signal and SIGKILL
-        #[arg(long, value_name = "SECONDS", default_value_t = 2)]
-        grace: u64,
+        /// Only stop the containers that run, as at a shutdown of the host
+        #[arg(long, conflicts_with = "purge")]
+        stop_only: bool,
+        /// Seconds between the stop signal and SIGKILL [default: each container's stop_grace_period]
+        #[arg(long, value_name = "SECONDS")]
+        grace: Option<u64>,
     },
     /// Answer containers' questions for names; the agent starts this by itself
     #[command(hide = true)]

@@ -118,6 +118,11 @@ pub fn open(directory: &Path) -> Result<(SetFile, Journal, Remembered), LedgerEr
     Ok((set_file, journal, Remembered { set, damage }))
 }
 
+/// The set alone, without changing anything on disk.
+pub fn read_set(directory: &Path) -> Result<Option<AssignmentSet>, LedgerError> {
+    SetFile::new(directory.join(SET)).read()
+}
+
 /// What was known of other hosts; `None` also where it cannot be read, for the next session brings it again.
 pub fn open_remote(directory: &Path) -> (RemoteFile, Option<Remote>) {
     let file = RemoteFile::new(directory.join(REMOTE));

@@ -23,6 +23,7 @@ mod room;
 pub mod runtime;
 pub mod services;
 pub mod session;
+pub mod shutdown;
 pub mod status;
 pub mod telemetry;
 

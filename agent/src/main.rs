@@ -23,6 +23,7 @@ use roster_agent::{
     clean::{self, Leftovers},
     config::{Cli, Command, Flags},
     image::{BadAuthority, ImageStore, Places, Reach},
+    ledger,
     membership::Membership,
     network::{Network, NetworkConfig, names},
     runtime::linux::{
@@ -31,12 +32,13 @@ use roster_agent::{
         shim_beside,
     },
     services::{HostServices, faults::Faults},
+    shutdown,
     telemetry::{self, Chain},
 };
 use roster_runtime::cgroup::Hierarchies;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 /// Enough: the agent mostly waits for the kernel.
 const THREADS: usize = 2;
@@ -106,7 +108,9 @@ async fn begin(cli: Cli) -> Result<(), Failure> {
     }
     match cli.command {
         None => serve(&cli.flags).await,
-        Some(Command::Clean { purge, grace }) => sweep(&cli.flags, purge, Duration::from_secs(grace)).await,
+        Some(Command::Clean { purge, stop_only, grace }) => {
+            sweep(&cli.flags, purge, stop_only, grace.map(Duration::from_secs)).await
+        }
         Some(Command::Names { directory }) => {
             // Not to be taken for the agent, which it outlives.
             prctl::set_name(c"roster-names")?;
@@ -150,11 +154,24 @@ async fn serve(flags: &Flags) -> Result<(), Failure> {
     }
 }
 
-async fn sweep(flags: &Flags, purge: bool, grace: Duration) -> Result<(), Failure> {
+async fn sweep(flags: &Flags, purge: bool, stop_only: bool, grace: Option<Duration>) -> Result<(), Failure> {
+    // Opening the host would create again what an uninstallation has just removed.
+    if stop_only && !flags.run_dir.join("tasks").exists() {
+        return Ok(());
+    }
     let _lock = lock(&flags.run_dir)?;
     let mut left = Leftovers::default();
     let host = Host::open(flags).await?;
-    let count = clean::containers(&host.runtime, grace, &mut left).await;
+    let set = ledger::read_set(&flags.data_dir.join("ledger")).unwrap_or_else(|error| {
+        warn!("{}; containers stop together, with the default grace period", Chain(&error));
+        None
+    });
+    let stopped = shutdown::stop_all(&*host.runtime, &set.unwrap_or_default(), grace, &mut left).await;
+    if stop_only {
+        info!(containers = stopped, "the containers are stopped");
+        return if left.0.is_empty() { Ok(()) } else { Err(StartError::Leftovers(left.0).into()) };
+    }
+    let count = stopped + clean::containers(&host.runtime, &mut left).await;
     left.note("remove the builds' containers", host.builder.clear().await.map_err(StartError::Builds));
     left.note("remove the network", host.network.remove().await);
     // The parent's own directories, with whatever strays in them.

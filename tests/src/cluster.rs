@@ -279,8 +279,13 @@ impl Cluster {
     fn remove_everything(&mut self) -> io::Result<()> {
         end(self.agent.take(), Signal::SIGTERM);
         end(self.controller.take(), Signal::SIGTERM);
+        self.clean(&["--purge", "--grace=2"])
+    }
+
+    /// `roster-agent clean`, while the agent does not run.
+    pub fn clean(&self, flags: &[&str]) -> io::Result<()> {
         let output =
-            self.netns.command(bin("roster-agent")).args(self.agent_arguments()).args(["clean", "--purge"]).output()?;
+            self.netns.command(bin("roster-agent")).args(self.agent_arguments()).arg("clean").args(flags).output()?;
         if output.status.success() {
             return Ok(());
         }

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, fmt::Write, fs, path::Path};
 use nix::sys::signal::Signal;
 use roster_tests::{
     cluster::{Cluster, signal},
-    drive::{Drive, pid},
+    drive::{Drive, is_running, pid},
     lab::trial::Trial,
     wait,
 };
@@ -220,5 +220,30 @@ fn apply_waits_for_a_job_and_reports_its_result() {
     let done = apply(0);
     assert!(done.code == 0 && done.stdout.contains("1 finished"), "{done:?}");
     assert!(cluster.ok(&["restart", "--settle=0s", "job"]).contains("1 finished"));
+    cluster.down();
+}
+
+#[test]
+fn a_shutdown_stops_containers_in_order_by_their_own_signal_and_grace_period() {
+    let mut cluster = Cluster::start();
+    let out = cluster.path("out");
+    // Each needs longer than the two seconds that `clean` used to allow.
+    let service = |name: &str, more: &str| {
+        format!(
+            "  {name}: {{image: roster-hello, network_mode: none, restart: on-failure, stop_signal: SIGUSR1, \
+             stop_grace_period: 1m, volumes: ['{}:/out'], command: [sh, -c, 'trap \"echo {name} stops >> /out/log; \
+             sleep 2.5; echo {name} saved >> /out/log; exit 0\" USR1; sleep inf & wait'], {more}}}\n",
+            out.display()
+        )
+    };
+    cluster.apply(&format!("name: s\nservices:\n{}{}", service("db", ""), service("web", "depends_on: [db]")));
+    let before = cluster.until_running(2);
+    cluster.kill_agent();
+    cluster.clean(&["--stop-only"]).expect("the containers stop");
+    assert_eq!(fs::read_to_string(out.join("log")).expect("written"), "web stops\nweb saved\ndb stops\ndb saved\n");
+    // They have not completed their work, although they exited with code 0.
+    cluster.start_agent();
+    cluster
+        .until_tasks("new containers", 2, |task| is_running(task) && before.iter().all(|old| old["id"] != task["id"]));
     cluster.down();
 }

@@ -13,7 +13,7 @@ fn the_command_line_is_consistent() {
 #[test]
 fn flags_are_accepted_before_and_after_the_subcommand() {
     let cli = parse(&["--node", "a", "clean", "--purge", "--metrics", "none"]).unwrap();
-    assert!(matches!(cli.command, Some(Command::Clean { purge: true, grace: 2 })));
+    assert!(matches!(cli.command, Some(Command::Clean { purge: true, stop_only: false, grace: None })));
     assert_eq!(cli.flags.metrics, Metrics(None));
     assert_eq!(cli.flags.node().unwrap().as_str(), "a");
 }

@@ -1,0 +1,114 @@
+//! Stops all containers of a host while its agent does not run, as the agent would: each with its own stop signal and
+//! grace period, and dependents first.
+
+use std::time::Duration;
+
+use futures::{StreamExt, stream::FuturesUnordered};
+use roster_proto::{
+    assignment::{Assignment, AssignmentSet},
+    id::TaskId,
+    spec::STOP_GRACE_PERIOD,
+};
+
+use crate::{
+    clean::Leftovers,
+    runtime::{Phase, Runtime},
+};
+
+/// Stops and removes those that run; `grace` replaces their own. Returns how many there were.
+///
+/// Without the removal, the next agent would take a container that exits with code 0 for one that has completed its work.
+pub async fn stop_all<R: Runtime>(
+    runtime: &R,
+    set: &AssignmentSet,
+    grace: Option<Duration>,
+    left: &mut Leftovers,
+) -> usize {
+    let found = left.note("list the containers", runtime.list().await).unwrap_or_default();
+    let running = found.iter().filter(|observed| matches!(observed.phase, Phase::Running(_)));
+    let mut waiting: Vec<&TaskId> = running.map(|observed| &observed.task).collect();
+    let (mut alive, count) = (waiting.clone(), waiting.len());
+    let mut stops = FuturesUnordered::new();
+    loop {
+        let is_needed = |task: &TaskId| {
+            let mut others = alive.iter().filter_map(|other| set.tasks.get(*other));
+            set.tasks.get(task).is_some_and(|own| others.any(|other| needs(other, own)))
+        };
+        let mut due: Vec<&TaskId> = waiting.extract_if(.., |task| !is_needed(task)).collect();
+        // Old and new specs may depend on each other.
+        if due.is_empty() && stops.is_empty() {
+            due = std::mem::take(&mut waiting);
+        }
+        for task in due {
+            let own = set.tasks.get(task).map_or(STOP_GRACE_PERIOD, |assignment| assignment.spec.stop_grace_period);
+            stops.push(async move {
+                stop(runtime, task, grace.unwrap_or(own)).await;
+                (task, runtime.remove(task).await)
+            });
+        }
+        let Some((task, removed)) = stops.next().await else { return count };
+        left.note(&format!("remove the container of task {task}"), removed);
+        alive.retain(|other| *other != task);
+    }
+}
+
+fn needs(dependent: &Assignment, other: &Assignment) -> bool {
+    dependent.service.stack == other.service.stack && dependent.depends_on.contains(&other.service.name)
+}
+
+/// What does not stop in time, or cannot be told to, is killed by its removal.
+async fn stop<R: Runtime>(runtime: &R, task: &TaskId, grace: Duration) {
+    if !grace.is_zero() && runtime.stop(task).await.is_ok() {
+        _ = tokio::time::timeout(grace, runtime.ended(task)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use roster_proto::{id::Slot, spec::TaskSpec, task::Desired};
+
+    use super::*;
+    use crate::runtime::memory::MemoryRuntime;
+
+    /// The calls that stop these services, each given as name, command and dependencies.
+    async fn stopped(services: &[(&str, &str, &[&str])]) -> Vec<String> {
+        let (runtime, mut set) = (MemoryRuntime::default(), AssignmentSet::default());
+        for (name, command, depends_on) in services {
+            let (command, stop_grace_period) = (Some(vec![(*command).into()]), Duration::from_millis(50));
+            let assignment = Assignment {
+                task: TaskId::new(*name).unwrap(),
+                service: format!("shop/{name}").parse().unwrap(),
+                slot: Slot::Replica(1),
+                desired: Desired::Run,
+                spec: Arc::new(TaskSpec { command, stop_grace_period, ..TaskSpec::of_image("web") }),
+                ports: Vec::new(),
+                paused: false,
+                shares_with: None,
+                volumes: [].into(),
+                addresses: [].into(),
+                identities: [].into(),
+                depends_on: depends_on.iter().map(|name| name.parse().unwrap()).collect(),
+            };
+            runtime.start(&assignment, &[]).await.unwrap();
+            set.tasks.insert(assignment.task.clone(), assignment);
+        }
+        let mut left = Leftovers::default();
+        assert_eq!(stop_all(&runtime, &set, None, &mut left).await, services.len());
+        assert_eq!((left, runtime.list().await.unwrap()), (Leftovers::default(), Vec::new()));
+        runtime.calls().into_iter().filter(|call| call.starts_with("stop") || call.starts_with("remove")).collect()
+    }
+
+    #[tokio::test]
+    async fn a_service_is_stopped_once_its_dependents_are_gone() {
+        let calls = stopped(&[("api", "stubborn", &["db"]), ("db", "sleep", &[]), ("web", "sleep", &["api"])]).await;
+        assert_eq!(calls, ["stop web", "remove web", "stop api", "remove api", "stop db", "remove db"]);
+    }
+
+    #[tokio::test]
+    async fn services_that_depend_on_each_other_stop_together() {
+        let calls = stopped(&[("a", "stubborn", &["b"]), ("b", "stubborn", &["a"])]).await;
+        assert_eq!(calls[..2], ["stop a", "stop b"]);
+    }
+}
