@@ -136,7 +136,7 @@ fn connections(
     let mut connections: Vec<Connection> = connections.into_values().collect();
     for connection in &mut connections {
         // Programs tell their peers what they call themselves.
-        connection.aliases.extend(own_name.iter().chain(&service.task.hostname).cloned());
+        connection.aliases.extend(own_name.iter().chain(service.task.common_host_name()).cloned());
     }
     connections
 }

@@ -103,6 +103,11 @@ pub enum EndpointMode {
 impl super::TaskSpec {
     /// `HOSTNAME.DOMAINNAME`, if the service has both. Other containers find the service by it.
     pub fn full_host_name(&self) -> Option<String> {
-        Some(format!("{}.{}", self.hostname.as_ref()?, self.names.domainname.as_ref()?))
+        Some(format!("{}.{}", self.common_host_name()?, self.names.domainname.as_ref()?))
+    }
+
+    /// That of all its replicas: one with placeholders differs between them.
+    pub fn common_host_name(&self) -> Option<&String> {
+        self.hostname.as_ref().filter(|name| !super::placeholders::has_any(name))
     }
 }
