@@ -28,7 +28,9 @@ impl Edit<'_> {
             let mut next = Node::clone(before);
             let known = std::mem::replace(&mut next.description, description.clone()).warnings;
             self.put_node(next);
-            for warning in description.warnings.iter().filter(|warning| !known.contains(warning)) {
+            // Controllers of earlier releases have no such event.
+            let is_told = self.state.tracks_data();
+            for warning in description.warnings.iter().filter(|warning| is_told && !known.contains(warning)) {
                 self.tell_node(id, || format!("node {id} has a warning: {warning}"));
             }
             self.place_anew(self.placed_on(id));
