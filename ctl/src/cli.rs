@@ -456,6 +456,9 @@ pub struct Scale {
     pub replicas: Vec<(String, u32)>,
     #[command(flatten)]
     pub waiting: Waiting,
+    /// Print nothing but errors
+    #[arg(short, long)]
+    pub quiet: bool,
 }
 
 #[derive(Debug, Args)]

@@ -27,11 +27,13 @@ pub(super) async fn run(args: Scale, client: &mut Client) -> Result<Ending, Erro
     }
     let version = Version(client.scale(wire::ScaleRequest { replicas }).await?.into_inner().version);
     if args.waiting.detach {
-        converge::say_detached(version);
+        if !args.quiet {
+            converge::say_detached(version);
+        }
         return Ok(Ending::Done);
     }
     let goal = converge::Goal { version, services, gone: BTreeSet::new() };
-    converge::wait(client, goal, args.waiting, false).await
+    converge::wait(client, goal, args.waiting, args.quiet).await
 }
 
 /// The full name of a service that may be given without its stack.
