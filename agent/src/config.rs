@@ -223,8 +223,8 @@ pub struct Flags {
     /// A registry that is asked first for images of another one; may be given several times
     ///
     /// `https://mirror.lan` is asked for Docker Hub's images, `ghcr.io=https://mirror.lan` for those of ghcr.io. With
-    /// `http://` it may do without a certificate. What the mirror does not have comes from the registry itself. Private
-    /// images always do.
+    /// `http://` it may do without a certificate. What the mirror does not have comes from the registry itself. Mirrors
+    /// are asked without a login. A path, as in `https://harbor.lan/hub`, precedes the repository's name.
     #[arg(
         long = "registry-mirror",
         global = true,
