@@ -1,0 +1,2 @@
+FROM roster-hello
+RUN echo built > /www/built
