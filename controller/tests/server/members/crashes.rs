@@ -94,6 +94,8 @@ async fn a_controller_joins_whenever_it_was_cut_off() {
 async fn a_controller_leaves_whenever_it_was_cut_off() {
     let c1 = Member::start("c1").await;
     c1.init().await.expect("founded");
+    // It closes its connections once more after `init`.
+    let c1 = c1.until_leading().await;
     for step in [Step::LeaveTold, Step::EmptyingBegun, Step::EmptyingIdentityGone] {
         let name = format!("c-{step:?}").to_lowercase();
         let c2 = start(&name, step).await;
