@@ -26,6 +26,29 @@ async fn each_role_has_its_reach() {
 }
 
 #[tokio::test]
+async fn a_viewer_is_not_sent_the_password_of_a_volume() {
+    let cluster = Secured::start().await;
+    let client = async |role: &str| {
+        wire::volumes_client::VolumesClient::new(
+            cluster.member(&cluster.person(&format!("{role}-1"), role).await).await,
+        )
+    };
+    let (mut operator, mut viewer) = (client("operator").await, client("viewer").await);
+    let (kind, options, device) = ("cifs".to_owned(), "password=sesame".to_owned(), "//files/share".to_owned());
+    let spec = wire::VolumeSpec {
+        file_system: Some(wire::FileSystem { r#type: kind, options, device }),
+        ..Default::default()
+    };
+    operator.create(wire::CreateVolumeRequest { name: "share".to_owned(), spec: Some(spec) }).await.expect("created");
+    for (client, shown) in [(&mut operator, "password=sesame"), (&mut viewer, "password=********")] {
+        let listed = client.list(wire::ListVolumesRequest::default()).await.expect("listed").into_inner().volumes;
+        let options = listed.into_iter().filter_map(|volume| Some(volume.spec?.file_system?.options));
+        assert_eq!(options.collect::<Vec<_>>(), [shown]);
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test]
 async fn an_agent_gets_at_its_session_alone_and_at_its_own() {
     let cluster = Secured::start().await;
     let channel = cluster.member(&cluster.agent("vm1").await).await;
