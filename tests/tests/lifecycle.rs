@@ -287,7 +287,13 @@ fn an_update_that_fails_is_rolled_back() {
     assert_eq!(after.intersection(&before).count(), 2, "{before:?} {after:?}");
     assert!(cluster.ok(&["inspect", "web"]).contains("for web.1 failed: exited with code 3"));
 
-    assert!(cluster.ok(&["history", "s"]).contains("; rolled back"));
+    let history = cluster.ok(&["history", "s"]);
+    assert!(history.contains("; rolled back"));
+    assert_eq!(
+        cluster.ok(&["rollback", "--settle=0s", "s"]).lines().next(),
+        Some("Nothing to do: stack s already runs that revision.")
+    );
+    assert_eq!(cluster.ok(&["history", "s"]).lines().count(), history.lines().count());
     let why = cluster.ok(&["why", "web"]);
     assert!(why.contains("web.1, web.2, web.3") && why.contains("applied revision 2 of s"), "{why}");
 

@@ -112,6 +112,13 @@ pub(super) async fn carry_out(
         tries += 1;
         let plan = ask_for_plan(client, wanted, prune).await?;
         look(&plan).await;
+        // Applying it would only add a revision, as after an automatic rollback.
+        if matches!(wanted, Wanted::Earlier(_)) && !plan.changes_anything() {
+            if !quiet {
+                write_out(&format!("Nothing to do: stack {} already runs that revision.\n", plan.stack))?;
+            }
+            return Ok((plan.base, plan));
+        }
         if !quiet {
             write_out(&render::plan::plan(&plan, now()))?;
         }
