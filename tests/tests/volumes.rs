@@ -62,7 +62,8 @@ fn data_stays_until_somebody_removes_it() {
 
     // Out, and into another that is made for it.
     let archive = cluster.path("data.tar").to_string_lossy().into_owned();
-    cluster.ok(&["volume", "export", "shop_data", "-o", &archive]);
+    let exported = cluster.rctl(&["volume", "export", "shop_data", "-o", &archive]);
+    assert!(exported.code == 0 && exported.stderr.contains("warning: shop/db uses shop_data"), "{exported:?}");
     assert_eq!(cluster.ok(&["volume", "import", "copy", &archive]), "copy has the files, on vm1\n");
     let copied = cluster.path("agent/volumes/copy/data/starts");
     assert_eq!(fs::read_to_string(copied).expect("imported"), "start\n".repeat(3));

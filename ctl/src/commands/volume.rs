@@ -19,7 +19,10 @@ use crate::{
     cli::{CreateVolume, ExportVolume, ImportVolume, RemoveVolumes, Volume},
     client::{self, Volumes, Wishes},
     error::{Ending, Error},
-    render::volumes::{self, VolumeDocument},
+    render::{
+        style::BUSY,
+        volumes::{self, VolumeDocument},
+    },
 };
 
 pub(super) async fn run(args: Volume, wishes: &Wishes) -> Result<Ending, Error> {
@@ -65,6 +68,11 @@ pub(super) async fn run(args: Volume, wishes: &Wishes) -> Result<Ending, Error> 
         }
         Volume::Export(ExportVolume { name, output, node }) => {
             let output = files::output(output)?;
+            for service in listed(&mut client, vec![name.clone()], false).await?.iter().flat_map(|it| &it.services) {
+                anstream::eprintln!(
+                    "{BUSY}warning:{BUSY:#} {service} uses {name}: a database that runs meanwhile may be exported in an inconsistent state"
+                );
+            }
             let stream = client.export(wire::ExportVolumeRequest { name, node }).await?.into_inner();
             files::save(stream, |piece| piece.data, output).await?;
         }
