@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// What the log's first words for it read like today. The state keeps those, for all controllers must keep the same.
-const PLAINER: [(&str, &str); 11] = [
+const PLAINER: [(&str, &str); 12] = [
     (" is to stop: ", " is being stopped: "),
     (" is to be restarted", " is being restarted"),
     (" is to stand still", " is being paused"),
@@ -30,6 +30,7 @@ const PLAINER: [(&str, &str); 11] = [
     (" is to run once, for ", " runs once, for "),
     (" is to be a ", " becomes a "),
     (" is to leave", " is being removed"),
+    (" has run out", " has expired"),
     ("a newer spec takes its place", "replaced by a newer version"),
     ("it was to be restarted", "restarted on request"),
 ];

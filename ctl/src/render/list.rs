@@ -169,6 +169,9 @@ pub fn service_state_at(view: &ServiceView, now: Timestamp) -> (String, Style) {
         Some(last) => {
             let ended = last.ended.unwrap_or(last.began);
             match last.state {
+                RunState::Running if view.up == 0 => {
+                    (Some(format!("due for {}, not running", ago(now, last.began))), BUSY)
+                }
                 RunState::Running => (Some(format!("running for {}", ago(now, last.began))), GOOD),
                 RunState::Succeeded => (Some(format!("succeeded {} ago", ago(now, ended))), GOOD),
                 RunState::Failed => (Some(format!("failed {} ago", ago(now, ended))), BAD),

@@ -187,7 +187,16 @@ fn replicas(out: &mut String, alike: &[&Task], choices: &BTreeMap<String, Choice
         _ => BUSY,
     };
     let _ = write!(out, "\n{STRONG}{}{more}{STRONG:#}  {style}{}{style:#}", names.join(", "), list::state(first));
-    let _ = writeln!(out, " for {}", ago(now, first.status.since));
+    let (oldest, newest) = alike
+        .iter()
+        .map(|task| task.status.since)
+        .fold((first.status.since, first.status.since), |(oldest, newest), since| {
+            (oldest.min(since), newest.max(since))
+        });
+    let _ = match (ago(now, newest), ago(now, oldest)) {
+        (least, most) if least == most => writeln!(out, " for {most}"),
+        (least, most) => writeln!(out, " for {least} to {most}"),
+    };
     match &first.status.cause {
         Some(Cause::NoNode { rejections }) if !rejections.is_empty() => {
             let _ = writeln!(out, "  No node can take {}:", if alike.len() == 1 { "it" } else { "them" });

@@ -154,7 +154,7 @@ fn an_available_singleton_goes_on_without_controllers_and_moves_only_when_its_ho
     // Every lease is over by then, so that one with `x-singleton: true` would have moved.
     wait::until("the lease to be over", || {
         let events = trial.ok(&["events"]);
-        if events.contains(&format!("every lease of node {host} has run out")) { Ok(()) } else { Err(events) }
+        if events.contains(&format!("every lease of node {host} has expired")) { Ok(()) } else { Err(events) }
     });
     let why = trial.ok(&["why", "s"]);
     assert!(why.contains(&format!("rctl node fence {host}")), "{why}");
