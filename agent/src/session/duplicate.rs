@@ -53,7 +53,7 @@ impl Duplicates {
 impl<S> Sessions<S> {
     /// Stops and forgets the tasks in the ledger, which belong to the host that has the session. Volumes stay.
     pub(super) fn give_up_tasks(&self) {
-        warn!("another host is node {}: this one runs no containers until that one is Down", self.node);
+        warn!("another host is node {}: this one runs no containers until that one is fenced", self.node);
         let empty = AssignmentSet { generation: REFUSED, ..AssignmentSet::default() };
         self.files.retain(&empty);
         self.remote.send_replace(Arc::default());

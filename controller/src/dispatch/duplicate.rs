@@ -23,15 +23,12 @@ pub(super) async fn check(dispatcher: &Dispatcher, hello: &Hello) -> Result<(), 
         Some(open) => responds(&open, hello).await,
         None => false,
     };
-    // Without this, a clone could win the session whenever the original's agent restarts or the leader changes.
-    let keeps_its_tasks = || {
-        let state = dispatcher.cluster.read();
-        state.node_is_ready(node) || state.nodes.get(node).is_some_and(|node| node.maintenance.is_some())
-    };
-    if other_responds || (hello.was_refused && keeps_its_tasks()) {
+    // A refused host has stale copies of the volumes. It must not win the session just because the original reboots.
+    let is_taken = || dispatcher.cluster.read().nodes.get(node).is_some_and(|node| !node.off);
+    if other_responds || (hello.was_refused && is_taken()) {
         return Err(Status::already_exists(format!(
             "another host is node {node}. If this host is a clone, stop its agent, run `roster-agent clean --purge`, and join \
-             it under another name"
+             it under another name. If it is to replace the other, turn that off and run `rctl node fence {node}`"
         )));
     }
     Ok(())

@@ -86,12 +86,15 @@ async fn another_host_gets_the_session_only_if_the_first_does_not_respond() {
 }
 
 #[tokio::test]
-async fn a_refused_host_gets_the_session_only_when_the_node_is_down() {
+async fn a_refused_host_gets_the_session_only_when_the_node_is_fenced() {
     let controller = Controller::start_with(&["--heartbeat", "1s"]).await;
     drop(Agent::join(&controller, "vm1").await);
     let refused = open(&controller, "clone", true).await.expect_err("the original's agent may be restarting");
     assert_eq!(refused.code(), Code::AlreadyExists);
     controller.node_becomes("vm1", wire::node::State::Down).await;
+    let refused = open(&controller, "clone", true).await.expect_err("the original may be rebooting");
+    assert_eq!(refused.code(), Code::AlreadyExists);
+    controller.control().fence_node(wire::FenceNodeRequest { node: "vm1".to_owned() }).await.expect("fenced");
     let _clone = open(&controller, "clone", true).await.expect("the original is gone");
     controller.stop().await;
 }
