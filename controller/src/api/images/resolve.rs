@@ -201,10 +201,12 @@ async fn ask(state: &ClusterState, broker: &Arc<Broker>, image: &str, login: Opt
         ask_node(broker, node, wire::ImageResolve { reference: image.to_owned(), credentials, download })
     };
     let Some(login) = login else { return ask(None, false).await };
-    match futures::join!(ask(None, true), ask(Some(login.clone()), false)) {
-        (public @ Said::Digest(_), _) => public,
-        (_, Said::Digest(digest)) => Said::Private(digest),
-        (_, failure) => failure,
+    if let public @ Said::Digest(_) = ask(None, true).await {
+        return public;
+    }
+    match ask(Some(login.clone()), false).await {
+        Said::Digest(digest) => Said::Private(digest),
+        failure => failure,
     }
 }
 
