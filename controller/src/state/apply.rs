@@ -297,6 +297,9 @@ impl<'a> Edit<'a> {
         }
         if let Some(before) = before {
             self.state.addresses.take_back(&before.addresses);
+            if self.state.tracks_data() && before.task_spec().full_host_name() != service.task_spec().full_host_name() {
+                self.renamed.extend(is.keys().map(|name| (*name).clone()));
+            }
             let is_same = before.stops_before().eq(service.stops_before()) && before.directories == service.directories;
             if self.state.tracks_data() && !is_same {
                 let live = self.state.tasks_of(&service.id).filter(|task| !task.status.state.is_terminal());

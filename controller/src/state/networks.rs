@@ -185,10 +185,9 @@ pub(super) fn endpoints(service: &Service) -> BTreeMap<&NetworkName, Endpoint> {
     if service.removing && !service.stops_last || service.one_off.is_some() {
         return BTreeMap::new();
     }
-    let full_name = service.task_spec().full_host_name();
     let endpoint = |connection: &Connection| Endpoint {
         address: service.addresses.get(&connection.network).copied(),
-        aliases: connection.aliases.iter().chain(&full_name).cloned().collect(),
+        aliases: connection.aliases.clone(),
         affinity: service.spec.affinity,
     };
     service.task_spec().networks.iter().map(|connection| (&connection.network, endpoint(connection))).collect()
@@ -290,7 +289,8 @@ impl ClusterState {
             .collect();
         if !views.is_empty() {
             for service in self.services.values() {
-                for (network, endpoint) in endpoints(service) {
+                for (network, mut endpoint) in endpoints(service) {
+                    endpoint.aliases.extend(service.task_spec().full_host_name());
                     if let Some(view) = views.get_mut(network) {
                         view.services.insert(service.id.clone(), endpoint);
                     }
