@@ -52,7 +52,9 @@ pub(in crate::api) async fn remove(
     }
     let others = resolve::able(state).into_iter().filter(|node| !nodes.contains(node)).collect();
     let elsewhere = resolve::look(broker, others, &lost.iter().collect()).await;
-    let last_copies = lost.iter().filter(|image| !elsewhere[*image].is_here);
+    // What came from a registry can be pulled again.
+    let here = resolve::look(broker, holders.clone(), &lost.iter().collect()).await;
+    let last_copies = lost.iter().filter(|image| here[*image].given && !elsewhere[*image].is_here);
     let services: BTreeSet<&str> =
         last_copies.filter_map(|image| users.get(image)).flatten().map(String::as_str).collect();
     if !services.is_empty() {

@@ -37,7 +37,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(4);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Seen {
     pub(super) is_here: bool,
-    given: bool,
+    pub(super) given: bool,
     /// To which the tag led when nodes pulled it.
     digests: BTreeSet<String>,
 }
