@@ -56,7 +56,8 @@ pub(super) async fn drain(args: Drain, client: &mut Client) -> Result<Ending, Er
         write_out(&format!("{spoken}: drained, in {}\n", Brief(began.elapsed())))?;
         return Ok(Ending::Done);
     }
-    Err(Error::NotConverged(stays(&left, &departure.services, began.elapsed(), &names)))
+    let waited = if args.timeout.is_zero() { began.elapsed() } else { began.elapsed().min(args.timeout) };
+    Err(Error::NotConverged(stays(&left, &departure.services, waited, &names)))
 }
 
 /// Of several, none takes what leaves another: all are paused before the first is emptied.
