@@ -1,7 +1,7 @@
 //! Refuses a second host with a node's identity, such as a cloned virtual machine.
 //!
 //! The host that has the session keeps it while it responds. A restarted agent has the same instance and replaces its old
-//! session at once. A rebooted host has another, and waits at most [`RESPONSE_TIMEOUT`] for its old connection.
+//! session at once. A rebooted host has another, and waits until its old connection is reset or the node is Down.
 
 use std::time::Duration;
 
@@ -19,8 +19,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) async fn check(dispatcher: &Dispatcher, hello: &Hello) -> Result<(), Status> {
     let node = &hello.node;
     let is_other_host = |open: &Session| open.instance.get().is_some_and(|instance| *instance != hello.instance);
-    let other_responds = match dispatcher.sessions.get(node).filter(|open| is_other_host(open)) {
-        Some(open) => responds(&open, hello).await,
+    let other = dispatcher.sessions.get(node).filter(|open| is_other_host(open));
+    let other_responds = match &other {
+        Some(open) => responds(open, hello).await,
         None => false,
     };
     // A refused host has stale copies of the volumes. It must not win the session just because the original reboots.
@@ -29,6 +30,12 @@ pub(super) async fn check(dispatcher: &Dispatcher, hello: &Hello) -> Result<(), 
         return Err(Status::already_exists(format!(
             "another host is node {node}. If this host is a clone, stop its agent, run `roster-agent clean --purge`, and join \
              it under another name. If it is to replace the other, turn that off and run `rctl node fence {node}`"
+        )));
+    }
+    // A slow host is not a dead one: its heartbeats decide that.
+    if other.is_some_and(|open| !open.closed().is_cancelled()) && dispatcher.cluster.read().node_is_ready(node) {
+        return Err(Status::unavailable(format!(
+            "node {node} still has a session from another host or an earlier boot"
         )));
     }
     Ok(())
