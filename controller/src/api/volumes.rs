@@ -91,8 +91,9 @@ impl Volumes for Api {
                 of_nodes.entry(node.clone()).or_default().push(volume.name.to_string());
             }
         }
-        for found in here.into_iter().filter(|here| unrecorded.contains(&here.name)) {
-            of_nodes.entry(found.node).or_default().push(found.name.into());
+        // On every node, so that one whose listing has failed reports an error instead of keeping its copy.
+        for node in survey::ready(&state).into_iter().filter(|_| !unrecorded.is_empty()) {
+            of_nodes.entry(node).or_default().extend(unrecorded.iter().map(ToString::to_string));
         }
         let removals = of_nodes
             .into_iter()
