@@ -126,7 +126,8 @@ impl Volumes {
     /// Data that was given up is renamed first. Under its new name it is listed, and users can export or remove it.
     fn current_mark(&self, name: &VolumeName, identity: VolumeIdentity) -> Result<Option<Mark>, VolumeError> {
         let home = self.home(name);
-        let mark = Mark::read(&home).map_err(failed(format!("read {}", home.join(MARK).display())))?;
+        let step = format!("read {} (delete it to use the data beside it anyway)", home.join(MARK).display());
+        let mark = Mark::read(&home).map_err(failed(step))?;
         let is_older = |version: &Version| mark.is_none_or(|mark| mark.epoch < *version);
         let Some(version) = identity.abandoned_before.filter(is_older).filter(|_| home.exists()) else {
             return Ok(mark);
