@@ -19,7 +19,7 @@ use crate::image::Digest;
 /// Mode, user and group of a cache that names none.
 const DEFAULT_PERMISSIONS: (u32, u32, u32) = (0o755, 0, 0);
 
-/// One shared value for each cache, for as long as somebody holds it.
+/// One shared value for each cache, for as long as it is in use.
 #[derive(Debug, Default)]
 pub(super) struct PerCache<T>(Mutex<HashMap<PathBuf, Arc<T>>>);
 

@@ -13,7 +13,7 @@ use tracing::warn;
 use super::Sessions;
 use crate::reconcile::Wanted;
 
-/// Three times the longest pause between the attempts of a refused agent.
+/// Three times the maximum pause between the attempts of a refused agent.
 const WARNING_DURATION: Duration = Duration::from_secs(30);
 const MAX_WARNINGS: usize = 3;
 /// The generation of the empty set that a refused agent gives itself. The ledger keeps the set, and so the refusal, across

@@ -27,7 +27,7 @@ impl SessionTask {
     pub(super) async fn visit(&mut self) -> Result<(), Status> {
         let Hello { node, was_refused, .. } = self.hello().await?;
         if was_refused {
-            return Err(retry_safe("nobody leads, and another host may be this node"));
+            return Err(retry_safe("there is no leader, and another host may be this node"));
         }
         let by_root_here = self.origin.as_ref().is_some_and(is_root_here);
         let dispatcher = self.dispatcher.clone();

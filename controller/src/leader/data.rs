@@ -187,7 +187,7 @@ impl Question {
     }
 }
 
-/// Of the nodes that are Ready.
+/// The identities of the volumes on each Ready node, including abandoned ones.
 fn identities(state: &ClusterState) -> BTreeMap<NodeId, BTreeMap<VolumeName, VolumeIdentity>> {
     let abandoned = state.abandoned.iter().map(|((node, name), version)| {
         (node, name, VolumeIdentity { epoch: *version, filled: false, abandoned_before: Some(*version) })

@@ -50,7 +50,7 @@ fn of_owner<'a>(state: &'a ClusterState, owner: &'a Service, root: &'a Path) -> 
         let record = owner.directories.get(root).filter(|record| presences.contains(&record.presence));
         record.into_iter().flat_map(|record| &record.nodes).collect()
     };
-    // The owner has not run yet: whoever is placed first decides.
+    // The owner has not run yet: the first replica that is placed decides.
     let users = of_stack(state, owner).filter(|user| shared_sources(user).any(|source| source.starts_with(root)));
     let live = users.flat_map(|user| state.tasks_of(&user.id)).filter(|task| !task.status.state.is_terminal());
     let first = live.filter(|_| owner.replicas() != Some(0)).find_map(|task| task.node.as_ref());

@@ -59,7 +59,7 @@ pub(super) fn tend_service(draft: &mut Draft, service: &Arc<Service>) {
     rollout::tend(draft, service, &wanted);
 }
 
-/// What has no node yet serves nobody, and need not wait for the dependents of a service that is being removed.
+/// A task without a node has no clients, and need not wait for the dependents of a service that is being removed.
 fn stop_unstarted(draft: &mut Draft, service: &Service) {
     let unbound = |task: &&Arc<Task>| task.node.is_none() && !task.status.state.is_terminal();
     for task in draft.state.tasks_of(&service.id).filter(unbound).cloned().collect::<Vec<_>>() {

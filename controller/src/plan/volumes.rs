@@ -30,7 +30,7 @@ pub(super) enum Data<'a> {
 }
 
 impl Pin<'_> {
-    /// Of a node that is not among its own.
+    /// Why a node that lacks the data cannot take the task.
     pub(super) fn rejection(&self) -> RejectReason {
         let nodes = self.nodes.iter().copied().cloned().collect();
         match self.data {

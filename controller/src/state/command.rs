@@ -308,7 +308,7 @@ pub enum Command {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Findings {
-    /// Of volumes that have no node yet: the nodes that have a directory of that name, with the epoch of its mark.
+    /// For each volume without a node: the nodes that have a directory of that name, with the epoch of its mark.
     pub volumes: BTreeMap<VolumeName, BTreeMap<NodeId, Option<Version>>>,
     pub directories: BTreeMap<ServiceId, BTreeMap<PathBuf, Directory>>,
     /// Services of which a replica has an anonymous volume.

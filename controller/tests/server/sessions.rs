@@ -81,7 +81,8 @@ async fn another_host_gets_the_session_only_if_the_first_does_not_respond() {
     let (clone, ()) = tokio::join!(open(&controller, "clone", false), respond);
     assert_eq!(clone.expect_err("the original responds").code(), Code::AlreadyExists);
 
-    let _rebooted = open(&controller, "rebooted", false).await.expect("nobody responds");
+    let _rebooted =
+        open(&controller, "rebooted", false).await.expect("the first does not respond, and the node is Down");
     controller.stop().await;
 }
 

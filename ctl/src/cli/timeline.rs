@@ -31,7 +31,7 @@ One line for each replica that failed, turned unhealthy or was lost with its nod
   START    until the program ran
   READY    until its healthcheck succeeded, where it has one, and ports led to it
   SUM      all of it: so long the replica was missing
-A step is blank if nobody saw both its ends, as after a change of leader or a restart of the agent. Below several \
+A step is blank if its start or end is unknown, as after a change of leader or a restart of the agent. Below several \
 incidents are the percentiles of each column.
 
 Examples:

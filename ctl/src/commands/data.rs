@@ -23,7 +23,7 @@ pub(super) fn is_changed(service: &ServicePlan) -> bool {
     matches!(service.action, ServiceAction::Create | ServiceAction::Update)
 }
 
-/// Of these services. Returns those whose images no node has yet.
+/// Prints the warnings of the wanted services. Returns the services whose images no node has yet.
 pub(super) async fn warn<'a>(
     stack: &StackSpec,
     plan: &'a StackPlan,
@@ -37,7 +37,7 @@ pub(super) async fn warn<'a>(
     warn_of_images(stack, services, wishes).await
 }
 
-/// The same as far as images are concerned.
+/// Prints the warnings about images' `VOLUME`s. Returns the services whose images could not be inspected.
 pub(super) async fn warn_of_images<'a>(
     stack: &StackSpec,
     services: Vec<&'a ServicePlan>,
@@ -82,7 +82,7 @@ fn declared(config: &Value) -> Vec<String> {
     config["config"]["Volumes"].as_object().into_iter().flat_map(|volumes| volumes.keys().cloned()).collect()
 }
 
-/// Of one `VOLUME` of the image.
+/// The warning about one `VOLUME` of the image, if it puts data at risk.
 fn risk(task: &TaskSpec, service: &ServicePlan, path: &str) -> Option<String> {
     let is_global = service.slots.iter().any(|slot| matches!(slot.slot, Slot::Node(_)));
     let above = task.mounts.iter().filter(|mount| Path::new(path).starts_with(mount.target()));

@@ -6,7 +6,7 @@ use std::{borrow::Cow, collections::BTreeMap};
 use super::TaskSpec;
 use crate::id::{ServiceId, Slot};
 
-/// The longest host name that sethostname(2) takes.
+/// The limit of sethostname(2).
 const MAX_HOSTNAME: usize = 64;
 
 /// What the placeholders stand for in one task.

@@ -93,7 +93,7 @@ impl TaskSpec {
         })
     }
 
-    /// Of these, the ones that it can store data in.
+    /// The sources of the bind mounts that it can store data in.
     pub fn writable_sources(&self) -> impl Iterator<Item = &Path> {
         self.mounts.iter().filter_map(|mount| match mount {
             Mount::Bind { source, read_only: false, .. } if !is_system_path(source) => Some(source.as_path()),
@@ -109,13 +109,13 @@ impl TaskSpec {
         })
     }
 
-    /// Those of its image are not known here.
+    /// Only those in the spec: the image's `VOLUME`s are not known here.
     pub fn has_anonymous_volumes(&self) -> bool {
         self.mounts.iter().any(|mount| matches!(mount, Mount::Volume { name: None, .. }))
     }
 }
 
-/// Compose files often mount these without `ro`, and nobody stores data in them.
+/// Compose files often mount these without `ro`, but they hold no user data.
 fn is_system_path(source: &Path) -> bool {
     const SYSTEM: [&str; 5] = ["/dev", "/proc", "/sys", "/etc/localtime", "/etc/timezone"];
     is_socket_name(source) || SYSTEM.iter().any(|system| source.starts_with(system))

@@ -78,7 +78,7 @@ fn remove(place: &Path) -> Result<(), Errno> {
     }
 }
 
-/// Of this process's mount namespace, in the order in which they were mounted.
+/// The mount points of this process's mount namespace, in the order in which they were mounted.
 pub fn mount_points() -> std::io::Result<Vec<PathBuf>> {
     Ok(fs::read("/proc/self/mountinfo")?.split(|byte| *byte == b'\n').filter_map(mount_point).collect())
 }

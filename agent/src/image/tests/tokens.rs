@@ -63,7 +63,7 @@ struct Front {
     uploaded: Mutex<usize>,
     /// Larger request bodies are refused with 413.
     body_limit: Mutex<Option<usize>>,
-    /// Of all tokens that were asked for.
+    /// The scopes of all requested tokens.
     scopes: Mutex<Vec<String>>,
 }
 

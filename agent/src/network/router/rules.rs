@@ -5,7 +5,7 @@
 //! - `guard`: whoever sends is known by its address. For IPv4 the kernel checks that by itself (`rp_filter`).
 //! - `choose`: what is sent to a service's virtual address goes to one of its containers, each in its turn, or always the
 //!   same for one client, whatever the port or protocol. The gateway of a network stands for the host; to the host itself
-//!   it is the name server. The containers' default gateway stands for the host too, as in Docker.
+//!   it is the DNS server. The containers' default gateway stands for the host too, as in Docker.
 //! - `refuse`: a virtual address behind which nobody is refuses at once.
 //! - `zones`: one client may ask two hosts from the same port, and both lead to the same container: their connections are
 //!   told apart by the host that they came through, and the second gets another port.

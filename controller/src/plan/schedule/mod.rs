@@ -176,7 +176,7 @@ impl Hosts {
     }
 
     /// For a task that no node takes: the node of its predecessor, even if that takes no new tasks. Otherwise one crash
-    /// on a paused node would stop a database until somebody acts.
+    /// on a paused node would stop a database until an operator acts.
     pub(super) fn take_previous_node(&mut self, state: &ClusterState, ask: &Ask<'_>) -> Option<NodeId> {
         let home = home(state, ask.service, ask.slot).filter(|home| ask.only.is_none_or(|only| only == *home))?;
         self.get_mut(home).filter(|host| filter::can_restart(host, ask))?.promise(ask);

@@ -12,7 +12,7 @@ use roster_proto::{
 use super::Edit;
 use crate::state::{ClusterState, Volume};
 
-/// Of volumes from before there were epochs. A constant, so that the marks also fit a state from a backup of that time.
+/// The epoch of volumes from earlier releases. It is constant so that their marks also match a backup from before the upgrade.
 const FIRST_EPOCH: Version = Version(0);
 
 impl ClusterState {

@@ -38,7 +38,7 @@ impl Volumes {
             }
             let bytes =
                 if measure { Some(size(&path).map_err(failed(format!("measure volume {name}")))?) } else { None };
-            // A mark that cannot be read must not hide the volume. Whoever mounts it gets the error.
+            // An unreadable mark must not hide the volume. The error is reported when the volume is mounted.
             let epoch = Mark::read(&entry.path()).ok().flatten().map(|mark| mark.epoch);
             let mount_points = self.inside(&name, &mounted);
             let (node, path) = (self.node.clone(), path.display().to_string());

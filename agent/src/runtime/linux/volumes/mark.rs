@@ -19,7 +19,7 @@ use super::{VolumeError, Volumes, failed};
 use crate::runtime::linux::disk::private_dir;
 
 const MARK: &str = "mark";
-/// Of a volume's name, so much is kept in that of its abandoned data.
+/// Characters of a volume's name that are kept in the name of its abandoned data, which must be a valid name too.
 const MAX_KEPT_NAME: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
