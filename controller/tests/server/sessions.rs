@@ -88,7 +88,7 @@ async fn another_host_gets_the_session_only_if_the_first_does_not_respond() {
 
 #[tokio::test]
 async fn a_slow_host_keeps_its_session_while_the_node_is_ready() {
-    let controller = Controller::start_with(&["--heartbeat", "1m"]).await;
+    let controller = Controller::start_with(&["--heartbeat", "60s"]).await;
     let _ready = Agent::join(&controller, "vm1").await;
     let slow = open(&controller, "original", false).await.expect("a session");
     let early = open(&controller, "other", false).await.expect_err("the original may only be slow");
