@@ -126,7 +126,7 @@ impl EnrollApi {
     /// Before anything is thrown away for it: the new controller could not talk to the others.
     fn refuse_other_protocol(&self, state: &ClusterState, request: &wire::EnrollRequest) -> Result<(), Status> {
         let wire::EnrollRequest { release, protocol, oldest_protocol, .. } = request;
-        let own = releases::in_use(&self.protocols, state);
+        let own = state.joinable_protocols(&self.protocols);
         if speaks(&own, *protocol, *oldest_protocol) {
             return Ok(());
         }

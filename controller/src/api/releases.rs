@@ -1,6 +1,6 @@
 //! What may be proposed while controllers of earlier releases are members.
 
-use std::{ops::RangeInclusive, sync::Arc};
+use std::sync::Arc;
 
 use roster_proto::{
     feature::Feature,
@@ -12,7 +12,7 @@ use tonic::Status;
 pub(super) use crate::protocol::FEATURES;
 use crate::{
     protocol::DATA,
-    state::{ClusterState, Rollout, Service},
+    state::{ClusterState, Service},
 };
 
 /// The controllers' protocol that knows what one does with containers: [`Command::Restart`], [`Command::RunOnce`].
@@ -35,24 +35,6 @@ pub(super) fn all_know(state: &ClusterState, protocol: u32, what: &str) -> Resul
             old.name, old.release
         ))),
     }
-}
-
-/// Of the versions that this controller speaks, those that a new one can join with: an earlier one could not keep
-/// what is there.
-pub(super) fn in_use(own: &RangeInclusive<u32>, state: &ClusterState) -> RangeInclusive<u32> {
-    let is_new = |spec: &ServiceSpec| !spec.features().is_empty() || !spec.task.environment_unset.is_empty();
-    let needs_features = !state.volumes.is_empty()
-        || !state.networks.is_empty()
-        || !state.faults.is_empty()
-        || state.nodes.values().any(|node| node.maintenance.is_some() || node.off)
-        || !state.settings.rebalance
-        || state.security.files_key.is_some()
-        || state.services.values().any(|service| is_new(&service.spec) || service.rollout != Rollout::default());
-    let has_data = |it: &Arc<Service>| it.spec.job || it.has_image_volumes || it.spec.task.sources().next().is_some();
-    let needs_data = state.tracks_data() && (!state.volumes.is_empty() || state.services.values().any(has_data));
-    let needed = [(needs_features, FEATURES), (needs_data, DATA)];
-    let oldest = needed.into_iter().filter_map(|(is_needed, protocol)| is_needed.then_some(protocol));
-    oldest.fold(*own.start(), u32::max)..=*own.end()
 }
 
 /// The stack as all controllers keep it: what an earlier one would drop must not be in the others' state either.

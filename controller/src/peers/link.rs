@@ -198,7 +198,7 @@ impl Task {
             address: self.shared.own_address(),
             release: env!("CARGO_PKG_VERSION").to_owned(),
             protocol: *me.protocols.end(),
-            oldest_protocol: *me.protocols.start(),
+            oldest_protocol: *self.shared.protocols().start(),
         }
     }
 

@@ -210,6 +210,12 @@ impl forward::Peers for Peers {
 }
 
 impl Shared {
+    /// The protocol versions that this controller accepts from other members.
+    fn protocols(&self) -> RangeInclusive<u32> {
+        let own = &self.me.protocols;
+        self.store.get().map_or_else(|| own.clone(), |store| store.read().member_protocols(own))
+    }
+
     fn links(&self) -> MutexGuard<'_, BTreeMap<PeerId, Link>> {
         self.links.lock().unwrap_or_else(PoisonError::into_inner)
     }

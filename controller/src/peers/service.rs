@@ -48,9 +48,10 @@ impl RaftService {
     fn admit(&self, hello: &wire::RaftHello) -> Result<PeerId, Status> {
         let me = &self.shared().me;
         let refuse = |why: String| Err(Status::failed_precondition(why));
-        if !speaks(&me.protocols, hello.protocol, hello.oldest_protocol) {
+        let protocols = self.shared().protocols();
+        if !speaks(&protocols, hello.protocol, hello.oldest_protocol) {
             let who = format!("controller {}", self.named(PeerId(hello.from)));
-            return refuse(misfit(&me.protocols, &who, &hello.release, hello.protocol, hello.oldest_protocol));
+            return refuse(misfit(&protocols, &who, &hello.release, hello.protocol, hello.oldest_protocol));
         }
         if hello.cluster != me.cluster {
             return refuse(format!("this controller is of cluster {}, not of {}", me.cluster, hello.cluster));

@@ -12,6 +12,7 @@ mod assignments;
 mod brake;
 mod codec;
 pub mod command;
+mod compatibility;
 pub mod controllers;
 mod directories;
 mod files;

@@ -43,11 +43,11 @@ fn what_an_earlier_controller_would_drop_is_in_no_state() {
 #[test]
 fn no_earlier_controller_joins_once_there_is_what_it_would_drop() {
     let mut state = cluster(FEATURES);
-    assert_eq!(in_use(&(1..=FEATURES), &state), 1..=FEATURES);
+    assert_eq!(state.joinable_protocols(&(1..=FEATURES)), 1..=FEATURES);
     let name = NetworkName::new("front").expect("a name");
     let command = Command::CreateNetwork { name, spec: NetworkSpec::default().into() };
     assert_eq!(state.apply(Version(2), &Entry::new(Timestamp(2), command)).outcome, Outcome::Applied);
-    assert_eq!(in_use(&(1..=FEATURES), &state), FEATURES..=FEATURES);
+    assert_eq!(state.joinable_protocols(&(1..=FEATURES)), FEATURES..=FEATURES);
 }
 
 #[test]

@@ -1,10 +1,14 @@
 //! Controllers of different releases.
 
 use roster_controller::{config::Config, protocol::PROTOCOLS};
-use roster_proto::wire::controller::Role;
+use roster_proto::{
+    spec::RestartCondition,
+    wire::{self, controller::Role},
+};
 use tonic::Code;
 
 use super::{Member, of, role, three, voters};
+use crate::harness::stack;
 
 fn speaks(oldest: u32, newest: u32) -> impl FnOnce(&mut Config) {
     move |config| config.protocols = oldest..=newest
@@ -70,6 +74,32 @@ async fn a_controller_of_a_release_too_far_away_is_refused_with_words() {
     assert_eq!(c2.status().await.expect("status").leader, 0);
     assert_eq!(role(&c1.status().await.expect("status"), "c2"), Some(Role::Voter));
     c1.apply("hello").await.expect("the others go on");
+    for member in [c1, c2, c3] {
+        member.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_downgraded_below_what_the_state_needs_is_kept_out() {
+    let ([c1, c2, c3], _) = three().await;
+    let mut jobs = stack("jobs", &[("migrate", 1)]);
+    for spec in jobs.services.values_mut() {
+        (spec.job, spec.restart.condition) = (true, RestartCondition::Never);
+    }
+    let request = wire::ApplyRequest { stack: Some(jobs.into()), ..Default::default() };
+    c1.control().apply(request).await.expect("applied");
+
+    let c3 = c3.stop().await;
+    let address = c3.address.to_string();
+    let c3 = c3.start_at(&address, speaks(1, 3)).await;
+    c1.apply("after").await.expect("the others go on");
+    c1.until("c3 to be unreachable", |status| of(status, "c3").is_some_and(|one| !one.reachable)).await;
+    assert_eq!(of(&c1.status().await.expect("status"), "c3").map(|one| one.protocol), Some(*PROTOCOLS.end()));
+    assert_eq!(c3.status().await.expect("status").leader, 0);
+
+    let c3 = c3.stop().await.start_at(&address, |_| {}).await;
+    c3.until("c3 to follow again", |status| status.leader != 0).await;
+    assert_eq!(c3.services().await.expect("listed").len(), 2);
     for member in [c1, c2, c3] {
         member.stop().await;
     }
