@@ -74,6 +74,11 @@ fn a_task_that_ends_well_stays_ended_when_told_so() {
     assert!(done.contains("finished"), "{done}");
     let task = cluster.tasks().remove(0);
     assert_eq!(task["state"], "Complete", "{task:#}");
+
+    cluster.apply("name: once\nservices:\n  it: {image: roster-hello, command: ['true'], deploy: {mode: replicated-job}}\n");
+    let listed = cluster.ok(&["services", "once"]);
+    let row: Vec<_> = listed.lines().nth(1).expect("a row").split_whitespace().take(5).collect();
+    assert_eq!(row, ["once", "it", "job", "-", "finished"], "{listed}");
     cluster.down();
 }
 
@@ -121,5 +126,25 @@ fn the_first_failed_probe_is_shown_by_ps_and_apply() {
     });
     let applied = cluster.rctl(&["apply", "--timeout=2s", &spec.to_string_lossy()]);
     assert!(applied.code == 3 && applied.stderr.contains("its last health probe failed: "), "{applied:?}");
+    cluster.down();
+}
+
+#[test]
+fn an_apply_that_times_out_says_how_the_previous_attempt_ended() {
+    let cluster = Cluster::start();
+    // The first attempt fails; the second finds the marker and never becomes healthy.
+    let spec = cluster.spec(
+        "name: h\nservices:\n  web: {image: roster-hello, init: true, network_mode: none, volumes: ['state:/state'], \
+         command: [sh, -c, 'test -e /state/ran && exec sleep inf; touch /state/ran; exit 7'], \
+         healthcheck: {test: 'false', start_period: 1h}}\nvolumes: {state: {}}\n",
+    );
+    cluster.ok(&["apply", "--detach", &spec.to_string_lossy()]);
+    wait::until("the second attempt", || {
+        let tasks = cluster.all_tasks();
+        if tasks.len() == 2 && tasks.iter().any(|task| task["state"] == "Running") { Ok(()) } else { Err(tasks) }
+    });
+    let applied = cluster.rctl(&["apply", "--timeout=1s", &spec.to_string_lossy()]);
+    assert!(applied.stderr.contains("the previous attempt failed: exited with code 7"), "{applied:?}");
+    cluster.ok(&["rm", "--volumes", "h"]);
     cluster.down();
 }

@@ -25,7 +25,7 @@ use self::{settling::Settling, vain::waits_in_vain};
 use super::{all, follow::Patience, now, target, write_out};
 use crate::{
     cli::Waiting,
-    client::Client,
+    client::{self, Client},
     error::{Ending, Error},
     render::{list, progress::Progress, rollout, style::GOOD, table::clean},
 };
@@ -367,6 +367,9 @@ async fn explain(client: &mut Client, goal: &Goal, seen: &Seen, verdict: &Verdic
         let why = task.status.cause.as_ref().map(|cause| format!(": {}", list::cause(cause, now())));
         let why = clean(&why.unwrap_or_default());
         let _ = writeln!(out, "  {} ({}) is {}{why}", task.name(), task.id, list::state(task));
+        if let Some(cause) = previous_failure(client, task).await {
+            let _ = writeln!(out, "    the previous attempt failed: {}", clean(&list::cause(&cause, now())));
+        }
         // A task that waits has said nothing; the one before it in the slot may have.
         let spoke = task.status.started.map(|_| &task.id).or(task.replaces.as_ref()).unwrap_or(&task.id);
         for line in last_lines(client, spoke.as_str()).await {
@@ -412,6 +415,16 @@ fn in_the_way(seen: &Seen) -> Vec<&Task> {
         seen.tasks.iter().filter(|task| !task.is_up() && unfinished.contains(&task.service)).collect();
     tasks.sort_by_key(|task| (!task.status.state.is_terminal(), task.status.cause.is_none()));
     tasks
+}
+
+/// Why the task that this one replaced failed, unless this one's own cause says so. It only adds to an explanation, so
+/// a failed request is ignored.
+async fn previous_failure(client: &Client, task: &Task) -> Option<Cause> {
+    let is_told = matches!(task.status.cause, Some(Cause::Backoff { .. } | Cause::GaveUp { .. }));
+    let previous = task.replaces.as_ref().filter(|_| task.attempt > 0 && !is_told)?;
+    let request = wire::ListTasksRequest { filter: Some(target::by_task(previous.as_str())), all: true };
+    let tasks: Vec<Task> = all(client::tasks(client, request).await.ok()?.tasks).ok()?;
+    tasks.into_iter().find(|task| task.id == *previous)?.status.cause
 }
 
 /// The end of a task's log. It only adds to an explanation, so what cannot be read is left out.

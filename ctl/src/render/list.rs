@@ -223,11 +223,13 @@ pub fn services(services: &[ServiceView], wide: bool, now: Timestamp) -> Table {
             Mode::Replicated { .. } => "replicated",
         };
         let (state, style) = service_state_at(view, now);
+        // `0/1` would read as a missing replica.
+        let is_idle_job = (view.spec.is_job() || view.finished > 0) && view.up == 0 && view.converged;
         let mut cells = vec![
             view.id.stack.to_string().into(),
             view.id.name.to_string().into(),
             mode.into(),
-            format!("{}/{}", view.up, view.wanted).into(),
+            if is_idle_job { "-".into() } else { format!("{}/{}", view.up, view.wanted).into() },
             Cell::styled(state, style),
             format!("{} ago", ago(now, view.updated_at)).into(),
             (if wide { &view.spec.task.image } else { image_name(&view.spec.task.image) }).into(),
