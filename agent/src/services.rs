@@ -20,6 +20,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::StreamExt;
+use roster_archive::TreeError;
 use roster_proto::{
     id::{NodeId, TaskId},
     report::{ImageInfo, LogLine},
@@ -30,7 +31,6 @@ use roster_proto::{
     },
 };
 use roster_runtime::error::StartError;
-use roster_tree::TreeError;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::{io::StreamReader, sync::CancellationToken};
 use tonic::transport::Channel;

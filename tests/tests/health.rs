@@ -75,7 +75,9 @@ fn a_task_that_ends_well_stays_ended_when_told_so() {
     let task = cluster.tasks().remove(0);
     assert_eq!(task["state"], "Complete", "{task:#}");
 
-    cluster.apply("name: once\nservices:\n  it: {image: roster-hello, command: ['true'], deploy: {mode: replicated-job}}\n");
+    cluster.apply(
+        "name: once\nservices:\n  it: {image: roster-hello, command: ['true'], deploy: {mode: replicated-job}}\n",
+    );
     let listed = cluster.ok(&["services", "once"]);
     let row: Vec<_> = listed.lines().nth(1).expect("a row").split_whitespace().take(5).collect();
     assert_eq!(row, ["once", "it", "job", "-", "finished"], "{listed}");

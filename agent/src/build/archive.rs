@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use roster_tree::{
+use roster_archive::{
     Root, Target,
     read::{Bounds, TarReader, Trailer},
 };
@@ -34,6 +34,6 @@ pub(super) fn unpack(archive: &File, to: &Tree, target: &str, owner: Option<Owne
     let dir = to.directory(Path::new(target), owner.unwrap_or(Owner { uid: 0, gid: 0 }))?;
     let root = Root::whole(File::open(through(&dir))?);
     let target = Target::Over { owner: owner.map(|owner| (owner.uid, owner.gid)) };
-    let unpacked = roster_tree::unpack(&root, &target, decompress(archive, "the archive")?);
+    let unpacked = roster_archive::unpack(&root, &target, decompress(archive, "the archive")?);
     unpacked.map_err(|error| io::Error::other(Chain(&error).to_string()))
 }

@@ -9,8 +9,8 @@ use std::{
 };
 
 use futures::StreamExt;
+use roster_archive::{Root, Target, unpack};
 use roster_proto::wire;
-use roster_tree::{Root, Target, unpack};
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
 use super::{

@@ -17,8 +17,8 @@ use nix::{
     sys::stat::{Mode, fchmod, fstat, mkdirat},
     unistd::{Gid, Uid, fchown},
 };
+use roster_archive::links;
 use roster_dockerfile::Ignore;
-use roster_tree::links;
 
 /// Names that one pattern may fit.
 const MAX_MATCHES: usize = 100_000;

@@ -16,7 +16,7 @@ use std::{
 };
 
 use oci_spec::image::{Descriptor, ImageManifest, MediaType};
-use roster_tree::read::{Entry, TarReader, Trailer, printable};
+use roster_archive::read::{Entry, TarReader, Trailer, printable};
 use serde::Deserialize;
 use tar::EntryType;
 

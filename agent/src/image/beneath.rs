@@ -24,7 +24,7 @@ use nix::{
     sys::stat::{FileStat, Mode, SFlag, fstat, fstatat, makedev, mkdirat, mknodat},
     unistd::{UnlinkatFlags, unlinkat},
 };
-use roster_tree::read::printable;
+use roster_archive::read::printable;
 use xattr::FileExt;
 
 use super::{error::ImageError, limits::Limits};

@@ -2,7 +2,7 @@
 
 use std::{io, path::Path, path::PathBuf, sync::Arc, time::Duration};
 
-use roster_tree::read::TarError;
+use roster_archive::read::TarError;
 
 /// `Clone`, because everyone who waits for one pull gets its error.
 #[derive(Clone, Debug, thiserror::Error)]

@@ -1,6 +1,6 @@
 //! What an image may cost at most. Far above any image in use: they stop bombs, not people.
 
-use roster_tree::read::Bounds;
+use roster_archive::read::Bounds;
 
 /// Bytes all layers of one image may unpack to.
 const UNPACKED_BYTES: u64 = 64 << 30;

@@ -17,7 +17,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use roster_tree::read::{TarReader, Trailer};
+use roster_archive::read::{TarReader, Trailer};
 
 use self::layer::Layer;
 use super::{

@@ -8,12 +8,12 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use futures::StreamExt;
+use roster_archive::TreeError;
 use roster_proto::{
     id::VolumeName,
     spec::VolumeSpec,
     wire::{self, volume_answer::Answer, volume_request::Request},
 };
-use roster_tree::TreeError;
 use tokio::{
     runtime::Handle,
     sync::{Semaphore, mpsc},

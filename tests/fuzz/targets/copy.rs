@@ -9,7 +9,7 @@ use libfuzzer_sys::{
     fuzz_target,
 };
 use roster_fuzz::{Place, archive::Archive};
-use roster_tree::{Root, Target, unpack};
+use roster_archive::{Root, Target, unpack};
 
 static PLACE: LazyLock<Place> = LazyLock::new(Place::new);
 

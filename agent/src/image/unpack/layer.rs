@@ -23,7 +23,7 @@ use nix::{
     },
     unistd::{Gid, Uid, fchown, fchownat, linkat, mkfifoat, symlinkat},
 };
-use roster_tree::read::{Entry, printable};
+use roster_archive::read::{Entry, printable};
 use tar::EntryType;
 use xattr::FileExt;
 

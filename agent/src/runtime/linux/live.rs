@@ -15,6 +15,7 @@ use std::{collections::VecDeque, io, os::fd::OwnedFd, sync::Arc};
 use bytes::{Buf, Bytes};
 use futures::{StreamExt, TryFutureExt, stream::BoxStream};
 use nix::libc;
+use roster_archive::TreeError;
 use roster_proto::{
     id::TaskId,
     live::{INPUT_WINDOW, LAST_SIGNAL},
@@ -22,7 +23,6 @@ use roster_proto::{
 };
 use roster_runtime::error::StartError;
 use roster_shim::report::{DETACH, LiveReport, Order};
-use roster_tree::TreeError;
 use tokio::sync::{mpsc, watch};
 
 pub(super) use self::{

@@ -40,13 +40,13 @@ use nix::{
     mount::{MsFlags, mount},
     sys::stat::fstat,
 };
+use roster_archive::TreeError;
 use roster_proto::{
     assignment::{Assignment, VolumeIdentity},
     cause::Cause,
     id::{NodeId, VolumeName},
     spec::{FileSystem, Mount},
 };
-use roster_tree::TreeError;
 
 pub use self::sources::Source;
 pub(super) use self::{declared::with_declared, sources::without_absent_sockets};

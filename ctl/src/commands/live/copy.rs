@@ -7,11 +7,11 @@ use std::{
 };
 
 use bytes::{Buf, Bytes};
+use roster_archive::{Root, Target, TreeError, pack, pack::means_contents, unpack};
 use roster_proto::{
     live::INPUT_WINDOW,
     wire::{self, live_client::LiveClient, live_input::Input, live_output::Output, live_work::Work},
 };
-use roster_tree::{Root, Target, TreeError, pack, pack::means_contents, unpack};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::{Semaphore, mpsc},

@@ -2,10 +2,10 @@
 
 use std::{fs, path::PathBuf, sync::Arc, time::Duration};
 
+use roster_archive::Root;
 use roster_proto::{id::TaskId, wire};
 use roster_runtime::{cgroup::CgroupDirs, sys};
 use roster_shim::{Call, record::BundleDir, report::cause};
-use roster_tree::Root;
 
 use super::{Containers, kept, unknown};
 use crate::runtime::{

@@ -25,13 +25,13 @@ use nix::{
     sched::{CloneFlags, unshare},
 };
 use oci_spec::runtime::Spec;
+use roster_archive::Root;
 use roster_proto::{id::TaskId, time::Timestamp, wire};
 use roster_runtime::cgroup::CgroupDirs;
 use roster_shim::{
     Call,
     record::{self, BundleDir},
 };
-use roster_tree::Root;
 use serde::{Deserialize, Serialize};
 
 use super::Containers;

@@ -1,7 +1,7 @@
 //! Files into a container and out of it, as tar archives.
 //!
 //! The tree is read and made by the agent, from outside: the container needs no tar, and its processes, which may change
-//! the tree meanwhile, can mislead it to nothing but other files of the same container ([`roster_tree::Root`]).
+//! the tree meanwhile, can mislead it to nothing but other files of the same container ([`roster_archive::Root`]).
 
 use std::{
     io::{self, BufWriter, Read, Write},
@@ -10,11 +10,11 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use futures::StreamExt;
+use roster_archive::{LeftOut, Root, Target, TreeError, pack, unpack};
 use roster_proto::{
     live::INPUT_WINDOW,
     wire::{self, live_input::Input, live_output::Output},
 };
-use roster_tree::{LeftOut, Root, Target, TreeError, pack, unpack};
 use tokio::sync::mpsc;
 
 use super::{LiveError, LiveInput, LiveOutput, said};

@@ -8,7 +8,7 @@ use std::{
 };
 
 use nix::unistd::syncfs;
-use roster_tree::{Root, Target, TreeError, pack, unpack};
+use roster_archive::{Root, Target, TreeError, pack, unpack};
 use tar::{EntryType, Header};
 
 use super::{VolumeError, failed};
