@@ -16,7 +16,7 @@ use roster_agent::runtime::linux::{
     bundle::Network,
     containers::{Containers, ContainersConfig, RootImage},
 };
-use roster_proto::{
+use roster_model::{
     assignment::Assignment,
     id::{NodeId, ServiceId, ServiceName, Slot, StackName, TaskId},
     spec::{NetworkMode, TaskSpec},

@@ -31,7 +31,9 @@ mod tree;
 
 use std::{fs, io, path::PathBuf, sync::Arc, time::Duration};
 
-use roster_proto::{id::TaskId, wire};
+use roster_model::id::TaskId;
+use roster_proto::wire;
+use roster_util::disk_space;
 use tokio::sync::{Semaphore, mpsc};
 
 use self::caches::PerCache;
@@ -39,7 +41,6 @@ pub use self::caller::BuildInput;
 use crate::{
     image::ImageStore,
     network::Network,
-    room,
     runtime::linux::containers::{Containers, ContainersConfig, OpenError},
     session::Failure,
 };
@@ -150,7 +151,7 @@ impl Builder {
             context::tidy(&kept, Duration::from_secs(days * 24 * 60 * 60), most)?;
             // A step may run for longer than an hour.
             let is_idle = self.turns.available_permits() == self.at_once as usize;
-            if is_idle && !room::has_room(&kept)? {
+            if is_idle && !disk_space::has_room(&kept)? {
                 context::tidy(&kept, Duration::ZERO, 0)?;
             }
         }

@@ -12,7 +12,7 @@ use nix::{
     net::if_::InterfaceFlags,
     sys::utsname::{UtsName, uname},
 };
-use roster_proto::{
+use roster_model::{
     feature::Feature,
     node::{Capacity, NodeDescription},
     subnet::{Claim, ClaimKind, Subnet},
@@ -239,7 +239,7 @@ mod tests {
             (&"x".repeat(80), &"x".repeat(63)),
         ] {
             assert_eq!(node_name(hostname), name);
-            roster_proto::id::NodeId::new(node_name(hostname)).unwrap();
+            roster_model::id::NodeId::new(node_name(hostname)).unwrap();
         }
     }
 

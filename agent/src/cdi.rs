@@ -15,7 +15,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use roster_proto::spec::rules;
+use roster_model::spec::rules;
 use roster_runtime::error::StartError;
 use serde::{Deserialize, de::IgnoredAny};
 

@@ -11,6 +11,7 @@ use std::{
 
 use futures::{StreamExt, stream};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
+use roster_util::error::Chain;
 use tracing::info;
 
 use crate::{
@@ -19,7 +20,6 @@ use crate::{
         Runtime,
         linux::{disk, trash},
     },
-    telemetry::Chain,
 };
 
 /// Containers ended at a time.
@@ -128,7 +128,7 @@ mod tests {
         mount::{MsFlags, mount},
         sched::{CloneFlags, unshare},
     };
-    use roster_proto::{
+    use roster_model::{
         assignment::Assignment,
         id::{Slot, TaskId},
         spec::TaskSpec,

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use roster_proto::time::Timestamp;
+use roster_model::time::Timestamp;
 pub use roster_shim::clock::BootTime;
 pub(crate) use roster_shim::clock::now;
 

@@ -10,7 +10,7 @@ use std::{
 };
 
 use clap::{Args, Parser, Subcommand};
-use roster_proto::{
+use roster_model::{
     id::{InvalidId, NodeId},
     remote::TunnelKey,
     spec::rules,

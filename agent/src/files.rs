@@ -18,7 +18,7 @@ use nix::{
     mount::{MsFlags, mount},
     sys::statfs::{TMPFS_MAGIC, statfs},
 };
-use roster_proto::{
+use roster_model::{
     assignment::AssignmentSet,
     spec::{Content, FileMount},
 };

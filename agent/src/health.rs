@@ -7,7 +7,7 @@ pub mod verdict;
 
 use std::{sync::Arc, time::Duration};
 
-use roster_proto::{id::TaskId, task::Health};
+use roster_model::{id::TaskId, task::Health};
 use tokio::sync::mpsc;
 
 pub use self::verdict::{Check, resolve};

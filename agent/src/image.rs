@@ -68,7 +68,7 @@ use futures::{
     future::{BoxFuture, Shared, WeakShared},
 };
 use oci_spec::image::ImageConfiguration;
-use roster_proto::{id::NodeId, report::ImageInfo, spec::Healthcheck};
+use roster_model::{id::NodeId, report::ImageInfo, spec::Healthcheck};
 use tokio::io::AsyncRead;
 use tokio_util::io::ReaderStream;
 

@@ -24,11 +24,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use roster_proto::{assignment::AssignmentSet, id::TaskId, remote::Remote, task::TaskStatus, time::Timestamp};
+use roster_model::{assignment::AssignmentSet, id::TaskId, remote::Remote, task::TaskStatus, time::Timestamp};
+use roster_util::error::Chain;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use sha2::{Digest, Sha256};
-
-use crate::telemetry::Chain;
 
 const SET: &str = "set";
 const REMOTE: &str = "remote";

@@ -19,7 +19,6 @@ pub mod membership;
 pub mod metrics;
 pub mod network;
 pub mod reconcile;
-mod room;
 pub mod runtime;
 pub mod services;
 pub mod session;
@@ -33,7 +32,8 @@ use std::{
     time::Instant,
 };
 
-use roster_proto::{id::Version, remote::Remote};
+use roster_model::{id::Version, remote::Remote};
+use roster_util::error::Chain;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
@@ -48,7 +48,6 @@ use crate::{
     runtime::Runtime,
     session::{Services, Sessions},
     status::Board,
-    telemetry::Chain,
 };
 
 #[derive(Debug, thiserror::Error)]
@@ -180,7 +179,7 @@ async fn write_changes(
 
 fn open_ledger(
     directory: &Path,
-) -> Result<(ledger::SetFile, ledger::Journal, Option<roster_proto::assignment::AssignmentSet>), LedgerError> {
+) -> Result<(ledger::SetFile, ledger::Journal, Option<roster_model::assignment::AssignmentSet>), LedgerError> {
     let (set_file, journal, remembered) = ledger::open(directory)?;
     for damage in &remembered.damage {
         error!("{}; it counts as empty, and nothing is stopped on its word", Chain(damage));

@@ -32,10 +32,10 @@ use roster_agent::{
         shim_beside,
     },
     services::{HostServices, faults::Faults},
-    shutdown,
-    telemetry::{self, Chain},
+    shutdown, telemetry,
 };
 use roster_runtime::cgroup::Hierarchies;
+use roster_util::error::Chain;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};

@@ -12,14 +12,16 @@ use std::{
     time::Duration,
 };
 
-use roster_proto::{id::NodeId, wire};
+use roster_model::id::NodeId;
+use roster_proto::wire;
 use roster_tls::{Der, EnrollError, Identity, IdentityDir, IdentityError, TlsError, client_config, fingerprint, renew};
+use roster_util::error::Chain;
 use rustls::ClientConfig;
 use tokio::sync::Notify;
 use tonic::transport::Channel;
 use tracing::{info, warn};
 
-use crate::{clock, reconcile::backoff::Backoff, telemetry::Chain};
+use crate::{clock, reconcile::backoff::Backoff};
 
 /// Between tries to renew: a third of the certificate's life is left for them.
 const RENEWAL_RETRY: Backoff = Backoff { base: Duration::from_secs(1), cap: Duration::from_secs(60) };

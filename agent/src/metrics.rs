@@ -13,7 +13,7 @@ use prometheus_client::{
     },
     registry::{Registry, Unit},
 };
-use roster_proto::task::TaskState;
+use roster_model::task::TaskState;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 

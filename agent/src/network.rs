@@ -48,7 +48,8 @@ use std::{
     sync::{Mutex as SyncMutex, MutexGuard as SyncMutexGuard, PoisonError},
 };
 
-use roster_proto::{id::TaskId, remote::TunnelKey};
+use roster_model::{id::TaskId, remote::TunnelKey};
+use roster_util::error::Chain;
 use tokio::sync::{Mutex, MutexGuard, Semaphore, watch};
 use tracing::{debug, warn};
 
@@ -75,7 +76,7 @@ use self::{
     rules::{Scope, Tunnelled},
     secrecy::Keys,
 };
-use crate::{runtime::Publication, telemetry::Chain};
+use crate::runtime::Publication;
 
 /// More would only wait for each other in the kernel, whose network configuration has one lock.
 const ATTACHES_AT_ONCE: usize = 16;

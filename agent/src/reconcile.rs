@@ -30,13 +30,14 @@ use std::{
     time::Duration,
 };
 
-use roster_proto::{
+use roster_model::{
     assignment::{Assignment, AssignmentSet},
     id::{TaskId, Version},
     remote::Remote,
     task::{Health, TaskStatus},
     time::Timestamp,
 };
+use roster_util::error::Chain;
 use tokio::{
     sync::{mpsc, watch},
     task::{AbortHandle, JoinSet},
@@ -62,7 +63,6 @@ use crate::{
     metrics::Metrics,
     runtime::{Ended, Observed, Phase, Runtime, RuntimeError},
     status::Board,
-    telemetry::Chain,
 };
 
 /// Between two listings of everything that exists: the net under lost events.

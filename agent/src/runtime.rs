@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use roster_proto::{
+use roster_model::{
     assignment::Assignment,
     cause::Cause,
     id::TaskId,

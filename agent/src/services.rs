@@ -21,16 +21,17 @@ use std::{
 use bytes::Bytes;
 use futures::StreamExt;
 use roster_archive::TreeError;
-use roster_proto::{
+use roster_model::{
     id::{NodeId, TaskId},
     report::{ImageInfo, LogLine},
     time::Timestamp,
-    wire::{
-        self, container_answer::Answer, container_request, dispatch_client::DispatchClient, fault_order,
-        live_work::Work, volume_request,
-    },
+};
+use roster_proto::wire::{
+    self, container_answer::Answer, container_request, dispatch_client::DispatchClient, fault_order, live_work::Work,
+    volume_request,
 };
 use roster_runtime::error::StartError;
+use roster_util::error::Chain;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::{io::StreamReader, sync::CancellationToken};
 use tonic::transport::Channel;
@@ -50,7 +51,6 @@ use crate::{
         },
     },
     session::{Archive, Failure, Services},
-    telemetry::Chain,
 };
 
 #[derive(Debug)]

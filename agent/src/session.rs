@@ -29,17 +29,20 @@ use std::{
 };
 
 use rand::seq::SliceRandom;
-use roster_proto::{
-    AGENT_PROTOCOLS,
+use roster_model::{
     assignment::DiffMismatch,
-    convert::ConvertError,
     id::{NodeId, Version},
     node::NodeDescription,
     remote::{Remote, TunnelKey},
     subnet::Claim,
     subnet6::Route6,
+};
+use roster_proto::{
+    AGENT_PROTOCOLS,
+    convert::ConvertError,
     wire::{self, controller_message, dispatch_client::DispatchClient},
 };
+use roster_util::error::Chain;
 use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 use tonic::{
@@ -66,7 +69,6 @@ use crate::{
     network::{Obstacles, Subnet},
     reconcile::{Settled, Wanted, backoff::Backoff},
     status::Board,
-    telemetry::Chain,
 };
 
 /// Between sessions that end as soon as they have begun.

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures::{StreamExt, stream::FuturesUnordered};
-use roster_proto::{
+use roster_model::{
     assignment::{Assignment, AssignmentSet},
     id::TaskId,
     spec::STOP_GRACE_PERIOD,
@@ -67,7 +67,7 @@ async fn stop<R: Runtime>(runtime: &R, task: &TaskId, grace: Duration) {
 mod tests {
     use std::sync::Arc;
 
-    use roster_proto::{id::Slot, spec::TaskSpec, task::Desired};
+    use roster_model::{id::Slot, spec::TaskSpec, task::Desired};
 
     use super::*;
     use crate::runtime::memory::MemoryRuntime;

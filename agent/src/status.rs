@@ -13,11 +13,11 @@ use std::{
     time::Duration,
 };
 
-use roster_proto::{
+use roster_model::{
     id::TaskId,
     task::{TaskReport, TaskStatus},
-    wire,
 };
+use roster_proto::wire;
 use tokio::sync::Notify;
 
 use crate::{clock::BootTime, reconcile::Times};
@@ -191,7 +191,7 @@ fn timing(times: &Times, now: BootTime) -> wire::Timing {
 
 #[cfg(test)]
 mod tests {
-    use roster_proto::{task::TaskState, time::Timestamp};
+    use roster_model::{task::TaskState, time::Timestamp};
 
     use super::*;
 

@@ -12,7 +12,7 @@ mod restarts;
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use roster_proto::{
+use roster_model::{
     assignment::{Assignment, AssignmentSet, PublishedPort},
     id::{NodeId, Slot, TaskId, Version},
     spec::{HealthTest, Healthcheck, Protocol, TaskSpec},
@@ -51,7 +51,7 @@ struct Bench {
     controller: Controller,
     /// What stands in the containers' way.
     obstacles: watch::Sender<Vec<String>>,
-    tunnel_key: watch::Sender<Option<roster_proto::remote::TunnelKey>>,
+    tunnel_key: watch::Sender<Option<roster_model::remote::TunnelKey>>,
     since: watch::Sender<Option<tokio::time::Instant>>,
 }
 

@@ -12,7 +12,7 @@ use std::{
 };
 
 use roster_controller::raft::{Alone, Machine, ProposeError, Store, StoreConfig, Undecodable};
-use roster_proto::id::Version;
+use roster_model::id::Version;
 use tokio_util::sync::CancellationToken;
 
 /// About what a batch of status reports takes.

@@ -30,11 +30,13 @@ mod watch;
 
 use std::{collections::BTreeMap, future::Future, ops::RangeInclusive, sync::Arc, time::Duration};
 
-use roster_proto::{
-    call,
+use roster_model::{
     id::{NodeId, ServiceId, StackName, Version},
     spec::StackSpec,
     time::Timestamp,
+};
+use roster_proto::{
+    call,
     wire::{self, control_server::Control},
 };
 use tokio::sync::mpsc;

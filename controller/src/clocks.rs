@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use roster_proto::time::Timestamp;
+use roster_model::time::Timestamp;
 use tokio::sync::watch;
 
 use crate::{plan::Clock, state::ClusterState};

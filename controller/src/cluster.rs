@@ -7,7 +7,7 @@ use std::{
     time::{Instant, SystemTime},
 };
 
-use roster_proto::{
+use roster_model::{
     id::{PeerId, Version},
     time::Timestamp,
 };

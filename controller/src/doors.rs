@@ -28,7 +28,8 @@ use std::{
 
 use futures::future::BoxFuture;
 use http::{HeaderMap, Request, Response};
-use roster_proto::{call, time::Timestamp};
+use roster_model::time::Timestamp;
+use roster_proto::call;
 use roster_tls::{Certificate, Role};
 use tokio::sync::watch;
 use tonic::{Status, body::Body, metadata::MetadataValue};

@@ -27,10 +27,10 @@ use std::{
 
 use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response};
+use roster_model::time::Timestamp;
 use roster_proto::{
     call::{self, Kind},
     replay::{Again, Replay},
-    time::Timestamp,
 };
 use tokio::{
     sync::watch,

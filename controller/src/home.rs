@@ -19,7 +19,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use roster_proto::id::PeerId;
+use roster_model::id::PeerId;
 use roster_tls::{Identity, IdentityDir, IdentityError};
 use serde::{Deserialize, Serialize};
 

@@ -62,7 +62,7 @@ mod vault;
 
 use std::{os::unix::fs::DirBuilderExt, sync::Arc, time::Duration};
 
-use roster_proto::id::PeerId;
+use roster_model::id::PeerId;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 

@@ -17,10 +17,8 @@ mod restore;
 
 use std::{sync::Arc, time::Duration};
 
-use roster_proto::{
-    id::ControllerName,
-    wire::{self, local_server},
-};
+use roster_model::id::ControllerName;
+use roster_proto::wire::{self, local_server};
 use tokio::sync::Mutex;
 use tonic::{Request, Response, Status, Streaming};
 

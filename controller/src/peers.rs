@@ -33,7 +33,8 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use roster_proto::{call, id::PeerId, wire};
+use roster_model::id::PeerId;
+use roster_proto::{call, wire};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status, transport::Channel};
 

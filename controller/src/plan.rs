@@ -49,7 +49,7 @@ mod wanted;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use roster_proto::{
+use roster_model::{
     id::{ServiceId, Version},
     node::Node,
     time::Timestamp,

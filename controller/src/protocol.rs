@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 /// controller in the state speaks the new one, propose nothing that only it knows.
 pub const PROTOCOLS: RangeInclusive<u32> = 1..=4;
 
-/// That which knows every [`roster_proto::feature::Feature`] that specs ask for, `environment_unset`, and what is kept of updates.
+/// That which knows every [`roster_model::feature::Feature`] that specs ask for, `environment_unset`, and what is kept of updates.
 pub(crate) const FEATURES: u32 = 3;
 
 /// That which knows the identities of volumes, pinned bind mounts, jobs, and the order in which services stop.

@@ -57,9 +57,8 @@ mod writer;
 mod tests;
 mod ticks;
 
-use roster_proto::id::Version;
-
 pub use ::raft::eraftpb::Message;
+use roster_model::id::Version;
 
 pub use self::{
     codec::{decode, encode},

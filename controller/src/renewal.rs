@@ -5,7 +5,8 @@ mod rotation;
 
 use std::{sync::Arc, time::Duration};
 
-use roster_proto::{id::PeerId, time::Timestamp, wire};
+use roster_model::{id::PeerId, time::Timestamp};
+use roster_proto::wire;
 use roster_tls::{Identity, KeyAndRequest, connect};
 use tokio::{sync::watch, time::Instant};
 

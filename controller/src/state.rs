@@ -37,7 +37,7 @@ use std::{
 };
 
 use imbl::{OrdMap, Vector};
-use roster_proto::{
+use roster_model::{
     assignment::PublishedPort,
     fault::Fault,
     feature::Feature,

@@ -1,7 +1,8 @@
 //! What any room needs to make a gRPC status by hand: how a refused call may be made again, and an error's whole chain in
 //! words. Typed errors become statuses in [`crate::errors`].
 
-use roster_proto::{call, convert::ConvertError, id::InvalidId};
+use roster_model::id::InvalidId;
+use roster_proto::{call, convert::ConvertError};
 use tonic::{Status, metadata::MetadataValue};
 
 /// UNAVAILABLE; nothing was done.

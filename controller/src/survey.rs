@@ -8,13 +8,13 @@ use std::{
 };
 
 use futures::future::join_all;
-use roster_proto::{
+use roster_model::{
     feature::Feature,
     id::{NodeId, ServiceId, VolumeName},
     report::NodeVolume,
     spec::{ServiceSpec, StackSpec},
-    wire::{self, volume_answer::Answer, volume_request::Request as Asked},
 };
+use roster_proto::wire::{self, volume_answer::Answer, volume_request::Request as Asked};
 
 use crate::{
     dispatch::broker::{AskError, Broker, Part},

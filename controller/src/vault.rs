@@ -13,7 +13,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use aws_lc_rs::error::Unspecified;
 use futures::future::join_all;
-use roster_proto::{
+use roster_model::{
     id::PeerId,
     spec::{Content, FileId, FileSource, Sealed, StackSpec},
 };

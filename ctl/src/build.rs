@@ -20,11 +20,13 @@ use std::{
 
 use bytes::Bytes;
 use roster_dockerfile::{GitAddress, Instruction};
-use roster_proto::{
+use roster_model::{
     id::ServiceName,
     report::ImageInfo,
     spec::{ExtraHost, KernelSettings, Names, NetworkMode},
-    wire::{self, build_event::Event, build_request, build_response::Part as Reply, builds_client::BuildsClient},
+};
+use roster_proto::wire::{
+    self, build_event::Event, build_request, build_response::Part as Reply, builds_client::BuildsClient,
 };
 use tokio::sync::mpsc;
 

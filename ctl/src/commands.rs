@@ -38,13 +38,13 @@ mod version;
 mod volume;
 mod why;
 
-pub use self::live::DetachKeys;
-
 use std::io::{self, IsTerminal, Write};
 
-use roster_proto::{convert::ConvertError, spec::FileKind};
+use roster_model::spec::FileKind;
+use roster_proto::convert::ConvertError;
 use serde::Serialize;
 
+pub use self::live::DetachKeys;
 use crate::{
     cli::{Cli, Command, Config, Listing, Shape, Sure},
     client::{self, now},

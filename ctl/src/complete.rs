@@ -9,7 +9,8 @@ use clap_complete::{
     engine::{CompletionCandidate, PathCompleter, ValueCompleter},
     env::Shells,
 };
-use roster_proto::{task::Task, wire};
+use roster_model::task::Task;
+use roster_proto::wire;
 use tonic::Status;
 
 use crate::{

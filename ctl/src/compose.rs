@@ -16,7 +16,7 @@ use std::{
     rc::Rc,
 };
 
-use roster_proto::{
+use roster_model::{
     id::{ServiceName, StackName},
     spec::{StackSpec, sharing},
 };
@@ -71,13 +71,6 @@ mod spellings;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use locate::is_here;
-pub(crate) use networks::host_address;
-pub use problem::{Excerpt, Location, Problem, Problems, Severity};
-pub(crate) use units::{bytes, cpus};
-
-use crate::build::Recipe;
-
 use self::{
     context::{Context, looks_like_service},
     problem::{Diagnostics, Source, quoted},
@@ -86,6 +79,11 @@ use self::{
     sources::{Sources, Variables},
     yaml::{Entry, Node},
 };
+use crate::build::Recipe;
+pub(crate) use locate::is_here;
+pub(crate) use networks::host_address;
+pub use problem::{Excerpt, Location, Problem, Problems, Severity};
+pub(crate) use units::{bytes, cpus};
 
 /// Replicas of one service. The store and the planner are measured up to here.
 pub const MAX_REPLICAS: u32 = 10_000;
@@ -302,7 +300,7 @@ fn model(given: Given, options: &Options, diagnostics: &mut Diagnostics) -> Opti
 fn services(
     context: &mut Context<'_>,
     Model { root, left_out, .. }: &Model,
-) -> Option<(BTreeMap<ServiceName, roster_proto::spec::ServiceSpec>, Images)> {
+) -> Option<(BTreeMap<ServiceName, roster_model::spec::ServiceSpec>, Images)> {
     let fields = context.fields(root, &keys::ROOT)?;
     if let Some(entry) = fields.entry("version") {
         context.warning(entry.key_span, "`version` is obsolete and ignored").help("remove it");

@@ -32,10 +32,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{
-    id::{InvalidId, Version},
-    time::Timestamp,
-};
+use roster_model::id::InvalidId;
 
 /// A message whose form is wrong.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -98,18 +95,6 @@ fn port(field: &str, value: u32) -> Result<u16, ConvertError> {
 
 fn micros(value: Duration) -> u64 {
     u64::try_from(value.as_micros()).unwrap_or(u64::MAX)
-}
-
-impl From<Version> for u64 {
-    fn from(value: Version) -> u64 {
-        value.0
-    }
-}
-
-impl From<Timestamp> for u64 {
-    fn from(value: Timestamp) -> u64 {
-        value.0
-    }
 }
 
 /// An enum of the wire with its domain twin, both ways.

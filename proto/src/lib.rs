@@ -6,27 +6,9 @@
 //!   together.
 //! * [`convert`]: the one place that turns the one into the other; every message from outside is checked there.
 
-pub mod assignment;
 pub mod call;
-pub mod cause;
-pub mod choice;
 pub mod convert;
-pub mod fault;
-pub mod feature;
-pub mod id;
-pub mod incident;
-pub mod live;
-pub mod network;
-pub mod node;
-pub mod remote;
 pub mod replay;
-pub mod report;
-pub mod seccomp;
-pub mod spec;
-pub mod subnet;
-pub mod subnet6;
-pub mod task;
-pub mod time;
 pub mod whole;
 
 /// The versions of the agents' protocol that a controller serves: its own and those before it that it still knows.

@@ -7,7 +7,7 @@ use nix::{
     sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt::RcvBufForce},
     unistd::read,
 };
-use roster_proto::remote::TUNNEL_PORT;
+use roster_model::remote::TUNNEL_PORT;
 use roster_tests::{
     drive::{Drive, is_running},
     lab::{self, Daemon, trial::Trial},

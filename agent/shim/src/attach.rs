@@ -23,7 +23,7 @@ use nix::{
         socket,
     },
 };
-use roster_proto::report::LogStream;
+use roster_model::report::LogStream;
 use serde::{Deserialize, Serialize};
 
 use crate::{exit::Ended, making::Streams, record::BundleDir};

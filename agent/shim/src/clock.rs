@@ -9,7 +9,7 @@ use nix::{
     libc,
     time::{ClockId, clock_gettime},
 };
-use roster_proto::time::Timestamp;
+use roster_model::time::Timestamp;
 
 /// A moment of this boot of this host: CLOCK_BOOTTIME, clock_gettime(2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use roster_proto::time::Timestamp;
+use roster_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// In which somebody must attach to a container that waits for that.

@@ -23,7 +23,7 @@ use nix::{
     sys::socket::{ControlMessageOwned, MsgFlags, recvmsg},
 };
 use oci_spec::runtime::{Spec, User};
-use roster_proto::report::LogStream;
+use roster_model::report::LogStream;
 use roster_runtime::{
     container,
     error::{StartError, Step},

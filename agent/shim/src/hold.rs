@@ -11,7 +11,7 @@ use nix::{
     errno::Errno,
     poll::{PollFd, PollFlags, PollTimeout, poll},
 };
-use roster_proto::report::LogStream;
+use roster_model::report::LogStream;
 use roster_runtime::{
     channel::{Channel, Listener, await_exec, killed},
     error::{NOT_EXECUTABLE, StartError, Step},

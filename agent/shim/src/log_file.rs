@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use roster_proto::report::LogStream;
+use roster_model::report::LogStream;
 
 use crate::{
     clock,

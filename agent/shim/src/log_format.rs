@@ -3,7 +3,7 @@
 //!
 //! `2026-01-02T03:04:05.000000006Z stdout F the line`; `P` instead of `F` for a piece of a line that goes on.
 
-use roster_proto::report::LogStream;
+use roster_model::report::LogStream;
 
 /// Files of one container's log, the one being written included.
 pub const LOG_FILES: u32 = 3;

@@ -2,7 +2,7 @@
 
 use std::{os::fd::OwnedFd, path::Path};
 
-use roster_proto::report::LogStream;
+use roster_model::report::LogStream;
 use roster_runtime::cgroup::CgroupDirs;
 
 use crate::{log_file::LogFile, partner::Partner, record::BundleDir};

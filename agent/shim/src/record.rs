@@ -10,7 +10,7 @@ use std::{
 };
 
 use oci_spec::runtime::Spec;
-use roster_proto::time::Timestamp;
+use roster_model::time::Timestamp;
 use roster_runtime::{
     config,
     error::{StartError, Step},

@@ -2,7 +2,7 @@
 //!
 //! A shim that panics writes its panic to the same pipe, where it does not parse and is passed on as it is.
 
-use roster_proto::cause::Cause;
+use roster_model::cause::Cause;
 use roster_runtime::error::StartError;
 use serde::{Deserialize, Serialize};
 

@@ -12,7 +12,7 @@ use nix::{
     fcntl::{FcntlArg, OFlag, fcntl},
     poll::{PollFd, PollFlags, poll},
 };
-use roster_proto::report::LogStream;
+use roster_model::report::LogStream;
 use roster_runtime::{
     cgroup::CgroupDirs,
     channel::{Channel, Word, killed},

@@ -24,7 +24,7 @@ use nix::{
         timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags},
     },
 };
-use roster_proto::fault::Squeeze;
+use roster_model::fault::Squeeze;
 use roster_runtime::cgroup::{CgroupDirs, Hierarchies, Quota};
 use serde::{Deserialize, Serialize};
 

@@ -10,9 +10,10 @@ use roster_archive::{
     Root, Target,
     read::{Bounds, TarReader, Trailer},
 };
+use roster_util::error::Chain;
 
 use super::tree::{Owner, Tree, is_dir, through};
-use crate::{image::decompress, telemetry::Chain};
+use crate::image::decompress;
 
 /// Opens the file if it is a tar archive, compressed or not. Its content decides, not its name.
 pub(super) fn open(tree: &Tree, path: &Path) -> io::Result<Option<File>> {

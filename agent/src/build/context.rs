@@ -11,13 +11,14 @@ use std::{
 use futures::StreamExt;
 use roster_archive::{Root, Target, unpack};
 use roster_proto::wire;
+use roster_util::error::Chain;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
 use super::{
     caller::Caller,
     delivery::{Delivery, FILES},
 };
-use crate::{image::Digest, session::Archive, telemetry::Chain};
+use crate::{image::Digest, session::Archive};
 
 /// In which a build may still need what it has asked for.
 const RECENT: Duration = Duration::from_secs(60 * 60);

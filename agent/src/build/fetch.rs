@@ -10,11 +10,12 @@ use std::{
 use futures::StreamExt;
 use roster_dockerfile::GitAddress;
 use roster_proto::wire::{self, build_question::Question};
+use roster_util::error::Chain;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::{caller::Caller, context, tree::Tree};
-use crate::{image::Digest, telemetry::Chain};
+use crate::image::Digest;
 
 /// Of one file.
 const MAX_BYTES: u64 = 32 << 30;

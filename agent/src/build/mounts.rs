@@ -9,7 +9,7 @@ use std::{
 };
 
 use roster_dockerfile::{Ignore, MountKind, RunMount, RunStep, Source};
-use roster_proto::spec::NetworkMode;
+use roster_model::spec::NetworkMode;
 use serde_json::json;
 use tokio::sync::OwnedMutexGuard;
 

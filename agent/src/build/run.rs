@@ -17,14 +17,15 @@ use std::{
 use futures::StreamExt;
 use nix::unistd::{UnlinkatFlags, unlinkat};
 use oci_spec::image::ImageConfiguration;
-use roster_proto::{
+use roster_model::{
     assignment::Assignment,
     id::{Slot, TaskId},
     spec::{Mount, NetworkMode, Propagation, Rights, TaskSpec, TmpfsOptions},
     task::Desired,
-    wire,
 };
+use roster_proto::wire;
 use roster_shim::Exit;
+use roster_util::{disk_space, error::Chain};
 use tokio::{sync::mpsc, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
@@ -32,13 +33,11 @@ use super::{Builder, PREFIX, event, surroundings::Surroundings};
 use crate::{
     image::beneath::Root,
     network::Network,
-    room,
     runtime::linux::{
         bundle,
         containers::{Containers, RootImage},
         logs::{LogQuery, LogSource, read_logs},
     },
-    telemetry::Chain,
 };
 
 /// Above every service: the kernel ends builds first.
@@ -155,7 +154,7 @@ impl Builder {
             self.start(&assignment, &layers).await?;
             self.watch(&task, id, events).await.map_err(|problem| {
                 // Then its own words may be lost.
-                let is_full = room::is_full(&self.data_dir).unwrap_or(false);
+                let is_full = disk_space::is_full(&self.data_dir).unwrap_or(false);
                 if is_full { format!("{problem}: No space left on device") } else { problem }
             })?;
             let written = self.containers.layers(&task).map_err(|error| error.to_string())?;

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use roster_proto::{
-    spec::{ExtraHost, KernelSettings, Names, NetworkMode, Ulimit, naming, rules},
-    wire,
-};
+use roster_model::spec::{ExtraHost, KernelSettings, Names, NetworkMode, Ulimit, naming, rules};
+use roster_proto::wire;
 use serde_json::{Value, json};
 
 #[derive(Clone, Debug, PartialEq, Eq)]

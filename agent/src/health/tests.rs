@@ -1,4 +1,4 @@
-use roster_proto::{assignment::Assignment, id::Slot, spec::TaskSpec, task::Desired};
+use roster_model::{assignment::Assignment, id::Slot, spec::TaskSpec, task::Desired};
 use tokio::time::Instant;
 
 use super::*;

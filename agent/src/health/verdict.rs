@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use roster_proto::{
+use roster_model::{
     spec::{HealthTest, Healthcheck},
     task::Health,
 };

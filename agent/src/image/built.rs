@@ -156,7 +156,8 @@ impl Building {
                 .map_err(|error| ImageError::io("flush", &dir, error))?;
             let writing = this.store.write_lock();
             let cache = {
-                let has_room = crate::room::has_room(&dir).map_err(|error| ImageError::io("measure", &dir, error))?;
+                let has_room =
+                    roster_util::disk_space::has_room(&dir).map_err(|error| ImageError::io("measure", &dir, error))?;
                 let index = this.store.index();
                 let mut cache = lock(&this.store.built);
                 cache.trim(&index);

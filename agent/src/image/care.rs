@@ -11,6 +11,7 @@ use std::{
 };
 
 use roster_proto::wire;
+use roster_util::disk_space::is_filling;
 
 use super::{
     ImageStore, blocking,
@@ -20,7 +21,6 @@ use super::{
     reference::{Name, NameVersion},
     store::Store,
 };
-use crate::room::is_filling;
 
 /// One that was used since stays.
 const UNUSED_FOR: Duration = Duration::from_secs(3600);

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use oci_spec::image::{ImageConfiguration, Os};
-use roster_proto::spec::{HealthTest, Healthcheck};
+use roster_model::spec::{HealthTest, Healthcheck};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 

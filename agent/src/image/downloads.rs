@@ -22,10 +22,10 @@ use std::{
     time::Duration,
 };
 
+use roster_util::disk_space::has_room;
 use tokio::sync::OwnedMutexGuard;
 
 use super::{blocking, digest::Digest, error::ImageError};
-use crate::room::has_room;
 
 const STALE: Duration = Duration::from_secs(24 * 3600);
 /// Between looks at what is left.

@@ -10,10 +10,9 @@ use std::{
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, future, stream};
-use roster_proto::{
-    id::NodeId,
-    wire::{self, dispatch_client::DispatchClient, image_answer::Answer},
-};
+use roster_model::id::NodeId;
+use roster_proto::wire::{self, dispatch_client::DispatchClient, image_answer::Answer};
+use roster_util::error::Chain;
 use tokio::time::Instant;
 use tonic::{Status, Streaming, transport::Channel};
 use tracing::{debug, info, warn};
@@ -28,7 +27,7 @@ use super::{
     pipe,
     store::{Store, lock},
 };
-use crate::{membership::Membership, telemetry::Chain};
+use crate::membership::Membership;
 
 /// A controller that lets so much time pass between two pieces is given up.
 const PIECE_WITHIN: Duration = Duration::from_secs(60);

@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use roster_proto::{
+use roster_model::{
     assignment::Assignment,
     cause::Cause,
     id::{Slot, Version},

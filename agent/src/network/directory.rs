@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use roster_proto::{
+use roster_model::{
     id::{NetworkName, NodeId, ServiceId},
     network::{NetworkSettings, NetworkView},
     remote::TunnelKey,

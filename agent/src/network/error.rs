@@ -2,7 +2,7 @@
 
 use std::{fmt, io, path::PathBuf};
 
-use roster_proto::id::TaskId;
+use roster_model::id::TaskId;
 
 use super::{faults::DelayError, nft::NftError, subnet::Subnet};
 use crate::capacity::CapacityError;

@@ -12,7 +12,7 @@ mod delay;
 
 use std::{net::IpAddr, time::Duration};
 
-use roster_proto::{
+use roster_model::{
     fault::{MILLION, Slowness},
     id::FaultId,
 };

@@ -14,7 +14,7 @@ use nix::{
     errno::Errno,
     libc::{IPPROTO_TCP, IPPROTO_UDP},
 };
-use roster_proto::spec::Protocol;
+use roster_model::spec::Protocol;
 use rtnetlink::packet_core::{DefaultNla, NLA_F_NESTED, NLM_F_ACK};
 
 use super::{

@@ -6,6 +6,7 @@
 
 use std::{convert::Infallible, net::Ipv4Addr, time::Duration};
 
+use roster_util::error::Chain;
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
@@ -17,7 +18,7 @@ use super::{
     others::{self, Others},
     subnet,
 };
-use crate::{capacity, telemetry::Chain};
+use crate::capacity;
 
 /// Between two looks.
 const PERIOD: Duration = Duration::from_secs(1);

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
-use roster_proto::{
+use roster_model::{
     assignment::Assignment,
     id::NetworkName,
     network::{NetworkSettings, NetworkView},

@@ -10,7 +10,7 @@ use std::{
     path::PathBuf,
 };
 
-use roster_proto::spec::Protocol;
+use roster_model::spec::Protocol;
 
 /// The state of a TCP socket that listens, in hexadecimal (TCP_LISTEN of linux/net/tcp_states.h).
 const LISTEN: &str = "0A";

@@ -10,7 +10,7 @@ use std::{
     path::Path,
 };
 
-use roster_proto::spec::{Names, Protocol};
+use roster_model::spec::{Names, Protocol};
 
 use super::{listening::is_served, names};
 

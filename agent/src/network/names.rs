@@ -26,7 +26,7 @@ use std::{
     sync::Arc,
 };
 
-use roster_proto::{
+use roster_model::{
     id::{NetworkName, StackName},
     network::NetworkSettings,
     subnet6::Subnet6,

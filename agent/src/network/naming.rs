@@ -6,7 +6,7 @@
 
 use std::net::Ipv4Addr;
 
-use roster_proto::id::TaskId;
+use roster_model::id::TaskId;
 use sha2::{Digest, Sha256};
 
 /// IFNAMSIZ without the closing zero, see netdevice(7).

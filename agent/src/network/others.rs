@@ -14,7 +14,7 @@ mod zones;
 
 use std::{collections::BTreeMap, net::Ipv4Addr, ops::RangeInclusive};
 
-use roster_proto::spec::Protocol;
+use roster_model::spec::Protocol;
 use serde_json::Value;
 
 use self::{legacy::Saved, rule::Rule, zones::Way};

@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 
-use roster_proto::spec::Protocol;
+use roster_model::spec::Protocol;
 use tracing::warn;
 
 use super::{

@@ -30,11 +30,12 @@ use std::{
     sync::Arc,
 };
 
-use roster_proto::{
+use roster_model::{
     id::{NetworkName, TaskId},
     network::NetworkSettings,
     subnet6::Subnet6,
 };
+use roster_util::error::Chain;
 use rtnetlink::RouteMessageBuilder;
 use tokio::sync::watch;
 use tracing::warn;
@@ -56,7 +57,6 @@ use super::{
     nft, six,
     subnet::Subnet,
 };
-use crate::telemetry::Chain;
 
 /// By which containers know the router; it is on its loopback, once for all of them.
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);

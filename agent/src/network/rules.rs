@@ -35,7 +35,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
 };
 
-use roster_proto::spec::Protocol;
+use roster_model::spec::Protocol;
 
 use super::{flows::Service, relay::stand_in, six, subnet::Subnet};
 use crate::runtime::Publication;

@@ -15,7 +15,7 @@ use std::{
 };
 
 use nix::sched::{CloneFlags, unshare};
-use roster_proto::{remote::TunnelKey, subnet6::Subnet6};
+use roster_model::{remote::TunnelKey, subnet6::Subnet6};
 use rtnetlink::LinkWireguard;
 use tokio::{sync::watch, time::Instant};
 use tracing::info;

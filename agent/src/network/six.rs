@@ -10,7 +10,7 @@ use std::{
     path::Path,
 };
 
-use roster_proto::subnet6::Subnet6;
+use roster_model::subnet6::Subnet6;
 use rtnetlink::RouteMessageBuilder;
 
 use super::{Network, NetworkError, naming, netns};

@@ -2,7 +2,7 @@
 
 use std::{fmt, net::Ipv4Addr};
 
-pub use roster_proto::subnet::{InvalidSubnet, Subnet};
+pub use roster_model::subnet::{InvalidSubnet, Subnet};
 
 /// A range of addresses that an interface of the host already uses or leads to.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -16,7 +16,7 @@ mod upkeep;
 
 use std::{net::UdpSocket, path::Path, time::Instant};
 
-use roster_proto::spec::Protocol;
+use roster_model::spec::Protocol;
 
 use self::host::*;
 use super::*;

@@ -8,7 +8,8 @@ use std::{
     time::Duration,
 };
 
-use roster_proto::{assignment::AssignmentSet, id::TaskId, task::Health};
+use roster_model::{assignment::AssignmentSet, id::TaskId, task::Health};
+use roster_util::error::Chain;
 use tokio::task::JoinError;
 use tracing::{debug, error, info, warn};
 
@@ -22,7 +23,6 @@ use crate::{
     health::Change,
     ledger::LedgerError,
     runtime::{Ended, Observed, Phase, Runtime, RuntimeError},
-    telemetry::Chain,
 };
 
 impl<R: Runtime> Reconciler<R> {

@@ -3,11 +3,12 @@
 
 use std::sync::Arc;
 
-use roster_proto::{
+use roster_model::{
     assignment::Assignment,
     id::TaskId,
     task::{Desired, Health},
 };
+use roster_util::error::Chain;
 use tokio::task::AbortHandle;
 use tracing::warn;
 
@@ -15,7 +16,6 @@ use super::{Event, Reconciler, local::RETRY};
 use crate::{
     health::{self, Subject},
     runtime::{Phase, Runtime},
-    telemetry::Chain,
 };
 
 impl<R: Runtime> Reconciler<R> {

@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 
+use roster_util::error::Chain;
 use tracing::warn;
 
 use super::{Reconciler, Settled, plan};
-use crate::{runtime::Runtime, telemetry::Chain};
+use crate::runtime::Runtime;
 
 impl<R: Runtime> Reconciler<R> {
     /// Hands the lease on to what enforces it, where there is something to enforce it on.

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use roster_proto::{
+use roster_model::{
     assignment::Assignment,
     cause::Cause,
     spec::STOP_GRACE_PERIOD,

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use roster_proto::{
+use roster_model::{
     task::{Health, TaskStatus},
     time::Timestamp,
 };
@@ -60,7 +60,7 @@ impl Pace {
 
 #[cfg(test)]
 mod tests {
-    use roster_proto::task::TaskState;
+    use roster_model::task::TaskState;
 
     use super::*;
 

@@ -23,7 +23,7 @@ use std::{
     time::Duration,
 };
 
-use roster_proto::{
+use roster_model::{
     assignment::{Assignment, AssignmentSet},
     cause::Cause,
     id::{NetworkName, TaskId},

@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use roster_proto::{
+use roster_model::{
     assignment::{Assignment, AssignmentSet},
     id::Version,
     remote::Remote,

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
-use roster_proto::{
+use roster_model::{
     assignment::Assignment,
     id::TaskId,
     task::{StopReason, TaskStatus},

@@ -26,17 +26,18 @@ use std::{
     time::Duration,
 };
 
-use roster_proto::{
-    assignment::Assignment,
-    assignment::VolumeIdentity,
+use roster_model::{
+    assignment::{Assignment, VolumeIdentity},
     cause::Cause,
     fault::Squeeze,
     id::{NodeId, TaskId, VolumeName},
     report::NodeVolume,
     spec::{NetworkMode, Protocol, TaskSpec},
-    wire::live_work::Work,
 };
+use roster_proto::wire::live_work::Work;
 use roster_shim::foreign::ForeignRuntime;
+pub use roster_shim::squeeze::OrderError;
+use roster_util::error::Chain;
 use tokio::sync::Mutex;
 
 pub use self::{
@@ -60,9 +61,7 @@ use crate::{
     files::Files,
     image::{Image, ImageError, ImageStore},
     network::{Attachment, Leg, Network, NetworkError},
-    telemetry::Chain,
 };
-pub use roster_shim::squeeze::OrderError;
 
 /// For secrets and configs, which come beside the set that names them.
 const PATIENCE: Duration = Duration::from_secs(1);

@@ -13,16 +13,16 @@ use std::{
 };
 
 use bytes::Bytes;
-use roster_proto::{
+use roster_model::{
     assignment::Assignment,
     cause::Cause,
     id::TaskId,
     report::{ImageInfo, LogLine, LogStream},
     spec::{NetworkMode, TaskSpec},
-    wire::{
-        self, container_answer::Answer, container_request, dispatch_client::DispatchClient, fault_order,
-        live_input::Input, live_output::Output, live_work::Work, volume_request,
-    },
+};
+use roster_proto::wire::{
+    self, container_answer::Answer, container_request, dispatch_client::DispatchClient, fault_order, live_input::Input,
+    live_output::Output, live_work::Work, volume_request,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::transport::Channel;
@@ -308,7 +308,7 @@ pub struct MemoryServices {
 
 impl MemoryServices {
     fn add(&self, name: String, size: u64) -> Vec<ImageInfo> {
-        let node = roster_proto::id::NodeId::new("memory").expect("a constant name");
+        let node = roster_model::id::NodeId::new("memory").expect("a constant name");
         let (id, labels) = (format!("sha256:{name}"), BTreeMap::new());
         let image = ImageInfo { node, id, names: vec![name], size, created: None, labels };
         self.images.lock().expect("no panic under this lock").push(image.clone());

@@ -4,7 +4,9 @@
 
 use std::{io, sync::Arc};
 
-use roster_proto::{id::TaskId, wire};
+use roster_model::id::TaskId;
+use roster_proto::wire;
+use roster_util::error::Chain;
 use tokio::sync::mpsc;
 
 use super::files::{Outlet, PART, WALKS};
@@ -14,7 +16,6 @@ use crate::{
     layers::Layers,
     runtime::{Runtime, RuntimeError, linux::LinuxRuntime},
     session::Failure,
-    telemetry::Chain,
 };
 
 pub(super) async fn commit(

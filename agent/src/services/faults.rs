@@ -9,10 +9,12 @@ use std::{
 };
 
 use nix::{libc, unistd::getpid};
-use roster_proto::{
-    convert::fault::squeeze,
+use roster_model::{
     fault::Daemon,
     id::{FaultId, TaskId},
+};
+use roster_proto::{
+    convert::fault::squeeze,
     wire::{self, fault_order::Order, fault_to_begin::What, kill_fault},
 };
 use roster_runtime::{identity::Identity, sys};

@@ -5,16 +5,14 @@ use std::{
     fs,
 };
 
-use roster_proto::{
-    id::TaskId,
-    wire::{self, autoscale::Measure, task_figure::Figure},
-};
+use roster_model::id::TaskId;
+use roster_proto::wire::{self, autoscale::Measure, task_figure::Figure};
+use roster_util::error::Chain;
 
 use super::{stats, top::Units};
 use crate::{
     clock::BootTime,
     runtime::linux::{LinuxRuntime, Seen},
-    telemetry::Chain,
 };
 
 const KIB: u64 = 1024;

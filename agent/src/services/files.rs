@@ -6,10 +6,8 @@ use std::{
     path::Path,
 };
 
-use roster_proto::{
-    id::TaskId,
-    wire::{self, container_answer::Answer, file_change::Kind},
-};
+use roster_model::id::TaskId;
+use roster_proto::wire::{self, container_answer::Answer, file_change::Kind};
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::{

@@ -1,9 +1,7 @@
 //! What is known of a failed container that is kept.
 
-use roster_proto::{
-    id::TaskId,
-    wire::{self, container_answer::Answer, usage::Traffic},
-};
+use roster_model::id::TaskId;
+use roster_proto::wire::{self, container_answer::Answer, usage::Traffic};
 use tokio::sync::mpsc;
 
 use crate::{runtime::linux::LinuxRuntime, session::Failure};

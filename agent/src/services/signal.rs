@@ -1,9 +1,7 @@
 //! A signal to containers' first processes.
 
-use roster_proto::{
-    id::TaskId,
-    wire::{self, container_answer::Answer},
-};
+use roster_model::id::TaskId;
+use roster_proto::wire::{self, container_answer::Answer};
 use roster_runtime::signal;
 use tokio::sync::mpsc;
 

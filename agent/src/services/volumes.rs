@@ -9,11 +9,9 @@ use std::{
 use bytes::{Buf, Bytes};
 use futures::StreamExt;
 use roster_archive::TreeError;
-use roster_proto::{
-    id::VolumeName,
-    spec::VolumeSpec,
-    wire::{self, volume_answer::Answer, volume_request::Request},
-};
+use roster_model::{id::VolumeName, spec::VolumeSpec};
+use roster_proto::wire::{self, volume_answer::Answer, volume_request::Request};
+use roster_util::error::Chain;
 use tokio::{
     runtime::Handle,
     sync::{Semaphore, mpsc},
@@ -23,7 +21,6 @@ use super::files::PART;
 use crate::{
     runtime::linux::{LinuxRuntime, Source, VolumeError, WantedVolume},
     session::{Archive, Failure},
-    telemetry::Chain,
 };
 
 /// Told in one part of an answer.

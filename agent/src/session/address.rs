@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use roster_proto::remote::Hosts;
+use roster_model::remote::Hosts;
 
 use super::Sessions;
 use crate::capacity;
@@ -99,7 +99,7 @@ fn warning(has_joined: bool, own: Option<Ipv4Addr>, hosts: &Hosts) -> Option<Str
 
 #[cfg(test)]
 mod tests {
-    use roster_proto::remote::Host;
+    use roster_model::remote::Host;
 
     use super::*;
 

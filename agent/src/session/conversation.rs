@@ -2,13 +2,14 @@
 
 use std::{mem, sync::Arc};
 
-use roster_proto::{
+use roster_model::{
     assignment::{AssignmentDiff, AssignmentSet},
     id::Version,
     node::NodeDescription,
     remote::RemoteDiff,
-    wire::{self, agent_message, controller_message},
 };
+use roster_proto::wire::{self, agent_message, controller_message};
+use roster_util::error::Chain;
 use tokio::{
     sync::{mpsc, watch},
     time::Instant,
@@ -17,10 +18,7 @@ use tonic::Streaming;
 use tracing::warn;
 
 use super::{Changing, Services, SessionError, Sessions, next, pulse::Pulse, requests::Requests, search::Opened};
-use crate::{
-    reconcile::{Settled, Wanted},
-    telemetry::Chain,
-};
+use crate::reconcile::{Settled, Wanted};
 
 /// One session, from its Welcome to its end.
 pub(super) struct Conversation<'a, S> {

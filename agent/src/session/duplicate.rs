@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use roster_proto::{assignment::AssignmentSet, id::Version};
+use roster_model::{assignment::AssignmentSet, id::Version};
 use tokio::time::Instant;
 use tracing::warn;
 

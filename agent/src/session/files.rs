@@ -2,11 +2,8 @@
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
-use roster_proto::{
-    id::NodeId,
-    spec::Content,
-    wire::{self, dispatch_client::DispatchClient},
-};
+use roster_model::{id::NodeId, spec::Content};
+use roster_proto::wire::{self, dispatch_client::DispatchClient};
 use tokio::sync::watch;
 use tonic::{Status, transport::Channel};
 use tracing::warn;

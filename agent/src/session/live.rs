@@ -1,10 +1,8 @@
 //! What users do in the containers of this node, through the controller.
 
 use futures::StreamExt;
-use roster_proto::{
-    id::TaskId,
-    wire::{self, answer_part, dispatch_client::DispatchClient},
-};
+use roster_model::id::TaskId;
+use roster_proto::wire::{self, answer_part, dispatch_client::DispatchClient};
 use tokio::sync::mpsc;
 use tonic::transport::Channel;
 

@@ -10,13 +10,13 @@ use std::{
 };
 
 use futures::StreamExt;
-use roster_proto::{
+use roster_model::{
     assignment::Assignment,
     id::TaskId,
     report::{ImageInfo, LogLine},
     task::Desired,
-    wire::{self, answer_part, dispatch_client::DispatchClient, request, volume_request},
 };
+use roster_proto::wire::{self, answer_part, dispatch_client::DispatchClient, request, volume_request};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     task::{AbortHandle, JoinSet},

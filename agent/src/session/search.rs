@@ -18,6 +18,7 @@ use roster_proto::{
     call,
     wire::{self, agent_message, controller_message, dispatch_client::DispatchClient},
 };
+use roster_util::error::Chain;
 use rustls::ClientConfig;
 use tokio::{
     sync::{Notify, mpsc, watch},
@@ -31,7 +32,7 @@ use tonic::{
 };
 
 use super::{OUTBOX, SessionError, client, next};
-use crate::{reconcile::backoff::Backoff, telemetry::Chain};
+use crate::reconcile::backoff::Backoff;
 
 /// One is asked so much after the one before: most answer at once, and then the rest need not be asked.
 const STAGGER: Duration = Duration::from_millis(50);

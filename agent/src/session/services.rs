@@ -4,12 +4,12 @@ use std::{collections::BTreeSet, io};
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use roster_proto::{
+use roster_model::{
     id::TaskId,
     report::{ImageInfo, LogLine},
-    wire::{
-        self, container_request, dispatch_client::DispatchClient, failure, fault_order, live_work::Work, volume_request,
-    },
+};
+use roster_proto::wire::{
+    self, container_request, dispatch_client::DispatchClient, failure, fault_order, live_work::Work, volume_request,
 };
 use tokio::sync::{mpsc, oneshot};
 use tonic::transport::Channel;

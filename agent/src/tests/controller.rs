@@ -10,11 +10,13 @@ use std::{
 };
 
 use futures::Stream;
-use roster_proto::{
+use roster_model::{
     assignment::{AssignmentDiff, AssignmentSet},
-    call,
     id::TaskId,
     task::{TaskReport, TaskStatus},
+};
+use roster_proto::{
+    call,
     wire::{
         self, agent_message, controller_message,
         dispatch_server::{Dispatch, DispatchServer},

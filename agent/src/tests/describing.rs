@@ -25,7 +25,7 @@ async fn a_renewed_key_is_told_in_the_same_session() {
     let agent = bench.agent();
     bench.controller.until("heartbeats", |heard| heard.heartbeats > 1).await;
     assert!(bench.since.borrow().is_some(), "a renewal waits for a session");
-    bench.tunnel_key.send_replace(Some(roster_proto::remote::TunnelKey([7; 32])));
+    bench.tunnel_key.send_replace(Some(roster_model::remote::TunnelKey([7; 32])));
     let heard = bench.controller.until("the key", |heard| heard.tunnel_key.is_some()).await;
     assert_eq!((heard.tunnel_key.as_deref(), heard.sessions), (Some(&[7; 32][..]), 1));
     agent.stop().await;

@@ -1,6 +1,6 @@
 //! Several controllers, of which one leads.
 
-use roster_proto::task::TaskState;
+use roster_model::task::TaskState;
 use roster_tls::{Authority, Identity, Role};
 use tokio::time::Instant;
 

@@ -1,6 +1,6 @@
 //! Singletons, and what the leader is told: before a node counts as Ready, and before another one's replica is stopped.
 
-use roster_proto::task::TaskState;
+use roster_model::task::TaskState;
 
 use super::{controller::until, *};
 use crate::{clock::BootTime, runtime::Runtime};

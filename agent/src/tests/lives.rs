@@ -1,6 +1,6 @@
 //! From assignment to removal.
 
-use roster_proto::{
+use roster_model::{
     assignment::AssignmentSet,
     cause::Cause,
     task::{Health, TaskState},

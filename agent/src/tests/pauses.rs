@@ -1,6 +1,6 @@
 //! Tasks that stand still.
 
-use roster_proto::task::{Health, TaskState};
+use roster_model::task::{Health, TaskState};
 
 use super::*;
 

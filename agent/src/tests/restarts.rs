@@ -1,6 +1,6 @@
 //! Agents and controllers that come and go.
 
-use roster_proto::{assignment::AssignmentDiff, cause::Cause, task::TaskState};
+use roster_model::{assignment::AssignmentDiff, cause::Cause, task::TaskState};
 
 use super::{controller::until, *};
 use crate::runtime::{Exit, Phase, Runtime};
@@ -136,7 +136,7 @@ async fn a_task_is_one_shot_over_restarts_of_agent_and_host() {
     let agent = bench.agent();
     let lost = bench.controller.until_task(&id("lost"), |status| status.state == TaskState::Failed).await;
     assert_eq!(lost.cause, Some(Cause::ShimLost { host_restarted: false }));
-    let twice = |reports: &[roster_proto::task::TaskReport]| {
+    let twice = |reports: &[roster_model::task::TaskReport]| {
         let ended = reports.iter().filter(|report| report.task == id("ended") && report.status.state.is_terminal());
         ended.count() == 2
     };

@@ -15,7 +15,7 @@ use roster_agent::runtime::{
         containers::{Containers, RootImage},
     },
 };
-use roster_proto::spec::TaskSpec;
+use roster_model::spec::TaskSpec;
 
 use crate::harness::{self, Host, eventually, sh};
 

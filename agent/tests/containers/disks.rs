@@ -3,7 +3,7 @@
 use std::{fs, os::unix::fs::MetadataExt, path::PathBuf};
 
 use roster_agent::runtime::{Exit, Phase};
-use roster_proto::spec::TaskSpec;
+use roster_model::spec::TaskSpec;
 
 use crate::harness::{Host, eventually, sh, task};
 

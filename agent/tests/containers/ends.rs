@@ -1,7 +1,7 @@
 //! How containers fail to start, and how they end.
 
 use roster_agent::runtime::{Exit, Phase};
-use roster_proto::spec::{Limits, Mount, Propagation, TaskSpec};
+use roster_model::spec::{Limits, Mount, Propagation, TaskSpec};
 
 use crate::harness::{Host, eventually, sh, task};
 

@@ -3,7 +3,7 @@
 use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf, time::Duration};
 
 use roster_agent::runtime::{Exit, Phase};
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     spec::{Limits, NetworkMode, TaskSpec},
 };
@@ -50,7 +50,7 @@ async fn another_runtime_makes_the_container_as_the_spec_says() {
         spec.user = Some("app".to_owned());
         spec.rights.group_add = vec!["5".to_owned()];
         spec.working_dir = Some("/tmp".to_owned());
-        let limit = roster_proto::spec::Ulimit { soft: Some(77), hard: Some(77) };
+        let limit = roster_model::spec::Ulimit { soft: Some(77), hard: Some(77) };
         spec.kernel.ulimits.insert("nofile".to_owned(), limit);
         spec.kernel.sysctls.insert("net.core.somaxconn".to_owned(), "44".to_owned());
         let (how, log) = host.script(runtime, spec).await;

@@ -20,7 +20,7 @@ use roster_agent::runtime::{
         logs::{LogQuery, LogSource, read_logs},
     },
 };
-use roster_proto::{
+use roster_model::{
     assignment::Assignment,
     id::{NodeId, ServiceId, ServiceName, Slot, StackName, TaskId},
     spec::{NetworkMode, TaskSpec},

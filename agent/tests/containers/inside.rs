@@ -3,7 +3,7 @@
 use std::{fs, os::unix::fs::symlink};
 
 use roster_agent::runtime::Exit;
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     spec::{Mount, NetworkMode, Propagation, TaskSpec, TmpfsOptions},
 };

@@ -3,7 +3,7 @@
 use std::{fs, path::PathBuf};
 
 use roster_agent::runtime::Exit;
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     spec::{Controls, KernelSettings, Limits, MemorySwap, Mount, Reservations, TaskSpec, TmpfsOptions, Ulimit},
 };

@@ -26,7 +26,7 @@ use roster_agent::{
         },
     },
 };
-use roster_proto::spec::TaskSpec;
+use roster_model::spec::TaskSpec;
 
 use crate::harness::{self, Host, sh, task};
 

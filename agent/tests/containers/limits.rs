@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use roster_agent::runtime::{Exit, Phase};
-use roster_proto::spec::{Limits, TaskSpec};
+use roster_model::spec::{Limits, TaskSpec};
 
 use crate::harness::{Host, eventually, sh, task};
 

@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 use roster_agent::runtime::{Exit, Phase};
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     spec::{Device, IpcMode, Mount, PidMode, Propagation, Rights, Seccomp, TaskSpec},
 };

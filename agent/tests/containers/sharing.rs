@@ -3,7 +3,7 @@
 use std::{fs, path::PathBuf};
 
 use roster_agent::runtime::{Exit, Phase};
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     spec::{IpcMode, PidMode, TaskSpec},
     task::StopReason,

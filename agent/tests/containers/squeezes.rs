@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use roster_proto::fault::Squeeze;
+use roster_model::fault::Squeeze;
 use roster_runtime::cgroup::Quota;
 
 use crate::harness::{DEADLINE, Host, eventually, sh, task};

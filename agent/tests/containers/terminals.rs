@@ -1,7 +1,7 @@
 //! A terminal for the main process, and a standard input that stays open.
 
 use roster_agent::runtime::Exit;
-use roster_proto::spec::TaskSpec;
+use roster_model::spec::TaskSpec;
 
 use crate::harness::{Host, eventually, sh, task};
 

@@ -7,9 +7,11 @@ use std::{
 };
 
 use oci_spec::image::ConfigBuilder;
-use roster_agent::runtime::linux::bundle::Network;
-use roster_agent::runtime::{Exit, linux::containers::RootImage};
-use roster_proto::{
+use roster_agent::runtime::{
+    Exit,
+    linux::{bundle::Network, containers::RootImage},
+};
+use roster_model::{
     assignment::Assignment,
     spec::{FileSystem, Mount, TaskSpec},
 };

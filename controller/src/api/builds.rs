@@ -6,13 +6,10 @@
 use std::{cmp::Reverse, time::Duration};
 
 use bytes::Bytes;
-use roster_proto::{
-    feature::Feature,
-    id::NodeId,
-    wire::{
-        self, build_event::Event, build_request, build_response::Part as Reply, builds_server::Builds,
-        request::Request as AgentRequest,
-    },
+use roster_model::{feature::Feature, id::NodeId};
+use roster_proto::wire::{
+    self, build_event::Event, build_request, build_response::Part as Reply, builds_server::Builds,
+    request::Request as AgentRequest,
 };
 use tokio::sync::mpsc;
 use tonic::{Request, Status, Streaming};
@@ -182,7 +179,7 @@ async fn feed(mut input: Streaming<wire::BuildRequest>, upload: Upload) -> Resul
 
 #[cfg(test)]
 mod tests {
-    use roster_proto::node::{Capacity, NodeDescription};
+    use roster_model::node::{Capacity, NodeDescription};
 
     use super::*;
     use crate::plan::tests::world::{World, node_id};
@@ -193,14 +190,14 @@ mod tests {
         world.describe("new", NodeDescription::default());
         let old = NodeDescription { hostname: "old".to_owned(), capacity: Capacity::default(), ..Default::default() };
         world.apply(crate::state::command::Command::RegisterNode { node: node_id("old"), description: old.into() });
-        world.set_node("old", roster_proto::node::NodeState::Ready);
+        world.set_node("old", roster_model::node::NodeState::Ready);
         for project in ["a", "b", "c", "d"] {
             assert_eq!(candidates(&world.state, "", project, "").expect("one"), [node_id("new")]);
         }
         let refused = candidates(&world.state, "old", "a", "").expect_err("it cannot");
         assert!(refused.message().contains("upgrade it"), "{refused}");
 
-        let features = roster_proto::feature::Feature::ALL.map(|feature| feature.name().to_owned()).to_vec();
+        let features = roster_model::feature::Feature::ALL.map(|feature| feature.name().to_owned()).to_vec();
         world.describe("arm", NodeDescription { architecture: "aarch64".to_owned(), features, ..Default::default() });
         for project in ["a", "b", "c", "d"] {
             let node = candidates(&world.state, "", project, "linux/arm64/v8").expect("one");

@@ -12,10 +12,8 @@ mod top;
 
 use std::collections::BTreeSet;
 
-use roster_proto::{
-    id::TaskId,
-    wire::{self, containers_server::Containers},
-};
+use roster_model::id::TaskId;
+use roster_proto::wire::{self, containers_server::Containers};
 use tonic::{Request, Response};
 
 use super::{

@@ -6,14 +6,12 @@
 
 use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
-use roster_proto::{
-    id::{ControllerName, NodeId, PeerId},
-    wire::{self, enroll_server::Enroll},
-};
+use roster_model::id::{ControllerName, NodeId, PeerId};
+use roster_proto::wire::{self, enroll_server::Enroll};
 use roster_tls::{Role, Token};
 use tonic::{Request, Response, Status};
 
-use super::{Reply, releases};
+use super::Reply;
 use crate::{
     cluster::Cluster,
     dispatch::Sessions,

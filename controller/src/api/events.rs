@@ -3,13 +3,12 @@
 
 use std::sync::Arc;
 
-use roster_proto::{
-    call,
+use roster_model::{
     id::Version,
     report::{Event, Subject},
     time::Timestamp,
-    wire,
 };
+use roster_proto::{call, wire};
 use tokio::sync::{mpsc, watch};
 use tonic::{Request, Status};
 

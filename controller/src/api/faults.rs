@@ -8,13 +8,15 @@ use std::{
 };
 
 use futures::future::join_all;
-use roster_proto::{
-    convert::fault::squeeze,
+use roster_model::{
     fault::{Fault, LIMIT, USUAL_LIMIT, What},
     feature::Feature,
     id::{FaultId, NodeId},
     node::NodeState,
     time::Timestamp,
+};
+use roster_proto::{
+    convert::fault::squeeze,
     wire::{self, begin_fault_request::Fault as Wanted, fault_order, fault_to_begin, faults_server::Faults, request},
 };
 use sha2::{Digest, Sha256};

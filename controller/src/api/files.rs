@@ -1,8 +1,8 @@
 //! Secrets and configs that people make by hand.
 
+use roster_model::spec::{FileSource, MAX_FILE, StackSpec};
 use roster_proto::{
     convert::files,
-    spec::{FileSource, MAX_FILE, StackSpec},
     wire::{self, files_server::Files},
 };
 use tonic::{Request, Response, Status};

@@ -7,11 +7,11 @@ mod gone;
 
 use std::collections::BTreeSet;
 
-use roster_proto::{
+use roster_model::{
     id::{InvalidId, NodeId, ServiceId, ServiceName, Slot, StackName, TaskId},
     task::Task,
-    wire,
 };
+use roster_proto::wire;
 
 use crate::state::{ClusterState, Service};
 

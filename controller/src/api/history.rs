@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
-use roster_proto::{
+use roster_model::{
     id::{ServiceId, StackName, Version},
     report::{self, FilePlan, ServiceAction, ServicePlan, StackPlan},
     spec::{FileId, FileSource, StackSpec},
-    wire,
 };
+use roster_proto::wire;
 use tonic::{Response, Status};
 
 use super::{Reply, releases::FEATURES};

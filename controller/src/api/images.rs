@@ -17,11 +17,8 @@ use futures::{
     future::{join_all, ready},
     stream,
 };
-use roster_proto::{
-    id::NodeId,
-    node::NodeState,
-    wire::{self, load_image_request::Part, request::Request},
-};
+use roster_model::{id::NodeId, node::NodeState};
+use roster_proto::wire::{self, load_image_request::Part, request::Request};
 use tonic::{Status, Streaming};
 
 use self::share::{Reach, Shared, Sharing};

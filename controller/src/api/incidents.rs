@@ -1,6 +1,7 @@
 //! Failures: those that are over from the state, the others from the leader.
 
-use roster_proto::{incident::Incident, time::Timestamp, wire};
+use roster_model::{incident::Incident, time::Timestamp};
+use roster_proto::wire;
 
 use super::filter::Selection;
 use crate::state::{ClusterState, INCIDENTS_KEPT};

@@ -2,10 +2,8 @@
 
 use std::sync::Arc;
 
-use roster_proto::{
-    task::Task,
-    wire::{self, container_answer::Answer, container_request::Request},
-};
+use roster_model::task::Task;
+use roster_proto::wire::{self, container_answer::Answer, container_request::Request};
 use tonic::Status;
 
 use super::filter::Selection;

@@ -1,10 +1,8 @@
 //! Names, contents and archives of the nodes' images.
 
 use futures::future::join_all;
-use roster_proto::{
-    id::NodeId,
-    wire::{self, failure::Kind, library_server::Library, request::Request as AgentRequest},
-};
+use roster_model::id::NodeId;
+use roster_proto::wire::{self, failure::Kind, library_server::Library, request::Request as AgentRequest};
 use tonic::{Request, Response, Status};
 
 use super::{

@@ -12,12 +12,10 @@ use std::{
     time::Duration,
 };
 
-use roster_proto::{
-    live::{INPUT_WINDOW, LAST_SIGNAL, MAX_PATH, MAX_WORD, MAX_WORDS},
-    wire::{
-        self, live_input::Input, live_output::Output, live_request, live_response, live_server::Live, live_work::Work,
-        request::Request as AgentRequest,
-    },
+use roster_model::live::{INPUT_WINDOW, LAST_SIGNAL, MAX_PATH, MAX_WORD, MAX_WORDS};
+use roster_proto::wire::{
+    self, live_input::Input, live_output::Output, live_request, live_response, live_server::Live, live_work::Work,
+    request::Request as AgentRequest,
 };
 use tokio::sync::mpsc;
 use tonic::{Request, Status, Streaming};

@@ -14,12 +14,12 @@ use std::{
 };
 
 use futures::future::join_all;
-use roster_proto::{
+use roster_model::{
     id::TaskId,
     task::{Task, TaskState},
     time::Timestamp,
-    wire,
 };
+use roster_proto::wire;
 use tokio::{sync::mpsc, task::JoinSet};
 use tonic::Status;
 

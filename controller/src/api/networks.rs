@@ -1,10 +1,7 @@
 //! What people ask about networks.
 
-use roster_proto::{
-    id::NetworkName,
-    spec::NetworkSpec,
-    wire::{self, networks_server::Networks},
-};
+use roster_model::{id::NetworkName, spec::NetworkSpec};
+use roster_proto::wire::{self, networks_server::Networks};
 use tonic::{Request, Response, Status};
 
 use super::{

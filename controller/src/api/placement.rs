@@ -6,14 +6,14 @@ use std::{
     time::Instant,
 };
 
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     id::{NodeId, ServiceId},
     node::Capacity,
     spec::{Mode, StackSpec},
     task::Task,
-    wire::{self, scheduler_server::Scheduler},
 };
+use roster_proto::wire::{self, scheduler_server::Scheduler};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 

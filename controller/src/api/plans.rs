@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use roster_proto::{choice::Choice, spec::StackSpec, wire};
+use roster_model::{choice::Choice, spec::StackSpec};
+use roster_proto::wire;
 use tonic::Status;
 
 use super::{Api, filter::Selection};

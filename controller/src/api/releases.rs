@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use roster_proto::{
+use roster_model::{
     feature::Feature,
     id::{NetworkName, ServiceId, ServiceName},
     spec::{DEFAULT_NETWORK, EndpointMode, NetworkSpec, ServiceSpec, StackSpec, placeholders},

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use roster_proto::{
-    id::ServiceId,
-    wire::{self, change_rollout_request::Action},
-};
+use roster_model::id::ServiceId;
+use roster_proto::wire::{self, change_rollout_request::Action};
 use tonic::{Request, Response, Status};
 
 use super::{

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, fmt, path::Path, time::Duration};
 
-use roster_proto::{
+use roster_model::{
     id::{ServiceName, StackName},
     spec::{
         HealthTest, Healthcheck, Mode, Mount, NetworkMode, NetworkSpec, Port, Resources, RestartCondition,
@@ -191,7 +191,7 @@ impl Problems {
             self.require(fits, &at("user"), || format!("{:?} is not USER[:GROUP]", brief(user)));
         }
         if let Some(hostname) = &task.hostname {
-            self.require(is_hostname(&roster_proto::spec::placeholders::masked(hostname)), &at("hostname"), || {
+            self.require(is_hostname(&roster_model::spec::placeholders::masked(hostname)), &at("hostname"), || {
                 format!("{:?} is not a host name: use up to 63 letters, digits, '-' or '.'", brief(hostname))
             });
         }

@@ -9,12 +9,12 @@ use std::{
 };
 
 use futures::future::join_all;
-use roster_proto::{
+use roster_model::{
     id::{NodeId, VolumeName},
     report::NodeVolume,
     spec::VolumeSpec,
-    wire::{self, volume_answer::Answer, volume_request::Request as Asked, volumes_server::Volumes},
 };
+use roster_proto::wire::{self, volume_answer::Answer, volume_request::Request as Asked, volumes_server::Volumes};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{

@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use roster_proto::{id::Version, task::Task, wire};
+use roster_model::{id::Version, task::Task};
+use roster_proto::wire;
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -124,7 +125,7 @@ pub(super) fn all_tasks<'a>(state: &'a ClusterState, selection: &'a Selection) -
 
 #[cfg(test)]
 mod tests {
-    use roster_proto::{
+    use roster_model::{
         cause::Cause,
         node::Capacity,
         spec::{ServiceSpec, UpdateOrder},
@@ -155,7 +156,7 @@ mod tests {
             .collect();
         let (old, new) = (listed[0].1, listed[1].1);
         assert!(old < new, "{listed:?}");
-        let slot = |number: u32| wire::Slot::from(roster_proto::id::Slot::Replica(number));
+        let slot = |number: u32| wire::Slot::from(roster_model::id::Slot::Replica(number));
         assert_eq!(listed, [(Some(slot(1)), old, true), (Some(slot(1)), new, false), (Some(slot(2)), old, true)]);
     }
 }

@@ -14,7 +14,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use roster_proto::{id::NodeId, wire};
+use roster_model::id::NodeId;
+use roster_proto::wire;
 use tokio::sync::{mpsc, watch};
 
 use super::sessions::{CALLED_FOR, Session, Sessions};

@@ -4,11 +4,11 @@
 use std::{pin::Pin, sync::Arc};
 
 use futures::{Stream, StreamExt, stream};
-use roster_proto::{
+use roster_model::{
     id::NodeId,
     spec::{FileId, Sealed},
-    wire,
 };
+use roster_proto::wire;
 use tonic::Status;
 
 use super::{Dispatcher, session::check_origin};

@@ -8,7 +8,7 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use roster_proto::id::{NodeId, Version};
+use roster_model::id::{NodeId, Version};
 use tokio::sync::watch;
 
 /// The cluster's state that every node leads by.

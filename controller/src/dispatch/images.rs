@@ -17,12 +17,8 @@ use std::{
 use bytes::Bytes;
 use futures::future::join_all;
 use rand::seq::SliceRandom;
-use roster_proto::{
-    feature::Feature,
-    id::NodeId,
-    task::TaskState,
-    wire::{self, image_answer, request::Request},
-};
+use roster_model::{feature::Feature, id::NodeId, task::TaskState};
+use roster_proto::wire::{self, image_answer, request::Request};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;

@@ -9,7 +9,8 @@
 
 use std::time::Duration;
 
-use roster_proto::{call, id::NodeId, node::NodeState};
+use roster_model::{id::NodeId, node::NodeState};
+use roster_proto::call;
 use tokio::time::Instant;
 use tonic::{Status, metadata::AsciiMetadataValue};
 

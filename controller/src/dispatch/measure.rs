@@ -1,6 +1,7 @@
 //! What a node's agent is to measure: its tasks of services whose number of replicas follows their load.
 
-use roster_proto::{id::NodeId, wire};
+use roster_model::id::NodeId;
+use roster_proto::wire;
 use tonic::Status;
 
 use super::{Dispatcher, session::send, sessions::Session};

@@ -12,15 +12,15 @@ use std::{
 };
 
 use imbl::{OrdMap, ordmap::DiffItem};
-use roster_proto::{
+use roster_model::{
     feature::Feature,
     id::{NetworkName, NodeId, ServiceId, TaskId, Version},
     network::NetworkSettings,
     node::NodeState,
     remote::{Host, Hosts, RemoteDiff, RemoteReplica, Standing},
     task::{Desired, Health, Task, TaskState},
-    wire,
 };
+use roster_proto::wire;
 use tokio::sync::watch;
 use tonic::Status;
 

@@ -8,16 +8,14 @@
 use std::{sync::Arc, time::Duration};
 
 use imbl::OrdMap;
-use roster_proto::{
-    AGENT_PROTOCOLS,
+use roster_model::{
     assignment::AssignmentSet,
-    convert::ConvertError,
     feature::Feature,
     id::{NodeId, PeerId, Version},
     node::{NodeDescription, NodeState},
     task::{Desired, StopReason, TaskReport},
-    wire,
 };
+use roster_proto::{AGENT_PROTOCOLS, convert::ConvertError, wire};
 use tokio::sync::{mpsc, watch};
 use tonic::{Status, Streaming};
 

@@ -14,7 +14,8 @@ use std::{
     time::Duration,
 };
 
-use roster_proto::{id::NodeId, wire};
+use roster_model::id::NodeId;
+use roster_proto::wire;
 use tokio::{
     sync::{Notify, mpsc, watch},
     time::Instant,

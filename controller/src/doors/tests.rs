@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use roster_model::id::Version;
 use roster_tls::Subject;
 
 use super::{
@@ -9,7 +10,6 @@ use super::{
     *,
 };
 use crate::state::command::{Command, Entry};
-use roster_proto::id::Version;
 
 const DAY: Duration = Duration::from_secs(86_400);
 

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
-use roster_proto::{time::Timestamp, wire};
+use roster_model::time::Timestamp;
+use roster_proto::wire;
 use roster_tls::{Authority, Certificate, CertificateError, Role, SignError, Subject, fingerprint};
 
 use crate::state::{AuthorityRecord, ClusterState, Grant, Holder, Secret};

@@ -8,7 +8,7 @@ mod decide;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use roster_proto::{
+use roster_model::{
     feature::Feature,
     id::ServiceId,
     spec::{Autoscale, MILLI, Measure},

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use roster_proto::{id::NodeId, node::Node, spec::MILLI};
+use roster_model::{id::NodeId, node::Node, spec::MILLI};
 use tokio::time::Instant;
 
 use super::{Stopped, figures::Figures, whenever_leading};

@@ -10,13 +10,13 @@ use std::{
 };
 
 use futures::future::join_all;
-use roster_proto::{
+use roster_model::{
     assignment::VolumeIdentity,
     feature::Feature,
     id::{NodeId, ServiceId, Version, VolumeName},
     node::Availability,
-    wire::{self, volume_request::Request as Asked},
 };
+use roster_proto::wire::{self, volume_request::Request as Asked};
 use tokio::time::Instant;
 
 use super::{Stopped, whenever_leading};

@@ -6,12 +6,12 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use roster_proto::{
+use roster_model::{
     fault::Fault,
     id::{FaultId, NodeId},
     time::Timestamp,
-    wire::{self, fault_order::Order, request::Request},
 };
+use roster_proto::wire::{self, fault_order::Order, request::Request};
 
 use super::{Stopped, whenever_leading};
 use crate::{

@@ -9,11 +9,11 @@ use std::{
     time::Duration,
 };
 
-use roster_proto::{
+use roster_model::{
     id::{NodeId, TaskId},
     spec::MILLI,
-    wire::{self, task_figure},
 };
+use roster_proto::wire::{self, task_figure};
 use tokio::time::Instant;
 
 /// A figure of a task is one of so long.

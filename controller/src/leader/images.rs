@@ -12,11 +12,8 @@ use std::{
 };
 
 use futures::future::join_all;
-use roster_proto::{
-    feature::Feature,
-    id::NodeId,
-    wire::{self, request::Request},
-};
+use roster_model::{feature::Feature, id::NodeId};
+use roster_proto::wire::{self, request::Request};
 
 use super::{Stopped, whenever_leading};
 use crate::{
@@ -177,7 +174,7 @@ impl Copies {
 
 #[cfg(test)]
 mod tests {
-    use roster_proto::node::NodeState;
+    use roster_model::node::NodeState;
 
     use super::*;
     use crate::plan::tests::world::{World, node_id};

@@ -14,7 +14,8 @@ use std::{
     time::Duration,
 };
 
-use roster_proto::{id::NodeId, incident::Incident, task::TaskReport, wire};
+use roster_model::{id::NodeId, incident::Incident, task::TaskReport};
+use roster_proto::wire;
 use tokio::time::Instant;
 
 use self::{

@@ -13,7 +13,7 @@ use std::{
 };
 
 use imbl::OrdMap;
-use roster_proto::{
+use roster_model::{
     id::NodeId,
     node::{Node, NodeState},
 };

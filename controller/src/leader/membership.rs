@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use roster_proto::id::PeerId;
+use roster_model::id::PeerId;
 use tokio::time::Instant;
 
 use self::decide::{Move, SILENT, View, next};

@@ -7,7 +7,7 @@
 //! Numbers are big-endian. Everything is checked before anything is done with it.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use roster_proto::{
+use roster_model::{
     id::{ClusterId, Version},
     time::Timestamp,
 };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use roster_proto::id::{ClusterId, InvalidId};
+use roster_model::id::{ClusterId, InvalidId};
 
 use super::{backup::BackupError, found::FoundError};
 use crate::{

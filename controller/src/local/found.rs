@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use roster_proto::id::{ClusterId, ControllerName, PeerId};
+use roster_model::id::{ClusterId, ControllerName, PeerId};
 use roster_tls::{Authority, Identity, IdentityError, KeyAndRequest, Role, SignError, Subject, Token, fingerprint};
 
 use super::LocalError;

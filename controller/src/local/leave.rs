@@ -84,7 +84,7 @@ async fn tell(cluster: &Cluster, peers: &Peers) -> Result<(), LocalError> {
     Err(LocalError::NotTold(why))
 }
 
-async fn ask(peers: &Peers, leader: roster_proto::id::PeerId, me: roster_proto::id::PeerId) -> Result<(), String> {
+async fn ask(peers: &Peers, leader: roster_model::id::PeerId, me: roster_model::id::PeerId) -> Result<(), String> {
     let channel = peers.connect(leader).await.map_err(|error| chain(&error))?;
     let mut request = tonic::Request::new(wire::ControllerRequest { controller: me.to_string() });
     request.set_timeout(CALL);

@@ -12,10 +12,8 @@ use std::{
 };
 
 use futures::future::join_all;
-use roster_proto::{
-    id::{PeerId, Version},
-    wire,
-};
+use roster_model::id::{PeerId, Version};
+use roster_proto::wire;
 
 use super::{Here, Local, LocalError};
 use crate::{

@@ -4,7 +4,8 @@
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use roster_proto::{id::PeerId, wire};
+use roster_model::id::PeerId;
+use roster_proto::wire;
 use tonic::Streaming;
 
 use super::{

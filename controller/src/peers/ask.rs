@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use roster_model::id::PeerId;
 use roster_proto::{
     call,
-    id::PeerId,
     wire::{self, cluster_client::ClusterClient, raft_client::RaftClient},
 };
 use tonic::metadata::MetadataValue;

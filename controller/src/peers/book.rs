@@ -9,7 +9,7 @@ use std::{
     time::{Instant, SystemTime},
 };
 
-use roster_proto::id::PeerId;
+use roster_model::id::PeerId;
 use tokio::sync::Notify;
 
 use super::Me;

@@ -14,10 +14,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use roster_proto::{
-    id::PeerId,
-    wire::{self, raft_client::RaftClient},
-};
+use roster_model::id::PeerId;
+use roster_proto::wire::{self, raft_client::RaftClient};
 use tokio::{
     sync::{Notify, mpsc},
     task::JoinSet,

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use roster_proto::{id::PeerId, wire, wire::raft_server::Raft};
+use roster_model::id::PeerId;
+use roster_proto::wire::{self, raft_server::Raft};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{

@@ -3,10 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use roster_proto::{
-    id::PeerId,
-    wire::{self, raft_client::RaftClient},
-};
+use roster_model::id::PeerId;
+use roster_proto::wire::{self, raft_client::RaftClient};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fmt};
 
-use roster_proto::{
+use roster_model::{
     id::{NodeId, ServiceId, Slot, TaskId},
     node::Node,
     task::{Desired, Task, TaskState},
@@ -216,7 +216,7 @@ fn check_slots(state: &ClusterState, service: &ServiceId, violations: &mut Vec<V
 
 fn check_node(state: &ClusterState, node: &Node, violations: &mut Vec<Violation>) {
     let (mut cpus, mut memory) = (0_u64, 0_u64);
-    let mut ports: Vec<(&ServiceId, &roster_proto::assignment::PublishedPort)> = Vec::new();
+    let mut ports: Vec<(&ServiceId, &roster_model::assignment::PublishedPort)> = Vec::new();
     for task in state.tasks_on(&node.id) {
         let Some(spec) = state.task_spec(task) else { continue };
         cpus = cpus.saturating_add(spec.resources.reservations.nano_cpus.unwrap_or(0));

@@ -8,7 +8,7 @@
 use std::{sync::Arc, time::Duration};
 
 use imbl::{OrdMap, ordmap::DiffItem};
-use roster_proto::{
+use roster_model::{
     id::{NodeId, TaskId, Version},
     node::{Maintenance, Node},
     task::{Task, TaskState},
@@ -202,7 +202,7 @@ impl Turn {
 
 #[cfg(test)]
 mod tests {
-    use roster_proto::{node::Capacity, spec::ServiceSpec};
+    use roster_model::{node::Capacity, spec::ServiceSpec};
 
     use super::*;
     use crate::plan::tests::world::World;

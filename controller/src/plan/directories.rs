@@ -4,11 +4,11 @@
 //! nodes have said which do, that is the one on which it ran last. Other services of its stack that mount the source, or a
 //! path inside it, go there too, unless their constraints forbid it: the same path may mean separate data on each node.
 //!
-//! [`ServiceSpec::pinned_sources`]: roster_proto::spec::ServiceSpec::pinned_sources
+//! [`ServiceSpec::pinned_sources`]: roster_model::spec::ServiceSpec::pinned_sources
 
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
-use roster_proto::{
+use roster_model::{
     id::{NodeId, Slot},
     spec::Mode,
 };

@@ -2,7 +2,7 @@
 
 use std::{cell::OnceCell, collections::BTreeMap, sync::Arc, time::Duration};
 
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     id::{NodeId, ServiceId, Slot, TaskId, Version},
     task::Task,

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     id::{ServiceId, Slot},
     node::{Availability, Node, NodeState},

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use roster_proto::{
+use roster_model::{
     cause::Cpus,
     report::FieldChange,
     spec::{

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use roster_proto::{
+use roster_model::{
     id::{Slot, Version},
     task::{Desired, StopReason, Task},
 };

@@ -1,6 +1,6 @@
 //! What may be done about a task whose node no longer answers.
 
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     id::NodeId,
     node::NodeState,

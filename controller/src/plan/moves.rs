@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use roster_proto::{
+use roster_model::{
     id::{NodeId, ServiceId, Slot},
     time::Timestamp,
 };

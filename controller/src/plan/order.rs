@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use roster_proto::{
+use roster_model::{
     cause::{Cause, Never, Unmet},
     id::{ServiceId, ServiceName, Slot},
     spec::{Condition, HealthTest},

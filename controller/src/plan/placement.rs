@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use roster_proto::{
+use roster_model::{
     id::{NodeId, Slot},
     node::Node,
     spec::{Constraint, Placement},

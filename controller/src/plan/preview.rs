@@ -8,7 +8,7 @@ mod data;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     id::{ServiceId, Slot, StackName, Version},
     report::{ServiceAction, ServicePlan, SlotAction, SlotPlan, StackPlan},

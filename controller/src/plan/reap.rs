@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use roster_proto::{
+use roster_model::{
     id::{Slot, TaskId},
     task::Task,
 };

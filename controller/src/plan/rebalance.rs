@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use roster_proto::{
+use roster_model::{
     id::{NodeId, ServiceId, Slot},
     node::{Availability, Node, NodeState},
     spec::{Mode, Mount, RestartCondition},

@@ -7,7 +7,7 @@
 use std::{cell::LazyCell, collections::BTreeSet, sync::Arc};
 
 use imbl::{OrdMap, ordmap::DiffItem};
-use roster_proto::{
+use roster_model::{
     id::{NodeId, PeerId, ServiceId, Slot, Version},
     node::{Availability, Node, NodeState},
     spec::Mode,

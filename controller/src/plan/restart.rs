@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     spec::{RestartCondition, RestartPolicy},
     task::{Desired, StopReason, Task, TaskState},

@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use roster_proto::task::{Desired, Task, TaskState};
+use roster_model::task::{Desired, Task, TaskState};
 
 use super::{
     clock::Clock,
@@ -70,7 +70,7 @@ fn judge(state: &ClusterState, service: &Service, clock: &Clock) -> Verdict {
 pub(super) fn failure(
     state: &ClusterState,
     service: &Service,
-    slot: &roster_proto::id::Slot,
+    slot: &roster_model::id::Slot,
     clock: &Clock,
 ) -> Option<Arc<Task>> {
     let latest = |task: &&Arc<Task>| task.spec_version == service.spec_version;

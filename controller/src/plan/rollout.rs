@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use roster_proto::{
+use roster_model::{
     cause::Unmet,
     id::Slot,
     node::{Availability, NodeState},

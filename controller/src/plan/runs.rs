@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use roster_proto::{
+use roster_model::{
     id::Slot,
     report,
     spec::{Overlap, schedule::Times},
@@ -90,7 +90,7 @@ pub(super) fn view(state: &ClusterState, service: &Service, clock: &Clock) -> Op
 }
 
 fn outcome(state: &ClusterState, service: &Service, task: &Task) -> report::RunState {
-    let gave_up = matches!(task.status.cause, Some(roster_proto::cause::Cause::GaveUp { .. }));
+    let gave_up = matches!(task.status.cause, Some(roster_model::cause::Cause::GaveUp { .. }));
     let tried_again = || task.desired == Desired::Run && !gave_up && !service.awaits_run();
     match task.status.state {
         TaskState::Complete => report::RunState::Succeeded,

@@ -15,7 +15,7 @@ use std::{
     sync::Arc,
 };
 
-use roster_proto::{
+use roster_model::{
     assignment::PublishedPort,
     feature::Feature,
     id::{NodeId, ServiceId, Slot, Version},

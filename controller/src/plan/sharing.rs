@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     id::{NodeId, ServiceId, Slot, Version},
     task::{Desired, StopReason, Task, TaskState},

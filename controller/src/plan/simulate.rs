@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     feature::Feature,
     id::{ControllerName, NodeId, PeerId, Slot, Version},

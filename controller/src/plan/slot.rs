@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     id::{NodeId, Slot, TaskId},
     node::NodeState,

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
-use roster_proto::{
+use roster_model::{
     id::{NodeId, Slot, VolumeName},
     spec::Mode,
 };

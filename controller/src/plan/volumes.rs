@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
-use roster_proto::{
+use roster_model::{
     cause::RejectReason,
     id::{NodeId, Slot, VolumeName},
     spec::TaskSpec,

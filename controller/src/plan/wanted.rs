@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use roster_proto::{
+use roster_model::{
     id::{NodeId, ServiceId, Slot},
     node::{Availability, NodeState},
     task::{Desired, Health, StopReason, Task, TaskState},

@@ -18,7 +18,7 @@ use ::raft::{
     Config, RawNode, SnapshotStatus, StateRole,
     eraftpb::{ConfState, Entry, EntryType, HardState, Message, MessageType},
 };
-use roster_proto::id::{PeerId, Version};
+use roster_model::id::{PeerId, Version};
 use tokio::sync::{oneshot, watch};
 
 pub(super) use super::snapshots::SnapshotPolicy;

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use roster_proto::id::PeerId;
+use roster_model::id::PeerId;
 
 use super::codec::Malformed;
 

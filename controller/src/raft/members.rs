@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ::raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState};
-use roster_proto::id::PeerId;
+use roster_model::id::PeerId;
 
 use super::{error::MembersError, status::PeerProgress};
 

@@ -9,7 +9,7 @@ use std::{
 use ::raft::eraftpb::{ConfState, EntryType, SnapshotMetadata};
 use bytes::Bytes;
 use futures::executor::block_on;
-use roster_proto::id::{PeerId, Version};
+use roster_model::id::{PeerId, Version};
 
 use super::{
     Machine,

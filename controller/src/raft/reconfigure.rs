@@ -12,7 +12,7 @@ use ::raft::{
     INVALID_ID,
     eraftpb::{ConfChangeV2, Entry, EntryType},
 };
-use roster_proto::id::PeerId;
+use roster_model::id::PeerId;
 use tokio::sync::oneshot;
 
 use super::{

@@ -6,6 +6,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use roster_model::id::PeerId;
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::{Instant, Interval, MissedTickBehavior},
@@ -22,7 +23,6 @@ use super::{
     reconfigure::MembersAnswer,
     snapshots::{Received, SnapshotWork},
 };
-use roster_proto::id::PeerId;
 
 /// How many requests wait for the driver before asking waits; also the most that share a flush.
 pub(super) const QUEUED_REQUESTS: usize = 1024;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ::raft::ProgressState;
-use roster_proto::id::PeerId;
+use roster_model::id::PeerId;
 
 /// As of the last change of roles or members; positions and progress are at most a tick old.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use roster_proto::id::{PeerId, Version};
+use roster_model::id::{PeerId, Version};
 use tokio::{
     sync::{Semaphore, mpsc, oneshot, watch},
     task::JoinHandle,

@@ -10,7 +10,7 @@ mod sim_disk;
 mod store;
 mod stores;
 
-use roster_proto::id::Version;
+use roster_model::id::Version;
 
 use super::{Machine, Undecodable};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use roster_proto::{cause::Brief, time::Timestamp};
+use roster_model::{cause::Brief, time::Timestamp};
 
 use crate::{
     cluster::{ChangeError, Cluster},

@@ -30,7 +30,7 @@ mod volumes;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     id::{NetworkName, NodeId, ServiceId, TaskId, Version},
     node::Node,

@@ -7,7 +7,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use imbl::OrdMap;
-use roster_proto::{id::NodeId, time::Timestamp};
+use roster_model::{id::NodeId, time::Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// Nodes that vanish within this time vanish at once.

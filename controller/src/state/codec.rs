@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use roster_proto::{
+use roster_model::{
     fault::Fault,
     id::{NodeId, Version, VolumeName},
     incident::Incident,

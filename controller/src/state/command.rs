@@ -7,7 +7,7 @@ use std::{
     path::PathBuf,
 };
 
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     fault::Fault,
     id::{
@@ -125,7 +125,7 @@ pub enum Command {
     SetNodesDown {
         nodes: Vec<NodeId>,
     },
-    /// How much there really is to do on nodes, as [`roster_proto::node::Node::busy`] has it. Unknown ones are passed
+    /// How much there really is to do on nodes, as [`roster_model::node::Node::busy`] has it. Unknown ones are passed
     /// over.
     SetNodesBusy {
         nodes: BTreeMap<NodeId, u8>,

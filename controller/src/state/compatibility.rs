@@ -2,7 +2,7 @@
 
 use std::{ops::RangeInclusive, sync::Arc};
 
-use roster_proto::spec::ServiceSpec;
+use roster_model::spec::ServiceSpec;
 
 use super::{ClusterState, Rollout, Service};
 use crate::protocol::{DATA, FEATURES};

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use roster_proto::{
+use roster_model::{
     id::{ControllerName, NodeId, PeerId, Version},
     node::Node,
     remote::TUNNEL_PORT,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use imbl::OrdMap;
-use roster_proto::{
+use roster_model::{
     id::{ServiceId, StackName},
     report::FileView,
     spec::{FileId, FileKind, Sealed, TaskSpec},

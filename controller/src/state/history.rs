@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, io, sync::Arc};
 
 use bytes::Bytes;
-use roster_proto::{
+use roster_model::{
     id::StackName,
     spec::{FileId, FileKind, FileSource, Sealed, StackSpec},
     time::Timestamp,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
-use roster_proto::{
+use roster_model::{
     id::{NodeId, ServiceId, Slot, TaskId},
     task::{Desired, Task, TaskState},
 };

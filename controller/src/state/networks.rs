@@ -12,7 +12,7 @@ use std::{
 };
 
 use imbl::{OrdMap, OrdSet};
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     id::{NetworkName, NodeId, ServiceId, StackName, TaskId},
     network::{Endpoint, NetworkSettings, NetworkView},

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr, ops::RangeInclusive};
 
-use roster_proto::{
+use roster_model::{
     assignment::PublishedPort,
     id::ServiceId,
     spec::{NetworkMode, Port, Protocol, TaskSpec},

@@ -3,7 +3,7 @@
 use std::{borrow::Borrow, cmp::Ordering, sync::Arc};
 
 use imbl::{OrdSet, Vector};
-use roster_proto::id::Version;
+use roster_model::id::Version;
 use serde::{Deserialize, Serialize};
 
 use super::command::Outcome;

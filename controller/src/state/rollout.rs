@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use roster_proto::{
+use roster_model::{
     id::Version,
     report::{Paused, RolledBack, RolloutHold, Undone},
     spec::ServiceSpec,

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
-use roster_proto::{id::ClusterId, time::Timestamp};
+use roster_model::{id::ClusterId, time::Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// Bytes that no log line, error or debug output may show. The snapshot and the log hold them.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use roster_proto::{
+use roster_model::{
     id::{NodeId, ServiceId, Version},
     node::{Capacity, NodeDescription},
     spec::{Port, Protocol, ServiceSpec, StackSpec},

@@ -5,7 +5,7 @@ use std::{io, sync::Arc};
 
 use bytes::Bytes;
 use imbl::Vector;
-use roster_proto::{id::Version, report::Event, time::Timestamp};
+use roster_model::{id::Version, report::Event, time::Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, EVENT_PACKS_KEPT, EVENTS_KEPT};
@@ -123,7 +123,7 @@ impl ClusterState {
 
 #[cfg(test)]
 mod tests {
-    use roster_proto::{id::Slot, report::Subject};
+    use roster_model::{id::Slot, report::Subject};
 
     use super::*;
 

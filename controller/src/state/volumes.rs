@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use roster_proto::{
+use roster_model::{
     assignment::VolumeIdentity,
     id::{NodeId, ServiceId, StackName, Version, VolumeName},
     spec::{TaskSpec, VolumeSpec},

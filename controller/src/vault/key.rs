@@ -7,7 +7,7 @@ use aws_lc_rs::{
     error::Unspecified,
     hmac,
 };
-use roster_proto::spec::{Content, FileId, Sealed};
+use roster_model::spec::{Content, FileId, Sealed};
 use zeroize::Zeroizing;
 
 const LENGTH: usize = 32;
@@ -99,7 +99,7 @@ pub(super) fn is_id(id: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use roster_proto::spec::FileKind;
+    use roster_model::spec::FileKind;
 
     use super::*;
 

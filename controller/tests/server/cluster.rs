@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use roster_proto::{
+use roster_model::{
     task::{TaskReport, TaskState, TaskStatus},
     time::Timestamp,
-    wire,
 };
+use roster_proto::wire;
 use tonic::Code;
 
 use crate::harness::{Agent, Controller, converged, stack, within};
@@ -32,11 +32,11 @@ async fn a_failed_task_is_replaced() {
     let mut agent = Agent::join(&controller, "vm1").await;
     controller.apply(stack("hello", &[("web", 1)])).await.expect("applied");
     let seen = agent.work_until(controller.watch("convergence", converged)).await;
-    let first: roster_proto::id::TaskId = seen.tasks[0].id.parse().expect("an id");
+    let first: roster_model::id::TaskId = seen.tasks[0].id.parse().expect("an id");
 
     let now = Timestamp::from(std::time::SystemTime::now());
     let mut status = TaskStatus::new(TaskState::Failed, now);
-    status.cause = Some(roster_proto::cause::Cause::Exited { code: 1 });
+    status.cause = Some(roster_model::cause::Cause::Exited { code: 1 });
     agent.report(vec![TaskReport { task: first.clone(), status }]).await;
     let replaced = |seen: &wire::WatchResponse| converged(seen) && seen.tasks[0].id != first.as_str();
     let seen = agent.work_until(controller.watch("the replacement", replaced)).await;
@@ -56,7 +56,7 @@ async fn a_restart_waits_for_its_delay_although_the_hosts_clock_is_behind() {
 
     let now = Timestamp::from(std::time::SystemTime::now());
     let mut status = TaskStatus::new(TaskState::Failed, Timestamp(now.0 - 120_000_000));
-    status.cause = Some(roster_proto::cause::Cause::Exited { code: 1 });
+    status.cause = Some(roster_model::cause::Cause::Exited { code: 1 });
     agent.report(vec![TaskReport { task: first.parse().expect("an id"), status }]).await;
     let followed = move |seen: &wire::WatchResponse| seen.tasks[0].id != first;
     let seen = agent.work_until(controller.watch("the next try", followed)).await;

@@ -1,7 +1,8 @@
 //! What stands at the doors: sizes, names, reflection, health, metrics.
 
 use roster_controller::{Listeners, run};
-use roster_proto::{spec::ServiceSpec, wire};
+use roster_model::spec::ServiceSpec;
+use roster_proto::wire;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::sync::CancellationToken;
 use tonic::Code;

@@ -5,12 +5,14 @@ use std::{collections::BTreeMap, future::Future, path::Path, time::Duration};
 use clap::Parser;
 use hyper_util::rt::TokioIo;
 use roster_controller::{Listeners, RunError, config::Config, run};
-use roster_proto::{
+use roster_model::{
     assignment::AssignmentSet,
     id::Version,
     spec::{ServiceSpec, StackSpec},
     task::{Desired, TaskReport, TaskState, TaskStatus},
     time::Timestamp,
+};
+use roster_proto::{
     whole::{self, Versions},
     wire::{self, control_client::ControlClient, controller_message::Message, dispatch_client::DispatchClient},
 };
@@ -173,7 +175,7 @@ pub(crate) struct Agent {
     pub(crate) cancelled: Vec<String>,
     messages: mpsc::Sender<wire::AgentMessage>,
     session: Streaming<wire::ControllerMessage>,
-    reported: BTreeMap<roster_proto::id::TaskId, TaskState>,
+    reported: BTreeMap<roster_model::id::TaskId, TaskState>,
     next_batch: u64,
     acknowledged: u64,
 }
@@ -231,7 +233,7 @@ impl Agent {
     pub(crate) async fn step(&mut self) -> Result<(), Status> {
         match self.receive().await?.message.expect("never empty") {
             Message::Diff(diff) => {
-                let diff = roster_proto::assignment::AssignmentDiff::try_from(diff).expect("an increment");
+                let diff = roster_model::assignment::AssignmentDiff::try_from(diff).expect("an increment");
                 self.set.apply(diff).expect("increments chain");
             }
             Message::StatusAck(ack) => self.acknowledged = ack.number,
@@ -284,7 +286,7 @@ impl Agent {
                 let mut status = TaskStatus::new(state, now);
                 status.started = Some(now);
                 if let Desired::Stop(reason) = &assignment.desired {
-                    status.cause = Some(roster_proto::cause::Cause::Stopped { reason: reason.clone() });
+                    status.cause = Some(roster_model::cause::Cause::Stopped { reason: reason.clone() });
                 }
                 reports.push(TaskReport { task: id.clone(), status });
             }
@@ -341,9 +343,9 @@ impl Agent {
 }
 
 pub(crate) fn hello(node: &str) -> wire::Hello {
-    let description = roster_proto::node::NodeDescription {
+    let description = roster_model::node::NodeDescription {
         hostname: node.to_owned(),
-        capacity: roster_proto::node::Capacity { nano_cpus: 4_000_000_000, memory: 8 << 30 },
+        capacity: roster_model::node::Capacity { nano_cpus: 4_000_000_000, memory: 8 << 30 },
         ..Default::default()
     };
     let protocol = *roster_proto::AGENT_PROTOCOLS.end();

@@ -1,12 +1,10 @@
 //! Live calls: what their callers and agents may say, and who hears of whose end.
 
 use bytes::Bytes;
-use roster_proto::{
-    live::INPUT_WINDOW,
-    wire::{
-        self, answer_part::Part, live_client::LiveClient, live_input::Input, live_output::Output, live_request,
-        live_response, live_work::Work, request::Request,
-    },
+use roster_model::live::INPUT_WINDOW;
+use roster_proto::wire::{
+    self, answer_part::Part, live_client::LiveClient, live_input::Input, live_output::Output, live_request,
+    live_response, live_work::Work, request::Request,
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -121,8 +119,8 @@ async fn what_both_say_is_passed_on_up_to_the_end() {
 #[tokio::test]
 async fn what_makes_no_sense_is_refused_before_an_agent_hears_of_it() {
     let (controller, agent) = with_one_task().await;
-    let long = "x".repeat(roster_proto::live::MAX_WORD + 1);
-    let many = vec!["x".repeat(roster_proto::live::MAX_WORD); 9];
+    let long = "x".repeat(roster_model::live::MAX_WORD + 1);
+    let many = vec!["x".repeat(roster_model::live::MAX_WORD); 9];
     let with = |change: fn(&mut wire::Program)| {
         let mut wanted = program(&["true"]);
         change(&mut wanted);

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use roster_proto::{
+use roster_model::{
     task::{TaskReport, TaskState, TaskStatus},
     time::Timestamp,
-    wire::{self, answer_part::Part, request::Request},
 };
+use roster_proto::wire::{self, answer_part::Part, request::Request};
 use tonic::{Code, Streaming};
 
 use crate::harness::{Agent, Controller, converged, stack, within};
@@ -81,7 +81,7 @@ async fn following_joins_a_replacement_and_ends_with_the_service() {
     assert_eq!(line(&mut stream).await, ("web.1".to_owned(), 1));
 
     let mut status = TaskStatus::new(TaskState::Failed, Timestamp::from(std::time::SystemTime::now()));
-    status.cause = Some(roster_proto::cause::Cause::Exited { code: 1 });
+    status.cause = Some(roster_model::cause::Cause::Exited { code: 1 });
     let task = seen.tasks[0].id.parse().expect("an id");
     agent.report(vec![TaskReport { task, status }]).await;
     let replaced = |now: &wire::WatchResponse| converged(now) && now.tasks[0].id != seen.tasks[0].id;

@@ -27,7 +27,7 @@ async fn nodes(controller: &Controller) -> wire::ListNodesResponse {
 }
 
 fn reasons(seen: &wire::WatchResponse) -> Vec<String> {
-    let task = |task: &wire::Task| roster_proto::task::Task::try_from(task.clone()).expect("a task");
+    let task = |task: &wire::Task| roster_model::task::Task::try_from(task.clone()).expect("a task");
     seen.tasks.iter().filter_map(|t| task(t).status.cause).map(|cause| cause.to_string()).collect()
 }
 

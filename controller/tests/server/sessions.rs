@@ -167,10 +167,10 @@ async fn statuses_of_another_nodes_tasks_change_nothing() {
     controller.apply(stack("hello", &[("web", 1)])).await.expect("applied");
     let seen = honest.work_until(controller.watch("convergence", converged)).await;
     let mut liar = Agent::join(&controller, "vm2").await;
-    let now = roster_proto::time::Timestamp::from(std::time::SystemTime::now());
-    let status = roster_proto::task::TaskStatus::new(roster_proto::task::TaskState::Failed, now);
+    let now = roster_model::time::Timestamp::from(std::time::SystemTime::now());
+    let status = roster_model::task::TaskStatus::new(roster_model::task::TaskState::Failed, now);
     let task = seen.tasks[0].id.parse().expect("an id");
-    liar.report(vec![roster_proto::task::TaskReport { task, status }]).await;
+    liar.report(vec![roster_model::task::TaskReport { task, status }]).await;
 
     let request = wire::ListTasksRequest { filter: None, all: true };
     let control = controller.control();

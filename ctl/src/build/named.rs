@@ -5,10 +5,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use roster_proto::{
-    id::ServiceName,
-    wire::{self, build_context::From},
-};
+use roster_model::id::ServiceName;
+use roster_proto::wire::{self, build_context::From};
 
 use super::{
     blocking,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::ArgValueCompleter;
-use roster_proto::fault::MILLION;
+use roster_model::fault::MILLION;
 
 use super::{Listing, duration};
 use crate::complete;

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use clap::{Args, Subcommand};
 use clap_complete::ArgValueCompleter;
-use roster_proto::{subnet::Subnet, subnet6::Subnet6};
+use roster_model::{subnet::Subnet, subnet6::Subnet6};
 
 use super::{Listing, Output, Shape};
 use crate::complete;

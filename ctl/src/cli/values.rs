@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use roster_proto::time::Timestamp;
+use roster_model::time::Timestamp;
 
 /// A point in time as the user wrote it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use std::{
 
 use http::{HeaderMap, header::DATE};
 use jiff::fmt::rfc2822::DateTimeParser;
-use roster_proto::time::Timestamp;
+use roster_model::time::Timestamp;
 
 /// The header has whole seconds, and an answer takes its time: a smaller difference is none.
 const TOLERANCE: i64 = 2_000_000;

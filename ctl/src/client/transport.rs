@@ -23,11 +23,10 @@ use bytes::Bytes;
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use http::{HeaderMap, HeaderValue, Request, Response, request::Parts};
 use http_body::Frame;
+use roster_model::{cause::Brief, time::Timestamp};
 use roster_proto::{
     call::{self, Kind},
-    cause::Brief,
     replay::{Again, Replay},
-    time::Timestamp,
 };
 use tokio::{
     sync::Mutex,

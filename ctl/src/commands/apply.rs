@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use roster_proto::{
+use roster_model::{
     id::{ServiceId, Version},
     report::{ServiceAction, StackPlan},
-    wire,
 };
+use roster_proto::wire;
 
 use super::{
     beside,

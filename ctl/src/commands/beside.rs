@@ -5,11 +5,11 @@ use std::{
     path::Path,
 };
 
-use roster_proto::{
+use roster_model::{
     report::{SlotAction, StackPlan},
     spec::{Mount, StackSpec},
-    wire,
 };
+use roster_proto::wire;
 
 use crate::{
     client::{self, Wishes},

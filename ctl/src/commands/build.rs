@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, env, fs, path::Path};
 
-use roster_proto::{
+use roster_model::{
     id::ServiceName,
     spec::{ExtraHost, KernelSettings, NetworkMode, StackSpec, Ulimit, naming, rules},
 };
@@ -322,7 +322,7 @@ fn secret(text: &str) -> Result<(String, Vec<u8>), Error> {
 
 #[cfg(test)]
 mod tests {
-    use roster_proto::spec::HostAddress;
+    use roster_model::spec::HostAddress;
 
     use super::*;
 

@@ -8,10 +8,8 @@ pub(super) mod top;
 
 use std::collections::BTreeSet;
 
-use roster_proto::{
-    id::{ServiceId, Version},
-    wire,
-};
+use roster_model::id::{ServiceId, Version};
+use roster_proto::wire;
 
 use super::{converge, write_out};
 use crate::{

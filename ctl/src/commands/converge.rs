@@ -11,15 +11,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use roster_proto::{
+use roster_model::{
     cause::{Brief, Cause},
     id::{ServiceId, Version},
     report::{LogLine, RolledBack, ServiceView, Undone},
     spec::{Condition, RestartCondition},
     task::Task,
-    whole::Versions,
-    wire,
 };
+use roster_proto::{whole::Versions, wire};
 
 use self::{settling::Settling, vain::waits_in_vain};
 use super::{all, follow::Patience, now, target, write_out};

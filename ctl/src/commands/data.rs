@@ -3,12 +3,12 @@
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use futures::future::join_all;
-use roster_proto::{
+use roster_model::{
     id::Slot,
     report::{ServiceAction, ServicePlan, StackPlan},
     spec::{Mount, StackSpec, TaskSpec},
-    wire,
 };
+use roster_proto::wire;
 use serde_json::Value;
 
 use crate::{

@@ -5,7 +5,8 @@ use std::{
     time::Duration,
 };
 
-use roster_proto::{call, report::Event, time::Timestamp, wire};
+use roster_model::{report::Event, time::Timestamp};
+use roster_proto::{call, wire};
 use serde::Serialize;
 use serde_json::Value;
 

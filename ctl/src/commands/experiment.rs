@@ -21,7 +21,7 @@ use std::{
 };
 
 use roster_experiment::{Cell, Experiment, Folder, FolderError, Kind, Pace, Planned, Run};
-use roster_proto::{cause::Brief, id::StackName};
+use roster_model::{cause::Brief, id::StackName};
 
 use self::{cells::Cells, driver::Driver, nodes::Nodes, progress::Progress};
 use super::{build, warn};

@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use roster_proto::{
-    fault::{Fault, Slowness},
-    wire::{self, begin_fault_request::Fault as Wanted},
-};
+use roster_model::fault::{Fault, Slowness};
+use roster_proto::wire::{self, begin_fault_request::Fault as Wanted};
 
 use super::{all, containers, list::say_if_empty, now, print_listing, write_out};
 use crate::{

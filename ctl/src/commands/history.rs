@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use roster_proto::{
-    report::{Revision, ServiceView, StackPlan},
-    wire,
-};
+use roster_model::report::{Revision, ServiceView, StackPlan};
+use roster_proto::wire;
 use tonic::{Code, Status};
 
 use super::{

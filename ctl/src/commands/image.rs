@@ -6,12 +6,12 @@ use std::{collections::BTreeSet, path::Path};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use roster_proto::{
+use roster_model::{
     id::NodeId,
     node::{Node, NodeState},
     report::ImageInfo,
-    wire::{self, load_image_request::Part},
 };
+use roster_proto::wire::{self, load_image_request::Part};
 use tokio::io::AsyncRead;
 use tokio_util::io::ReaderStream;
 

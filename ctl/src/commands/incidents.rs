@@ -1,6 +1,7 @@
 //! `incidents`.
 
-use roster_proto::{incident::Incident, wire};
+use roster_model::incident::Incident;
+use roster_proto::wire;
 
 use super::{all, now, target, write_out};
 use crate::{
@@ -22,7 +23,7 @@ pub(super) async fn run(args: Incidents, client: &mut Client) -> Result<Ending, 
     let answer = answer.into_inner();
     let incidents: Vec<Incident> = all(answer.incidents)?;
     if answer.kept_since > since {
-        let kept = roster_proto::time::Timestamp(answer.kept_since);
+        let kept = roster_model::time::Timestamp(answer.kept_since);
         anstream::eprintln!("Failures before {kept} are no longer kept.");
     }
     match args.output.output.document(&IncidentsView::from(incidents.as_slice())) {

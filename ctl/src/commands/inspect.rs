@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use roster_proto::{
+use roster_model::{
     id::NetworkName,
     node::Node,
     report::{NetworkInfo, ServiceView},
     spec::NetworkSpec,
     task::Task,
-    wire,
 };
+use roster_proto::wire;
 use serde::Serialize;
 
 use super::{all, node::listed, now, target, volume};

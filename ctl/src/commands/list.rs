@@ -1,11 +1,11 @@
 //! `ps`, `services`.
 
-use roster_proto::{
+use roster_model::{
     report::{RolloutHold, ServiceView},
     task::Task,
     time::Timestamp,
-    wire,
 };
+use roster_proto::wire;
 
 use super::{all, fault, now, print_listing, target};
 use crate::{

@@ -10,11 +10,11 @@ use std::{
 
 use anstream::{AutoStream, ColorChoice};
 use anstyle::Style;
-use roster_proto::{
+use roster_model::{
     report::{LogLine, LogStream, ServiceView},
     time::Timestamp,
-    wire,
 };
+use roster_proto::wire;
 
 use self::unfinished::{Place, Unfinished};
 use super::{all, follow::Patience, now, target};

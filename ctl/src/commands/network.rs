@@ -4,13 +4,13 @@ mod why;
 
 use std::collections::BTreeMap;
 
-use roster_proto::{
+use roster_model::{
     node::Node,
     report::{NetworkInfo, ServiceView},
     spec::NetworkSpec,
     task::Task,
-    wire,
 };
+use roster_proto::wire;
 
 use super::{
     all,
@@ -112,7 +112,7 @@ fn spec(args: CreateNetwork) -> Result<NetworkSpec, Error> {
         }
         labels.insert(key.to_owned(), value.to_owned());
     }
-    let ipv6 = args.ipv6.map(|subnet| subnet.unwrap_or_else(|| roster_proto::subnet6::Subnet6::named(&args.name)));
+    let ipv6 = args.ipv6.map(|subnet| subnet.unwrap_or_else(|| roster_model::subnet6::Subnet6::named(&args.name)));
     Ok(NetworkSpec {
         ipv6,
         subnet: args.subnet,

@@ -4,13 +4,8 @@ mod drain;
 
 use std::collections::BTreeMap;
 
-use roster_proto::{
-    cause::Brief,
-    id::NodeId,
-    node::Node,
-    time::Timestamp,
-    wire::{self, node::Availability},
-};
+use roster_model::{cause::Brief, id::NodeId, node::Node, time::Timestamp};
+use roster_proto::wire::{self, node::Availability};
 
 use super::{all, fault, inspect::How, list, now, print_listing, write_out};
 use crate::{

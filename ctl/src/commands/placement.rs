@@ -2,10 +2,8 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use roster_proto::{
-    id::{ServiceId, Version},
-    wire,
-};
+use roster_model::id::{ServiceId, Version};
+use roster_proto::wire;
 
 use super::{converge, write_out};
 use crate::{

@@ -2,7 +2,8 @@
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
-use roster_proto::{id::Version, report::ServiceView, wire};
+use roster_model::{id::Version, report::ServiceView};
+use roster_proto::wire;
 
 use super::{all, converge, volume, write_out};
 use crate::{
@@ -127,7 +128,7 @@ fn understand(target: &str, services: &[ServiceView]) -> Result<Doomed, Error> {
 
 #[cfg(test)]
 mod tests {
-    use roster_proto::{spec::ServiceSpec, time::Timestamp};
+    use roster_model::{spec::ServiceSpec, time::Timestamp};
 
     use super::*;
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use roster_proto::{
+use roster_model::{
     id::{ServiceId, Version},
     report::{RolloutHold, ServiceView},
-    wire::{self, change_rollout_request::Action},
 };
+use roster_proto::wire::{self, change_rollout_request::Action};
 
 use super::{
     all,

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roster_proto::{
+use roster_model::{
     id::{ServiceId, Version},
     report::ServiceView,
-    wire,
 };
+use roster_proto::wire;
 
 use super::{all, converge, target};
 use crate::{

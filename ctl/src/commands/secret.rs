@@ -5,11 +5,11 @@ use std::{
     path::Path,
 };
 
-use roster_proto::{
+use roster_model::{
     report::FileView,
     spec::{FileKind, MAX_FILE},
-    wire,
 };
+use roster_proto::wire;
 
 use super::{all, now, print_listing, write_out};
 use crate::{

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roster_proto::{
+use roster_model::{
     id::{ServiceId, VolumeName},
     report::VolumeView,
     spec::FileSystem,
-    wire,
 };
+use roster_proto::wire;
 
 use super::{
     all, confirm,

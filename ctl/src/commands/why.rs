@@ -5,13 +5,13 @@ mod node;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use roster_proto::{
+use roster_model::{
     choice::Choice,
     id::ServiceId,
     report::{Event, Revision, Subject},
     task::Task,
-    wire,
 };
+use roster_proto::wire;
 
 use super::{all, now, target, write_out};
 use crate::{

@@ -1,6 +1,6 @@
 //! `x-autoscale`: the number of replicas follows the load.
 
-use roster_proto::spec::{Autoscale, DOWN_AFTER, MILLI, Measure, Mode, ServiceSpec};
+use roster_model::spec::{Autoscale, DOWN_AFTER, MILLI, Measure, Mode, ServiceSpec};
 
 use super::{
     MAX_REPLICAS,

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use roster_proto::{
+use roster_model::{
     id::ServiceName,
     spec::{IpcMode, KernelSettings, NetworkMode, ServiceSpec},
 };

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use roster_proto::spec::rules::Unfit;
+use roster_model::spec::rules::Unfit;
 
 use super::{
     keys::{self, Section},

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_proto::{
+use roster_model::{
     id::ServiceName,
     spec::{Condition, Dependency, ServiceSpec, order},
 };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_proto::spec::{
+use roster_model::spec::{
     FailureAction, Limits, Mode, Placement, Reservations, Resources, RestartCondition, RestartPolicy, UpdateOrder,
     UpdatePolicy, WHOLE,
 };

@@ -2,7 +2,7 @@
 //!
 //! A request becomes names here, by the vendors' custom: they number their devices, and `all` has them all.
 
-use roster_proto::spec::rules;
+use roster_model::spec::rules;
 
 use super::{
     context::{Context, Fields},

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use roster_proto::spec::{HealthTest, Healthcheck};
+use roster_model::spec::{HealthTest, Healthcheck};
 
 use super::{
     context::{Context, Fields},

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_proto::spec::{IpcMode, KernelSettings, NetworkMode, Ulimit, rules};
+use roster_model::spec::{IpcMode, KernelSettings, NetworkMode, Ulimit, rules};
 
 use super::{
     context::{Context, Fields},

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, ops::RangeInclusive, path::PathBuf};
 
-use roster_proto::spec::{BlockIo, Controls, MemorySwap, Resources, rules};
+use roster_model::spec::{BlockIo, Controls, MemorySwap, Resources, rules};
 
 use super::{
     context::{Context, Fields, clean},

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use roster_proto::spec::{Mount, Propagation, TmpfsOptions, is_socket_name};
+use roster_model::spec::{Mount, Propagation, TmpfsOptions, is_socket_name};
 
 use super::{
     context::{Context, Fields, clean},

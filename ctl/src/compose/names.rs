@@ -4,7 +4,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use roster_proto::{
+use roster_model::{
     id::ServiceName,
     spec::{DEFAULT_NETWORK, naming},
 };

@@ -7,7 +7,7 @@ use std::{
     net::Ipv4Addr,
 };
 
-use roster_proto::{
+use roster_model::{
     id::{NetworkName, ServiceName, StackName},
     spec::{Connection, DEFAULT_NETWORK, EndpointMode, NetworkMode, NetworkSpec, ServiceSpec, naming},
 };

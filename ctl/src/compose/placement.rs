@@ -1,6 +1,6 @@
 //! `deploy.placement`, and `platform`, which is a constraint on the nodes' processors.
 
-use roster_proto::spec::{Attribute, Constraint, Placement, PlacementError};
+use roster_model::spec::{Attribute, Constraint, Placement, PlacementError};
 
 use super::{
     context::{Context, Fields},

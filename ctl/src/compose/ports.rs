@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, net::IpAddr};
 
-use roster_proto::spec::{Port, Protocol};
+use roster_model::spec::{Port, Protocol};
 
 use super::{
     context::Context,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_proto::{id::ServiceName, spec::rules::Unfit};
+use roster_model::{id::ServiceName, spec::rules::Unfit};
 
 use super::{
     context::Context,

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use roster_proto::id::StackName;
+use roster_model::id::StackName;
 
 use super::{context::Context, problem::quoted, sources::Variables, yaml::Node};
 

@@ -1,6 +1,6 @@
 //! Labels for reverse proxies that find containers through Docker's API, which Roster does not have.
 
-use roster_proto::spec::ServiceSpec;
+use roster_model::spec::ServiceSpec;
 
 use super::{
     context::Context,

@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use roster_proto::{
+use roster_model::{
     id::ServiceName,
     seccomp::Profile,
     spec::{Device, IpcMode, PidMode, Rights, Seccomp, rules},

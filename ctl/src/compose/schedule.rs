@@ -1,6 +1,6 @@
 //! `x-schedule`: when a job runs, in cron's words.
 
-use roster_proto::spec::{
+use roster_model::spec::{
     Overlap, Schedule,
     schedule::{cron, time_zone},
 };

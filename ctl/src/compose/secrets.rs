@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use roster_proto::{
+use roster_model::{
     id::{FileName, ServiceName, StackName},
     spec::{Content, FileId, FileKind, FileMount, FileSource, MAX_FILE, ServiceSpec},
 };

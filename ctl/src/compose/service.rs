@@ -1,6 +1,6 @@
 //! One service: every key that is not a part of its own elsewhere.
 
-use roster_proto::spec::{
+use roster_model::spec::{
     EndpointMode, Mode, Names, NetworkMode, STOP_GRACE_PERIOD, ServiceSpec, TaskSpec, UpdateOrder, rules,
 };
 

@@ -5,7 +5,7 @@ use super::{
     *,
 };
 
-fn task(body: &str) -> roster_proto::spec::TaskSpec {
+fn task(body: &str) -> roster_model::spec::TaskSpec {
     service_with_warnings(body).task
 }
 
@@ -54,7 +54,7 @@ fn values_are_read_as_their_authors_meant_them() {
     let mode = |mode: &str| match &task(&format!("volumes: [{{type: tmpfs, target: /t, tmpfs: {{mode: {mode}}}}}]"))
         .mounts[0]
     {
-        roster_proto::spec::Mount::Tmpfs { mode, .. } => *mode,
+        roster_model::spec::Mount::Tmpfs { mode, .. } => *mode,
         mount => panic!("{mount:?}"),
     };
     assert_eq!(

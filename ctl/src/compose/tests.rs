@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use proptest::prelude::*;
-use roster_proto::spec::{
+use roster_model::spec::{
     Connection, Device, HealthTest, IpcMode, MemorySwap, Mode, Mount, NetworkMode, NetworkSpec, PidMode, Port,
     Propagation, Protocol, RestartCondition, Seccomp, ServiceSpec, TmpfsOptions, Ulimit, UpdatePolicy,
 };

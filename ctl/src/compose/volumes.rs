@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_proto::{
+use roster_model::{
     id::{ServiceName, StackName, VolumeName},
     spec::{FileSystem, Mount, ServiceSpec, VolumeSpec},
 };

@@ -118,7 +118,7 @@ pub(super) fn hostname(context: &mut Context<'_>, node: &Node) -> Option<String>
             && !part.starts_with('-')
             && !part.ends_with('-')
     };
-    let masked = roster_proto::spec::placeholders::masked(text);
+    let masked = roster_model::spec::placeholders::masked(text);
     if masked.len() > MAX_HOSTNAME || !masked.split('.').all(label) {
         let help = match masked.contains("{{") {
             true => {

@@ -4,12 +4,12 @@ mod access;
 
 use std::{collections::BTreeMap, fmt::Write};
 
-use roster_proto::{
+use roster_model::{
     cause::Brief,
     node::{Node, NodeState},
     time::Timestamp,
-    wire,
 };
+use roster_proto::wire;
 use serde::Serialize;
 
 pub use self::access::{TokenInfo, UserInfo, token_limits, tokens, users};
@@ -416,8 +416,9 @@ pub fn settings(settings: &wire::ClusterSettings) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use wire::controller::Role;
+
+    use super::*;
 
     const NOW: Timestamp = Timestamp(1_000_000_000);
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-use roster_proto::spec::{BlockIo, Controls, IpcMode, KernelSettings, MemorySwap, PidMode, Rights, Seccomp, Ulimit};
+use roster_model::spec::{BlockIo, Controls, IpcMode, KernelSettings, MemorySwap, PidMode, Rights, Seccomp, Ulimit};
 use serde_json::{Value, json};
 
 use super::spec::Object;
@@ -19,7 +19,7 @@ pub(super) fn rights(out: &mut Object, rights: &Rights) {
         IpcMode::Host => json!("host"),
         IpcMode::Service(service) => json!(format!("service:{service}")),
     };
-    let device = |device: &roster_proto::spec::Device| {
+    let device = |device: &roster_model::spec::Device| {
         format!("{}:{}:{}", device.source.display(), device.target.display(), device.access)
     };
     out.put("privileged", rights.privileged)

@@ -1,6 +1,6 @@
 //! Faults that are on.
 
-use roster_proto::{
+use roster_model::{
     cause::Brief,
     fault::{Fault, What},
     time::Timestamp,
@@ -95,7 +95,7 @@ pub fn warnings(faults: &[Fault], now: Timestamp) -> String {
 
 #[cfg(test)]
 mod tests {
-    use roster_proto::fault::{Slowness, Squeeze};
+    use roster_model::fault::{Slowness, Squeeze};
 
     use super::*;
 

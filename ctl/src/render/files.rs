@@ -1,6 +1,6 @@
 //! Secrets and configs as people and programs read them; never what is in them.
 
-use roster_proto::{cause::Bytes, report::FileView, time::Timestamp};
+use roster_model::{cause::Bytes, report::FileView, time::Timestamp};
 use serde::Serialize;
 
 use super::{list::ago, table::Table};

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use roster_proto::{
+use roster_model::{
     report::{FilePlan, NetworkPlan, Revision, ServiceAction, ServicePlan, StackPlan},
     time::Timestamp,
 };
@@ -60,7 +60,7 @@ impl DifferenceInfo {
 pub struct Change {
     pub service: String,
     pub action: ServiceAction,
-    pub fields: Vec<roster_proto::report::FieldChange>,
+    pub fields: Vec<roster_model::report::FieldChange>,
 }
 
 impl From<&ServicePlan> for Change {

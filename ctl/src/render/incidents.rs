@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_proto::{incident::Incident, time::Timestamp};
+use roster_model::{incident::Incident, time::Timestamp};
 use serde::Serialize;
 
 use super::{

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use roster_proto::{
+use roster_model::{
     cause::{Bytes, Cpus},
     node::Node,
     report::ServiceView,

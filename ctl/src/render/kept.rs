@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use roster_proto::{cause::Brief, time::Timestamp, wire};
+use roster_model::{cause::Brief, time::Timestamp};
+use roster_proto::wire;
 use serde::Serialize;
 
 use super::{inspect::line, list};

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use anstyle::Style;
-use roster_proto::{
+use roster_model::{
     cause::{Brief, Bytes, Cause, Cpus},
     node::{Availability, Node, NodeState},
     report::{Event, ImageInfo, RolloutHold, RunState, ServiceView, Subject},
     spec::Mode,
     task::{Health, Task, TaskState},
     time::Timestamp,
-    wire,
 };
+use roster_proto::wire;
 
 use super::{
     style::{BAD, BUSY, FAINT, GOOD},
@@ -48,7 +48,7 @@ pub fn cause(cause: &Cause, now: Timestamp) -> String {
         }
         Cause::NodeDown { node, since, volume, directory } => {
             let when = format!("for {}", ago(now, *since));
-            roster_proto::cause::node_down(node, &when, volume.as_ref(), directory.as_deref())
+            roster_model::cause::node_down(node, &when, volume.as_ref(), directory.as_deref())
         }
         Cause::MayStillRun { node, since } => format!(
             "node {node} has been Down for {}, and its container may still run there; if the host is off, say so with \

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
-use roster_proto::{
+use roster_model::{
     id::NetworkName,
     report::NetworkInfo,
     spec::{Connection, EndpointMode, ExtraHost, HostAddress, Names, NetworkMode, NetworkSpec, ServiceSpec},

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use anstyle::Style;
-use roster_proto::{
+use roster_model::{
     id::{NodeId, Slot},
     report::{FieldChange, ServiceAction, ServicePlan, SlotAction, SlotPlan, StackPlan, VolumePin},
     time::Timestamp,

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use roster_proto::{report::ServiceView, task::Task, time::Timestamp};
+use roster_model::{report::ServiceView, task::Task, time::Timestamp};
 
 use super::{
     list,

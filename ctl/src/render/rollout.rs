@@ -1,6 +1,6 @@
 //! How far updates are, and what holds them.
 
-use roster_proto::{
+use roster_model::{
     report::{RolloutHold, ServiceView},
     time::Timestamp,
 };

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use roster_proto::{
+use roster_model::{
     cause::Cpus,
     id::{FileName, NetworkName, ServiceName},
     report::VolumeView,

@@ -1,6 +1,6 @@
 //! Whole outputs.
 
-use roster_proto::{
+use roster_model::{
     cause::{Cause, RejectReason, Rejection},
     id::{ServiceId, Slot, Version},
     node::{Availability, Capacity, Maintenance, Node, NodeDescription, NodeState},
@@ -11,8 +11,8 @@ use roster_proto::{
     spec::{FileId, FileKind, Protocol, ServiceSpec},
     task::{Desired, Health, StopReason, Task, TaskState, TaskStatus},
     time::Timestamp,
-    wire,
 };
+use roster_proto::wire;
 
 use super::*;
 
@@ -107,7 +107,7 @@ fn service() -> ServiceView {
         spec,
         version: Version(9),
         spec_version: Version(4),
-        ports: vec![roster_proto::assignment::PublishedPort {
+        ports: vec![roster_model::assignment::PublishedPort {
             published: 8080,
             target: 80,
             protocol: Protocol::Tcp,

@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use roster_proto::{cause::Brief, wire};
+use roster_model::cause::Brief;
+use roster_proto::wire;
 use serde::Serialize;
 
 use super::{

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     node::Node,
     report::{
@@ -12,8 +12,8 @@ use roster_proto::{
     spec::{Mode, Protocol, before_port},
     task::{Desired, Task},
     time::Timestamp,
-    wire,
 };
+use roster_proto::wire;
 use serde::Serialize;
 
 use super::{list::Load, rollout::HoldInfo};
@@ -75,7 +75,7 @@ impl From<&Task> for TaskView {
             },
             state: if super::list::is_unknown(task) { "Unknown".to_owned() } else { status.state.to_string() },
             health: match status.health {
-                roster_proto::task::Health::None => None,
+                roster_model::task::Health::None => None,
                 other => Some(other.to_string()),
             },
             paused: status.paused,
@@ -330,15 +330,15 @@ pub struct PlanView {
 pub struct ServicePlanView {
     pub service: String,
     pub action: ServiceAction,
-    pub fields: Vec<roster_proto::report::FieldChange>,
+    pub fields: Vec<roster_model::report::FieldChange>,
     pub slots: Vec<SlotPlanView>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub volumes: Vec<roster_proto::report::VolumePin>,
+    pub volumes: Vec<roster_model::report::VolumePin>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hold: Option<HoldInfo>,
     pub scaling: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub directories: Vec<roster_proto::report::DirectoryPin>,
+    pub directories: Vec<roster_model::report::DirectoryPin>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_proto::{cause::Bytes, report::VolumeView, spec::FileSystem, time::Timestamp};
+use roster_model::{cause::Bytes, report::VolumeView, spec::FileSystem, time::Timestamp};
 use serde::Serialize;
 
 use super::{

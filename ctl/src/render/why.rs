@@ -7,7 +7,7 @@ mod place;
 
 use std::{collections::BTreeMap, fmt::Write};
 
-use roster_proto::{
+use roster_model::{
     cause::{Cause, Rejection},
     choice::Choice,
     report::{Event, Revision, ServiceView},

@@ -4,14 +4,15 @@
 //! before, mode 0600 in a directory of mode 0700.
 
 use std::{
-    fmt, fs, io,
-    io::Write,
+    fmt, fs,
+    io::{self, Write},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
-use roster_proto::{time::Timestamp, wire};
+use roster_model::time::Timestamp;
+use roster_proto::wire;
 use rustls::pki_types::{PrivateKeyDer, pem::PemObject};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;

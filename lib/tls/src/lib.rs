@@ -42,7 +42,7 @@ pub type Der = Vec<u8>;
 
 /// How long after its issue a certificate is to be renewed: at two thirds of its life, so that a third is left for
 /// trying again.
-pub fn renew_at(certificate: &Certificate) -> roster_proto::time::Timestamp {
+pub fn renew_at(certificate: &Certificate) -> roster_model::time::Timestamp {
     let life = certificate.expires.since(certificate.issued);
     certificate.issued.plus(life / 3 * 2)
 }

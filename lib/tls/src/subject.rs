@@ -2,7 +2,7 @@
 
 use std::{fmt, str::FromStr, time::Duration};
 
-use roster_proto::{id::NodeId, time::Timestamp};
+use roster_model::{id::NodeId, time::Timestamp};
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
 
@@ -84,7 +84,7 @@ pub enum CertificateError {
     #[error("the certificate's subject is none of this kind of cluster: {0}")]
     Role(#[from] UnknownRole),
     #[error("the certificate's subject has a bad name: {0}")]
-    Name(#[from] roster_proto::id::InvalidId),
+    Name(#[from] roster_model::id::InvalidId),
 }
 
 impl Subject {

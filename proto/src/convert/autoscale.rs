@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use super::{ConvertError, enumeration, micros, twin_enum};
-use crate::{
+use roster_model::{
     report::Scaled,
     spec::{Autoscale, Measure},
     time::Timestamp,
-    wire,
 };
+
+use super::{ConvertError, enumeration, micros, twin_enum};
+use crate::wire;
 
 twin_enum!(wire::autoscale::Measure, Measure, "measure", {
     Cpu <=> Cpu, Memory <=> Memory, Pressure <=> Pressure, Requests <=> Requests,

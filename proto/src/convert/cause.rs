@@ -1,12 +1,13 @@
 //! Causes and rejections.
 
-use super::{ConvertError, address, enumeration, list, name, networks::subnet, optional, order, port, volumes};
-use crate::{
+use roster_model::{
     cause::{Cause, RejectReason, Rejection},
     report::DirectoryPin,
     time::Timestamp,
-    wire,
 };
+
+use super::{ConvertError, address, enumeration, list, name, networks::subnet, optional, order, port, volumes};
+use crate::wire;
 
 /// A cause holds at most the one before it; deeper nesting can only be a malformed message.
 const MAX_NESTING: usize = 4;

@@ -1,11 +1,12 @@
 //! Why replicas are where they are.
 
-use super::{ConvertError, list, name, required};
-use crate::{
+use roster_model::{
     choice::{Choice, ChoiceReason, Measure},
     id::NodeId,
-    wire,
 };
+
+use super::{ConvertError, list, name, required};
+use crate::wire;
 
 impl From<Choice> for wire::Choice {
     fn from(choice: Choice) -> Self {
@@ -106,9 +107,9 @@ impl TryFrom<wire::choice::Measure> for Measure {
 #[cfg(test)]
 mod tests {
     use prost::Message;
+    use roster_model::cause::{RejectReason, Rejection};
 
     use super::*;
-    use crate::cause::{RejectReason, Rejection};
 
     #[test]
     fn every_choice_survives() {

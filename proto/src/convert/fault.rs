@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use super::{ConvertError, enumeration, micros, name, twin_enum};
-use crate::{
+use roster_model::{
     fault::{Daemon, Fault, MILLION, Slowness, Squeeze, What},
     time::Timestamp,
-    wire::{self, fault::What as Told},
 };
+
+use super::{ConvertError, enumeration, micros, name, twin_enum};
+use crate::wire::{self, fault::What as Told};
 
 twin_enum!(wire::kill_fault::Daemon, Daemon, "daemon", { Agent <=> Agent, Controller <=> Controller });
 

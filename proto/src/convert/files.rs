@@ -2,13 +2,14 @@
 
 use std::{collections::BTreeMap, fmt, path::PathBuf};
 
-use super::{ConvertError, enumeration, name, twin_enum};
-use crate::{
+use roster_model::{
     report::{FilePlan, FileView},
     spec::{Content, FileId, FileKind, FileMount, FileSource},
     time::Timestamp,
-    wire,
 };
+
+use super::{ConvertError, enumeration, name, twin_enum};
+use crate::wire;
 
 twin_enum!(wire::FileKind, FileKind, "kind", { Config <=> Config, Secret <=> Secret });
 

@@ -1,11 +1,12 @@
 //! Failures and how long their steps took.
 
-use super::{ConvertError, name, optional, required};
-use crate::{
+use roster_model::{
     incident::{Incident, Steps, Successor},
     time::Timestamp,
-    wire,
 };
+
+use super::{ConvertError, name, optional, required};
+use crate::wire;
 
 impl From<Incident> for wire::Incident {
     fn from(incident: Incident) -> Self {
@@ -68,9 +69,9 @@ impl From<wire::incident::Steps> for Steps {
 #[cfg(test)]
 mod tests {
     use prost::Message;
+    use roster_model::{cause::Cause, id::Slot};
 
     use super::*;
-    use crate::{cause::Cause, id::Slot};
 
     #[test]
     fn an_incident_survives_on_the_wire_and_in_the_log() {

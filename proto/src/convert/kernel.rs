@@ -2,11 +2,10 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
+use roster_model::spec::{BlockIo, Controls, KernelSettings, MemorySwap, Ulimit};
+
 use super::{ConvertError, optional, spec::path_text};
-use crate::{
-    spec::{BlockIo, Controls, KernelSettings, MemorySwap, Ulimit},
-    wire,
-};
+use crate::wire;
 
 impl From<KernelSettings> for wire::KernelSettings {
     fn from(kernel: KernelSettings) -> Self {

@@ -7,8 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{ConvertError, address, enumeration, list, name, nested};
-use crate::{
+use roster_model::{
     id::{InvalidId, NetworkName, ServiceId},
     network::{Endpoint, NetworkDiff, NetworkSettings, NetworkView},
     report::{FieldChange, NetworkInfo, NetworkPlan},
@@ -16,8 +15,10 @@ use crate::{
     subnet::{Claim, ClaimKind, Subnet},
     subnet6::{Route6, Subnet6},
     time::Timestamp,
-    wire,
 };
+
+use super::{ConvertError, address, enumeration, list, name, nested};
+use crate::wire;
 
 impl From<EndpointMode> for wire::EndpointMode {
     fn from(mode: EndpointMode) -> Self {

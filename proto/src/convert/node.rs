@@ -1,12 +1,17 @@
 //! Nodes.
 
-use super::{ConvertError, address, enumeration, list, name, required, twin_enum};
-use crate::{
+use roster_model::{
     id::Version,
     node::{Availability, Capacity, Maintenance, Node, NodeDescription, NodeState},
     time::Timestamp,
-    wire,
 };
+
+use super::{
+    ConvertError, address, enumeration, list, name,
+    remote::{tunnel_key, tunnel_key_bytes},
+    required, twin_enum,
+};
+use crate::wire;
 
 twin_enum!(wire::node::State, NodeState, "state", { Ready <=> Ready, Down <=> Down });
 twin_enum!(wire::node::Availability, Availability, "availability", {
@@ -75,7 +80,7 @@ impl From<NodeDescription> for wire::NodeDescription {
             routes6: description.routes6.into_iter().map(Into::into).collect(),
             devices: description.devices,
             tunnel: description.tunnel.map(|ip| ip.to_string()),
-            tunnel_key: description.tunnel_key.map(Into::into),
+            tunnel_key: description.tunnel_key.map(tunnel_key_bytes),
         }
     }
 }
@@ -99,7 +104,7 @@ impl TryFrom<wire::NodeDescription> for NodeDescription {
             routes6: list("routes6", description.routes6)?,
             devices: description.devices,
             tunnel: description.tunnel.map(|ip| address("tunnel", &ip)).transpose()?,
-            tunnel_key: description.tunnel_key.map(TryInto::try_into).transpose()?,
+            tunnel_key: description.tunnel_key.map(tunnel_key).transpose()?,
         })
     }
 }

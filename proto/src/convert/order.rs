@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::{ConvertError, cause::last, enumeration, name, twin_enum};
-use crate::{
+use roster_model::{
     cause::{Never, Unmet},
     id::ServiceName,
     spec::{Condition, Dependency},
-    wire,
 };
+
+use super::{ConvertError, cause::last, enumeration, name, twin_enum};
+use crate::wire;
 
 twin_enum!(wire::dependency::Condition, Condition, "condition", {
     Started <=> Started, Healthy <=> Healthy, Completed <=> Completed,

@@ -2,11 +2,10 @@
 
 use std::str::FromStr;
 
+use roster_model::spec::{Placement, PlacementError};
+
 use super::ConvertError;
-use crate::{
-    spec::{Placement, PlacementError},
-    wire,
-};
+use crate::wire;
 
 impl From<Placement> for wire::Placement {
     fn from(placement: Placement) -> Self {

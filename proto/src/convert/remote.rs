@@ -2,34 +2,30 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use roster_model::{
+    id::{NodeId, TaskId, Version},
+    network::NetworkDiff,
+    remote::{Host, Hosts, RemoteDiff, RemoteReplica, Standing, TunnelKey},
+};
+
 use super::{
     ConvertError, address, enumeration, list, name,
     networks::{addresses, texts, view},
     port, twin_enum,
 };
-use crate::{
-    id::{NodeId, TaskId, Version},
-    network::NetworkDiff,
-    remote::{Host, Hosts, RemoteDiff, RemoteReplica, Standing, TunnelKey},
-    wire,
-};
+use crate::wire;
 
 twin_enum!(wire::remote::Standing, Standing, "standing", {
     Hidden <=> Hidden, Starting <=> Starting, Silent <=> Silent, Ready <=> Ready,
 });
 
-impl From<TunnelKey> for bytes::Bytes {
-    fn from(key: TunnelKey) -> Self {
-        bytes::Bytes::copy_from_slice(&key.0)
-    }
+pub(super) fn tunnel_key_bytes(key: TunnelKey) -> bytes::Bytes {
+    bytes::Bytes::copy_from_slice(&key.0)
 }
 
-impl TryFrom<bytes::Bytes> for TunnelKey {
-    type Error = ConvertError;
-    fn try_from(bytes: bytes::Bytes) -> Result<Self, ConvertError> {
-        let key = <[u8; 32]>::try_from(&*bytes);
-        key.map(Self).map_err(|_| ConvertError::new("key", format!("{} bytes are no key: it has 32", bytes.len())))
-    }
+pub(super) fn tunnel_key(bytes: bytes::Bytes) -> Result<TunnelKey, ConvertError> {
+    let key = <[u8; 32]>::try_from(&*bytes);
+    key.map(TunnelKey).map_err(|_| ConvertError::new("key", format!("{} bytes are no key: it has 32", bytes.len())))
 }
 
 impl From<RemoteDiff> for wire::Remote {
@@ -38,11 +34,11 @@ impl From<RemoteDiff> for wire::Remote {
             node: node.into(),
             address: host.address.to_string(),
             silent: host.silent,
-            key: host.key.map(Into::into),
+            key: host.key.map(tunnel_key_bytes),
         };
         let hosts = |hosts: Hosts| wire::remote::Hosts {
             own: hosts.own.map(|ip| ip.to_string()),
-            own_key: hosts.own_key.map(Into::into),
+            own_key: hosts.own_key.map(tunnel_key_bytes),
             others: hosts.others.into_iter().map(host).collect(),
             port: hosts.port.into(),
             encrypted: hosts.encrypted,
@@ -80,12 +76,12 @@ impl TryFrom<wire::Remote> for RemoteDiff {
         let host = |host: wire::remote::Host| {
             let node = name("hosts.others.node", &host.node)?;
             let address = address("hosts.others.address", &host.address)?;
-            Ok((node, Host { address, silent: host.silent, key: host.key.map(TryInto::try_into).transpose()? }))
+            Ok((node, Host { address, silent: host.silent, key: host.key.map(tunnel_key).transpose()? }))
         };
         let hosts = |hosts: wire::remote::Hosts| {
             Ok(Hosts {
                 own: hosts.own.map(|ip| address("hosts.own", &ip)).transpose()?,
-                own_key: hosts.own_key.map(TryInto::try_into).transpose()?,
+                own_key: hosts.own_key.map(tunnel_key).transpose()?,
                 others: hosts.others.into_iter().map(host).collect::<Result<_, ConvertError>>()?,
                 port: port("hosts.port", hosts.port)?,
                 encrypted: hosts.encrypted,

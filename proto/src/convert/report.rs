@@ -1,15 +1,16 @@
 //! What people are told: services, plans, events, images, log lines.
 
-use super::{ConvertError, enumeration, list, name, optional, required, twin_enum};
-use crate::{
+use roster_model::{
     id::Version,
     report::{
         Event, FieldChange, ImageInfo, LogLine, LogStream, Paused, Revision, RolledBack, RolloutHold, ServiceAction,
         ServicePlan, ServiceView, SlotAction, SlotPlan, StackPlan, Subject, Undone,
     },
     time::Timestamp,
-    wire,
 };
+
+use super::{ConvertError, enumeration, list, name, optional, required, twin_enum};
+use crate::wire;
 
 twin_enum!(wire::service_plan::Action, ServiceAction, "action", {
     Create <=> Create, Update <=> Update, Remove <=> Remove, Unchanged <=> Unchanged, NotInFile <=> NotInFile,

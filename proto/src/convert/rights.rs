@@ -1,11 +1,12 @@
 //! What a container may do.
 
-use super::{ConvertError, name, spec::path_text};
-use crate::{
+use roster_model::{
     id::ServiceName,
     spec::{Device, IpcMode, PidMode, Rights, Seccomp},
-    wire,
 };
+
+use super::{ConvertError, name, spec::path_text};
+use crate::wire;
 
 impl From<Rights> for wire::Rights {
     fn from(rights: Rights) -> Self {

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use super::{ConvertError, enumeration, micros, optional, twin_enum};
-use crate::{
+use roster_model::{
     report::{LastRun, RunState, Runs},
     spec::{Overlap, Schedule},
     time::Timestamp,
-    wire,
 };
+
+use super::{ConvertError, enumeration, micros, optional, twin_enum};
+use crate::wire;
 
 twin_enum!(wire::last_run::State, RunState, "state", {
     Running <=> Running, Succeeded <=> Succeeded, Failed <=> Failed,

@@ -2,17 +2,18 @@
 
 use std::sync::Arc;
 
+use roster_model::{
+    assignment::{Assignment, AssignmentDiff, AssignmentSet},
+    id::Version,
+    spec::TaskSpec,
+};
+
 use super::{
     ConvertError, list, name,
     networks::{addresses, texts, views, whole_views},
     required, volumes,
 };
-use crate::{
-    assignment::{Assignment, AssignmentDiff, AssignmentSet},
-    id::Version,
-    spec::TaskSpec,
-    wire,
-};
+use crate::wire;
 
 impl From<Assignment> for wire::Assignment {
     fn from(assignment: Assignment) -> Self {

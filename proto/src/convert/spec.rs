@@ -2,19 +2,20 @@
 
 use std::{path::PathBuf, time::Duration};
 
+use roster_model::{
+    assignment::PublishedPort,
+    spec::{
+        FailureAction, HealthTest, Healthcheck, Limits, Mode, Mount, Names, NetworkMode, Placement, Port, Protocol,
+        Reservations, Resources, RestartCondition, RestartPolicy, ServiceSpec, StackSpec, TaskSpec, TmpfsOptions,
+        UpdateOrder, UpdatePolicy,
+    },
+};
+
 use super::{
     ConvertError, enumeration, files, host_address, list, micros, name, nested, optional, order, port, required,
     twin_enum, volumes,
 };
-use crate::{
-    assignment::PublishedPort,
-    spec::{
-        FailureAction, HealthTest, Healthcheck, Limits, Mode, Mount, Names, NetworkMode, Placement, Port, Propagation,
-        Protocol, Reservations, Resources, RestartCondition, RestartPolicy, ServiceSpec, StackSpec, TaskSpec,
-        TmpfsOptions, UpdateOrder, UpdatePolicy,
-    },
-    wire::{self, update_policy::FailureAction as WireAction},
-};
+use crate::wire::{self, update_policy::FailureAction as WireAction};
 
 twin_enum!(wire::Protocol, Protocol, "protocol", { Tcp <=> Tcp, Udp <=> Udp });
 twin_enum!(wire::restart_policy::Condition, RestartCondition, "condition", {
@@ -266,32 +267,6 @@ impl TryFrom<wire::PublishedPort> for PublishedPort {
     }
 }
 
-const PROPAGATIONS: [(Propagation, &str); 6] = [
-    (Propagation::Rprivate, "rprivate"),
-    (Propagation::Private, "private"),
-    (Propagation::Rshared, "rshared"),
-    (Propagation::Shared, "shared"),
-    (Propagation::Rslave, "rslave"),
-    (Propagation::Slave, "slave"),
-];
-
-impl Propagation {
-    /// As Compose and mount(8) write it.
-    pub fn as_str(self) -> &'static str {
-        PROPAGATIONS.iter().find(|(mode, _)| *mode == self).map_or("rprivate", |(_, text)| text)
-    }
-}
-
-impl std::str::FromStr for Propagation {
-    type Err = ConvertError;
-    fn from_str(text: &str) -> Result<Self, ConvertError> {
-        PROPAGATIONS.iter().find(|(_, known)| *known == text).map(|(mode, _)| *mode).ok_or_else(|| {
-            let known = PROPAGATIONS.map(|(_, known)| known).join(", ");
-            ConvertError::new("propagation", format!("{text:?} is not one of {known}"))
-        })
-    }
-}
-
 pub(super) fn path_text(path: PathBuf) -> String {
     path.to_string_lossy().into_owned()
 }
@@ -340,7 +315,7 @@ impl TryFrom<wire::Mount> for Mount {
                 target: bind.target.into(),
                 read_only: bind.read_only,
                 create_source: bind.create_source,
-                propagation: bind.propagation.parse()?,
+                propagation: bind.propagation.parse().map_err(|problem| ConvertError::new("propagation", problem))?,
             },
             Kind::Tmpfs(tmpfs) => Mount::Tmpfs {
                 target: tmpfs.target.into(),

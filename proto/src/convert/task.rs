@@ -1,16 +1,17 @@
 //! Tasks and their statuses.
 
+use roster_model::{
+    id::{Slot, Version},
+    task::{Desired, Health, StopReason, Task, TaskReport, TaskState, TaskStatus},
+    time::Timestamp,
+};
+
 use super::{
     ConvertError, address, enumeration, name,
     networks::{addresses, texts},
     optional, required, twin_enum,
 };
-use crate::{
-    id::{Slot, Version},
-    task::{Desired, Health, StopReason, Task, TaskReport, TaskState, TaskStatus},
-    time::Timestamp,
-    wire,
-};
+use crate::wire;
 
 twin_enum!(wire::StopReason, StopReason, "reason", {
     ScaledDown <=> ScaledDown, Updated <=> Updated, Removed <=> Removed, Moved <=> Moved,

@@ -9,10 +9,7 @@ use std::{
 };
 
 use prost::Message;
-
-use self::samples::{causes, file_system, full_spec, full_stack, node, service, volume};
-use super::ConvertError;
-use crate::{
+use roster_model::{
     assignment::{Assignment, AssignmentSet, PublishedPort},
     cause::Cause,
     id::{NetworkName, Slot, TaskId, Version},
@@ -20,8 +17,11 @@ use crate::{
     spec::*,
     task::{Desired, Health, StopReason, Task, TaskState, TaskStatus},
     time::Timestamp,
-    wire,
 };
+
+use self::samples::{causes, file_system, full_spec, full_stack, node, service, volume};
+use super::ConvertError;
+use crate::wire;
 
 /// To bytes and back, as a peer would see it.
 fn over_the_wire<D, W>(value: D) -> Result<D, ConvertError>
@@ -166,7 +166,11 @@ fn a_diff_turns_one_set_into_the_other() {
         volumes: BTreeMap::from([(volume(), file_system())]),
         identities: [(
             "data".parse().unwrap(),
-            crate::assignment::VolumeIdentity { epoch: Version(3), filled: true, abandoned_before: Some(Version(2)) },
+            roster_model::assignment::VolumeIdentity {
+                epoch: Version(3),
+                filled: true,
+                abandoned_before: Some(Version(2)),
+            },
         )]
         .into(),
         depends_on: ["db".parse().unwrap()].into(),

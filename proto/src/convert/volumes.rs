@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use super::{ConvertError, name, nested};
-use crate::{
+use roster_model::{
     assignment::VolumeIdentity,
     id::{NodeId, Version, VolumeName},
     report::{DirectoryPin, NodeVolume, VolumePin, VolumeView},
     spec::{FileSystem, VolumeSpec},
     time::Timestamp,
-    wire,
 };
+
+use super::{ConvertError, name, nested};
+use crate::wire;
 
 impl From<FileSystem> for wire::FileSystem {
     fn from(FileSystem { kind, options, device }: FileSystem) -> Self {

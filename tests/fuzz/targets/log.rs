@@ -6,17 +6,10 @@
 use std::{fs, path::Path, sync::LazyLock};
 
 use futures::TryStreamExt;
-use libfuzzer_sys::{
-    arbitrary::{self, Arbitrary},
-    fuzz_target,
-};
+use libfuzzer_sys::{arbitrary::{self, Arbitrary}, fuzz_target};
 use roster_agent::runtime::linux::logs::{LogQuery, LogSource, read_logs};
 use roster_fuzz::Place;
-use roster_proto::{
-    id::TaskId,
-    report::{LogLine, LogStream},
-    time::Timestamp,
-};
+use roster_model::{id::TaskId, report::{LogLine, LogStream}, time::Timestamp};
 use roster_shim::LogFile;
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;

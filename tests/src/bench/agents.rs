@@ -12,14 +12,16 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use roster_proto::{
-    AGENT_PROTOCOLS,
+use roster_model::{
     assignment::{AssignmentDiff, AssignmentSet},
     cause::Cause,
     id::TaskId,
     node::{Capacity, NodeDescription},
     task::{Desired, TaskReport, TaskState, TaskStatus},
     time::Timestamp,
+};
+use roster_proto::{
+    AGENT_PROTOCOLS,
     wire::{
         self, AgentMessage, agent_message::Message as Said, controller_message::Message as Told,
         dispatch_client::DispatchClient,

@@ -14,7 +14,7 @@ use std::{
 use nix::sys::socket::{
     AddressFamily, SockFlag, SockType, SockaddrStorage, connect, setsockopt, socket, sockopt::TcpCongestion,
 };
-use roster_proto::{feature::Feature, node::NodeDescription};
+use roster_model::{feature::Feature, node::NodeDescription};
 use tokio::{task::JoinSet, time::timeout};
 
 use super::{

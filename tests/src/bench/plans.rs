@@ -9,7 +9,7 @@ use roster_controller::{
         command::{Change, Command, Entry},
     },
 };
-use roster_proto::{
+use roster_model::{
     id::{NodeId, Version},
     node::{Capacity, NodeDescription},
     spec::{ServiceSpec, StackSpec},

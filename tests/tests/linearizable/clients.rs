@@ -9,10 +9,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use roster_model::spec::{ServiceSpec, StackSpec};
 use roster_proto::{
     call,
     replay::Again,
-    spec::{ServiceSpec, StackSpec},
     whole,
     wire::{self, control_client::ControlClient},
 };

@@ -12,11 +12,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use roster_proto::{
-    id::NodeId,
-    wire::{self, layers_answer::Answer, layers_request::Request},
-};
+use roster_model::id::NodeId;
+use roster_proto::wire::{self, layers_answer::Answer, layers_request::Request};
 use roster_tls::{Role, accept, node_server_config};
+use roster_util::error::Chain;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
@@ -33,7 +32,6 @@ use crate::{
         store::lock,
     },
     membership::Membership,
-    telemetry::Chain,
 };
 
 /// Connections at the same time; more wait.

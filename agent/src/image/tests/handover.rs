@@ -6,10 +6,8 @@ use nix::{
     mount::{MsFlags, mount, umount},
     sched::{CloneFlags, unshare},
 };
-use roster_proto::{
-    id::NodeId,
-    wire::{self, image_answer::Source, layers_answer::Answer, layers_request::Request},
-};
+use roster_model::id::NodeId;
+use roster_proto::wire::{self, image_answer::Source, layers_answer::Answer, layers_request::Request};
 use roster_tls::{Identity, accept, node_server_config};
 use tokio::{net::TcpListener, sync::oneshot, task::JoinHandle};
 

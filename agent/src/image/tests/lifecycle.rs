@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use roster_proto::spec::HealthTest;
+use roster_model::spec::HealthTest;
 use serde_json::json;
 
 use super::{

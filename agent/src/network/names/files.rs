@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use roster_proto::id::{NetworkName, TaskId};
+use roster_model::id::{NetworkName, TaskId};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{Asker, Zone, lookup::View};

@@ -21,7 +21,7 @@ use std::{
 };
 
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
-use roster_proto::spec::Protocol;
+use roster_model::spec::Protocol;
 use tokio::{
     net::{TcpListener, TcpStream, UdpSocket},
     signal::unix::{SignalKind, signal},

@@ -2,7 +2,7 @@
 
 use std::{net::Ipv4Addr, ops::RangeInclusive};
 
-use roster_proto::spec::Protocol;
+use roster_model::spec::Protocol;
 use serde_json::Value;
 
 use super::DNS;

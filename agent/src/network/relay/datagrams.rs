@@ -17,7 +17,7 @@ use nix::{
         sockopt::Ipv6RecvPacketInfo,
     },
 };
-use roster_proto::spec::Protocol;
+use roster_model::spec::Protocol;
 use tokio::{
     io::Interest,
     net::UdpSocket,

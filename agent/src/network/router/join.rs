@@ -8,7 +8,7 @@ use std::{
 
 use netlink_packet_route::route::RouteScope;
 use nix::errno::Errno;
-use roster_proto::{
+use roster_model::{
     id::{NetworkName, ServiceName, TaskId},
     network::NetworkSettings,
     spec::Names,

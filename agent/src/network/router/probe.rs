@@ -12,7 +12,7 @@ use std::{
 };
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
-use roster_proto::id::NodeId;
+use roster_model::id::NodeId;
 
 use super::Trouble;
 use crate::network::{Network, NetworkError, blocking, netns, six};

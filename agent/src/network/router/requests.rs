@@ -13,7 +13,7 @@ use std::{
     fmt::Write,
 };
 
-use roster_proto::id::TaskId;
+use roster_model::id::TaskId;
 use rtnetlink::packet_core::DefaultNla;
 
 use super::Router;

@@ -24,19 +24,18 @@
 mod edit;
 mod text;
 
-pub(in crate::network) use self::{
-    edit::{Edit, apply},
-    text::TABLE,
-};
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     net::{IpAddr, Ipv4Addr},
 };
 
-use roster_proto::{network::NetworkSettings, subnet6::Subnet6};
+use roster_model::{network::NetworkSettings, subnet6::Subnet6};
 
+pub(in crate::network) use self::{
+    edit::{Edit, apply},
+    text::TABLE,
+};
 use super::GATEWAY;
 use crate::network::{
     directory::{Beyond, Targets},

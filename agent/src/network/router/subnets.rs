@@ -6,7 +6,7 @@ use std::{
 };
 
 use netlink_packet_route::route::RouteType;
-use roster_proto::{
+use roster_model::{
     id::NetworkName,
     network::NetworkSettings,
     subnet6::{Route6, Subnet6},

@@ -16,7 +16,7 @@ use std::{
 };
 
 use nix::errno::Errno;
-use roster_proto::{network::NetworkSettings, remote::TunnelKey};
+use roster_model::{network::NetworkSettings, remote::TunnelKey};
 use rtnetlink::RouteMessageBuilder;
 
 use super::{

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use roster_proto::{fault::Slowness, id::FaultId};
+use roster_model::{fault::Slowness, id::FaultId};
 
 use super::*;
 use crate::network::Disturbance;

@@ -8,7 +8,7 @@ use std::{
 };
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
-use roster_proto::{remote::TUNNEL_PORT, subnet6::Subnet6};
+use roster_model::{remote::TUNNEL_PORT, subnet6::Subnet6};
 
 use super::{
     fast_path::Line,

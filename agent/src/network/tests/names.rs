@@ -11,7 +11,7 @@ use hickory_proto::{
     op::{Message, MessageType, OpCode, Query, ResponseCode},
     rr::{Name, RData, Record, RecordType, rdata::A},
 };
-use roster_proto::spec::Names;
+use roster_model::spec::Names;
 
 use super::{
     hosts::replica,

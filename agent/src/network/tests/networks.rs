@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
-use roster_proto::{
+use roster_model::{
     id::{NetworkName, ServiceId},
     network::{Endpoint, NetworkSettings, NetworkView},
     spec::Names,

@@ -2,7 +2,7 @@
 
 use std::{net::Ipv6Addr, sync::Arc};
 
-use roster_proto::subnet6::Subnet6;
+use roster_model::subnet6::Subnet6;
 
 use super::{
     networks::{Stage, name, view},

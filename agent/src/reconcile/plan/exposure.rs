@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use roster_proto::{
+use roster_model::{
     assignment::{Assignment, AssignmentSet, PublishedPort},
     id::{Slot, TaskId},
     network::{NetworkSettings, NetworkView},

@@ -6,7 +6,7 @@ mod scenarios;
 
 use std::{net::Ipv4Addr, sync::Arc};
 
-use roster_proto::{
+use roster_model::{
     assignment::PublishedPort,
     id::Slot,
     spec::{Protocol, TaskSpec},

@@ -32,7 +32,7 @@ use oci_spec::{
         Mount as OciMount, MountBuilder, ProcessBuilder, RootBuilder, Spec, SpecBuilder, UserBuilder,
     },
 };
-use roster_proto::{
+use roster_model::{
     assignment::Assignment,
     id::NodeId,
     spec::{IpcMode, Mount, PidMode, Propagation, Rights, TaskSpec},

@@ -32,7 +32,7 @@ use std::{
 
 use nix::unistd::{SysconfVar, sysconf};
 use oci_spec::image::ImageConfiguration;
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     id::{NodeId, TaskId, VolumeName},
 };

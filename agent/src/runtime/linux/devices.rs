@@ -9,7 +9,7 @@ use std::{
 };
 
 use nix::libc;
-use roster_proto::spec::TaskSpec;
+use roster_model::spec::TaskSpec;
 use roster_runtime::error::{StartError, Step};
 
 use crate::cdi::{DeviceNode, NodeKind};
@@ -175,7 +175,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use nix::sys::stat::{Mode, SFlag, makedev, mknod};
-    use roster_proto::spec::Device;
+    use roster_model::spec::Device;
 
     use super::*;
 

@@ -25,7 +25,7 @@ use nix::{
     errno::Errno,
     mount::{MntFlags, MsFlags, mount, umount2},
 };
-use roster_proto::{
+use roster_model::{
     cause::{Bytes, Cause},
     id::TaskId,
 };

@@ -11,7 +11,7 @@ use std::{
     path::Path,
 };
 
-use roster_proto::assignment::Assignment;
+use roster_model::assignment::Assignment;
 
 use super::bundle::{self, Network};
 use crate::network::ResolvConf;

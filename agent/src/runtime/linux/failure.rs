@@ -1,6 +1,6 @@
 //! Steps that fail, as causes.
 
-use roster_proto::cause::Cause;
+use roster_model::cause::Cause;
 
 use crate::runtime::RuntimeError;
 

@@ -16,11 +16,11 @@ use bytes::{Buf, Bytes};
 use futures::{StreamExt, TryFutureExt, stream::BoxStream};
 use nix::libc;
 use roster_archive::TreeError;
-use roster_proto::{
+use roster_model::{
     id::TaskId,
     live::{INPUT_WINDOW, LAST_SIGNAL},
-    wire::{self, live_input::Input, live_output::Output},
 };
+use roster_proto::wire::{self, live_input::Input, live_output::Output};
 use roster_runtime::error::StartError;
 use roster_shim::report::{DETACH, LiveReport, Order};
 use tokio::sync::{mpsc, watch};

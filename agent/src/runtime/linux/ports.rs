@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use roster_proto::{assignment::Assignment, cause::Cause, spec::Protocol};
+use roster_model::{assignment::Assignment, cause::Cause, spec::Protocol};
 use tracing::warn;
 
 use super::{LinuxRuntime, failed, no_network};

@@ -41,7 +41,7 @@ use nix::{
     sys::stat::fstat,
 };
 use roster_archive::TreeError;
-use roster_proto::{
+use roster_model::{
     assignment::{Assignment, VolumeIdentity},
     cause::Cause,
     id::{NodeId, VolumeName},

@@ -6,7 +6,8 @@ use std::{
     time::{Duration, Instant, UNIX_EPOCH},
 };
 
-use roster_proto::{id::PeerId, wire};
+use roster_model::id::PeerId;
+use roster_proto::wire;
 use tonic::{Request, Response, Status};
 
 use super::{ClusterApi, Reply};

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use roster_proto::{id::NodeId, wire};
+use roster_model::id::NodeId;
+use roster_proto::wire;
 use roster_tls::Role;
 use tonic::{Request, Response, Status};
 

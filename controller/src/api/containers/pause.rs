@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use roster_proto::{
+use roster_model::{
     id::{TaskId, Version},
     task::Task,
-    wire,
 };
+use roster_proto::wire;
 use tonic::Status;
 
 use super::targets::name_of;

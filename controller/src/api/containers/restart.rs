@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use roster_proto::id::{ServiceId, TaskId};
+use roster_model::id::{ServiceId, TaskId};
 use tonic::Status;
 
 use super::targets;

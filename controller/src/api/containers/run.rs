@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roster_proto::{
+use roster_model::{
     id::{ServiceId, ServiceName},
     spec::{
         EndpointMode, HealthTest, Healthcheck, Mode, Mount, Placement, RestartCondition, RestartPolicy, ServiceSpec,
         StackSpec, TaskSpec, UpdatePolicy, VolumeSpec,
     },
-    wire,
 };
+use roster_proto::wire;
 use sha2::{Digest, Sha256};
 use tonic::Status;
 

@@ -2,11 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use roster_proto::{
-    id::TaskId,
-    task::Task,
-    wire::{self, container_answer::Answer, container_request::Request},
-};
+use roster_model::{id::TaskId, task::Task};
+use roster_proto::wire::{self, container_answer::Answer, container_request::Request};
 use tonic::Status;
 
 use super::targets::{ask_all, name_of, runs, selections};

@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use roster_proto::{
+use roster_model::{
     id::{NodeId, TaskId},
     task::{Task, TaskState},
-    wire::{self, container_request},
 };
+use roster_proto::wire::{self, container_request};
 use tonic::Status;
 
 use crate::{

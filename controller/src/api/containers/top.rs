@@ -3,11 +3,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use futures::StreamExt;
-use roster_proto::{
-    id::NodeId,
-    task::Task,
-    wire::{self, container_answer::Answer, container_request::Request},
-};
+use roster_model::{id::NodeId, task::Task};
+use roster_proto::wire::{self, container_answer::Answer, container_request::Request};
 use tokio::sync::mpsc;
 use tonic::Status;
 

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use roster_proto::node::{Capacity, NodeDescription};
+use roster_model::node::{Capacity, NodeDescription};
 
 use super::*;
 use crate::plan::tests::world::{World, node_id};

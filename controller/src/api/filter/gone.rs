@@ -1,11 +1,11 @@
 //! Names of what was removed, found in the events that are kept: that is when people want to read them.
 
-use roster_proto::{
+use roster_model::{
     id::ServiceId,
     incident::Incident,
     report::{Event, Subject},
-    wire,
 };
+use roster_proto::wire;
 
 use super::{FilterError, Selection, TaskSelection};
 use crate::state::ClusterState;

@@ -1,6 +1,6 @@
 use std::fmt::Write;
 
-use roster_proto::{
+use roster_model::{
     spec::{ServiceSpec, StackSpec},
     time::Timestamp,
 };
@@ -15,7 +15,7 @@ fn cluster() -> ClusterState {
     let mut apply = |state: &mut ClusterState, command: Command| {
         version += 1;
         let entry = Entry::new(Timestamp(version), command);
-        assert_eq!(state.apply(roster_proto::id::Version(version), &entry).outcome, Outcome::Applied);
+        assert_eq!(state.apply(roster_model::id::Version(version), &entry).outcome, Outcome::Applied);
     };
     for node in ["vm1", "vm2"] {
         let node = node.parse().expect("a name");
@@ -137,13 +137,13 @@ fn distances() {
 #[test]
 fn what_is_gone_is_known_by_its_events() {
     let mut state = cluster();
-    let version = |state: &ClusterState| roster_proto::id::Version(state.version.0 + 1);
+    let version = |state: &ClusterState| roster_model::id::Version(state.version.0 + 1);
     for name in ["hello/web", "hello/cache"] {
         let service: ServiceId = name.parse().expect("an id");
         let remove = Command::RemoveService { service: service.clone() };
         let tasks: Vec<TaskId> = state.tasks_of(&service).map(|task| task.id.clone()).collect();
         state.apply(version(&state), &Entry::new(Timestamp(100), remove));
-        let cause = || roster_proto::cause::Cause::ShimLost { host_restarted: false };
+        let cause = || roster_model::cause::Cause::ShimLost { host_restarted: false };
         let end = |task: &TaskId| {
             [Change::OrphanTask { task: task.clone(), cause: cause() }, Change::RemoveTask { task: task.clone() }]
         };
@@ -153,9 +153,9 @@ fn what_is_gone_is_known_by_its_events() {
     }
     let told = |stack, service, task, node| {
         let Ok(selection) = Selection::resolve_past(&state, &filter(stack, service, task, node)) else { return 0 };
-        let about = |event: &&std::sync::Arc<roster_proto::report::Event>| match &event.subject {
-            roster_proto::report::Subject::Service { service } => selection.has_service(service),
-            roster_proto::report::Subject::Task { task, service, slot } => {
+        let about = |event: &&std::sync::Arc<roster_model::report::Event>| match &event.subject {
+            roster_model::report::Subject::Service { service } => selection.has_service(service),
+            roster_model::report::Subject::Task { task, service, slot } => {
                 selection.has_forgotten_task(task, service, slot)
             }
             _ => false,

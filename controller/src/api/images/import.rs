@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use roster_proto::{feature::Feature, id::NodeId};
+use roster_model::{feature::Feature, id::NodeId};
 use tonic::Status;
 
 use super::share::kind;
@@ -28,7 +28,7 @@ pub(super) fn makers(state: &ClusterState, mut nodes: Vec<NodeId>) -> Result<Vec
 
 #[cfg(test)]
 mod tests {
-    use roster_proto::node::NodeDescription;
+    use roster_model::node::NodeDescription;
 
     use super::*;
     use crate::plan::tests::world::{World, node_id};

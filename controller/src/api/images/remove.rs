@@ -6,10 +6,8 @@ use std::{
 };
 
 use futures::future::join_all;
-use roster_proto::{
-    id::NodeId,
-    wire::{self, failure::Kind, request::Request},
-};
+use roster_model::id::NodeId;
+use roster_proto::wire::{self, failure::Kind, request::Request};
 use tonic::Status;
 
 use super::{ask, checked, partial_failure, resolve};

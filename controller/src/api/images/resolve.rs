@@ -13,12 +13,12 @@ use std::{
 
 use futures::future::join_all;
 use rand::seq::IndexedRandom;
-use roster_proto::{
+use roster_model::{
     feature::Feature,
     id::{NodeId, ServiceId, ServiceName, StackName},
     node::NodeState,
-    wire::{self, failure::Kind, request::Request},
 };
+use roster_proto::wire::{self, failure::Kind, request::Request};
 use tonic::Status;
 
 use super::share;

@@ -13,12 +13,12 @@ use std::{
 };
 
 use futures::future::join_all;
-use roster_proto::{
+use roster_model::{
     feature::Feature,
     id::NodeId,
     node::{Availability, Node, NodeState},
-    wire::{self, request::Request},
 };
+use roster_proto::wire::{self, request::Request};
 
 use super::{Images, ask, copy};
 use crate::{
@@ -212,7 +212,7 @@ fn is_called(image: &wire::ImageInfo, names: &[String]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use roster_proto::node::NodeDescription;
+    use roster_model::node::NodeDescription;
 
     use super::*;
     use crate::{

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use roster_proto::{
+use roster_model::{
     id::{ServiceId, TaskId},
     task::{Desired, Task, TaskState},
-    wire,
 };
+use roster_proto::wire;
 
 use crate::{
     api::filter::{FilterError, Selection},

@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use futures::future::join_all;
-use roster_proto::{id::TaskId, task::Task, wire};
+use roster_model::{id::TaskId, task::Task};
+use roster_proto::wire;
 
 use super::{Logs, Source};
 

@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use roster_proto::{
+use roster_model::{
     id::{ControllerName, PeerId, ServiceName, StackName, Version},
     spec::{Connection, EndpointMode, ServiceSpec},
     time::Timestamp,

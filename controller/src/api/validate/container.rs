@@ -1,6 +1,6 @@
 //! What a container may do and how the kernel treats it.
 
-use roster_proto::{
+use roster_model::{
     seccomp::Profile,
     spec::{MemorySwap, Resources, Rights, Seccomp, TaskSpec, rules},
 };
@@ -107,7 +107,7 @@ impl Problems {
         self.block(&at("blkio_config"), controls);
     }
 
-    fn block(&mut self, at: &str, controls: &roster_proto::spec::Controls) {
+    fn block(&mut self, at: &str, controls: &roster_model::spec::Controls) {
         let block = &controls.block;
         let rates = [&block.read_bps, &block.write_bps, &block.read_iops, &block.write_iops];
         self.most(at, block.device_weights.len() + rates.iter().map(|map| map.len()).sum::<usize>(), MAX_DEVICES);

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use roster_proto::spec::{FileMount, FileSource, MAX_FILE, StackSpec};
+use roster_model::spec::{FileMount, FileSource, MAX_FILE, StackSpec};
 
 use super::{MAX_PATH, Problems, brief};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use roster_proto::spec::{NetworkMode, NetworkSpec, ServiceSpec, TaskSpec, naming};
+use roster_model::spec::{NetworkMode, NetworkSpec, ServiceSpec, TaskSpec, naming};
 
 use super::{MAX_ITEMS, Problems};
 

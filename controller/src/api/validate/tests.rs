@@ -1,4 +1,4 @@
-use roster_proto::spec::{
+use roster_model::spec::{
     Condition, Dependency, Device, IpcMode, Limits, MemorySwap, Propagation, Protocol, Reservations, Seccomp,
     TmpfsOptions, Ulimit, VolumeSpec,
 };
@@ -212,7 +212,7 @@ fn how_the_kernel_treats_it() {
     );
     refused(|s| s.task.kernel.shm_size = Some(1), "services.web.shm_size: must be at least 4096");
     refused(|s| s.task.kernel.oom_score_adj = Some(1001), "services.web.oom_score_adj");
-    let controls = |change: fn(&mut roster_proto::spec::Controls), problem| {
+    let controls = |change: fn(&mut roster_model::spec::Controls), problem| {
         refused(|s| change(&mut s.task.resources.controls), problem);
     };
     controls(|c| c.memory_swap = Some(MemorySwap::Bytes(1)), "services.web.memswap_limit: counts memory and swap");

@@ -2,7 +2,7 @@
 
 use std::path::{Component, Path};
 
-use roster_proto::{
+use roster_model::{
     id::VolumeName,
     spec::{FileSystem, StackSpec, VolumeSpec},
 };

@@ -3,11 +3,13 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
-use roster_proto::{
+use roster_model::{
     id::{NodeId, VolumeName},
     node::Availability,
     spec::VolumeSpec,
-    wire::{self, import_volume_request::Part as Sent, volume_answer::Answer, volume_request::Request as Asked},
+};
+use roster_proto::wire::{
+    self, import_volume_request::Part as Sent, volume_answer::Answer, volume_request::Request as Asked,
 };
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
@@ -24,7 +26,10 @@ use crate::{
         broker::{Broker, Part},
         not_cancelled,
     },
-    state::{ClusterState, command::Command, command::Refusal},
+    state::{
+        ClusterState,
+        command::{Command, Refusal},
+    },
     status::invalid_id,
     survey::{self, request},
 };

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roster_proto::{
+use roster_model::{
     id::{ServiceId, VolumeName},
     report::{NodeVolume, VolumeView},
     spec::VolumeSpec,

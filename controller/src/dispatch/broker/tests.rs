@@ -1,4 +1,4 @@
-use roster_proto::{
+use roster_model::{
     id::{PeerId, Version},
     node::NodeDescription,
     time::Timestamp,

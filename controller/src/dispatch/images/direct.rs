@@ -5,11 +5,8 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
-use roster_proto::{
-    feature::Feature,
-    id::NodeId,
-    wire::{self, image_answer, request::Request},
-};
+use roster_model::{feature::Feature, id::NodeId};
+use roster_proto::wire::{self, image_answer, request::Request};
 use tokio::sync::OwnedMutexGuard;
 
 use super::{ANSWER_WITHIN, Place, Replies, Search, answer};

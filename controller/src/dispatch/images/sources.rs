@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use roster_proto::id::NodeId;
+use roster_model::id::NodeId;
 use tokio::sync::watch;
 
 /// Two nodes that one gives to at the same time get half as much each. Up to so many steps from node to node cost less.

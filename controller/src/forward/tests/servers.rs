@@ -10,7 +10,8 @@ use std::{
     time::SystemTime,
 };
 
-use roster_proto::{id::PeerId, wire::control_client::ControlClient};
+use roster_model::id::PeerId;
+use roster_proto::wire::control_client::ControlClient;
 use tokio::sync::Notify;
 use tokio_stream::StreamExt;
 use tokio_util::sync::CancellationToken;

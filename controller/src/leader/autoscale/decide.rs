@@ -21,7 +21,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use roster_proto::spec::{Autoscale, MILLI, Measure, Thousandths};
+use roster_model::spec::{Autoscale, MILLI, Measure, Thousandths};
 
 use super::super::figures::TASK_WINDOW;
 

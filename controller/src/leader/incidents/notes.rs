@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use roster_proto::{
+use roster_model::{
     id::TaskId,
     task::{Health, TaskReport},
-    wire,
 };
+use roster_proto::wire;
 use tokio::time::Instant;
 
 /// Kept until the state has shown what they are of.

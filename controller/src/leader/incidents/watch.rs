@@ -7,7 +7,7 @@ use std::{
 };
 
 use imbl::{OrdMap, ordmap::DiffItem};
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     id::{NodeId, ServiceId, Slot, TaskId},
     incident::{Incident, Steps, Successor},

@@ -15,7 +15,7 @@ use std::{
 };
 
 use rand::{Rng, SeedableRng, rngs::StdRng};
-use roster_proto::{
+use roster_model::{
     assignment::AssignmentSet,
     cause::Cause,
     id::{NodeId, TaskId, Version},

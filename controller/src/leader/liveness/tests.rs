@@ -1,4 +1,4 @@
-use roster_proto::{
+use roster_model::{
     id::Version,
     node::{Availability, NodeDescription},
     time::Timestamp,

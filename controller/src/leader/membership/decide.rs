@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 use imbl::OrdMap;
-use roster_proto::id::PeerId;
+use roster_model::id::PeerId;
 
 use crate::{
     peers::Announced,

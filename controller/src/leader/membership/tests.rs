@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use imbl::OrdMap;
-use roster_proto::{id::PeerId, time::Timestamp};
+use roster_model::{id::PeerId, time::Timestamp};
 
 use super::decide::{Move, View, next};
 use crate::{

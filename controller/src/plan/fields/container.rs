@@ -1,6 +1,6 @@
 //! What a container may do and how the kernel treats it.
 
-use roster_proto::spec::{Controls, IpcMode, KernelSettings, MemorySwap, PidMode, Rights, Seccomp, TmpfsOptions};
+use roster_model::spec::{Controls, IpcMode, KernelSettings, MemorySwap, PidMode, Rights, Seccomp, TmpfsOptions};
 
 use super::{Fields, bytes, list, put_map};
 

@@ -1,6 +1,6 @@
 //! Secrets and configs: whether they are the same as before, never what is in them.
 
-use roster_proto::{
+use roster_model::{
     id::StackName,
     report::{FilePlan, ServiceAction},
     spec::FileMount,

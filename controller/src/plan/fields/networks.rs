@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roster_proto::{
+use roster_model::{
     id::{NetworkName, StackName},
     report::{NetworkPlan, ServiceAction},
     spec::{EndpointMode, ExtraHost, HostAddress, NetworkSpec, ServiceSpec},

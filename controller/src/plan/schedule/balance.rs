@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use roster_proto::{
+use roster_model::{
     id::{NodeId, Slot},
     node::Node,
 };
@@ -54,7 +54,7 @@ impl<'a, R: Ord + Copy> Spread<'a, R> {
         let preferences = &service.spec.placement.spread;
         let place = |node: &'a Arc<Node>| {
             let has_controller = !preferences.is_empty() && state.has_controller(node);
-            let value = |name: &roster_proto::spec::Attribute| name.of(node, has_controller).unwrap_or_default();
+            let value = |name: &roster_model::spec::Attribute| name.of(node, has_controller).unwrap_or_default();
             let (path, slots) = (preferences.iter().map(value).collect(), on.remove(&node.id).unwrap_or_default());
             Place { node, path, slots, coming: 0, rank: rank(node) }
         };

@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use roster_proto::{
+use roster_model::{
     cause::Rejection,
     choice::{Choice, ChoiceReason, Measure},
     id::Slot,
@@ -15,8 +15,7 @@ use super::{
     ranking::{Crowd, Ranking},
     score::{self, Rank},
 };
-use crate::plan::volumes::Data;
-use crate::state::ClusterState;
+use crate::{plan::volumes::Data, state::ClusterState};
 
 /// What the planner compares of two nodes, in this order; the place in the order of names comes last.
 type Standing = (Crowd, Rank, usize);

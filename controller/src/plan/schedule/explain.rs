@@ -1,6 +1,6 @@
 //! Why can no node take this task?
 
-use roster_proto::cause::Rejection;
+use roster_model::cause::Rejection;
 
 use super::{Ask, Host, Hosts, filter};
 

@@ -1,6 +1,6 @@
 //! Can this node take this task?
 
-use roster_proto::{
+use roster_model::{
     cause::RejectReason,
     node::{Availability, NodeState},
 };

@@ -1,6 +1,6 @@
 //! Where is a replica at home?
 
-use roster_proto::{
+use roster_model::{
     id::{NodeId, ServiceId, Slot},
     task::{Desired, StopReason, Task, TaskState},
 };

@@ -8,7 +8,7 @@ use std::{
     collections::{BTreeMap, BinaryHeap},
 };
 
-use roster_proto::id::{ServiceId, Version};
+use roster_model::id::{ServiceId, Version};
 
 use super::{
     Ask, Host, filter,
@@ -68,7 +68,7 @@ impl Ranking {
         let mut groups: BTreeMap<Vec<&str>, usize> = BTreeMap::new();
         for host in hosts {
             // Nodes without the label are together, as if theirs were empty.
-            let value = |attribute: &roster_proto::spec::Attribute| {
+            let value = |attribute: &roster_model::spec::Attribute| {
                 attribute.of(&host.node, host.has_controller).unwrap_or_default()
             };
             let path: Vec<&str> = ask.placement.spread.iter().map(value).collect();

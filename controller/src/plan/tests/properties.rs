@@ -9,7 +9,7 @@ mod spreading;
 use std::time::Duration;
 
 use proptest::{collection::vec, prelude::*};
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     id::{Slot, TaskId, Version},
     node::{Availability, Capacity},

@@ -32,7 +32,7 @@ mod words;
 
 use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
 
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     id::{PeerId, ServiceId, TaskId},
     node::{Availability, NodeState},

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_proto::{
+use roster_model::{
     id::NodeId,
     node::Capacity,
     spec::{Mount, ServiceSpec, StackSpec, VolumeSpec},

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     feature::Feature,
     id::{NodeId, ServiceId, Version, VolumeName},

@@ -1,6 +1,6 @@
 //! Several peers: electing, replicating, losing leaders, catching up, reading, and coming back from disk.
 
-use roster_proto::id::{PeerId, Version};
+use roster_model::id::{PeerId, Version};
 
 use super::{
     super::{

@@ -1,14 +1,13 @@
 //! Changes of the members: what they bring about, and which are refused.
 
-use roster_proto::id::PeerId;
+use MemberChange::{AddLearner, Demote, Promote, Remove};
+use roster_model::id::PeerId;
 
 use super::{
     super::{Begin, MemberChange, MembersError},
     Now,
     peers::Peers,
 };
-
-use MemberChange::{AddLearner, Demote, Promote, Remove};
 
 fn voters(peers: &Peers, peer: u64) -> Vec<u64> {
     let status = peers.drivers[&peer].status().borrow().clone();

@@ -7,7 +7,7 @@ use std::{
 };
 
 use ::raft::eraftpb::MessageType;
-use roster_proto::id::{PeerId, Version};
+use roster_model::id::{PeerId, Version};
 use tokio::sync::oneshot::{self, Receiver};
 
 use super::{

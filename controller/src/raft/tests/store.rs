@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use roster_proto::id::PeerId;
+use roster_model::id::PeerId;
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 

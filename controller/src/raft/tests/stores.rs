@@ -8,7 +8,7 @@ use std::{
 };
 
 use protobuf::Message as _;
-use roster_proto::id::PeerId;
+use roster_model::id::PeerId;
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;

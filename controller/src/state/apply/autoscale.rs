@@ -1,6 +1,6 @@
 //! Numbers of replicas that follow the load, which the leader measures and decides.
 
-use roster_proto::{id::ServiceId, report::Scaled};
+use roster_model::{id::ServiceId, report::Scaled};
 
 use super::Edit;
 use crate::state::Service;

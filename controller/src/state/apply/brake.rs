@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use roster_proto::{id::NodeId, node::NodeState};
+use roster_model::{id::NodeId, node::NodeState};
 
 use super::Edit;
 use crate::state::brake::{Brake, WINDOW, too_many};

@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     feature::Feature,
     id::{NodeId, ServiceId, TaskId, Version},
@@ -85,7 +85,7 @@ impl Edit<'_> {
         }
         // Two leaders' clocks may differ; the order of a slot's tasks must not.
         let newest = self.state.newest_task(service, slot).map(|newest| newest.created.0.saturating_add(1));
-        let created = newest.map_or(self.at, |after| self.at.max(roster_proto::time::Timestamp(after)));
+        let created = newest.map_or(self.at, |after| self.at.max(roster_model::time::Timestamp(after)));
         let mut status = TaskStatus::new(TaskState::Pending, self.at);
         status.cause = cause.clone();
         let task = Task {

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use roster_proto::{
+use roster_model::{
     id::{ControllerName, PeerId},
     report::Subject,
 };

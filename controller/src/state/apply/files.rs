@@ -3,7 +3,7 @@
 
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
-use roster_proto::{
+use roster_model::{
     id::{ServiceId, StackName},
     report::Subject,
     spec::{FileId, FileSource, Sealed, ServiceSpec, StackSpec},

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_proto::id::{NodeId, Version, VolumeName};
+use roster_model::id::{NodeId, Version, VolumeName};
 
 use super::Edit;
 use crate::state::{Hold, Service, Volume, command::Findings};

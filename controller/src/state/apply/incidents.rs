@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use roster_proto::incident::Incident;
+use roster_model::incident::Incident;
 
 use super::Edit;
 use crate::state::INCIDENTS_KEPT;

@@ -1,6 +1,6 @@
 //! People work on a host: what runs there stays, though its agent may be silent.
 
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     id::NodeId,
     node::{Maintenance, Node, NodeState},

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use roster_proto::{
+use roster_model::{
     id::{NetworkName, NodeId, ServiceId, StackName},
     report::Subject,
     spec::{Connection, EndpointMode, NetworkSpec, StackSpec},

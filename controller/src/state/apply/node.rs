@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     id::{NodeId, Version},
     node::{Availability, Node, NodeDescription, NodeState},

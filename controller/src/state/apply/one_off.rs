@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use roster_proto::{id::ServiceId, spec::ServiceSpec};
+use roster_model::{id::ServiceId, spec::ServiceSpec};
 
 use super::Edit;
 use crate::state::{OneOff, Rollout, Service, command::Refusal};

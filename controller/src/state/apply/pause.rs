@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use roster_proto::{id::TaskId, task::Task};
+use roster_model::{id::TaskId, task::Task};
 
 use super::Edit;
 use crate::state::command::Refusal;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use roster_proto::id::ServiceId;
+use roster_model::id::ServiceId;
 
 use super::Edit;
 use crate::state::{Service, command::Refusal};

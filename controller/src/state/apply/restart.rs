@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use roster_proto::{
+use roster_model::{
     id::{ServiceId, TaskId},
     task::{Desired, StopReason, Task},
 };

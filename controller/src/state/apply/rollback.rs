@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     id::{ServiceId, TaskId},
     report::{RolledBack, Undone},

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use roster_proto::{
+use roster_model::{
     id::{ServiceId, Version},
     spec::ServiceSpec,
     time::Timestamp,

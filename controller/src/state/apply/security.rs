@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use roster_proto::{id::ClusterId, report::Subject, time::Timestamp};
+use roster_model::{id::ClusterId, report::Subject, time::Timestamp};
 
 use super::Edit;
 use crate::state::{

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use roster_proto::{
+use roster_model::{
     id::{ServiceId, StackName, Version},
     report::Subject,
     spec::{Mode, ServiceSpec, StackSpec},

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     id::{NodeId, Slot, StackName, Version, VolumeName},
     report::Subject,

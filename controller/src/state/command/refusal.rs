@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use roster_proto::{
+use roster_model::{
     id::{ClusterId, ControllerName, NetworkName, NodeId, PeerId, ServiceId, StackName, TaskId, Version, VolumeName},
     spec::FileId,
     subnet::Subnet,

@@ -1,6 +1,6 @@
 //! The commands about the cluster itself: controllers, whom it trusts, requests.
 
-use roster_proto::{
+use roster_model::{
     id::{ClusterId, PeerId, Version},
     time::Timestamp,
 };

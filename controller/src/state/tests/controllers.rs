@@ -1,6 +1,6 @@
 //! Controllers: what is known of them, and a cluster that goes on with one of them.
 
-use roster_proto::{
+use roster_model::{
     id::{PeerId, Version},
     time::Timestamp,
 };
@@ -34,7 +34,7 @@ fn three() -> ClusterState {
     for id in 1..=3 {
         assert_eq!(apply(&mut state, controller(id)), Outcome::Applied);
     }
-    let node: roster_proto::id::NodeId = "vm1".parse().expect("a node");
+    let node: roster_model::id::NodeId = "vm1".parse().expect("a node");
     apply(&mut state, Command::RegisterNode { node: node.clone(), description: Box::default() });
     let generation = state.nodes[&node].generation;
     apply(&mut state, Command::SettleNode { node, generation });

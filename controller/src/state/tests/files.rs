@@ -1,6 +1,6 @@
 //! Secrets and configs: replaced like any part of a spec, kept while somebody needs them.
 
-use roster_proto::{
+use roster_model::{
     id::Slot,
     spec::{FileId, FileKind, FileMount, FileSource, Sealed},
     task::StopReason,

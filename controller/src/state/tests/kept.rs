@@ -1,6 +1,6 @@
 //! Of each slot the last container that failed is kept on its node, whatever becomes of its tasks.
 
-use roster_proto::{
+use roster_model::{
     assignment::AssignmentSet,
     id::{Slot, TaskId},
     task::Task,

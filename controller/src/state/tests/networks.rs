@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     feature::Feature,
     id::{NetworkName, StackName},

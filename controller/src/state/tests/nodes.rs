@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     id::{NodeId, Version},
     node::{Availability, NodeDescription, NodeState},

@@ -1,6 +1,6 @@
 //! Taking updates back: whole, or not at all.
 
-use roster_proto::{
+use roster_model::{
     id::Slot,
     report::Paused,
     spec::{FileId, FileKind, FileMount, FileSource, Sealed},
@@ -98,7 +98,7 @@ fn the_first_who_paused_it_is_who_is_told() {
 fn nothing_is_kept_beside_an_earlier_controller() {
     let mut state = ClusterState::default();
     let controller = |protocol| Command::PutController {
-        id: roster_proto::id::PeerId(1),
+        id: roster_model::id::PeerId(1),
         name: "c1".parse().expect("a name"),
         address: "192.0.2.1:7640".to_owned(),
         release: "0.1.0".to_owned(),

@@ -9,10 +9,8 @@ use std::{
     time::Instant,
 };
 
-use roster_proto::{
-    spec::StackSpec,
-    wire::{self, control_client::ControlClient},
-};
+use roster_model::spec::StackSpec;
+use roster_proto::wire::{self, control_client::ControlClient};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},

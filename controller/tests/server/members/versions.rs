@@ -1,10 +1,8 @@
 //! Controllers of different releases.
 
 use roster_controller::{config::Config, protocol::PROTOCOLS};
-use roster_proto::{
-    spec::RestartCondition,
-    wire::{self, controller::Role},
-};
+use roster_model::spec::RestartCondition;
+use roster_proto::wire::{self, controller::Role};
 use tonic::Code;
 
 use super::{Member, of, role, three, voters};

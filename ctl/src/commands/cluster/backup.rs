@@ -3,10 +3,8 @@
 use std::{fmt::Write, path::Path};
 
 use futures::StreamExt;
-use roster_proto::{
-    time::Timestamp,
-    wire::{self, cluster_client::ClusterClient},
-};
+use roster_model::time::Timestamp;
+use roster_proto::wire::{self, cluster_client::ClusterClient};
 use tokio::io::{AsyncRead, AsyncWriteExt};
 use tokio_util::io::ReaderStream;
 

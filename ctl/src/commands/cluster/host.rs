@@ -6,10 +6,8 @@ use std::{
     time::Duration,
 };
 
-use roster_proto::{
-    id::NodeId,
-    wire::{self, local_client::LocalClient},
-};
+use roster_model::id::NodeId;
+use roster_proto::wire::{self, local_client::LocalClient};
 use roster_tls::{EnrollError, Identity, IdentityDir, KeyAndRequest, Role, Token, enroll_over, enroll_with};
 use tokio::time::{Instant, sleep};
 use tonic::Code;

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use roster_proto::{
-    report::ImageInfo,
-    wire::{self, image_change::Change},
-};
+use roster_model::report::ImageInfo;
+use roster_proto::wire::{self, image_change::Change};
 
 use crate::{
     cli::Commit,

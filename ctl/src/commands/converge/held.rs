@@ -1,6 +1,6 @@
 //! Has an update come to rest half-way, where people are to say how it goes on?
 
-use roster_proto::{
+use roster_model::{
     report::{RolloutHold, ServiceView},
     task::{Desired, Task},
 };

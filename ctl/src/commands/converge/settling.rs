@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use roster_proto::{
+use roster_model::{
     id::{TaskId, Version},
     report::ServiceView,
     task::{Health, Task},

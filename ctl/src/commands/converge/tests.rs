@@ -1,4 +1,4 @@
-use roster_proto::{
+use roster_model::{
     cause::{Cause, Never, Unmet},
     id::Slot,
     report::{Paused, RolloutHold},

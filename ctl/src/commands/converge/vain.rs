@@ -1,6 +1,6 @@
 //! Does a replica wait for another service that will not come to what it waits for?
 
-use roster_proto::{
+use roster_model::{
     cause::{Cause, Unmet},
     report::ServiceView,
     task::Task,

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::Path};
 
 use roster_experiment::{Cell, Varied, cells};
-use roster_proto::{
+use roster_model::{
     id::{ServiceName, StackName},
     spec::{Attribute, Connection, Constraint, Mode, NetworkMode, RestartCondition, ServiceSpec, StackSpec},
 };

@@ -4,13 +4,14 @@ use std::{collections::BTreeSet, time::Duration};
 
 use jiff::Timestamp;
 use roster_experiment::{Event, Experiment, Kind, Output, Pace, Planned, Run};
-use roster_proto::{
+use roster_model::{
     id::{ServiceName, Version},
     report::{self, LogLine, ServiceView},
     spec::StackSpec,
     task::Task,
-    time, wire,
+    time,
 };
+use roster_proto::wire;
 
 use super::{
     cells::{GENERATORS, LABEL},

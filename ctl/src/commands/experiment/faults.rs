@@ -2,10 +2,8 @@
 
 use jiff::Timestamp;
 use roster_experiment::{Cell, Event, Kind, Run};
-use roster_proto::{
-    task::Task,
-    wire::{self, begin_fault_request::Fault as Wanted},
-};
+use roster_model::task::Task;
+use roster_proto::wire::{self, begin_fault_request::Fault as Wanted};
 use tokio::time::Instant;
 
 use crate::{

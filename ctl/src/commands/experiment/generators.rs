@@ -9,7 +9,8 @@ use roster_experiment::{
     line::{End, Line},
     merged,
 };
-use roster_proto::{task::Task, wire, wire::live_client::LiveClient};
+use roster_model::task::Task;
+use roster_proto::wire::{self, live_client::LiveClient};
 
 use super::cells::GENERATORS;
 use crate::{

@@ -3,7 +3,8 @@
 use std::{env, fs, path::PathBuf};
 
 use bytes::Bytes;
-use roster_proto::{report::ImageInfo, wire, wire::load_image_request::Part};
+use roster_model::report::ImageInfo;
+use roster_proto::wire::{self, load_image_request::Part};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 

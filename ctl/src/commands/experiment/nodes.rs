@@ -1,6 +1,6 @@
 //! The nodes of an experiment: which of them make the load, and what a reader of the results may want to know of them.
 
-use roster_proto::node::{Availability, Node, NodeState};
+use roster_model::node::{Availability, Node, NodeState};
 use serde_json::{Value, json};
 
 use crate::{client::Client, commands::node, error::Error};

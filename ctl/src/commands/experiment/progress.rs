@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use roster_proto::cause::Brief;
+use roster_model::cause::Brief;
 
 use crate::render::style::{BUSY, FAINT};
 

@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use roster_proto::{report::ImageInfo, wire};
+use roster_model::report::ImageInfo;
+use roster_proto::wire;
 use serde_json::{Map, Value, json};
 
 use super::{report, warn_of};

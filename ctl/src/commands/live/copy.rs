@@ -7,11 +7,13 @@ use std::{
 };
 
 use bytes::{Buf, Bytes};
-use roster_archive::{Root, Target, TreeError, pack, pack::means_contents, unpack};
-use roster_proto::{
-    live::INPUT_WINDOW,
-    wire::{self, live_client::LiveClient, live_input::Input, live_output::Output, live_work::Work},
+use roster_archive::{
+    Root, Target, TreeError,
+    pack::{self, means_contents},
+    unpack,
 };
+use roster_model::live::INPUT_WINDOW;
+use roster_proto::wire::{self, live_client::LiveClient, live_input::Input, live_output::Output, live_work::Work};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::{Semaphore, mpsc},

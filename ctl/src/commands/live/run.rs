@@ -5,11 +5,13 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     id::{ServiceId, ServiceName, TaskId, Version},
     report::ServiceView,
     task::{Task, TaskState},
+};
+use roster_proto::{
     whole::Versions,
     wire::{self, live_client::LiveClient, live_work::Work},
 };

@@ -9,12 +9,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use roster_proto::{
-    live::INPUT_WINDOW,
-    wire::{
-        self, live_client::LiveClient, live_input::Input, live_output::Output, live_request, live_response,
-        live_work::Work,
-    },
+use roster_model::live::INPUT_WINDOW;
+use roster_proto::wire::{
+    self, live_client::LiveClient, live_input::Input, live_output::Output, live_request, live_response, live_work::Work,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

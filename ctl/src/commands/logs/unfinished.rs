@@ -1,7 +1,7 @@
 //! Lines too long to come in one piece. Their parts are put one after the other, and another replica's line that comes
 //! in between does not end up in the middle of one.
 
-use roster_proto::{id::TaskId, report::LogLine};
+use roster_model::{id::TaskId, report::LogLine};
 
 /// Of standard output and standard error, whose line was not ended.
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ impl Unfinished {
 
 #[cfg(test)]
 mod tests {
-    use roster_proto::report::LogStream;
+    use roster_model::report::LogStream;
 
     use super::*;
 

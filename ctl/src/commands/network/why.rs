@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use roster_proto::{
+use roster_model::{
     id::{NetworkName, NodeId},
     report::ServiceView,
     spec::{Connection, NetworkMode},

@@ -7,15 +7,15 @@ use std::{
     time::Duration,
 };
 
-use roster_proto::{
+use roster_model::{
     cause::{Brief, Cause, RejectReason},
     id::{ServiceId, Slot, TaskId},
     node::Availability as Wanted,
     report::ServiceView,
     spec::RestartCondition,
     task::{Desired, Task},
-    wire::{self, node::Availability},
 };
+use roster_proto::wire::{self, node::Availability};
 use tokio::time::{Instant, sleep};
 
 use super::{listed, no_such, set};

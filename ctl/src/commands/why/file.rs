@@ -1,9 +1,7 @@
 //! Of files that are not applied yet.
 
-use roster_proto::{
-    report::{ServicePlan, StackPlan},
-    wire,
-};
+use roster_model::report::{ServicePlan, StackPlan};
+use roster_proto::wire;
 
 use super::chosen;
 use crate::{

@@ -1,6 +1,7 @@
 //! Of a node.
 
-use roster_proto::{id::NodeId, task::Task, wire};
+use roster_model::{id::NodeId, task::Task};
+use roster_proto::wire;
 
 use super::{choices, events};
 use crate::{

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use roster_proto::spec::{Condition, Dependency, StackSpec};
+use roster_model::spec::{Condition, Dependency, StackSpec};
 
 use super::super::{Problems, tests::read_with};
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
-use roster_proto::{
+use roster_model::{
     id::{NetworkName, StackName},
     spec::{DEFAULT_NETWORK, NetworkSpec},
     subnet::Subnet,
@@ -71,7 +71,7 @@ fn one(context: &mut Context<'_>, entry: &Entry, stack: &StackName) -> Option<(N
 
 fn checked(
     context: &mut Context<'_>,
-    name: Result<NetworkName, roster_proto::id::InvalidId>,
+    name: Result<NetworkName, roster_model::id::InvalidId>,
     span: Span,
 ) -> Option<NetworkName> {
     name.map_err(|invalid| {
@@ -227,7 +227,7 @@ fn subnet6(context: &mut Context<'_>, node: &Node, fields: &Fields<'_>, before: 
 fn subnet(context: &mut Context<'_>, node: &Node, key: &str) -> Option<Subnet> {
     let text = context.word(node, key)?;
     text.parse()
-        .map_err(|invalid: roster_proto::subnet::InvalidSubnet| {
+        .map_err(|invalid: roster_model::subnet::InvalidSubnet| {
             context.error(node.span, format!("`{key}`: {invalid}")).help("write it like 10.1.0.0/24");
         })
         .ok()

@@ -5,7 +5,7 @@ use std::{
     net::IpAddr,
 };
 
-use roster_proto::{
+use roster_model::{
     id::ServiceName,
     spec::{ExtraHost, HostAddress, Names, NetworkMode, naming},
 };

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use roster_proto::spec::{EndpointMode, NetworkMode, StackSpec};
+use roster_model::spec::{EndpointMode, NetworkMode, StackSpec};
 
 use crate::compose::{Options, load};
 

@@ -1,6 +1,6 @@
 //! `x-autoscale`, and what is wrong with it.
 
-use roster_proto::spec::{Autoscale, Measure};
+use roster_model::spec::{Autoscale, Measure};
 
 use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_proto::spec::{ExtraHost, HostAddress, KernelSettings, NetworkMode, Ulimit};
+use roster_model::spec::{ExtraHost, HostAddress, KernelSettings, NetworkMode, Ulimit};
 
 use super::in_folder;
 use crate::{

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn task(body: &str) -> roster_proto::spec::TaskSpec {
+fn task(body: &str) -> roster_model::spec::TaskSpec {
     service_with_warnings(body).task
 }
 

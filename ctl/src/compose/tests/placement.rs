@@ -1,6 +1,6 @@
 //! Which nodes a service may run on.
 
-use roster_proto::spec::Placement;
+use roster_model::spec::Placement;
 
 use super::*;
 

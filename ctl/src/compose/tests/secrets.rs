@@ -1,6 +1,6 @@
 //! `secrets` and `configs`, as services write them and as the file declares them.
 
-use roster_proto::spec::{Content, FileKind, FileMount, FileSource};
+use roster_model::spec::{Content, FileKind, FileMount, FileSource};
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! How services are updated, and what becomes of updates that fail.
 
-use roster_proto::spec::{FailureAction, Mode, RestartCondition, UpdateOrder};
+use roster_model::spec::{FailureAction, Mode, RestartCondition, UpdateOrder};
 
 use super::*;
 

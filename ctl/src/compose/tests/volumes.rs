@@ -1,6 +1,6 @@
 //! Named volumes, as services write them and as the file declares them.
 
-use roster_proto::spec::{FileSystem, VolumeSpec};
+use roster_model::spec::{FileSystem, VolumeSpec};
 
 use super::*;
 

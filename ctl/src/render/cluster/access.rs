@@ -1,6 +1,7 @@
 //! Join tokens and people.
 
-use roster_proto::{cause::Brief, time::Timestamp, wire};
+use roster_model::{cause::Brief, time::Timestamp};
+use roster_proto::wire;
 use serde::Serialize;
 
 use crate::render::{

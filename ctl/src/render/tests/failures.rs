@@ -1,6 +1,6 @@
 //! Failures, whole and in part.
 
-use roster_proto::incident::{Incident, Steps, Successor};
+use roster_model::incident::{Incident, Steps, Successor};
 
 use super::*;
 

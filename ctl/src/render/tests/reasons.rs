@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use roster_proto::{
+use roster_model::{
     choice::{Choice, ChoiceReason, Measure},
     node::Capacity,
 };
 
 use super::*;
 
-fn node(name: &str) -> roster_proto::id::NodeId {
+fn node(name: &str) -> roster_model::id::NodeId {
     name.parse().unwrap()
 }
 

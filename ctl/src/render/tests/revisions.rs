@@ -1,6 +1,6 @@
 //! What was applied, and what came of it.
 
-use roster_proto::report::{Revision, RolledBack};
+use roster_model::report::{Revision, RolledBack};
 
 use super::*;
 

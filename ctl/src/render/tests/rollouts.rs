@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use roster_proto::report::{Paused, Undone};
+use roster_model::report::{Paused, Undone};
 
 use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use roster_proto::{
+use roster_model::{
     id::VolumeName,
     report::VolumeView,
     seccomp::Profile,

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt::Write};
 
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     choice::Choice,
     report::{ServiceAction, ServicePlan, SlotAction, SlotPlan},

@@ -5,7 +5,7 @@ use std::{
     fmt::Write,
 };
 
-use roster_proto::{
+use roster_model::{
     cause::{Bytes, Cause, Cpus, Rejection},
     choice::Choice,
     id::ServiceId,

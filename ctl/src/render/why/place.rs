@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt::Write};
 
-use roster_proto::choice::{Choice, ChoiceReason};
+use roster_model::choice::{Choice, ChoiceReason};
 use serde::Serialize;
 
 use crate::render::table::clean;

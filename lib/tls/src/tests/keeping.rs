@@ -2,7 +2,8 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, time::SystemTime};
 
-use roster_proto::{time::Timestamp, wire};
+use roster_model::time::Timestamp;
+use roster_proto::wire;
 
 use super::*;
 use crate::{Certificate, IdentityDir, IdentityError, InvalidToken, Token, fingerprint};

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::Ipv4Addr, time::Duration};
 
-use crate::{
+use roster_model::{
     cause::{Cause, Never, RejectReason, Rejection, Unmet},
     id::{NodeId, ServiceId, VolumeName},
     spec::*,

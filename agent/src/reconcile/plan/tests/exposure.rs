@@ -1,6 +1,6 @@
 //! Where published ports and names lead.
 
-use roster_proto::{
+use roster_model::{
     network::{Endpoint, NetworkSettings},
     remote::{Host, Hosts, RemoteReplica, Standing},
     task::Health,
@@ -27,13 +27,13 @@ fn ports_lead_to_what_is_up_and_stays() {
         tasks.insert(id(name), local);
     };
     add("c", 4, RUN, &|_| {});
-    add("healthy", 2, RUN, &|facts| facts.health = roster_proto::task::Health::Healthy);
+    add("healthy", 2, RUN, &|facts| facts.health = roster_model::task::Health::Healthy);
     add("taken-back", 3, RUN, &|facts| {
-        facts.health = roster_proto::task::Health::Starting;
+        facts.health = roster_model::task::Health::Starting;
         facts.taken_back = true;
     });
-    add("starting", 5, RUN, &|facts| facts.health = roster_proto::task::Health::Starting);
-    add("unhealthy", 6, RUN, &|facts| facts.health = roster_proto::task::Health::Unhealthy);
+    add("starting", 5, RUN, &|facts| facts.health = roster_model::task::Health::Starting);
+    add("unhealthy", 6, RUN, &|facts| facts.health = roster_model::task::Health::Unhealthy);
     add("told", 7, down(), &|_| {});
     let Some(Step::Publish { exposure, behind }) = publish(&set, &Remote::default(), &tasks, None) else {
         panic!("nothing is published")

@@ -88,7 +88,7 @@ fn outcome(local: &mut Local, acknowledged: bool) {
 }
 
 fn unhealthy(local: &mut Local) {
-    local.facts.health = roster_proto::task::Health::Unhealthy;
+    local.facts.health = roster_model::task::Health::Unhealthy;
     local.facts.unhealthy = Some(Unhealthy { failures: 3, output: "503".into() });
 }
 

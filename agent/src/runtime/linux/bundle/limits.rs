@@ -10,7 +10,7 @@ use oci_spec::{
         PosixRlimit, PosixRlimitBuilder, PosixRlimitType,
     },
 };
-use roster_proto::spec::{BlockIo, MemorySwap, NetworkMode, Resources, TaskSpec};
+use roster_model::spec::{BlockIo, MemorySwap, NetworkMode, Resources, TaskSpec};
 
 use crate::runtime::linux::devices::HostDevices;
 

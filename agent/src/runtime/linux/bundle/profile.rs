@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use oci_spec::runtime::{Capability, LinuxSeccomp};
-use roster_proto::{
+use roster_model::{
     seccomp::{Condition, Profile, Syscalls},
     spec::rules,
 };

@@ -9,7 +9,7 @@ use oci_spec::{
         LinuxSeccomp,
     },
 };
-use roster_proto::spec::{Rights, Seccomp, rules};
+use roster_model::spec::{Rights, Seccomp, rules};
 use roster_runtime::{error::StartError, seccomp};
 
 use super::profile::{self, Platform};

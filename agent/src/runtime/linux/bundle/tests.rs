@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use oci_spec::image::{ConfigBuilder, ImageConfigurationBuilder, RootFsBuilder};
-use roster_proto::{
+use roster_model::{
     id::{ServiceId, ServiceName, Slot, StackName, TaskId},
     spec::TaskSpec,
     task::Desired,
@@ -178,7 +178,7 @@ fn mount_of<'j>(spec: &'j serde_json::Value, target: &str) -> Option<&'j serde_j
 #[test]
 fn every_capability_of_a_spec_is_one_of_the_bundles() {
     let rights = Rights { privileged: true, ..Rights::default() };
-    assert_eq!(rights::capabilities(&rights).len(), roster_proto::spec::rules::CAPABILITIES.len());
+    assert_eq!(rights::capabilities(&rights).len(), roster_model::spec::rules::CAPABILITIES.len());
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn devices_come_with_their_rules_and_nothing_else_is_allowed() {
 
 #[test]
 fn the_kernels_part_is_all_there() {
-    use roster_proto::spec::{BlockIo, Controls, Limits, MemorySwap, Reservations, Resources, Ulimit};
+    use roster_model::spec::{BlockIo, Controls, Limits, MemorySwap, Reservations, Resources, Ulimit};
     let mut task = TaskSpec::of_image("i");
     task.resources = Resources {
         limits: Limits { memory: Some(100), ..Limits::default() },
@@ -242,7 +242,7 @@ fn the_kernels_part_is_all_there() {
     task.kernel.sysctls = [("net.ipv4.ip_unprivileged_port_start".to_owned(), "99".to_owned())].into();
     task.kernel.shm_size = Some(1 << 20);
     task.kernel.oom_score_adj = Some(-7);
-    task.network = roster_proto::spec::NetworkMode::None;
+    task.network = roster_model::spec::NetworkMode::None;
     task.rights.group_add = vec!["audio".to_owned(), "44".to_owned()];
     let devices = HostDevices { block: [("/dev/sda".into(), (8, 0))].into(), ..HostDevices::default() };
     let spec = json_of(task, &devices);

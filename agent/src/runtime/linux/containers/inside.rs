@@ -3,7 +3,8 @@
 use std::{fs, path::PathBuf, sync::Arc, time::Duration};
 
 use roster_archive::Root;
-use roster_proto::{id::TaskId, wire};
+use roster_model::id::TaskId;
+use roster_proto::wire;
 use roster_runtime::{cgroup::CgroupDirs, sys};
 use roster_shim::{Call, record::BundleDir, report::cause};
 

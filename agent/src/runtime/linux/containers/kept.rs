@@ -26,18 +26,19 @@ use nix::{
 };
 use oci_spec::runtime::Spec;
 use roster_archive::Root;
-use roster_proto::{id::TaskId, time::Timestamp, wire};
+use roster_model::{id::TaskId, time::Timestamp};
+use roster_proto::wire;
 use roster_runtime::cgroup::CgroupDirs;
 use roster_shim::{
     Call,
     record::{self, BundleDir},
 };
+use roster_util::disk_space::has_room;
 use serde::{Deserialize, Serialize};
 
 use super::Containers;
 use crate::{
     clock,
-    room::has_room,
     runtime::{
         Ended, Exit, RuntimeError,
         linux::{

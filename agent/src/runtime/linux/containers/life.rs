@@ -2,7 +2,7 @@
 
 use std::{fs, io, sync::Arc, time::Duration};
 
-use roster_proto::id::TaskId;
+use roster_model::id::TaskId;
 use roster_runtime::{config, sys};
 use roster_shim::{lease::LeaseFile, report::cause};
 use tracing::warn;

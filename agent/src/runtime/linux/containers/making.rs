@@ -2,7 +2,7 @@
 
 use std::{fs, io, os::unix::fs::PermissionsExt, path::PathBuf, sync::Arc};
 
-use roster_proto::{
+use roster_model::{
     assignment::Assignment,
     cause::Cause,
     spec::{IpcMode, NetworkMode, PidMode},

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use roster_proto::id::TaskId;
+use roster_model::id::TaskId;
 use roster_runtime::sys;
 
 use super::{Containers, kept};

@@ -3,7 +3,7 @@
 
 use std::{fs, time::Duration};
 
-use roster_proto::{fault::Squeeze, id::TaskId};
+use roster_model::{fault::Squeeze, id::TaskId};
 use roster_shim::squeeze::{Order, OrderError, Squeezed, order};
 
 use super::Containers;

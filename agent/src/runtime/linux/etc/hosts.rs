@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use roster_proto::spec::{ExtraHost, HostAddress, Names};
+use roster_model::spec::{ExtraHost, HostAddress, Names};
 
 /// Where a name stands that no network knows, as Debian has it.
 const OWN_NAME: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);

@@ -15,10 +15,8 @@ use nix::{
     errno::Errno,
     sys::socket::{AddressFamily, ControlMessageOwned, MsgFlags, SockFlag, SockType, connect, recvmsg, socket},
 };
-use roster_proto::{
-    id::TaskId,
-    wire::{self, live_output::Output},
-};
+use roster_model::id::TaskId;
+use roster_proto::wire::{self, live_output::Output};
 use roster_shim::{
     attach::{END, Last, STDERR, STDOUT, TERMINAL, address_in},
     record::BundleDir,

@@ -11,10 +11,8 @@ use std::{
 use bytes::{Buf, Bytes};
 use futures::StreamExt;
 use roster_archive::{LeftOut, Root, Target, TreeError, pack, unpack};
-use roster_proto::{
-    live::INPUT_WINDOW,
-    wire::{self, live_input::Input, live_output::Output},
-};
+use roster_model::live::INPUT_WINDOW;
+use roster_proto::wire::{self, live_input::Input, live_output::Output};
 use tokio::sync::mpsc;
 
 use super::{LiveError, LiveInput, LiveOutput, said};

@@ -1,6 +1,6 @@
 //! Long lines, put together again from the pieces in which the log has them. Pure.
 
-use roster_proto::report::LogStream;
+use roster_model::report::LogStream;
 
 use super::Entry;
 

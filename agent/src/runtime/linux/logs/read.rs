@@ -19,7 +19,7 @@ use nix::{
     errno::Errno,
     sys::inotify::{AddWatchFlags, InitFlags, Inotify},
 };
-use roster_proto::{id::TaskId, report::LogLine, time::Timestamp};
+use roster_model::{id::TaskId, report::LogLine, time::Timestamp};
 use tokio::{
     io::unix::AsyncFd,
     runtime::Handle,

@@ -3,7 +3,7 @@
 use std::{borrow::Cow, path::Path, sync::Arc};
 
 use oci_spec::image::ImageConfiguration;
-use roster_proto::{assignment::Assignment, spec::Mount};
+use roster_model::{assignment::Assignment, spec::Mount};
 
 /// The assignment with a volume of the replica's own at each such place, unless something else is mounted there.
 pub(in crate::runtime::linux) fn with_declared<'a>(

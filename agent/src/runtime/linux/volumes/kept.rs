@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use roster_proto::{id::VolumeName, report::NodeVolume};
+use roster_model::{id::VolumeName, report::NodeVolume};
 use roster_runtime::rootfs::mount_points;
 
 use super::{VolumeError, Volumes, failed, mark::Mark};

@@ -9,7 +9,7 @@ use std::{
     sync::PoisonError,
 };
 
-use roster_proto::{
+use roster_model::{
     assignment::VolumeIdentity,
     id::{Version, VolumeName},
 };

@@ -6,7 +6,7 @@ use nix::{
     sys::signal::{Signal, killpg},
     unistd::Pid,
 };
-use roster_proto::{
+use roster_model::{
     id::{NodeId, VolumeName},
     spec::FileSystem,
 };

@@ -14,7 +14,7 @@ use std::{
 };
 
 use nix::sys::statfs::statfs;
-use roster_proto::{
+use roster_model::{
     assignment::Assignment,
     spec::{Mount, is_socket_name},
 };

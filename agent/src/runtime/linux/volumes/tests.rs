@@ -1,4 +1,4 @@
-use roster_proto::id::Version;
+use roster_model::id::Version;
 use tempfile::TempDir;
 
 use super::*;

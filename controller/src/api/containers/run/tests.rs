@@ -1,4 +1,4 @@
-use roster_proto::{
+use roster_model::{
     id::Version,
     spec::{Port, Protocol},
     time::Timestamp,
@@ -101,7 +101,7 @@ fn what_cannot_be_is_refused() {
 #[test]
 fn one_that_shares_namespaces_is_refused() {
     let mut db = ServiceSpec::of_image("db:1", 3);
-    db.task.rights.pid = roster_proto::spec::PidMode::Service("web".parse().unwrap());
+    db.task.rights.pid = roster_model::spec::PidMode::Service("web".parse().unwrap());
     let refused = once(&db, request(&["sh"])).expect_err("it has no replica to go with");
     assert_eq!(refused.code(), tonic::Code::FailedPrecondition);
     assert!(refused.message().contains("share the namespaces of service web"), "{refused:?}");

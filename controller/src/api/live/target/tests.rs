@@ -1,4 +1,4 @@
-use roster_proto::{
+use roster_model::{
     cause::Cause,
     id::{NodeId, Slot, Version},
     spec::{ServiceSpec, StackSpec},

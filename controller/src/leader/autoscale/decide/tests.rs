@@ -10,7 +10,7 @@
 use std::{collections::BTreeMap, fmt::Write, time::Duration};
 
 use proptest::prelude::*;
-use roster_proto::spec::{Autoscale, DOWN_AFTER, MILLI, Measure};
+use roster_model::spec::{Autoscale, DOWN_AFTER, MILLI, Measure};
 
 use super::*;
 

@@ -1,11 +1,11 @@
 //! A cluster without agents, whose failures are timed by a clock of the tests.
 
-use roster_proto::{
+use roster_model::{
     node::{Capacity, NodeState},
     spec::ServiceSpec,
     task::{TaskReport, TaskStatus},
-    wire,
 };
+use roster_proto::wire;
 
 use super::*;
 use crate::plan::tests::world::{World, node_id, service_id};
@@ -139,8 +139,8 @@ fn what_people_want_is_no_failure() {
     assert_eq!(stage.task().spec_version, stage.world.state.services[&service_id("web")].spec_version, "updated");
     stage
         .world
-        .set_availability(stage.task().node.clone().expect("a node").as_str(), roster_proto::node::Availability::Drain);
-    spec.mode = roster_proto::spec::Mode::Replicated { replicas: 0 };
+        .set_availability(stage.task().node.clone().expect("a node").as_str(), roster_model::node::Availability::Drain);
+    spec.mode = roster_model::spec::Mode::Replicated { replicas: 0 };
     for millis in 6..9 {
         stage.world.plan();
         assert_eq!(stage.look_at(millis * 10), []);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rand::Rng;
-use roster_proto::{node::Availability, task::TaskState};
+use roster_model::{node::Availability, task::TaskState};
 use tokio::time::Instant;
 
 use super::{HOSTS, Trial};

@@ -6,7 +6,7 @@ use std::{
 };
 
 use proptest::prelude::*;
-use roster_proto::{
+use roster_model::{
     id::TaskId,
     node::{Availability, Capacity, NodeState},
     spec::{

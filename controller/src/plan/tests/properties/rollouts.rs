@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use proptest::{collection::vec, prelude::*};
-use roster_proto::{
+use roster_model::{
     id::{TaskId, Version},
     node::Capacity,
     spec::{ServiceSpec, UpdateOrder},

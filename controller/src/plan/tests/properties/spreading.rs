@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use proptest::{collection::vec, prelude::*};
-use roster_proto::{
+use roster_model::{
     id::{NodeId, Slot},
     node::{Capacity, NodeDescription},
     spec::{Attribute, ServiceSpec},

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
-use roster_proto::{
+use roster_model::{
     id::ServiceName,
     node::{Capacity, NodeDescription},
     spec::{

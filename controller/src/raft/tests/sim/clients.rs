@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ::raft::eraftpb::ConfState;
 use rand::{Rng, seq::IndexedRandom};
-use roster_proto::id::{PeerId, Version};
+use roster_model::id::{PeerId, Version};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::{

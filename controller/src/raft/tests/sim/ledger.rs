@@ -1,6 +1,6 @@
 //! The machine the simulation replicates: which command it was given, and where in the log.
 
-use roster_proto::id::Version;
+use roster_model::id::Version;
 
 use super::super::super::{Machine, Undecodable};
 

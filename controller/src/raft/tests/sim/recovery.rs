@@ -1,6 +1,6 @@
 //! How a run begins, all well, and how it has to end: the faults are over, and the cluster is well again by itself.
 
-use roster_proto::id::PeerId;
+use roster_model::id::PeerId;
 
 use super::{peer::SimDriver, world::World};
 use crate::raft::{log::Beginning, members::MemberChange};

@@ -1,6 +1,6 @@
 use std::{fs, io::Write, path::Path, time::Duration};
 
-use roster_proto::report::LogStream;
+use roster_model::report::LogStream;
 use tokio_stream::StreamExt;
 
 use super::*;

@@ -492,3 +492,29 @@ impl ServiceSpec {
         }
     }
 }
+
+const PROPAGATIONS: [(Propagation, &str); 6] = [
+    (Propagation::Rprivate, "rprivate"),
+    (Propagation::Private, "private"),
+    (Propagation::Rshared, "rshared"),
+    (Propagation::Shared, "shared"),
+    (Propagation::Rslave, "rslave"),
+    (Propagation::Slave, "slave"),
+];
+
+impl Propagation {
+    /// As Compose and mount(8) write it.
+    pub fn as_str(self) -> &'static str {
+        PROPAGATIONS.iter().find(|(mode, _)| *mode == self).map_or("rprivate", |(_, text)| text)
+    }
+}
+
+impl std::str::FromStr for Propagation {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        PROPAGATIONS.iter().find(|(_, known)| *known == text).map(|(mode, _)| *mode).ok_or_else(|| {
+            let known = PROPAGATIONS.map(|(_, known)| known).join(", ");
+            format!("{text:?} is not one of {known}")
+        })
+    }
+}

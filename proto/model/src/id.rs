@@ -319,3 +319,9 @@ impl std::str::FromStr for PeerId {
         }
     }
 }
+
+impl From<Version> for u64 {
+    fn from(value: Version) -> u64 {
+        value.0
+    }
+}

@@ -36,3 +36,9 @@ impl fmt::Display for Timestamp {
         }
     }
 }
+
+impl From<Timestamp> for u64 {
+    fn from(value: Timestamp) -> u64 {
+        value.0
+    }
+}

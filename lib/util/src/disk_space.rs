@@ -15,20 +15,20 @@ const NOTHING: u64 = 1 << 20;
 /// Where more of a disk is used, in percent, old images go until only so much is.
 const FILLING: std::ops::Range<u64> = 80..85;
 
-pub(crate) fn has_room(dir: &Path) -> io::Result<bool> {
+pub fn has_room(dir: &Path) -> io::Result<bool> {
     let (used, available) = usage(dir)?;
     Ok(available >= kept_free(used + available))
 }
 
 /// Whether it is time to remove what was not used for long; with `removing`, whether to go on with that.
-pub(crate) fn is_filling(dir: &Path, removing: bool) -> io::Result<bool> {
+pub fn is_filling(dir: &Path, removing: bool) -> io::Result<bool> {
     let (used, available) = usage(dir)?;
     let share = if removing { FILLING.start } else { FILLING.end };
     Ok(used * 100 > (used + available) * share)
 }
 
 /// Whether hardly anything can be written.
-pub(crate) fn is_full(dir: &Path) -> io::Result<bool> {
+pub fn is_full(dir: &Path) -> io::Result<bool> {
     Ok(usage(dir)?.1 < NOTHING)
 }
 

@@ -1,0 +1,51 @@
+//! Formatting of errors with their sources.
+
+use std::{error::Error, fmt};
+
+/// An error with everything behind it, on one line; what a link repeats of its source is said once.
+#[derive(Clone, Copy)]
+pub struct Chain<'a>(pub &'a (dyn Error + 'static));
+
+impl fmt::Display for Chain<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut said = self.0.to_string();
+        f.write_str(&said)?;
+        let mut next = self.0.source();
+        while let Some(error) = next {
+            let text = error.to_string();
+            if !said.contains(&text) {
+                write!(f, ": {text}")?;
+                said = text;
+            }
+            next = error.source();
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Chain<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug, thiserror::Error)]
+    #[error("cannot open the door: {source}")]
+    struct Door {
+        source: Lock,
+    }
+
+    #[derive(Debug, thiserror::Error)]
+    #[error("the lock is stuck")]
+    struct Lock(#[source] std::io::Error);
+
+    #[test]
+    fn a_chain_says_everything_once() {
+        let error = Door { source: Lock(std::io::Error::other("rust")) };
+        assert_eq!(Chain(&error).to_string(), "cannot open the door: the lock is stuck: rust");
+    }
+}

@@ -1,0 +1,4 @@
+//! Small helpers that several crates need. Nothing here depends on another Roster crate.
+
+pub mod disk_space;
+pub mod error;

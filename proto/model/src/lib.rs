@@ -1,0 +1,32 @@
+//! Roster's domain model: the types that the controller, the agent and the clients share.
+//!
+//! Everything here is plain data and pure functions: no clock, files, network or gRPC. `roster-proto` converts these types
+//! to and from the wire messages.
+//!
+//! * [`id`]: validated names and ids. Holding one proves that it is well-formed.
+//! * [`spec`]: what the user asked for, and the rules that every spec must satisfy.
+//! * [`task`], [`node`], [`cause`]: what exists, and why it is in its state.
+//! * [`assignment`], [`remote`], [`network`]: what the controller sends to an agent.
+//! * [`report`], [`incident`], [`choice`]: what the controller reports to clients.
+//!
+//! The Raft log, snapshots and the agent's ledger store these types with their Rust field and variant names. Renaming a
+//! field or a variant therefore changes a released format; see `CONTRIBUTING.md`.
+
+pub mod assignment;
+pub mod cause;
+pub mod choice;
+pub mod fault;
+pub mod feature;
+pub mod id;
+pub mod incident;
+pub mod live;
+pub mod network;
+pub mod node;
+pub mod remote;
+pub mod report;
+pub mod seccomp;
+pub mod spec;
+pub mod subnet;
+pub mod subnet6;
+pub mod task;
+pub mod time;
