@@ -1,4 +1,4 @@
-//! Links the shim as `roster-runtime` is linked: see `runtime/build.rs`.
+//! Links the shim in the same way as `roster-runtime`: see `runtime/build.rs`.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

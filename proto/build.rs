@@ -19,11 +19,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     .map(|name| format!("roster/v1/{name}.proto"));
     let descriptors = protox::compile(files, ["proto"])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
-    // Reflection serves this file.
+    // gRPC reflection serves this file.
     std::fs::write(out.join("descriptors.bin"), prost::Message::encode_to_vec(&descriptors))?;
-    // Far bigger than what else an answer may be.
+    // Much larger than the other variants of the response.
     let boxed = "roster.v1.ContainerAnswer.answer.usage";
-    // They hold secrets, which no log may show: `convert::files` says what they look like instead.
+    // These messages hold secrets, which must not be logged: `convert::files` implements a redacted `Debug` for them.
     let secret = [
         "StackFile",
         "FileContent",

@@ -1,7 +1,8 @@
-//! How fast containers are made and removed here, and how much memory their shims take.
+//! Measures how fast containers are created and removed on this host, and how much memory their shims use.
 //!
-//! `container_bench [COUNT] [DIRECTORY]`, as root, built in release beside `roster-shim`; needs busybox-static. The
-//! directory, a temporary one by default, holds the writable layers: its file system matters.
+//! Run `container_bench [COUNT] [DIRECTORY]` as root, built in release mode together with `roster-shim`. It needs
+//! busybox-static. The directory, a temporary one by default, holds the writable layers, so its file system affects the
+//! result.
 
 use std::{
     error::Error,
@@ -23,7 +24,7 @@ use roster_model::{
     task::Desired,
 };
 
-/// Containers made and removed one after another.
+/// Number of containers that are created and removed sequentially.
 const SINGLE_ROUNDS: usize = 50;
 
 struct Bench {
@@ -157,7 +158,7 @@ fn parent_of(pid: u32) -> Result<u64, Box<dyn Error>> {
     field(&format!("/proc/{pid}/status"), "PPid:")
 }
 
-/// KiB.
+/// The process's proportional set size, in KiB.
 fn pss(pid: u64) -> Result<u64, Box<dyn Error>> {
     field(&format!("/proc/{pid}/smaps_rollup"), "Pss:")
 }

@@ -1,8 +1,8 @@
-//! How the programs are linked, for what loading libraries costs: half of what starting them does.
+//! Links the binaries statically, because loading shared libraries takes half of their startup time.
 //!
-//! The unwinder is linked into whatever uses this library; it comes as a library of its own otherwise. `roster-runtime`
-//! and, by the agent's build script, the shim start with each container, and get all of the C library. They look up no
-//! host or user by the C library, which is what one that is linked in could not do.
+//! The unwinder, otherwise a shared library, is linked into everything that uses this crate. `roster-runtime` and
+//! (through the agent's build script) the shim start with every container, so they also link the whole C library
+//! statically. They do no host or user lookups through it, which a static C library could not do.
 
 use std::{
     env, fs, io,
@@ -12,7 +12,7 @@ use std::{
 };
 
 const UNWINDER: &str = "libgcc_eh.a";
-/// The shared libraries that Rust asks the linker for, and those that are linked in when it finds them by these names.
+/// The shared libraries that rustc passes to the linker, each with the static library to substitute under that name.
 const LIBRARIES: [(&str, &str); 7] = [
     ("libgcc_s.so", UNWINDER),
     ("libc.so", "libc.a"),
@@ -26,7 +26,7 @@ const LIBRARIES: [(&str, &str); 7] = [
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rustc-check-cfg=cfg(early_entry)");
-    // Where the compiler is another one, or its libraries cannot be linked in, they are loaded as ever.
+    // With a different compiler, or without static libraries, fall back to dynamic linking.
     let Some(unwinder) = find(UNWINDER) else { return };
     let folder = lead_to("unwinder", &[(UNWINDER, unwinder)]).expect("links in cargo's own folder");
     println!("cargo::rustc-link-search=native={}", folder.display());
@@ -34,9 +34,9 @@ fn main() {
     let found = LIBRARIES.map(|(name, library)| Some((name, find(library)?)));
     if let Some(found) = found.into_iter().collect::<Option<Vec<_>>>() {
         let folder = lead_to("static", &found).expect("links in cargo's own folder");
-        // The last one for the C library's own arithmetic.
+        // `-lgcc` provides the arithmetic helpers that the C library needs.
         let mut arguments = vec![format!("-L{}", folder.display()), "-static-pie".to_owned(), "-lgcc".to_owned()];
-        // The relocations are all read at each start: these take a twentieth of the room.
+        // All relocations are read at every start; packed ones take a twentieth of the space.
         if glibc().is_some_and(|version| version >= (2, 36)) {
             arguments.push("-Wl,-z,pack-relative-relocs".to_owned());
         }
@@ -44,7 +44,7 @@ fn main() {
             println!("cargo::rustc-link-arg-bin=roster-runtime={argument}");
         }
         println!("cargo::metadata=static={}", arguments.join("\t"));
-        // See src/entry.rs: a loader would begin before it.
+        // See src/entry.rs. Static builds only: a dynamic loader would run before that entry point.
         if env::var("CARGO_CFG_TARGET_ARCH").is_ok_and(|architecture| architecture == "x86_64") {
             println!("cargo::rustc-cfg=early_entry");
             println!("cargo::rustc-link-arg-bin=roster-runtime=-Wl,--entry=roster_entry");
@@ -52,7 +52,7 @@ fn main() {
     }
 }
 
-/// A folder for the linker to search, in which names lead to libraries.
+/// Creates a linker search directory with a symlink for each of the libraries.
 fn lead_to(folder: &str, libraries: &[(&str, PathBuf)]) -> io::Result<PathBuf> {
     let folder = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets it")).join(folder);
     if folder.exists() {
@@ -65,13 +65,13 @@ fn lead_to(folder: &str, libraries: &[(&str, PathBuf)]) -> io::Result<PathBuf> {
     Ok(folder)
 }
 
-/// Where the C compiler has a library.
+/// Asks the C compiler for the path of a library.
 fn find(library: &str) -> Option<PathBuf> {
     let text = said(Command::new("cc").arg(format!("-print-file-name={library}")))?;
     Path::new(&text).is_absolute().then(|| text.into())
 }
 
-/// `glibc 2.36`
+/// The glibc version, parsed from output such as `glibc 2.36`.
 fn glibc() -> Option<(u32, u32)> {
     let text = said(Command::new("getconf").arg("GNU_LIBC_VERSION"))?;
     let (major, minor) = text.strip_prefix("glibc ")?.split_once('.')?;

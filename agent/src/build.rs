@@ -1,16 +1,17 @@
 //! Builds images from Dockerfiles.
 //!
-//! `roster_dockerfile` says what is to be done; here it is done: stages side by side, the steps of each one after another.
-//! A step is looked up in the image store's build cache first, by a key of everything it depends on: the layers below it,
-//! its instruction with all values, and what is in the files it uses.
+//! `roster_dockerfile` plans the build and this module executes it: stages in parallel, the steps of each stage in
+//! sequence. Each step is first looked up in the image store's build cache, by a key that covers everything it depends
+//! on: the layers below it, its instruction with all values, and the content of the files it uses.
 //!
 //! ```text
-//! DATA/builds/contexts/BOOT/HEX   what users sent to build from, by the digest of its list, for as long as the host runs
-//! DATA/builds/caches/HEX     of `RUN --mount=type=cache`, by the digest of its identity
-//! DATA/builds/…, RUN/builds  containers of steps, as those of services (`runtime::linux::containers`)
+//! DATA/builds/contexts/BOOT/HEX   uploaded build contexts, by the digest of the file list; kept until reboot
+//! DATA/builds/caches/HEX          `RUN --mount=type=cache` directories, by the digest of their identity
+//! DATA/builds/…, RUN/builds       step containers, laid out as for services (`runtime::linux::containers`)
 //! ```
 //!
-//! Absent: steps for another processor, and the entitlements of single steps `--security=insecure` and `--network=host`.
+//! Not supported: steps for another architecture, and the per-step entitlements `--security=insecure` and
+//! `--network=host`.
 
 mod archive;
 mod caches;
@@ -45,24 +46,24 @@ use crate::{
     session::Failure,
 };
 
-/// Begins the names of steps' containers; those of tasks have no hyphen.
+/// Name prefix of step containers. It cannot clash with task ids, which have no hyphen.
 const PREFIX: &str = "build-";
-/// Below the run directory: secrets and SSH sockets of steps that run.
+/// Subdirectory of the run directory for the secrets and SSH sockets of running steps.
 const GIVEN: &str = "given";
-/// How long a context or a cache is kept that no build has used, and how many of them.
+/// Retention of unused contexts and caches: maximum age in days, and maximum count.
 const CONTEXT_DAYS: u64 = 2;
 const MOST_CONTEXTS: usize = 16;
 const CACHE_DAYS: u64 = 30;
 const MOST_CACHES: usize = 1000;
-/// Of the host's memory that one step may have.
+/// Fraction of the host's memory that one step may use.
 const MEMORY_SHARE: (u64, u64) = (3, 4);
 
-/// Whether it is a step of a build, which no assignment set names.
+/// Whether the container runs a build step. Such containers appear in no assignment set.
 pub(crate) fn is_step(task: &TaskId) -> bool {
     task.as_str().starts_with(PREFIX)
 }
 
-/// Cheap to share; every build has its own hold on the image store.
+/// Cheap to share. Each build holds its own handle on the image store.
 #[derive(Debug)]
 pub struct Builder {
     images: Arc<ImageStore>,
@@ -70,10 +71,10 @@ pub struct Builder {
     network: Arc<Network>,
     data_dir: PathBuf,
     run_dir: PathBuf,
-    /// Steps at a time, over all builds.
+    /// Limits the number of concurrent steps across all builds.
     turns: Semaphore,
     at_once: u32,
-    /// Held by who uses a cache that no two may use.
+    /// Held by the step that uses an exclusive (not `sharing=shared`) cache.
     cache_locks: PerCache<tokio::sync::Mutex<()>>,
     /// Held by every step that has a cache mounted.
     cache_users: PerCache<()>,
@@ -81,7 +82,7 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// `config`: as for services' containers. Blocks on the disk.
+    /// `config` is the configuration used for service containers. Blocks on disk I/O.
     pub fn open(config: ContainersConfig, images: Arc<ImageStore>, network: Arc<Network>) -> Result<Self, OpenError> {
         let (data_dir, run_dir) = (config.data_dir.join("builds"), config.run_dir.join("builds"));
         let containers = Containers::open(ContainersConfig {
@@ -125,8 +126,8 @@ impl Builder {
         Ok(())
     }
 
-    /// Builds, and tells how it goes; what is wrong with the Dockerfile or a step is told too, and no failure. Dropping
-    /// the future ends the build.
+    /// Runs a build and reports progress to `events`. An error in the Dockerfile or in a step is reported as an event,
+    /// not as a `Failure`. Dropping the future cancels the build.
     pub async fn build(
         self: &Arc<Self>,
         order: wire::BuildOrder,
@@ -138,7 +139,7 @@ impl Builder {
         stages::build(self.clone(), order, input, events).await
     }
 
-    /// Removes what no build has used for long; where the disk is nearly full, also what was used lately.
+    /// Removes expired contexts and caches. If the disk is nearly full, also removes more recently used ones.
     fn tidy(&self) -> io::Result<()> {
         let contexts = self.contexts()?;
         for entry in fs::read_dir(self.kept("contexts")?)? {
@@ -158,15 +159,15 @@ impl Builder {
         Ok(())
     }
 
-    /// What was sent to build from, and what steps have kept for the next ones by `--mount=type=cache`; waits for steps that
-    /// run, and leaves the files of builds that may still be under way.
+    /// Removes uploaded build contexts and `--mount=type=cache` directories. Waits for running steps, and keeps the
+    /// contexts of builds that may still be in progress.
     pub async fn forget(&self) -> io::Result<()> {
         let _all = self.turns.acquire_many(self.at_once).await.expect("the semaphore is never closed");
         context::tidy(&self.contexts()?, Duration::ZERO, 0)?;
         fs::remove_dir_all(self.caches()?)
     }
 
-    /// Those of this boot alone: nobody knows how much of others reached the disk.
+    /// The context directory for the current boot. Contexts from earlier boots may not have been fully written to disk.
     fn contexts(&self) -> io::Result<PathBuf> {
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
         self.kept(&format!("contexts/{}", boot.trim()))
@@ -183,7 +184,7 @@ impl Builder {
     }
 }
 
-/// Beside that of the services.
+/// The parent cgroup of builds: a sibling of the services' parent cgroup.
 pub fn cgroup_parent(of_services: &str) -> String {
     format!("{}-builds", of_services.trim_end_matches('/'))
 }

@@ -1,4 +1,4 @@
-//! What the agent tells of its host when it registers.
+//! The host information that the agent reports when it registers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,7 +35,7 @@ pub enum CapacityError {
     NoMemory,
 }
 
-/// Describes this host. `own_bridge` is left out of its addresses.
+/// Describes this host. The addresses of `own_bridge` are excluded.
 pub fn describe(
     labels: BTreeMap<String, String>,
     runtimes: BTreeSet<String>,
@@ -62,13 +62,13 @@ pub fn describe(
     })
 }
 
-/// All that this agent knows, as far as the host's kernel does.
+/// All features that this agent supports, except those that the host's kernel lacks.
 fn features() -> Vec<String> {
     let known = Feature::ALL.into_iter().filter(|feature| *feature != Feature::Ipv6 || network::has_six());
     known.map(|feature| feature.name().to_owned()).collect()
 }
 
-/// The host's name as a node name: its first label in lower case, with what a name may not hold made a hyphen.
+/// Derives a node name from the hostname: its first label in lower case, with invalid characters replaced by hyphens.
 pub fn default_node_name() -> Result<String, CapacityError> {
     let names = uname().map_err(|error| CapacityError::Kernel { what: "its name (uname)", source: error.into() })?;
     Ok(node_name(&text(&names, UtsName::nodename)))
@@ -86,8 +86,8 @@ fn text(names: &UtsName, part: fn(&UtsName) -> &std::ffi::OsStr) -> String {
     part(names).to_string_lossy().into_owned()
 }
 
-/// IPv4 addresses a peer could reach, that of the default route's interface first: of interfaces that are up, without
-/// loopback and bridges of containers.
+/// IPv4 addresses that a peer could reach, starting with that of the default route's interface. Includes only
+/// interfaces that are up, and excludes loopback and container bridges.
 pub(crate) fn addresses(own_bridge: &str) -> Result<Vec<String>, CapacityError> {
     let interfaces: Vec<InterfaceAddress> = getifaddrs()
         .map_err(|error| CapacityError::Kernel { what: "its addresses", source: error.into() })?
@@ -117,7 +117,7 @@ pub(crate) fn addresses(own_bridge: &str) -> Result<Vec<String>, CapacityError> 
     Ok(addresses.into_iter().map(|(_, address)| address.to_string()).collect())
 }
 
-/// The address from which this host speaks to another. Nothing is sent.
+/// The source address that this host uses to reach `other`. No packet is sent.
 pub(crate) fn source_toward(other: SocketAddr) -> Option<Ipv4Addr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect(other).ok()?;
@@ -127,7 +127,8 @@ pub(crate) fn source_toward(other: SocketAddr) -> Option<Ipv4Addr> {
     }
 }
 
-/// Where the host's routes lead, but for default ones, with the subnet of its own bridge; what is behind that is Roster's.
+/// The destinations of the host's non-default routes, plus the subnet of its own bridge. Other routes through that
+/// bridge are Roster's and are omitted.
 pub(crate) fn claims(own_bridge: &str, own_subnet: Subnet) -> Result<Vec<Claim>, CapacityError> {
     let routes = fs::read_to_string(ROUTES).map_err(|source| CapacityError::Kernel { what: "its routes", source })?;
     let own = Claim {
@@ -140,7 +141,7 @@ pub(crate) fn claims(own_bridge: &str, own_subnet: Subnet) -> Result<Vec<Claim>,
     Ok(others.chain([own]).collect::<BTreeSet<_>>().into_iter().collect())
 }
 
-/// The same of IPv6: only what a network could be given.
+/// The host's IPv6 routes, limited to addresses that could be assigned to a network.
 pub(crate) fn routes6(own_bridge: &str) -> Result<Vec<Route6>, CapacityError> {
     let routes = match fs::read_to_string(ROUTES6) {
         // A kernel without IPv6.
@@ -151,7 +152,7 @@ pub(crate) fn routes6(own_bridge: &str) -> Result<Vec<Route6>, CapacityError> {
     Ok(others.collect::<BTreeSet<_>>().into_iter().collect())
 }
 
-/// proc_net(5) has the fields in hexadecimal: destination, prefix, and last the device.
+/// Parses the hexadecimal fields of proc_net(5): destination, prefix length and, last, the device.
 fn routes6_of(routes: &str) -> impl Iterator<Item = Route6> {
     routes.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -163,13 +164,13 @@ fn routes6_of(routes: &str) -> impl Iterator<Item = Route6> {
 }
 
 fn claims_of(routes: &str) -> impl Iterator<Item = Claim> {
-    // In the order of the machine's bytes.
+    // Addresses are in host byte order.
     let address = |hex| Some(Ipv4Addr::from(u32::from_str_radix(hex, 16).ok()?.to_ne_bytes()));
     routes.lines().skip(1).filter_map(move |line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let [device, destination, _, _, _, _, _, mask, ..] = fields[..] else { return None };
         let (address, prefix) = (address(destination)?, u32::from(address(mask)?).count_ones() as u8);
-        // The two halves that VPN clients write instead of one default route are none either.
+        // Also skip the two /1 routes that VPN clients install instead of a default route.
         (prefix > 1).then(|| Claim { what: ClaimKind::Route, address, prefix, device: device.to_owned() })
     })
 }
@@ -186,7 +187,7 @@ fn uplink(routes: &str) -> Option<&str> {
     defaults.min_by_key(|(metric, _)| *metric).map(|(_, interface)| interface)
 }
 
-/// Docker's, Podman's and those of CNI plugins, by their names.
+/// Recognizes the bridges of Docker, Podman and CNI plugins by name.
 fn is_bridge_of_others(name: &str) -> bool {
     let is_number = |rest: &str| !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_digit());
     let of_network = |rest: &str| rest.len() == 12 && rest.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -194,7 +195,7 @@ fn is_bridge_of_others(name: &str) -> bool {
         || name.strip_prefix("br-").is_some_and(of_network)
 }
 
-/// The cores this process may use (sched_getaffinity), which is what its containers get.
+/// The CPUs that this process may use (sched_getaffinity), and therefore its containers too.
 fn nano_cpus() -> Result<u64, CapacityError> {
     let cores = std::thread::available_parallelism()
         .map_err(|source| CapacityError::Kernel { what: "the number of its cores", source })?;
@@ -213,7 +214,7 @@ fn total_memory(meminfo: &str) -> Option<u64> {
     kib.checked_mul(1024)
 }
 
-/// v2 has its file list of controllers at the root; hybrid mounts v2 beside v1 at `unified`.
+/// cgroup v2 has `cgroup.controllers` at the root; hybrid mode mounts v2 next to v1, at `unified`.
 fn cgroup_mode(root: &Path) -> &'static str {
     if root.join("cgroup.controllers").exists() {
         "v2"
@@ -274,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cgroup_mode_is_told_by_what_is_mounted() {
+    fn the_cgroup_mode_is_detected_from_the_mounts() {
         let root = tempfile::tempdir().unwrap();
         assert_eq!(cgroup_mode(root.path()), "v1");
         fs::create_dir(root.path().join("unified")).unwrap();
@@ -292,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn routes_claim_where_they_lead_unless_that_is_everywhere() {
+    fn non_default_routes_claim_their_destinations() {
         let routes = "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT\n\
                       eth0\t00000000\t010200C0\t0003\t0\t0\t0\t00000000\t0\t0\t0\n\
                       tun0\t00000080\t00000000\t0001\t0\t0\t0\t00000080\t0\t0\t0\n\

@@ -1,10 +1,10 @@
-//! GPUs and other devices as their vendors describe them for containers, in files of the Container Device Interface
+//! Container Device Interface (CDI) spec files, in which vendors describe GPUs and other devices for containers
 //! (<https://github.com/cncf-tags/container-device-interface/blob/main/SPEC.md>, version 1.1).
 //!
-//! A file that cannot be used is told among the node's warnings, and only those who ask for its devices miss it.
+//! An unusable file is reported as a node warning and affects only services that request its devices.
 //!
-//! Deliberately absent: `intelRdt`, `netDevices` and the hooks `poststart` and `poststop`. A file that has them cannot be
-//! used.
+//! Deliberately unsupported: `intelRdt`, `netDevices` and the `poststart` and `poststop` hooks. A file that has them is
+//! rejected.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,44 +19,44 @@ use roster_model::spec::rules;
 use roster_runtime::error::StartError;
 use serde::{Deserialize, de::IgnoredAny};
 
-/// Bytes of one file. NVIDIA's has some ten thousand.
+/// Maximum file size in bytes. NVIDIA's file is in the tens of kilobytes.
 const LARGEST: u64 = 1 << 20;
-/// Files of one folder.
+/// Maximum number of files per directory.
 const MOST_FILES: usize = 64;
-/// Devices of one file.
+/// Maximum number of devices per file.
 const MOST_DEVICES: usize = 1024;
 
-/// The node's files, read again when they have changed.
+/// The node's CDI files, reloaded when they change.
 #[derive(Debug, Default)]
 pub struct Cdi {
-    /// What a later one has counts more.
+    /// Later directories take precedence.
     dirs: Vec<PathBuf>,
     seen: Mutex<(Vec<Candidate>, Arc<Found>)>,
 }
 
-/// A file, and by what one knows that it has changed: inode, size, seconds and nanoseconds.
+/// A file and the stamp that detects changes to it: inode, size, and mtime in seconds and nanoseconds.
 #[derive(Debug, PartialEq, Eq)]
 struct Candidate {
     path: PathBuf,
-    /// Its folder's place.
+    /// The index of its directory.
     rank: usize,
     stamp: (u64, u64, i64, i64),
 }
 
-/// All that the files describe.
+/// The devices that the files describe.
 #[derive(Debug, Default)]
 pub struct Found {
     devices: BTreeMap<String, Described>,
-    /// What each file wants for any of its devices.
+    /// Per file, the edits that apply to all of its devices.
     shared: Vec<Edits>,
-    /// Why files cannot be used, and what to do.
+    /// For each unusable file, the reason and the remedy.
     pub problems: Vec<String>,
 }
 
 #[derive(Debug)]
 struct Described {
     rank: usize,
-    /// Its place in [`Found::shared`].
+    /// Index into [`Found::shared`].
     file: usize,
     edits: Edits,
 }
@@ -83,7 +83,7 @@ struct Device {
     container_edits: Edits,
 }
 
-/// What a container is to have for a device.
+/// The changes to a container that a device requires.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct Edits {
@@ -97,7 +97,7 @@ pub struct Edits {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct DeviceNode {
-    /// In the container; on the node too, unless `host_path` says otherwise.
+    /// The path in the container, and also on the node unless `host_path` is set.
     pub path: PathBuf,
     pub host_path: Option<PathBuf>,
     #[serde(rename = "type")]
@@ -105,7 +105,7 @@ pub struct DeviceNode {
     pub major: Option<i64>,
     pub minor: Option<i64>,
     pub file_mode: Option<u32>,
-    /// Some of `r`, `w` and `m`.
+    /// A combination of `r`, `w` and `m`.
     pub permissions: Option<String>,
     pub uid: Option<u32>,
     pub gid: Option<u32>,
@@ -157,7 +157,7 @@ impl Cdi {
         Self { dirs, seen: Mutex::default() }
     }
 
-    /// What the files say now.
+    /// Returns the current devices, reloading the files if they have changed.
     pub fn look(&self) -> Arc<Found> {
         let candidates: Vec<Candidate> =
             self.dirs.iter().enumerate().flat_map(|(rank, dir)| candidates(dir, rank)).collect();
@@ -170,7 +170,8 @@ impl Cdi {
     }
 }
 
-/// In order of their names. Vendors' programs make the folders; without them there are no devices.
+/// Lists the spec files in `dir`, sorted by name. Vendor tools create the directories, so a missing one means no
+/// devices.
 fn candidates(dir: &Path, rank: usize) -> Vec<Candidate> {
     let paths = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let is_named =
@@ -179,7 +180,7 @@ fn candidates(dir: &Path, rank: usize) -> Vec<Candidate> {
     paths.sort_unstable();
     paths.truncate(MOST_FILES);
     let candidate = |path: PathBuf| {
-        // One that is gone, or leads nowhere, is told when it is read.
+        // A deleted file or a dangling symlink is reported when it is read.
         let stamp = fs::metadata(&path).map_or((0, 0, 0, 0), |it| (it.ino(), it.size(), it.mtime(), it.mtime_nsec()));
         Candidate { path, rank, stamp }
     };
@@ -198,7 +199,7 @@ impl Found {
         found
     }
 
-    /// All of a file's devices or none.
+    /// Adds all of a file's devices or none.
     fn add(&mut self, content: Content, rank: usize) -> Result<(), String> {
         let mut devices = BTreeMap::new();
         for Device { name, container_edits: edits, .. } in content.devices {
@@ -215,12 +216,12 @@ impl Found {
         Ok(())
     }
 
-    /// Of all devices: `nvidia.com/gpu=0`.
+    /// The names of all devices, such as `nvidia.com/gpu=0`.
     pub fn names(&self) -> Vec<String> {
         self.devices.keys().cloned().collect()
     }
 
-    /// What a container with these devices is to have.
+    /// The combined edits for a container with these devices.
     pub fn edits(&self, names: &[String]) -> Result<Edits, StartError> {
         let (mut edits, mut files) = (Edits::default(), BTreeSet::new());
         for name in names {
@@ -241,7 +242,7 @@ impl Edits {
         self.device_nodes.extend_from_slice(&more.device_nodes);
         self.mounts.extend_from_slice(&more.mounts);
         self.hooks.extend_from_slice(&more.hooks);
-        // Root's group is none that is added, by the standard.
+        // The CDI spec says that GID 0 is not added.
         self.additional_gids.extend(more.additional_gids.iter().filter(|gid| **gid != 0));
     }
 }
@@ -251,7 +252,7 @@ fn read(path: &Path) -> Result<Content, String> {
     let content: Content = match path.extension() {
         Some(extension) if extension == "json" => serde_json::from_str(&text).map_err(|error| error.to_string())?,
         _ => {
-            // Whoever writes 0666 means that, as with Go's reader.
+            // Parse 0666 as octal, as Go's YAML parser does.
             let options = serde_saphyr::options! { with_snippet: false, legacy_octal_numbers: true };
             serde_saphyr::from_str_with_options(&text, options).map_err(|error| error.to_string())?
         }
@@ -266,7 +267,7 @@ fn read(path: &Path) -> Result<Content, String> {
 }
 
 fn text(path: &Path) -> io::Result<String> {
-    // Looked at first: opening a FIFO would take as long as nobody writes to it.
+    // Check the type first: opening a FIFO blocks until it has a writer.
     if !fs::metadata(path)?.is_file() {
         return Err(io::Error::other("it is no regular file"));
     }
@@ -309,7 +310,7 @@ containerEdits:
 "#;
 
     #[test]
-    fn what_a_device_and_its_file_want_is_taken_once() {
+    fn device_and_file_edits_are_applied_once() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("nvidia.yaml"), NVIDIA).unwrap();
         let found = Cdi::new(vec![dir.path().into()]).look();
@@ -350,7 +351,7 @@ containerEdits:
         let found = cdi.look();
         assert_eq!(env(&found), "A=low");
         insta::assert_snapshot!(found.problems.join("\n").replace(&low.display().to_string(), "DIR"));
-        // A later folder counts more, and is looked at again.
+        // A later directory takes precedence, and is rescanned.
         put(high.join("1.json"), &file(r#"{"env": ["A=high"]}"#));
         assert_eq!(env(&cdi.look()), "A=high");
     }

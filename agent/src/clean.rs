@@ -1,7 +1,7 @@
-//! Ends everything an agent has on a host: `roster-agent clean`.
+//! `roster-agent clean`: removes everything that an agent has created on a host.
 //!
-//! Works from what exists, not from what should, so it also clears up after an agent that died half-way. Goes on past
-//! what it cannot remove and returns all of it.
+//! Works from the actual state, not the desired state, so it also cleans up after an agent that crashed midway.
+//! Continues after errors and returns all of them.
 
 use std::{
     fs, io,
@@ -22,16 +22,16 @@ use crate::{
     },
 };
 
-/// Containers ended at a time.
+/// Number of containers removed concurrently.
 const AT_ONCE: usize = 16;
-/// Of the directories under the agent's own; anything else in there is not ours to delete.
+/// The entries that the agent owns in its data directory (`RUN`: in its run directory). Nothing else there is deleted.
 const DATA: [&str; 11] =
     ["images", "builds", "containers", "disks", "kept", "logs", "base", "trash", "ledger", "identity", "sources"];
 const RUN: [&str; 9] = ["tasks", "builds", "trash", "netns", "volumes", "files", "lease", "lock", network::KEY_FILE];
-/// Another thread of this process may be deleting in the same directory.
+/// Attempts per deletion, because another thread of this process may be deleting in the same directory.
 const DELETIONS: u32 = 5;
 
-/// What is left, and why.
+/// What could not be removed, and why.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Leftovers(pub Vec<String>);
 
@@ -41,7 +41,7 @@ impl Leftovers {
     }
 }
 
-/// Removes every container, and kills those that [`crate::shutdown`] has not stopped. Returns how many there were.
+/// Removes every container, killing those that [`crate::shutdown`] has not stopped. Returns their number.
 pub async fn containers<R: Runtime>(runtime: &Arc<R>, left: &mut Leftovers) -> usize {
     let found = left.note("list the containers", runtime.list().await).unwrap_or_default();
     let ends = found.iter().map(|observed| async { (&observed.task, runtime.remove(&observed.task).await) });
@@ -52,16 +52,16 @@ pub async fn containers<R: Runtime>(runtime: &Arc<R>, left: &mut Leftovers) -> u
     found.len()
 }
 
-/// Removes what the agent keeps in its run directory, and with `purge` in its data directory.
+/// Removes the agent's files from its run directory and, with `purge`, from its data directory.
 pub fn directories(run_dir: &Path, data_dir: &Path, purge: bool, left: &mut Leftovers) {
     if purge {
         let volumes = data_dir.join("volumes");
         for volume in fs::read_dir(&volumes).into_iter().flatten().flatten().map(|entry| entry.path()) {
             left.note(&format!("remove {}", volume.display()), remove_if_in_memory(&volume));
         }
-        // Nobody can bring back what people keep in the others.
+        // The other volumes are kept: their user data could not be recovered.
         let kept = fs::remove_dir(&volumes).is_err_and(|error| error.kind() != io::ErrorKind::NotFound);
-        // A data directory on a disk of its own was made by the user. A missing one is no mount point.
+        // A data directory on a separate disk was created by the user. A missing directory is not a mount point.
         let is_users = data_dir.is_symlink() || trash::is_mount_point(data_dir).unwrap_or(false);
         remove(data_dir, &DATA, !kept && !is_users, left);
         if kept {
@@ -114,7 +114,7 @@ fn delete_directory(path: &Path) -> io::Result<()> {
     if trash::is_mount_point(path)? {
         return Err(trash::mount_point_error());
     }
-    // Containers' trees may be deeper than std's way of deleting them can go.
+    // Container file trees may be too deep for `std::fs::remove_dir_all`.
     trash::empty(path).and_then(|()| fs::remove_dir(path))
 }
 
@@ -195,7 +195,7 @@ mod tests {
         assert!(script.contains(&format!("for entry in {}; do", DATA.join(" "))));
     }
 
-    /// Runs a test with its run and data directory, on a thread whose mounts end with it.
+    /// Runs a test with its run and data directories, on a thread with a private mount namespace.
     fn with_own_mounts(test: impl FnOnce(PathBuf, PathBuf) + Send + 'static) {
         let root = tempfile::tempdir().unwrap();
         let (run, data) = (root.path().join("run"), root.path().join("data"));

@@ -1,7 +1,7 @@
 //! The one place where the agent's logic reads a clock.
 //!
-//! What is done when goes by the time since boot, which nobody sets and which passes while the host sleeps. The wall
-//! clock, which may jump by hours once a time server answers, only tells people and other hosts when something was.
+//! All scheduling uses the time since boot, which cannot be set and includes suspend. The wall clock may jump by hours
+//! once NTP synchronizes, so it is used only for timestamps reported to users and other hosts.
 
 use std::time::Duration;
 
@@ -9,15 +9,15 @@ use roster_model::time::Timestamp;
 pub use roster_shim::clock::BootTime;
 pub(crate) use roster_shim::clock::now;
 
-/// A sleeping host stands a timer still, so a long wait looks at the clock again after this.
+/// Timers stop while the host is suspended, so a long wait rechecks the clock at this interval.
 const LONGEST_SLEEP: Duration = Duration::from_secs(10);
 
-/// One moment by both clocks.
+/// One instant, on both clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moment {
-    /// To decide by.
+    /// Used for decisions.
     pub boot: BootTime,
-    /// To report.
+    /// Used for reporting.
     pub wall: Timestamp,
 }
 
@@ -31,7 +31,7 @@ impl Moment {
     }
 }
 
-/// Without a moment, for ever.
+/// Sleeps forever if `moment` is `None`.
 pub(crate) async fn sleep_until(moment: Option<BootTime>) {
     let Some(moment) = moment else { return std::future::pending().await };
     loop {
@@ -43,7 +43,7 @@ pub(crate) async fn sleep_until(moment: Option<BootTime>) {
     }
 }
 
-/// When the wall clock will show `moment`, if nobody sets it before.
+/// The boot time at which the wall clock will show `moment`, unless the clock is set before then.
 pub(crate) fn boot_time_of(moment: Timestamp) -> BootTime {
     BootTime::now().plus(moment.since(now()))
 }

@@ -1,4 +1,4 @@
-//! The agent's flags, and what they amount to.
+//! The agent's command-line flags and the configuration derived from them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,15 +32,15 @@ use crate::{
 
 /// Runs the containers that the Roster controller assigns to this host.
 ///
-/// The agent connects to the controller, receives everything this host should run, and makes the kernel match it:
-/// it fetches images, starts and stops containers, probes their health, publishes their ports, and reports back.
+/// The agent connects to the controller, receives the tasks assigned to this host, and reconciles the host with them:
+/// it pulls images, starts and stops containers, runs healthchecks, publishes ports, and reports status.
 ///
-/// After `rctl cluster join TOKEN --agent`, which is possible at any time, the agent connects to the cluster's leading
-/// controller with TLS, and renews its certificate automatically. Until then it uses the controller of this machine.
+/// After `rctl cluster join TOKEN --agent`, which can be run at any time, the agent connects to the cluster's leader
+/// over TLS and renews its certificate automatically. Until then it uses the controller on this machine.
 ///
-/// Containers keep running when the agent stops or crashes, and the next agent with the same directories takes them
-/// over. They also keep running while no controller answers, except those of x-singleton services, which another node
-/// may replace. To end everything that the agent started, run `roster-agent clean`.
+/// Containers keep running when the agent stops or crashes, and the next agent with the same directories adopts them.
+/// They also keep running while no controller is reachable, except those of x-singleton services, which another node
+/// may replace. To remove everything that the agent started, run `roster-agent clean`.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "roster-agent", version, max_term_width = 100, after_long_help = EXAMPLES)]
 pub struct Cli {
@@ -70,23 +70,24 @@ Exit status:
 pub enum Command {
     /// Stop and remove every container of this agent, with its networks, cgroups and published ports
     ///
-    /// Use the same flags as for the agent, and stop the agent first: this is refused while it runs. Containers stop
-    /// before those that they depend on. What cannot be removed is listed at the end.
+    /// Use the same flags as for the agent, and stop the agent first: the command is refused while it runs. Containers
+    /// stop before their dependencies. Anything that cannot be removed is listed at the end.
     Clean {
-        /// Remove the data directory too: images, logs, the ledger and the node's certificate. Volumes with data stay
+        /// Also remove the data directory: images, logs, the ledger and the node's certificate. Volumes with data are
+        /// kept
         #[arg(long)]
         purge: bool,
-        /// Only stop the containers that run, as at a shutdown of the host
+        /// Only stop the running containers, as on host shutdown
         #[arg(long, conflicts_with = "purge")]
         stop_only: bool,
         /// Seconds between the stop signal and SIGKILL [default: each container's stop_grace_period]
         #[arg(long, value_name = "SECONDS")]
         grace: Option<u64>,
     },
-    /// Answer containers' questions for names; the agent starts this by itself
+    /// Run the DNS server for containers; the agent starts it automatically
     #[command(hide = true)]
     Names {
-        /// Where the agent writes them
+        /// Directory where the agent writes the DNS records
         directory: PathBuf,
     },
 }
@@ -95,13 +96,13 @@ pub enum Command {
 pub struct Flags {
     /// This host's name in the cluster [default: as in its certificate, else the host name]
     ///
-    /// Must be unique and stay the same over restarts.
+    /// Must be unique and stable across restarts.
     #[arg(long, global = true, env = "ROSTER_NODE", value_name = "NAME")]
     pub node: Option<NodeId>,
 
     /// Where this machine's controller listens: unix:///PATH or http://ADDRESS:PORT on loopback
     ///
-    /// For a host that has joined no cluster; one that has knows its controllers.
+    /// Used only until the host joins a cluster; after that, the agent knows the cluster's controllers.
     #[arg(
         long,
         global = true,
@@ -112,17 +113,17 @@ pub struct Flags {
     )]
     pub controller: String,
 
-    /// Volumes, images, logs, the ledger and the certificate; must survive reboots
+    /// Directory for volumes, images, logs, the ledger and the certificate; must survive reboots
     #[arg(long, global = true, env = "ROSTER_DATA_DIR", value_name = "DIR", default_value = "/var/lib/roster/agent")]
     pub data_dir: PathBuf,
 
-    /// Running containers and the lock; should not survive reboots
+    /// Directory for the state of running containers and the lock; should not survive reboots
     #[arg(long, global = true, env = "ROSTER_RUN_DIR", value_name = "DIR", default_value = "/run/roster/agent")]
     pub run_dir: PathBuf,
 
-    /// The cgroup that holds all containers, from the root of the hierarchy
+    /// Parent cgroup of all containers, relative to the root of the hierarchy
     ///
-    /// No process may be in it, or on cgroup v2 in any above it. It is made when it is missing.
+    /// It must not contain processes, nor may its ancestors on cgroup v2. It is created if it is missing.
     #[arg(long, global = true, env = "ROSTER_CGROUP_PARENT", value_name = "PATH", default_value = "roster", value_parser = cgroup_path)]
     pub cgroup_parent: String,
 
@@ -130,21 +131,21 @@ pub struct Flags {
     #[arg(long, global = true, env = "ROSTER_BRIDGE", value_name = "NAME", default_value = "roster0", value_parser = interface_name)]
     pub bridge: String,
 
-    /// Addresses for containers; the first one is the bridge's
+    /// Subnet for containers; the bridge gets the first address
     #[arg(long, global = true, env = "ROSTER_SUBNET", value_name = "CIDR", default_value = "10.209.0.0/16")]
     pub subnet: Subnet,
 
-    /// A name server for containers, in place of the host's; may be given several times
+    /// DNS server for containers, instead of the host's; may be repeated
     ///
-    /// An IPv4 address that containers reach. Without it they ask the servers of the host's /etc/resolv.conf, or those
-    /// behind systemd-resolved, NetworkManager or dnsmasq where that names only the host itself.
+    /// An IPv4 address that containers can reach. By default they use the servers in the host's /etc/resolv.conf or, if
+    /// that lists only the host itself, the upstream servers of systemd-resolved, NetworkManager or dnsmasq.
     #[arg(long, global = true, env = "ROSTER_DNS", value_name = "ADDRESS", value_delimiter = ',', value_parser = name_server)]
     pub dns: Vec<Ipv4Addr>,
 
     /// The IPv4 address at which other hosts reach this one [default: the one from which it reaches the controllers]
     ///
-    /// Other hosts send containers' packets there, and accept them only from there. Set it on hosts behind 1:1 NAT, such
-    /// as cloud servers with a public address that is on none of their interfaces.
+    /// Other hosts send container traffic to this address, and accept it only from this address. Set it on hosts behind
+    /// 1:1 NAT, such as cloud servers whose public address is not on any of their interfaces.
     #[arg(long, global = true, env = "ROSTER_ADVERTISE", value_name = "ADDRESS", value_parser = advertised_address)]
     pub advertise: Option<Ipv4Addr>,
 
@@ -152,33 +153,33 @@ pub struct Flags {
     #[arg(long, global = true, env = "ROSTER_NFT_TABLE", value_name = "NAME", default_value = "roster", value_parser = plain_name)]
     pub nft_table: String,
 
-    /// A label of this host, which `rctl node inspect` shows; may be given several times
+    /// A label for this host, shown by `rctl node inspect`; may be repeated
     #[arg(long = "label", global = true, env = "ROSTER_LABELS", value_name = "KEY=VALUE", value_delimiter = ',', value_parser = label)]
     pub labels: Vec<(String, String)>,
 
-    /// Where Prometheus metrics are served, loopback only, or `none`
+    /// Address of the Prometheus metrics endpoint (loopback only), or `none`
     #[arg(long, global = true, env = "ROSTER_METRICS", value_name = "ADDRESS:PORT", default_value = "127.0.0.1:9641", value_parser = metrics)]
     pub metrics: Metrics,
 
-    /// What to log: a level, or `module=level` pairs as in tracing's EnvFilter
+    /// Log filter: a level, or `module=level` pairs as in tracing's EnvFilter
     #[arg(long, global = true, env = "ROSTER_LOG", value_name = "FILTER", default_value = "info")]
     pub log: String,
 
-    /// How to log
+    /// Log format
     #[arg(long, global = true, env = "ROSTER_LOG_FORMAT", value_name = "FORMAT", value_enum, default_value_t)]
     pub log_format: LogFormat,
 
-    /// Another OCI runtime that services may ask for by `runtime: NAME`; may be given several times
+    /// An additional OCI runtime that services can select with `runtime: NAME`; may be repeated
     ///
-    /// PROGRAM is an absolute path, with arguments after it if it needs any. It must know create, start, kill, delete
-    /// and exec as runc does: runc, crun, gVisor's runsc.
+    /// PROGRAM is an absolute path, optionally followed by arguments. It must support runc's create, start, kill,
+    /// delete and exec commands. Examples: runc, crun, gVisor's runsc.
     #[arg(long = "runtime", global = true, env = "ROSTER_RUNTIMES", value_name = "NAME=PROGRAM", value_delimiter = ',', value_parser = runtime)]
     pub runtimes: Vec<(String, ForeignRuntime)>,
 
-    /// A folder of CDI files, which describe GPUs and other devices for containers; may be given several times
+    /// A directory of CDI files, which describe GPUs and other devices for containers; may be repeated
     ///
-    /// Services ask for these devices by `gpus: all` or by `devices: [VENDOR/CLASS=NAME]`. What files of a later folder
-    /// describe counts more. For NVIDIA's GPUs, `nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml` writes the file.
+    /// Services request these devices with `gpus: all` or `devices: [VENDOR/CLASS=NAME]`. Later directories take
+    /// precedence. For NVIDIA GPUs, `nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml` writes the file.
     #[arg(
         long = "cdi-spec-dir",
         global = true,
@@ -191,22 +192,22 @@ pub struct Flags {
 
     /// Disk limit for the files of each container whose service has no `storage_opt` [default: no limit]
     ///
-    /// Such as 512m, 10g or 1t. These containers get an ext4 file system of their own, in a sparse file below the data
-    /// directory. This needs mkfs.ext4 and loop devices.
+    /// For example 512m, 10g or 1t. Each of these containers gets its own ext4 file system, in a sparse file under the
+    /// data directory. Requires mkfs.ext4 and loop devices.
     #[arg(long, global = true, env = "ROSTER_CONTAINER_DISK", value_name = "SIZE", value_parser = disk)]
     pub container_disk: Option<u64>,
 
-    /// How many failed containers to keep for inspection, the last one of each replica; 0 keeps none
+    /// Number of failed containers to keep for inspection, at most the latest of each replica; 0 keeps none
     ///
-    /// `rctl debug`, `diff`, `export` and `cp` show their files. If there are more, the oldest are deleted. While less
-    /// than 5 % of the disk is free, no further ones are kept.
+    /// `rctl debug`, `diff`, `export` and `cp` show their files. Above the limit, the oldest are deleted. While less
+    /// than 5 % of the disk is free, no more are kept.
     #[arg(long, global = true, env = "ROSTER_KEEP_FAILED", value_name = "COUNT", default_value_t = KEPT)]
     pub keep_failed: usize,
 
-    /// A registry that may have any certificate, or none and speak plain HTTP; may be given several times
+    /// A registry that may use an unverified certificate or plain HTTP; may be repeated
     ///
-    /// Everybody between this host and the registry can then change the images. Registries on this host's loopback always
-    /// count as such. For one with a certificate of your own authority, use --registry-ca.
+    /// Anyone between this host and the registry can then tamper with the images. Registries on this host's loopback
+    /// are always treated as insecure. For a certificate from your own CA, use --registry-ca.
     #[arg(
         long = "insecure-registry",
         global = true,
@@ -216,15 +217,15 @@ pub struct Flags {
     )]
     pub insecure_registries: Vec<Registry>,
 
-    /// A PEM file of authorities that count for registries, beside those of the host; may be given several times
+    /// A PEM file of CA certificates to trust for registries, in addition to the host's; may be repeated
     #[arg(long = "registry-ca", global = true, env = "ROSTER_REGISTRY_CA", value_name = "FILE", value_delimiter = ',')]
     pub registry_authorities: Vec<PathBuf>,
 
-    /// A registry that is asked first for images of another one; may be given several times
+    /// A mirror that is tried before a registry; may be repeated
     ///
-    /// `https://mirror.lan` is asked for Docker Hub's images, `ghcr.io=https://mirror.lan` for those of ghcr.io. With
-    /// `http://` it may do without a certificate. What the mirror does not have comes from the registry itself. Mirrors
-    /// are asked without a login. A path, as in `https://harbor.lan/hub`, precedes the repository's name.
+    /// `https://mirror.lan` mirrors Docker Hub, `ghcr.io=https://mirror.lan` mirrors ghcr.io. With `http://`, no
+    /// certificate is required. Images that the mirror lacks are pulled from the registry itself. No credentials are
+    /// sent to mirrors. A path, as in `https://harbor.lan/hub`, is prepended to the repository name.
     #[arg(
         long = "registry-mirror",
         global = true,
@@ -234,13 +235,14 @@ pub struct Flags {
     )]
     pub registry_mirrors: Vec<Mirror>,
 
-    /// The TCP port where other nodes of the cluster get images from this one; 0 for none
+    /// TCP port on which this node serves images to other nodes of the cluster; 0 disables it
     ///
-    /// Firewalls between the hosts must let it through. Without it, images take the slower way through the controller.
+    /// Firewalls between the hosts must allow it. Otherwise images are transferred through the controller, which is
+    /// slower.
     #[arg(long, global = true, env = "ROSTER_IMAGE_PORT", value_name = "PORT", default_value_t = 7641)]
     pub image_port: u16,
 
-    /// The program that holds one container [default: roster-shim beside this one]
+    /// Path of the shim that supervises each container [default: roster-shim next to this program]
     #[arg(long, global = true, env = "ROSTER_SHIM", value_name = "PATH")]
     pub shim: Option<PathBuf>,
 }
@@ -248,35 +250,35 @@ pub struct Flags {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Metrics(pub Option<SocketAddr>);
 
-/// What [`crate::run`] needs to know.
+/// The configuration of [`crate::run`].
 #[derive(Clone, Debug)]
 pub struct Config {
     pub node: NodeId,
-    /// Tells this host from a clone with the same node name: see [`instance`].
+    /// Distinguishes this host from a clone with the same node name: see [`instance`].
     pub instance: String,
     /// `unix:///path` or `http://address:port`.
     pub controller: String,
-    /// Holds the directories `ledger` and `identity`.
+    /// Contains the `ledger` and `identity` directories.
     pub data_dir: PathBuf,
     pub labels: BTreeMap<String, String>,
-    /// Names of the OCI runtimes that services may ask for.
+    /// Names of the OCI runtimes that services may select.
     pub runtimes: BTreeSet<String>,
-    /// Left out of the host's addresses.
+    /// The container bridge, which is excluded from the host's addresses.
     pub bridge: String,
     pub subnet: Subnet,
     /// The tunnel's address, if the operator has set it.
     pub advertise: Option<Ipv4Addr>,
-    /// What stands in the containers' way on this host.
+    /// Warnings about host settings that interfere with container networking.
     pub obstacles: Obstacles,
-    /// Whether it keeps them from those of other hosts.
+    /// Whether this host's containers cannot reach those on other hosts.
     pub is_cut_off: watch::Receiver<bool>,
-    /// By which the others are to know it, where it can encrypt what it sends to them.
+    /// The WireGuard public key to announce to other hosts, if this host supports encryption.
     pub tunnel_key: watch::Receiver<Option<TunnelKey>>,
-    /// Is told since when there is a session with the controller.
+    /// Receives the start time of the current session with the controller.
     pub since: watch::Sender<Option<tokio::time::Instant>>,
-    /// Where secrets and configs go that the controller sends.
+    /// Stores the secrets and configs that the controller sends.
     pub files: Arc<Files>,
-    /// The devices that services may ask for.
+    /// The devices that services may request.
     pub cdi: Arc<Cdi>,
     /// `None`: metrics are not served.
     pub metrics: Option<SocketAddr>,
@@ -337,7 +339,8 @@ impl Flags {
     }
 }
 
-/// The same after a restart of the agent. Different after a reboot, on another host, and for another agent of this host.
+/// An ID that is stable across agent restarts, but differs after a reboot, on another host, and for another agent on
+/// this host.
 fn instance(run_dir: &Path) -> io::Result<String> {
     let (boot, directory) = (fs::read_to_string("/proc/sys/kernel/random/boot_id")?, fs::metadata(run_dir)?);
     Ok(format!("{}-{}-{}", boot.trim(), directory.dev(), directory.ino()))
@@ -414,7 +417,7 @@ fn label(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// For names that become part of paths and of nftables scripts.
+/// Validates a name that becomes part of paths and nftables scripts.
 fn plain_name(text: &str) -> Result<String, String> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     if (1..=63).contains(&text.len())
@@ -427,7 +430,8 @@ fn plain_name(text: &str) -> Result<String, String> {
     }
 }
 
-/// Below the root of the hierarchy and nowhere else; with the letters of a systemd unit's name.
+/// Validates a cgroup path: it must stay below the root of the hierarchy, and may use the characters of systemd unit
+/// names.
 fn cgroup_path(text: &str) -> Result<String, String> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || "-_.@:\\".contains(c);
     let plain = |name: &str| {

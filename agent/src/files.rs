@@ -1,9 +1,9 @@
-//! Secrets and configs on this host: what the controller sent, in memory; and what containers see, on a file system that
-//! is in memory too.
+//! Secrets and configs on this host: the contents sent by the controller are held in memory, and the files that
+//! containers see are on a tmpfs.
 //!
-//! A container has its file by a bind mount, read-only. All that have the same content, owner and mode share one.
-//! Guarantees: nothing of them is ever on a disk; what no task of the set needs is forgotten, while a container that still
-//! runs keeps what it has.
+//! Containers get their files as read-only bind mounts. Mounts with the same content, owner and mode share one file.
+//! Guarantees: no content is ever written to disk; content that no assigned task needs is dropped, but a container that
+//! is still running keeps its mounts.
 
 use std::{
     collections::BTreeMap,
@@ -26,15 +26,15 @@ use tokio::sync::watch;
 
 use crate::runtime::linux::disk;
 
-/// Below the run directory.
+/// Subdirectory of the run directory.
 const DIR: &str = "files";
 
 #[derive(Debug)]
 pub struct Files {
     dir: PathBuf,
-    /// By revision.
+    /// Keyed by revision.
     contents: Mutex<BTreeMap<String, Content>>,
-    /// How many have come.
+    /// Number of contents received so far.
     came: watch::Sender<u64>,
 }
 
@@ -51,29 +51,29 @@ impl Files {
         Self { dir: run_dir.join(DIR), contents: Mutex::default(), came: watch::Sender::default() }
     }
 
-    /// The controller sent it.
+    /// Stores content received from the controller.
     pub fn put(&self, revision: String, content: Content) {
         self.contents().insert(revision, content);
         self.came.send_modify(|count| *count += 1);
     }
 
-    /// The revisions that the set needs and that have not come.
+    /// The revisions that the assignment set needs and that have not been received.
     pub fn missing(&self, set: &AssignmentSet) -> Vec<String> {
         let contents = self.contents();
         set.files().into_keys().filter(|revision| !contents.contains_key(*revision)).map(str::to_owned).collect()
     }
 
-    /// Returns once all of these are there.
+    /// Waits until the content of all these mounts is available.
     pub async fn arrived(&self, mounts: &[FileMount]) {
         let mut came = self.came.subscribe();
         let is_there = |mount: &FileMount| self.contents().contains_key(&mount.revision) || self.path(mount).exists();
         while !mounts.iter().all(is_there) {
-            // The sender is here.
+            // Cannot fail: `self` owns the sender.
             _ = came.changed().await;
         }
     }
 
-    /// Forgets what the set does not need. What cannot be deleted now is when the next set comes.
+    /// Drops what the assignment set does not need. A failed deletion is retried with the next set.
     pub fn retain(&self, set: &AssignmentSet) {
         let needed = set.files();
         self.contents().retain(|revision, _| needed.contains_key(revision.as_str()));
@@ -85,14 +85,14 @@ impl Files {
         }
     }
 
-    /// The files to be mounted, with where. Blocks for moments.
+    /// Creates the files to mount and returns (source, target) pairs. Blocks briefly.
     pub fn ready(&self, mounts: &[FileMount]) -> Result<Vec<(PathBuf, PathBuf)>, FilesError> {
         mounts.iter().map(|mount| Ok((self.file(mount)?, mount.target.clone()))).collect()
     }
 
     fn file(&self, mount: &FileMount) -> Result<PathBuf, FilesError> {
         let path = self.path(mount);
-        // Held while it is written: two containers that begin at once need one file.
+        // Hold the lock while writing: two containers that start concurrently may need the same file.
         let contents = self.contents();
         if path.exists() {
             return Ok(path);
@@ -106,7 +106,7 @@ impl Files {
         self.dir.join(format!("{}.{}.{}.{:o}", mount.revision, mount.uid, mount.gid, mount.mode))
     }
 
-    /// `/run` is in memory; another run directory may be on a disk.
+    /// Ensures that the directory is on a tmpfs. `/run` is one, but a custom run directory may be on disk.
     fn in_memory(&self) -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
         if statfs(&self.dir)?.filesystem_type() != TMPFS_MAGIC {
@@ -121,19 +121,19 @@ impl Files {
     }
 }
 
-/// Before the run directory is deleted.
+/// Unmounts the tmpfs. Call this before deleting the run directory.
 pub fn unmount(run_dir: &Path) -> io::Result<()> {
     disk::unmount(&run_dir.join(DIR))
 }
 
-/// Whole under its name, or not there.
+/// Writes the file atomically.
 fn write(path: &Path, mount: &FileMount, Content(content): &Content) -> io::Result<()> {
     let new = path.with_extension("new");
     _ = fs::remove_file(&new);
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
     file.write_all(content)?;
     chown(&new, Some(mount.uid), Some(mount.gid))?;
-    // After the owner, whose change takes special bits away.
+    // After chown, which clears the setuid and setgid bits.
     fs::set_permissions(&new, fs::Permissions::from_mode(mount.mode))?;
     fs::rename(&new, path)
 }

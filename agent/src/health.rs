@@ -1,7 +1,7 @@
-//! Probes: one loop for each running container that has a healthcheck.
+//! Health probes: one loop for each running container that has a healthcheck.
 //!
-//! [`verdict`] decides what probes amount to; here they are run, one at a time and exactly when due. The loop ends by
-//! itself when the container is found unhealthy; who owns it ends it otherwise.
+//! [`verdict`] evaluates the results; this module runs the probes, one at a time and exactly when due. The loop exits
+//! when the container becomes unhealthy; otherwise its owner cancels it.
 
 pub mod verdict;
 
@@ -23,11 +23,11 @@ use crate::{
 pub struct Change {
     pub task: TaskId,
     pub health: Health,
-    /// When the first of the probes that decided it began.
+    /// Start time of the first probe that led to this result.
     pub since: BootTime,
-    /// Whether the last probe did.
+    /// Whether the last probe passed.
     pub passed: bool,
-    /// In a row, and what the last probe that failed wrote.
+    /// Consecutive failures. `output` is that of the last failed probe.
     pub failures: u32,
     pub output: String,
 }
@@ -38,11 +38,11 @@ pub struct Subject {
     pub task: TaskId,
     pub check: Check,
     pub started: BootTime,
-    /// It ran before this agent did: the first probe comes at once, for what it was judged before is not known.
+    /// The container was adopted from an earlier agent. Its health is unknown, so the first probe runs immediately.
     pub taken_back: bool,
 }
 
-/// Probes until the container is unhealthy or nobody listens any more.
+/// Probes until the container is unhealthy or the receiver is dropped.
 pub async fn probe_until_unhealthy<R: Runtime>(
     runtime: Arc<R>,
     subject: Subject,
@@ -63,7 +63,7 @@ pub async fn probe_until_unhealthy<R: Runtime>(
         let began = BootTime::now();
         let finding = probe(&*runtime, &task, &check, &metrics).await;
         let now = BootTime::now();
-        // Of failures in a row the first one counts.
+        // In a series of failures, keep the time of the first.
         if finding.passed || verdict.failures() == 0 {
             since = began;
         }
@@ -91,7 +91,7 @@ async fn probe<R: Runtime>(runtime: &R, task: &TaskId, check: &Check, metrics: &
             let output = format!("no result within {:?} {output}", check.timeout);
             ("timeout", Finding { passed: false, output })
         }
-        // As in Docker, a probe that cannot be run is one that failed.
+        // As in Docker, a probe that cannot be run counts as failed.
         Err(error) => ("error", Finding { passed: false, output: error.to_string() }),
     };
     metrics.probed(result);

@@ -1,22 +1,22 @@
 //! One agent's images: a content-addressed store on disk, filled from archives and registries.
 //!
 //! ```text
-//! ROOT/index.json            what there is: images, their layers, names (the only truth, replaced atomically)
+//! ROOT/index.json            images, their layers and names (the source of truth, replaced atomically)
 //! ROOT/blobs/sha256/HEX      configurations; an image's id is its configuration's digest
-//! ROOT/builds.json           which layer came of which step of a build
+//! ROOT/builds.json           the build cache: which layer each build step produced
 //! ROOT/layers/HEX/           unpacked layers by ChainID, each ready as an overlayfs lower directory
-//! ROOT/recipes/HEX           how to pack a layer again as it came
-//! ROOT/downloads/HEX         layers of pulls that were broken off, for the next try
-//! ROOT/reserve               room for removing images on a full disk
+//! ROOT/recipes/HEX           tar-split data, to reproduce a layer's original archive
+//! ROOT/downloads/HEX         partial layers of interrupted pulls, for resuming
+//! ROOT/reserve               ballast file, deleted so that images can be removed on a full disk
 //! ROOT/staging/              unfinished work; emptied at open
 //! ```
 //!
-//! Guarantees: a crash at any point leaves an image wholly there or not at all. What an archive or registry says is
-//! checked against the digests it claims, from the manifest down to the layers' content. Nothing an archive contains
-//! reaches a path outside its own layer's directory. Memory stays bounded: archives and layers stream.
+//! Guarantees: after a crash at any point, an image is either complete or absent. Data from an archive or registry is
+//! verified against its digests, from the manifest down to the layers' content. No entry of an archive can reach a path
+//! outside its own layer's directory. Memory is bounded, because archives and layers are streamed.
 //!
-//! Deliberately absent: the compressed layer blobs, which are made again where they are asked for, and a lock on the root:
-//! whoever opens a store sees to it that no other process has it open.
+//! Deliberately absent: compressed layer blobs, which are recreated on demand, and a lock on the root: the caller must
+//! ensure that no other process has the store open.
 
 mod archive;
 pub(crate) mod beneath;
@@ -94,33 +94,33 @@ use self::{
     store::{Store, Users},
 };
 
-/// Asked whenever layers are to be deleted.
+/// Returns the layer directories that are in use. Called before layers are deleted.
 pub type LayersInUse = Box<dyn Fn() -> io::Result<Vec<PathBuf>> + Send + Sync>;
 
-/// Bytes of an archive taken from its sender at a time.
+/// Size of the chunks in which an uploaded archive is read.
 const CHUNK: usize = 64 << 10;
 
-/// Whether two ways to write a reference mean the same: `web` and `web:latest`. A malformed one is like no other.
+/// Whether two references are equivalent, such as `web` and `web:latest`. A malformed reference equals nothing.
 pub fn is_same_reference(one: &str, other: &str) -> bool {
     matches!((Reference::parse(one), Reference::parse(other)), (Ok(one), Ok(other)) if one == other)
 }
 
-/// The images of one agent. Cheap to share as `Arc<ImageStore>`; every method may be called at the same time.
+/// The images of one agent. Cheap to share as `Arc<ImageStore>`; all methods may be called concurrently.
 #[derive(Debug)]
 pub struct ImageStore {
     store: Arc<Store>,
-    /// What is on its way here: whoever asks meanwhile waits for the same.
+    /// Fetches in progress. Concurrent requests for the same image share one.
     coming: Mutex<HashMap<Way, WeakShared<Coming>>>,
     elsewhere: Mutex<Option<Elsewhere>>,
-    /// To other nodes.
+    /// Tickets with which other nodes may fetch images from this one.
     offers: Offers,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Way {
-    /// By the whole name.
+    /// A registry pull, keyed by the fully qualified name.
     Pulled(String),
-    /// As it was asked for.
+    /// A fetch from any source, keyed by the reference as it was requested.
     Found(String),
 }
 
@@ -131,11 +131,11 @@ type Coming = BoxFuture<'static, Result<Digest, ImageError>>;
 pub struct Image {
     /// The configuration's digest, as Docker's image id: `sha256:…`.
     pub id: String,
-    /// Its names as people write them (`hello:latest`), sorted; with a digest only where it has no tag.
+    /// Its names in short form (`hello:latest`), sorted. Names by digest appear only if it has no tag.
     pub names: Vec<String>,
-    /// Without the history.
+    /// The configuration, without the history.
     pub config: Arc<ImageConfiguration>,
-    /// Unpacked layers for overlayfs, lowest first (`lowerdir=` wants them the other way round).
+    /// Unpacked layers for overlayfs, lowest first (`lowerdir=` needs the reverse order).
     pub layers: Arc<[PathBuf]>,
     /// Bytes on disk.
     pub size: u64,
@@ -143,22 +143,22 @@ pub struct Image {
     pub healthcheck: Option<Healthcheck>,
 }
 
-/// What a removal did.
+/// The result of removing an image reference.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Removed {
-    /// Names that are gone, as people write them.
+    /// The removed names, in short form.
     pub untagged: Vec<String>,
-    /// The id of the image, if it went too.
+    /// The id of the image, if it was deleted too.
     pub deleted: Option<String>,
 }
 
 impl ImageStore {
-    /// Opens or makes the store at `root`, and removes what unfinished work left. Blocks on the disk.
+    /// Opens or creates the store at `root`, and removes leftovers of unfinished work. Blocks on disk I/O.
     pub fn open(root: &Path) -> Result<Self, ImageError> {
         Self::open_with(root, Limits::default(), Places::default(), Box::new(|| Ok(Vec::new())))
     }
 
-    /// The same, and the layers that `used` names stay, whatever becomes of their images.
+    /// Like `open`, but the layers that `used` returns are never deleted, even if their images are.
     pub fn open_for(root: &Path, places: Places, used: LayersInUse) -> Result<Self, ImageError> {
         Self::open_with(root, Limits::default(), places, used)
     }
@@ -168,8 +168,8 @@ impl ImageStore {
         Ok(Self { store, coming: Mutex::default(), elsewhere: Mutex::default(), offers: Offers::default() })
     }
 
-    /// The image that `reference` means, if it is here: `name[:tag][@digest]`, or an image id (`sha256:…`, or at
-    /// least 12 of its digits). From memory, but for the first time.
+    /// Returns the local image for `reference`: `name[:tag][@digest]`, or an image id (`sha256:…`, or at least 12 of
+    /// its digits). Only the first lookup of an image reads the disk.
     pub async fn resolve(&self, reference: &str) -> Result<Option<Image>, ImageError> {
         let index = self.store.index();
         match self.store.find(&index, reference)? {
@@ -178,8 +178,8 @@ impl ImageStore {
         }
     }
 
-    /// The image if it is here, else from another node, else pulled. Calls for one reference at the same time fetch it
-    /// once.
+    /// Returns the local image, or else fetches it from another node, or else pulls it. Concurrent calls for one
+    /// reference share one fetch.
     pub async fn ensure(&self, reference: &str) -> Result<Image, ImageError> {
         if let Some(image) = self.resolve(reference).await? {
             return Ok(image);
@@ -200,8 +200,8 @@ impl ImageStore {
         self.brought(reference, found.await?).await
     }
 
-    /// Takes in all images of a docker-archive or OCI-layout tar (plain or packed), or none. An OCI index with
-    /// several platforms gives this host's.
+    /// Imports all images of a docker-archive or OCI-layout tar (plain or compressed), or none. From a multi-platform
+    /// OCI index it takes the image for this host.
     pub async fn load(&self, archive: impl AsyncRead + Send + Unpin) -> Result<Vec<Image>, ImageError> {
         let mut images = Vec::new();
         for id in elsewhere::load(&self.store, Some(Origin::Given), pieces(archive)).await? {
@@ -210,13 +210,13 @@ impl ImageStore {
         Ok(images)
     }
 
-    /// Fetches the image from its registry, whether or not it is here; layers that are here are not fetched again.
+    /// Pulls the image from its registry, even if it is present. Layers that are present are not downloaded again.
     pub async fn pull(&self, reference: &str) -> Result<Image, ImageError> {
         let id = self.pulling(pullable(reference)?).await?;
         self.brought(reference, id).await
     }
 
-    /// The same as whom the credentials name.
+    /// Like `pull`, with the given credentials.
     pub async fn pull_as(&self, reference: &str, credentials: Credentials) -> Result<Image, ImageError> {
         let id = pull::pull(self.store.clone(), Name::parse(reference)?, Some(credentials)).await?;
         self.brought(reference, id).await
@@ -236,15 +236,15 @@ impl ImageStore {
         Ok(images)
     }
 
-    /// Takes the name away; the image goes with its last tag, and with it the layers no other image has. An id takes
-    /// all of its image's names. An image whose id is in `in_use` is not deleted: [`ImageError::InUse`], and nothing
-    /// changes.
+    /// Removes a name. The image is deleted with its last tag, along with the layers that no other image uses. An id
+    /// removes all names of its image. If the image's id is in `in_use`, returns [`ImageError::InUse`] instead of
+    /// deleting it, and changes nothing.
     pub async fn remove(&self, reference: &str, in_use: &HashSet<String>) -> Result<Removed, ImageError> {
         let (store, reference, in_use) = (self.store.clone(), reference.to_owned(), in_use.clone());
         blocking(move || store.remove(&reference, &in_use)).await
     }
 
-    /// Those of `needed` that name an image here now, and would not after [`Self::remove`]. Changes nothing.
+    /// Returns the references in `needed` that resolve now but would not after [`Self::remove`]. Changes nothing.
     pub fn lost_by_removal(
         &self,
         reference: &str,
@@ -272,7 +272,7 @@ impl ImageStore {
         self.come(Way::Pulled(name.to_string()), || pull::pull(store, name, None))
     }
 
-    /// Joins what comes that way already, or begins it. It goes on as long as anyone waits for it.
+    /// Joins the fetch in progress for `way`, or starts one. It continues as long as any caller waits for it.
     fn come<F>(&self, way: Way, begin: impl FnOnce() -> F) -> Shared<Coming>
     where
         F: Future<Output = Result<Digest, ImageError>> + Send + 'static,
@@ -293,7 +293,7 @@ fn pieces(archive: impl AsyncRead + Send + Unpin) -> impl Stream<Item = Result<B
         .map(|piece| piece.map_err(|error: io::Error| ImageError::Interrupted { source: Some(Arc::new(error)) }))
 }
 
-/// What a registry can be asked for.
+/// Parses a reference that can be pulled: a name, not an id.
 fn pullable(reference: &str) -> Result<Name, ImageError> {
     match Reference::parse(reference)? {
         Reference::Name(name) | Reference::IdPrefix { name: Some(name), .. } => Ok(name),
@@ -318,15 +318,15 @@ impl Image {
     }
 }
 
-/// Unpacks a layer (tar, plain or packed) into an empty directory, as an image's first one. Returns the bytes of its
-/// files. Blocks.
+/// Unpacks a layer (tar, plain or compressed) into an empty directory, as an image's first layer. Returns the total
+/// size of its files. Blocks.
 pub fn unpack_layer(layer: impl io::Read, target: &Path) -> Result<u64, ImageError> {
     let limits = Limits::default();
     let mut budget = limits.unpacked_bytes;
     Ok(unpack::unpack(layer, "the layer", target, &[], &mut budget, &limits, None)?.size)
 }
 
-/// This host's, as Dockerfiles see it.
+/// This host's platform, as Dockerfiles see it.
 pub(crate) fn host_platform() -> roster_dockerfile::Platform {
     roster_dockerfile::Platform {
         os: "linux".to_owned(),

@@ -1,13 +1,13 @@
-//! The files of one container, by the layers of its root file system: what it shows, and what was changed in it.
+//! Reads a container's files from the layers of its root file system: the merged view, and the container's changes.
 //!
-//! The layers are read as they lie on the host's disk, with the meaning that overlayfs gives them (the kernel's
-//! Documentation/filesystems/overlayfs.rst): the uppermost entry of a name counts, a whiteout hides those below, an
-//! opaque directory or what is no directory hides whole directories below. So nothing need be mounted, and a container
-//! need not run.
+//! The layers are read directly from the host's disk, with overlayfs semantics (the kernel's
+//! Documentation/filesystems/overlayfs.rst): the topmost entry of a name wins, a whiteout hides the entries below, and
+//! an opaque directory or a non-directory hides whole directories below. So no mount is needed, and the container need
+//! not be running.
 //!
-//! Guarantees: no path leads out of a layer and no link is followed ([`beneath`]); nothing but plain files is opened
-//! for reading; memory is bounded, whatever trees a container makes. What changes meanwhile is seen before or after.
-//! Containers are mounted without `redirect_dir` and `metacopy`, whose meaning is unknown here.
+//! Guarantees: no path escapes a layer and no symlink is followed ([`beneath`]); only regular files are opened for
+//! reading; memory is bounded for any directory tree. A concurrent change is seen in either its old or its new state.
+//! Containers are mounted without `redirect_dir` and `metacopy`, which this module does not understand.
 
 mod diff;
 mod export;
@@ -31,16 +31,16 @@ use nix::{errno::Errno, sys::stat::FileStat};
 pub(crate) use self::export::open_plain;
 use crate::image::beneath::{self, Root, is_opaque};
 
-/// Names in one directory. Each is some hundred bytes of memory.
+/// Maximum number of entries in one directory. Each takes a few hundred bytes of memory.
 const MAX_NAMES: usize = 500_000;
-/// PATH_MAX, which is also the longest that images may have.
+/// PATH_MAX, which is also the limit for paths in images.
 const MAX_PATH: usize = 4096;
 
-/// Uppermost first.
+/// The layers of a root file system, topmost first.
 #[derive(Debug)]
 pub(crate) struct Layers(Vec<Root>);
 
-/// What became of a path.
+/// How a path changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     Added,
@@ -48,10 +48,10 @@ pub(crate) enum Change {
     Deleted,
 }
 
-/// A directory of the whole that is being walked through.
+/// A directory of the merged tree that is being walked.
 struct Level<T> {
     path: PathBuf,
-    /// Layers in which its directories are to be looked for.
+    /// The layers in which to look for its subdirectories.
     among: Vec<usize>,
     names: btree_map::IntoIter<OsString, T>,
 }
@@ -65,7 +65,7 @@ impl Layers {
         (0..self.0.len()).collect()
     }
 
-    /// The directories that together are the one at `path`, uppermost first, of those layers.
+    /// Opens the directories of the layers `among` that merge into the one at `path`, topmost first.
     fn directories(&self, path: &Path, among: &[usize]) -> io::Result<Vec<(usize, File)>> {
         if path.as_os_str().len() >= MAX_PATH {
             let text = format!("directories are nested too deep: a path has more than {MAX_PATH} bytes");
@@ -82,7 +82,7 @@ impl Layers {
                     }
                 }
                 Err(Errno::ENOENT) => {}
-                // Something else, also a whiteout, hides what is below.
+                // A non-directory, including a whiteout, hides the layers below.
                 Err(Errno::ENOTDIR | Errno::ELOOP) => break,
                 Err(errno) => return Err(errno.into()),
             }
@@ -91,18 +91,18 @@ impl Layers {
     }
 }
 
-/// The names in these directories with the uppermost entry of each, whiteouts too.
+/// Returns the topmost entry of each name in these directories, including whiteouts.
 fn names(dirs: &[(usize, File)]) -> io::Result<BTreeMap<OsString, (usize, FileStat)>> {
     let mut found = BTreeMap::new();
     for (layer, dir) in dirs {
         let fd = OwnedFd::from(dir.try_clone()?);
-        // Through the open directory: its path is not walked again.
+        // Go through the open descriptor so that the path is not resolved again.
         for entry in fs::read_dir(format!("/proc/self/fd/{}", fd.as_raw_fd()))? {
             let name = entry?.file_name();
             if found.contains_key(&name) {
                 continue;
             }
-            // Gone again, or there.
+            // The entry may have been removed since it was listed.
             let Some(stat) = beneath::stat_at(&fd, &name)? else { continue };
             if found.len() >= MAX_NAMES {
                 let text = format!("a directory has more than {MAX_NAMES} names");

@@ -1,20 +1,21 @@
-//! The agent's memory on disk, in one directory:
+//! The ledger: the agent's persistent state, in one directory:
 //!
-//! * `set`: the last assignment set accepted, so that the agent goes on reconciling while no controller answers.
-//!   Written as a whole beside the old one and renamed over it.
-//! * `remote`: the same for what runs on other hosts.
-//! * `journal`: which tasks were started and how those that ended did, one line each, so that a task stays one-shot
-//!   over any restart. Only ever appended to; rewritten without what is no longer needed when it has grown.
+//! * `set`: the last accepted assignment set, so that the agent keeps reconciling while no controller is reachable.
+//!   Replaced atomically by rename.
+//! * `remote`: the last known state of other hosts' containers, stored the same way.
+//! * `journal`: one line per task start or outcome, so that a task runs only once across restarts. Append-only;
+//!   compacted when it has grown.
 //!
-//! Guarantees: a file that is torn or damaged is told apart from a good one by a checksum and never half believed. A
-//! set that cannot be read counts as no set, on which nothing is ever stopped.
+//! Guarantees: a checksum detects a torn or corrupt file, which is never partly trusted. An unreadable set counts as no
+//! set, which never causes a container to be stopped.
 //!
-//! Deliberately absent: fsync. After a crash of the agent the page cache is still there. After a power cut the newest
-//! writes may be missing, but then no container survived either, and the controller sends the newest set again; what
-//! can happen at worst is that a task of the last seconds is begun a second time when nothing of the first is left.
+//! Deliberately absent: fsync. The page cache survives a crash of the agent. After a power failure the latest writes
+//! may be missing, but then no container survived either, and the controller resends the latest set. At worst, a task
+//! from the last few seconds is started a second time, when nothing is left of the first attempt.
 //!
-//! The set is written beside the work, not before it: whoever reads an older set than what runs starts what the set
-//! says, and removes nothing until the controller has spoken (see [`crate::reconcile::plan`]).
+//! The set is written concurrently with reconciliation, not before it. An agent that reads a set older than what is
+//! running starts what the set lists, but removes nothing until the controller has sent a set (see
+//! [`crate::reconcile::plan`]).
 
 use std::{
     collections::BTreeMap,
@@ -33,10 +34,10 @@ const SET: &str = "set";
 const REMOTE: &str = "remote";
 const JOURNAL: &str = "journal";
 const HEADER: &str = "roster-ledger 1 ";
-/// A set of 10,000 tasks is about 10 MB; what is larger was not written by us.
+/// A set of 10,000 tasks is about 10 MB, so a file above this limit was not written by the agent.
 const SET_LIMIT: u64 = 256 << 20;
 const JOURNAL_LIMIT: u64 = 256 << 20;
-/// Lines the journal may have beyond twice what is needed before it is rewritten.
+/// The journal is compacted when it has this many lines more than twice the number needed.
 const JOURNAL_SLACK: usize = 1000;
 
 #[derive(Debug, thiserror::Error)]
@@ -51,11 +52,11 @@ pub enum LedgerError {
 #[derive(Debug, Default)]
 pub struct Remembered {
     pub set: Option<AssignmentSet>,
-    /// What could not be read; to be told to the operator.
+    /// Read errors, to be reported to the operator.
     pub damage: Vec<LedgerError>,
 }
 
-/// What outlives the agent of one task.
+/// The state of one task that persists across agent restarts.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Record {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -71,7 +72,7 @@ struct Line {
     record: Record,
 }
 
-/// A file that holds one value. Apart from [`Journal`] so that the two can be used side by side.
+/// A file that holds one value. Separate from [`Journal`] so that both can be used concurrently.
 #[derive(Clone, Debug)]
 pub struct ValueFile<T> {
     path: PathBuf,
@@ -87,11 +88,11 @@ pub struct Journal {
     file: File,
     records: BTreeMap<TaskId, Record>,
     lines: usize,
-    /// The last line may have been cut short by a full disk, and would spoil the next.
+    /// A full disk may have truncated the last line, which would corrupt the next one.
     torn: bool,
 }
 
-/// Reads what is there, creating the directory where it is not. Damage is part of the answer, not an error.
+/// Reads the ledger, creating its directory if necessary. Corruption is reported in the result, not as an error.
 pub fn open(directory: &Path) -> Result<(SetFile, Journal, Remembered), LedgerError> {
     let io = |what, path: &Path| {
         let path = path.to_owned();
@@ -111,18 +112,19 @@ pub fn open(directory: &Path) -> Result<(SetFile, Journal, Remembered), LedgerEr
     let mut journal = Journal { path, file, records, lines: 0, torn: false };
     match &set {
         Some(set) => journal.rewrite(|task| set.tasks.contains_key(task))?,
-        // Without a set nothing tells what is still needed.
+        // Without a set it is unknown which records are still needed.
         None => journal.rewrite(|_| true)?,
     }
     Ok((set_file, journal, Remembered { set, damage }))
 }
 
-/// The set alone, without changing anything on disk.
+/// Reads only the set, without changing anything on disk.
 pub fn read_set(directory: &Path) -> Result<Option<AssignmentSet>, LedgerError> {
     SetFile::new(directory.join(SET)).read()
 }
 
-/// What was known of other hosts; `None` also where it cannot be read, for the next session brings it again.
+/// Opens the saved state of other hosts. An unreadable file also gives `None`, because the next session resends the
+/// state.
 pub fn open_remote(directory: &Path) -> (RemoteFile, Option<Remote>) {
     let file = RemoteFile::new(directory.join(REMOTE));
     let known = file.read().unwrap_or_else(|error| {
@@ -148,7 +150,7 @@ impl<T: Serialize + DeserializeOwned> ValueFile<T> {
         serde_json::from_str(body).map(Some).map_err(|error| damaged(&error.to_string()))
     }
 
-    /// Blocks for the length of a file write.
+    /// Blocks while the file is written.
     pub fn write(&self, value: &T) -> Result<(), LedgerError> {
         let io = |what| move |source| LedgerError::Io { what, path: self.path.clone(), source };
         let body = serde_json::to_string(value).map_err(|error| io("encode")(error.into()))?;
@@ -161,7 +163,7 @@ impl Journal {
         self.records.get(task)
     }
 
-    /// The task's container runs since `at`.
+    /// Records that the task's container started at `at`.
     pub fn started(&mut self, task: &TaskId, at: Timestamp) -> Result<(), LedgerError> {
         if self.records.get(task).is_some_and(|record| record.started.is_some()) {
             return Ok(());
@@ -173,7 +175,7 @@ impl Journal {
         self.append(task, Record { started: outcome.started, outcome: Some(outcome.clone()) })
     }
 
-    /// Drops what `keep` denies once enough of it has gathered; makes up for what could not be written.
+    /// Drops the records that `keep` rejects once enough have accumulated. Also repairs the file after a failed write.
     pub fn compact(&mut self, keep: impl Fn(&TaskId) -> bool) -> Result<(), LedgerError> {
         let needed = self.records.keys().filter(|task| keep(task)).count();
         if !self.torn && self.lines <= 2 * needed + JOURNAL_SLACK { Ok(()) } else { self.rewrite(keep) }
@@ -225,7 +227,7 @@ fn decode(line: &str) -> Option<Line> {
     (checksum(body).get(..16) == Some(digest)).then(|| serde_json::from_str(body).ok()).flatten()
 }
 
-/// The good lines; a crash may have torn the last one, anything else is damage.
+/// Reads the valid lines. A crash may have torn the last line; any other bad line is corruption.
 fn read_journal(path: &Path) -> Result<(BTreeMap<TaskId, Record>, Option<LedgerError>), LedgerError> {
     let mut records: BTreeMap<TaskId, Record> = BTreeMap::new();
     let Some(text) = read_bounded(path, JOURNAL_LIMIT)? else { return Ok((records, None)) };
@@ -244,7 +246,7 @@ fn read_journal(path: &Path) -> Result<(BTreeMap<TaskId, Record>, Option<LedgerE
     Ok((records, damage))
 }
 
-/// Bytes that are not UTF-8 are replaced; the checksum over them then tells.
+/// Invalid UTF-8 is replaced, which the checksum then detects.
 fn read_bounded(path: &Path, limit: u64) -> Result<Option<String>, LedgerError> {
     let io = |source| LedgerError::Io { what: "read", path: path.to_owned(), source };
     let file = match File::open(path) {

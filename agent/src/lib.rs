@@ -1,8 +1,8 @@
 //! Roster's agent: makes one host's kernel match the node's assignment set.
 //!
-//! [`session`] brings the wanted set, [`ledger`] keeps it on disk, [`reconcile`] compares it with what the kernel has
-//! and carries the difference out through [`runtime`]; [`health`] probes, [`status`] reports back. [`membership`] says
-//! which cluster the node is of. [`image`] and [`network`] serve the real runtime.
+//! [`session`] receives the desired assignment set, [`ledger`] persists it, and [`reconcile`] compares it with the
+//! kernel's state and applies the difference through [`runtime`]. [`health`] runs probes and [`status`] reports task
+//! status. [`membership`] tracks which cluster the node belongs to. [`image`] and [`network`] support the real runtime.
 
 pub mod build;
 pub mod capacity;
@@ -64,10 +64,10 @@ pub enum RunError {
     MetricsServer(#[source] std::io::Error),
 }
 
-/// Runs an agent until `shutdown`. Its containers run on; the next one takes them back.
+/// Runs an agent until `shutdown`. Its containers keep running, and the next agent adopts them.
 ///
-/// Returns early only when it cannot begin. `runtime` and `services` may be shared: what they hold belongs to the host,
-/// not to this agent.
+/// Returns early only if startup fails. `runtime` and `services` may be shared: their state belongs to the host, not to
+/// this agent.
 pub async fn run<R: Runtime, S: Services>(
     config: Config,
     runtime: Arc<R>,
@@ -145,11 +145,12 @@ pub async fn run<R: Runtime, S: Services>(
     scraped.map_err(RunError::MetricsServer)
 }
 
-/// In a large cluster something changes all the time, and writing it takes long: the pause after each write is so many
-/// times as long as that took.
+/// The pause after each write, as a multiple of the write's duration. In a large cluster the state changes constantly
+/// and is slow to write.
 const PAUSE: u32 = 10;
 
-/// Has what is known of other hosts outlive this agent: the next one leads to what ran last, not to what ran before.
+/// Persists the state of other hosts whenever it changes, so that the next agent routes to current containers, not
+/// stale ones.
 async fn write_changes(
     file: ledger::RemoteFile,
     mut remote: watch::Receiver<Arc<Remote>>,

@@ -1,4 +1,4 @@
-//! The agent's daemon and its `clean` subcommand: joins the real runtime, image store and network to the library.
+//! The agent daemon and its `clean` subcommand: wires the real runtime, image store and network into the library.
 
 use std::{
     collections::BTreeMap,
@@ -40,7 +40,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
-/// Enough: the agent mostly waits for the kernel.
+/// Two threads suffice, because the agent mostly waits for the kernel.
 const THREADS: usize = 2;
 
 type Failure = Box<dyn std::error::Error>;
@@ -63,10 +63,10 @@ enum StartError {
     Leftovers(Vec<String>),
 }
 
-/// For work on other threads that is as good as done; the rest is cut off as by a crash.
+/// Grace period at exit for nearly finished work on other threads. The rest is aborted, as in a crash.
 const LAST_WORK: Duration = Duration::from_millis(500);
 
-/// What both commands work with.
+/// The host resources that both commands use.
 struct Host {
     runtime: Arc<LinuxRuntime>,
     images: Arc<ImageStore>,
@@ -75,8 +75,8 @@ struct Host {
 }
 
 fn main() -> ExitCode {
-    // Work moves between threads, and each one's own heap would keep the most that it ever held.
-    // SAFETY: plain numbers, and there is no other thread yet.
+    // Use one malloc arena: work moves between threads, and each per-thread arena would stay at its peak size.
+    // SAFETY: the arguments are plain integers, and there is no other thread yet.
     unsafe { nix::libc::mallopt(nix::libc::M_ARENA_MAX, 1) };
     let cli = Cli::parse();
     if let Err(problem) = telemetry::init(&cli.flags.log, cli.flags.log_format) {
@@ -87,7 +87,7 @@ fn main() -> ExitCode {
     let result = match runtime {
         Ok(runtime) => {
             let result = runtime.block_on(begin(cli));
-            // A thread that waits for a name server would hold up the next agent's start, and the node be taken for dead.
+            // A thread blocked on a DNS lookup would delay the next agent's start, and the node would be marked Down.
             runtime.shutdown_timeout(LAST_WORK);
             result
         }
@@ -112,7 +112,7 @@ async fn begin(cli: Cli) -> Result<(), Failure> {
             sweep(&cli.flags, purge, stop_only, grace.map(Duration::from_secs)).await
         }
         Some(Command::Names { directory }) => {
-            // Not to be taken for the agent, which it outlives.
+            // Use a different process name, so that this is not mistaken for the agent, which it outlives.
             prctl::set_name(c"roster-names")?;
             let Err(error) = names::serve(&directory).await;
             Err(error.into())
@@ -174,7 +174,7 @@ async fn sweep(flags: &Flags, purge: bool, stop_only: bool, grace: Option<Durati
     let count = stopped + clean::containers(&host.runtime, &mut left).await;
     left.note("remove the builds' containers", host.builder.clear().await.map_err(StartError::Builds));
     left.note("remove the network", host.network.remove().await);
-    // The parent's own directories, with whatever strays in them.
+    // Remove the parent cgroups, including any strays in them.
     for parent in [flags.cgroup_parent.clone(), build::cgroup_parent(&flags.cgroup_parent)] {
         let parent = Path::new("/").join(parent.trim_matches('/'));
         left.note("remove the cgroup", Hierarchies::open()?.dirs(&parent)?.remove());
@@ -238,7 +238,7 @@ impl Host {
     }
 }
 
-/// Held as long as the process lives; the kernel lets go of it whatever happens.
+/// Takes the run directory's lock for the life of the process. The kernel releases it however the process exits.
 fn lock(run_dir: &Path) -> Result<Flock<File>, StartError> {
     let path = run_dir.join("lock");
     let failed = |source| StartError::Lock { path: path.clone(), source };

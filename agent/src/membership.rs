@@ -1,8 +1,8 @@
-//! This node's certificate and what it knows of its cluster, as they are on disk now.
+//! This node's certificate and cluster information, as currently stored on disk.
 //!
-//! `rctl cluster join --agent` writes the file, at any time; so does this agent, when its certificate is renewed or the
-//! leader tells of other controllers or authorities. Whoever wrote last counts. Guarantees: the trust in an authority
-//! that signed the present certificate is kept until there is a newer one; an identity of another node is never used.
+//! `rctl cluster join --agent` may write the file at any time. The agent also writes it when it renews its certificate
+//! or the leader reports other controllers or CAs. The last writer wins. Guarantees: the CA that signed the current
+//! certificate stays trusted until that certificate is replaced; another node's identity is never used.
 
 use std::{
     fs, io,
@@ -23,11 +23,11 @@ use tracing::{info, warn};
 
 use crate::{clock, reconcile::backoff::Backoff};
 
-/// Between tries to renew: a third of the certificate's life is left for them.
+/// Backoff between renewal attempts, for which a third of the certificate's lifetime remains.
 const RENEWAL_RETRY: Backoff = Backoff { base: Duration::from_secs(1), cap: Duration::from_secs(60) };
-/// Over which the nodes of a cluster spread what a new authority makes all of them do.
+/// Maximum jitter, so that a new CA does not make all nodes renew at once.
 const RENEWAL_SPREAD: Duration = Duration::from_secs(3);
-/// The longest sleep by the wall clock, which may be set meanwhile.
+/// Maximum sleep before rechecking the wall clock, which may be set in the meantime.
 const LONGEST_SLEEP: Duration = Duration::from_secs(600);
 
 #[derive(Debug, thiserror::Error)]
@@ -43,7 +43,7 @@ pub enum MembershipError {
     OtherNode { certified: String, own: NodeId },
 }
 
-/// What one holds who has joined.
+/// The credentials of a node that has joined a cluster.
 #[derive(Debug)]
 pub struct Member {
     pub identity: Identity,
@@ -55,7 +55,7 @@ pub struct Membership {
     dir: IdentityDir,
     node: NodeId,
     seen: Mutex<Seen>,
-    /// There may be a reason to renew.
+    /// Notified when a renewal may have become due.
     reconsider: Notify,
 }
 
@@ -63,18 +63,18 @@ pub struct Membership {
 struct Seen {
     stamp: Option<Stamp>,
     member: Option<Arc<Member>>,
-    /// The signing authority for whose sake the certificate was renewed: not twice for the same.
+    /// The signing CA that triggered the last renewal, so that the same CA does not trigger another.
     renewed_for: Option<[u8; 32]>,
 }
 
-/// Another for each file written.
+/// Identifies a version of the file; changes with every write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Stamp {
     inode: u64,
     changed: (i64, i64),
 }
 
-/// Where an agent's identity is, below its data directory.
+/// The location of the agent's identity within its data directory.
 pub fn directory(data_dir: &Path) -> IdentityDir {
     IdentityDir(data_dir.join("identity"))
 }
@@ -84,10 +84,11 @@ impl Membership {
         Self { dir: directory(data_dir), node, seen: Mutex::default(), reconsider: Notify::new() }
     }
 
-    /// `None`: this node has joined no cluster yet.
+    /// Returns the current identity, reloading it if the file has changed. `None`: this node has not joined a cluster
+    /// yet.
     pub fn look(&self) -> Result<Option<Arc<Member>>, MembershipError> {
         let mut seen = self.lock();
-        // Before it is read: what is written meanwhile is then seen as new.
+        // Take the stamp before reading, so that a concurrent write is detected next time.
         let stamp = self.stamp()?;
         if stamp != seen.stamp || seen.member.is_none() {
             seen.member = match self.dir.load()? {
@@ -104,14 +105,14 @@ impl Membership {
         self.lock().member.as_ref().map(|member| member.identity.controllers.clone()).unwrap_or_default()
     }
 
-    /// The disk has another identity than was last looked at.
+    /// Whether the identity on disk has changed since it was last loaded.
     pub fn is_stale(&self) -> bool {
         let seen = self.lock().stamp;
-        // One that cannot be looked at is told when it is needed.
+        // A stat error is reported later, when the identity is needed.
         self.stamp().is_ok_and(|stamp| stamp != seen)
     }
 
-    /// Takes over what the leader says of the cluster, if it is news.
+    /// Saves the controllers and CAs that the leader reports, if they have changed.
     pub fn learn(&self, told: wire::Controllers) -> Result<(), MembershipError> {
         let mut seen = self.lock();
         let Some(member) = &seen.member else { return Ok(()) };
@@ -132,7 +133,7 @@ impl Membership {
         Ok(())
     }
 
-    /// Sees to it that the certificate is renewed in time. Returns once it was; only a new connection uses it.
+    /// Renews the certificate when it is due, then returns. Only new connections use the new certificate.
     pub async fn keep_certificate(&self, channel: Channel) {
         let mut failures = 0;
         loop {
@@ -195,7 +196,7 @@ impl Membership {
     }
 
     fn lock(&self) -> MutexGuard<'_, Seen> {
-        // A change is made by whole assignments.
+        // Poisoning is harmless: fields are only ever assigned whole.
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -208,7 +209,7 @@ enum RenewalError {
     Membership(#[from] MembershipError),
 }
 
-/// The authorities told, and the one that signed the present certificate as long as that is in use.
+/// The CAs that the leader reported, plus the CA of the current certificate while that is in use.
 fn trusted(known: &Identity, told: Vec<Der>) -> Vec<Der> {
     if told.is_empty() {
         return known.authorities.clone();
@@ -219,8 +220,7 @@ fn trusted(known: &Identity, told: Vec<Der>) -> Vec<Der> {
     told.into_iter().chain(missing).collect()
 }
 
-/// How long the certificate may still be used; zero once it is to be renewed: by its age, or because another authority
-/// signs by now.
+/// Time until the certificate must be renewed. Zero if it is due by age, or because another CA now signs.
 fn due(identity: &Identity, renewed_for: Option<[u8; 32]>) -> Duration {
     let signing = signing(identity);
     if identity.signer() != signing && renewed_for != signing {
@@ -229,7 +229,7 @@ fn due(identity: &Identity, renewed_for: Option<[u8; 32]>) -> Duration {
     identity.renew_at().map_or(Duration::ZERO, |at| at.since(clock::now()))
 }
 
-/// The authority that signs new certificates comes first.
+/// The fingerprint of the CA that signs new certificates, which is the first in the list.
 fn signing(identity: &Identity) -> Option<[u8; 32]> {
     identity.authorities.first().map(|authority| fingerprint(authority))
 }

@@ -1,4 +1,4 @@
-//! What the agent counts, for Prometheus on a loopback port.
+//! The agent's Prometheus metrics, served on a loopback port.
 
 use std::{fmt, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -155,7 +155,7 @@ pub async fn listen(address: SocketAddr) -> Result<TcpListener, MetricsError> {
     TcpListener::bind(address).await.map_err(|source| MetricsError { address, source })
 }
 
-/// Answers `GET /metrics` until shut down.
+/// Serves `GET /metrics` until shutdown.
 pub async fn serve(listener: TcpListener, metrics: Arc<Metrics>, shutdown: CancellationToken) -> std::io::Result<()> {
     let answer = move || {
         let text = metrics.text();
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_counted_is_told() {
+    fn recorded_metrics_are_exported() {
         let metrics = Metrics::default();
         metrics.task_moved(None, Some(TaskState::Starting));
         metrics.task_moved(Some(TaskState::Starting), Some(TaskState::Running));

@@ -1,15 +1,17 @@
-//! One host's container network: a bridge, a namespace and a pair of interfaces per task, addresses, published ports.
+//! One host's container network: a bridge, a network namespace and a veth pair per task, addresses, and published
+//! ports.
 //!
-//! What exists is asked of the kernel: a task's namespace is a bind mount under `run_dir/netns` named after the task,
-//! its pair's name on the host follows from the task's id, its address is in that interface's hardware address
-//! ([`naming`]). So nothing needs to be written down, and a restarted agent finds everything again.
+//! The kernel is the source of truth: a task's namespace is a bind mount under `run_dir/netns` named after the task,
+//! the name of its host-side veth is derived from the task ID, and its IP address is encoded in that veth's MAC address
+//! ([`naming`]). So nothing needs to be persisted, and a restarted agent finds everything again.
 //!
-//! Guarantees: every verb may be repeated and finishes what an earlier call left half done; a container never gets an
-//! address that another one has; publishing replaces all ports at once or changes nothing; containers cannot reach
-//! what listens on the host's loopback ([`rules`]); what others take away of all this is put back ([`keep`]).
+//! Guarantees: every operation is idempotent and completes what an earlier call left half done; no two containers get
+//! the same address; publishing replaces all ports atomically; containers cannot reach services on the host's loopback
+//! ([`rules`]); whatever other programs remove of this state is restored ([`keep`]).
 //!
-//! Turns `net.ipv4.ip_forward` on and leaves it on, since others may have come to rely on it. Deliberately absent: undoing
-//! what another firewall on the host drops: that is named, with its remedy ([`others`]).
+//! Enables `net.ipv4.ip_forward` and leaves it on, because other programs may have come to rely on it. Deliberately
+//! absent: overriding another firewall on the host. Rules that drop container traffic are reported with a remedy
+//! ([`others`]).
 
 mod bridge;
 mod directory;
@@ -78,10 +80,10 @@ use self::{
 };
 use crate::runtime::Publication;
 
-/// More would only wait for each other in the kernel, whose network configuration has one lock.
+/// Maximum concurrent attaches. More would only contend for the kernel's single network configuration lock.
 const ATTACHES_AT_ONCE: usize = 16;
 
-/// Locks that tasks share by chance; each keeps two calls for the same task apart.
+/// Number of striped locks, chosen by the hash of the task ID. They serialize calls for the same task.
 const TASK_LOCKS: usize = 64;
 
 #[derive(Clone, Debug)]
@@ -93,21 +95,22 @@ pub struct NetworkConfig {
     pub run_dir: PathBuf,
     /// The nftables table, of family `ip`, that belongs to this network alone.
     pub table: String,
-    /// Name servers for containers; empty: the host's.
+    /// DNS servers for containers. Empty: use the host's.
     pub dns: Vec<Ipv4Addr>,
     /// The tunnel's address, if the operator has set it. Behind NAT it is on none of this host's interfaces.
     pub advertise: Option<Ipv4Addr>,
-    /// The program that calls [`names::serve`], with its arguments; the directory comes after them, and is where it runs.
+    /// The command that calls [`names::serve`]. The server's directory is appended as an argument and is also its
+    /// working directory.
     pub name_server: Vec<OsString>,
 }
 
-/// A task's place in the network.
+/// A task's network attachment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attachment {
-    /// A file to be given to setns(2).
+    /// The namespace file to pass to setns(2).
     pub netns: PathBuf,
     pub address: Ipv4Addr,
-    /// The host, as it is seen from there.
+    /// The host's address as seen from the container.
     pub host: Ipv4Addr,
 }
 
@@ -117,48 +120,48 @@ pub struct Network {
     scope: Scope,
     netlink: Netlink,
     pool: SyncMutex<Pool>,
-    /// Whether bridge, forwarding and basic rules were seen or made by this process.
+    /// Whether this process has verified or created the bridge, forwarding and the base rules.
     prepared: Mutex<bool>,
     rules: Mutex<Rules>,
-    /// With the number of changes by others after which it was read.
+    /// Cached analysis of other programs' rules, with the number of foreign ruleset changes at the time it was read.
     others: Mutex<Option<(u32, Others)>>,
     obstacles: watch::Sender<Vec<String>>,
     is_cut_off: watch::Sender<bool>,
-    /// There may be faults, or what is left of them.
+    /// Whether faults, or their leftovers, may exist.
     is_disturbed: Mutex<bool>,
     tasks: [Mutex<()>; TASK_LOCKS],
     attaching: Semaphore,
     deleting: Mutex<()>,
-    /// Free addresses that flows of earlier containers may still have.
+    /// Released addresses that may still appear in conntrack entries of earlier containers.
     returned: SyncMutex<BTreeSet<Ipv4Addr>>,
     ending_flows: Mutex<()>,
     routing: Mutex<Routing>,
-    /// `None`: this host cannot encrypt what it sends to others.
+    /// `None`: this host cannot encrypt traffic to other hosts.
     keys: SyncMutex<Option<Keys>>,
     announced: watch::Sender<Option<TunnelKey>>,
-    /// Since when the agent hears from the controller.
+    /// Start time of the agent's current session with the controller.
     session: watch::Sender<Option<tokio::time::Instant>>,
-    /// The subnets that the router leads to, for those who must not wait for it.
+    /// The subnets routed through the router, for callers that must not wait for the `routing` lock.
     routed: SyncMutex<Vec<Subnet>>,
 }
 
 #[derive(Debug)]
 struct Rules {
     loaded: nft::Loaded,
-    /// Of IPv6; `None`: there are none.
+    /// The IPv6 rules; `None` if there are none.
     loaded6: Option<nft::Loaded>,
-    /// Where [`relay`] listens, as those of IPv6 say.
+    /// The port of [`relay`] that the IPv6 rules use.
     relay: Option<u16>,
-    /// As they were published last; `None`: not by this process.
+    /// The ports published last. `None`: this process has not published any yet.
     ports: Option<Vec<Publication>>,
-    /// Those that may send to the tunnel; `None`: as an earlier agent knew them.
+    /// The hosts that may send to the tunnel. `None`: unchanged from an earlier agent.
     hosts: Option<Tunnelled>,
 }
 
 impl Network {
-    /// Takes back what is there. Makes nothing: that waits for the first [`attach`](Self::attach).
+    /// Adopts the existing state. Creates nothing until the first [`attach`](Self::attach).
     ///
-    /// Belongs to the network namespace of the threads that use it, which must be the same for all of them.
+    /// Operates in the network namespace of the calling threads, which must all be in the same one.
     pub async fn open(config: NetworkConfig) -> Result<Self, NetworkError> {
         let invalid = |what, value: &String, rule| NetworkError::Config { what, value: value.clone(), rule };
         naming::check_bridge(&config.bridge).map_err(|rule| invalid("name of a bridge", &config.bridge, rule))?;
@@ -228,7 +231,7 @@ impl Network {
         Ok(Attachment { netns: path, address, host: self.config.subnet.gateway() })
     }
 
-    /// Removes the task's interfaces and namespace, whatever of them there is. Goes on past errors and returns all.
+    /// Removes whatever exists of the task's interfaces and namespace. Continues after errors and returns all of them.
     pub async fn detach(&self, task: &TaskId) -> Result<(), NetworkError> {
         let _turn = self.turn(task).await;
         let mut errors = Vec::new();
@@ -242,16 +245,16 @@ impl Network {
         NetworkError::all(errors)
     }
 
-    /// Every task of whose network something exists, in order.
+    /// All tasks that have any network state, sorted.
     pub async fn attached(&self) -> Result<Vec<TaskId>, NetworkError> {
         let directory = self.netns_directory();
         let names = blocking(move || netns::names(&directory).map_err(NetworkError::file("list", directory))).await?;
-        // A name that is no task's was not made here.
+        // A name that is not a task ID was not created by the agent.
         let mut tasks: Vec<TaskId> = names.into_iter().filter_map(|name| TaskId::new(name).ok()).collect();
         let links = self.links().await?;
         tasks.extend(links.iter().filter_map(|link| self.task_of(link)));
-        // A task's DNS settings are written before its namespace exists and deleted after it. An agent that ends in between
-        // leaves only them, and they would keep the router for ever.
+        // A task's DNS settings are written before its namespace exists and deleted after it. An agent that exits in
+        // between leaves only these settings, which would keep the router alive forever.
         tasks.extend(self.connected()?.into_keys());
         tasks.sort_unstable();
         tasks.dedup();
@@ -259,21 +262,21 @@ impl Network {
     }
 
     fn routed(&self) -> SyncMutexGuard<'_, Vec<Subnet>> {
-        // It is only ever replaced as a whole.
+        // Poisoning is harmless: the list is only ever replaced as a whole.
         self.routed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether something of this host keeps its containers from those of other hosts.
+    /// Whether a problem on this host keeps its containers from reaching those on other hosts.
     pub fn is_cut_off(&self) -> watch::Receiver<bool> {
         self.is_cut_off.subscribe()
     }
 
-    /// What a container's `/etc/resolv.conf` says.
+    /// The settings for a container's `/etc/resolv.conf`.
     pub fn resolv_conf(&self) -> Result<ResolvConf, NetworkError> {
         ResolvConf::of_host(&self.config.dns, self.config.subnet.gateway()).map_err(NetworkError::NameServers)
     }
 
-    /// Removes every trace of the network. Goes on past errors and returns all.
+    /// Removes all network state. Continues after errors and returns all of them.
     pub async fn remove(&self) -> Result<(), NetworkError> {
         let mut errors = Vec::new();
         match self.attached().await {
@@ -288,7 +291,7 @@ impl Network {
         let mut prepared = self.prepared.lock().await;
         *prepared = false;
         errors.extend(self.remove_bridge().await.err());
-        // Last: the rules protect the host for as long as the bridge exists.
+        // Remove the rules last: they protect the host for as long as the bridge exists.
         let mut rules = self.rules.lock().await;
         rules.loaded.forget();
         rules.loaded6 = None;
@@ -310,7 +313,7 @@ impl Network {
         NetworkError::all(errors)
     }
 
-    /// The task whose pair this is, if it is of this network: another one's names differ.
+    /// The task that owns this veth, if it belongs to this network. Another agent's veths have different names.
     fn task_of(&self, link: &Link) -> Option<TaskId> {
         let task = naming::task_of(link.alias.as_deref()?)?;
         (naming::veth(&self.config.bridge, &task) == link.name).then_some(task)
@@ -333,7 +336,7 @@ impl Network {
     }
 
     fn pool(&self) -> SyncMutexGuard<'_, Pool> {
-        // Nothing panics while it holds the pool, and no half-done change would be worse than stopping.
+        // Ignore poisoning: nothing panics while holding the pool, and a partial update would be no worse than a crash.
         self.pool.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -347,7 +350,7 @@ impl Network {
     }
 }
 
-/// A failure is told and harms nothing but clients that send from one port all the time.
+/// Deletes conntrack entries. A failure is only logged: it affects just clients that keep sending from one port.
 async fn end_flows(end: impl FnOnce() -> io::Result<usize> + Send + 'static) {
     match blocking(end).await {
         Ok(0) => {}

@@ -1,16 +1,17 @@
-//! The loop that makes this host what the assignment set says.
+//! The reconciler: the loop that makes this host match the assignment set.
 //!
-//! Flow: something happens (a new set, a step or a container ended, a health or a moment was reached) and marks the
-//! tasks it concerns; for each of these [`plan`] gives the next step, which is carried out beside the loop, one at a
-//! time for each task, with a bound for each kind of step over all tasks.
+//! An event (a new set, a finished step, a container exit, a health change or a timer) marks the affected tasks dirty.
+//! For each of them, [`plan`] returns the next step, which runs concurrently with the loop. Each task runs one step at
+//! a time, and each kind of step has a concurrency limit across all tasks.
 //!
 //! Guarantees:
-//! * Level-triggered. An event says only where to look. The kernel is listed when the agent starts and again every
-//!   [`FULL_PASS`], so a lost event costs time, never correctness.
-//! * A step that fails is tried again with a growing pause ([`local::RETRY`]); nothing fails silently.
-//! * A report leaves before the work that can wait: a task's last status goes out before its container is removed.
+//! * Level-triggered. An event only indicates which task to check. Containers are listed when the agent starts and
+//!   again every [`FULL_PASS`], so a lost event costs time, never correctness.
+//! * A failed step is retried with backoff ([`local::RETRY`]); nothing fails silently.
+//! * Reports go before work that can wait: a task's final status is sent before its container is removed.
 //!
-//! Deliberately absent: stopping containers when the agent stops. They belong to their shims and are taken back.
+//! Deliberately absent: stopping containers when the agent stops. They belong to their shims, and the next agent adopts
+//! them.
 
 mod absorb;
 mod attend;
@@ -65,24 +66,24 @@ use crate::{
     status::Board,
 };
 
-/// Between two listings of everything that exists: the net under lost events.
+/// Interval between full listings of the containers, the safety net for lost events.
 pub const FULL_PASS: Duration = Duration::from_secs(30);
-/// Health changes on their way to the loop.
+/// Capacity of the channel for health changes.
 const CHANGES: usize = 256;
 
-/// What is wanted of this host, and on whose word.
+/// This host's desired state, and where it came from.
 #[derive(Clone, Debug, Default)]
 pub struct Wanted {
     pub set: Option<Arc<AssignmentSet>>,
-    /// From the controller, in this life of the agent; otherwise from the ledger.
+    /// True if this agent process received the set from the controller; false if it read it from the ledger.
     pub authoritative: bool,
 }
 
-/// The last set from the controller of which it is true that what it does not want has ended.
+/// The latest set from the controller for which all unwanted containers have stopped.
 #[derive(Clone, Debug, Default)]
 pub struct Settled(pub Option<Arc<AssignmentSet>>);
 
-/// What the loop is built from.
+/// The reconciler's dependencies.
 #[derive(Debug)]
 pub struct Parts<R> {
     pub runtime: Arc<R>,
@@ -93,9 +94,9 @@ pub struct Parts<R> {
     pub wanted: watch::Receiver<Wanted>,
     /// What runs on other hosts.
     pub remote: watch::Receiver<Arc<Remote>>,
-    /// The version of `remote` by which this host leads to them.
+    /// The version of `remote` that this host's routing reflects.
     pub applied: watch::Sender<Version>,
-    /// Until when singletons may run, by the leader's word.
+    /// The expiry of the lease for singletons, as granted by the leader.
     pub lease: watch::Receiver<Option<BootTime>>,
     pub settled: watch::Sender<Settled>,
 }
@@ -104,18 +105,19 @@ pub struct Parts<R> {
 pub struct Reconciler<R> {
     parts: Parts<R>,
     current: Wanted,
-    /// Until when singletons may run, as the runtime was told.
+    /// The lease expiry that was last passed to the runtime.
     leased: Option<BootTime>,
     tasks: BTreeMap<TaskId, Local>,
-    /// For each of `tasks`, what is under way for it.
+    /// The work in progress for each of `tasks`.
     upkeep: BTreeMap<TaskId, Upkeep>,
     dirty: BTreeSet<TaskId>,
-    /// For each task of the set, those that share its namespaces.
+    /// For each task in the set, the tasks that share its namespaces.
     sharers: BTreeMap<TaskId, Vec<TaskId>>,
-    /// Grows with every change to a task; a listing is older than the changes made since it began.
+    /// A logical clock, incremented on every change to a task. A listing is stale for tasks that changed after it
+    /// began.
     moment: u64,
     ports: Ports,
-    /// The set the ledger holds, or is being given.
+    /// Whether a write to the ledger is in progress. `written` is the set written last.
     writing: bool,
     written: Option<Arc<AssignmentSet>>,
     work: JoinSet<Event>,
@@ -128,7 +130,7 @@ struct Upkeep {
     reported: Option<TaskStatus>,
     pace: Pace,
     step: Option<AbortHandle>,
-    /// Tells the end of the step under way from that of one given up.
+    /// Distinguishes the result of the current step from that of a cancelled one.
     step_number: u64,
     end_watch: Option<AbortHandle>,
     begin_watch: Option<AbortHandle>,
@@ -168,7 +170,7 @@ impl<R: Runtime> Reconciler<R> {
         }
     }
 
-    /// Reconciles until shut down. Steps under way are then given up; they can be begun again.
+    /// Reconciles until shutdown. Steps in progress are then cancelled; they can safely be repeated.
     pub async fn run(mut self, shutdown: CancellationToken) {
         tokio::select! {
             () = self.take_back() => {}
@@ -189,7 +191,7 @@ impl<R: Runtime> Reconciler<R> {
                 () = shutdown.cancelled() => return,
                 changed = self.parts.wanted.changed() => match changed {
                     Ok(()) => self.adopt_set(),
-                    // The session, which brings sets, only ends when the agent does.
+                    // The session, which sends the sets, ends only when the agent exits.
                     Err(_) => return,
                 },
                 Ok(()) = self.parts.remote.changed() => self.adopt_remote(),
@@ -201,14 +203,14 @@ impl<R: Runtime> Reconciler<R> {
                 _ = full_pass.tick() => {
                     self.list();
                     self.write_set();
-                    // Programs of the host may have taken ports, or given them up.
+                    // Host processes may have bound or released ports.
                     self.ports.forget();
                 }
             }
         }
     }
 
-    /// The first listing: what already runs is taken as it is.
+    /// The initial listing: adopts the existing containers as they are.
     async fn take_back(&mut self) {
         let mut failures = 0;
         let found = loop {
@@ -243,7 +245,7 @@ impl<R: Runtime> Reconciler<R> {
         }
     }
 
-    /// Makes the entries of a task, with what the journal knows of it.
+    /// Creates a task's entries if they are missing, initialized from the journal.
     fn ensure(&mut self, task: &TaskId) {
         if self.tasks.contains_key(task) {
             return;
@@ -281,7 +283,8 @@ impl<R: Runtime> Reconciler<R> {
         self.write_set();
     }
 
-    /// Brings the ledger up to date, beside everything else; several sets in quick succession are one write.
+    /// Writes the set to the ledger in the background. Sets that arrive in quick succession are coalesced into one
+    /// write.
     fn write_set(&mut self) {
         let Some(set) = &self.current.set else { return };
         if self.writing || self.written.as_ref().is_some_and(|written| Arc::ptr_eq(written, set)) {
@@ -313,13 +316,13 @@ impl<R: Runtime> Reconciler<R> {
         }
     }
 
-    /// Plans for every marked task, and for the ports, until nothing is marked.
+    /// Plans for every dirty task, and for the ports, until no task is dirty.
     fn turn_all(&mut self) {
         loop {
             while let Some(task) = self.dirty.pop_first() {
                 self.ports.basis = None;
                 self.turn(&task);
-                // It may be what they waited for.
+                // Tasks that share its namespaces may have been waiting for this change.
                 self.dirty.extend(self.sharers.get(&task).into_iter().flatten().cloned());
             }
             self.publish();
@@ -384,7 +387,7 @@ impl<R: Runtime> Reconciler<R> {
                     let result = execute(&*runtime, &step).await;
                     Event::Finished { step, number, took: began.elapsed(), result }
                 }));
-                // To look at it again should it take long.
+                // Plan again, to set the timer that reports a slow step.
                 self.dirty.insert(task.clone());
             }
         }
@@ -426,7 +429,7 @@ impl<R: Runtime> Reconciler<R> {
             return;
         };
         let Some(mut status) = local::status(assignment, local, BootTime::now()) else { return };
-        // Whoever waits until it is well goes to its ports next.
+        // Report Healthy only once the ports are published: a client that waits for health connects to them next.
         let was_well = upkeep.reported.as_ref().is_some_and(|status| status.health == Health::Healthy);
         if status.health == Health::Healthy
             && !was_well

@@ -1,7 +1,7 @@
-//! Whole-container verbs: all that the agent's own logic knows of containers.
+//! The container operations that the rest of the agent uses.
 //!
-//! Every verb may be called again after a crash at any point: `start` on something half made begins anew, `remove` on
-//! something half gone goes on. What there is is asked of the kernel each time (`list`), never remembered.
+//! Every operation may be repeated after a crash at any point: `start` recreates a partly created container, and
+//! `remove` finishes a partial removal. The current state is always read from the kernel (`list`), never cached.
 
 pub mod linux;
 #[cfg(any(test, feature = "test-support"))]
@@ -28,36 +28,36 @@ use crate::{
 };
 
 pub trait Runtime: Send + Sync + 'static {
-    /// Everything of this agent's that exists: running, ended, or a leftover of something half made or half removed.
+    /// Lists all containers of this agent: running, exited, and leftovers of a partial creation or removal.
     fn list(&self) -> impl Future<Output = Result<Vec<Observed>, RuntimeError>> + Send;
 
-    /// Makes the image present and unpacked, pulling it where it is not; returns what the image itself says.
+    /// Ensures that the image is present and unpacked, pulling it if necessary. Returns the image's own settings.
     fn prepare(&self, spec: &TaskSpec) -> impl Future<Output = Result<Prepared, RuntimeError>> + Send;
 
-    /// Makes the network and the container and runs it; returns once its first process is executing the image's program,
-    /// or waits to, for somebody to attach.
+    /// Creates the network and the container, and starts it. Returns once its init process is executing the image's
+    /// program, or is waiting for a client to attach first.
     fn start(
         &self,
         assignment: &Assignment,
         legs: &[Leg],
     ) -> impl Future<Output = Result<Started, RuntimeError>> + Send;
 
-    /// Resolves when a container that waits for somebody to attach waits no longer, at once if it does not.
+    /// Resolves when the container no longer waits for a client to attach, at once if it is not waiting.
     fn begun(&self, task: &TaskId) -> impl Future<Output = ()> + Send;
 
-    /// Resolves when the container has ended, at once if it already has.
+    /// Resolves when the container has exited, at once if it already has.
     fn ended(&self, task: &TaskId) -> impl Future<Output = Result<Ended, RuntimeError>> + Send;
 
-    /// Makes every process of it stand still until it is thawed, stopped or killed. One that has ended stays so.
+    /// Freezes all its processes until it is thawed, stopped or killed. Does nothing if it has exited.
     fn freeze(&self, task: &TaskId) -> impl Future<Output = Result<(), RuntimeError>> + Send;
 
     fn thaw(&self, task: &TaskId) -> impl Future<Output = Result<(), RuntimeError>> + Send;
 
-    /// Sends the task's stop signal (the spec's, else the image's, else SIGTERM) to its first process, and thaws it.
+    /// Sends the task's stop signal (the spec's, else the image's, else SIGTERM) to its init process, and thaws it.
     fn stop(&self, task: &TaskId) -> impl Future<Output = Result<(), RuntimeError>> + Send;
 
-    /// SIGKILL to everything in the container's cgroup. Returns when nothing of it runs, or ever will again: the kernel may
-    /// keep a process that waits for a server, but lets it execute nothing more.
+    /// Sends SIGKILL to everything in the container's cgroup. Returns when no process can run again: one that is
+    /// blocked on a file server may remain in the kernel, but executes nothing more.
     fn kill(&self, task: &TaskId) -> impl Future<Output = Result<(), RuntimeError>> + Send;
 
     /// Runs a command in the container, with its environment and limits; a timeout kills it.
@@ -68,18 +68,18 @@ pub trait Runtime: Send + Sync + 'static {
         timeout: Duration,
     ) -> impl Future<Output = Result<Probed, RuntimeError>> + Send;
 
-    /// As `remove`, but its files, its log and its last figures stay for inspection. False: there was nothing to keep, or
-    /// no room for it, and it is removed.
+    /// Like `remove`, but keeps its files, log and final statistics for inspection. Returns false if it was removed
+    /// instead, because there was nothing to keep or no space.
     fn keep(&self, task: &TaskId) -> impl Future<Output = Result<bool, RuntimeError>> + Send;
 
-    /// Kills what still runs and removes every trace but the log. Goes on past errors and returns all of them.
+    /// Kills remaining processes and removes everything but the log. Continues after errors and returns all of them.
     fn remove(&self, task: &TaskId) -> impl Future<Output = Result<(), RuntimeError>> + Send;
 
-    /// Singletons may run until then. Each ends by itself when no later moment was named in time, whatever became of this
-    /// agent meanwhile. Blocks for moments only.
+    /// Allows singletons to run until `until`. Each stops automatically if the lease is not extended in time, even if
+    /// this agent has exited. Blocks only briefly.
     fn extend_lease(&self, until: BootTime) -> Result<(), RuntimeError>;
 
-    /// Makes exactly this lead to the host's containers.
+    /// Replaces all published ports and DNS records of this host.
     fn publish(&self, exposure: &Exposure) -> impl Future<Output = Result<(), RuntimeError>> + Send;
 }
 
@@ -87,7 +87,7 @@ pub trait Runtime: Send + Sync + 'static {
 pub struct Observed {
     pub task: TaskId,
     pub phase: Phase,
-    /// Runs, but stands still.
+    /// The container is running but paused.
     pub frozen: bool,
 }
 
@@ -95,9 +95,9 @@ pub struct Observed {
 pub enum Phase {
     Running(Started),
     Ended(Ended),
-    /// Neither: to be removed.
+    /// A leftover of a partial creation or removal, to be removed.
     Broken,
-    /// It failed, and only what can be looked at is left.
+    /// The container failed, and only its files and records are kept for inspection.
     Kept,
 }
 
@@ -112,24 +112,24 @@ pub struct Started {
     pub pid: u32,
     pub address: Option<Ipv4Addr>,
     pub at: Timestamp,
-    /// The same by the time since boot.
+    /// The start time, measured since boot.
     pub since_boot: BootTime,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Probed {
-    /// `None`: the timeout killed it.
+    /// The exit code, or `None` if the command timed out and was killed.
     pub code: Option<i32>,
-    /// The end of what it wrote to stdout and stderr, bounded.
+    /// The last bytes of its stdout and stderr.
     pub output: String,
 }
 
-/// All that leads to the host's containers.
+/// Everything through which this host's containers are reached: published ports and DNS records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Exposure {
-    /// Ports that answer on the host, each shared in turn by its backends.
+    /// The ports published on the host, each load-balanced round robin across its backends.
     pub ports: Vec<Publication>,
-    /// What containers find on their networks.
+    /// The DNS records and other state of the containers' networks.
     pub directory: Directory,
 }
 
@@ -138,19 +138,19 @@ pub struct Publication {
     pub host_ip: Option<IpAddr>,
     pub port: u16,
     pub protocol: Protocol,
-    /// Address and port of each container that may answer, sorted.
+    /// Address and port of each container that may receive traffic, sorted.
     pub backends: Vec<(Ipv4Addr, u16)>,
-    /// The same of those that have IPv6.
+    /// The IPv6 addresses and ports of the backends that have one.
     pub backends6: Vec<(Ipv6Addr, u16)>,
-    /// One client is always led to the same.
+    /// Session affinity: a client is always sent to the same backend.
     pub affinity: bool,
 }
 
-/// A verb that failed. `cause` is what goes on the task when the failure ends it.
+/// A failed operation. `cause` is recorded on the task if the failure terminates it.
 #[derive(Debug, thiserror::Error)]
 #[error("{cause}")]
 pub struct RuntimeError {
     pub cause: Cause,
-    /// Trying the same again may succeed (a registry that does not answer, a busy mount).
+    /// Whether a retry may succeed, as after an unreachable registry or a busy mount.
     pub transient: bool,
 }

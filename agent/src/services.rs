@@ -1,4 +1,5 @@
-//! Logs, images and containers of this host, also from inside, for users. What they ask for comes by way of the session.
+//! Handlers for users' requests about this host's logs, images and containers, including exec. The requests arrive
+//! through the session.
 
 mod commit;
 pub mod faults;
@@ -61,7 +62,7 @@ pub struct HostServices {
     pub builder: Arc<Builder>,
     pub faults: Faults,
     pub membership: Arc<Membership>,
-    /// Whether other nodes give this one images.
+    /// Whether this node can get images directly from other nodes.
     pub reach: Arc<Reach>,
 }
 
@@ -102,7 +103,7 @@ impl Services for HostServices {
         };
         let end = async {
             tokio::select! {
-                // A container the runtime no longer knows has ended too.
+                // A container that the runtime no longer knows has also exited.
                 _ = self.runtime.ended(task) => {}
                 () = clock::sleep_until(query.until.map(clock::boot_time_of)) => {}
             }
@@ -276,7 +277,7 @@ impl Services for HostServices {
     }
 
     async fn remove(&self, reference: &str, in_use: BTreeSet<String>) -> Result<Vec<ImageInfo>, Failure> {
-        // Under another name the image may stay, but a replacement of the task would look for this one.
+        // The image might remain under another tag, but a replacement task would need this reference.
         if in_use.iter().any(|used| is_same_reference(used, reference)) {
             return Err(ImageError::InUse { reference: reference.to_owned() }.into());
         }
@@ -288,7 +289,7 @@ impl Services for HostServices {
     }
 }
 
-/// Answers of each task in turn; `look` blocks on the kernel for a moment.
+/// Sends one response per task, in order. `look` blocks briefly on the kernel.
 async fn of_each(
     runtime: &LinuxRuntime,
     tasks: Vec<String>,
@@ -315,11 +316,11 @@ async fn of_each(
 }
 
 impl HostServices {
-    /// Of images as people write them.
+    /// Resolves image references, as users write them, to image IDs.
     async fn ids(&self, references: BTreeSet<String>) -> HashSet<String> {
         let mut ids = HashSet::new();
         for used in references {
-            // A reference that does not resolve holds no image back.
+            // A reference that does not resolve protects no image.
             ids.extend(self.images.resolve(&used).await.ok().flatten().map(|image| image.id));
         }
         ids

@@ -1,14 +1,14 @@
-//! The connection to the controller that leads: brings the assignment set and leases, takes statuses away, lets itself
-//! be heard.
+//! The session with the leader: receives the assignment set and leases, and sends statuses and heartbeats.
 //!
 //! Guarantees:
-//! * Whatever the controller's stream does not allow (an increment that does not fit, a message out of order, a value
-//!   that cannot be) ends the session; the next one begins with a whole set. Nothing half understood is acted on.
-//! * A status leaves as soon as the stream has room, and is kept until the controller says that it is on disk.
-//! * A controller that leads no longer, or is cut off, is left within one and a half heartbeats ([`pulse`]); the new
-//!   leader is found as soon as it is known to any other ([`search`]).
-//! * A node that has joined a cluster speaks to its controllers by TLS and to nobody else ([`crate::membership`]); one
-//!   that has not, to the controller of its own machine. Joining takes effect without a restart.
+//! * Any protocol violation by the controller (a diff that does not apply, a message out of order, an invalid value)
+//!   ends the session, and the next one starts with a full set. Nothing that is only partly understood is acted on.
+//! * A status is sent as soon as the stream has capacity, and is retained until the controller confirms that it is on
+//!   disk.
+//! * The agent leaves a deposed or partitioned controller within 1.5 heartbeat periods ([`pulse`]), and finds the new
+//!   leader as soon as any other controller knows it ([`search`]).
+//! * A node that has joined a cluster connects only to that cluster's controllers, over TLS ([`crate::membership`]).
+//!   Otherwise it connects to the controller on its own machine. Joining takes effect without a restart.
 
 mod address;
 mod answer;
@@ -71,16 +71,16 @@ use crate::{
     status::Board,
 };
 
-/// Between sessions that end as soon as they have begun.
+/// Backoff between sessions that end right after they start.
 const RECONNECT: Backoff = Backoff { base: Duration::from_millis(10), cap: Duration::from_secs(1) };
-/// Between two looks whether this node has joined a cluster meanwhile.
+/// Interval between checks whether this node has joined a cluster.
 const JOIN_CHECK: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Messages between the session and its stream.
+/// Capacity of the queue between the session and its stream.
 const OUTBOX: usize = 8;
-/// Largest message taken: a set of some ten thousand tasks.
+/// Maximum message size, enough for a set of tens of thousands of tasks.
 const MESSAGE_LIMIT: usize = 64 << 20;
-/// For uploads and log streams not to wait for a window update at every turn.
+/// HTTP/2 windows, large enough that uploads and log streams do not constantly wait for a window update.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 4 << 20;
 
@@ -116,24 +116,25 @@ impl From<tonic::Status> for SessionError {
     }
 }
 
-/// Everything a session needs, for one after the other.
+/// The state that successive sessions share.
 #[derive(Debug)]
 pub struct Sessions<S> {
-    /// The controller of this machine, as the operator wrote it; for a node that has joined no cluster.
+    /// The address of this machine's controller, as configured. Used until the node joins a cluster.
     pub controller: String,
     pub endpoint: Endpoint,
     pub membership: Membership,
     pub node: NodeId,
-    /// Tells this host from a clone with the same node name.
+    /// Distinguishes this host from a clone with the same node name.
     pub instance: String,
     pub duplicates: Duplicates,
-    /// As it was when the agent began, but for its addresses: a host gets some only after it has booted, or others later.
+    /// The description from when the agent started. Addresses are reread, because a host may get them after boot or
+    /// change them later.
     pub description: NodeDescription,
-    /// Of the containers' own, which is nobody's way to this host.
+    /// The container bridge, whose addresses other hosts cannot use to reach this one.
     pub bridge: String,
-    /// The bridge's.
+    /// The bridge's subnet.
     pub subnet: Subnet,
-    /// What stands in the containers' way: part of the description, too.
+    /// Warnings about host settings that interfere with container networking. Part of the description.
     pub obstacles: Obstacles,
     /// Whether containers of other hosts cannot be reached.
     pub is_cut_off: watch::Receiver<bool>,
@@ -143,7 +144,7 @@ pub struct Sessions<S> {
     pub source_address: Mutex<Option<Ipv4Addr>>,
     /// This host's public WireGuard key.
     pub tunnel_key: watch::Receiver<Option<TunnelKey>>,
-    /// When the session began, while there is one.
+    /// Start time of the current session, if there is one.
     pub since: watch::Sender<Option<Instant>>,
     pub board: Arc<Board>,
     pub wanted: watch::Sender<Wanted>,
@@ -153,14 +154,14 @@ pub struct Sessions<S> {
     pub settled: watch::Receiver<Settled>,
     pub applied: watch::Receiver<Version>,
     pub services: Arc<S>,
-    /// Secrets and configs that were sent.
+    /// The secrets and configs received from the controller.
     pub files: Arc<Files>,
-    /// Devices, part of the description too.
+    /// The CDI devices. Part of the description.
     pub cdi: Arc<Cdi>,
     pub metrics: Arc<Metrics>,
 }
 
-/// What of the node's description is looked at with each heartbeat.
+/// The parts of the node description that are rechecked with each heartbeat.
 #[derive(Debug, PartialEq, Eq)]
 struct Changing {
     warnings: Vec<String>,
@@ -171,12 +172,12 @@ struct Changing {
     tunnel_key: Option<TunnelKey>,
 }
 
-/// What the next search begins with.
+/// Hints from earlier sessions for the next leader discovery.
 #[derive(Debug, Default)]
 struct Trail {
-    /// Said to lead, or did when it was last heard.
+    /// The reported leader, or the last known one.
     leader: Option<String>,
-    /// Led, and does no longer or cannot be reached.
+    /// The former leader, which has stepped down or is unreachable.
     lost: Option<String>,
     failures: u32,
     told: Option<String>,
@@ -194,7 +195,7 @@ pub fn endpoint(controller: &str) -> Result<Endpoint, tonic::transport::Error> {
 }
 
 impl<S: Services> Sessions<S> {
-    /// Holds a session, or tries to, until shut down.
+    /// Maintains a session, reconnecting as needed, until shutdown.
     pub async fn run(self, shutdown: CancellationToken) {
         let mut trail = Trail::default();
         let hold = async {
@@ -209,7 +210,7 @@ impl<S: Services> Sessions<S> {
         }
     }
 
-    /// One search, and one session.
+    /// Finds the leader and runs one session.
     async fn hold(&self, trail: &mut Trail) {
         let member = match self.membership.look() {
             Ok(member) => member,
@@ -248,7 +249,7 @@ impl<S: Services> Sessions<S> {
         let end = tokio::select! {
             end = conversation.go_on() => end,
             () = certificate => Err(SessionError::NewIdentity),
-            // Looks the address up again at once: the route to the controllers may have appeared during the search.
+            // Look up the address again immediately: the route to the controllers may have appeared during discovery.
             () = self.address_replaced(Vec::new()) => Err(SessionError::NewAddress),
             never = contents => match never {},
             never = figures => match never {},
@@ -264,7 +265,8 @@ impl<S: Services> Sessions<S> {
         }
     }
 
-    /// `None`: this node's identity has changed meanwhile, or another host has it.
+    /// Finds the leader and opens a session. `None`: this node's identity has changed in the meantime, or another host
+    /// is using it.
     async fn search(&self, member: Option<&Member>, trail: &mut Trail) -> Option<Opened> {
         let (way, addresses) = match member {
             Some(member) => (Way::Tls(member.tls.clone()), trail.order(&member.identity.controllers)),
@@ -300,7 +302,7 @@ impl<S: Services> Sessions<S> {
         }
     }
 
-    /// Once for each change.
+    /// Logs a connection problem, unless it is the same as the last one.
     fn tell(&self, trail: &mut Trail, problem: &str) {
         if trail.told.as_deref() != Some(problem) {
             warn!("no session with a controller: {problem}; the ledger's set stays in force");
@@ -344,7 +346,7 @@ impl<S: Services> Sessions<S> {
 }
 
 impl Trail {
-    /// A session that lasts for so long was none that ended as soon as it had begun.
+    /// A session that lasts this long resets the reconnect backoff.
     const LASTING: Duration = Duration::from_secs(5);
 
     fn follow(&mut self, controller: &str, error: &SessionError, lasted: Duration) {
@@ -354,7 +356,7 @@ impl Trail {
         self.lost = lost.then(|| controller.to_owned());
     }
 
-    /// The likeliest first, the others in no order, so that many agents do not all ask the same one.
+    /// Puts the likely leader first and shuffles the rest, so that many agents do not all contact the same controller.
     fn order(&self, controllers: &[String]) -> Vec<String> {
         let mut others: Vec<String> = controllers.to_vec();
         others.shuffle(&mut rand::rng());

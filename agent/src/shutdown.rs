@@ -15,9 +15,9 @@ use crate::{
     runtime::{Phase, Runtime},
 };
 
-/// Stops and removes those that run; `grace` replaces their own. Returns how many there were.
+/// Stops and removes the running containers and returns their number. `grace` overrides their own grace periods.
 ///
-/// Without the removal, the next agent would take a container that exits with code 0 for one that has completed its work.
+/// Without the removal, the next agent would treat a container that exits with code 0 as having completed its work.
 pub async fn stop_all<R: Runtime>(
     runtime: &R,
     set: &AssignmentSet,
@@ -35,7 +35,7 @@ pub async fn stop_all<R: Runtime>(
             set.tasks.get(task).is_some_and(|own| others.any(|other| needs(other, own)))
         };
         let mut due: Vec<&TaskId> = waiting.extract_if(.., |task| !is_needed(task)).collect();
-        // Old and new specs may depend on each other.
+        // Break dependency cycles, which old and new specs together can form.
         if due.is_empty() && stops.is_empty() {
             due = std::mem::take(&mut waiting);
         }
@@ -56,7 +56,8 @@ fn needs(dependent: &Assignment, other: &Assignment) -> bool {
     dependent.service.stack == other.service.stack && dependent.depends_on.contains(&other.service.name)
 }
 
-/// What does not stop in time, or cannot be told to, is killed by its removal.
+/// Sends the stop signal and waits. A container that does not stop in time, or cannot be signalled, is killed by its
+/// removal.
 async fn stop<R: Runtime>(runtime: &R, task: &TaskId, grace: Duration) {
     if !grace.is_zero() && runtime.stop(task).await.is_ok() {
         _ = tokio::time::timeout(grace, runtime.ended(task)).await;
@@ -72,7 +73,7 @@ mod tests {
     use super::*;
     use crate::runtime::memory::MemoryRuntime;
 
-    /// The calls that stop these services, each given as name, command and dependencies.
+    /// Returns the runtime calls that stop these services, each given as name, command and dependencies.
     async fn stopped(services: &[(&str, &str, &[&str])]) -> Vec<String> {
         let (runtime, mut set) = (MemoryRuntime::default(), AssignmentSet::default());
         for (name, command, depends_on) in services {

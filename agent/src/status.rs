@@ -1,11 +1,11 @@
-//! The statuses on their way to the controller.
+//! The queue of task statuses for the controller.
 //!
-//! The board holds for each task the latest status that the controller has not confirmed: an older one it replaces
-//! has no worth any more, for states only move forward. So it is bounded by the number of tasks, however long no
-//! controller answers.
+//! The queue holds each task's latest status that the controller has not acknowledged. A newer status replaces an older
+//! one, because states only move forward. So its size is bounded by the number of tasks, however long no controller is
+//! reachable.
 //!
-//! Batches form by themselves: while the stream is taken, or as many batches as are allowed await their
-//! acknowledgement, statuses gather and leave together. No timer delays one.
+//! Batching is automatic: while the stream is busy or the maximum number of batches is unacknowledged, statuses
+//! accumulate and are then sent together. No timer delays them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,9 +22,9 @@ use tokio::sync::Notify;
 
 use crate::{clock::BootTime, reconcile::Times};
 
-/// Batches sent and not yet acknowledged. More than one, so that a status need not wait for the controller's disk.
+/// Maximum number of unacknowledged batches. More than one, so that a status need not wait for the controller's disk.
 const UNACKNOWLEDGED_BATCHES: usize = 8;
-/// Keeps a message well below the size either side accepts.
+/// Maximum number of reports per batch. Keeps a message well below the size limit of both sides.
 const BATCH_REPORTS: usize = 1000;
 
 #[derive(Debug, Default)]
@@ -38,7 +38,7 @@ pub struct Board {
 struct Inner {
     entries: BTreeMap<TaskId, Entry>,
     unsent: BTreeSet<TaskId>,
-    /// Of each batch under way: which status of which task it carried.
+    /// For each batch in flight, the tasks and status numbers that it carries.
     batches: BTreeMap<u64, Vec<(TaskId, u64)>>,
     last_batch: u64,
     last_entry: u64,
@@ -57,11 +57,11 @@ struct Entry {
 pub struct Batch {
     pub number: u64,
     pub reports: Vec<TaskReport>,
-    /// By task, as far as there is anything to tell.
+    /// Timings by task, for the tasks that have any.
     pub timings: BTreeMap<String, wire::Timing>,
 }
 
-/// While it is there, no status leaves.
+/// A guard that holds back all statuses while it exists.
 #[derive(Debug)]
 pub struct Gathering<'a>(&'a Board);
 
@@ -73,8 +73,8 @@ impl Drop for Gathering<'_> {
 }
 
 impl Board {
-    /// What is reported meanwhile leaves together: who depends on a container that ended is not to be replaced before
-    /// the controller knows of that end.
+    /// Statuses reported while the guard exists are sent together. A task that depends on an exited container must not
+    /// be replaced before the controller knows of that exit.
     pub fn gather(&self) -> Gathering<'_> {
         self.lock().gathering = true;
         Gathering(self)
@@ -91,7 +91,7 @@ impl Board {
         self.ready.notify_one();
     }
 
-    /// The task has left the set: nobody waits for its status any more.
+    /// Drops the status of a task that has left the set, because the controller no longer needs it.
     pub fn forget(&self, task: &TaskId) {
         let mut inner = self.lock();
         inner.entries.remove(task);
@@ -99,7 +99,7 @@ impl Board {
         inner.confirmed.remove(task);
     }
 
-    /// A new session: what was not acknowledged is sent again.
+    /// Requeues all unacknowledged statuses, for a new session.
     pub fn rewind(&self) {
         let mut inner = self.lock();
         inner.batches.clear();
@@ -109,7 +109,7 @@ impl Board {
         self.ready.notify_one();
     }
 
-    /// Resolves when [`Board::take`] has something to give. For one waiter; may be dropped at any time.
+    /// Resolves when [`Board::take`] would return a batch. Supports one waiter. Cancel-safe.
     pub async fn ready(&self) {
         while !self.lock().can_send() {
             self.ready.notified().await;
@@ -139,7 +139,7 @@ impl Board {
         Some(Batch { number, reports, timings })
     }
 
-    /// The controller has the batch on disk.
+    /// Records that the controller has the batch on disk.
     pub fn acknowledge(&self, number: u64) {
         let mut inner = self.lock();
         for (task, number) in inner.batches.remove(&number).unwrap_or_default() {
@@ -155,8 +155,8 @@ impl Board {
         self.acknowledged.notify_one();
     }
 
-    /// The tasks whose last status is on the controller's disk since this was asked before. Waits until there are any;
-    /// for one waiter; may be dropped at any time.
+    /// The tasks whose final status the controller has persisted since the last call. Waits until there are any.
+    /// Supports one waiter. Cancel-safe.
     pub async fn confirmed(&self) -> BTreeSet<TaskId> {
         loop {
             let confirmed = std::mem::take(&mut self.lock().confirmed);
@@ -178,7 +178,7 @@ impl Inner {
     }
 }
 
-/// As it is told at this moment: hosts' clocks differ, how long ago something was does not.
+/// Converts timings for sending. Times are relative to now, because hosts' clocks differ.
 fn timing(times: &Times, now: BootTime) -> wire::Timing {
     let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
     wire::Timing {
@@ -230,7 +230,7 @@ mod tests {
         let again = board.take().unwrap();
         assert_eq!(states(&again), [("b".into(), TaskState::Running)]);
         assert!(again.number > second.number);
-        // An acknowledgement of the broken session means nothing any more.
+        // An acknowledgement from the previous session is ignored.
         board.acknowledge(second.number);
         board.rewind();
         assert_eq!(states(&board.take().unwrap()), [("b".into(), TaskState::Running)]);
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_found_in_one_look_leaves_together() {
+    fn statuses_from_one_pass_are_sent_together() {
         let board = Board::default();
         let gathering = board.gather();
         board.report(&id("a"), status(TaskState::Failed), Times::default());

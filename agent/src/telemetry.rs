@@ -1,4 +1,4 @@
-//! Logs: lines for people, or JSON for machines, on standard error.
+//! Logging to standard error, as human-readable lines or as JSON.
 
 use std::io::{IsTerminal, stderr};
 
@@ -6,11 +6,11 @@ use tracing_subscriber::{EnvFilter, filter::ParseError};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum LogFormat {
-    /// One line for a person.
+    /// Human-readable lines.
     #[default]
     #[value(alias = "text")]
     Human,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -19,7 +19,7 @@ pub fn init(filter: &str, format: LogFormat) -> Result<(), ParseError> {
     let filter = EnvFilter::try_new(filter)?;
     let builder =
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(stderr).with_ansi(stderr().is_terminal());
-    // Fails only where a subscriber is set already, as in tests that start several agents.
+    // Fails only if a subscriber is already set, as in tests that start several agents.
     _ = match format {
         LogFormat::Human => builder.try_init(),
         LogFormat::Json => builder.json().try_init(),

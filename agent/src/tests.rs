@@ -1,4 +1,4 @@
-//! Whole agents: the real loop, session and ledger over a runtime in memory, with a controller played by the test.
+//! Tests of whole agents: the real reconciler, session and ledger, with an in-memory runtime and a mock controller.
 
 mod cluster;
 mod controller;
@@ -33,23 +33,23 @@ pub(crate) fn id(name: &str) -> TaskId {
     TaskId::new(name).unwrap()
 }
 
-/// What a node of that name holds who has joined some cluster.
+/// The identity of a node with this name that has joined some cluster.
 pub(crate) fn certified(node: &str) -> roster_tls::Identity {
     cluster::identity(&cluster::authority(), roster_tls::Role::Agent, node, Duration::ZERO)
 }
 
-/// The same of several nodes of one cluster.
+/// The identities of several nodes in one cluster.
 pub(crate) fn certified_together<const N: usize>(nodes: [&str; N]) -> [roster_tls::Identity; N] {
     let authority = cluster::authority();
     nodes.map(|node| cluster::identity(&authority, roster_tls::Role::Agent, node, Duration::ZERO))
 }
 
-/// A test's directory, host and controller. The agent comes and goes.
+/// A test's directory, host and controller, which outlive the agents.
 struct Bench {
     directory: tempfile::TempDir,
     runtime: Arc<MemoryRuntime>,
     controller: Controller,
-    /// What stands in the containers' way.
+    /// The host's network warnings.
     obstacles: watch::Sender<Vec<String>>,
     tunnel_key: watch::Sender<Option<roster_model::remote::TunnelKey>>,
     since: watch::Sender<Option<tokio::time::Instant>>,
@@ -108,7 +108,7 @@ impl Agent {
         self.running.await.unwrap().unwrap();
     }
 
-    /// As by SIGKILL: whatever was under way breaks off.
+    /// Like SIGKILL: aborts all work in progress.
     async fn crash(self) {
         self.running.abort();
         assert!(self.running.await.unwrap_err().is_cancelled());

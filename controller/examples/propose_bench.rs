@@ -1,10 +1,10 @@
-//! How long a proposal takes and how many fit into a second, on the disk of a directory:
+//! Measures proposal latency and throughput on the disk that holds a given directory:
 //!
 //! ```text
 //! cargo run --release -p roster-controller --example propose_bench -- DIRECTORY
 //! ```
 //!
-//! The machine only counts: what is measured is the log. Opens a new store in DIRECTORY and leaves it there.
+//! The state machine only counts, so this measures the log. Opens a new store in DIRECTORY and leaves it there.
 
 use std::{
     error::Error,
@@ -15,7 +15,7 @@ use roster_controller::raft::{Alone, Machine, ProposeError, Store, StoreConfig, 
 use roster_model::id::Version;
 use tokio_util::sync::CancellationToken;
 
-/// About what a batch of status reports takes.
+/// Roughly the size of a batch of status reports.
 const COMMAND_BYTES: usize = 300;
 const MEASURED: Duration = Duration::from_secs(3);
 const IDLE: Duration = Duration::from_secs(3);
@@ -89,7 +89,7 @@ async fn propose(store: Store<Count>) -> Result<Vec<Duration>, ProposeError> {
     Ok(latencies)
 }
 
-/// Of this process, in the kernel and out of it: fields 14 and 15 of proc_pid_stat(5), of 10 ms each.
+/// User plus system CPU time of this process: fields 14 and 15 of proc_pid_stat(5), in ticks of 10 ms.
 fn cpu_ticks() -> Result<u64, Box<dyn Error>> {
     let stat = std::fs::read_to_string("/proc/self/stat")?;
     let after_name = stat.rsplit(')').next().ok_or("no name in /proc/self/stat")?;
@@ -97,7 +97,7 @@ fn cpu_ticks() -> Result<u64, Box<dyn Error>> {
     Ok(fields.iter().map(|field| field.parse::<u64>()).sum::<Result<_, _>>()?)
 }
 
-/// In KiB, of this process.
+/// Resident set size of this process, in KiB.
 fn rss() -> Result<String, Box<dyn Error>> {
     let status = std::fs::read_to_string("/proc/self/status")?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).ok_or("no VmRSS in /proc/self/status")?;

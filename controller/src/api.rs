@@ -1,7 +1,8 @@
-//! What people and `rctl` ask of the controller: thin methods that check, resolve names, and read or change the state.
+//! The controller's API for users and `rctl`: thin methods that validate, resolve names, and read or change the state.
 //!
-//! Guarantees: whatever arrives is checked for form and sense before it is proposed; every stream is bounded, ends with
-//! the controller, and says so when it cannot go on. Absent: who may call, which is the listener's; and decisions.
+//! Guarantees: every request is validated syntactically and semantically before it is proposed; every stream is
+//! bounded, ends when the controller stops, and returns an error when it cannot continue. Not here: authorisation,
+//! which the listener does, and scheduling decisions.
 
 mod builds;
 pub(crate) mod cluster;
@@ -55,13 +56,13 @@ use crate::{
     vault::Vault,
 };
 
-/// Messages of one stream waiting for its caller to read them.
+/// Messages buffered per stream until the caller reads them.
 const STREAM_QUEUE: usize = 4;
 
 /// How long a node may be under maintenance.
 const MAINTENANCE: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(30 * 24 * 3600);
 
-/// As many can be put and as many removed.
+/// Allows setting a full set of labels and removing a full set in one call.
 const MAX_LABELS_CHANGED: usize = 2 * MAX_NODE_LABELS;
 
 /// The gRPC service.
@@ -79,7 +80,8 @@ type Reply<T> = Result<Response<T>, Status>;
 type ReplyStream<T> = ReceiverStream<Result<T, Status>>;
 
 impl Api {
-    /// A stream that `body` fills until it returns, the caller goes away or the controller stops. An error ends it.
+    /// A stream that `body` fills until it returns, the caller disconnects or the controller stops. An error ends the
+    /// stream.
     fn stream<T, F>(&self, body: impl FnOnce(mpsc::Sender<Result<T, Status>>) -> F) -> Response<ReplyStream<T>>
     where
         T: Send + 'static,
@@ -96,7 +98,7 @@ impl Api {
                 () = shutdown.cancelled() => Err(retry_safe("the controller is stopping: try again")),
             };
             if let Err(status) = end {
-                // Nobody is left to tell when this fails.
+                // If this fails, the caller has already disconnected.
                 let _gone = replies.send(Err(status)).await;
             }
         });
@@ -116,7 +118,7 @@ impl Control for Api {
     async fn plan(&self, request: Request<wire::PlanRequest>) -> Reply<wire::PlanResponse> {
         let state = read(&self.cluster, &request).await?;
         let (metadata, extensions, request) = request.into_parts();
-        // The paths of hosts may hold secrets.
+        // Host paths may contain secrets.
         let with_paths = !files::is_viewer(&extensions);
         let stack = match request.earlier {
             Some(earlier) => releases::known_to_all(&state, history::earlier(&state, &earlier)?.0)?,
@@ -149,7 +151,7 @@ impl Control for Api {
         let (prune, base) = (request.prune, request.base.map(Version));
         let found = crate::survey::of_stack(&self.broker, &state, &stack, true).await;
         let command = Command::PutStack { stack: stack.clone(), prune, base, record, found: Box::new(found.clone()) };
-        // Side by side: the work begins before its description is ready.
+        // Run both concurrently, so that the rollout does not wait for the plan that describes it.
         let plan = self.plan_of(state, stack, prune, found, false);
         let (plan, changed) = tokio::join!(plan, change(&self.cluster, id, command));
         let changed = changed?;
@@ -339,7 +341,8 @@ impl Control for Api {
         &self,
         request: Request<Streaming<wire::LoadImageRequest>>,
     ) -> Reply<wire::LoadImageResponse> {
-        // Its header tells it from a load; earlier controllers know no such call, and take no files for an image.
+        // The header distinguishes an import from a load. It is a separate RPC so that older controllers reject it
+        // instead of mistaking the files for an image.
         self.load_image(request).await
     }
 
@@ -352,7 +355,7 @@ impl Control for Api {
     }
 
     async fn resolve_images(&self, request: Request<wire::ResolveImagesRequest>) -> Reply<wire::ResolveImagesResponse> {
-        // Whoever only looks sends the nodes to no registry.
+        // A viewer must not make the nodes contact a registry.
         let is_viewer = request.extensions().get::<Origin>().is_some_and(|origin| origin.caller.starts_with("viewer/"));
         let state = self.cluster.read();
         let resolved = images::resolve::resolve(&state, &self.broker, request.into_inner(), !is_viewer);
@@ -391,7 +394,7 @@ impl Api {
     }
 }
 
-/// The state a read is answered from: all that was acknowledged before it came, unless the caller does without.
+/// The state to serve a read from: linearizable, unless the caller accepts a stale read.
 pub(crate) async fn read<T>(cluster: &Cluster, request: &Request<T>) -> Result<Arc<ClusterState>, Status> {
     if is_stale(request)? { Ok(cluster.read()) } else { Ok(cluster.read_linearizable().await?) }
 }
@@ -408,7 +411,7 @@ pub(crate) fn is_stale<T>(request: &Request<T>) -> Result<bool, Status> {
     }
 }
 
-/// Once for each request id.
+/// Proposes the command, at most once per request id.
 pub(crate) async fn change(cluster: &Cluster, id: Option<String>, command: Command) -> Result<Changed, ChangeError> {
     match id {
         Some(id) => cluster.change_for(id, command).await,

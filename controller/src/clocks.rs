@@ -1,4 +1,4 @@
-//! The clock that plans go by, kept by every controller, for any may lead next.
+//! The planner's clock. Every controller maintains it, because any of them may become the next leader.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -10,7 +10,8 @@ use tokio::sync::watch;
 
 use crate::{plan::Clock, state::ClusterState};
 
-/// So far the wall clock may stray before it counts as set: until then a moment that is told twice stays the same.
+/// How far the wall clock may drift from the monotonic clock before it counts as stepped. Within this, a timestamp that
+/// is reported twice stays the same.
 const TOLERANCE: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Debug)]
@@ -23,7 +24,7 @@ pub struct Clocks {
 #[derive(Debug)]
 struct Shared {
     clock: Clock,
-    /// The wall clock and the steady one when the wall clock was last found to be set.
+    /// The wall clock and the monotonic clock at the last detected step of the wall clock.
     set: (Timestamp, Timestamp),
 }
 
@@ -36,7 +37,7 @@ impl Default for Clocks {
 }
 
 impl Clocks {
-    /// Now, with all that was seen up to this state.
+    /// The current clock, updated with everything observed up to this state.
     pub fn at(&self, state: &ClusterState) -> Clock {
         // No code that holds the lock can panic half-way through a change.
         let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
@@ -46,7 +47,7 @@ impl Clocks {
         shared.clock.clone()
     }
 
-    /// Looks at every state, until the store stops.
+    /// Observes every new state until the store stops.
     pub async fn follow(self, mut states: watch::Receiver<Arc<ClusterState>>) {
         loop {
             let state = states.borrow_and_update().clone();
@@ -74,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_clock_strays_a_little_and_is_set_by_much() {
+    fn small_drift_is_ignored_and_steps_are_followed() {
         let at = |millis: u64| Timestamp(1_000_000_000_000 + millis * 1_000);
         let mut shared = Shared { clock: Clock::default(), set: (at(0), at(0)) };
         assert_eq!(shared.wall(at(1_000), at(1_020)), at(1_000));

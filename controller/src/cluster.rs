@@ -1,6 +1,6 @@
-//! The handle on the replicated state that the effects hold: read, watch, change.
+//! The handle through which code with side effects reads, watches and changes the replicated state.
 //!
-//! The one place where commands get their moment, so that nothing that is applied reads a clock.
+//! This is the only place where commands are timestamped, so that applying a command never reads a clock.
 
 use std::{
     sync::Arc,
@@ -35,7 +35,7 @@ pub struct Cluster {
 /// A command took effect, or nothing had to change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Changed {
-    /// Of the change; the present one when nothing had to change.
+    /// The version of the change, or the current version if nothing had to change.
     pub version: Version,
 }
 
@@ -56,22 +56,23 @@ impl Cluster {
         SystemTime::now().into()
     }
 
-    /// What plans go by, and what is told of them.
+    /// The clock used for planning and for reporting plans.
     pub fn clock(&self, state: &ClusterState) -> Clock {
         self.clocks.at(state)
     }
 
-    /// Keeps [`Self::clock`] informed, until the store stops.
+    /// Keeps [`Self::clock`] up to date until the store stops.
     pub async fn keep_time(&self) {
         self.clocks.clone().follow(self.watch()).await;
     }
 
-    /// What this controller has, at once: it may lack what others acknowledged.
+    /// Returns the local state immediately. It may lack changes that other controllers acknowledged.
     pub fn read(&self) -> Arc<ClusterState> {
         self.store.read()
     }
 
-    /// All that was acknowledged, by whomever, before this was called. Waits a while for a leader when there is none.
+    /// Returns a state with every change that any controller acknowledged before this call. If there is no leader,
+    /// waits a while for one.
     pub async fn read_linearizable(&self) -> Result<Arc<ClusterState>, ReadError> {
         self.store.read_index().await
     }
@@ -80,12 +81,12 @@ impl Cluster {
         self.store.watch()
     }
 
-    /// Since when this controller knows of no leader; `None` while there is one.
+    /// The time since which this controller has known no leader; `None` while there is one.
     pub fn leaderless_since(&self) -> Option<Timestamp> {
         self.store.vacant_since().map(Timestamp::from)
     }
 
-    /// This controller.
+    /// This controller's id.
     pub fn me(&self) -> PeerId {
         self.store.status().borrow().id
     }
@@ -111,12 +112,12 @@ impl Cluster {
         self.change_at(self.now(), command).await
     }
 
-    /// For what was decided at a moment that its changes are to bear.
+    /// Like `change`, with the time of the decision as the command's timestamp.
     pub async fn change_at(&self, at: Timestamp, command: Command) -> Result<Changed, ChangeError> {
         self.propose(Entry::new(at, command)).await
     }
 
-    /// The same, for a client that may ask again: what became of its first request is the answer to every later one.
+    /// Like `change`, for a client that may retry: every retry gets the outcome of the first request.
     pub async fn change_for(&self, request: String, command: Command) -> Result<Changed, ChangeError> {
         self.propose(Entry { at: self.now(), request: Some(request), command }).await
     }

@@ -1,4 +1,4 @@
-//! What the controller is told when it starts: flags, each with an environment variable. Read once, passed down.
+//! The controller's startup configuration: flags, each with an environment variable. Read once and passed down.
 
 use std::{net::SocketAddr, ops::RangeInclusive, path::PathBuf, str::FromStr, time::Duration};
 
@@ -9,7 +9,7 @@ use crate::{
     protocol::PROTOCOLS,
 };
 
-/// A node is Down once it was silent for so many heartbeat periods.
+/// A node is Down after this many heartbeat periods without a message.
 pub const MISSED_HEARTBEATS: u32 = 3;
 
 const LONG_ABOUT: &str = "\
@@ -48,18 +48,18 @@ Files:
 pub struct Config {
     /// Directory of the replicated log and its snapshots
     ///
-    /// Made when it is missing. One controller at a time may use it.
+    /// Created if it is missing. Only one controller at a time may use it.
     #[arg(long, value_name = "DIR", env = "ROSTER_CONTROLLER_DATA_DIR", default_value = "/var/lib/roster/controller")]
     pub data_dir: PathBuf,
 
     /// Unix socket for rctl and local agents
     ///
-    /// Made with mode 0600; the peer's credentials are checked as well. One left behind by a controller that was
-    /// killed is replaced, one that still answers is not.
+    /// Created with mode 0600; the peer's credentials are checked as well. A stale socket left by a killed controller
+    /// is replaced; one that still accepts connections is not.
     #[arg(long, value_name = "PATH", env = "ROSTER_CONTROLLER_SOCKET", default_value = "/run/roster/controller.sock")]
     pub socket: PathBuf,
 
-    /// Also listen on this TCP address, for the other controllers, the agents and people
+    /// Also listen on this TCP address, for the other controllers, agents and users
     ///
     /// In a cluster it uses TLS and requires a certificate of this cluster. Before `rctl cluster init` or `join` it
     /// answers only on loopback and requires no certificate, so every local user who can connect has full control over
@@ -67,9 +67,9 @@ pub struct Config {
     #[arg(long, value_name = "ADDR:PORT", env = "ROSTER_CONTROLLER_LISTEN", value_parser = socket_address)]
     pub listen: Option<SocketAddr>,
 
-    /// The address at which others reach this controller, if not that of --listen
+    /// The address at which others reach this controller, if it differs from --listen
     ///
-    /// The other controllers and the agents are told, also when it changes.
+    /// It is announced to the other controllers and the agents, also when it changes.
     #[arg(long, value_name = "HOST:PORT", env = "ROSTER_CONTROLLER_ADVERTISE", value_parser = host_and_port)]
     pub advertise: Option<String>,
 
@@ -89,21 +89,23 @@ pub struct Config {
     #[arg(long, value_name = "DURATION", env = "ROSTER_CONTROLLER_HEARTBEAT", default_value = "1s", value_parser = heartbeat_period)]
     pub heartbeat: Duration,
 
-    /// How often to look after the nodes' images (1s to 24h)
+    /// How often to replicate and garbage-collect the nodes' images (1s to 24h)
     ///
-    /// An image that people brought or made is copied to another node when two looks in a row found it on one node only.
-    /// Where more than 85 % of a node's disk is used, images that were not used for an hour are removed, the oldest first.
+    /// An image that a user loaded or built is copied to another node if two consecutive checks find it on only one
+    /// node. If more than 85 % of a node's disk is used, images that have been unused for an hour are removed, oldest
+    /// first.
     #[arg(long, value_name = "DURATION", env = "ROSTER_CONTROLLER_IMAGE_CARE", default_value = "10m", value_parser = image_care)]
     pub image_care: Duration,
 
     #[command(flatten)]
     pub log: LogConfig,
 
-    /// What this release speaks with other controllers. No flag: tests make a controller another release's by it.
+    /// The controller protocol versions that this release supports. Not a flag: tests set it to simulate other
+    /// releases.
     #[arg(skip = PROTOCOLS)]
     pub protocols: RangeInclusive<u32>,
 
-    /// No flag either: where a test has the controller crash.
+    /// The step at which a test makes the controller crash. Not a flag.
     #[arg(skip)]
     pub cut_off_at: Option<Step>,
 }
@@ -123,9 +125,9 @@ pub struct LogConfig {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// A line for a person
+    /// Human-readable lines
     Human,
-    /// A JSON object a line
+    /// One JSON object per line
     Json,
 }
 
@@ -155,7 +157,7 @@ impl Config {
         Home::new(self.data_dir.clone(), self.cut_off_at)
     }
 
-    /// HOST:PORT at which others are to reach this controller; `None` when it does not say.
+    /// The HOST:PORT at which others should reach this controller; `None` if the flags do not determine it.
     pub(crate) fn advertised(&self) -> Option<String> {
         let listened = self.listen.filter(|addr| !addr.ip().is_unspecified() && addr.port() != 0);
         self.advertise.clone().or_else(|| listened.map(|addr| addr.to_string()))
@@ -236,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn what_asks_for_no_certificate_is_on_loopback_only() {
+    fn unauthenticated_endpoints_are_loopback_only() {
         for address in ["0.0.0.0:7640", "192.0.2.7:7640", "[::]:7640"] {
             let error = parse(&["--metrics", address]).expect_err("must be refused");
             assert!(error.contains("nobody is asked for a certificate here: use 127.0.0.1:7640"), "{error}");
@@ -258,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn images_are_looked_after_from_every_second_to_once_a_day() {
+    fn image_care_interval_is_one_second_to_one_day() {
         assert_eq!(image_care("10m"), Ok(Duration::from_secs(600)));
         assert_eq!(image_care("24h"), Ok(Duration::from_secs(24 * 3600)));
         for wrong in ["", "m", "10", "0s", "25h", "500ms", "1.5h", "99999999999999999999h"] {

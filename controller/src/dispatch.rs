@@ -1,12 +1,11 @@
-//! Serves the agents: one session per node, and beside it the streams that carry what callers ask of a node.
+//! Serves the agents: one session per node, plus separate streams for callers' requests to a node.
 //!
-//! Only the leader does; any other controller says who that is ([`leader`]). While nobody leads, agents answer what people
-//! ask of them ([`visit`]).
+//! Only the leader serves sessions; other controllers redirect to it ([`leader`]). While there is no leader, agents
+//! still answer users' requests ([`visit`]).
 //!
-//! Guarantees: the node name of a session's Hello is the only one its statuses are applied to; a status is
-//! acknowledged only once it is durable, and in the order sent; the assignment set is sent whole first, then as
-//! increments that chain. Absent: deciding whether a node is alive ([`crate::leader::liveness`]) and what it should run
-//! ([`crate::plan`]).
+//! Guarantees: a session's statuses apply only to the node named in its Hello; statuses are acknowledged in order and
+//! only once they are durable; the assignment set is sent in full first, then as a chain of diffs. Not here: deciding
+//! whether a node is alive ([`crate::leader::liveness`]) and what it should run ([`crate::plan`]).
 
 pub mod broker;
 mod duplicate;
@@ -45,9 +44,9 @@ use crate::{
     vault::Vault,
 };
 
-/// Messages waiting for the agent to read them: increments, acknowledgements, requests.
+/// Messages buffered until the agent reads them: diffs, acknowledgements, requests.
 const OUTBOUND_QUEUE: usize = 64;
-/// In which a stream must say what it is.
+/// Timeout for a stream's first message, which identifies it.
 const FIRST_MESSAGE: Duration = Duration::from_secs(5);
 
 /// The gRPC service.
@@ -83,7 +82,7 @@ impl Dispatch for Dispatcher {
         let lost = request.metadata().get(call::LOST).and_then(|lost| lost.to_str().ok());
         let leads = self.lead(lost).await?;
         let origin = request.extensions().get::<Origin>().cloned();
-        // Answered before Hello was read: a client that waits for the stream before it speaks is served as well.
+        // Respond before reading Hello, so that a client that waits for the response stream before sending also works.
         let (outbound, messages) = mpsc::channel(OUTBOUND_QUEUE);
         let task = SessionTask::new(self.clone(), origin, request.into_inner(), outbound);
         tokio::spawn(async move { if leads { task.run().await } else { task.run_without_leader().await } });
@@ -155,10 +154,10 @@ impl Dispatch for Dispatcher {
     }
 }
 
-/// To be awaited before the end of a caller's stream is believed.
+/// Await this before trusting the end of a caller's stream.
 ///
-/// tonic reports a stream that its sender reset as one that ended. But a call whose stream was reset is dropped as soon
-/// as it waits: this waits.
+/// tonic reports a stream that its sender reset as a clean end. But a call whose stream was reset is dropped at its
+/// next await point, which this function provides.
 pub(crate) async fn not_cancelled() {
     tokio::task::yield_now().await;
 }
@@ -171,7 +170,7 @@ fn caller_gone() -> Status {
     Status::cancelled("the caller went away")
 }
 
-/// What a caller sends along, as the agent reads it. Ends in an error when the caller broke off.
+/// The caller's upload as a stream for the agent. Ends with an error if the caller aborted.
 fn chunks(pieces: mpsc::Receiver<Piece>) -> impl Stream<Item = Result<wire::Chunk, Status>> {
     futures::stream::unfold(Some(pieces), |pieces| async move {
         let mut pieces = pieces?;

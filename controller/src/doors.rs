@@ -1,11 +1,11 @@
-//! Who stands at the door, and whether they may come in: a layer over every service.
+//! Authentication and authorisation: a layer in front of every service.
 //!
-//! Guarantees: no call gets past it but what [`table`] allows; whom another controller speaks for is believed only of a
-//! controller; a certificate that was taken back or has run out counts no more, also on connections that are open
-//! already; nobody has more calls under way than [`turns`] allows; every refusal is logged with who and what. Every
-//! request has an [`Origin`] once it is inside.
+//! Guarantees: only calls that [`table`] allows get through; only a controller is trusted to call on behalf of another
+//! caller; a revoked or expired certificate is rejected, also on connections that are already open; no caller has more
+//! concurrent calls than [`turns`] allows; every refusal is logged with the caller and the method. Every admitted
+//! request has an [`Origin`].
 //!
-//! Absent: what may be told apart only by a call's content, as which node an agent speaks for (the dispatcher checks).
+//! Not here: checks that depend on a call's content, such as which node an agent acts for (the dispatcher checks that).
 
 mod accept;
 mod connections;
@@ -53,7 +53,7 @@ use crate::{
 const STRANGER: &str = "stranger";
 const LOOPBACK: &str = "a caller by loopback";
 
-/// What is known of a connection's other end.
+/// The identity and address of a connection's peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Caller {
     who: Who,
@@ -64,14 +64,14 @@ pub(crate) struct Caller {
 enum Who {
     /// Root or the controller's own user, on the unix socket.
     Local,
-    /// Whoever is on this host, at a controller that has no identity yet.
+    /// Any process on this host, at a controller that has no identity yet.
     Loopback,
-    /// Showed no certificate.
+    /// Presented no certificate.
     Stranger,
     Member(Arc<Certificate>),
 }
 
-/// For the log.
+/// The form used in the log.
 impl fmt::Display for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.who {
@@ -87,10 +87,10 @@ impl fmt::Display for Caller {
     }
 }
 
-/// The layers of a server with doors.
+/// The layer stack of a server with authentication.
 pub(crate) type Guarding = tower::layer::util::Stack<Doors, tower::layer::util::Identity>;
 
-/// The layer.
+/// The authentication and authorisation layer.
 #[derive(Clone, Debug)]
 pub(crate) struct Doors {
     state: watch::Receiver<Arc<ClusterState>>,
@@ -102,7 +102,7 @@ impl Doors {
         Self { state, turns: Turns::default() }
     }
 
-    /// For a controller that has no state yet, and so no members.
+    /// The layer for a controller that has no state yet, and therefore no members.
     pub(crate) fn of_nobody() -> Self {
         Self::new(watch::Sender::new(Arc::default()).subscribe())
     }
@@ -118,7 +118,7 @@ impl Doors {
         })
     }
 
-    /// For whom the call is made, when it may be made.
+    /// Authorises the call and returns on whose behalf it is made.
     fn admit(&self, caller: &Caller, path: &str, headers: &HeaderMap) -> Result<Origin, Status> {
         let access = access(path);
         let here = |caller: &str| Origin { caller: caller.to_owned(), forwarded: false };
@@ -142,7 +142,8 @@ impl Doors {
         }
     }
 
-    /// In whose name the holder of the certificate asks.
+    /// The role and origin of a member's call: its own, or for a call that a controller forwarded, the original
+    /// caller's.
     fn member(&self, certificate: &Certificate, access: Access, headers: &HeaderMap) -> Result<(Role, Origin), Status> {
         self.refuse(certificate, SystemTime::now().into())?;
         let subject = &certificate.subject;
@@ -152,21 +153,21 @@ impl Doors {
         };
         let for_whom = for_whom.to_str().unwrap_or_default();
         let origin = Origin { caller: for_whom.to_owned(), forwarded: true };
-        // A stranger's enrolment is passed on as well.
+        // An anonymous caller's enrolment is forwarded too.
         if for_whom == STRANGER && access == Access::Everybody {
             return Ok((Role::Viewer, origin));
         }
         let named = for_whom.split_once('/').and_then(|(role, name)| Some((role.parse().ok()?, name)));
         let (role, name): (Role, _) =
             named.ok_or_else(|| Status::invalid_argument("whom the call is made for is unclear"))?;
-        // Who passed it on may not have heard yet of a removal that is known here.
+        // The forwarding controller may not yet know of a removal that is known here.
         if for_whom != ROOT {
             refuse_holder(&self.state.borrow(), role, name).map_err(Status::unauthenticated)?;
         }
         Ok((role, origin))
     }
 
-    /// Room for the call, when the caller's are bounded.
+    /// Acquires a concurrency permit, if this caller's calls are limited.
     fn turn(&self, caller: &Caller, origin: &Origin) -> Result<Option<Turn>, Status> {
         let person = || origin.caller.split_once('/').is_some_and(|(role, _)| is_person(role));
         let (who, bound) = match &caller.who {
@@ -180,8 +181,8 @@ impl Doors {
     }
 }
 
-/// Whether the call came by this controller's own socket, and not by another controller's, which speaks for root on
-/// another host.
+/// Whether the call came through this controller's own socket, and was not forwarded by another controller for root on
+/// its host.
 pub(crate) fn is_root_here(origin: &Origin) -> bool {
     !origin.forwarded && origin.caller == ROOT
 }
@@ -198,7 +199,7 @@ fn not_open(caller: &str, path: &str, access: Access) -> Status {
     Status::permission_denied(format!("{who} may not {}; that takes {}", deed(path), access.words()))
 }
 
-/// Why the certificate does not count although an authority of the cluster signed it.
+/// Rejects a certificate that a cluster CA signed but that is no longer valid, with the reason.
 pub(crate) fn refuse_certificate(
     state: &ClusterState,
     certificate: &Certificate,
@@ -214,7 +215,7 @@ pub(crate) fn refuse_certificate(
     refuse_holder(state, subject.role, &subject.name)
 }
 
-/// The same as far as it can be told without the certificate.
+/// The checks of `refuse_certificate` that do not need the certificate itself.
 fn refuse_holder(state: &ClusterState, role: Role, name: &str) -> Result<(), String> {
     let holder = holder(role, name);
     if state.security.is_removed(&holder) {
@@ -253,7 +254,7 @@ impl<S> Layer<S> for Doors {
     }
 }
 
-/// The services behind the doors.
+/// The services behind the authentication layer.
 #[derive(Clone, Debug)]
 pub(crate) struct Guarded<S> {
     doors: Doors,
@@ -289,7 +290,7 @@ where
             Ok(admitted) => admitted,
             Err(status) => return Box::pin(async move { Ok(status.into_http()) }),
         };
-        // Only what was believed goes on.
+        // Pass on only the verified origin, not the raw header.
         request.headers_mut().remove(call::FORWARDED_FOR);
         request.extensions_mut().insert(origin);
         let answer = self.inner.call(request);

@@ -1,7 +1,8 @@
-//! The one place that turns typed errors into gRPC statuses, at the top of the house, where they leave it. The codes mean
-//! what `control.proto` says.
+//! The only place that converts typed errors into gRPC statuses, at the API boundary. The codes have the meanings given
+//! in `control.proto`.
 //!
-//! Nobody imports this: `?` and `into` find it. So each room knows its own errors, and none the codes of another's.
+//! No module imports this one: `?` and `into` find the impls. So each module knows its own errors, and none knows the
+//! status codes of another's.
 
 use roster_proto::wire;
 use roster_tls::{EnrollError, SignError};
@@ -255,7 +256,7 @@ impl From<RotateError> for Status {
     }
 }
 
-/// The gravest code, and every message.
+/// Uses the most severe code and includes every message.
 impl From<AskErrors> for Status {
     fn from(errors: AskErrors) -> Self {
         let gravity = |code: &Code| match code {
@@ -298,7 +299,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_many_tasks_of_a_node_have_in_common_is_said_once() {
+    fn identical_errors_are_reported_once() {
         let away = |node: &str| AskError::NoSession(node.parse().unwrap());
         let status = Status::from(AskErrors(vec![away("vm1"), away("vm2"), away("vm1")]));
         assert_eq!(status.code(), Code::Unavailable);

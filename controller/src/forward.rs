@@ -1,16 +1,16 @@
-//! Whole calls to the leader, for whoever asked another controller.
+//! Forwards whole calls to the leader, for callers that contacted another controller.
 //!
-//! A layer over every service. What only the leader can do is done here when this controller leads, else passed on to
-//! the one that does, whatever the call streams in whichever direction; metadata, flow control and cancellation go
-//! through. The one it is passed on to is told for whom ([`call::FORWARDED_FOR`]) and never passes it on again.
+//! A layer in front of every service. Leader-only calls are handled here if this controller is the leader, and
+//! otherwise forwarded, with streaming in either direction; metadata, flow control and cancellation pass through. The
+//! receiver is given the original caller ([`call::FORWARDED_FOR`]) and never forwards the call again.
 //!
-//! Guarantees: a call that comes while there is no leader waits [`PATIENCE`] for one. A call whose leader goes away is
-//! made again with the next one, where that cannot do it twice: nothing had been done yet, or it is a change under a
-//! request id (it gets one here when the caller gave none), or repeating it has no effect; and its body is still kept.
-//! Otherwise it ends with UNAVAILABLE, and [`call::RETRY`] says how the caller may try again. What is only asked of agents
-//! is asked from here when nobody leads. An answer from what this controller has says since when that may be outdated.
+//! Guarantees: while there is no leader, a call waits [`PATIENCE`] for one. If the leader is lost, the call is retried
+//! on the next one, provided that its body is still buffered and it cannot take effect twice: nothing was done yet, or
+//! it is a change with a request id (one is assigned here if the caller gave none), or it is idempotent. Otherwise it
+//! fails with UNAVAILABLE, and [`call::RETRY`] says how the caller may retry. Calls that only query agents are served
+//! here if there is no leader. A response from local state says since when it may be stale.
 //!
-//! Deliberately absent: who may call what, which the doors decide before; and reads, which every controller answers.
+//! Deliberately absent: authorisation, which the layer before this one does; and reads, which every controller serves.
 
 mod body;
 mod peers;
@@ -45,28 +45,28 @@ use crate::{
     status::{chain, retry_elsewhere, retry_safe, retry_same_id},
 };
 
-/// How long a call waits for somebody to lead: an election or two.
+/// How long a call waits for a leader: one or two elections.
 pub const PATIENCE: Duration = Duration::from_millis(2_500);
 
-/// Before the same leader is tried again.
+/// Delay before retrying the same leader.
 const PAUSE: Duration = Duration::from_millis(25);
 
-/// Of one call. Patience runs out first, unless leaders come and go faster than calls are answered.
+/// Maximum attempts per call. The timeout expires first, unless leaders change faster than calls complete.
 const MAX_TRIES: usize = 128;
 
-/// As whom the controllers speak for root on the host of one of them; no user has this name.
+/// The caller name that controllers use for root on a controller's host. No user can have this name.
 pub(crate) const ROOT: &str = "admin/root";
 
-/// Who called, as the doors found out. Every request has it once it is inside.
+/// The authenticated caller. Every admitted request has one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
     /// `role/name`.
     pub caller: String,
-    /// Another controller passed the call on.
+    /// Another controller forwarded the call.
     pub forwarded: bool,
 }
 
-/// The layer.
+/// The forwarding layer.
 #[derive(Clone, Debug)]
 pub struct Forward {
     leadership: watch::Receiver<Leadership>,
@@ -87,7 +87,7 @@ impl<S> Layer<S> for Forward {
     }
 }
 
-/// The services, with the leader's reached through it.
+/// Wraps the services and forwards leader-only calls.
 #[derive(Clone, Debug)]
 pub struct Forwarding<S> {
     forward: Forward,
@@ -125,19 +125,19 @@ where
     }
 }
 
-/// One call that is the leader's to answer.
+/// One call that the leader must handle.
 struct Call<S> {
     kind: Kind,
-    /// With there being no leader.
+    /// How long to wait while there is no leader.
     patience: Duration,
     forward: Forward,
     inner: S,
 }
 
-/// What came of one try.
+/// The outcome of one attempt.
 enum Tried {
     Answered(Response<Body>),
-    /// No answer: the connection was never made, or broke, or the leader is another by now.
+    /// No response: the connection failed or broke, or the leader changed.
     Lost {
         again: Again,
         status: Status,
@@ -152,7 +152,7 @@ where
     async fn answer(self, request: Request<Body>) -> Response<Body> {
         let (mut parts, body) = request.into_parts();
         if parts.extensions.get::<Origin>().is_some_and(|origin| origin.forwarded) {
-            // At most one hop. Who sent it finds out who leads by then, and tries there.
+            // At most one hop. The sender finds the current leader and retries there.
             let leads = self.forward.leadership.borrow().is_self;
             return match leads || self.kind == Kind::Overview {
                 true => self.here(Request::from_parts(parts, body)).await,
@@ -180,7 +180,7 @@ where
                 return response;
             }
             trouble = Some(response);
-            // It may have been under way for long before its leader went.
+            // The call may have been running for a long time before its leader was lost.
             if begun.elapsed() > PATIENCE {
                 give_up = Instant::now() + PATIENCE;
             }
@@ -189,7 +189,7 @@ where
                 () = sleep(PAUSE) => {}
             }
         }
-        // Why it heard of no leader; perhaps it found out only just now.
+        // Removal explains why there was no leader, and may have been discovered just now.
         if self.forward.peers.is_removed() {
             return removed().into_http();
         }
@@ -201,31 +201,31 @@ where
         trouble.unwrap_or_else(|| retry_safe(NO_LEADER).into_http())
     }
 
-    /// Whether this controller does it as well as any other, now that no leader could be asked.
+    /// Whether this controller can serve the call as well as any other, now that no leader could be reached.
     fn can_do_without(&self) -> bool {
         match self.kind {
             Kind::Overview => true,
-            // They have a leader's agents, or wait for one with the others.
+            // Agents are either connected to a leader or waiting for one.
             Kind::Agents | Kind::Once => self.forward.leadership.borrow().leader.is_none(),
             Kind::Read | Kind::Change | Kind::Secret | Kind::Own => false,
         }
     }
 
-    /// The leader as soon as there is one.
+    /// Waits for a leader until `give_up`.
     async fn leader(&self, leadership: &mut watch::Receiver<Leadership>, give_up: Instant) -> Option<Leadership> {
         if self.kind == Kind::Overview {
-            // What is known is told at once, above all that nobody leads.
+            // Report the known status immediately, especially if there is no leader.
             return Some(*leadership.borrow_and_update()).filter(|now| now.leader.is_some());
         }
         match timeout_at(give_up, leadership.wait_for(|now| now.leader.is_some())).await {
             Ok(Ok(now)) => Some(*now),
-            // The store has ended, or patience has.
+            // The store has stopped, or the wait timed out.
             Ok(Err(_)) | Err(_) => None,
         }
     }
 
-    /// An answer is waited for only as long as its leader leads: the wait may have no other end, for what it waits
-    /// for may be cut off from the cluster.
+    /// Waits for the response only while this leader remains the leader. Otherwise the wait might never end, because
+    /// the leader may be partitioned from the cluster.
     async fn try_with(&self, leader: Leadership, request: Request<Body>) -> Tried {
         let answer = async {
             match leader.leader {
@@ -282,7 +282,8 @@ where
         }
     }
 
-    /// The leader's answer, unless it is about this controller's own certificate, of which the caller knows nothing.
+    /// Returns the leader's response, unless it rejects this controller's own certificate, which means nothing to the
+    /// caller.
     fn unless_removed(&self, response: Response<Body>) -> Response<Body> {
         if let Some(status) = Status::from_header_map(response.headers()) {
             self.forward.peers.refused(&status);
@@ -293,17 +294,17 @@ where
         response
     }
 
-    /// Ends once this is no longer who leads, as far as this controller knows.
+    /// Completes once this controller sees a different leader or term.
     fn moved(&self, from: Leadership) -> impl Future<Output = ()> + Send + use<S> {
         let mut leadership = self.forward.leadership.clone();
         async move {
-            // That the store has ended is a change as well.
+            // A stopped store counts as a change too.
             let _ended = leadership.wait_for(|now| (now.leader, now.term) != (from.leader, from.term)).await;
         }
     }
 }
 
-/// Says since when this controller has heard of no leader, if that is so.
+/// If there is no leader, adds a header that says since when.
 fn dated(mut answer: Response<Body>, peers: &dyn Peers) -> Response<Body> {
     if let Some(since) = peers.leaderless_since() {
         answer.headers_mut().insert(call::LEADERLESS_SINCE, Timestamp::from(since).0.into());
@@ -311,14 +312,14 @@ fn dated(mut answer: Response<Body>, peers: &dyn Peers) -> Response<Body> {
     answer
 }
 
-/// What it knows is of the past, and nobody takes a call from it any more.
+/// The error from a removed controller: its state is outdated, and no other controller accepts its calls.
 fn removed() -> Status {
     retry_elsewhere(
         "this controller was removed from the cluster: ask another one; `rctl cluster leave` on its host empties it",
     )
 }
 
-/// For a change whose caller made none: it is then safe to pass it on twice.
+/// A request id for a change that has none, which makes it safe to forward twice.
 fn fresh_id() -> HeaderValue {
     HeaderValue::from_str(&format!("{:032x}", rand::random::<u128>())).expect("hexadecimal digits")
 }

@@ -1,4 +1,4 @@
-//! The data directory: what it says this controller is, and the changes of that which a crash may interrupt.
+//! The data directory: the controller's role as recorded on disk, and crash-safe transitions between roles.
 //!
 //! ```text
 //! lock journal/ log/ witness   the store's
@@ -9,8 +9,8 @@
 //! emptying                     while it is emptied
 //! ```
 //!
-//! Guarantees: joining and emptying go on where they were cut off, whatever the moment. A store that is gone although
-//! the identity is there is not begun anew: a voter that forgot its vote could break the cluster's promises.
+//! Guarantees: joining and wiping resume after a crash at any point. If the store is missing but the identity exists,
+//! the store is not recreated: a voter that forgot its vote could violate Raft's safety guarantees.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 
 const JOIN: &str = "join.json";
 const EMPTYING: &str = "emptying";
-/// In the order in which they go; the lock stays.
+/// The store's files, in the order of removal. The lock file stays.
 const STORE: [&str; 7] = ["witness", "witness.new", "journal", "journal.new", "log", "log.new", KEYS];
 const KEYS: &str = "keys";
 
@@ -47,10 +47,10 @@ pub enum HomeError {
     StoreGone { dir: PathBuf, cluster: String },
 }
 
-/// What the directory makes of the controller.
+/// The controller's role according to the data directory.
 #[derive(Debug)]
 pub(crate) enum Standing {
-    /// Nothing yet.
+    /// No store and no identity yet.
     Blank,
     /// It has a store and was never part of a cluster, or is just about to get its first identity.
     Alone,
@@ -58,10 +58,10 @@ pub(crate) enum Standing {
     Member(Box<Identity>),
 }
 
-/// A join that is under way: written once the cluster has admitted this controller, removed once its log is begun.
+/// A join in progress: written once the cluster has admitted this controller, removed once its log is initialised.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Join {
-    /// HOST:PORT, as the cluster was told.
+    /// The HOST:PORT announced to the cluster.
     pub(crate) address: String,
     stage: Stage,
 }
@@ -69,9 +69,9 @@ pub(crate) struct Join {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Stage {
-    /// What the directory held before may still be there.
+    /// The directory's previous contents may still exist.
     Admitted,
-    /// What it holds is the new cluster's.
+    /// The directory's contents belong to the new cluster.
     Emptied,
 }
 
@@ -81,7 +81,7 @@ impl Join {
     }
 }
 
-/// A moment at which a crash would leave something half done. Tests have one happen there
+/// A point at which a crash would leave an operation half done. Tests inject a crash there
 /// ([`crate::config::Config::cut_off_at`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
@@ -114,7 +114,7 @@ impl Home {
         Self { dir, cut_off_at }
     }
 
-    /// To be passed when what comes before the step is done. What follows an error is what follows a crash: nothing.
+    /// Failpoint, called when the work before `step` is done. As after a crash, nothing may run after an error.
     pub(crate) fn pass(&self, step: Step) -> Result<(), HomeError> {
         if self.cut_off_at == Some(step) { Err(HomeError::CutOff(step)) } else { Ok(()) }
     }
@@ -123,7 +123,7 @@ impl Home {
         IdentityDir(self.dir.join("identity"))
     }
 
-    /// Where a snapshot is received.
+    /// The directory in which a snapshot is received.
     pub(crate) fn incoming(&self) -> PathBuf {
         self.dir.join("incoming")
     }
@@ -152,7 +152,7 @@ impl Home {
         File::open(&keys).and_then(|dir| dir.sync_all()).map_err(failed_to("flush", &keys))
     }
 
-    /// Finishes what was interrupted, and says what there is.
+    /// Completes any interrupted operation and returns the controller's role.
     pub(crate) fn standing(&self) -> Result<Standing, HomeError> {
         if self.dir.join(EMPTYING).exists() {
             self.empty()?;
@@ -172,9 +172,9 @@ impl Home {
         self.dir.join("log").exists()
     }
 
-    /// From now on this controller is one that joins, whatever happens to it.
+    /// Commits to the join: from now on it resumes even after a crash.
     pub(crate) fn begin_join(&self, identity: &Identity, address: &str) -> Result<(), HomeError> {
-        // Beside the key, which a call that is made again needs for as long as this is not written down.
+        // Stored next to the key, which a retried call needs until the join is recorded.
         identity.write(&self.joining().path())?;
         self.pass(Step::JoinAdmitted)?;
         self.write_join(&Join { address: address.to_owned(), stage: Stage::Admitted })?;
@@ -184,7 +184,7 @@ impl Home {
     fn go_on_joining(&self, mut join: Join) -> Result<Standing, HomeError> {
         let path = self.dir.join(JOIN);
         if join.stage == Stage::Admitted {
-            // Still there when a former attempt got this far and no further.
+            // Still present if an earlier attempt was interrupted at this point.
             if let Some(identity) = self.joining().load()? {
                 self.remove_store()?;
                 self.pass(Step::JoinStoreGone)?;
@@ -201,14 +201,14 @@ impl Home {
         Ok(Standing::Joining(Box::new(identity), join))
     }
 
-    /// The log is begun; what is missing now is missing for good.
+    /// Completes the join once the log is initialised. From now on, a missing store means data loss.
     pub(crate) fn end_join(&self) -> Result<(), HomeError> {
         self.pass(Step::JoinLogBegun)?;
         self.remove(&self.dir.join(JOIN))?;
         self.sync()
     }
 
-    /// Makes the directory blank. The store must be closed.
+    /// Wipes the directory. The store must be closed.
     pub(crate) fn empty(&self) -> Result<(), HomeError> {
         let mark = self.dir.join(EMPTYING);
         self.write(&mark, b"")?;
@@ -229,7 +229,7 @@ impl Home {
         self.sync()
     }
 
-    /// Where the identity of a controller that joins is kept until it is its own.
+    /// The directory that holds a joining controller's new identity until it takes effect.
     pub(crate) fn joining(&self) -> IdentityDir {
         IdentityDir(self.dir.join("joining"))
     }
@@ -251,7 +251,7 @@ impl Home {
         self.write(&self.dir.join(JOIN), &bytes)
     }
 
-    /// The file is there whole, for good, or not at all.
+    /// Writes the file atomically and durably.
     fn write(&self, path: &Path, bytes: &[u8]) -> Result<(), HomeError> {
         let new = path.with_extension("new");
         let written = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new);
@@ -261,7 +261,7 @@ impl Home {
         self.sync()
     }
 
-    /// Whatever is there, or nothing.
+    /// Removes a file or directory, if it exists.
     fn remove(&self, path: &Path) -> Result<(), HomeError> {
         let removed = match fs::symlink_metadata(path) {
             Ok(found) if found.is_dir() => fs::remove_dir_all(path),

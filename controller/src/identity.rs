@@ -1,7 +1,7 @@
-//! The controller's own identity, and the signing of everybody else's.
+//! The controller's own identity, and certificate signing for all other members.
 //!
-//! [`OwnIdentity`] is what TLS is made of at this moment, for the door and for connections to others; [`issue`] signs.
-//! Absent: keeping it fresh, which is [`crate::renewal`]'s.
+//! [`OwnIdentity`] is the current TLS configuration, for the listener and for outgoing connections; [`issue`] signs.
+//! Not here: renewal, which is in [`crate::renewal`].
 
 mod issue;
 
@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 pub(crate) use self::issue::{IssueError, credentials, holder, new_authority, sign};
 
-/// The identity in force, and TLS made of it. Clones share it; a swap is seen by every connection that is made later.
+/// The current identity and its TLS configurations. Clones share it; a swap applies to every later connection.
 #[derive(Clone)]
 pub(crate) struct OwnIdentity {
     dir: IdentityDir,
@@ -34,7 +34,7 @@ impl Held {
 }
 
 impl OwnIdentity {
-    /// Of one that was loaded from `dir`.
+    /// Wraps an identity that was loaded from `dir`.
     pub(crate) fn new(dir: IdentityDir, identity: Identity) -> Result<Self, TlsError> {
         Ok(Self { dir, held: Arc::new(watch::Sender::new(Held::new(identity)?)) })
     }
@@ -43,7 +43,7 @@ impl OwnIdentity {
         self.held.borrow().identity.clone()
     }
 
-    /// For connections to other controllers.
+    /// The TLS configuration for connections to other controllers.
     pub(crate) fn client(&self) -> Arc<ClientConfig> {
         self.held.borrow().client.clone()
     }
@@ -52,7 +52,7 @@ impl OwnIdentity {
         self.held.borrow().server.clone()
     }
 
-    /// Keeps it for good, then puts it in force. Blocks.
+    /// Persists the identity, then activates it. Blocking.
     pub(crate) fn swap(&self, identity: Identity) -> Result<(), IdentityError> {
         let held = Held::new(identity)?;
         self.dir.save(&held.identity)?;

@@ -1,8 +1,8 @@
-//! What only the leader does: the loop that plans and proposes, and the watch over the nodes' heartbeats.
+//! Leader-only work: the reconcile loop that plans and proposes, and the monitoring of the nodes' heartbeats.
 //!
-//! Level-triggered: a change of the state, a moment the last plan named, or leadership itself only wakes the loop; it
-//! then plans against everything there is. While a plan is on its way to the disk, changes gather and the next pass
-//! sees them all. Idle, nothing runs. Absent: any decision, which is [`crate::plan`]'s.
+//! Level-triggered: a state change, a wake-up time from the last plan, or gaining leadership only wakes the loop, which
+//! then plans against the whole state. While a plan is being persisted, changes accumulate and the next pass sees them
+//! all. Nothing runs when idle. Not here: the decisions, which are in [`crate::plan`].
 
 pub mod autoscale;
 pub mod busy;
@@ -33,10 +33,10 @@ use crate::{
     status::chain,
 };
 
-/// Between a failed pass and the next: the first, and the longest.
+/// Backoff after a failed pass: the initial and the maximum delay.
 const RETRY: std::ops::RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_secs(5);
 
-/// Plans and proposes for as long as the store runs, whenever this controller leads.
+/// Plans and proposes whenever this controller is the leader, until the store stops.
 #[derive(Debug)]
 pub struct Reconciler {
     cluster: Cluster,
@@ -48,7 +48,7 @@ pub struct Reconciler {
 /// The store stopped; there is nothing left to reconcile.
 struct Stopped;
 
-/// When a pass left nothing to do.
+/// The result of a pass that left nothing to do.
 struct Settled {
     next_wake: Option<Instant>,
 }
@@ -69,7 +69,7 @@ impl Reconciler {
         while one_term(&mut leadership, self.reconcile()).await.is_ok() {}
     }
 
-    /// Passes, one after the other, until the store stops.
+    /// Runs one pass after another until the store stops.
     async fn reconcile(&mut self) -> Result<(), Stopped> {
         let mut retry = *RETRY.start();
         self.states.mark_changed();
@@ -98,14 +98,14 @@ impl Reconciler {
         }
     }
 
-    /// Plans and proposes until a plan is empty or applied. What an applied plan leaves to do wakes the next pass.
+    /// Plans and proposes until a plan is empty or applied. Any work left after an applied plan wakes the next pass.
     async fn pass(&mut self) -> Result<Settled, ChangeError> {
         loop {
             let state = self.states.borrow_and_update().clone();
             let begun = Instant::now();
             let clock = self.cluster.clock(&state);
             let now = clock.now;
-            // Over thousands of tasks it takes long enough to hold up everybody else.
+            // With thousands of tasks, planning takes long enough to block the async runtime.
             let mut memory = self.memory.clone();
             let planned = tokio::task::spawn_blocking(move || {
                 let plan = memory.plan(&state, &clock, rand::random());
@@ -115,7 +115,7 @@ impl Reconciler {
             (plan, self.memory) =
                 planned.await.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()));
             self.metrics.planned(begun.elapsed());
-            // By the time that has passed: the wall clock may be set meanwhile.
+            // Use elapsed time, because the wall clock may be stepped in the meantime.
             let next_wake = plan.next_wake.map(|moment| begun + moment.since(now));
             if plan.changes.is_empty() {
                 return Ok(Settled { next_wake });
@@ -131,7 +131,7 @@ impl Reconciler {
     }
 }
 
-/// Does a duty for as long as the store runs, whenever this controller leads.
+/// Runs `duty` whenever this controller is the leader, until the store stops.
 async fn whenever_leading<F>(cluster: &Cluster, duty: impl Fn() -> F)
 where
     F: Future<Output = Result<(), Stopped>>,
@@ -140,7 +140,8 @@ where
     while one_term(&mut leadership, duty()).await.is_ok() {}
 }
 
-/// Waits until this controller leads, and does its duty until it leads no longer. The duty begins only then.
+/// Waits until this controller is the leader, then runs `duty` until it loses leadership. `duty` is not polled before
+/// that.
 async fn one_term(
     leadership: &mut watch::Receiver<Leadership>,
     duty: impl Future<Output = Result<(), Stopped>>,
@@ -153,12 +154,12 @@ async fn one_term(
     }
 }
 
-/// Returns once this controller leads.
+/// Returns once this controller is the leader.
 async fn leads(leadership: &mut watch::Receiver<Leadership>) -> Result<(), Stopped> {
     leadership.wait_for(|now| now.is_self).await.map(|_| ()).map_err(|_| Stopped)
 }
 
-/// Returns once this controller leads no longer.
+/// Returns once this controller is no longer the leader.
 async fn deposed(mut leadership: watch::Receiver<Leadership>) -> Result<(), Stopped> {
     leadership.wait_for(|now| !now.is_self).await.map(|_| ()).map_err(|_| Stopped)
 }

@@ -1,9 +1,9 @@
 //! Roster's controller.
 //!
-//! Pure: [`state`] (what is wanted and what was reported, and how commands change it) and [`plan`] (what to do about
-//! the difference). Effects: [`raft`] (the replicated log under the state), [`cluster`] (the handle on it), [`leader`]
-//! (the loop that plans and proposes), [`dispatch`] (agents' sessions), [`api`] (what people ask), and the doors
-//! ([`listen`], [`serve`], `scrape`). Effects depend on the pure modules, never the reverse.
+//! Pure modules: [`state`] (desired and reported state, and how commands change it) and [`plan`] (what to do about the
+//! difference). Modules with side effects: [`raft`] (the replicated log under the state), [`cluster`] (the handle on
+//! it), [`leader`] (the loop that plans and proposes), [`dispatch`] (agents' sessions), [`api`] (users' requests), and
+//! the listeners ([`listen`], [`serve`], `scrape`). These depend on the pure modules, never the reverse.
 //!
 //! [`run`] is the whole controller; a test starts one in its own process:
 //!
@@ -90,13 +90,13 @@ use self::{
 };
 pub use self::{home::Step, listen::Listeners};
 
-/// Calls under way get this long to end once the controller is told to stop.
+/// Grace period for calls in progress once the controller is told to stop.
 const CLOSING: Duration = Duration::from_secs(2);
-/// For another controller to take over the lead before this one stops: it takes a few round trips, and an election without
-/// it little longer than this.
+/// Timeout for the leadership transfer before this controller stops. A transfer takes a few round trips, and an
+/// election without one takes little longer than this.
 const HANDING_OVER: Duration = Duration::from_secs(1);
 
-/// Why the controller could not start, or could not go on.
+/// Why the controller could not start or could not continue.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
     #[error(transparent)]
@@ -121,15 +121,15 @@ pub enum RunError {
     Metrics(#[source] std::io::Error),
 }
 
-/// What follows one life of the controller.
+/// Whether to exit or to restart in the same process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Next {
     Stop,
-    /// What it is changed: it begins anew with what its data directory holds now.
+    /// The controller's role changed: restart with the current contents of the data directory.
     Again,
 }
 
-/// The whole controller, until `shutdown` or until it cannot go on. The data directory and the socket are free on
+/// Runs the whole controller until `shutdown` or a fatal error. The data directory and the socket are released on
 /// return.
 pub async fn run(config: Config, listeners: Listeners, shutdown: CancellationToken) -> Result<(), RunError> {
     private_directory(&config.data_dir).map_err(RunError::DataDir)?;
@@ -140,7 +140,7 @@ pub async fn run(config: Config, listeners: Listeners, shutdown: CancellationTok
     Ok(())
 }
 
-/// One life: as what the data directory says.
+/// Runs the controller once, in the role that the data directory records.
 async fn live(config: &Arc<Config>, listeners: &Listeners, shutdown: &CancellationToken) -> Result<Next, RunError> {
     let home = config.home();
     let standing = tokio::task::spawn_blocking({
@@ -153,7 +153,7 @@ async fn live(config: &Arc<Config>, listeners: &Listeners, shutdown: &Cancellati
     }
 }
 
-/// Until somebody says what this controller is to be.
+/// Waits until a user initialises, joins or restores a cluster.
 async fn wait(config: &Arc<Config>, listeners: &Listeners, shutdown: &CancellationToken) -> Result<Next, RunError> {
     let life = Life::default();
     let stopping = shutdown.child_token();
@@ -179,7 +179,7 @@ async fn wait(config: &Arc<Config>, listeners: &Listeners, shutdown: &Cancellati
     served
 }
 
-/// From opening the store to closing it.
+/// Opens the store, serves, and closes the store again.
 async fn belong(
     config: &Arc<Config>,
     home: Home,
@@ -188,7 +188,7 @@ async fn belong(
     shutdown: &CancellationToken,
 ) -> Result<Next, RunError> {
     let life = Life::default();
-    // Not the shutdown's child: the lead is handed over before anything stops.
+    // Not a child of `shutdown`, because leadership is transferred before anything stops.
     let stopping = CancellationToken::new();
     let (identity, address) = match &standing {
         Standing::Blank | Standing::Alone => (None, None),
@@ -203,7 +203,7 @@ async fn belong(
         Some(own) => Some(meet(config, &home, own, address, &stopping)?),
         None => None,
     };
-    // The store outlives the servers, so that what they still have under way is answered.
+    // The store outlives the servers, so that their calls in progress can complete.
     let (store, store_task) = open(&home, &standing, peers.as_ref(), &life).await?;
     if matches!(standing, Standing::Joining(..))
         && let Err(error) = home.end_join()
@@ -250,7 +250,7 @@ async fn belong(
             () = life.ends() => break Ok(Next::Again),
         }
     };
-    // Everything still works meanwhile: what is asked is passed on to the next one.
+    // Everything still works during the transfer: calls are forwarded to the next leader.
     if !closed {
         hand_over(&cluster).await;
     }
@@ -263,7 +263,7 @@ async fn belong(
     served
 }
 
-/// Gives the lead to another voter, so that nobody has to find out that the leader is gone.
+/// Transfers leadership to another voter, so that the others need not wait for an election timeout.
 async fn hand_over(cluster: &Cluster) {
     let status = cluster.raft_status();
     let Some(next) = status.successor().filter(|_| status.leader == Some(status.id)) else { return };
@@ -289,7 +289,7 @@ async fn open(
     })
 }
 
-/// The way to the other controllers.
+/// Sets up the transport to the other controllers.
 fn meet(
     config: &Config,
     home: &Home,
@@ -309,19 +309,20 @@ fn meet(
     Ok(Peers::new(me, dial, home.incoming(), stopping.clone()))
 }
 
-/// A controller without an identity whose store says that it is of a cluster signs its own. Whether it did.
+/// If the store belongs to a cluster but this controller has no identity, signs one. Returns whether it did.
 fn take_identity(home: &Home, cluster: &Cluster) -> Result<bool, RunError> {
     let Some(identity) = local::own_identity(&cluster.read(), cluster.me())? else { return Ok(false) };
     home.identity().save(&identity).map_err(home::HomeError::from)?;
     Ok(true)
 }
 
-/// For its owner alone: specs hold what people put into environments. One that exists keeps its mode.
+/// Creates the directory for its owner only, because specs contain users' environment variables. An existing one keeps
+/// its mode.
 fn private_directory(path: &std::path::Path) -> std::io::Result<()> {
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Starts everything that runs beside the store.
+/// Starts the servers and background loops that run alongside the store.
 async fn serve(
     config: &Config,
     listeners: Listeners,
@@ -431,7 +432,7 @@ async fn serve(
     Ok(servers)
 }
 
-/// Returns with the first server that fails; never while all go on.
+/// Returns the first server error. Never returns while all servers keep running.
 async fn first_error(servers: &mut JoinSet<Result<(), RunError>>) -> Result<(), RunError> {
     while let Some(ended) = servers.join_next().await {
         match ended {
@@ -443,7 +444,7 @@ async fn first_error(servers: &mut JoinSet<Result<(), RunError>>) -> Result<(), 
     std::future::pending().await
 }
 
-/// Waits for the servers' calls to end, then ends them.
+/// Waits for the servers' calls to finish, and aborts them after the grace period.
 async fn close(servers: &mut JoinSet<Result<(), RunError>>) {
     let closed = tokio::time::timeout(CLOSING, async {
         while let Some(ended) = servers.join_next().await {

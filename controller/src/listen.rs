@@ -1,8 +1,8 @@
-//! The controller's doors: the unix socket, the optional TCP port, the metrics port.
+//! The controller's listeners: the unix socket, the optional TCP port and the metrics port.
 //!
 //! Guarantees: the socket never exists with a mode wider than 0600; a live controller's socket is never taken over; a
-//! connection whose peer is neither root nor the controller's own user is closed before a byte of it is read. Absent:
-//! who may come in by TCP, which is [`crate::doors`]'s.
+//! connection whose peer is neither root nor the controller's own user is closed before a byte of it is read. Not here:
+//! authentication on TCP, which is in [`crate::doors`].
 
 use std::{
     fs, io,
@@ -18,7 +18,7 @@ use tokio::net::{TcpListener, UnixListener, UnixStream};
 
 use crate::config::{Config, MetricsListen};
 
-/// Before the next accept when one failed: running out of file descriptors must not become a busy loop.
+/// Delay after a failed accept: running out of file descriptors must not cause a busy loop.
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, thiserror::Error)]
@@ -35,7 +35,7 @@ pub enum ListenError {
     Tcp { flag: &'static str, addr: SocketAddr, source: io::Error },
 }
 
-/// Everything the controller listens on, bound and ready. Clones share it: it outlives each life of the controller.
+/// All of the controller's listeners, bound and ready. Clones share them, and they survive in-process restarts.
 #[derive(Clone, Debug)]
 pub struct Listeners {
     pub(crate) unix: Arc<UnixSocket>,
@@ -44,7 +44,7 @@ pub struct Listeners {
 }
 
 impl Listeners {
-    /// Needs a tokio runtime. Ports given as 0 are chosen by the kernel; the accessors tell which.
+    /// Needs a tokio runtime. The kernel chooses ports given as 0; the accessors return them.
     pub async fn bind(config: &Config) -> Result<Self, ListenError> {
         let unix = Arc::new(UnixSocket::bind(&config.socket)?);
         let tcp = match config.listen {
@@ -104,7 +104,7 @@ impl UnixSocket {
         Ok(Self { listener, path: path.to_owned(), inode })
     }
 
-    /// Connections of those who may connect. Never ends.
+    /// The connections of authorised peers. The stream never ends.
     pub(crate) fn connections(&self) -> impl Stream<Item = io::Result<UnixStream>> + use<'_> {
         let own = nix::unistd::geteuid().as_raw();
         stream::unfold(&self.listener, move |listener| async move {
@@ -135,7 +135,7 @@ impl Drop for UnixSocket {
     }
 }
 
-/// By SO_PEERCRED, unix(7): root, or the user the controller itself runs as.
+/// Checks the SO_PEERCRED uid, see unix(7): it must be root or the controller's own user.
 fn peer_may_connect(peer: u32, own: u32) -> bool {
     peer == 0 || peer == own
 }
@@ -145,7 +145,7 @@ fn refuse_live(path: &Path) -> Result<(), ListenError> {
         Ok(found) if !found.file_type().is_socket() => Err(ListenError::NotASocket(path.to_owned())),
         Ok(_) => match std::os::unix::net::UnixStream::connect(path) {
             Err(e) if matches!(e.kind(), io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound) => Ok(()),
-            // A full backlog or a refused permission is somebody alive, too.
+            // A full backlog or a permission error also means that the socket is in use.
             _ => Err(ListenError::InUse(path.to_owned())),
         },
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -186,7 +186,7 @@ mod tests {
         assert!(error.starts_with("another controller answers at "), "{error}");
         drop(live);
 
-        // What a killed controller leaves behind: a file nobody listens on.
+        // A killed controller leaves behind a socket file with no listener.
         drop(std::os::unix::net::UnixListener::bind(&path).expect("bind"));
         UnixSocket::bind(&path).expect("a stale socket is replaced");
     }

@@ -1,9 +1,9 @@
-//! What only root on the controller's own host may ask: to found a cluster, to join one, to leave it, to restore one
-//! from a backup, and to go on after the majority is lost.
+//! Operations reserved for root on the controller's own host: initialise, join or leave a cluster, restore one from a
+//! backup, and recover after quorum is lost.
 //!
-//! Guarantees: one such call at a time, carried to its end although its caller goes away; each is answered before the
-//! controller begins anew as what it has become, and each that a crash cuts off can be made again. Nothing is thrown
-//! away that is not there a second time, unless the caller said so in as many words.
+//! Guarantees: one such call runs at a time, and it completes even if its caller disconnects; each is answered before
+//! the controller restarts in its new role, and each can be retried after a crash. Data without another copy is never
+//! discarded unless the caller explicitly asked for that.
 
 mod address;
 mod backup;
@@ -39,10 +39,10 @@ use crate::{
     state::ClusterState,
 };
 
-/// What this controller is while the service is served.
+/// The controller's role while the service is running.
 #[derive(Clone, Debug)]
 pub(crate) enum Here {
-    /// It waits to be told.
+    /// It waits for `init`, `join` or `restore`.
     Waiting,
     /// It has a store, and was never part of a cluster.
     Alone(Cluster),
@@ -65,7 +65,7 @@ impl Local {
         Self { config, home, life, here, busy: Arc::default() }
     }
 
-    /// Does the work to its end, whatever becomes of the caller; no other one meanwhile.
+    /// Runs the operation exclusively and to completion, even if the caller disconnects.
     async fn alone<T, F>(&self, work: impl FnOnce(Self) -> F) -> Result<Response<T>, Status>
     where
         T: Send + 'static,
@@ -81,7 +81,7 @@ impl Local {
         Ok(Response::new(done?))
     }
 
-    /// What this controller is to be called.
+    /// The controller's name: the requested one, or else derived from the host name.
     fn name(&self, asked: &str) -> Result<ControllerName, LocalError> {
         if !asked.is_empty() {
             return Ok(asked.parse()?);
@@ -92,7 +92,7 @@ impl Local {
         first.parse().map_err(|_| LocalError::HostName(format!("{host:?} is no name for a controller")))
     }
 
-    /// Whether nothing is lost when this controller is emptied.
+    /// Fails if wiping this controller would lose data.
     async fn refuse_unless_blank(&self, verb: &'static str) -> Result<(), LocalError> {
         match &self.here {
             Here::Waiting => Ok(()),
@@ -107,14 +107,14 @@ impl Local {
         }
     }
 
-    /// Closes the store, when one is open.
+    /// Closes the store, if one is open.
     async fn close_store(&self) {
         if !matches!(self.here, Here::Waiting) {
             self.life.close_store().await;
         }
     }
 
-    /// The store of a controller that is alone, for as long as the returned handle is kept.
+    /// Opens the store as a standalone controller, for as long as the returned handle is kept.
     async fn open_alone(&self) -> Result<Opened, LocalError> {
         let life = Life::default();
         let config = StoreConfig { begin: Begin::Alone, ..StoreConfig::new(self.home.dir()) };
@@ -123,7 +123,7 @@ impl Local {
     }
 }
 
-/// A store that is open for a moment.
+/// A temporarily opened store.
 struct Opened {
     cluster: Cluster,
     life: Life,
@@ -137,7 +137,7 @@ impl Opened {
     }
 }
 
-/// How long the rest of a call to another controller may take.
+/// Timeout for a call to another controller, once connected.
 const CALL: Duration = Duration::from_secs(45);
 
 #[tonic::async_trait]

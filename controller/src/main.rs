@@ -44,13 +44,13 @@ fn main() -> ExitCode {
 
 fn start(config: Config) -> Result<(), Fatal> {
     telemetry::init(&config.log)?;
-    // The allocator asks for huge pages, which are 60 MB resident where 5 are used.
+    // The allocator requests huge pages, which makes 60 MB resident where 5 MB are used.
     prctl::set_thp_disable(true).map_err(Fatal::HugePages)?;
-    // It would hold the key to all secrets.
+    // A core dump would contain the key to all secrets.
     prctl::set_dumpable(false).map_err(Fatal::Cores)?;
     raise_file_limit().map_err(Fatal::Files)?;
-    // One thread, for handing a request to another costs more than what is done with it. What takes long has threads of
-    // its own: flushes, plans, encoding the state.
+    // Single-threaded, because handing a request to another thread costs more than handling it. Slow work has its own
+    // threads: flushes, planning, encoding the state.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Fatal::Runtime)?;
     runtime.block_on(async {
         let shutdown = CancellationToken::new();
@@ -60,7 +60,7 @@ fn start(config: Config) -> Result<(), Fatal> {
     })
 }
 
-/// Each connection takes one, and the usual limit is a tenth of those that may come in.
+/// Each connection takes a file descriptor, and the usual limit covers only a tenth of the allowed connections.
 fn raise_file_limit() -> nix::Result<()> {
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard)

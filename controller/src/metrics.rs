@@ -1,4 +1,4 @@
-//! What the controller measures while it works: latencies, as they happen. [`crate::scrape`] shows them.
+//! The controller's latency metrics, recorded as they occur. [`crate::scrape`] exposes them.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub struct Metrics {
 impl Default for Metrics {
     fn default() -> Self {
         Self {
-            // 100 µs to 3.3 s: memory, a fast disk, a slow disk, a sick one.
+            // 100 µs to 3.3 s: covers memory, a fast disk, a slow disk and a failing one.
             propose_seconds: Histogram::new(exponential_buckets(0.0001, 2.0, 16)),
             // 10 µs to 0.3 s.
             plan_seconds: Histogram::new(exponential_buckets(0.00001, 2.0, 16)),
@@ -31,7 +31,7 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// From proposing a command to its being durable and applied.
+    /// Records the time from proposing a command until it is durable and applied.
     pub fn proposed(&self, took: Duration) {
         self.propose_seconds.observe(took.as_secs_f64());
     }

@@ -1,17 +1,17 @@
-//! The other controllers: how raft's messages and snapshots get to them and from them.
+//! The Raft transport: exchanges messages and snapshots with the other controllers.
 //!
-//! One outbound stream to each peer carries the messages ([`link`]); what the peer answers comes by its own stream
-//! ([`service`]). A snapshot travels by a connection of its own, in pieces that are kept where it was cut off
-//! ([`snapshot`], [`incoming`]), so that neither it nor anything else that grows with the cluster stands before a
-//! heartbeat. Where a peer is, [`book`] knows: from the replicated state, from what the peer said when it called, and
-//! from what it said to others, which pass it on.
+//! One outbound stream to each peer carries the messages ([`link`]); the peer's responses arrive on its own stream
+//! ([`service`]). A snapshot uses a separate connection and is sent in resumable chunks ([`snapshot`], [`incoming`]),
+//! so that neither it nor anything else that grows with the cluster delays a heartbeat. [`book`] has the peers'
+//! addresses: from the replicated state, from a peer's own announcement, and from its announcements to others, which
+//! relay them.
 //!
-//! Guarantees: sending never blocks and never queues more than [`link::QUEUED_BYTES`]; what cannot go at once is
-//! dropped, which raft copes with. A peer that returns is used within [`link::ATTEMPT_EVERY`] of the moment it can be
-//! reached. A stranger's stream, another cluster's, one for another controller and one of another protocol version
-//! are refused with words.
+//! Guarantees: sending never blocks and never queues more than [`link::QUEUED_BYTES`]; what cannot be sent immediately
+//! is dropped, which Raft tolerates. A returning peer is used within [`link::ATTEMPT_EVERY`] of becoming reachable. A
+//! stream from an unknown sender or another cluster, for another controller, or with an incompatible protocol version
+//! is refused with an explanation.
 //!
-//! Absent: who may open a stream at all, which the doors decide by its certificate.
+//! Not here: who may open a stream at all, which the auth layer decides from the certificate.
 
 mod ask;
 mod book;
@@ -49,19 +49,19 @@ use crate::{
     vault::KeyFiles,
 };
 
-/// This controller, as it introduces itself.
+/// This controller, as it announces itself to its peers.
 #[derive(Clone, Debug)]
 pub struct Me {
     pub id: PeerId,
     /// The cluster's id.
     pub cluster: String,
-    /// HOST:PORT; `None` when it says nothing about where it is.
+    /// HOST:PORT; `None` if it advertises no address.
     pub address: Option<String>,
-    /// [`crate::protocol::PROTOCOLS`], except where tests have another release.
+    /// [`crate::protocol::PROTOCOLS`], except in tests that simulate another release.
     pub protocols: RangeInclusive<u32>,
 }
 
-/// Why there is no way to a controller.
+/// Why a controller cannot be reached.
 #[derive(Debug, thiserror::Error)]
 pub enum Unreachable {
     #[error("nobody knows where controller {0} is")]
@@ -88,19 +88,19 @@ struct Shared {
     dial: Dial,
     book: Book,
     links: Mutex<BTreeMap<PeerId, Link>>,
-    /// For calls, which are passed on to the leader.
+    /// Channels for calls that are forwarded to the leader.
     channels: tokio::sync::Mutex<BTreeMap<PeerId, Channel>>,
     incoming: Incoming,
-    /// Known once it is open, which takes the transport.
+    /// Set later, because opening the store needs the transport.
     store: OnceLock<Store<ClusterState>>,
-    /// Another controller said so.
+    /// Another controller has reported that this one was removed.
     removed: AtomicBool,
     runtime: tokio::runtime::Handle,
     stopping: CancellationToken,
 }
 
 impl Peers {
-    /// Its links end with `stopping`. What is received of snapshots is kept in `incoming`.
+    /// The links stop with `stopping`. Partially received snapshots are stored in `incoming`.
     pub fn new(me: Me, dial: Dial, incoming: PathBuf, stopping: CancellationToken) -> Self {
         Self(Arc::new(Shared {
             me,
@@ -116,12 +116,12 @@ impl Peers {
         }))
     }
 
-    /// What raft is to send by.
+    /// The transport through which Raft sends.
     pub fn outbox(&self) -> Outbox {
         Outbox(self.0.clone())
     }
 
-    /// From now on what peers send goes to `store`.
+    /// Delivers the peers' messages to `store` from now on.
     pub fn attach(&self, store: Store<ClusterState>) {
         assert!(self.0.store.set(store).is_ok(), "the store is attached once");
     }
@@ -134,22 +134,23 @@ impl Peers {
         &self.0.me
     }
 
-    /// Whether this controller was taken out of the cluster, by another one's word: it refused the certificate for that.
+    /// Whether this controller was removed from the cluster, according to another one that refused its certificate for
+    /// that reason.
     pub fn is_removed(&self) -> bool {
         self.0.removed.load(Ordering::Acquire)
     }
 
-    /// When the peer last said anything, and by the clock on the wall.
+    /// The time of the peer's last message, by the monotonic and the wall clock.
     pub fn heard(&self, peer: PeerId) -> Option<(Instant, SystemTime)> {
         self.0.book.heard_at(peer)
     }
 
-    /// Where the peers said they are and what they run, since this controller started.
+    /// The addresses and releases that peers have announced since this controller started.
     pub fn announced(&self) -> BTreeMap<PeerId, Announced> {
         self.0.book.announced()
     }
 
-    /// A channel for calls to the peer: the present one, or a new one.
+    /// A channel for calls to the peer: the current one, or a new one.
     pub async fn connect(&self, peer: PeerId) -> Result<Channel, Unreachable> {
         let mut channels = self.0.channels.lock().await;
         if let Some(channel) = channels.get(&peer) {
@@ -160,19 +161,19 @@ impl Peers {
         Ok(channel)
     }
 
-    /// A call by the channel failed: the next ones get a new one.
+    /// Drops the channel after a failed call, so that later calls get a new one.
     pub fn disconnect(&self, peer: PeerId) {
         let shared = self.0.clone();
         self.0.runtime.spawn(async move { shared.channels.lock().await.remove(&peer) });
     }
 
-    /// To be told what another controller answered to a call.
+    /// Call this with another controller's error status, to detect that this one was removed.
     pub(crate) fn learn(&self, answer: &Status) {
         self.0.learn(answer);
     }
 }
 
-/// For calls that are passed on to the leader.
+/// Provides the connections for forwarding calls to the leader.
 impl forward::Peers for Peers {
     fn connect(&self, peer: u64) -> BoxFuture<'static, Result<Channel, forward::Unreachable>> {
         let peers = self.clone();
@@ -221,28 +222,28 @@ impl Shared {
         self.links.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Every place where the peer may be, the likeliest first.
+    /// All candidate addresses of the peer, the likeliest first.
     fn addresses(&self, peer: PeerId) -> Vec<String> {
         let state = self.store.get().map(Store::read);
         let known = state.as_ref().and_then(|state| state.controllers.get(&peer));
         self.book.addresses(peer, known.map(|controller| controller.address.as_str()))
     }
 
-    /// Another controller says where others are. They are no more than places to try: who answers there must show that
-    /// it is a controller of this cluster, and, before raft speaks to it, which one.
+    /// Records the addresses that another controller reports. They are only candidates: the host that responds must
+    /// prove that it is a controller of this cluster, and which one, before Raft talks to it.
     fn hear(&self, from: PeerId, whereabouts: Vec<wire::Whereabouts>) {
         let told = whereabouts.into_iter().filter(|told| told.address.len() <= MAX_ADDRESS).take(MAX_CONTROLLERS);
         self.book.hear(from, told.map(|told| (PeerId(told.controller), told.address)).collect());
     }
 
-    /// Where this controller is, by its own word or else as the cluster has it: one that has only just joined knows
-    /// nobody's address but by what it is told.
+    /// This controller's configured address, or else the one in the cluster state. A controller that has just joined
+    /// knows only the addresses that its peers announce.
     fn own_address(&self) -> String {
         let known = || self.store.get()?.read().controllers.get(&self.me.id).map(|known| known.address.clone());
         self.me.address.clone().or_else(known).unwrap_or_default()
     }
 
-    /// What another controller answered may tell that this one was removed.
+    /// Checks whether another controller's response says that this one was removed.
     fn learn(&self, answer: &Status) {
         let removed = answer.code() == Code::Unauthenticated && answer.metadata().contains_key(call::REMOVED);
         if removed && !self.removed.swap(true, Ordering::AcqRel) {
@@ -265,7 +266,7 @@ impl Shared {
     }
 }
 
-/// Raft's side of it.
+/// The transport interface used by Raft.
 #[derive(Clone)]
 pub struct Outbox(Arc<Shared>);
 
@@ -291,8 +292,8 @@ impl Transport for Outbox {
     }
 }
 
-/// The longest HOST:PORT: a name of 253 characters.
+/// Maximum length of HOST:PORT, for a host name of 253 characters.
 const MAX_ADDRESS: usize = 260;
 
-/// How long to wait for what should take no time.
+/// Timeout for operations that should be instant.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);

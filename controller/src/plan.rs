@@ -1,19 +1,20 @@
-//! What to do about the difference between what is wanted and what was reported.
+//! The planner: computes the changes that take the reported state to the desired state.
 //!
-//! [`plan`] is pure and level-triggered: it rests on the whole state each time, and planned again right after its changes
-//! were applied it yields nothing (unless [`MAX_CHANGES`] cut it short; then it asks to be called again at once). The
-//! clock and the randomness are arguments. A [`Memory`] of earlier passes makes it fast, and changes nothing else.
+//! [`plan`] is pure and level-triggered: it works from the whole state each time, and planning again right after its
+//! changes were applied yields nothing (unless [`MAX_CHANGES`] truncated the plan; then it asks to be called again at
+//! once). The clock and the random seed are arguments. A [`Memory`] of earlier passes speeds it up without changing the
+//! result.
 //!
-//! A pass goes through every service that is not at rest ([`rest`]), each after those that it waits for ([`order`]):
-//! [`runs`] begins jobs that are due, [`slot`] stops what is surplus, refills what is empty and finds nodes for what
-//! waits ([`restart`] says when, [`schedule`] says where), [`rollout`] replaces what is outdated, unless that waits for
-//! people ([`hold`]), or has failed and is taken back ([`rollback`]); then tasks leave nodes that are drained or not
-//! wanted any more ([`drain`]), replicas move for a more even spread ([`rebalance`]), whoever found no node is told why,
-//! and [`reap`] forgets what nobody needs.
+//! A pass visits every service that is not steady ([`rest`]), in dependency order ([`order`]). [`runs`] starts jobs
+//! that are due. [`slot`] stops surplus tasks, refills empty slots and assigns pending tasks ([`restart`] decides when,
+//! [`schedule`] decides where). [`rollout`] replaces outdated tasks, unless the update waits for the user ([`hold`]) or
+//! has failed and is rolled back ([`rollback`]). Then tasks leave nodes that are drained or no longer allowed
+//! ([`drain`]), replicas move for a more even spread ([`rebalance`]), tasks without a node get a cause, and [`reap`]
+//! removes records that are no longer needed.
 //!
 //! Guarantees, asserted on every plan in debug builds by [`check`]: a slot has at most one task that is meant to run,
-//! two only while a start-first rollout hands it over; reservations and host ports are never given twice; nothing is
-//! Pending or failed without a cause. Absent: anything that acts.
+//! or two during a start-first handover; reservations never exceed capacity and host ports are never assigned twice; no
+//! task is Pending or failed without a cause. Absent: side effects.
 
 mod check;
 mod choices;
@@ -72,19 +73,19 @@ pub use self::{
 };
 use crate::state::{ClusterState, command::Change};
 
-/// A plan is cut short beyond this weight: a change weighs one, more when it carries a long cause. That many changes
-/// are well under two mebibytes in the log.
+/// A plan is truncated at this weight. A change weighs one, or more if it carries a long cause. This many changes take
+/// well under 2 MiB in the log.
 pub const MAX_CHANGES: usize = 4_000;
 
-/// The changes that bring the state closer to what is wanted, in the order to be applied.
+/// The changes that bring the state closer to the desired state, in the order to apply them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// For `Command::ApplyPlan`: the state's `plan_base` the plan was made for.
     pub base: Version,
-    /// To be logged with it: the moments of its changes go by this one.
+    /// The timestamp for the plan's log entry, which dates all of its changes.
     pub at: Timestamp,
     pub changes: Vec<Change>,
-    /// Plan again at this moment even if nothing is reported until then.
+    /// Plan again at this time even if nothing is reported until then.
     pub next_wake: Option<Timestamp>,
 }
 
@@ -103,7 +104,7 @@ fn await_maintenance(draft: &mut Draft) {
     soonest.into_iter().for_each(|left| draft.wake_in(left));
 }
 
-/// Their time has run out: that is a plan of its own, for it changes which nodes can take tasks.
+/// Ends expired maintenance periods. This is a separate plan because it changes which nodes can take tasks.
 fn end_of_maintenance(state: &ClusterState, clock: &Clock) -> Option<Plan> {
     let over = |node: &&Arc<Node>| clock.left_of_maintenance(node) == Some(Duration::ZERO);
     let over = state.nodes.values().filter(over).map(|node| Change::EndMaintenance { node: node.id.clone() });
@@ -112,21 +113,21 @@ fn end_of_maintenance(state: &ClusterState, clock: &Clock) -> Option<Plan> {
     (!plan.changes.is_empty()).then_some(plan)
 }
 
-/// Its time has run out, though the clock was set back: it ends by a plan of its own, which is logged with the moment
-/// that was set for it, so that nothing else gets that date.
+/// Ends a brake that has expired although the wall clock was set back. This is a separate plan, logged with the brake's
+/// deadline as its timestamp, so that no other change gets that future timestamp.
 fn end_of_brake(state: &ClusterState, clock: &Clock) -> Option<Plan> {
     let brake = state.brake.as_ref().filter(|brake| clock.left_of_brake(brake) == Some(Duration::ZERO))?;
     let at = brake.until.filter(|until| *until > clock.now)?;
     Some(Plan { base: state.plan_base, at, changes: vec![Change::EndBrake], next_wake: Some(clock.now) })
 }
 
-/// Decides everything that is to be done now. `seed` makes the new tasks' ids: take a fresh one for each plan.
+/// Decides everything that must be done now. `seed` generates the new tasks' ids: use a fresh one for each plan.
 pub fn plan(state: &ClusterState, clock: &Clock, seed: u64) -> Plan {
     Memory::default().plan(state, clock, seed)
 }
 
 impl Memory {
-    /// The same as [`plan`], sooner: the longer nothing happened, the less it looks at.
+    /// Gives the same result as [`plan`], but faster, because it skips services that have not changed.
     pub fn plan(&mut self, state: &ClusterState, clock: &Clock, seed: u64) -> Plan {
         self.look_at(state);
         let (plan, helpless) = pass(state, clock, seed, self);
@@ -140,7 +141,7 @@ impl Memory {
     }
 }
 
-/// Leaves out the services that are remembered to be at rest. Also those whose spread could not be made more even.
+/// Runs one pass, skipping the services cached as steady. Also returns the services that could not be rebalanced.
 fn pass(state: &ClusterState, clock: &Clock, seed: u64, memory: &Memory) -> (Plan, BTreeSet<ServiceId>) {
     if let Some(plan) = end_of_brake(state, clock).or_else(|| end_of_maintenance(state, clock)) {
         return (plan, BTreeSet::new());
@@ -164,7 +165,7 @@ fn pass(state: &ClusterState, clock: &Clock, seed: u64, memory: &Memory) -> (Pla
     (draft.finish(), helpless)
 }
 
-/// As if nothing was known yet, and looking at everything.
+/// Plans without the cache, visiting every service.
 #[cfg(test)]
 fn whole(state: &ClusterState, clock: &Clock, seed: u64) -> Plan {
     let mut memory = Memory::default();

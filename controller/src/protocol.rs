@@ -1,27 +1,28 @@
-//! Which versions of the controllers' protocol this release speaks, and what is said to one that speaks none of them.
+//! The controller protocol versions that this release supports, and the error for an incompatible peer.
 
 use std::ops::RangeInclusive;
 
-/// The versions of the controllers' protocol that this release speaks.
+/// The controller protocol versions that this release supports.
 ///
-/// Raise the last when a message or a command that older controllers do not know, or understand otherwise, would break a
-/// promise. Keep the one before for one release, so that controllers can be upgraded one after the other; until every
-/// controller in the state speaks the new one, propose nothing that only it knows.
+/// Raise the upper bound when a message or command that older controllers do not know, or interpret differently, would
+/// break a guarantee. Keep the previous version for one release, to allow rolling upgrades; until every controller in
+/// the state supports the new version, propose nothing that needs it.
 pub const PROTOCOLS: RangeInclusive<u32> = 1..=4;
 
-/// That which knows every [`roster_model::feature::Feature`] that specs ask for, `environment_unset`, and what is kept of updates.
+/// The version that added every [`roster_proto::feature::Feature`] that specs use, `environment_unset`, and the stored
+/// history of updates.
 pub(crate) const FEATURES: u32 = 3;
 
-/// That which knows the identities of volumes, pinned bind mounts, jobs, and the order in which services stop.
+/// The version that added volume identities, pinned bind mounts, jobs, and the order in which services stop.
 pub(crate) const DATA: u32 = 4;
 
-/// Whether there is a version that both sides speak; the other one's oldest is 0 when it speaks `newest` alone.
+/// Whether both sides support a common version. The peer's `oldest` is 0 if it supports only `newest`.
 pub(crate) fn speaks(own: &RangeInclusive<u32>, newest: u32, oldest: u32) -> bool {
     let oldest = if oldest == 0 { newest } else { oldest };
     oldest <= *own.end() && newest >= *own.start()
 }
 
-/// Says which of the two is to be upgraded.
+/// The message for a protocol mismatch. It says which side to upgrade.
 pub(crate) fn misfit(own: &RangeInclusive<u32>, who: &str, release: &str, newest: u32, oldest: u32) -> String {
     let versions = |oldest, newest| match oldest {
         oldest if oldest == 0 || oldest == newest => format!("version {newest}"),

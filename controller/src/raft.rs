@@ -1,32 +1,34 @@
-//! The replicated log under the state.
+//! The Raft log that replicates the cluster state.
 //!
-//! Owns: the order of commands, their durability, and the only copy of the state that changes. [`Store`] is the handle
-//! everyone else holds; one driver behind it owns raft's `RawNode` and the log, so nothing here is shared and nothing
+//! Owns: the order of commands, their durability, and the only mutable copy of the state. Other modules hold a
+//! [`Store`] handle. A single driver behind it owns raft's `RawNode` and the log, so nothing here is shared and nothing
 //! needs a lock.
 //!
 //! Guarantees:
-//! - A command that [`Store::propose`] answered is on disk on a majority of the voters and applied. It is there after
-//!   any crash of any peers, or opening a store fails and says what is missing: never a silent loss.
-//! - A proposal is answered once: with what applying it returned, or with why not.
-//! - Whoever reads, reads a whole state between two commands; versions never go back. [`Store::read`] may be behind,
-//!   [`Store::read_index`] holds everything that was acknowledged before it was asked.
-//! - Members change one change at a time, by raft's joint consensus, and never so that the rest could decide nothing.
-//! - A failed write or flush ends the driver. What could not be flushed may or may not be on disk, and trying again
-//!   cannot tell (the kernel reports a failed write-back once and then forgets it), so only opening anew can.
+//! - A command that [`Store::propose`] acknowledged is on disk on a quorum of voters, and applied. It survives any
+//!   crash of any peers, or else opening a store fails and reports what is missing: data is never lost silently.
+//! - A proposal gets exactly one response: the result of applying it, or an error.
+//! - A reader always sees a complete state between two commands, and versions never decrease. [`Store::read`] may be
+//!   stale; [`Store::read_index`] includes everything that was acknowledged before the call.
+//! - Membership changes happen one at a time, by joint consensus, and are refused if they would lose the quorum.
+//! - A failed write or flush stops the driver. The unflushed data may or may not be on disk, and a retry cannot find
+//!   out (the kernel reports a failed write-back only once). Only reopening the store can.
 //!
-//! How: per `Ready`, entries and hard state go to the disk in one atomic batch ([`log`]), are flushed and attested
-//! ([`disk`]), and only then applied and answered. A leader's messages leave before that, so that all the voters flush
-//! at once. Whatever was proposed or came in while a flush ran shares the next one. After enough entries the state is
-//! encoded on a thread of its own and stored in slices that ride along with the batches; then the entries it covers
-//! go. A peer that needs what is gone is sent the state as it is: the [`Transport`] gets it apart from the message.
+//! How: per `Ready`, entries and hard state are written in one atomic batch ([`log`]), are flushed and recorded by the
+//! witness ([`disk`]), and only then applied and acknowledged. A leader sends its messages before that, so that all
+//! voters flush in parallel. Everything that arrives during a flush shares the next one (group commit). After enough
+//! entries, the state is encoded on a separate thread and stored in parts that are added to the regular batches; then
+//! the entries it covers are deleted. A peer that needs deleted entries is sent the current state, which the
+//! [`Transport`] receives separately from the message.
 //!
-//! [`driver`], with [`disk::Disk`] and [`Transport`], is all of this without threads, clocks and randomness of its own:
-//! [`serve`] gives it a task and a tick every 50 ms (none to a peer that is alone, which so sleeps until somebody
-//! proposes), the simulation gives it what it likes. Only the disk has a thread ([`writer`]): a command crosses between
-//! threads for its flush and nowhere else, for waking one costs a good part of what the flush does.
+//! [`driver`], with [`disk::Disk`] and [`Transport`], implements all of this without its own threads, clocks or
+//! randomness. [`serve`] gives it a task and a tick every 50 ms (none for a single peer, which sleeps until the next
+//! proposal); the simulation drives it directly. Only the disk has a thread ([`writer`]): a command crosses threads for
+//! its flush and nowhere else, because waking a thread costs a significant fraction of a flush.
 //!
-//! Deliberately absent: the network (the transport's), names and addresses of peers, and who ought to be a member when:
-//! all of that is the state's and its users'. Proposals are not forwarded: a follower names its leader.
+//! Deliberately absent: the network (see the transport), the names and addresses of peers, and the policy for who
+//! should be a member, which belong to the state and its users. Proposals are not forwarded: a follower returns its
+//! leader's id.
 
 mod chance;
 mod checkpoint;
@@ -72,21 +74,21 @@ pub use self::{
     transport::{Alone, EncodedMachine, Transport},
 };
 
-/// What the log drives: pure and deterministic, so that every peer that applies the same log holds the same machine.
+/// The replicated state machine. It must be pure and deterministic, so that all peers that apply the same log agree.
 ///
 /// Clones must be cheap: each applied batch publishes one.
 pub trait Machine: Clone + Default + Send + Sync + 'static {
     type Command: Send + 'static;
     type Output: Send + 'static;
 
-    /// At most [`MAX_COMMAND_BYTES`], or proposing it is refused.
+    /// Encodes a command. A proposal larger than [`MAX_COMMAND_BYTES`] is refused.
     fn encode_command(command: &Self::Command) -> Vec<u8>;
 
-    /// Applies one logged command. `version` is its index in the log: it rises with every command, with gaps.
-    /// Refusing a command is an output; the only error is not understanding it, which ends the driver.
+    /// Applies one logged command. `version` is its log index, which increases with every command and may have gaps. A
+    /// refusal is a normal output. The only error is a command that cannot be decoded, which stops the driver.
     fn apply(&mut self, version: Version, command: &[u8]) -> Result<Self::Output, Undecodable>;
 
-    /// The whole machine, for a snapshot.
+    /// Encodes the whole machine for a snapshot.
     fn encode(&self) -> Vec<u8>;
 
     fn decode(snapshot: &[u8]) -> Result<Self, Undecodable>;

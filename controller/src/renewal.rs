@@ -1,5 +1,5 @@
-//! Keeps this controller's identity fresh: whom it trusts as soon as that changes, its certificate before it runs out.
-//! [`rotation`] replaces the authority itself.
+//! Keeps this controller's identity current: updates its trusted CAs as soon as they change, and renews its certificate
+//! before it expires. [`rotation`] replaces the CA itself.
 
 mod rotation;
 
@@ -20,9 +20,9 @@ use crate::{
     status::chain,
 };
 
-/// After a renewal that failed.
+/// Delay after a failed renewal.
 const AGAIN: Duration = Duration::from_secs(5);
-/// At least so often: the clock may jump, and the end of a rotation may be a matter of time alone.
+/// Maximum time between checks: the clock may jump, and the end of a rotation may depend on time alone.
 const LOOK: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
@@ -47,7 +47,7 @@ enum RenewError {
     Broken(#[from] tokio::task::JoinError),
 }
 
-/// Never ends.
+/// Runs the renewal loop. Never returns.
 pub(crate) async fn keep_fresh(own: OwnIdentity, cluster: Cluster, connections: Connections) {
     let mut states = cluster.watch();
     let mut seen: Option<Arc<Security>> = None;
@@ -81,28 +81,29 @@ pub(crate) async fn keep_fresh(own: OwnIdentity, cluster: Cluster, connections: 
     }
 }
 
-/// Until something that matters here changed, or for a while.
+/// Waits until the security state changes, or for a while.
 async fn wait(states: &mut watch::Receiver<Arc<ClusterState>>, seen: Option<&Arc<Security>>) {
     let changed = states.wait_for(|state| seen.is_none_or(|seen| !Arc::ptr_eq(seen, &state.security)));
-    // A closed store is the end of this life; whoever runs this ends it.
+    // A closed store means that the controller is stopping; the caller then cancels this task.
     let closed = tokio::time::timeout(LOOK, changed).await.is_ok_and(|changed| changed.is_err());
     if closed {
         std::future::pending::<()>().await;
     }
 }
 
-/// Also when the state knows of none, as of the first controller's: a rotation waits for those it knows.
+/// Whether the certificate needs renewal. Also true if the state has no record of it, as for the first controller's,
+/// because a rotation waits only for recorded certificates.
 fn is_due(own: &OwnIdentity, state: &ClusterState, now: Timestamp) -> bool {
     let identity = own.identity();
     let recorded = identity.subject().is_ok_and(|subject| {
         let grant = state.security.grants.get(&holder(subject.role, &subject.name));
         state.security.cluster.is_none() || grant.is_some_and(|grant| grant.expires > now)
     });
-    // One that cannot be read is worth a new one.
+    // An unreadable certificate is renewed too.
     !recorded || identity.is_due(now).unwrap_or(true)
 }
 
-/// Trusts whom the cluster trusts, from now on and after a restart. Whether those are others than before.
+/// Adopts and persists the cluster's trusted CAs. Returns whether they changed.
 async fn adopt(own: &OwnIdentity, state: &ClusterState) -> Result<bool, RenewError> {
     if state.security.authorities.is_empty() {
         // Not caught up yet.
@@ -111,7 +112,7 @@ async fn adopt(own: &OwnIdentity, state: &ClusterState) -> Result<bool, RenewErr
     let wanted: wire::Credentials = credentials(state, Vec::new(), 0);
     let authorities: Vec<roster_tls::Der> = wanted.authorities.into_iter().map(Into::into).collect();
     let present = own.identity();
-    // A state that lags behind may lack the very authority that signed the own certificate.
+    // A lagging state may lack the CA that signed this controller's own certificate.
     let knows_signer = present
         .signer()
         .is_some_and(|signer| authorities.iter().any(|authority| roster_tls::fingerprint(authority) == signer));
@@ -128,8 +129,8 @@ async fn swap(own: &OwnIdentity, identity: Identity) -> Result<(), RenewError> {
     Ok(tokio::task::spawn_blocking(move || own.swap(identity)).await??)
 }
 
-/// The leader signs for itself; any other controller asks it. One that was off for so long that nobody listens to it any
-/// more signs for itself as well, and then asks.
+/// The leader signs its own certificate; any other controller asks the leader. One that was off until its certificate
+/// expired, so that no peer accepts it, signs its own too and then asks.
 async fn renew(own: &OwnIdentity, cluster: &Cluster, state: &ClusterState) -> Result<(), RenewError> {
     let present = own.identity();
     let leadership = *cluster.leadership().borrow();

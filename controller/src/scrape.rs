@@ -1,7 +1,7 @@
-//! What Prometheus can scrape, in the OpenMetrics text format.
+//! The Prometheus endpoint, in the OpenMetrics text format.
 //!
-//! Latencies are recorded as they happen ([`crate::metrics`]); whatever the state tells is counted when somebody asks, so
-//! that nobody asking costs nothing.
+//! Latencies are recorded as they occur ([`crate::metrics`]). Metrics derived from the state are computed per scrape,
+//! so they cost nothing without scrapes.
 
 use std::{collections::BTreeMap, fmt, future::IntoFuture, net::SocketAddr, sync::Arc};
 
@@ -19,7 +19,7 @@ use crate::{cluster::Cluster, dispatch::Sessions, listen::ACCEPT_PAUSE, metrics:
 
 const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// What is counted afresh at every scrape.
+/// The metrics that are computed at every scrape.
 #[derive(Debug)]
 struct Observed {
     cluster: Cluster,
@@ -68,7 +68,7 @@ fn by_state(
     Ok(())
 }
 
-/// A listener that goes on after the server.
+/// A listener that outlives the server.
 struct Shared(Arc<TcpListener>);
 
 impl axum::serve::Listener for Shared {

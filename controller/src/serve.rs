@@ -1,4 +1,4 @@
-//! The gRPC server: the same services behind both doors, with bounds on what a connection may ask.
+//! The gRPC server: the same services on the unix socket and on TCP, with per-connection limits.
 
 use std::{sync::Arc, time::Duration};
 
@@ -32,18 +32,19 @@ use crate::{
     status::retry_elsewhere,
 };
 
-/// The largest message a caller or an agent may send: a stack, a batch of statuses, a piece of an archive or of a log.
+/// The largest message that a caller or an agent may send: a stack, a batch of statuses, a chunk of an archive or of a
+/// log.
 pub const MAX_MESSAGE: usize = 4 * 1024 * 1024;
-/// Of strangers: a token, a signing request, a name.
+/// The largest message from an anonymous caller: a token, a signing request and a name.
 const MAX_ENROLMENT: usize = 32 * 1024;
-/// Streams on one connection. An agent has one for each log that is followed on its node.
+/// Maximum streams per connection. An agent has one for each log that is followed on its node.
 const MAX_STREAMS: u32 = 8_192;
-/// Of one stream, in bytes: what a sender may be ahead of a slow reader.
+/// Flow control window per stream, in bytes: how far a sender may be ahead of a slow reader.
 const STREAM_WINDOW: u32 = 64 * 1024;
-/// Of all streams of a connection together: never the narrower bound. A few answers whose callers read slowly would
-/// otherwise hold up the agent's session, and its heartbeats, on the same connection.
+/// Flow control window per connection, large enough never to be the limit. Otherwise a few responses with slow readers
+/// would block the agent's session, and its heartbeats, on the same connection.
 const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
-/// Between controllers: the largest command, and what raft sends with it.
+/// The largest message between controllers: the largest command plus Raft's overhead.
 const MAX_RAFT_MESSAGE: usize = 16 * 1024 * 1024;
 const MAX_HEADERS: u32 = 16 * 1024;
 /// Streams reset before they were accepted; more end the connection (the rapid-reset attack, CVE-2023-44487).
@@ -54,14 +55,14 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 const NO_CLUSTER: &str =
     "this controller is in no cluster yet: `rctl cluster init` or `rctl cluster join TOKEN --controller`";
 
-/// Everything that is served. Clones share it.
+/// All gRPC services. Clones share them.
 #[derive(Clone, Debug)]
 pub(crate) struct Services {
     routes: Routes,
     ways_in: WaysIn,
 }
 
-/// What every call passes, in this order.
+/// The layers that every call passes through, in this order.
 #[derive(Clone, Debug)]
 pub(crate) struct WaysIn {
     pub(crate) doors: Doors,
@@ -121,7 +122,8 @@ impl Services {
         Ok(Self { routes: routes.routes(), ways_in })
     }
 
-    /// Of a controller that waits to be told what to be: whatever else is asked of it is refused with words.
+    /// The services of a controller that waits for `init`, `join` or `restore`. Other calls are refused with an
+    /// explanation.
     pub(crate) async fn waiting(local: Local) -> Result<Self, ServeError> {
         let (health, health_service) = tonic_health::server::health_reporter();
         health.set_serving::<LocalServer<Local>>().await;

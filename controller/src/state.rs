@@ -1,11 +1,12 @@
 //! The replicated state and the commands that change it. Pure and deterministic: every peer that applies the same
 //! log holds the same state, and a command that was logged never panics here.
 //!
-//! Owns: what users want (services), what is known (tasks, nodes), the cluster itself (controllers, settings, whom it
-//! trusts), the recent events and requests, and the indexes over them. Guarantees: a refused command leaves no trace but
-//! [`ClusterState::version`] and its request's id; a request that comes again is answered as before and does nothing; task states only move forward; a
-//! node's generation grows exactly when its assignment set changes; equal states encode to equal bytes.
-//! Absent: clocks, randomness, files, and any decision about what to do next, which is [`crate::plan`]'s.
+//! Owns: the desired state (services), the observed state (tasks, nodes), the cluster itself (controllers, settings,
+//! trust), recent events and requests, and the indexes over them. Guarantees: a refused command leaves no trace except
+//! [`ClusterState::version`] and its request's id; a repeated request has no effect and gets the original outcome; task
+//! states only move forward; a node's generation increases exactly when its assignment set changes; equal states encode
+//! to equal bytes. Absent: clocks, randomness, files, and any decision about what to do next, which belongs to
+//! [`crate::plan`].
 
 mod apply;
 mod assignments;
@@ -83,14 +84,14 @@ use self::{
 pub(crate) use self::{brake::too_many, ports::overlap};
 use crate::protocol::DATA;
 
-/// Clones are cheap: a reader keeps a whole version while the log moves on.
+/// The cluster state. Clones are cheap, so a reader can keep a consistent version while the log advances.
 ///
-/// The maps are public to be read; only [`ClusterState::apply`] keeps the indexes in step with them.
+/// The maps are public for reading only; only [`ClusterState::apply`] keeps the indexes consistent with them.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ClusterState {
     /// The log position of the last command, whatever its outcome was.
     pub version: Version,
-    /// Of the last command that a plan's safety rests on: everything but the agents' reports.
+    /// The version of the last command that can invalidate a plan. Agents' reports do not.
     pub plan_base: Version,
     pub services: OrdMap<ServiceId, Arc<Service>>,
     pub tasks: OrdMap<TaskId, Arc<Task>>,
@@ -99,23 +100,23 @@ pub struct ClusterState {
     pub abandoned: Abandoned,
     /// Secrets and configs.
     pub files: OrdMap<FileId, Arc<StoredFile>>,
-    /// What was applied.
+    /// The applied revisions of each stack.
     pub history: OrdMap<StackName, Arc<History>>,
-    /// Who is wanted as a member, and how.
+    /// The desired members and their roles.
     pub controllers: OrdMap<PeerId, Arc<ControllerInfo>>,
     pub settings: Settings,
     pub security: Arc<Security>,
     pub brake: Option<Brake>,
     pub networks: OrdMap<NetworkName, Arc<Network>>,
-    /// Those that were begun, until their end is known. Kept here because a node that is cut off cannot be asked, and
-    /// because whoever leads next has to tell of their end.
+    /// Injected faults, until their end is known. Stored here because a partitioned node cannot be queried, and because
+    /// the next leader must report their end.
     pub faults: OrdMap<FaultId, Arc<Fault>>,
-    /// Failures that are over, oldest first: the last [`INCIDENTS_KEPT`].
+    /// Resolved failures, oldest first: the last [`INCIDENTS_KEPT`].
     pub incidents: Vector<Arc<Incident>>,
     addresses: Addresses,
     departed: Departed,
     requests: Requests,
-    /// Of the last change to specs or nodes: what a user's plan rests on.
+    /// The version of the last change to specs or nodes, which a user's plan depends on.
     intent_base: Version,
     timeline: Timeline,
     index: Index,
@@ -125,69 +126,69 @@ pub struct ClusterState {
 pub struct Service {
     pub id: ServiceId,
     pub spec: ServiceSpec,
-    /// Of the last change to the spec.
+    /// The version of the last change to the spec.
     pub version: Version,
-    /// Of the last change to its task spec: a task of another spec version is outdated.
+    /// The version of the last change to the task spec. A task with another spec version is outdated.
     pub spec_version: Version,
     /// Every task spec that some task still runs, and the latest.
     pub specs: BTreeMap<Version, Arc<TaskSpec>>,
-    /// The latest spec's ports with every host port decided.
+    /// The latest spec's ports, with every host port allocated.
     pub ports: Vec<PublishedPort>,
-    /// The same for every spec in `specs`: what an outdated task goes on publishing.
+    /// The allocated ports of every spec in `specs`, which outdated tasks continue to publish.
     pub published: BTreeMap<Version, Vec<PublishedPort>>,
-    /// Being taken down: it goes when its last task has gone.
+    /// The service is being removed; its record is deleted after its last task.
     pub removing: bool,
     pub created: Timestamp,
     pub updated_at: Timestamp,
-    /// Set of what people run once: it has one slot, whose task is never followed by another.
+    /// Set for a one-off (`rctl run`), which has one slot whose task is never replaced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub one_off: Option<OneOff>,
-    /// What its name stands for, on each of its networks; none where it stands for its replicas.
+    /// The service's virtual IP address on each of its networks. Empty if its name resolves to the replicas (`dnsrr`).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub addresses: BTreeMap<NetworkName, Ipv4Addr>,
-    /// Of a service that waits for others: the latest spec version of which a task was bound to a node.
+    /// For a service with dependencies: the latest spec version for which a task was assigned to a node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub begun: Option<Version>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub rollout: Rollout,
-    /// When people asked for an even spread, until it is as even as it can be.
+    /// When the user requested rebalancing. Cleared once the spread is as even as possible.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rebalance: Option<Timestamp>,
-    /// By its load, if that was ever decided.
+    /// The autoscaler's last decision, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scaled: Option<Scaled>,
-    /// Why its load cannot be told.
+    /// Why the autoscaler cannot measure the service's load.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unmeasured: Option<String>,
-    /// Of a job on a schedule.
+    /// Set for a scheduled job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runs: Option<Runs>,
-    /// The sources that it is pinned to, as far as the nodes have been asked about them.
+    /// What the nodes have reported so far about the bind mount sources that the service is pinned to.
     #[serde(default, skip_serializing_if = "is_default")]
     pub directories: BTreeMap<PathBuf, Directory>,
-    /// A replica was seen with an anonymous volume, which an image's `VOLUME` makes without the spec saying so.
+    /// A replica was seen with an anonymous volume, which an image's `VOLUME` creates without the spec declaring it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_image_volumes: bool,
-    /// It is being removed, and stays reachable by its name until the services that depend on it have stopped.
+    /// The service is being removed, but stays reachable by name until the services that depend on it have stopped.
     #[serde(default, skip_serializing_if = "is_default")]
     pub stops_last: bool,
 }
 
-/// How far a job is in its schedule.
+/// A job's position in its schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Runs {
-    /// Every run that was due up to then has begun, or was left out.
+    /// Every run that was due up to this time has been started or skipped.
     pub reckoned: Timestamp,
-    /// Of the run that began last: tasks of a later spec version come with the next one.
+    /// The spec version of the most recent run. A later spec version takes effect with the next run.
     pub latest: Option<Version>,
 }
 
-/// A task of a service's spec that runs once, beside the service.
+/// A task that runs once with a service's spec, separately from that service's replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OneOff {
-    /// Of the same stack.
+    /// The service, in the same stack, whose spec it runs.
     pub of: ServiceName,
-    /// It is forgotten once its task has ended.
+    /// Remove it automatically once its task has terminated.
     pub remove_when_ended: bool,
 }
 
@@ -201,12 +202,12 @@ impl Service {
         &self.spec.task
     }
 
-    /// A job whose spec, as it is now, is for its next run.
+    /// Whether this is a job whose current spec has not run yet and waits for the next run.
     pub fn awaits_run(&self) -> bool {
         self.runs.is_some_and(|runs| runs.latest != Some(self.spec_version))
     }
 
-    /// With nothing that was decided by an `x-autoscale` that it no longer has.
+    /// Sets the spec, and clears the autoscaling and directory records that no longer apply to it.
     fn put_spec(&mut self, spec: ServiceSpec) {
         let is_same = |it: &Autoscale| self.spec.autoscale.as_ref().is_some_and(|before| before.measure == it.measure);
         if !spec.autoscale.as_ref().is_some_and(is_same) {
@@ -219,12 +220,12 @@ impl Service {
         self.spec = spec;
     }
 
-    /// How many it should have now; `None`: one on every node.
+    /// The desired replica count; `None` in global mode.
     pub fn replicas(&self) -> Option<u32> {
         self.replicas_by(&self.spec)
     }
 
-    /// The same if it had this spec.
+    /// The desired replica count if the service had this spec.
     fn replicas_by(&self, spec: &ServiceSpec) -> Option<u32> {
         match (spec.mode, &spec.autoscale) {
             (Mode::Global, _) => None,
@@ -236,7 +237,7 @@ impl Service {
         }
     }
 
-    /// How its tasks are replaced now.
+    /// The policy for replacing tasks: `rollback_config` during a rollback if there is one, else `update_config`.
     pub fn update_policy(&self) -> &UpdatePolicy {
         let back = self.spec.rollback.as_ref().filter(|_| self.rollout.goes_back());
         back.unwrap_or(&self.spec.update)
@@ -244,12 +245,12 @@ impl Service {
 }
 
 impl ClusterState {
-    /// Every task of the service that is kept, slot by slot, oldest first in each.
+    /// Every stored task of the service, slot by slot, oldest first in each.
     pub fn tasks_of<'a>(&'a self, service: &ServiceId) -> impl Iterator<Item = &'a Arc<Task>> + use<'a> {
         self.index.slots(service).flat_map(|(_, tasks)| tasks)
     }
 
-    /// The same at once, to be compared with what they are later.
+    /// A snapshot of the service's tasks, for comparison with a later one.
     pub fn tasks_now(&self, service: &ServiceId) -> Tasks {
         self.index.service(service)
     }
@@ -268,18 +269,18 @@ impl ClusterState {
         self.index.slot(service, slot).iter()
     }
 
-    /// The task that stands for a slot: the newest that has not ended, else the newest.
+    /// A slot's current task: the newest that has not terminated, else the newest.
     pub fn current_task(&self, service: &ServiceId, slot: &Slot) -> Option<&Arc<Task>> {
         let live = self.tasks_in(service, slot).rfind(|task| !task.status.state.is_terminal());
         live.or_else(|| self.newest_task(service, slot))
     }
 
-    /// The task of the slot that was made last.
+    /// The slot's most recently created task.
     pub fn newest_task(&self, service: &ServiceId, slot: &Slot) -> Option<&Arc<Task>> {
         self.tasks_in(service, slot).next_back()
     }
 
-    /// The tasks bound to the node that have not ended.
+    /// The tasks assigned to the node that have not terminated.
     pub fn tasks_on<'a>(&'a self, node: &NodeId) -> impl Iterator<Item = &'a Arc<Task>> + use<'a> {
         self.index.node(node)
     }
@@ -289,7 +290,7 @@ impl ClusterState {
         self.index.kept(service, slot)
     }
 
-    /// What the task runs; `None` only for a task that is not of this state.
+    /// The task's spec; `None` only for a task that does not belong to this state.
     pub fn task_spec(&self, task: &Task) -> Option<&Arc<TaskSpec>> {
         self.services.get(&task.service)?.specs.get(&task.spec_version)
     }
@@ -299,13 +300,14 @@ impl ClusterState {
         self.services.get(&task.service).and_then(|s| s.published.get(&task.spec_version)).map_or(&[], Vec::as_slice)
     }
 
-    /// The same as nodes are told of them, with what the service's latest spec says of how clients are led to it.
+    /// The task's ports as sent to its node, with the session affinity of the service's latest spec.
     pub fn ports_of(&self, task: &Task) -> Vec<PublishedPort> {
         let affinity = self.services.get(&task.service).is_some_and(|service| service.spec.affinity);
         self.task_ports(task).iter().map(|port| PublishedPort { affinity, ..port.clone() }).collect()
     }
 
-    /// The service's latest spec, the one that it may go back to, and what tasks that have not ended run. Those of ended tasks are history.
+    /// The specs still in use: the latest, a pending rollback target, and those of live tasks. Terminated tasks do not
+    /// count.
     pub(crate) fn specs_in_force<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a Arc<TaskSpec>> {
         let latest = (!service.removing).then_some(service.spec_version);
         let running = self.tasks_of(&service.id).filter(|task| !task.status.state.is_terminal());
@@ -315,17 +317,18 @@ impl ClusterState {
         versions.into_iter().filter_map(|version| service.specs.get(&version))
     }
 
-    /// Whether a request of this id was applied before.
+    /// Whether a request with this id was already applied.
     pub fn has_answered(&self, request: &str) -> bool {
         self.requests.get(request).is_some()
     }
 
-    /// Whether all controllers know [`DATA`]. Until then, each must make the same state of the log as the earlier ones.
+    /// Whether all controllers support [`DATA`]. Until then, each must compute the same state from the log as earlier
+    /// releases.
     pub fn tracks_data(&self) -> bool {
         self.controllers.values().all(|controller| controller.protocol >= DATA)
     }
 
-    /// Whether its agent does.
+    /// Whether the node's agent supports the feature.
     pub fn node_knows(&self, node: &NodeId, feature: Feature) -> bool {
         self.nodes.get(node).is_some_and(|node| node.description.features.iter().any(|known| known == feature.name()))
     }
@@ -334,7 +337,7 @@ impl ClusterState {
         self.nodes.get(node).is_some_and(|node| node.state == NodeState::Ready)
     }
 
-    /// Runs, is well as far as is known, and its node answers.
+    /// Whether the task is running, is healthy as far as is known, and its node is Ready.
     pub fn is_up(&self, task: &Task) -> bool {
         task.is_up() && task.node.as_ref().is_some_and(|node| self.node_is_ready(node))
     }

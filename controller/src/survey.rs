@@ -21,17 +21,17 @@ use crate::{
     state::{ClusterState, Directory, Presence, command::Findings},
 };
 
-/// A node that has just failed, or whose file server has, must not hold up an apply for long.
+/// A node that has just failed, or whose file server has failed, must not delay an apply for long.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The sources that services are pinned to, each with its holder.
+/// The bind mount sources that services are pinned to, each with the node that holds it.
 pub(crate) type Sources = BTreeMap<(ServiceId, PathBuf), Option<NodeId>>;
 
 pub(crate) fn request(asked: Asked) -> wire::request::Request {
     wire::request::Request::Volume(wire::VolumeRequest { request: Some(asked) })
 }
 
-/// The whole answer of one node.
+/// Sends a volume request to one node and collects the whole response.
 pub(crate) async fn ask(broker: &Arc<Broker>, node: &NodeId, asked: Asked) -> Result<Vec<Answer>, AskError> {
     let mut answer = broker.ask(node, request(asked)).await?;
     let mut parts = Vec::new();
@@ -43,19 +43,19 @@ pub(crate) async fn ask(broker: &Arc<Broker>, node: &NodeId, asked: Asked) -> Re
     Ok(parts)
 }
 
-/// `None`: no answer in time. Callers treat that as not knowing, never as an empty disk.
+/// `None` if there is no response in time. Callers treat that as unknown, never as an empty disk.
 pub(crate) async fn ask_briefly(broker: &Arc<Broker>, node: &NodeId, asked: Asked) -> Option<Vec<Answer>> {
     let answer = tokio::time::timeout(SURVEY_TIMEOUT, ask(broker, node, asked)).await.ok()?;
     answer.inspect_err(|error| tracing::debug!(%node, %error, "the node did not say what it has on its disk")).ok()
 }
 
-/// The nodes that can be asked.
+/// The nodes that can be queried.
 pub(crate) fn ready(state: &ClusterState) -> Vec<NodeId> {
     let can = |node: &&NodeId| state.node_is_ready(node) && state.node_knows(node, Feature::Volumes);
     state.nodes.keys().filter(can).cloned().collect()
 }
 
-/// The request for the volumes of these names, or for all.
+/// The request for the named volumes, or for all if there are no names.
 pub(crate) fn listing<'a>(names: impl IntoIterator<Item = &'a VolumeName>, measure: bool) -> Asked {
     Asked::List(wire::VolumesHere { names: names.into_iter().map(ToString::to_string).collect(), measure })
 }
@@ -69,7 +69,7 @@ pub(crate) fn listed(node: &NodeId, answers: Vec<Answer>) -> Vec<NodeVolume> {
     volumes.map(|volume| NodeVolume { node: node.clone(), ..volume }).collect()
 }
 
-/// What the nodes already have of data that the stack is about to place.
+/// Finds existing data on the nodes for the volumes and bind mounts that the stack is about to place.
 pub(crate) async fn of_stack(
     broker: &Arc<Broker>,
     state: &ClusterState,
@@ -111,7 +111,7 @@ async fn unrecorded(broker: &Arc<Broker>, state: &ClusterState, stack: &StackSpe
     found
 }
 
-/// The records of these sources that the nodes' answers change.
+/// The records of these sources that change according to the nodes' responses.
 pub(crate) async fn directories(broker: &Arc<Broker>, state: &ClusterState, sources: &Sources) -> Findings {
     let mut found = Findings::default();
     if sources.is_empty() {
@@ -125,7 +125,7 @@ pub(crate) async fn directories(broker: &Arc<Broker>, state: &ClusterState, sour
         let presence = |listed: &BTreeMap<PathBuf, Presence>, node: &NodeId| match listed.get(source) {
             Some(presence) => *presence,
             None if state.node_knows(node, Feature::VolumeIdentity) || holder.as_ref() == Some(node) => Presence::Files,
-            // An older agent only says that the path exists.
+            // An older agent only reports that the path exists.
             None => Presence::Empty,
         };
         let answers = answers.iter().map(|(listed, node)| (node.clone(), presence(listed, node))).collect();

@@ -1,4 +1,4 @@
-//! The log: what is written, in which form. To stderr, so that systemd or a terminal has it; never to files.
+//! Log filter and format. The log goes to stderr, for systemd or a terminal, and never to files.
 
 use std::io::IsTerminal;
 
@@ -14,7 +14,7 @@ pub enum TelemetryError {
     AlreadySet(#[from] TryInitError),
 }
 
-/// Once per process.
+/// Sets up logging. Call once per process.
 pub fn init(config: &LogConfig) -> Result<(), TelemetryError> {
     use tracing_subscriber::util::SubscriberInitExt;
 

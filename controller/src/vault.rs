@@ -1,11 +1,12 @@
-//! Secrets and configs are sealed before they are proposed: no log and no snapshot holds what is in them.
+//! Secrets and configs are encrypted (sealed) before they are proposed, so no log or snapshot contains their plaintext.
 //!
-//! One key seals them all. Every controller has a copy in its data directory, under `keys/`; the replicated state says
-//! which one it is. It is made when the first file comes, and used only once most controllers have it on disk, so that it
-//! is not lost with a host. Who lacks it (because it has just joined, or was away) asks the others.
+//! One key encrypts them all. Every controller has a copy in its data directory, under `keys/`; the replicated state
+//! holds its id. The key is created for the first file, and used only once a majority of controllers have it on disk,
+//! so that it is not lost with a host. A controller without it (because it just joined, or was offline) asks the
+//! others.
 //!
-//! Guarantees: a copy is never written over. Two leaders that make one at the same time leave two, of which the state
-//! names one.
+//! Guarantees: a copy is never overwritten. If two leaders create a key at the same time, both keys remain and the
+//! state names one.
 
 mod key;
 
@@ -29,7 +30,7 @@ use crate::{
     status::chain,
 };
 
-/// Between two attempts to get the key from another controller.
+/// Delay between attempts to fetch the key from another controller.
 const AGAIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
@@ -66,7 +67,7 @@ impl From<Unspecified> for VaultError {
     }
 }
 
-/// Copies of keys on this host.
+/// The key files on this host.
 #[derive(Clone, Debug)]
 pub(crate) struct KeyFiles(Home);
 
@@ -92,7 +93,7 @@ impl KeyFiles {
         Ok(written.map_err(|_| VaultError::Stopping)??)
     }
 
-    /// What another controller asks for, after what it brings is kept.
+    /// Stores the key that another controller sent, if any, and returns the key that it requested.
     pub(crate) async fn exchange(&self, id: &str, brought: Option<&[u8]>) -> Result<Option<Key>, VaultError> {
         if let Some(key) = brought.and_then(Key::from_bytes).filter(|key| key.id() == id) {
             self.save(&key).await?;
@@ -108,7 +109,7 @@ pub(crate) struct Vault {
     cluster: Cluster,
     /// `None`: there are no other controllers.
     peers: Option<Peers>,
-    /// The one in use, once it was needed here.
+    /// The current key, cached after its first use.
     held: Arc<Mutex<Option<Key>>>,
 }
 
@@ -117,7 +118,7 @@ impl Vault {
         Self { files, cluster, peers, held: Arc::default() }
     }
 
-    /// Sees to it that this controller has a copy, once there is a key.
+    /// Fetches a copy of the key for this controller, once a key exists.
     pub(crate) async fn keep(self) {
         let mut states = self.cluster.watch();
         loop {
@@ -134,7 +135,7 @@ impl Vault {
         }
     }
 
-    /// The stack with everything sealed that its file brings. `preview`: only to see what would change.
+    /// Encrypts all file contents in the stack. `preview`: the result is only used to show what would change.
     pub(crate) async fn seal(
         &self,
         state: &ClusterState,
@@ -175,7 +176,7 @@ impl Vault {
         key.open(file, sealed).map_err(|_| VaultError::Sealed(file.clone()))
     }
 
-    /// For a backup; `None` where there is none yet.
+    /// The key for a backup; `None` if there is none yet.
     pub(crate) async fn copy(&self, state: &ClusterState) -> Result<Option<Key>, VaultError> {
         match &state.security.files_key {
             Some(id) => self.find(id).await.map(Some),
@@ -183,7 +184,7 @@ impl Vault {
         }
     }
 
-    /// The one in use; the first time, a new one. Only the leader can make it.
+    /// The current key, created on first use. Only the leader can create it.
     async fn key(&self) -> Result<Key, VaultError> {
         if let Some(id) = self.cluster.read().security.files_key.clone() {
             return self.find(&id).await;
@@ -194,12 +195,12 @@ impl Vault {
             self.spread(&state, &key).await?;
             self.cluster.change(Command::UseFilesKey { id: key.id() }).await?;
         }
-        // Another call may have been quicker.
+        // A concurrent call may have won.
         let id = self.cluster.read().security.files_key.clone();
         self.find(&id.ok_or(VaultError::Stopping)?).await
     }
 
-    /// On the disks of most controllers, this one among them.
+    /// Stores the key on a majority of controllers, including this one.
     async fn spread(&self, state: &ClusterState, key: &Key) -> Result<(), VaultError> {
         self.files.save(key).await?;
         let taken = self.others(state).map(async |peer| self.ask(peer, &key.id(), Some(key)).await.is_some());

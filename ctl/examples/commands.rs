@@ -1,4 +1,5 @@
-//! Prints rctl's grammar, a line for each command, option and argument. `tests/released/make` records a release's with it.
+//! Prints one line for each of rctl's commands, options and arguments. `tests/released/make` uses it to record a
+//! release's command line.
 
 use clap::{Arg, ArgAction, Command};
 

@@ -1,5 +1,4 @@
-//! Has images built: sends the Dockerfile, and the folder if the node that builds does not have it yet, and tells how it
-//! goes.
+//! Runs image builds: sends the Dockerfile, and the build context if the build node lacks it, and reports progress.
 
 mod context;
 mod git;
@@ -41,21 +40,21 @@ use self::{
 pub use self::{named::Named, screen::Screen};
 use crate::{client::Transport, error::Error, render::list};
 
-/// With which a repository's own data is kept, as for Docker.
+/// The build argument that keeps the `.git` directory, as in Docker.
 const KEEP_GIT_DIR: &str = "BUILDKIT_CONTEXT_KEEP_GIT_DIR";
-/// Messages on their way out.
+/// Capacity of the queue of outgoing messages.
 const QUEUE: usize = 4;
-/// How often a build is started if its nodes fail.
+/// Maximum number of attempts when build nodes fail.
 const MAX_ATTEMPTS: u32 = 3;
-/// How often a terminal shows what goes on.
+/// How often the progress lines on a terminal are redrawn.
 const REDRAWN: Duration = Duration::from_millis(200);
 
 /// What to build.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recipe {
-    /// `None`: there is nothing to copy from.
+    /// The build context; `None`: there are no files to copy from.
     pub folder: Option<PathBuf>,
-    /// In place of the folder: the address of a repository, in which the Dockerfile is.
+    /// URL of a git repository to use as the build context. It also contains the Dockerfile.
     pub git: Option<String>,
     pub dockerfile: Dockerfile,
     pub names: Vec<String>,
@@ -66,21 +65,21 @@ pub struct Recipe {
     pub pull: bool,
     pub platform: String,
     pub secrets: BTreeMap<String, Vec<u8>>,
-    /// SSH agents for steps: default, ID=SOCKET or ID=KEY.
+    /// SSH agents for build steps: `default`, `ID=SOCKET` or `ID=KEY`.
     pub ssh: Vec<String>,
-    /// What FROM and `--from` find by these names.
+    /// Named contexts for FROM and `--from`.
     pub contexts: BTreeMap<String, Named>,
-    /// Of steps; `None`: their own, which reaches what containers reach.
+    /// Network mode of build steps; `None`: their own network, with the same connectivity as containers.
     pub network: Option<NetworkMode>,
-    /// Further names that steps know.
+    /// Extra `/etc/hosts` entries for build steps.
     pub hosts: Vec<ExtraHost>,
-    /// Of steps.
+    /// Kernel settings of build steps.
     pub kernel: KernelSettings,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Dockerfile {
-    /// `None`: `Dockerfile` in the folder.
+    /// `None`: `Dockerfile` in the build context.
     File(Option<PathBuf>),
     Text(String),
 }
@@ -91,18 +90,18 @@ impl Default for Dockerfile {
     }
 }
 
-/// What came out.
+/// The result of a build.
 #[derive(Debug)]
 pub struct Built {
     /// The image's id.
     pub image: String,
     /// The image on each node that has it.
     pub on: Vec<ImageInfo>,
-    /// Why others do not have it.
+    /// Why other nodes did not get the image.
     pub problems: Vec<String>,
 }
 
-/// Each service after those that it is built from; those of a circle where there is one.
+/// Sorts services so that each follows those it is built from. On a dependency cycle, returns the cycle's services.
 pub fn in_order(builds: &BTreeMap<ServiceName, Recipe>) -> Result<Vec<&ServiceName>, Vec<&ServiceName>> {
     let mut left: Vec<&ServiceName> = builds.keys().collect();
     let mut order = Vec::new();
@@ -113,7 +112,7 @@ pub fn in_order(builds: &BTreeMap<ServiceName, Recipe>) -> Result<Vec<&ServiceNa
         let waits = |service: &ServiceName| left.iter().any(|other| is_from(service, other));
         let (mut later, next): (Vec<&ServiceName>, Vec<_>) = left.iter().partition(|service| waits(service));
         if next.is_empty() {
-            // Without those that only wait for a circle.
+            // Drop the services that only depend on a cycle and are not part of it.
             while let Some(alone) = later.iter().position(|one| !later.iter().any(|other| is_from(other, one))) {
                 later.remove(alone);
             }
@@ -125,9 +124,9 @@ pub fn in_order(builds: &BTreeMap<ServiceName, Recipe>) -> Result<Vec<&ServiceNa
     Ok(order)
 }
 
-/// The address of a repository, if that is what is to be built.
+/// Returns the repository URL if the build context is a git repository.
 pub fn repository(text: &str, folder: &Path) -> Result<Option<String>, Error> {
-    // As Docker takes it, unless there is such a folder.
+    // Like Docker, treat `github.com/...` as a URL, unless such a directory exists.
     let text = match text.starts_with("github.com/") && !folder.exists() {
         true => {
             let (path, rest) = text.find('#').map_or((text, ""), |at| text.split_at(at));
@@ -145,7 +144,7 @@ pub fn repository(text: &str, folder: &Path) -> Result<Option<String>, Error> {
     }
 }
 
-/// Tells mistakes that can be seen without a node.
+/// Reports the errors that can be found without a node.
 pub fn check(recipe: &Recipe) -> Result<(), Error> {
     if recipe.git.is_some() {
         return Ok(());
@@ -161,7 +160,7 @@ fn checked(text: &str, name: &str) -> Result<roster_dockerfile::Dockerfile, Erro
     })
 }
 
-/// Arguments that no ARG takes, as after a slip of the fingers.
+/// Build arguments that no ARG declares, which usually means a typo.
 fn unused<'r>(recipe: &'r Recipe, file: &roster_dockerfile::Dockerfile) -> Vec<&'r str> {
     let of_stages = file
         .stages
@@ -169,7 +168,7 @@ fn unused<'r>(recipe: &'r Recipe, file: &roster_dockerfile::Dockerfile) -> Vec<&
         .flat_map(|stage| &stage.instructions)
         .flat_map(|located| if let Instruction::Arg(args) = &located.instruction { &args[..] } else { &[] });
     let known: BTreeSet<&str> = file.globals.iter().chain(of_stages).map(|arg| arg.name.as_str()).collect();
-    // A name with a variable may turn out to be any of them.
+    // An ARG name that contains a variable could expand to any of them.
     if known.iter().any(|name| name.contains('$')) {
         return Vec::new();
     }
@@ -180,7 +179,7 @@ fn unused<'r>(recipe: &'r Recipe, file: &roster_dockerfile::Dockerfile) -> Vec<&
     recipe.args.keys().map(String::as_str).filter(|name| !known.contains(name) && !is_usual(name)).collect()
 }
 
-/// `node`: by name; empty: where the project was built before.
+/// `node`: the build node's name; if empty, the node that built this project before.
 pub async fn build(
     client: &mut BuildsClient<Transport>,
     recipe: &Recipe,
@@ -202,7 +201,7 @@ pub async fn build(
     }
 }
 
-/// `lost` is set to the node that was building if it has gone and another one can take over.
+/// Sets `lost` to the build node if that node was lost and another one can take over.
 async fn attempt(
     client: &mut BuildsClient<Transport>,
     recipe: &Recipe,
@@ -250,7 +249,7 @@ async fn attempt(
     let (requests, mut queue) = mpsc::channel(QUEUE);
     let begin =
         wire::BuildBegin { node: node.to_owned(), project: project.to_owned(), order: Some(order), on_demand: true };
-    // The queue is empty and has room for it.
+    // Cannot block or fail: the queue is empty and still open.
     _ = requests.send(request(build_request::Part::Begin(begin))).await;
     let queue = futures::stream::poll_fn(move |context| queue.poll_recv(context));
     let mut replies = client.build(queue).await?.into_inner();
@@ -300,7 +299,7 @@ async fn attempt(
     }
 }
 
-/// `None`: all is as usual.
+/// The network and kernel options of build steps; `None` if all are defaults.
 fn surroundings(recipe: &Recipe) -> Option<wire::BuildSurroundings> {
     let Recipe { network, hosts, kernel, .. } = recipe;
     let is_usual = network.is_none() && hosts.is_empty() && *kernel == KernelSettings::default();
@@ -314,7 +313,7 @@ fn surroundings(recipe: &Recipe) -> Option<wire::BuildSurroundings> {
     (!is_usual).then_some(wire::BuildSurroundings { network: network.into(), names, kernel })
 }
 
-/// The recipe with the repository's files as its folder, for as long as they are kept.
+/// Clones the repository and returns a recipe with it as the context, valid while the checkout lives.
 async fn fetched(address: String, recipe: &Recipe) -> Result<(Recipe, Checkout), Error> {
     let keep_git_dir = recipe.args.get(KEEP_GIT_DIR).is_some_and(|keep| matches!(keep.as_str(), "1" | "true"));
     let files = blocking(move || {
@@ -329,7 +328,7 @@ async fn fetched(address: String, recipe: &Recipe) -> Result<(Recipe, Checkout),
     Ok((Recipe { folder: Some(files.folder.clone()), git: None, dockerfile, ..recipe.clone() }, files))
 }
 
-/// The Dockerfile, what it is called, and where it is if it is a file.
+/// Returns the Dockerfile's text, its display name, and its path if it is a file.
 fn read(recipe: &Recipe) -> Result<(String, String, Option<PathBuf>), Error> {
     let file = match (&recipe.dockerfile, &recipe.folder) {
         (_, Some(folder)) if !folder.is_dir() => {

@@ -1,4 +1,4 @@
-//! The grammar of the command line and its help.
+//! Definition of the command line and its help text.
 
 mod build;
 mod cluster;
@@ -102,18 +102,18 @@ pub struct Cli {
     pub command: Command,
 }
 
-/// The variables are not clap's: which of all these counts is decided in one place, [`Wishes`].
+/// clap does not read the environment variables, so that precedence is decided in one place, [`Wishes`].
 #[derive(Debug, Args)]
 pub struct Connection {
     /// A controller, as HOST:PORT or unix:///PATH; several separated by commas [env: ROSTER_ENDPOINT]
     #[arg(long, global = true, value_name = "ENDPOINT", value_delimiter = ',')]
     pub endpoint: Vec<String>,
 
-    /// The cluster, by its name in `rctl context ls` [env: ROSTER_CONTEXT]
+    /// The cluster to use, by its name in `rctl context ls` [env: ROSTER_CONTEXT]
     #[arg(long, global = true, value_name = "NAME", add = ArgValueCompleter::new(complete::contexts))]
     pub context: Option<String>,
 
-    /// Authenticate with this file, which `rctl user add` wrote [env: ROSTER_CREDENTIALS]
+    /// Authenticate with this file from `rctl user add` [env: ROSTER_CREDENTIALS]
     #[arg(long, global = true, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub credentials: Option<PathBuf>,
 
@@ -121,7 +121,7 @@ pub struct Connection {
     #[arg(long, global = true)]
     pub stale: bool,
 
-    /// How long to keep trying when no controller can answer
+    /// How long to retry when no controller is available
     #[arg(long, global = true, value_name = "DURATION", value_parser = duration, default_value = "10s")]
     pub request_timeout: Duration,
 }
@@ -165,11 +165,11 @@ Examples:
   rctl plan -o json spec.yaml")]
     Plan(Plan),
 
-    /// Show where the replicas of a Compose file would go on nodes that are made up
+    /// Show how the replicas of a Compose file would be placed on simulated nodes
     #[command(after_help = placement::SIMULATE)]
     Simulate(Simulate),
 
-    /// Check Compose files, and print them as one; or manage the configs that the cluster keeps
+    /// Validate and merge Compose files, or manage the configs stored in the cluster
     #[command(after_help = "\
 All files are merged, with their variables, `include`, `extends` and profiles resolved and all paths absolute. Applying \
 what is printed changes nothing. The text of secrets that the files hold as `content` is printed too. No controller is \
@@ -183,7 +183,7 @@ Examples:
   rctl config ls                 the configs that the cluster keeps")]
     Config(Config),
 
-    /// List what was applied, and what each apply changed
+    /// List the revisions of stacks, and what each one changed
     #[command(after_help = history::HISTORY)]
     History(History),
 
@@ -191,7 +191,7 @@ Examples:
     #[command(after_help = history::ROLLBACK)]
     Rollback(Rollback),
 
-    /// Follow updates, pause or resume them, or take them back
+    /// Follow, pause, resume or undo updates
     #[command(subcommand, arg_required_else_help = true)]
     Rollout(Rollout),
 
@@ -207,7 +207,7 @@ Examples:
   rctl ps -o json                      for programs")]
     Ps(Ps),
 
-    /// Explain why replicas run, or do not
+    /// Explain why replicas are running or not
     #[command(after_help = history::WHY)]
     Why(Why),
 
@@ -219,7 +219,7 @@ Examples:
   rctl services --filter name=web --format '{{.Name}} {{.Up}}/{{.Wanted}}'")]
     Services(Services),
 
-    /// Show everything about a service, a task or a node
+    /// Show details of a service, a task or a node
     #[command(after_help = "\
 TARGET is a service (web, hello/web), a replica (web.2), a task's id or its beginning, or a node.
 
@@ -231,7 +231,7 @@ Examples:
   rctl inspect --format '{{.Pid}}' web.2")]
     Inspect(Inspect),
 
-    /// Show what containers print
+    /// Show container logs
     #[command(after_help = "\
 TARGET is a service or a whole stack (all replicas, each line prefixed), a replica (web.2) or a task's id. Following \
 a service includes replicas that start later. Into a file or a pipe go the bytes that the container wrote.
@@ -252,19 +252,19 @@ Examples:
     #[command(after_help = live::EXEC)]
     Exec(Exec),
 
-    /// Connect to a container's main program: see its output, type to it
+    /// Attach to the input and output of a container's main process
     #[command(after_help = live::ATTACH)]
     Attach(Attach),
 
-    /// Open a shell with the node's own programs in a container, running or failed
+    /// Open a shell in a running or failed container, using the node's programs
     #[command(after_help = debug::HELP)]
     Debug(Debug),
 
-    /// Copy files into running containers and out of them
+    /// Copy files to or from running containers
     #[command(after_help = live::CP)]
     Cp(Cp),
 
-    /// Change how many replicas services have
+    /// Change the number of replicas of services
     #[command(after_help = "\
 Either all of them change or, if one is refused, none. Services with x-autoscale refuse: their load decides.
 
@@ -276,16 +276,16 @@ Examples:
     /// Show the processes in containers
     Top(Top),
 
-    /// Show what containers use: processors, memory, network, disks, pressure
+    /// Show container resource usage: CPU, memory, network, disk, pressure
     Stats(Stats),
 
-    /// Show what a container changed in its files, or what changed between revisions of a stack
+    /// Show a container's file changes, or the changes between revisions of a stack
     Diff(Diff),
 
-    /// Write all files of a container as a tar archive
+    /// Export a container's filesystem as a tar archive
     Export(Export),
 
-    /// Make an image from a container's files
+    /// Create an image from a container's files
     Commit(Commit),
 
     /// Send a signal to the main process of containers
@@ -322,7 +322,7 @@ Examples:
     #[command(subcommand, arg_required_else_help = true)]
     Network(Network),
 
-    /// Make nodes and replicas suffer for a while, to see how services bear it
+    /// Inject temporary faults into nodes and replicas to test how services cope
     #[command(subcommand, arg_required_else_help = true)]
     Fault(Fault),
 
@@ -334,7 +334,7 @@ Examples:
     #[command(after_help = timeline::INCIDENTS)]
     Incidents(Incidents),
 
-    /// Measure what services carry, for example with more and more replicas
+    /// Measure the throughput of services, for example with increasing replica counts
     #[command(subcommand, arg_required_else_help = true)]
     Experiment(Experiment),
 
@@ -342,7 +342,7 @@ Examples:
     #[command(after_help = build::HELP)]
     Build(Box<Build>),
 
-    /// Send an image to its registry
+    /// Push an image to its registry
     #[command(after_help = registry::PUSH)]
     Push(Push),
 
@@ -354,7 +354,7 @@ Examples:
     #[command(after_help = registry::LOGIN)]
     Login(Login),
 
-    /// Forget the login to a registry
+    /// Log out of a registry
     #[command(after_help = "Examples:\n  rctl logout ghcr.io")]
     Logout(Logout),
 
@@ -362,15 +362,15 @@ Examples:
     #[command(subcommand, arg_required_else_help = true)]
     Image(Image),
 
-    /// Manage the volumes, which keep data
+    /// Manage volumes for persistent data
     #[command(subcommand, arg_required_else_help = true)]
     Volume(Volume),
 
-    /// Manage the secrets that the cluster keeps
+    /// Manage the secrets stored in the cluster
     #[command(subcommand, arg_required_else_help = true)]
     Secret(Kept),
 
-    /// Manage the controllers: status, votes, backup, recovery
+    /// Manage the controllers: status, membership, backup, recovery
     #[command(subcommand, arg_required_else_help = true)]
     Cluster(Cluster),
 
@@ -378,11 +378,11 @@ Examples:
     #[command(subcommand, arg_required_else_help = true)]
     Token(Token),
 
-    /// Manage who may use the cluster
+    /// Manage the cluster's users
     #[command(subcommand, arg_required_else_help = true)]
     User(User),
 
-    /// Choose which cluster rctl speaks to
+    /// Choose which cluster rctl connects to
     #[command(subcommand, arg_required_else_help = true)]
     Context(Context),
 
@@ -404,10 +404,10 @@ Examples:
         shell: clap_complete::Shell,
     },
 
-    /// Write the manual pages of all commands to a folder
+    /// Write the manual pages of all commands to a directory
     #[command(after_help = "Examples:\n  rctl man /usr/local/share/man/man1")]
     Man {
-        /// The folder; it is made if it is missing
+        /// The directory; created if it does not exist
         #[arg(value_name = "DIR", value_hint = clap::ValueHint::DirPath)]
         folder: PathBuf,
     },
@@ -415,11 +415,11 @@ Examples:
 
 #[derive(Debug, Args)]
 pub struct Waiting {
-    /// Return once the change is stored, without waiting until it is carried out
+    /// Return once the change is stored, without waiting for it to take effect
     #[arg(short, long)]
     pub detach: bool,
 
-    /// How long to wait until it is carried out, such as 90s or 5m; 0 waits for ever
+    /// How long to wait for the change to take effect, such as 90s or 5m; 0 waits forever
     #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = duration)]
     pub timeout: std::time::Duration,
 
@@ -466,10 +466,10 @@ pub struct Rm {
     /// Stacks or services
     #[arg(required = true, add = ArgValueCompleter::new(complete::stacks_and_services))]
     pub targets: Vec<String>,
-    /// Also the volumes of the stacks, with all their data
+    /// Also remove the stacks' volumes, with all their data
     #[arg(short, long, conflicts_with = "detach")]
     pub volumes: bool,
-    /// Has no effect: rctl rm never asks
+    /// Has no effect: rctl rm never asks for confirmation
     #[arg(short, long)]
     pub force: bool,
     #[command(flatten)]
@@ -478,7 +478,7 @@ pub struct Rm {
 
 #[derive(Debug, Args)]
 pub struct Version {
-    /// Only that of rctl, without asking a controller
+    /// Show only rctl's version, without contacting a controller
     #[arg(long)]
     pub client: bool,
     #[command(flatten)]

@@ -1,7 +1,7 @@
-//! The connection to the controllers: where they are, as whom to speak, and what to do when one goes away.
+//! The connection to the controllers: endpoints, credentials and failover.
 //!
-//! Absent: any knowledge of the commands. They hold generated clients over a [`Transport`], which finds a controller
-//! that answers and makes a call again where that is safe.
+//! Deliberately absent: any knowledge of the commands. They use generated clients over a [`Transport`], which finds a
+//! responsive controller and retries calls where that is safe.
 
 mod clock;
 mod endpoint;
@@ -32,10 +32,10 @@ pub use self::{
 };
 use crate::{error::Error, render};
 
-/// Where a controller listens on its own host.
+/// The controller's local unix socket.
 pub const LOCAL_ENDPOINT: &str = "unix:///run/roster/controller.sock";
 
-/// The longest answer in one message is the plan of a large stack.
+/// Maximum size of a response message. The largest is the plan of a large stack.
 const MAX_ANSWER: usize = 64 << 20;
 
 pub type Client = ControlClient<Transport>;
@@ -50,7 +50,7 @@ async fn connected(wishes: &Wishes) -> Result<Transport, Error> {
     target.connect().await
 }
 
-/// Connects at once, so that a missing controller is told before any work begins.
+/// Connects eagerly, so that an unreachable controller is reported before any work begins.
 pub async fn control(wishes: &Wishes) -> Result<Client, Error> {
     Ok(control_over(connected(wishes).await?))
 }
@@ -61,7 +61,7 @@ pub fn control_over(transport: Transport) -> Client {
 
 pub type Containers = ContainersClient<Transport>;
 
-/// Both over one connection.
+/// Both clients share one connection.
 pub async fn containers(wishes: &Wishes) -> Result<(Containers, Client), Error> {
     let transport = connected(wishes).await?;
     let containers = ContainersClient::new(transport.clone()).max_decoding_message_size(MAX_ANSWER);
@@ -78,7 +78,7 @@ pub async fn library(wishes: &Wishes) -> Result<LibraryClient<Transport>, Error>
 
 pub type Networks = NetworksClient<Transport>;
 
-/// Both over one connection.
+/// Both clients share one connection.
 pub async fn networks(wishes: &Wishes) -> Result<(Networks, Client), Error> {
     let transport = connected(wishes).await?;
     Ok((networks_over(transport.clone()), control_over(transport)))
@@ -108,7 +108,7 @@ pub fn faults_over(transport: Transport) -> Faults {
     FaultsClient::new(transport).max_decoding_message_size(MAX_ANSWER)
 }
 
-/// Both over one connection.
+/// Both clients share one connection.
 pub async fn scheduler(wishes: &Wishes) -> Result<(SchedulerClient<Transport>, Client), Error> {
     let transport = connected(wishes).await?;
     let scheduler = SchedulerClient::new(transport.clone()).max_decoding_message_size(MAX_ANSWER);
@@ -135,7 +135,7 @@ pub async fn live(wishes: &Wishes) -> Result<LiveClient<Transport>, Error> {
     Ok(LiveClient::new(connected(wishes).await?))
 }
 
-/// What only root on the controller's own host may ask.
+/// The client for calls that only root on the controller's own host may make.
 pub async fn local(wishes: &Wishes) -> Result<LocalClient<Transport>, Error> {
     Ok(LocalClient::new(wishes.local_target()?.connect().await?))
 }
@@ -159,7 +159,7 @@ pub async fn all_networks(client: &Networks) -> Result<wire::ListNetworksRespons
     whole::listing(async || client.clone().list(wire::ListNetworksRequest {}).await).await
 }
 
-/// Whether a stream that ended so can be taken up again with another controller.
+/// Whether a stream that failed with this status can be resumed with another controller.
 pub fn goes_on(status: &tonic::Status) -> bool {
     Again::of_status(status) != Again::Never
 }

@@ -1,4 +1,4 @@
-//! One module a command. Each asks the controller, waits where waiting is wanted, and prints.
+//! One module per command. Each calls the controller, waits if required, and prints the result.
 
 mod apply;
 mod beside;
@@ -122,7 +122,7 @@ pub async fn run(cli: Cli) -> Result<Ending, Error> {
     }
 }
 
-/// Asks before what cannot be taken back. Who is not at a terminal has to say so beforehand.
+/// Asks for confirmation before an irreversible action. Without a terminal, `--yes` is required.
 fn confirm(sure: &Sure, question: &str) -> Result<(), Error> {
     if sure.yes {
         return Ok(());
@@ -139,7 +139,7 @@ fn confirm(sure: &Sure, question: &str) -> Result<(), Error> {
     }
 }
 
-/// A controller of an earlier release has no method for it.
+/// Explains the error from a controller of an earlier release, which lacks the method.
 fn unknown(status: tonic::Status, what: &str) -> Error {
     match status.code() {
         tonic::Code::Unimplemented => {
@@ -149,25 +149,25 @@ fn unknown(status: tonic::Status, what: &str) -> Error {
     }
 }
 
-/// What a spec's author should know, though it can be used.
+/// Prints the warnings about a Compose file that is otherwise usable.
 fn warn(problems: &[Problem]) {
     for problem in problems {
         anstream::eprintln!("{}\n", render::problem(problem));
     }
 }
 
-/// All parts of an answer, converted.
+/// Converts all items of a response.
 fn all<W, D: TryFrom<W, Error = ConvertError>>(parts: Vec<W>) -> Result<Vec<D>, Error> {
     parts.into_iter().map(|part| D::try_from(part).map_err(Error::from)).collect()
 }
 
-/// What a command has to say goes out here: `print!` would panic when the disk behind stdout is full.
+/// All regular output goes through this function, because `print!` panics when stdout is on a full disk.
 fn write_out(text: &str) -> Result<(), Error> {
     let mut out = anstream::stdout().lock();
     out.write_all(text.as_bytes()).and_then(|()| out.flush()).map_err(|error| Error::io("cannot print", error))
 }
 
-/// Prints a listing in the format asked for.
+/// Prints a list in the requested format.
 fn print<V: Serialize>(
     format: Format,
     views: impl FnOnce() -> V,
@@ -179,7 +179,7 @@ fn print<V: Serialize>(
     }
 }
 
-/// Prints those that are wanted, as they are wanted: `view` is what filters and templates see of one.
+/// Filters and prints a list. `view` gives the form of an entry that filters and templates see.
 fn print_listing<T, V: Serialize>(
     listing: &Listing,
     mut entries: Vec<T>,
@@ -214,7 +214,7 @@ fn print_listing<T, V: Serialize>(
     print(output.output, || entries.iter().map(&view).collect::<Vec<_>>(), |wide| table(&entries, wide))
 }
 
-/// By the template that was given.
+/// Prints the documents with the `--format` template.
 fn print_shaped(shape: &Shape, documents: &[serde_json::Value]) -> Result<(), Error> {
     let Some(template) = &shape.format else { return Ok(()) };
     write_out(&template.lines(documents).map_err(Error::Usage)?)

@@ -1,6 +1,6 @@
-//! Completion in a shell: words by the grammar, names by asking the controllers.
+//! Shell completion: commands and options come from the clap definition, names from the controllers.
 //!
-//! Guarantees: it answers soon, and without a controller it says nothing about names, and nothing else either.
+//! Guarantees: it responds quickly. Without a controller it offers no names and prints no error.
 
 use std::{ffi::OsStr, time::Duration};
 
@@ -20,18 +20,18 @@ use crate::{
     error::Error,
 };
 
-/// Which shell asks; the script sets it.
+/// The environment variable that the completion script sets to the shell's name.
 const VARIABLE: &str = "ROSTER_COMPLETE";
 
-/// Who types does not wait any longer.
+/// Timeout for fetching names; a typing user will not wait longer.
 const PATIENCE: Duration = Duration::from_millis(400);
 
-/// Answers and ends the program if a shell asks.
+/// If a shell requested completions, prints them and exits.
 pub fn answer() {
     CompleteEnv::with_factory(cli::command).var(VARIABLE).bin("rctl").completer("rctl").complete();
 }
 
-/// What makes a shell ask.
+/// The script that registers the completion with a shell.
 pub fn script(shell: Shell) -> Result<String, Error> {
     let mut script = Vec::new();
     Shells::builtins()
@@ -50,7 +50,7 @@ fn fitting(current: &OsStr, names: impl IntoIterator<Item = String>) -> Vec<Comp
     names.into_iter().map(CompletionCandidate::new).collect()
 }
 
-/// The cluster that the half-typed command line names.
+/// The connection options in the partially typed command line.
 fn wishes() -> Wishes {
     let words: Vec<String> = std::env::args().skip_while(|word| word != "--").skip(2).collect();
     let option = |name: &str| {
@@ -69,7 +69,7 @@ fn wishes() -> Wishes {
     }
 }
 
-/// Nothing, whatever goes wrong.
+/// Runs a query against the cluster. Any error gives an empty list.
 fn asked<T, F>(question: impl FnOnce(client::Transport) -> F) -> Vec<T>
 where
     F: Future<Output = Result<Vec<T>, Status>>,
@@ -80,20 +80,20 @@ where
             let transport = wishes().target().ok()?.connect_at_once().await.ok()?;
             question(transport).await.ok()
         };
-        // A timer needs the runtime around it already when it is made.
+        // The timer must be created inside the runtime.
         tokio::time::timeout(PATIENCE, answered).await
     });
     runtime.shutdown_background();
     answer.ok().flatten().unwrap_or_default()
 }
 
-/// `hello/web`, for each.
+/// The full names of all services, such as `hello/web`.
 async fn whole_services(client: &Client) -> Result<Vec<String>, Status> {
     let answer = client::services(client, wire::ListServicesRequest::default()).await?;
     Ok(answer.services.into_iter().map(|service| service.id).collect())
 }
 
-/// Without the stack where that is clear, and as long as none is typed.
+/// Omits the stack where the name is unambiguous, unless the user has typed a stack.
 fn short(whole: &[String], typed: &OsStr) -> Vec<String> {
     let name = |whole: &str| whole.split_once('/').map_or_else(|| whole.to_owned(), |(_, name)| name.to_owned());
     let is_alone = |one: &str| whole.iter().filter(|other| name(other) == one).count() == 1;
@@ -122,7 +122,7 @@ pub fn stacks(current: &OsStr) -> Vec<CompletionCandidate> {
     fitting(current, stacks_of(&all_services()))
 }
 
-/// Of the stack that is typed before it.
+/// The revisions of the stack that precedes the argument.
 pub fn revisions(current: &OsStr) -> Vec<CompletionCandidate> {
     let before = |word: &String| !["diff", "history", "rollback"].contains(&word.as_str());
     let Some(stack) = std::env::args().skip_while(before).skip(1).find(|word| !word.starts_with('-')) else {
@@ -164,7 +164,7 @@ pub fn targets_and_nodes(current: &OsStr) -> Vec<CompletionCandidate> {
     fitting(current, all_targets(current).into_iter().chain(all_nodes()))
 }
 
-/// Of `cp`: in a container or here.
+/// Completes an argument of `cp`: a container or a local path.
 pub fn places(current: &OsStr) -> Vec<CompletionCandidate> {
     let mut places = PathCompleter::any().complete(current);
     if !current.to_string_lossy().starts_with(['/', '.']) {
@@ -219,7 +219,7 @@ pub fn volumes(current: &OsStr) -> Vec<CompletionCandidate> {
     fitting(current, names)
 }
 
-/// Secrets, or configs behind `config`.
+/// The names of secrets, or of configs after `rctl config`.
 pub fn kept(current: &OsStr) -> Vec<CompletionCandidate> {
     let kind = match std::env::args().any(|word| word == "config") {
         true => wire::FileKind::Config,

@@ -1,14 +1,14 @@
 //! Reads a [Compose](https://github.com/compose-spec/compose-spec) file into a [`StackSpec`].
 //!
-//! The way: text ([`files`]) -> trees with places ([`yaml`]) -> one tree of all files, variables expanded ([`resolve`]) ->
-//! fields, each read by the module named after it, every key checked against the specification's lists ([`keys`]).
+//! Pipeline: text ([`files`]) -> trees with spans ([`yaml`]) -> one merged, interpolated tree ([`resolve`]) -> fields,
+//! each read by the module named after it, with every key checked against the specification's lists ([`keys`]).
 //!
 //! Guarantees: nothing in a file is silently ignored (a key is read, "not supported yet", or unknown; only `x-` fields
-//! are free, and those of a service are kept); all that is wrong is told in one go, each with its place and what to do;
-//! what comes out holds the limits named here; neither time nor memory grows beyond bounds on hostile input. Pure but
-//! for the files read: the spec, what it includes and extends, `.env`, env files, secrets and configs.
+//! are unchecked, and those of a service are preserved). All errors are reported in one pass, each with its location
+//! and a hint. The result is within the limits defined here. Time and memory are bounded on hostile input. The only I/O
+//! is reading files: the Compose files, those they include and extend, `.env`, env files, secrets and configs.
 //!
-//! Deliberately absent: whether images, users or host paths exist, which only the nodes know.
+//! Deliberately absent: checks that images, users or host paths exist, which only the nodes can do.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -85,67 +85,68 @@ pub(crate) use networks::host_address;
 pub use problem::{Excerpt, Location, Problem, Problems, Severity};
 pub(crate) use units::{bytes, cpus};
 
-/// Replicas of one service. The store and the planner are measured up to here.
+/// Maximum replicas per service. The store and the planner have been benchmarked up to this number.
 pub const MAX_REPLICAS: u32 = 10_000;
 
-/// What a spec depends on beside its text.
+/// Inputs to loading other than the files' text.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// Active profiles; `*` stands for all. Without any, those of `COMPOSE_PROFILES`.
+    /// Active profiles; `*` selects all. If empty, `COMPOSE_PROFILES` applies.
     pub profiles: Vec<String>,
-    /// `-p`: wins over `COMPOSE_PROJECT_NAME` in the environment, and that over the file's `name`, as for Docker.
+    /// `-p`. As in Docker, it overrides `COMPOSE_PROJECT_NAME`, which overrides the file's `name`.
     pub project_name: Option<String>,
-    /// Of the process.
+    /// The process environment.
     pub environment: BTreeMap<String, String>,
-    /// `--env-file`, or `COMPOSE_ENV_FILES`: read instead of the `.env` beside the spec, and must exist.
+    /// `--env-file` or `COMPOSE_ENV_FILES`: files read instead of the `.env` next to the Compose file. They must exist.
     pub env_files: Vec<PathBuf>,
 }
 
-/// From what the images of services are built.
+/// The build definition of each service that has one.
 pub type Builds = BTreeMap<ServiceName, Recipe>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Loaded {
     pub stack: StackSpec,
-    /// Of the services whose images are to be built first.
+    /// The services whose images must be built first.
     pub builds: Builds,
-    /// Services that take no newer image as long as there is one.
+    /// Services that keep their current image, if they have one, instead of updating to a newer one
+    /// (`pull_policy: missing`).
     pub settled: BTreeSet<ServiceName>,
-    /// Where relative paths begin.
+    /// The project directory: the base of relative paths.
     pub folder: PathBuf,
     pub warnings: Vec<Problem>,
 }
 
-/// All files of a spec as one.
+/// All Compose files of a project, merged into one.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Resolved {
-    /// A Compose file again, which means the same wherever it is read.
+    /// An equivalent Compose file that does not depend on where it is read.
     pub document: serde_json::Value,
     pub stack: StackSpec,
     pub warnings: Vec<Problem>,
 }
 
-/// As [`load`], with the file that all of them make.
+/// Like [`load`], but also returns the merged file.
 ///
 /// # Errors
-/// As [`load`].
+/// The same errors as [`load`].
 pub fn resolve(files: &[impl AsRef<Path>], options: &Options) -> Result<Resolved, Problems> {
     let mut diagnostics = Diagnostics::default();
     let read = given(files, options, &mut diagnostics)
         .and_then(|given| model(given, options, &mut diagnostics))
         .and_then(|model| Some((stack(&model, &mut diagnostics)?, model)));
     let (((stack, _), model), warnings) = diagnostics.finish(read)?;
-    // All is told already.
+    // All problems have been reported already, so discard these diagnostics.
     let mut context = Context { source: &model.sources, diagnostics: &mut Diagnostics::default() };
     let document = print::document(&mut context, stack.name.as_str(), &model.root);
     Ok(Resolved { document, stack, warnings })
 }
 
-/// Reads a spec of one file or of several, each merged over those before it; without any, of those that are found.
-/// `-` reads standard input. Relative paths in all of them begin at the first one's folder.
+/// Loads one or more Compose files, each merged over the previous ones. If none is given, searches for the default
+/// files. `-` reads standard input. Relative paths in all files are relative to the first file's directory.
 ///
 /// # Errors
-/// Everything that is wrong with the files and those that they name, with the warnings.
+/// All errors in the files and in those they refer to, along with the warnings.
 pub fn load(files: &[impl AsRef<Path>], options: &Options) -> Result<Loaded, Problems> {
     let mut diagnostics = Diagnostics::default();
     let read = given(files, options, &mut diagnostics).and_then(|given| {
@@ -156,7 +157,7 @@ pub fn load(files: &[impl AsRef<Path>], options: &Options) -> Result<Loaded, Pro
     Ok(Loaded { stack, builds, settled, folder, warnings })
 }
 
-/// A program and its arguments in one line, by a shell's quoting rules.
+/// Splits a command line into a program and its arguments, by shell quoting rules.
 pub(crate) fn command_words(text: &str) -> Result<Vec<String>, String> {
     match shell_words::split(text) {
         Ok(words) => Ok(words.words),
@@ -165,12 +166,12 @@ pub(crate) fn command_words(text: &str) -> Result<Vec<String>, String> {
     }
 }
 
-/// A word of a command that is shown, as it must be typed.
+/// Shell-quotes one word of a command that is shown to the user.
 pub(crate) fn quoted_word(word: &str) -> String {
     shell_words::quote(word)
 }
 
-/// Any YAML as plain data, with what is wrong told as of a spec.
+/// Parses any YAML into plain data, reporting errors in the same format as for a Compose file.
 pub(crate) fn document(name: &str, text: &str) -> Result<serde_json::Value, Problems> {
     let mut diagnostics = Diagnostics::default();
     let root = yaml::parse(&Source::new(name, text), &mut diagnostics);
@@ -178,13 +179,13 @@ pub(crate) fn document(name: &str, text: &str) -> Result<serde_json::Value, Prob
     Ok(json::value(&root))
 }
 
-/// The files of a spec, not yet parsed.
+/// The input files, not yet parsed.
 struct Given {
-    /// With their paths, where they have any.
+    /// Each file with its path, if it has one.
     files: Vec<(Source, Option<PathBuf>)>,
-    /// Absolute: relative paths in all of them begin here.
+    /// The absolute project directory: the base of relative paths in all files.
     folder: PathBuf,
-    /// Set by the `.env` in the working directory, which may have led to the files.
+    /// Variables from the `.env` in the working directory, which may have selected the files.
     variables: BTreeMap<String, String>,
 }
 
@@ -222,7 +223,7 @@ fn given(files: &[impl AsRef<Path>], options: &Options, diagnostics: &mut Diagno
     Some(Given { files: sources.into_iter().collect::<Option<_>>()?, folder, variables: file })
 }
 
-/// All files as one tree, in which no key has been looked at yet.
+/// All files merged into one tree, whose keys have not been validated yet.
 struct Model {
     name: Option<StackName>,
     root: Node,
@@ -230,7 +231,7 @@ struct Model {
     sources: Sources,
 }
 
-/// Beside the spec: how its services come to their images.
+/// How the services obtain their images. This is not part of the stack spec.
 #[derive(Default)]
 struct Images {
     builds: Builds,
@@ -248,7 +249,7 @@ fn stack(model: &Model, diagnostics: &mut Diagnostics) -> Option<(StackSpec, Ima
     for (service, recipe) in &mut images.builds {
         let Some(spec) = services.get_mut(service) else { continue };
         if spec.task.image.is_empty() {
-            // As Compose calls it.
+            // Compose's default image name.
             spec.task.image = format!("{name}-{service}");
         }
         recipe.names.insert(0, spec.task.image.clone());
@@ -272,12 +273,12 @@ fn model(given: Given, options: &Options, diagnostics: &mut Diagnostics) -> Opti
     let parsed: Vec<Option<Vec<Node>>> =
         sources.into_iter().map(|source| resolver.parse(source, &folder, &variables)).collect();
     let documents = parsed.into_iter().collect::<Option<Vec<_>>>()?.concat();
-    // Of several files some may hold nothing but comments.
+    // If there are several files, some may contain only comments.
     if let Some(first) = first.filter(|_| documents.is_empty()) {
         yaml::refuse_empty(&first, resolver.diagnostics);
         return None;
     }
-    // The name comes first, for the rest of the files may refer to it.
+    // Resolve the name first, because the rest of the files may refer to it.
     let names = documents.iter().filter_map(|document| document.entry("name"));
     let mut key = names.map(|entry| &entry.value).rfind(|node| !node.is_null()).cloned();
     if let Some(key) = &mut key {
@@ -306,7 +307,7 @@ fn services(
         context.warning(entry.key_span, "`version` is obsolete and ignored").help("remove it");
     }
     let Some(node) = fields.get("services") else {
-        // Where the reason is told already, the consequence is not worth a message.
+        // Skip this follow-on error if its cause has already been reported.
         let told = |entry: &Entry| {
             entry.key != "services"
                 && (looks_like_service(&entry.value) || typos::nearest(&entry.key, ["services"]).is_some())

@@ -1,7 +1,7 @@
-//! The clusters a person knows: `~/.config/roster/config.yaml`, or what ROSTER_CONFIG names.
+//! The user's contexts, in `~/.config/roster/config.yaml` or the file named by `ROSTER_CONFIG`.
 //!
-//! Each context is a name for the endpoints of a cluster and the credentials to show there, which lie beside the file.
-//! Absent: the credentials' form, which is `roster-tls`'s.
+//! A context is a name for a cluster's endpoints and credentials. The credentials are stored next to the file.
+//! Deliberately absent: their format, which belongs to `roster-tls`.
 
 use std::{
     collections::BTreeMap,
@@ -16,13 +16,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::{compose, error::Error};
 
-/// Names this host's controller; no context can have the name.
+/// The reserved context name for this host's controller.
 pub const LOCAL: &str = "local";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// The context that is used when none is named.
+    /// The context to use when none is specified.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current: Option<String>,
     #[serde(default)]
@@ -32,10 +32,10 @@ pub struct Config {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Context {
-    /// None: where the credentials say.
+    /// If empty, the addresses in the credentials are used.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub endpoints: Vec<String>,
-    /// A file; a relative path begins at the configuration's folder.
+    /// The credentials file, relative to the directory of the configuration unless it is absolute.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials: Option<PathBuf>,
 }
@@ -57,11 +57,11 @@ impl Config {
         Ok(Self::path()?.parent().map(Path::to_owned).unwrap_or_default())
     }
 
-    /// Nothing, where nothing was ever configured.
+    /// Loads the configuration; empty if there is none.
     pub fn load() -> Result<Self, Error> {
         match Self::path() {
             Ok(path) => Self::read(&path),
-            // Without a home there is nothing configured either; `Self::store` says so when it matters.
+            // Without a home directory there is no configuration. `Self::store` reports that when it matters.
             Err(_) => Ok(Self::default()),
         }
     }
@@ -88,7 +88,7 @@ impl Config {
             .map_err(|error| Error::io(format!("cannot write {}", path.display()), error))
     }
 
-    /// Keeps the credentials beside the configuration, for the context of this name, which is made when it is new.
+    /// Saves the credentials next to the configuration, and creates the context if it does not exist.
     pub fn keep(&mut self, name: &str, identity: &Identity) -> Result<(), Error> {
         let file = PathBuf::from(format!("{name}.json"));
         identity.write(&Self::folder()?.join(&file)).map_err(|error| Error::Usage(error.to_string()))?;
@@ -96,7 +96,8 @@ impl Config {
         Ok(())
     }
 
-    /// With the credentials that [`Self::keep`] kept; others are not this program's to remove.
+    /// Removes a context and the credentials that [`Self::keep`] saved. Other credential files belong to the user and
+    /// are left alone.
     pub fn forget(&mut self, name: &str) -> Result<(), Error> {
         self.get(name)?;
         self.contexts.remove(name);
@@ -112,7 +113,7 @@ impl Config {
         }
     }
 
-    /// With the whole path of its credentials.
+    /// The context, with the absolute path of its credentials.
     pub fn resolved(&self, name: &str) -> Result<Context, Error> {
         let mut context = self.get(name)?.clone();
         if let Some(file) = &mut context.credentials {
@@ -128,7 +129,7 @@ impl Config {
     }
 }
 
-/// A name is also that of a file.
+/// Validates a context name, which is also used as a file name.
 pub fn valid_name(text: &str) -> Result<String, String> {
     let sound = !text.is_empty()
         && text.len() <= 63
@@ -141,7 +142,7 @@ pub fn valid_name(text: &str) -> Result<String, String> {
     }
 }
 
-/// Whole or not at all, for its owner alone.
+/// Writes a file atomically, readable only by its owner.
 pub fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
@@ -154,7 +155,7 @@ pub fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
         fs::rename(&unfinished, path)
     })();
     if written.is_err() {
-        // What it failed with says more than that this fails as well.
+        // The original error matters more than a failed cleanup.
         let _ = fs::remove_file(&unfinished);
     }
     written
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told_with_its_place() {
+    fn errors_name_the_file_or_the_field() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("config.yaml");
         assert_eq!(Config::read(&path).unwrap(), Config::default());

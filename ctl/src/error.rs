@@ -1,4 +1,4 @@
-//! How a command can fail, and with which exit code.
+//! Errors and outcomes of commands, and their exit codes.
 
 use std::io;
 
@@ -25,7 +25,7 @@ pub enum Error {
     Refused(String),
     #[error("the connection broke, and the program in the container was killed: {0}")]
     BrokenOff(String),
-    /// The controller said that what was asked for does not exist.
+    /// The requested object does not exist.
     #[error("{0}")]
     NotFound(String),
     /// The cluster changed between the plan and the apply.
@@ -37,26 +37,26 @@ pub enum Error {
     Io { what: String, source: io::Error },
     #[error("{0}")]
     Usage(String),
-    /// Applied, but not as wanted in time; the text says which tasks and why.
+    /// Applied, but did not converge in time; the text says which tasks and why.
     #[error("{0}")]
     NotConverged(String),
-    /// What was wanted did not work, and is wanted no longer.
+    /// The update was rolled back or undone.
     #[error("{0}")]
     RolledBack(String),
-    /// A service was slower than it may be.
+    /// A service missed an experiment's limit.
     #[error("{0}")]
     Missed(String),
 }
 
-/// How a command ended that did not fail.
+/// The outcome of a command that did not fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
     Done,
-    /// `plan` found something to do.
+    /// `plan` found changes to apply.
     Changes,
-    /// Ctrl-C stopped the watching, not the work.
+    /// Ctrl-C stopped the wait, not the work.
     Detached,
-    /// As the program in the container did.
+    /// The exit code of the program in the container.
     Program(u8),
 }
 
@@ -91,7 +91,7 @@ impl From<tonic::Status> for Error {
             tonic::Code::NotFound => Error::NotFound(message),
             tonic::Code::Aborted => Error::Stale(message),
             tonic::Code::Unavailable => {
-                // Most say themselves what to do.
+                // Most messages already say what to do.
                 let advice = if message.contains("try again") || message.contains('`') { "" } else { "; try again" };
                 Error::Refused(format!("not available now: {message}{advice}"))
             }

@@ -1,9 +1,9 @@
 //! Roster's command line.
 //!
-//! [`cli`] is the grammar and its help; [`compose`] reads a Compose file into a spec; [`build`] has images built; [`client`] speaks to the
-//! controllers of the cluster that a [`context`] names; [`commands`] has one module a command; [`render`] turns what
-//! came back into text; [`complete`] answers a shell. Deliberately absent: any decision about the cluster, which is the
-//! controller's.
+//! [`cli`] defines the arguments and help; [`compose`] reads a Compose file into a spec; [`build`] runs image builds;
+//! [`client`] connects to the controllers of the cluster that a [`context`] names; [`commands`] has one module per
+//! command; [`render`] formats responses as text; [`complete`] implements shell completion. Deliberately absent: any
+//! decision about the cluster, which belongs to the controller.
 
 pub mod build;
 pub mod cli;

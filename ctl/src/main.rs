@@ -21,9 +21,9 @@ fn main() -> ExitCode {
     let cli = match cli::parse(std::env::args_os().collect()) {
         Ok(cli) => cli,
         Err(error) => {
-            // clap would exit with 2, which `plan` promises to mean "there are changes".
+            // clap would exit with 2, which `plan` reserves for "there are changes".
             let code = u8::from(error.use_stderr());
-            // Nothing is left to do when the terminal is gone.
+            // If the terminal is gone, the error cannot be reported anywhere.
             let _ = error.print();
             return ExitCode::from(code);
         }
@@ -52,8 +52,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// A reader that goes away (`rctl ps | head -1`) ends rctl quietly, as it ends every other filter. A controller that goes
-/// away does not: that write fails, and the call is made again.
+/// A closed stdout or stderr (`rctl ps | head -1`) terminates rctl quietly, like any other filter. A closed connection
+/// to a controller does not: that write fails, and the call is retried.
 extern "C" fn on_broken_pipe(_signal: std::ffi::c_int) {
     // SAFETY: rctl never closes its standard output and error.
     let streams = [1, 2].map(|number| unsafe { BorrowedFd::borrow_raw(number) });
@@ -65,7 +65,7 @@ extern "C" fn on_broken_pipe(_signal: std::ffi::c_int) {
         // SAFETY: only the default disposition is restored.
         let restored = unsafe { signal(Signal::SIGPIPE, SigHandler::SigDfl) };
         if restored.is_ok() {
-            // Delivered once this handler returns, for it is blocked until then.
+            // Delivered once this handler returns, because it is blocked until then.
             let _ = raise(Signal::SIGPIPE);
         }
     }

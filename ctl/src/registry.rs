@@ -1,7 +1,7 @@
-//! RegistryLogin for registries, where Docker's programs keep them: `~/.docker/config.json`, or the program that it names.
+//! Registry credentials in `~/.docker/config.json` or a credential helper, shared with Docker.
 //!
-//! Guarantees: whatever else that file holds stays; it is only for its owner to read; a password is never an argument of
-//! a program.
+//! Guarantees: the file's other content is preserved; only its owner can read it; a password is never passed as a
+//! command line argument.
 
 use std::{
     env, fs,
@@ -18,19 +18,19 @@ use serde_json::{Map, Value, json};
 use crate::error::Error;
 
 pub(crate) const DOCKER_HUB: &str = "docker.io";
-/// What Docker Hub is called in that file.
+/// Docker Hub's key in that file.
 const DOCKER_HUB_KEY: &str = "https://index.docker.io/v1/";
-/// The user's name where the secret is an identity token.
+/// The user name that marks the secret as an identity token.
 const TOKEN_USER: &str = "<token>";
 
-/// The file, with what is in it.
+/// Docker's configuration file and its content.
 #[derive(Debug)]
 pub(crate) struct Logins {
     path: PathBuf,
     config: Map<String, Value>,
 }
 
-/// The registry that an image's name leads to.
+/// The registry of an image reference.
 pub(crate) fn of_image(reference: &str) -> &str {
     match reference.split_once('/') {
         Some((first, _)) if first.contains(['.', ':']) || first == "localhost" => first,
@@ -38,7 +38,7 @@ pub(crate) fn of_image(reference: &str) -> &str {
     }
 }
 
-/// For the registry of that image, if there was a login.
+/// The stored credentials for the image's registry, if any.
 pub(crate) fn for_image(reference: &str) -> Result<Option<RegistryLogin>, Error> {
     Logins::read()?.find(of_image(reference))
 }
@@ -65,7 +65,7 @@ impl Logins {
         Ok(Self { path, config })
     }
 
-    /// Some credential helpers answer with empty fields when they have no login.
+    /// Ignores incomplete credentials, because some credential helpers return empty fields when they have no login.
     pub(crate) fn find(&self, registry: &str) -> Result<Option<RegistryLogin>, Error> {
         let is_complete = |login: &RegistryLogin| {
             !login.identity_token.is_empty() || (!login.user.is_empty() && !login.password.is_empty())
@@ -95,7 +95,7 @@ impl Logins {
         Ok(Some(RegistryLogin { user, password, identity_token: text("identitytoken") }))
     }
 
-    /// Returns where they are kept.
+    /// Stores the credentials, and returns the file or helper that holds them.
     pub(crate) fn keep(mut self, registry: &str, credentials: &RegistryLogin) -> Result<String, Error> {
         let key = key(registry);
         if let Some(helper) = self.helper(key) {
@@ -109,7 +109,7 @@ impl Logins {
         Ok(self.path.display().to_string())
     }
 
-    /// False: there was none.
+    /// Removes the credentials. Returns false if there were none.
     pub(crate) fn forget(mut self, registry: &str) -> Result<bool, Error> {
         let key = key(registry);
         if let Some(helper) = self.helper(key) {
@@ -134,7 +134,7 @@ impl Logins {
         auths.as_object_mut().expect("it was just made one")
     }
 
-    /// Some programs write the address with its scheme or a path.
+    /// The registry's entry in `auths`. Some programs write the key with a scheme or a path.
     fn entry(&self, key: &str) -> Option<&Value> {
         let auths = self.config.get("auths")?.as_object()?;
         let host = |name: &str| {
@@ -144,7 +144,7 @@ impl Logins {
         auths.get(key).or_else(|| auths.iter().find(|(name, _)| host(name) == host(key)).map(|(_, value)| value))
     }
 
-    /// The program that keeps them.
+    /// The credential helper for the registry, if one is configured.
     fn helper(&self, key: &str) -> Option<String> {
         let own = self.config.get("credHelpers").and_then(|helpers| helpers.get(key));
         let name = own.or_else(|| self.config.get("credsStore"))?.as_str().filter(|name| !name.is_empty())?;
@@ -165,7 +165,7 @@ impl Logins {
     }
 }
 
-/// `None`: it has none of that registry.
+/// Runs a credential helper. `None`: it has no credentials for that registry.
 fn call(helper: &str, deed: &str, input: &[u8]) -> Result<Option<Value>, Error> {
     let cannot = |error| Error::io(format!("cannot run {helper}, which keeps the logins"), error);
     let mut child = Command::new(helper)
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_file_is_told_and_not_written_over() {
+    fn a_malformed_file_is_reported_and_not_overwritten() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("config.json");
         fs::write(&path, "{").unwrap();

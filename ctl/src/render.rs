@@ -1,4 +1,4 @@
-//! From domain values to text. Pure: the present moment and the terminal's width are arguments.
+//! Formats domain values as text. Pure: the current time and the terminal width are arguments.
 
 pub mod cluster;
 mod container;
@@ -42,7 +42,7 @@ pub enum Format {
 }
 
 impl Format {
-    /// For programs: the value as a document, or nothing when a person wants to read it.
+    /// The value as JSON or YAML; `None` for the table formats.
     pub fn document(self, value: &impl Serialize) -> Option<String> {
         match self {
             Format::Table | Format::Wide => None,
@@ -55,16 +55,16 @@ impl Format {
     }
 }
 
-/// What goes to standard error when a command failed.
+/// The text for standard error when a command has failed.
 pub fn error(error: &Error) -> String {
     match error {
-        // A spec's problems each say what they are.
+        // Each problem in a Compose file has its own `error:` or `warning:` prefix.
         Error::Spec(problems) => problem(problems),
         other => problem(&format!("error: {other}")),
     }
 }
 
-/// Colours the word that a problem begins with.
+/// Colours the `error:` or `warning:` prefix of each line.
 pub fn problem(text: &impl ToString) -> String {
     let mut out = String::new();
     for line in text.to_string().lines() {

@@ -1,8 +1,8 @@
-//! This terminal, while what is typed there goes to a program elsewhere as it is.
+//! Puts the local terminal into raw mode, so that input reaches a remote program unchanged.
 //!
-//! Guarantees: it is put back as it was however rctl ends, but for SIGKILL: at the guard's end, at a panic (also one that
-//! aborts), and at the end by a broken pipe ([`restore`] may be called by a signal's handler). Signals that would end rctl
-//! are for whoever holds the guard to take.
+//! Guarantees: the terminal is restored however rctl exits, except on SIGKILL: when the guard is dropped, on a panic
+//! (even one that aborts), and on a broken pipe ([`restore`] may be called from a signal handler). The holder of the
+//! guard must handle signals that would terminate rctl.
 
 use std::{
     io,
@@ -16,27 +16,28 @@ use std::{
 use nix::libc;
 use roster_proto::wire::TerminalSize;
 
-/// Where neither standard stream is a terminal that tells.
+/// The size to assume if neither stdout nor stdin is a terminal that reports one.
 const USUAL: TerminalSize = TerminalSize { rows: 24, columns: 80 };
 
-/// As it was. Set once: rctl has one standard input.
+/// The original terminal settings. Set once, because rctl has only one standard input.
 static BEFORE: OnceLock<libc::termios> = OnceLock::new();
 static IS_RAW: AtomicBool = AtomicBool::new(false);
 static ON_PANIC: Once = Once::new();
 
-/// Standard input passes on every key, also those that would end or stop rctl.
+/// Guard for raw mode, in which standard input delivers every key, including those that would terminate or suspend
+/// rctl.
 #[derive(Debug)]
 pub struct Raw(());
 
 impl Raw {
     pub fn enter() -> io::Result<Self> {
         let stdin = libc::STDIN_FILENO;
-        // SAFETY: termios is a C struct of integers, for which zero is a value.
+        // SAFETY: termios is a C struct of integers, for which all zeroes is a valid value.
         let mut now: libc::termios = unsafe { std::mem::zeroed() };
         // SAFETY: tcgetattr fills the struct, which outlives the call.
         nix::errno::Errno::result(unsafe { libc::tcgetattr(stdin, &raw mut now) })?;
         let mut raw = *BEFORE.get_or_init(|| now);
-        // SAFETY: changes the struct and nothing else.
+        // SAFETY: cfmakeraw only modifies the struct.
         unsafe { libc::cfmakeraw(&raw mut raw) };
         ON_PANIC.call_once(|| {
             let next = std::panic::take_hook();
@@ -58,15 +59,16 @@ impl Drop for Raw {
     }
 }
 
-/// Makes only calls that are async-signal-safe.
+/// Restores the terminal. Makes only async-signal-safe calls.
 pub fn restore() {
     if let (true, Some(before)) = (IS_RAW.swap(false, Ordering::SeqCst), BEFORE.get()) {
-        // SAFETY: as above. Of a terminal that is gone nothing is left to be put back.
+        // SAFETY: tcsetattr only reads the struct. An error means that the terminal is gone, so there is nothing to
+        // restore.
         unsafe { libc::tcsetattr(libc::STDIN_FILENO, libc::TCSANOW, before) };
     }
 }
 
-/// Of the terminal that rctl prints to, else of the one it reads from.
+/// The size of the terminal on stdout, or else of the one on stdin.
 pub fn size() -> TerminalSize {
     let (stdout, stdin) = (io::stdout(), io::stdin());
     size_of(stdout.as_fd()).or_else(|| size_of(stdin.as_fd())).unwrap_or(USUAL)

@@ -1,10 +1,10 @@
-//! What a person reads about specs that are wrong, each in its own way: the whole text, kept as snapshots.
+//! Snapshots of the complete error text for Compose files that are invalid in different ways.
 
 use std::collections::BTreeMap;
 
 use rctl::compose::{Options, load};
 
-/// Every file in `tests/bad`, one snapshot each. A spec there that loads fails the test.
+/// One snapshot for each file in `tests/bad`. The test fails if one of them loads.
 #[test]
 fn every_bad_spec_says_what_is_wrong() {
     let mut paths: Vec<_> = std::fs::read_dir("tests/bad")
@@ -29,7 +29,7 @@ fn every_bad_spec_says_what_is_wrong() {
                 problems.to_string()
             }
         };
-        // Relative paths only: the text is the same on every machine.
+        // Only relative paths, so that the text is the same on every machine.
         assert!(!text.contains(env!("CARGO_MANIFEST_DIR")), "{text}");
         insta::with_settings!({ snapshot_path => "bad", prepend_module_to_snapshot => false, omit_expression => true }, {
             insta::assert_snapshot!(name, text);

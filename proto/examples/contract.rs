@@ -1,5 +1,5 @@
-//! Prints the contract, a line for each thing that others may rely on: methods, fields with their numbers and types, enum
-//! values. `tests/released/make` records a release's by it.
+//! Prints the API contract, one line per item that clients may rely on: methods, fields with their numbers and types,
+//! and enum values. `tests/released/make` uses it to record the contract of a release.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ fn main() {
     }
 }
 
-/// Of an encoded set of descriptors.
+/// Lists the contract of an encoded `FileDescriptorSet`.
 pub(crate) fn lines(descriptors: &[u8]) -> BTreeSet<String> {
     let files = FileDescriptorSet::decode(descriptors).expect("our own descriptors");
     let mut lines = BTreeSet::new();

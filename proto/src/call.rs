@@ -1,67 +1,67 @@
-//! What both sides know of a call besides its messages: the names of its metadata, and what kind of call it is.
+//! gRPC metadata keys and the classification of methods, shared by clients and controllers.
 
-/// Made by the caller of a change: the same change sent again under it is answered, not repeated.
+/// Idempotency key of a change, chosen by the client. A change that is resent with the same ID is not applied again.
 pub const REQUEST_ID: &str = "roster-request-id";
-/// [`STALE`]: a read is answered from what the controller has, without asking the others.
+/// With [`STALE`], the controller serves a read from its local state, without contacting the others.
 pub const CONSISTENCY: &str = "roster-consistency";
 pub const STALE: &str = "stale";
-/// Beside an answer from what one controller has: since when it knows of no leader, in microseconds since the epoch.
+/// On a response from a controller's local state: since when it has known no leader, in microseconds since the epoch.
 pub const LEADERLESS_SINCE: &str = "roster-leaderless-since";
-/// Whom a controller speaks for, as `role/name`. Believed only of a controller.
+/// The caller on whose behalf a controller forwards a request, as `role/name`. Trusted only from a controller.
 pub const FORWARDED_FOR: &str = "roster-forwarded-for";
-/// Beside events: which moment the last one was of that is kept no longer, in microseconds since the epoch.
+/// On an event stream: the time of the newest event that is no longer retained, in microseconds since the epoch.
 pub const FORGOTTEN: &str = "roster-forgotten";
-/// Beside a refusal: where the leader is, as HOST:PORT.
+/// On an error: the leader's address, as HOST:PORT.
 pub const LEADER: &str = "roster-leader";
-/// Of an agent that looks for the leader: which one it has lost, as HOST:PORT. Not to be named again until it is elected
-/// anew.
+/// Sent by an agent that looks for the leader: the leader that it lost, as HOST:PORT. The agent is not redirected there
+/// until that controller is elected again.
 pub const LOST: &str = "roster-lost";
-/// Beside UNAVAILABLE: how the call may be made again, [`RETRY_SAFE`] or [`RETRY_SAME_ID`]. See also
-/// [`RETRY_ELSEWHERE`].
+/// With UNAVAILABLE: how the call may be retried, [`RETRY_SAFE`] or [`RETRY_SAME_ID`]. See also [`RETRY_ELSEWHERE`].
 pub const RETRY: &str = "roster-retry";
 /// Nothing was done.
 pub const RETRY_SAFE: &str = "safe";
-/// Beside FAILED_PRECONDITION: it is this controller that cannot, another one may.
+/// With FAILED_PRECONDITION: this controller cannot serve the call, but another one may.
 pub const RETRY_ELSEWHERE: &str = "elsewhere";
-/// It may have been done: only under the same request id.
+/// The call may have taken effect: retry only with the same request ID.
 pub const RETRY_SAME_ID: &str = "same-id";
 
-/// Beside UNAUTHENTICATED: whose certificate it is was removed from the cluster.
+/// With UNAUTHENTICATED: the certificate's holder was removed from the cluster.
 pub const REMOVED: &str = "roster-removed";
-/// In a refusal: a registry is overloaded, and may be asked again after so many seconds.
+/// On an error: a registry is overloaded, and may be retried after this many seconds.
 pub const REGISTRY_BUSY: &str = "roster-registry-busy";
 
-/// Seconds to wait for a registry that was busy so often before and asks for this rest; `None`: give up.
+/// Backoff in seconds for a registry that was busy `times` before and asks for a delay of `asked_for`. `None`: give up.
 pub fn registry_wait(times: u32, asked_for: u64) -> Option<u64> {
     const TIMES: u32 = 6;
     const LONGEST: u64 = 5 * 60;
     (times < TIMES && asked_for <= LONGEST).then(|| asked_for.max(1 << times))
 }
 
-/// The longest request id.
+/// Maximum length of a request ID.
 pub const MAX_REQUEST_ID: usize = 64;
 
-/// What a call needs of the controllers, and what repeating it does.
+/// Which controller must serve a call, and whether it is safe to retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Any controller answers, once it knows that it has all that was acknowledged.
+    /// Any controller responds, once it has confirmed that it has all acknowledged changes.
     Read,
-    /// The leader knows most of it; without one, any controller tells what it knows.
+    /// The leader has the most complete view. Without a leader, any controller reports what it knows.
     Overview,
-    /// The leader proposes it. Under one request id it happens once.
+    /// The leader proposes it. It is applied at most once per request ID.
     Change,
-    /// The leader proposes it and answers with a secret that is kept nowhere: not to be had a second time.
+    /// The leader proposes it and responds with a secret that is not stored, so a retry cannot return it again.
     Secret,
-    /// The leader passes it on to agents. Done twice, it has the effect of once.
+    /// The leader forwards it to agents. It is idempotent.
     Agents,
-    /// The leader passes it on to agents, who must not do it twice.
+    /// The leader forwards it to agents. It must not be executed twice.
     Once,
-    /// Meant for the controller it reached.
+    /// Served by the controller that received it.
     Own,
 }
 
 impl Kind {
-    /// Of a method's path, as in `/roster.v1.Control/Apply`. What is not of the contract is for whom it reached.
+    /// Classifies a method by its path, such as `/roster.v1.Control/Apply`. Methods outside Roster's API are served
+    /// locally.
     pub fn of(path: &str) -> Self {
         let Some((service, method)) = path.strip_prefix("/roster.v1.").and_then(|name| name.split_once('/')) else {
             return Self::Own;
@@ -74,7 +74,7 @@ impl Kind {
             ("Cluster", "ListTokens" | "ListUsers" | "Backup") => Self::Read,
             ("Cluster", "Status") => Self::Overview,
             ("Control", "Choices") => Self::Read,
-            // Those that are not over only the leader knows.
+            // Only the leader knows the unresolved incidents.
             ("Control", "Incidents") => Self::Overview,
             ("Control", "Apply" | "RemoveStack" | "RemoveService" | "Scale" | "ChangeRollout") => Self::Change,
             ("Control", "SetAvailability" | "BeginMaintenance" | "FenceNode") => Self::Change,
@@ -104,12 +104,12 @@ impl Kind {
         }
     }
 
-    /// Only the leader can do it.
+    /// Whether only the leader can serve the call.
     pub fn needs_leader(self) -> bool {
         matches!(self, Self::Change | Self::Secret | Self::Agents | Self::Once)
     }
 
-    /// Whether it may be sent again although it may have been done: a change, under the same request id.
+    /// Whether the call may be retried although it may have taken effect. A change must keep its request ID.
     pub fn repeats(self) -> bool {
         !matches!(self, Self::Secret | Self::Once | Self::Own)
     }
@@ -119,7 +119,7 @@ impl Kind {
 mod tests {
     use super::*;
 
-    /// A method that is added to the contract is thought about here.
+    /// Fails when a method is added to the API without being classified.
     #[test]
     fn every_method_has_its_kind() {
         use prost::Message;

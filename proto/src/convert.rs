@@ -1,8 +1,8 @@
-//! Wire messages to domain types and back: the one place where what came from outside is checked for its form.
+//! Conversions between wire messages and domain types: the only place where the format of incoming data is validated.
 //!
-//! Towards the wire nothing can fail (`From`). From the wire (`TryFrom`) a missing part, an unknown enum value, a
-//! malformed name or a number out of range is a [`ConvertError`] that names the field. Whether a well-formed spec makes
-//! sense is decided elsewhere.
+//! Converting to the wire cannot fail (`From`). When converting from the wire (`TryFrom`), a missing field, an unknown
+//! enum value, a malformed name or a number out of range is a [`ConvertError`] that names the field. Whether a
+//! well-formed spec makes sense is checked elsewhere.
 
 mod autoscale;
 mod cause;
@@ -34,7 +34,7 @@ use std::{
 
 use roster_model::id::InvalidId;
 
-/// A message whose form is wrong.
+/// A malformed message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("field {field}: {problem}")]
 pub struct ConvertError {
@@ -51,13 +51,13 @@ impl ConvertError {
         Self::new(field, "is missing")
     }
 
-    /// The same error seen from the message that holds the field's message.
+    /// Prefixes the field path with the field of the enclosing message.
     fn within(self, outer: &str) -> Self {
         Self { field: format!("{outer}.{}", self.field), ..self }
     }
 }
 
-/// A part that must be there, converted.
+/// Converts a required field.
 fn required<W, D: TryFrom<W, Error = ConvertError>>(field: &str, value: Option<W>) -> Result<D, ConvertError> {
     value.ok_or_else(|| ConvertError::missing(field)).and_then(|value| nested(field, value))
 }
@@ -97,7 +97,7 @@ fn micros(value: Duration) -> u64 {
     u64::try_from(value.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// An enum of the wire with its domain twin, both ways.
+/// Implements the conversions between a wire enum and its domain enum, in both directions.
 macro_rules! twin_enum {
     ($wire:ty, $domain:ty, $field:literal, { $($w:ident <=> $d:ident),+ $(,)? }) => {
         impl From<$domain> for $wire {
@@ -119,7 +119,7 @@ macro_rules! twin_enum {
 }
 use twin_enum;
 
-/// An enum field as the wire carries it: a number that may be unknown to this version.
+/// Converts an enum field, which on the wire is a number that this version may not know.
 fn enumeration<W: TryFrom<i32>, D: TryFrom<W, Error = ConvertError>>(
     field: &str,
     value: i32,

@@ -1,20 +1,20 @@
-//! Roster's contract.
+//! Roster's API and shared data model.
 //!
-//! * [`wire`]: the generated messages and services; their comments in `proto/*.proto` are their documentation.
-//! * the other modules: the words both sides share, as plain data. They are pure: no clock, no files, no network.
-//! * [`call`], [`replay`] and [`whole`]: what kind of call a method is, making one again, and putting long answers
-//!   together.
-//! * [`convert`]: the one place that turns the one into the other; every message from outside is checked there.
+//! * [`wire`]: the generated messages and services, documented by the comments in `proto/*.proto`.
+//! * [`call`], [`replay`] and [`whole`]: classifying methods, retrying calls, and reassembling multi-message responses.
+//! * [`convert`]: the only conversion between wire and domain types. Every incoming message is validated there.
+//! * The other modules: the domain types, as plain data. They are pure: no clock, no files, no network.
 
 pub mod call;
 pub mod convert;
 pub mod replay;
 pub mod whole;
 
-/// The versions of the agents' protocol that a controller serves: its own and those before it that it still knows.
+/// The versions of the agent protocol that a controller serves: its own and the earlier ones that it still supports.
 ///
-/// An agent says its own, which is the last of these. One that is newer than its controller is refused: controllers are
-/// upgraded first. Raise it when a message an older agent sends, or ignores, would break a promise.
+/// An agent announces its own version, which is the last of these. An agent that is newer than its controller is
+/// rejected, so controllers are upgraded first. Raise the version when a message that an older agent sends, or ignores,
+/// would break a guarantee.
 pub const AGENT_PROTOCOLS: std::ops::RangeInclusive<u32> = 1..=2;
 
 /// Generated from `proto/`.

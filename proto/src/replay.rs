@@ -1,4 +1,4 @@
-//! Calls that are made again: whether they may be, and a request's body that can be sent a second time.
+//! Retries: whether a call may be retried, and a request body that can be sent again.
 
 use std::{
     collections::VecDeque,
@@ -15,24 +15,24 @@ use tonic::{Code, Status, body::Body};
 
 use crate::call;
 
-/// How much of a body is kept for sending it again: the largest message there is, and its framing.
+/// Maximum bytes of a body that are buffered for a retry: the largest message plus its framing.
 pub const KEPT: usize = (4 << 20) + (64 << 10);
 
-/// How a call that failed may be made again.
+/// Whether and how a failed call may be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Again {
-    /// It was answered: another try would be answered alike.
+    /// The call got a final response, and a retry would get the same one.
     Never,
-    /// Nothing was done, and this controller would never do it.
+    /// Nothing was done, and only another controller can serve the call.
     Elsewhere,
     /// Nothing was done.
     Safely,
-    /// It may have been done.
+    /// The call may have taken effect.
     Perhaps,
 }
 
 impl Again {
-    /// From what an answer begins with; with an error, that is all of it.
+    /// Reads the response headers, which hold the whole response in case of an error.
     pub fn of_answer(headers: &HeaderMap) -> Self {
         match Status::from_header_map(headers) {
             Some(status) => Self::of_status(&status),
@@ -53,7 +53,7 @@ impl Again {
         }
     }
 
-    /// Of a connection that failed: it was never made, or it broke.
+    /// Classifies a transport error: the connection was either never established, or it broke.
     pub fn of_transport(error: &(dyn Error + 'static)) -> Self {
         let mut next = Some(error);
         while let Some(error) = next {
@@ -65,7 +65,7 @@ impl Again {
         Self::Perhaps
     }
 
-    /// Whether a call of this kind may be made again after this, at the same place.
+    /// Whether a call of this kind may be retried at the same controller.
     pub fn allows(self, kind: call::Kind) -> bool {
         match self {
             Self::Never | Self::Elsewhere => false,
@@ -75,7 +75,7 @@ impl Again {
     }
 }
 
-/// A body that is kept while it is sent, up to [`KEPT`] bytes, until nobody will need it again.
+/// A request body that is buffered while it is sent, up to [`KEPT`] bytes, until no retry can need it.
 #[derive(Clone, Debug)]
 pub struct Replay(Arc<Mutex<Tape>>);
 
@@ -84,11 +84,11 @@ struct Tape {
     source: Body,
     kept: VecDeque<Bytes>,
     bytes: usize,
-    /// Of `kept`, what the present reader has had.
+    /// Number of chunks in `kept` that the current reader has consumed.
     at: usize,
-    /// While this holds, `kept` begins where the body does.
+    /// While true, `kept` starts at the beginning of the body.
     recording: bool,
-    /// The present reader; those before it read nothing more.
+    /// Number of the current reader. Earlier readers get an error.
     reader: u64,
 }
 
@@ -98,7 +98,7 @@ impl Replay {
         Self(Arc::new(Mutex::new(tape)))
     }
 
-    /// The body from its beginning, unless that is no longer kept. The one given out before breaks off.
+    /// Returns the body from its beginning, unless that is no longer buffered. The previously returned body then fails.
     pub fn body(&self) -> Option<Body> {
         let mut tape = self.tape();
         if !tape.recording {
@@ -111,13 +111,13 @@ impl Replay {
         Some(Body::new(reader))
     }
 
-    /// The body will not be needed again.
+    /// Stops buffering, because the body will not be sent again.
     pub fn forget(&self) {
         self.tape().stop_recording();
     }
 
     fn tape(&self) -> MutexGuard<'_, Tape> {
-        // Nothing between two states of a tape can panic.
+        // Poisoning is harmless: no code can panic while the buffer is inconsistent.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -210,7 +210,7 @@ mod tests {
         Body::new(Pieces((0..count).map(piece).collect()))
     }
 
-    /// The future is ready at once: nothing here waits.
+    /// The future is always ready, because the test body never waits.
     fn next(body: &mut Body) -> Option<Result<Bytes, Status>> {
         let mut context = Context::from_waker(std::task::Waker::noop());
         let next = poll_fn(|context| http_body::Body::poll_frame(Pin::new(&mut *body), context));
@@ -233,7 +233,7 @@ mod tests {
         let mut second = replay.body().expect("it is kept");
         assert_eq!(next(&mut first).unwrap().unwrap_err().code(), Code::Cancelled, "only one reads");
         assert_eq!(next(&mut second).unwrap().unwrap()[0], 0);
-        // Settled in the middle of what was kept: the rest still comes.
+        // Buffering stops while the reader is in the middle of the buffer: it must still get the rest.
         replay.forget();
         assert!(replay.body().is_none());
         assert_eq!(first_bytes(&mut second), [1, 2, 3]);

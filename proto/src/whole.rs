@@ -1,15 +1,15 @@
-//! Answers that come in several messages, so that no message grows with the cluster: put together again.
+//! Reassembles responses that are split into several messages so that no message grows with the cluster.
 
 use tonic::{Response, Status, Streaming};
 
 use crate::{replay::Again, wire};
 
-/// How often a listing whose connection breaks is begun anew.
+/// Maximum number of attempts for a listing whose connection breaks.
 const TRIES: usize = 5;
 
-/// One of the messages that make an answer.
+/// One message of a split response.
 pub trait Part: Default {
-    /// What follows it.
+    /// Appends the next message.
     fn join(&mut self, next: Self);
 }
 
@@ -48,7 +48,7 @@ impl Part for wire::ListNetworksResponse {
     }
 }
 
-/// The whole listing that `ask` begins, which is begun again when it breaks off.
+/// Collects the full listing that `ask` requests, and requests it again if the stream is interrupted.
 pub async fn listing<T: Part>(ask: impl AsyncFn() -> Result<Response<Streaming<T>>, Status>) -> Result<T, Status> {
     let mut broken = Status::internal("a listing that was never asked for");
     for _ in 0..TRIES {
@@ -68,11 +68,11 @@ async fn to_the_end<T: Part>(mut parts: Streaming<T>) -> Result<T, Status> {
     Ok(whole)
 }
 
-/// What a watch tells of, version by version.
+/// Yields the responses of a watch, one complete version at a time.
 #[derive(Debug)]
 pub struct Versions {
     parts: Streaming<wire::WatchResponse>,
-    /// What came of the next version.
+    /// The messages of the next version that have arrived so far.
     partial: wire::WatchResponse,
 }
 
@@ -81,7 +81,7 @@ impl Versions {
         Self { parts: watch, partial: wire::WatchResponse::default() }
     }
 
-    /// The next one; `None` when the watch has ended. Nothing is lost when this is dropped before it returns.
+    /// Returns the next version, or `None` when the watch has ended. This is cancellation safe.
     pub async fn next(&mut self) -> Result<Option<wire::WatchResponse>, Status> {
         while let Some(part) = self.parts.message().await? {
             self.partial.version = part.version;

@@ -1,4 +1,4 @@
-//! What was released stays: callers and agents of then speak with controllers of today, and the reverse.
+//! The released API stays compatible: older clients and agents work with current controllers, and the reverse.
 
 #[path = "../examples/contract.rs"]
 mod contract;

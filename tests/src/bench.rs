@@ -1,7 +1,8 @@
-//! The benchmarks behind `deploy/bench`: the real binaries in release, beside a peer in the same run where there is one.
+//! The benchmarks of `deploy/bench`: the real release binaries, compared in the same run with another system (the peer)
+//! where there is one.
 //!
-//! What runs is counted from the kernel's process list, never from anybody's store. Absolute times drift with the
-//! machine; the ratio to a peer of the same run is what to compare.
+//! Running containers are counted in the kernel's process list, never in a system's own store. Absolute times drift
+//! with the machine, so compare the ratio to the peer of the same run.
 
 pub mod agents;
 pub mod bare;
@@ -38,14 +39,14 @@ use nix::{
 
 const PATIENCE: Duration = Duration::from_secs(120);
 const LOOK_EVERY: Duration = Duration::from_millis(1);
-/// While many containers start they need every core: between two looks so many times what the last one took.
+/// Starting many containers needs every core, so sleep between polls for this multiple of the last poll's duration.
 const REST: u32 = 4;
 const MANY: usize = 10;
 
 /// Counts the containers of one benchmark in the kernel's process list.
 ///
-/// Looking takes processor time from what is measured, so the processes that are there already, which are nobody's
-/// containers, are asked for their command lines only once.
+/// Polling takes CPU time from what is measured, so the command lines of unrelated processes that already exist are
+/// read only once.
 #[derive(Debug)]
 pub struct Census {
     wanted: Vec<u8>,
@@ -53,14 +54,14 @@ pub struct Census {
 }
 
 impl Census {
-    /// To be taken just before what is measured begins.
+    /// Call this just before the measurement starts.
     pub fn new(marker: &str) -> Self {
         let mut census = Self { wanted: command_line(marker), others: BTreeSet::new() };
         census.others = census.candidates().filter(|pid| !census.is_ours(*pid)).collect();
         census
     }
 
-    /// The pids of all processes whose command line is `sleep MARKER`, whoever made them.
+    /// The PIDs of all processes whose command line is `sleep MARKER`, regardless of which system started them.
     pub fn count(&self) -> BTreeSet<u32> {
         self.candidates().filter(|pid| self.is_ours(*pid)).collect()
     }
@@ -71,7 +72,7 @@ impl Census {
         pids.filter(|pid| !self.others.contains(pid))
     }
 
-    /// A process that ended meanwhile does not run.
+    /// A process that has exited in the meantime does not count.
     fn is_ours(&self, pid: u32) -> bool {
         fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|cmdline| cmdline == self.wanted)
     }
@@ -83,7 +84,7 @@ impl Census {
     }
 }
 
-/// The count of one moment.
+/// The matching PIDs at this moment.
 pub fn sleepers(marker: &str) -> BTreeSet<u32> {
     Census { wanted: command_line(marker), others: BTreeSet::new() }.count()
 }
@@ -92,7 +93,7 @@ fn command_line(marker: &str) -> Vec<u8> {
     format!("sleep\0{marker}\0").into_bytes()
 }
 
-/// Waits until `look` gives something; `None` when patience ends.
+/// Polls `look` until it returns a value. Returns `None` on timeout.
 pub fn wait_for<T>(look: impl FnMut() -> Option<T>) -> Option<T> {
     wait_resting(0, look)
 }
@@ -113,7 +114,7 @@ pub fn wait_for_count(marker: &str, count: usize) -> Result<BTreeSet<u32>, Strin
     Census::new(marker).wait_for(count)
 }
 
-/// From SIGKILL of one container's process to another one's being there in its place.
+/// Time from the SIGKILL of one container's process until its replacement exists.
 pub fn kill_to_replacement(marker: &str) -> Result<Duration, String> {
     let census = Census::new(marker);
     let before = census.count();
@@ -132,7 +133,7 @@ pub fn median(mut values: Vec<f64>) -> Option<f64> {
     values.get(values.len() / 2).copied()
 }
 
-/// Runs a command to its end; its error output is the error.
+/// Runs a command to completion. On failure, the error contains its stderr.
 pub fn run(command: &mut std::process::Command) -> Result<String, String> {
     let output = command.output().map_err(|error| format!("cannot start {command:?}: {error}"))?;
     if output.status.success() {

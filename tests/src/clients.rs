@@ -1,4 +1,4 @@
-//! Clients that keep asking while something happens to a cluster.
+//! Clients that send requests continuously while something happens to a cluster.
 
 use std::{
     io::{self, Read, Write},
@@ -11,14 +11,15 @@ use std::{
 use crate::{lab::trial::Trial, netns::Netns, wait};
 
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Between two requests of a client, which waits for nothing: without it, it would take the daemons' processor time.
+/// Pause between a client's requests. It is not a wait for anything: without it, the client would take the daemons' CPU
+/// time.
 const PACE: Duration = Duration::from_millis(10);
-/// Requests of each client. What happens may be over soon, and may still have consequences.
+/// Minimum number of requests per client, because a short event may have delayed effects.
 const FEWEST: u32 = 60;
 
 pub type Ask<'a> = &'a (dyn Fn() -> io::Result<()> + Sync);
 
-/// What is served there, by a connection of its own.
+/// Fetches a page over a new connection.
 pub fn get(address: Ipv4Addr, port: u16, path: &str) -> io::Result<String> {
     let mut stream = TcpStream::connect_timeout(&SocketAddr::from((address, port)), PATIENCE)?;
     stream.set_read_timeout(Some(PATIENCE))?;
@@ -31,7 +32,7 @@ pub fn get(address: Ipv4Addr, port: u16, path: &str) -> io::Result<String> {
     }
 }
 
-/// Has clients ask again and again while something happens. None may ever fail.
+/// Runs the clients in a loop while `happens` runs, and asserts that no request fails.
 #[track_caller]
 pub fn throughout<T>(what: &str, clients: &[(&Netns, Ask<'_>)], happens: impl FnOnce() -> T) -> T {
     let is_over = AtomicBool::new(false);
@@ -57,7 +58,7 @@ pub fn throughout<T>(what: &str, clients: &[(&Netns, Ask<'_>)], happens: impl Fn
     done
 }
 
-/// A client outside the cluster for each of these hosts, who asks for a service's page at its published port.
+/// One external client for each of these hosts, which requests a service's page at its published port.
 #[derive(Clone, Copy, Debug)]
 pub struct Outsiders<'a> {
     pub trial: &'a Trial,
@@ -76,7 +77,7 @@ impl Outsiders<'_> {
         self
     }
 
-    /// None may ever fail, and they must have asked while it happened.
+    /// Asserts that no request fails, and that requests were made while `happens` ran.
     #[track_caller]
     pub fn throughout<T>(self, what: &str, happens: impl FnOnce() -> T) -> T {
         let stranger = self.trial.done(self.trial.lab.operator());
@@ -97,7 +98,7 @@ impl Outsiders<'_> {
     }
 }
 
-/// Ends the asking, also when what happens panics.
+/// Stops the clients when dropped, even after a panic.
 struct Over<'a>(&'a AtomicBool);
 
 impl Drop for Over<'_> {

@@ -18,7 +18,7 @@ use tempfile::TempDir;
 
 use crate::{drive::Drive, leftovers, netns::Netns, wait};
 
-/// The image that `deploy/hello/build` makes.
+/// The image that `deploy/hello/build` creates.
 pub const IMAGE: &str = "roster-hello";
 
 const AGENT_RUN: &str = "agent-run";
@@ -29,18 +29,18 @@ static CLUSTERS: AtomicU32 = AtomicU32::new(0);
 
 #[derive(Debug)]
 pub struct Cluster {
-    /// Cgroup parent, nft table and the stem of link names.
+    /// Name of the cgroup parent and the nft table, and the prefix of link names.
     pub name: String,
     pub netns: Netns,
     root: TempDir,
     run: Tmpfs,
-    /// A file system of its own for one of the daemons' folders.
+    /// A separate file system for one daemon's data directory.
     disk: Option<SmallDisk>,
     controller: Option<Child>,
     agent: Option<Child>,
 }
 
-/// So that a test can fill it.
+/// A small file system that a test can fill.
 #[derive(Debug)]
 struct SmallDisk {
     folder: &'static str,
@@ -53,7 +53,7 @@ impl SmallDisk {
     }
 }
 
-/// A temporary directory with a tmpfs of its own.
+/// A temporary directory with its own tmpfs.
 #[derive(Debug)]
 struct Tmpfs(TempDir);
 
@@ -77,7 +77,7 @@ impl Drop for Tmpfs {
     }
 }
 
-/// The folder of the binaries under test: the tests' own build profile.
+/// Path of a binary under test, from the tests' own build profile.
 pub fn bin(name: &str) -> PathBuf {
     let exe = std::env::current_exe().expect("a test knows its own path");
     let folder = exe.ancestors().find(|path| path.join("roster-controller").exists()).unwrap_or_else(|| {
@@ -94,12 +94,12 @@ pub fn repository() -> &'static Path {
 }
 
 impl Cluster {
-    /// Both daemons up, the agent registered, the example image loaded.
+    /// Starts both daemons, waits for the agent to register, and loads the example image.
     pub fn start() -> Self {
         Self::empty().up()
     }
 
-    /// With the data of one daemon, `agent` or `controller`, on a file system of that size.
+    /// Starts a cluster with the data of one daemon, `agent` or `controller`, on a file system of that size.
     pub fn start_on_a_small_disk(folder: &'static str, size: &str) -> Self {
         let disk = SmallDisk::new(folder, size).expect("root may mount");
         let mut cluster = Self::empty();
@@ -122,7 +122,7 @@ impl Cluster {
         self
     }
 
-    /// Folders and a network namespace, nothing running.
+    /// Creates the directories and a network namespace, and starts nothing.
     pub fn empty() -> Self {
         let number = CLUSTERS.fetch_add(1, Ordering::Relaxed);
         Self {
@@ -136,7 +136,7 @@ impl Cluster {
         }
     }
 
-    /// Of what belongs to the cluster. The agent's run folder is in memory, as /run is.
+    /// Path of one of the cluster's files. The agent's run directory is on a tmpfs, like /run.
     pub fn path(&self, name: &str) -> PathBuf {
         let small = self.disk.as_ref().filter(|disk| Path::new(name).starts_with(disk.folder));
         let folder = match small {
@@ -147,8 +147,8 @@ impl Cluster {
         folder.join(name)
     }
 
-    /// Leaves not a byte of the small file system, until the file that is returned is deleted. What was given back
-    /// meanwhile goes with the next call.
+    /// Fills the small file system completely, until the returned file is deleted. Call it again to use up space that
+    /// was freed since.
     pub fn fill(&self) -> PathBuf {
         let disk = self.disk.as_ref().expect("a cluster on a small disk");
         let path = disk.mounted.path().join("filler");
@@ -183,7 +183,8 @@ impl Cluster {
         self.controller = Some(self.spawn("roster-controller", &[&arguments[..], more].concat()));
     }
 
-    /// Starts the controller again if it has ended, as its unit does, once a second. Whether it had.
+    /// Restarts the controller if it has exited, as its systemd unit does once per second. Returns whether it had
+    /// exited.
     pub fn keep_controller(&mut self) -> bool {
         let ended = self.controller.as_mut().is_none_or(|child| !matches!(child.try_wait(), Ok(None)));
         if ended {
@@ -226,7 +227,7 @@ impl Cluster {
         self.agent = Some(self.spawn("roster-agent", &[&self.agent_arguments(), more].concat()));
     }
 
-    /// SIGKILL: what a daemon may suffer at any instant.
+    /// Sends SIGKILL, which a daemon must tolerate at any instant.
     pub fn kill_controller(&mut self) {
         end(self.controller.take(), Signal::SIGKILL);
     }
@@ -255,7 +256,7 @@ impl Cluster {
         fs::read_to_string(self.path(&format!("{program}.log"))).unwrap_or_default()
     }
 
-    /// Waits until containers that are gone have left nothing, while the agent still runs.
+    /// Waits until removed containers have left nothing behind, while the agent still runs.
     #[track_caller]
     pub fn until_no_traces(&self) {
         wait::until("no trace of a container", || {
@@ -264,7 +265,7 @@ impl Cluster {
         });
     }
 
-    /// Everything goes, as `deploy/quickstart down` does it; panics on what is left.
+    /// Removes everything, as `deploy/quickstart down` does, and panics on leftovers.
     #[track_caller]
     pub fn down(mut self) {
         self.remove_everything().expect("clean works");
@@ -282,7 +283,7 @@ impl Cluster {
         self.clean(&["--purge", "--grace=2"])
     }
 
-    /// `roster-agent clean`, while the agent does not run.
+    /// Runs `roster-agent clean`. The agent must not be running.
     pub fn clean(&self, flags: &[&str]) -> io::Result<()> {
         let output =
             self.netns.command(bin("roster-agent")).args(self.agent_arguments()).arg("clean").args(flags).output()?;
@@ -330,7 +331,7 @@ impl Drop for Cluster {
 fn end(child: Option<Child>, signal: Signal) {
     const PATIENCE: Duration = Duration::from_secs(20);
     let Some(mut child) = child else { return };
-    // An already ended child is still ours until it is waited for, so its pid cannot be another's.
+    // An exited child keeps its PID until it is reaped, so the signal cannot hit another process.
     let sent = kill(Pid::from_raw(child.id().cast_signed()), signal);
     let deadline = std::time::Instant::now() + PATIENCE;
     while sent.is_ok() && matches!(child.try_wait(), Ok(None)) {

@@ -1,17 +1,18 @@
-//! A small generator: the order of faults must be repeatable, not good randomness (xorshift, Marsaglia 2003).
+//! A small random number generator (xorshift, Marsaglia 2003). Fault sequences must be reproducible; quality does not
+//! matter.
 
 #[derive(Clone, Debug)]
 pub struct Dice(u64);
 
 impl Dice {
-    /// Seeded by `ROSTER_CHAOS_SEED`, or as told; the seed is printed, so that a failure can be played again.
+    /// Seeds from `ROSTER_CHAOS_SEED`, or else `default`. The seed is printed, so that a failure can be reproduced.
     pub fn seeded(default: u64) -> Self {
         let seed = std::env::var("ROSTER_CHAOS_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(default);
         eprintln!("seed {seed} (ROSTER_CHAOS_SEED repeats a run)");
         Self(seed.max(1))
     }
 
-    /// For somebody else: what they roll does not depend on who rolls first.
+    /// Forks an independent generator, whose output does not depend on the order in which the two are used.
     pub fn another(&mut self) -> Self {
         const APART: u64 = 0x9e37_79b9_7f4a_7c15;
         self.roll(1);

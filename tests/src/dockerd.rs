@@ -1,4 +1,4 @@
-//! Docker to compare with: a dockerd of its own, in a network namespace and folders of its own.
+//! Docker for comparisons: a private dockerd with its own network namespace and directories.
 
 use std::{
     fs::File,
@@ -22,9 +22,9 @@ use crate::{
 #[derive(Debug)]
 pub struct Dockerd {
     netns: Netns,
-    /// Taken when it is removed.
+    /// Taken on drop, to remove the directory.
     root: Option<TempDir>,
-    /// Below which all its containers' cgroups are.
+    /// The parent of all its containers' cgroups.
     cgroup_parent: String,
     daemon: Child,
 }
@@ -69,7 +69,7 @@ impl Dockerd {
         run(self.command("docker").args(arguments))
     }
 
-    /// A client that speaks to it.
+    /// A command for a client program that connects to this daemon.
     pub fn command(&self, client: &str) -> Command {
         let mut command = self.netns.command(client);
         command.env("DOCKER_HOST", format!("unix://{}", self.path().join("docker.sock").display()));
@@ -85,7 +85,7 @@ impl Drop for Dockerd {
         if let Err(error) = self.daemon.wait() {
             eprintln!("cannot wait for dockerd: {error}");
         }
-        // The namespaces and layers it keeps mounted outlive it.
+        // Its namespace and layer mounts outlive the daemon.
         for mount in leftovers::mount_points(self.path()).iter().rev() {
             if let Err(error) = umount2(mount, MntFlags::MNT_DETACH) {
                 eprintln!("cannot unmount {}: {error}", mount.display());
@@ -95,7 +95,7 @@ impl Drop for Dockerd {
             eprintln!("cannot remove dockerd's folder: {error}");
         }
         for group in leftovers::cgroup_dirs(&self.cgroup_parent) {
-            // Its builder has one of its own in there.
+            // Its builder creates a child cgroup in there.
             if let Err(error) = leftovers::remove_cgroup(&group) {
                 eprintln!("cannot remove {}: {error}", group.display());
             }

@@ -1,4 +1,4 @@
-//! Driving a cluster as its users do: by `rctl`, with waiting for what it says.
+//! Drives a cluster as users do: through `rctl`, waiting for the state that it reports.
 
 use std::{
     fs,
@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::wait;
 
-/// How a command ended and all that it printed.
+/// A command's exit code and output.
 #[derive(Debug)]
 pub struct Output {
     pub code: i32,
@@ -30,20 +30,20 @@ impl From<process::Output> for Output {
 }
 
 pub trait Drive {
-    /// A command line of `rctl` against this cluster.
+    /// Builds an `rctl` command for this cluster.
     fn rctl_command(&self, arguments: &[&str]) -> Command;
 
-    /// Where specs are written to.
+    /// The path to which specs are written.
     fn spec_file(&self) -> PathBuf;
 
-    /// What the daemons said, for a test that fails.
+    /// The daemons' logs, for a failing test.
     fn logs(&self) -> String;
 
     fn rctl(&self, arguments: &[&str]) -> Output {
         self.rctl_command(arguments).output().expect("rctl can be started").into()
     }
 
-    /// The same, which must succeed.
+    /// Runs `rctl` and asserts that it succeeds.
     #[track_caller]
     fn ok(&self, arguments: &[&str]) -> String {
         let output = self.rctl(arguments);
@@ -51,7 +51,7 @@ pub trait Drive {
         output.stdout
     }
 
-    /// Writes a spec file and applies it, waiting until it converged.
+    /// Writes a Compose file, applies it, and waits until it has converged.
     #[track_caller]
     fn apply(&self, spec: &str) -> String {
         let file = self.spec(spec);
@@ -80,7 +80,7 @@ pub trait Drive {
         serde_json::from_str(&self.ok(arguments)).expect("rctl prints JSON")
     }
 
-    /// The current tasks, once all of them satisfy the predicate and there are `count`.
+    /// Waits until there are `count` current tasks and all satisfy the predicate.
     #[track_caller]
     fn until_tasks(&self, what: &str, count: usize, predicate: impl Fn(&Value) -> bool) -> Vec<Value> {
         wait::until(what, || {
@@ -95,7 +95,7 @@ pub trait Drive {
     }
 }
 
-/// Runs, is well, and is wanted so: a task that is about to be stopped does not count.
+/// Whether the task is running, healthy and meant to run. A task that is about to be stopped does not count.
 pub fn is_running(task: &Value) -> bool {
     task["state"] == "Running" && task["desired"] == "run" && matches!(task["health"].as_str(), None | Some("healthy"))
 }

@@ -1,13 +1,13 @@
-//! A whole cluster on one machine: every host is a network namespace with an address, folders and a cgroup parent of
-//! its own, on one bridge, or a small [virtual machine](machine). `deploy/lab` is this for people; [`trial`] is this for
-//! tests and benchmarks.
+//! A whole cluster on one machine. Every host is either a network namespace on one bridge, with its own address,
+//! directories and cgroup parent, or a small [virtual machine](machine). `deploy/lab` is the interface for users, and
+//! [`trial`] the one for tests and benchmarks.
 //!
-//! Nothing is remembered that can be asked: `lab.json` says only which hosts there are; whether one is on, what runs on
-//! it and who is cut off is asked of the kernel. A host is started as a user starts one: by the daemons' environment
-//! variables and `rctl cluster init` and `join`.
+//! No state is stored that can be queried: `lab.json` only lists the hosts. Whether a host is on, what runs on it and
+//! which hosts are cut off is read from the kernel. A host is started as a user would start it: with the daemons'
+//! environment variables and `rctl cluster init` and `join`.
 //!
-//! What a power cut of a namespace does not do: lose what was written and not synced, for this machine's page cache lives
-//! on. That of a virtual machine does.
+//! A power cut of a namespace does not lose unsynced writes, because this machine's page cache survives. A power cut of
+//! a virtual machine does.
 
 mod founding;
 mod host;
@@ -46,10 +46,10 @@ use crate::{
 };
 
 pub const DEFAULT_HOSTS: u8 = 5;
-/// A bridge has room for more ports; the addresses end here.
+/// Limited by the address range, not by the bridge.
 pub const MOST_HOSTS: u8 = 200;
 pub const DEFAULT_CONTROLLERS: u8 = 3;
-/// What containers get between SIGTERM and the end of a host that is shut down.
+/// Time that containers get between SIGTERM and power-off when a host is shut down.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
@@ -110,7 +110,8 @@ impl Error {
     }
 }
 
-/// The command line, without the environment that Debug shows too, and that a machine is told by words.
+/// Formats the command line without environment variables, which Debug would show and which a virtual machine gets as
+/// arguments.
 fn describe(command: &Command) -> String {
     let words = std::iter::once(command.get_program()).chain(command.get_args()).map(|word| word.to_string_lossy());
     let is_variable = |word: &str| {
@@ -121,7 +122,7 @@ fn describe(command: &Command) -> String {
     told.collect::<Vec<_>>().join(" ")
 }
 
-/// Runs a command to its end and returns what it printed.
+/// Runs a command to completion and returns its stdout.
 pub fn run(command: &mut Command) -> Result<String> {
     let output = command.output().map_err(|source| Error::Start { command: describe(command), source })?;
     if output.status.success() {
@@ -131,14 +132,14 @@ pub fn run(command: &mut Command) -> Result<String> {
     }
 }
 
-/// Where a lab is and what it is made of.
+/// A lab's name and directories.
 #[derive(Clone, Debug)]
 pub struct Place {
     /// Becomes part of the cgroup parents' names.
     pub name: String,
     pub data: PathBuf,
     pub run: PathBuf,
-    /// The folder of the programs.
+    /// The directory of Roster's programs.
     pub bin: PathBuf,
 }
 
@@ -196,7 +197,7 @@ impl Place {
 }
 
 impl Lab {
-    /// The hosts, switched off; those of a lab that is there already stay as they are.
+    /// Creates the hosts, powered off. The hosts of an existing lab are left unchanged.
     pub fn create(place: Place, size: Size) -> Result<Self> {
         match Self::open(place.clone()) {
             Ok(Self { size: Size { machines, .. }, .. }) if machines != size.machines => {
@@ -265,7 +266,7 @@ impl Lab {
         found.ok_or_else(|| Error::NoHost { name: name.to_owned(), hosts: hosts() })
     }
 
-    /// Only a host that is to run this daemon.
+    /// Looks up a host, which must be one that runs this daemon.
     pub fn host_of(&self, daemon: Daemon, name: &str) -> Result<&Host> {
         let host = self.host(name)?;
         if daemon == Daemon::Controller && !host.has_controller {
@@ -279,7 +280,8 @@ impl Lab {
         self.hosts.iter().filter(|host| host.has_controller)
     }
 
-    /// Where no fault of the lab's network reaches: sockets, or the machines' way in.
+    /// Controller endpoints that the lab's network faults do not affect: Unix sockets, or the machines' management
+    /// links.
     pub fn endpoints(&self) -> String {
         let endpoint = |host: &Host| match &host.machine {
             Some(machine) => format!("{}:{PORT}", machine.back_address()),
@@ -288,7 +290,7 @@ impl Lab {
         self.controllers().map(endpoint).collect::<Vec<_>>().join(",")
     }
 
-    /// `rctl` as the lab's administrator, against whichever controller answers.
+    /// `rctl` as the lab's administrator, against any controller that responds.
     pub fn rctl_command(&self) -> Result<Command> {
         let program = self.place.bin.join("rctl");
         let mut command = if self.size.machines { self.operator()?.command(program) } else { Command::new(program) };
@@ -296,7 +298,7 @@ impl Lab {
         Ok(command)
     }
 
-    /// What makes an rctl on the lab's network its administrator's.
+    /// The variables that make an rctl on the lab's network act as its administrator.
     pub fn environment(&self) -> Vec<(&'static str, std::ffi::OsString)> {
         let mut pairs = vec![("ROSTER_ENDPOINT", self.endpoints().into())];
         if self.size.machines {
@@ -305,12 +307,12 @@ impl Lab {
         pairs
     }
 
-    /// An administrator's, for machines have no socket that others could open.
+    /// The administrator's credentials file, needed because a virtual machine's socket cannot be opened from outside.
     fn credentials(&self) -> PathBuf {
         self.place.data.join("admin.json")
     }
 
-    /// The network namespace of whoever runs the lab.
+    /// The network namespace of the lab's operator.
     pub fn operator(&self) -> Result<Netns> {
         Ok(self.switch()?.netns)
     }
@@ -319,13 +321,13 @@ impl Lab {
         Switch::open(&self.place.switch_file())?.ok_or_else(|| Error::NoLab(self.place.name.clone()))
     }
 
-    /// Power and cable, no daemon yet.
+    /// Powers the host on and connects it, without starting daemons.
     pub fn switch_on(&self, host: &Host) -> Result<()> {
         self.power(host)?;
         host.machine.as_ref().map_or(Ok(()), Machine::until_it_answers)
     }
 
-    /// The same, without waiting for a machine.
+    /// Like `switch_on`, without waiting for a virtual machine to respond.
     fn power(&self, host: &Host) -> Result<()> {
         if host.is_on()? {
             return Ok(());
@@ -346,7 +348,7 @@ impl Lab {
         switch.plug(&host.name, host.address, &netns, &file)
     }
 
-    /// Boots a host, or starts what is missing on one that is on.
+    /// Boots a host, or starts the missing daemons on one that is on.
     pub fn start(&self, host: &Host) -> Result<()> {
         self.switch_on(host)?;
         if host.has_controller {
@@ -366,7 +368,7 @@ impl Lab {
         host.start(daemon, arguments).map(drop)
     }
 
-    /// As when the plug is pulled: nothing gets out any more, every process ends at once, and what is in memory is gone.
+    /// Simulates a power cut: no more packets leave, every process is killed at once, and all state in memory is lost.
     pub fn kill(&self, host: &Host) -> Result<()> {
         let switch = Switch::open(&self.place.switch_file())?;
         if let Some(machine) = &host.machine {
@@ -385,7 +387,7 @@ impl Lab {
         remove_tree(&host.run)
     }
 
-    /// An orderly shutdown.
+    /// Shuts the host down cleanly.
     pub fn stop(&self, host: &Host) -> Result<()> {
         for daemon in [Daemon::Agent, Daemon::Controller] {
             host.signal(daemon, Signal::SIGTERM)?;
@@ -432,7 +434,7 @@ impl Lab {
         Ok(host.is_on()? && self.switch()?.is_slow(&host.name)?)
     }
 
-    /// Everything goes. Goes on past what cannot be removed and tells all of it.
+    /// Removes everything. Continues after errors and reports all of them.
     pub fn down(&self) -> Result<()> {
         let mut left: Vec<String> =
             self.hosts.iter().filter_map(|host| self.kill(host).err()).map(|error| error.to_string()).collect();
@@ -443,11 +445,11 @@ impl Lab {
             Err(error) => note(Err(error)),
         }
         note(remove_tree(&self.place.run));
-        // Last, for without it a second attempt would not know what to remove.
+        // The data directory goes last, because a second attempt needs it to know what to remove.
         if left.is_empty() {
             left.extend(remove_tree(&self.place.data).err().map(|error| error.to_string()));
             for labs in [self.place.run.parent(), self.place.data.parent()].into_iter().flatten() {
-                // The last lab's to remove: not empty while there are others.
+                // This succeeds only for the last lab: the directory is not empty while there are others.
                 let _others = fs::remove_dir(labs);
             }
         }
@@ -456,7 +458,7 @@ impl Lab {
 }
 
 fn unmount_below(folder: &Path) -> Result<()> {
-    // The last one first: mounts may lie on each other.
+    // In reverse order, because mounts may be stacked.
     for point in leftovers::mount_points(folder).iter().rev() {
         umount2(point, MntFlags::MNT_DETACH).map_err(|error| Error::io("unmount", point)(error.into()))?;
     }
@@ -469,7 +471,7 @@ fn remove_cgroups(parent: &str) -> Result<()> {
         let what = || format!("the cgroup {} to be empty", folder.display());
         host::wait_until(what, || {
             last = leftovers::remove_cgroup(&folder).err();
-            // The kernel may still be taking the last processes out.
+            // The kernel may still be removing the last processes.
             Ok(last.as_ref().is_none_or(|error| error.kind() != io::ErrorKind::ResourceBusy))
         })?;
         if let Some(error) = last {
@@ -479,7 +481,7 @@ fn remove_cgroups(parent: &str) -> Result<()> {
     Ok(())
 }
 
-/// By rm(1): containers make trees deeper than std can follow. Whatever is still mounted stays.
+/// Uses rm(1), because containers create trees that are too deep for std. Mounted file systems are left alone.
 fn remove_tree(folder: &Path) -> Result<()> {
     run(Command::new("rm").args(["-rf", "--one-file-system", "--"]).arg(folder)).map(drop)
 }

@@ -1,4 +1,4 @@
-//! What a cluster that is gone must not have left: processes, mounts, cgroups, links, directories.
+//! Finds what a removed cluster must not leave behind: processes, mounts, cgroups, links and directories.
 
 use std::{
     fs, io,
@@ -7,7 +7,7 @@ use std::{
 
 use crate::netns::Netns;
 
-/// Everything that still bears the cluster's name or lies in its folder. Empty is right.
+/// Everything that still has the cluster's name or is in its directory. The result should be empty.
 pub fn of(name: &str, root: &Path, netns: &Netns) -> Vec<String> {
     let mut found = processes(name, root);
     found.extend(mounts(root));
@@ -16,7 +16,7 @@ pub fn of(name: &str, root: &Path, netns: &Netns) -> Vec<String> {
     found
 }
 
-/// What containers that are gone left behind while the agent still runs; its own folders and bridge may stay.
+/// Leftovers of removed containers while the agent still runs. The agent's own directories and bridge may remain.
 pub fn of_containers(name: &str, agent_data: &Path, agent_run: &Path, netns: &Netns) -> Vec<String> {
     let mut found: Vec<String> =
         processes(name, agent_run).into_iter().filter(|process| !process.contains("roster-agent ")).collect();
@@ -28,7 +28,7 @@ pub fn of_containers(name: &str, agent_data: &Path, agent_run: &Path, netns: &Ne
     for folder in folders.chain(hierarchies().map(|hierarchy| hierarchy.join(name))) {
         for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
             let path = entry.path();
-            // In a cgroup's folder only folders are somebody's.
+            // In a cgroup directory, only subdirectories are leftovers.
             if path.is_dir() || !path.starts_with("/sys") {
                 found.push(format!("entry {}", path.display()));
             }
@@ -37,15 +37,15 @@ pub fn of_containers(name: &str, agent_data: &Path, agent_run: &Path, netns: &Ne
     found
 }
 
-/// Processes whose command line mentions the cluster's folder, or that are in one of its cgroups.
+/// Processes whose command line mentions the cluster's directory, or that are in one of its cgroups.
 pub fn processes(name: &str, root: &Path) -> Vec<String> {
     let needle = root.to_string_lossy().into_owned();
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let Ok(pid) = entry.file_name().to_string_lossy().parse::<u32>() else { continue };
-        // A process that ended meanwhile is not left over.
+        // A process that has exited in the meantime is not a leftover.
         let Ok(command) = fs::read(entry.path().join("cmdline")) else { continue };
-        // Nor is one whose parent has not noticed yet: only its number is left.
+        // Neither is a zombie, of which only the PID remains.
         if command.is_empty() {
             continue;
         }
@@ -64,7 +64,7 @@ pub fn mounts(root: &Path) -> Vec<String> {
     mounts.lines().filter(|line| line.contains(&needle)).map(|line| format!("mount {line}")).collect()
 }
 
-/// The mount points below a folder, in the order they were mounted.
+/// The mount points below a directory, in the order in which they were mounted.
 pub fn mount_points(root: &Path) -> Vec<PathBuf> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     // The fifth field: proc_pid_mountinfo(5).
@@ -88,7 +88,7 @@ pub fn cgroup_dirs(name: &str) -> Vec<PathBuf> {
     hierarchies().map(|hierarchy| hierarchy.join(name)).filter(|group| group.is_dir()).collect()
 }
 
-/// With those below it.
+/// Removes a cgroup and its descendants.
 pub fn remove_cgroup(folder: &Path) -> io::Result<()> {
     let entries = match fs::read_dir(folder) {
         Ok(entries) => entries,
@@ -107,13 +107,13 @@ pub fn remove_cgroup(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// Of cgroup v1 and hybrid, and the one of v2.
+/// The hierarchies of cgroup v1 and hybrid mode, and the single one of v2.
 fn hierarchies() -> impl Iterator<Item = PathBuf> {
     let base = Path::new("/sys/fs/cgroup");
     fs::read_dir(base).into_iter().flatten().flatten().map(|entry| entry.path()).chain([base.to_owned()])
 }
 
-/// Links of the cluster's network namespace but for loopback.
+/// The links in the cluster's network namespace, except loopback.
 pub fn links(netns: &Netns) -> Vec<String> {
     let output = netns.command("ip").args(["-o", "link", "show"]).output();
     let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();

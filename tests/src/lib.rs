@@ -1,9 +1,10 @@
-//! Whole-cluster tests: the real binaries on the real kernel, each test in a network namespace, a cgroup parent and
-//! folders of its own, so that tests run side by side and beside a real installation.
+//! System tests: the real binaries on the real kernel. Each test has its own network namespace, cgroup parent and
+//! directories, so tests can run in parallel and next to a real installation.
 //!
-//! [`cluster::Cluster`] starts one controller and one agent, [`lab::trial::Trial`] several controllers and many hosts;
-//! both remove every trace when they are dropped, also when the test failed. Tests [drive](drive::Drive) them through `rctl`, as a user would. Deliberately absent: sleeps; [`wait`] waits for a
-//! predicate with a deadline and tells the last it saw.
+//! [`cluster::Cluster`] starts one controller and one agent, and [`lab::trial::Trial`] several controllers and many
+//! hosts. Both remove everything on drop, even if the test failed. Tests [drive](drive::Drive) them through `rctl`, as
+//! a user would. Deliberately absent: sleeps. [`wait`] polls a predicate until a deadline and reports the last value
+//! that it saw.
 
 pub mod bench;
 pub mod clients;

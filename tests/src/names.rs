@@ -1,4 +1,4 @@
-//! Asking for names as containers do.
+//! DNS queries as containers make them.
 
 use std::{
     collections::BTreeSet,
@@ -9,10 +9,10 @@ use std::{
 
 use crate::netns::Netns;
 
-/// What a program waits before it asks again.
+/// How long a resolver waits before it retries.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// A container's way to its name server.
+/// A socket from inside a container to its DNS server.
 #[derive(Debug)]
 pub struct Asker(UdpSocket);
 
@@ -24,9 +24,9 @@ impl Asker {
         Ok(Self(socket))
     }
 
-    /// Its addresses; none: nobody is called so.
+    /// Resolves a name to its addresses. The result is empty if the name does not exist.
     pub fn ask(&self, name: &str) -> io::Result<BTreeSet<Ipv4Addr>> {
-        // One question (RFC 1035) for an address of the class Internet.
+        // One question (RFC 1035) of type A, class IN.
         let mut question = vec![0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
         for label in name.split('.') {
             question.push(label.len() as u8);
@@ -36,7 +36,7 @@ impl Asker {
         self.0.send(&question)?;
         let mut answer = [0; 512];
         let length = self.0.recv(&mut answer)?;
-        // The question comes again; then each record has 16 bytes, the last four of which are the address.
+        // The response repeats the question. Each record then has 16 bytes, of which the last four are the address.
         let records = answer.get(question.len()..length).unwrap_or_default().chunks_exact(16);
         Ok(records.map(|it| Ipv4Addr::new(it[12], it[13], it[14], it[15])).collect())
     }

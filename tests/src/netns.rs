@@ -1,5 +1,5 @@
-//! Network namespaces. One that is not [pinned](Netns::pin) lives as long as a descriptor or a process holds it, so
-//! nothing is left; a pinned one can be opened by others and stays until its file is unmounted.
+//! Network namespaces. One that is not [pinned](Netns::pin) exists only while a file descriptor or a process holds it,
+//! so it cannot leak. A pinned one can be opened by other processes and stays until its file is unmounted.
 
 use std::{
     fs::{self, File},
@@ -28,7 +28,7 @@ impl Netns {
         Self::make(|| File::open("/proc/thread-self/ns/net"))
     }
 
-    /// A new namespace that stays until [`unpin`]. The file is made.
+    /// A new namespace that stays until [`unpin`]. Creates the file at `path`.
     pub fn pin(path: &Path) -> io::Result<Self> {
         File::create(path)?;
         let target = path.to_owned();
@@ -39,10 +39,10 @@ impl Netns {
         })
     }
 
-    /// The namespace that is pinned there; `None` when there is none.
+    /// Opens the namespace that is pinned at `path`. `None` if there is none.
     pub fn open(path: &Path) -> io::Result<Option<Self>> {
         match File::open(path) {
-            // An empty file is what is left of a namespace when the mount is gone.
+            // An unmounted namespace leaves an empty file behind.
             Ok(file) if file.metadata()?.dev() != path.parent().map_or(Ok(0), device)? => Ok(Some(Self(file.into()))),
             Ok(_) => Ok(None),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -50,18 +50,18 @@ impl Netns {
         }
     }
 
-    /// That of a process.
+    /// The network namespace of a process.
     pub fn of(pid: u32) -> io::Result<Self> {
         File::open(format!("/proc/{pid}/ns/net")).map(|file| Self(file.into()))
     }
 
-    /// By which another program finds it, while this one runs.
+    /// A path by which another program can open the namespace while this process runs.
     pub fn path(&self) -> PathBuf {
         format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd()).into()
     }
 
     fn make(open: impl FnOnce() -> io::Result<File> + Send + 'static) -> io::Result<Self> {
-        // On a thread of its own: the caller's namespace must stay what it is.
+        // Use a separate thread, because the caller's namespace must not change.
         let file = std::thread::spawn(move || {
             unshare(CloneFlags::CLONE_NEWNET)?;
             open()
@@ -76,7 +76,7 @@ impl Netns {
         Ok(netns)
     }
 
-    /// A command that will run inside.
+    /// Builds a command that runs inside the namespace.
     pub fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let file = self.0.clone();
         let mut command = Command::new(program);
@@ -87,12 +87,12 @@ impl Netns {
         command
     }
 
-    /// Moves the calling thread inside for good.
+    /// Moves the calling thread into the namespace permanently.
     pub fn enter(&self) -> io::Result<()> {
         setns(self.0.as_fd(), CloneFlags::CLONE_NEWNET).map_err(io::Error::from)
     }
 
-    /// Does something inside, on a thread of its own.
+    /// Runs `work` inside the namespace, on a separate thread.
     pub fn within<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         std::thread::scope(|scope| {
             let thread = scope.spawn(|| self.enter().map(|()| work()));
@@ -101,14 +101,14 @@ impl Netns {
         })
     }
 
-    /// Whether a process is in it. One that has ended is nowhere.
+    /// Whether a process is in this namespace. False if it has exited.
     pub fn holds(&self, pid: u32) -> bool {
         let theirs = fs::metadata(format!("/proc/{pid}/ns/net"));
         let ours = self.0.metadata();
         matches!((ours, theirs), (Ok(a), Ok(b)) if (a.dev(), a.ino()) == (b.dev(), b.ino()))
     }
 
-    /// The body of an HTTP answer, asked for from inside.
+    /// Fetches a URL from inside the namespace and returns the response body.
     pub fn get(&self, url: &str) -> Result<String, String> {
         let output = self
             .command("curl")
@@ -127,7 +127,7 @@ fn device(path: &Path) -> io::Result<u64> {
     Ok(fs::metadata(path)?.dev())
 }
 
-/// Lets go of a pinned namespace and removes its file; nothing to do is fine.
+/// Unmounts a pinned namespace and removes its file. It is no error if neither exists.
 pub fn unpin(path: &Path) -> io::Result<()> {
     match umount2(path, MntFlags::MNT_DETACH) {
         Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => {}

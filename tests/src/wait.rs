@@ -1,4 +1,4 @@
-//! Waiting for what should come true, not for time to pass.
+//! Waits for conditions instead of sleeping for a fixed time.
 
 use std::{
     fmt::Debug,
@@ -10,7 +10,7 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// Looks again and again until `look` is satisfied; panics with what it last saw when patience ends.
+/// Polls `look` until it succeeds. On timeout, panics with its last error.
 #[track_caller]
 pub fn until<T, E: Debug>(what: &str, mut look: impl FnMut() -> Result<T, E>) -> T {
     within(PATIENCE, what, &mut look)

@@ -1,4 +1,4 @@
-//! What the controller said yes to is there after any `kill -9`, and a store that lost some of it is not served.
+//! Acknowledged changes survive any `kill -9`, and the controller refuses to serve a store that lost some of them.
 
 use std::{
     collections::BTreeSet,
@@ -18,10 +18,10 @@ use serde_json::Value;
 
 const WRITERS: usize = 3;
 const KILLS: usize = 8;
-/// Between two kills at most; where in between is random.
+/// Maximum number of changes between two kills. The actual number is random.
 const CHANGES: usize = 12;
 
-/// What one writer asked for, by number, and what of it was acknowledged.
+/// How many changes one writer requested, and which of them were acknowledged.
 #[derive(Debug)]
 struct Written {
     asked: usize,
@@ -43,7 +43,7 @@ fn every_acknowledged_change_survives_kill_nine() {
             })
             .collect();
         for _ in 0..KILLS {
-            // The hash of the moment: neither the number nor the instant of the kill repeats.
+            // A random number, so that neither the count nor the instant of the kill repeats.
             let some = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), 0) as usize % CHANGES + 1;
             let until = acknowledged.load(Ordering::SeqCst) + some;
             wait::until("changes to be acknowledged", || {
@@ -72,7 +72,7 @@ fn every_acknowledged_change_survives_kill_nine() {
     a_cut_log_is_refused(cluster);
 }
 
-/// Ends the writers also when the test fails, for the scope waits for them.
+/// Stops the writers even if the test fails, because the scope waits for them.
 struct SetOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for SetOnDrop<'_> {
@@ -81,7 +81,7 @@ impl Drop for SetOnDrop<'_> {
     }
 }
 
-/// Adds one service after the other to its own stack, going on past a controller that is away.
+/// Adds services to the writer's own stack one by one, and continues while the controller is down.
 fn write(writer: usize, endpoint: &str, folder: &Path, count: &AtomicUsize, over: &AtomicBool) -> Written {
     let spec = folder.join(format!("w{writer}.yaml"));
     let mut written = Written { asked: 0, acknowledged: BTreeSet::new() };
@@ -104,7 +104,7 @@ fn write(writer: usize, endpoint: &str, folder: &Path, count: &AtomicUsize, over
 fn a_cut_log_is_refused(mut cluster: Cluster) {
     cluster.stop_controller();
     let db = cluster.path("controller").join("log/db");
-    // All of it: where the file is longer than what was written, half of it may be whole.
+    // Truncate to zero: the file may be longer than its data, so half of it could still be complete.
     fs::File::options().write(true).open(&db).expect("the log").set_len(0).expect("cut");
     let refused = Command::new("timeout")
         .arg("20")

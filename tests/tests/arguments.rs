@@ -1,7 +1,7 @@
-//! The daemons, `roster-runtime` and `roster-load` take every command, option and variable that a release had: units,
-//! settings and containerd's shims are written for them.
+//! The daemons, `roster-runtime` and `roster-load` accept every command, option and variable of earlier releases,
+//! because systemd units, configuration files and containerd's shims depend on them.
 //!
-//! `arguments.txt` of each release in `tests/released` is what this test found with that release's programs beside it
+//! Each release's `arguments.txt` in `tests/released` was recorded by this test with that release's programs
 //! (`ROSTER_RECORD=DIRECTORY`).
 
 #[path = "../released/records.rs"]
@@ -11,8 +11,8 @@ use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
 use roster_tests::{cluster::bin, lab::run};
 
-/// `roster-agent clean --purge`, `roster-agent --node=`, `roster-agent $ROSTER_NODE`: all that a command's help names,
-/// and that of the commands below it.
+/// Collects everything that the help of a command and its subcommands lists, in the forms `roster-agent clean --purge`,
+/// `roster-agent --node=` and `roster-agent $ROSTER_NODE`.
 fn collect(command: &[&str], found: &mut BTreeSet<String>) {
     let words = command.join(" ");
     let mut help = Command::new(bin(command[0]));

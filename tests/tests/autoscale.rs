@@ -1,4 +1,4 @@
-//! Numbers of replicas that follow the load, with the real programs.
+//! Autoscaling, with the real programs.
 
 use std::{
     process::{Child, Command, Stdio},
@@ -24,15 +24,15 @@ services:
     x-autoscale: {min: 2, max: 20, requests: 40, down_after: 5s}
 ";
 
-/// Requests a second, and five times as many: a tenth more or fewer still ask for five replicas, for a busy generator
-/// keeps no even pace.
+/// Requests per second: a base rate and five times that. A tenth more or less still needs five replicas, because a
+/// generator on a busy machine does not keep an even pace.
 const RATES: [u32; 2] = [38, 190];
 
-/// Ends by itself, or with this.
+/// A load generator that exits on its own, or is killed on drop.
 struct Load(Child);
 
 impl Load {
-    /// From somebody on the hosts' network.
+    /// Sends load from the operator's namespace on the hosts' network.
     fn on(trial: &Trial, host: &str, rate: u32, seconds: u32) -> Self {
         let mut command = trial.done(trial.lab.operator()).command(bin("roster-load"));
         command.arg(format!("http://{}:8080/", trial.host(host).address));
@@ -59,7 +59,7 @@ impl Drop for Load {
     }
 }
 
-/// How many replicas are wanted, and how many are up.
+/// The desired number of replicas, and the number that are up.
 #[track_caller]
 fn replicas(on: &impl Drive) -> (u64, u64) {
     let services = on.json(&["services", "-o", "json"]);
@@ -75,7 +75,7 @@ fn until_there_are(on: &impl Drive, count: u64, within: Duration) {
     });
 }
 
-/// What the load led to, by the events.
+/// The autoscaler's decisions, from the events.
 #[track_caller]
 fn decisions(on: &impl Drive) -> Vec<String> {
     on.ok(&["events"]).lines().filter(|line| line.contains('→')).map(str::to_owned).collect()
@@ -87,7 +87,7 @@ fn five_times_the_load_has_its_replicas_within_ten_seconds() {
     trial.apply(SHOP);
     assert_eq!(replicas(&trial).0, 2, "the file asks for one, and for two at least");
     let before = Load::on(&trial, "h1", RATES[0], 300);
-    // By then the replicas have been up for long enough to count.
+    // After this, the replicas have been up long enough to be measured.
     Load::on(&trial, "h2", 1, 10).ends();
     assert_eq!((replicas(&trial), decisions(&trial)), ((2, 2), Vec::new()));
     let step = Instant::now();
@@ -104,7 +104,7 @@ fn five_times_the_load_has_its_replicas_within_ten_seconds() {
     let refused = trial.rctl(&["scale", "web=3"]);
     assert!(refused.code != 0 && refused.stderr.contains("change `min` and `max` in its file"), "{refused:?}");
 
-    // Whoever leads next knows nothing, and leaves it as it is.
+    // A new leader has no measurements yet, and leaves the replica count unchanged.
     let told = decisions(&trial);
     let leader = trial.leader();
     trial.signal(&leader, Daemon::Controller, Signal::SIGKILL);
@@ -124,7 +124,7 @@ fn five_times_the_load_has_its_replicas_within_ten_seconds() {
 }
 
 #[test]
-fn processors_are_measured_and_what_cannot_be_is_told() {
+fn cpu_is_measured_and_a_missing_metric_is_reported() {
     let cluster = Cluster::start();
     let spec = |autoscale: &str| {
         format!(
@@ -133,12 +133,12 @@ fn processors_are_measured_and_what_cannot_be_is_told() {
         )
     };
     cluster.apply(&spec("{max: 3, cpu: 40, down_after: 5s}"));
-    // Each uses all that it may have, however many there are.
+    // Each replica uses its full CPU limit, however many there are.
     until_there_are(&cluster, 3, wait::PATIENCE);
     let why = cluster.ok(&["why", "web"]);
     assert!(why.contains("% cpu in all, 40 % wanted for each"), "{why}");
 
-    // Nothing waits for a processor on a kernel that does not tell so, and nothing follows from that.
+    // A kernel without PSI reports no CPU pressure, and then no scaling happens.
     cluster.apply(&spec("{max: 6, pressure: 1, down_after: 1s}"));
     if cluster.json(&["stats", "web", "--no-stream", "-o", "json"])[0]["pressure"].is_null() {
         wait::until("the reason to be told", || {

@@ -1,5 +1,5 @@
-//! `kill -9` of anything at any moment: the count comes back, what ran under a daemon that died keeps running, and
-//! nothing is left when all is taken down.
+//! `kill -9` of any process at any moment: the replica count recovers, containers survive the death of a daemon, and
+//! nothing is left after teardown.
 
 use std::collections::BTreeSet;
 
@@ -45,7 +45,7 @@ fn fifty_rounds_of_kill_nine() {
             2 => Fault::Agent,
             _ => Fault::Controller,
         };
-        // Sometimes in the middle of other work.
+        // Sometimes inject the fault during a scaling operation.
         let busy = dice.roll(2) == 0;
         if busy {
             cluster.ok(&["scale", "--detach", if dice.roll(2) == 0 { "s=8" } else { "s=4" }]);
@@ -71,7 +71,7 @@ fn fifty_rounds_of_kill_nine() {
             Fault::Agent | Fault::Controller if !busy => {
                 assert_eq!(before, after, "round {round}: a daemon's death restarted a container");
             }
-            // Slots beyond the fourth may have been scaled away and back.
+            // Slots beyond the fourth may have been removed and recreated by scaling.
             _ => assert!(kept >= 3, "round {round}, {fault:?}: only {kept} of {before:?} still run: {after:?}"),
         }
     }
@@ -80,7 +80,7 @@ fn fifty_rounds_of_kill_nine() {
     cluster.down();
 }
 
-/// All slots run, and each process that is said to run really does.
+/// Waits until all slots run and every reported process is really alive.
 fn settled(cluster: &Cluster, round: usize, fault: &Fault) -> Vec<Value> {
     wait::until(&format!("round {round} ({fault:?}) to settle"), || {
         let tasks = cluster.tasks();
@@ -94,8 +94,8 @@ fn is_alive(pid: u64) -> bool {
         .is_ok_and(|stat| stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X'])))
 }
 
-/// Kills a process and waits until the container that falls with it has gone, so that nobody takes it for a live one.
-/// It may have gone already, when the cluster scaled down meanwhile.
+/// Kills a process and waits until the container that dies with it is gone, so that it is not mistaken for a live one.
+/// It may be gone already if the service was scaled down in the meantime.
 fn kill_one(target: Option<u32>, container: u32) {
     let Some(target) = target else { return };
     match kill(Pid::from_raw(target.cast_signed()), Signal::SIGKILL) {

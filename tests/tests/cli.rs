@@ -1,4 +1,4 @@
-//! What `rctl` says without a cluster: wrong files, wrong usage, help.
+//! `rctl` without a cluster: invalid files, usage errors and help.
 
 use std::{
     fs,
@@ -23,7 +23,7 @@ fn rctl(arguments: &[&str]) -> (Option<i32>, String, String) {
     (output.status.code(), text(&output.stdout), text(&output.stderr))
 }
 
-/// The same files whose problems are snapshotted beside the reader: the binary prints exactly that, and exits with 1.
+/// Uses the files whose errors the Compose reader's snapshots cover: the binary prints those errors and exits with 1.
 #[test]
 fn each_wrong_spec_is_refused_whole_by_the_binary() {
     let folder = repository().join("ctl/tests/bad");
@@ -77,7 +77,7 @@ fn help_of_every_command() {
         let is_usage = |line: &&str| line.starts_with("Usage:");
         let ends = |line: &&str| ["Arguments:", "Options"].iter().any(|heading| line.starts_with(heading));
         let below = text.lines().skip_while(|line| !is_usage(line)).skip(1).take_while(|line| !ends(line));
-        // A line that goes on is indented further.
+        // Continuation lines are indented further.
         let names = below.filter_map(|line| line.strip_prefix("  ")?.split(' ').next().filter(|name| !name.is_empty()));
         left.extend(names.map(|name| [&command[..], &[name.to_owned()]].concat()));
         let name: Vec<&str> = ["help"].into_iter().chain(command.iter().map(String::as_str)).collect();
@@ -87,7 +87,8 @@ fn help_of_every_command() {
     assert!(told > 40, "{told} commands");
 }
 
-/// Each script calls rctl by the variable and the words that are tried here; without a controller it says what it knows.
+/// Each completion script calls rctl with the variable and arguments used here. Without a controller, rctl completes
+/// what it knows locally.
 #[test]
 fn shells_complete_words_without_a_controller() {
     let complete = |shell: &str, words: &[&str]| {
@@ -131,7 +132,7 @@ fn each_command_has_a_manual_page() {
     }
 }
 
-/// An option that names a cluster is never overruled by a variable, and a variable that overrules a context says so.
+/// A variable never overrides an option that names a cluster, and a variable that overrides a context causes a warning.
 #[test]
 fn another_cluster_than_the_one_that_was_named_is_never_spoken_to() {
     let folder = tempfile::tempdir().expect("a temporary folder");
@@ -165,7 +166,7 @@ fn another_cluster_than_the_one_that_was_named_is_never_spoken_to() {
     assert!(said.contains("--context lab has no effect"), "{said}");
 }
 
-/// As when the output goes to a file on a disk that is full.
+/// As when the output is redirected to a file on a full disk.
 #[test]
 fn output_that_cannot_be_written_is_an_error_not_a_panic() {
     for arguments in [&["completion", "bash"][..], &["version", "--client"]] {
@@ -190,7 +191,7 @@ fn a_reader_that_goes_away_ends_rctl_quietly_and_a_controller_that_does_is_an_er
     let folder = tempfile::tempdir().expect("a temporary folder");
     let socket = folder.path().join("controller.sock");
     let listener = UnixListener::bind(&socket).expect("a socket of ours");
-    // Ends with the test's process.
+    // The thread runs until the test process exits.
     std::thread::spawn(move || listener.incoming().for_each(drop));
     let endpoint = format!("unix://{}", socket.display());
     let (code, _, stderr) = rctl(&["--endpoint", &endpoint, "--request-timeout", "1s", "ps"]);

@@ -1,4 +1,4 @@
-//! Looking into containers with the node's own programs: those that run, and those that have failed and are kept.
+//! Debugging containers with the node's own programs: running containers, and failed ones that are kept.
 
 use std::{
     fs,
@@ -10,7 +10,7 @@ use std::{
 use roster_tests::{cluster::Cluster, drive::Drive, wait};
 use serde_json::Value;
 
-/// One replica that runs the script without network, at once anew after it has failed.
+/// One replica that runs the script without a network, and is restarted immediately after a failure.
 fn failing(script: &str, more: &str) -> String {
     let script = script.replace('\'', "''").replace('$', "$$");
     format!(
@@ -20,7 +20,7 @@ fn failing(script: &str, more: &str) -> String {
     )
 }
 
-/// Fails each time the file says so, having left word of it.
+/// Writes a file and a log line, then fails if the matching `fail-N` file exists.
 const SCRIPT: &str = "n=$(cat /shared/number); echo $n > /left; echo it was $n; mkdir /etc/made; \
                       if [ -e /shared/fail-$n ]; then exit 3; fi; exec sleep inf";
 
@@ -32,7 +32,7 @@ fn until_kept(cluster: &Cluster, file: &str, content: &str) -> String {
     })
 }
 
-/// The directories of kept containers, of which there must be none half made.
+/// The directories of kept containers. None may be incomplete.
 fn kept(cluster: &Cluster) -> Vec<String> {
     let entries = fs::read_dir(cluster.path("agent").join("kept")).expect("the agent made it");
     entries.map(|entry| entry.expect("readable").file_name().to_string_lossy().into_owned()).collect()
@@ -60,7 +60,7 @@ fn what_failed_last_is_kept_until_the_next_failure_and_goes_with_its_service() {
     let failed = until_kept(&cluster, "/left", "1\n");
     assert!(failed.contains("in web.1 (") && failed.contains("since it failed: exited with code 3"), "{failed}");
 
-    // A name is that of the one that runs; the flag makes it the other one.
+    // The replica name refers to the running container, and `--failed` selects the kept one.
     let running = task["id"].as_str().expect("an id");
     assert_eq!(cluster.ok(&["debug", "web.1", "cat", "/left"]), "2\n");
     assert_eq!(cluster.ok(&["exec", "web.1", "cat", "/left"]), "2\n");
@@ -91,14 +91,14 @@ fn what_failed_last_is_kept_until_the_next_failure_and_goes_with_its_service() {
     let told: Value = serde_json::from_str(&cluster.ok(&["debug", "--info", "-o", "json", "web.1"])).expect("json");
     assert!(told["memory_peak"].as_u64().is_some_and(|peak| peak > 0) && told["task"] == id, "{told}");
 
-    // What is written there stays, what is bound is not changed, and nobody is called.
+    // Writes to the kept container persist, bind mounts are read-only, and there is no network.
     let script = "echo more >> /left; echo x > /shared/from-debug; cat /left; ls -A /sys/class/net; echo $KEPT; id -u";
     let said = cluster.rctl(&["debug", "--failed", "web.1", "sh", "-c", script]);
     assert_eq!(said.stdout, "1\nmore\nlo\nyes\n0\n", "{said:?}");
     assert!(said.stderr.contains("Read-only file system") && !shared.join("from-debug").exists(), "{said:?}");
     assert_eq!(cluster.rctl(&["debug", "--failed", "web.1", "sh", "-c", "kill -TERM $$"]).code, 143);
 
-    // It is there after a crash of the agent, too, and of the controller.
+    // The kept container also survives a crash of the agent and of the controller.
     cluster.kill_agent();
     cluster.kill_controller();
     cluster.start_controller();
@@ -106,7 +106,7 @@ fn what_failed_last_is_kept_until_the_next_failure_and_goes_with_its_service() {
     until_kept(&cluster, "/left", "1\nmore\n");
     assert_eq!(cluster.until_running(1)[0]["id"], running, "nothing was restarted");
 
-    // The next failure takes its place.
+    // The next failure replaces it.
     fs::write(shared.join("fail-2"), "").expect("ours");
     number(&shared, 3);
     cluster.ok(&["kill", "web.1"]);
@@ -116,12 +116,12 @@ fn what_failed_last_is_kept_until_the_next_failure_and_goes_with_its_service() {
         let kept = kept(&cluster);
         if kept == [id.as_str()] { Ok(()) } else { Err(kept) }
     });
-    // What is stopped or replaced in health is no failure.
+    // Stopping or replacing a healthy container is not a failure.
     cluster.until_running(1);
     cluster.ok(&["restart", "web.1"]);
     assert_eq!(kept(&cluster), std::slice::from_ref(&id));
 
-    // Its layers stay, though its image goes.
+    // The kept container is removed with its slot.
     cluster.ok(&["scale", "web=0"]);
     wait::until("what is kept to go with its slot", || {
         let kept = kept(&cluster);
@@ -146,7 +146,7 @@ fn bare_image(cluster: &Cluster) {
     "#;
     let folder = cluster.path("bare");
     fs::create_dir(&folder).expect("ours");
-    // A program called by another name than busybox does nothing; called so by its first argument it is what is asked.
+    // busybox does nothing under an unknown name. Under its own name, its first argument selects the applet.
     let script = script.replace("root/app/only &&", "root/app/busybox &&").replace("/app/only", "/app/busybox");
     let built = Command::new("sh").args(["-c", &script, "sh"]).arg(&folder).status().expect("a shell");
     assert!(built.success(), "{built}");
@@ -176,20 +176,20 @@ fn a_container_without_a_shell_is_looked_into_with_the_nodes_programs() {
     assert_eq!(names, ["busybox", "roster-init", "ps"], "the container's, and the visit's with who waits for it");
     let said = debug(&["hello.1", "cat", "/proc/self/cgroup", "/proc/1/cmdline"]);
     assert!(said.stdout.contains("live-") && said.stdout.contains("/app/busybox\0sleep\0inf"), "{said:?}");
-    // The container's own tmpfs, to be written to; nothing else is.
+    // Only the container's own tmpfs is writable.
     assert_eq!(debug(&["hello.1", "sh", "-c", "echo x > /scratch/made; cat /container/scratch/made"]).stdout, "x\n");
     for path in ["/made", "/hello", "/usr/made", "/container/usr", "/container/made"] {
         let said = debug(&["hello.1", "sh", "-c", &format!("echo x > {path}")]);
         assert!(said.code != 0 && said.stderr.contains("Read-only"), "{path}: {said:?}");
     }
-    // Without a terminal, a shell reads what it is to do.
+    // Without a terminal, the shell reads its commands from stdin.
     let mut command = cluster.rctl_command(&["debug", "hello.1"]);
     let mut shell = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("rctl starts");
     shell.stdin.take().expect("a pipe").write_all(b"echo $((6 * 7))\n").expect("it reads");
     assert_eq!(shell.wait_with_output().expect("it ends").stdout, b"42\n");
     assert_eq!(cluster.ok(&["diff", "hello.1"]), "A /scratch\n", "nothing of it is left in the container");
 
-    // Of the host there is no more than programs, whatever rights one has; and they stay what they are.
+    // Only the host's programs are visible, and they cannot be modified, whatever the privileges.
     let mark = format!("/usr/roster-test-{}", std::process::id());
     let script = format!(
         "mount -o remount,rw /usr; mount -o remount,rw,bind /usr; echo x > {mark}; echo x >> /usr/bin/env; \
@@ -206,7 +206,7 @@ fn a_container_without_a_shell_is_looked_into_with_the_nodes_programs() {
     cluster.down();
 }
 
-/// Has every right but the host's, finds whoever looks into it, and goes for the host through him.
+/// A container with all capabilities that finds a debug session and attacks the host through it.
 const HOSTILE: &str = r#"
     rm -rf /usr /lib; ln -s / /usr; ln -s /proc/1/root /lib; ln -s ../.. /up; mkdir -p /container; echo mine > /container/mine
     while :; do rm -rf /swap; ln -s / /swap; rm /swap; mkdir /swap; mount -t tmpfs none /swap; umount /swap; done 2> /dev/null &
@@ -224,7 +224,7 @@ const HOSTILE: &str = r#"
 "#;
 
 #[test]
-fn a_hostile_container_reaches_nothing_of_the_host_through_who_looks_into_it() {
+fn a_hostile_container_cannot_reach_the_host_through_a_debug_session() {
     let cluster = Cluster::start();
     let secret = cluster.path("secret");
     fs::write(&secret, "of the host\n").expect("ours");
@@ -238,7 +238,7 @@ fn a_hostile_container_reaches_nothing_of_the_host_through_who_looks_into_it() {
     ));
     cluster.until_running(1);
     let before = fs::read("/usr/bin/env").expect("every host has it");
-    // Again and again while the top of its root changes.
+    // Repeat while the container keeps changing the top level of its root.
     for _ in 0..10 {
         let said = cluster.rctl(&["debug", "web.1", "sh", "-c", "cat /container/container/mine; echo $0"]);
         assert_eq!(said.stdout, "mine\nsh\n", "{said:?}");
@@ -246,7 +246,7 @@ fn a_hostile_container_reaches_nothing_of_the_host_through_who_looks_into_it() {
     let mut visitor = cluster.rctl_command(&["debug", "web.1", "sleep", "inf"]).spawn().expect("rctl starts");
     let log = wait::until("the attack", || {
         let text = cluster.rctl(&["logs", "web.1"]).stdout;
-        // Those before it may have gone before anything could be done through them.
+        // Earlier sessions may have exited before the container could attack through them.
         if text.contains("entered") && text.matches("tried all").count() >= 3 { Ok(text) } else { Err(text) }
     });
     visitor.kill().expect("ours");

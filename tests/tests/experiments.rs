@@ -1,4 +1,4 @@
-//! `rctl experiment`: measured with the real generator, gone on with, and nothing left behind.
+//! `rctl experiment` with the real load generator: measuring, resuming and cleaning up.
 
 use std::{
     fs::{self, Permissions},
@@ -20,7 +20,7 @@ use roster_tests::{
 
 static GENERATOR: LazyLock<Vec<u8>> = LazyLock::new(|| program("--bin=roster-load", "roster-load"));
 
-/// Linked as `deploy/install` does it: in its containers there is no other file.
+/// Builds a statically linked program, as `deploy/install` does, because its containers have no other file.
 fn program(target: &str, path: &str) -> Vec<u8> {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.current_dir(repository()).args(["rustc", "--locked", "--quiet", "--package=roster-load", target]);
@@ -44,7 +44,7 @@ impl Lab {
         Self { cluster, generator }
     }
 
-    /// Of `shop.experiment.yaml` with this text, into `results`.
+    /// A command that runs `shop.experiment.yaml` with this text and writes to `results`.
     fn command(&self, experiment: &str) -> Command {
         let file = self.cluster.path("shop.experiment.yaml");
         fs::write(&file, format!("spec: shop.yaml\n{experiment}")).expect("ours");
@@ -82,7 +82,7 @@ fn rates_are_measured_and_held_against_the_limit() {
     let measured = lab.run(&experiment("9s"));
     assert_eq!(measured.code, 0, "{measured:?}");
     let steps = lab.result("steps.csv");
-    // Each second's requests are drawn at random, and their number is that of the rate.
+    // The send times within each second are random, but the number of requests equals the rate.
     for (run, step, sent) in [(1, 1, 40), (1, 2, 80), (2, 1, 40), (2, 2, 80)] {
         let line = steps.lines().find(|line| line.starts_with(&format!("{run},{step},")));
         assert!(line.is_some_and(|line| line.split(',').any(|field| field == sent.to_string())), "{sent} in:\n{steps}");
@@ -90,7 +90,7 @@ fn rates_are_measured_and_held_against_the_limit() {
     assert!(lab.result("report.html").contains("http://web:8080/") && !lab.result("latency.hlog").is_empty());
     lab.has_nothing_left();
 
-    // Another question is another experiment, and what was measured stays.
+    // A changed file is a different experiment, and does not overwrite the results.
     let other = lab.run(&experiment("1us"));
     assert!(other.code == 1 && other.stderr.contains("holds the results of another experiment"), "{other:?}");
     assert_eq!(lab.result("steps.csv"), steps);
@@ -126,7 +126,7 @@ fn an_experiment_that_was_stopped_goes_on() {
     let again = lab.run(own);
     assert!(again.code == 0 && again.stderr.contains("all 2 runs are done already"), "{again:?}");
 
-    // A stack that only has the same name is somebody's own.
+    // A stack that merely has the same name belongs to a user.
     let own_stack = lab.cluster.spec("name: shop-experiment\nservices: {web: {image: roster-hello, init: true}}\n");
     lab.cluster.ok(&["apply", &own_stack.to_string_lossy()]);
     fs::remove_dir_all(lab.cluster.path("results")).expect("ours");
@@ -135,7 +135,7 @@ fn an_experiment_that_was_stopped_goes_on() {
     assert_eq!(lab.cluster.until_running(1).len(), 1, "it runs on");
     lab.cluster.ok(&["rm", "shop-experiment"]);
 
-    // What never comes up is told with its reason, and removed.
+    // A stack that never becomes ready is reported with the reason, and removed.
     fs::remove_dir_all(lab.cluster.path("results")).expect("ours");
     let broken = "services: {web: {image: roster-hello, command: 'false', restart: 'no'}}\n";
     fs::write(lab.cluster.path("shop.yaml"), broken).expect("ours");
@@ -164,7 +164,7 @@ fn the_limit_of_a_server_is_found() {
         "vary: {{web: [{REPLICAS}]}}\nload: {{url: 'http://web:8080/', limit: {{p99: 320ms}}}}\n\
          repetitions: 1\nwarm_up: 1s\nstep: 3s\n"
     );
-    // On a busy machine a run may be doubtful, and says so: the same command repeats it.
+    // On a busy machine a run may be marked invalid. The same command then repeats it.
     let mut runs = String::new();
     let is_sure = (0..3).any(|_| {
         let measured = lab.run(&experiment);
@@ -180,7 +180,7 @@ fn the_limit_of_a_server_is_found() {
     lab.cluster.down();
 }
 
-/// Of the table's last line, in which no cell before this one has a comma.
+/// Reads a cell of the table's last row. No earlier cell in that row may contain a comma.
 fn column<'a>(table: &'a str, name: &str) -> &'a str {
     let place = table.lines().next().and_then(|names| names.split(',').position(|other| other == name));
     let last = table.lines().last().expect("a run");

@@ -1,4 +1,4 @@
-//! Faults that people begin, with the real programs: each bites, is told of, and ends although no daemon is left.
+//! Fault injection with the real programs: each fault takes effect, is reported, and expires even if no daemon runs.
 
 use std::{
     collections::BTreeSet,
@@ -26,12 +26,12 @@ services:
 
 const HOSTS: [&str; 3] = ["h1", "h2", "h3"];
 
-/// Whether the host's own replica answers somebody on the network. What vanishes is not waited for long.
+/// Whether the host responds to a client on the network. The timeout is short, because packets may be dropped.
 fn answers(trial: &Trial, host: &str) -> bool {
     asked(&trial.done(trial.lab.operator()), &trial.host(host).address.to_string())
 }
 
-/// The same to the host itself.
+/// The same check from the host itself.
 fn answers_at_home(trial: &Trial, host: &str) -> bool {
     asked(&trial.done(trial.host(host).here()), "127.0.0.1")
 }
@@ -49,7 +49,7 @@ fn refused(trial: &Trial, arguments: &[&str], why: &str) {
 }
 
 #[test]
-fn every_fault_ends_although_nobody_is_left() {
+fn every_fault_expires_even_without_daemons() {
     const LASTS: Duration = Duration::from_secs(12);
     let trial = Trial::up(3, 1);
     trial.apply(SHOP);
@@ -61,7 +61,7 @@ fn every_fault_ends_although_nobody_is_left() {
     refused(&trial, &["fault", "slow", "h3", "--delay", "9ms", "--for", "1s"], "netem");
     assert_eq!(trial.ok(&["fault", "ls", "-q"]), "");
 
-    // The container that runs on the controller's host stands still, the other hosts lose their network.
+    // Freeze the container on the controller's host, and cut the other hosts off the network.
     trial.ok(&["fault", "squeeze", "web.h1", "--freeze", "--for", "12s"]);
     trial.ok(&["fault", "squeeze", "web.h2", "--cpus", "0.2", "--for", "12s"]);
     trial.ok(&["fault", "slow", "h2", "--loss", "100%", "--for", "12s"]);
@@ -85,7 +85,7 @@ fn every_fault_ends_although_nobody_is_left() {
     let events = trial.ok(&["events"]);
     assert!(events.contains(&format!("begins: {cut} until 20")) && events.contains("(by "), "{events}");
 
-    // From here on the kernel and the shims are alone.
+    // From here on, only the kernel and the shims can end the faults.
     trial.signal("h1", Daemon::Controller, Signal::SIGKILL);
     HOSTS.iter().for_each(|host| trial.signal(host, Daemon::Agent, Signal::SIGKILL));
     assert!(begun.elapsed() < LASTS, "this machine is too slow for this test");
@@ -95,7 +95,7 @@ fn every_fault_ends_although_nobody_is_left() {
     }
     assert!(begun.elapsed() >= LASTS - Duration::from_secs(2), "they ended after {:?}", begun.elapsed());
 
-    // Who comes back tells of the end.
+    // The restarted daemons report that the faults have ended.
     trial.start_daemon("h1", Daemon::Controller);
     HOSTS.iter().for_each(|host| trial.start_daemon(host, Daemon::Agent));
     wait::until("the end of each fault to be told", || {
@@ -113,7 +113,7 @@ fn a_cut_locks_nobody_out_and_daemons_can_be_killed() {
     trial.apply(SHOP);
     trial.ok(&["fault", "cut", "h1", "--for", "60s"]);
     wait::until("the controller's host to be cut off", || if answers(&trial, "h1") { Err(()) } else { Ok(()) });
-    // On the host itself everything goes on.
+    // On the host itself, everything keeps working.
     let home = trial.on("h1");
     wait::until("the other node to be missed", || {
         let nodes = home.ok(&["node", "ls"]);
@@ -125,7 +125,7 @@ fn a_cut_locks_nobody_out_and_daemons_can_be_killed() {
     let events = trial.ok(&["events"]);
     assert!(events.contains("was ended early by"), "{events}");
 
-    // Between two hosts alone.
+    // A partition between two hosts only.
     trial.ok(&["fault", "cut", "h2", "h1", "--for", "60s"]);
     wait::until("them to miss each other", || {
         let nodes = trial.nodes("Down");
@@ -135,7 +135,7 @@ fn a_cut_locks_nobody_out_and_daemons_can_be_killed() {
     let listed = trial.ok(&["fault", "ls"]);
     assert!(listed.contains("h2 does not answer"), "{listed}");
     refused(&trial, &["fault", "end", "--all"], "ends by itself at");
-    // As a reboot does.
+    // Simulate a reboot.
     trial.kill("h2");
     trial.start("h2");
     trial.until_nodes("Ready", &["h1", "h2"]);

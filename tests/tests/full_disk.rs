@@ -1,4 +1,4 @@
-//! A disk that is full stops nothing that runs, loses nothing that was acknowledged, and needs no hand once it has room.
+//! A full disk stops no running container, loses no acknowledged change, and needs no intervention once space is free.
 
 use std::{
     fs::{self, File},
@@ -15,7 +15,7 @@ use roster_tests::{
 };
 use serde_json::Value;
 
-/// So much that a full disk is met soon.
+/// Logs enough to hit a full disk soon.
 const TICKS: &str = "x=$$(printf %02000d 0); while :; do echo tick $$x; sleep 0.02; done";
 
 fn service(name: &str, command: &str) -> String {
@@ -47,14 +47,14 @@ fn a_node_whose_disk_is_full_goes_on_and_says_why_new_things_wait() {
     signal(pid(of(&tasks, "mortal.1")), Signal::SIGKILL);
     let late = cluster.spec(&[services.concat(), service("late", "exec sleep 1000")].concat());
     cluster.ok(&["apply", "--detach", &late.to_string_lossy()]);
-    // What a container that has ended gives back may do for the next.
+    // The space that an exited container frees may be enough for the next one, so keep filling the disk.
     let waits =
         |task: &Value| task["cause"]["message"].as_str().is_some_and(|cause| cause.contains("No space left on device"));
     cluster.until_tasks("the reason", 3, |task| {
         cluster.fill();
         waits(task) || is_running(task) && task["name"] != "late.1"
     });
-    // What runs is untouched, can be worked with, and its node is there.
+    // The running container is unaffected and usable, and its node stays Ready.
     assert!(is_running(of(&cluster.tasks(), "steady.1")) && cluster.ok(&["node", "ls"]).contains("Ready"));
     assert_eq!(cluster.ok(&["exec", "steady", "--", "echo", "inside"]), "inside\n");
     let attempts = cluster.all_tasks().len();
@@ -70,7 +70,7 @@ fn a_node_whose_disk_is_full_goes_on_and_says_why_new_things_wait() {
         let told = [&log.stdout, &log.stderr].into_iter().any(|text| text.contains("bytes of log were lost here"));
         if told && ticks() > seen { Ok(()) } else { Err(log) }
     });
-    // What it wrote down meanwhile is whole: another agent finds everything as it is.
+    // The state that the agent wrote in the meantime is intact: a restarted agent finds everything unchanged.
     let pids = |tasks: &[Value]| tasks.iter().map(pid).collect::<Vec<_>>();
     cluster.kill_agent();
     cluster.start_agent();
@@ -90,7 +90,7 @@ fn a_controller_whose_disk_is_full_loses_nothing_and_comes_back_by_itself() {
     let agent = cluster.agent_pid().expect("started");
 
     let filler = cluster.fill();
-    // What is acknowledged meanwhile counts; changes go on until nothing is acknowledged any more.
+    // Send changes until none is acknowledged any more. Those that were acknowledged must survive.
     let (mut acknowledged, mut deaths, mut number) = (0, 0, 0);
     wait::until("the controller to need more room", || {
         number += 1;
@@ -121,7 +121,7 @@ fn a_controller_whose_disk_is_full_loses_nothing_and_comes_back_by_itself() {
         let nodes = cluster.rctl(&["node", "ls"]);
         if nodes.stdout.contains("Ready") { Ok(()) } else { Err(nodes) }
     });
-    // Of what was never answered, some may have been done.
+    // Some of the changes that got no response may have been applied.
     let spec = cluster.ok(&["inspect", "big", "-o", "yaml"]);
     let kept = spec.split_once("number-").and_then(|(_, rest)| rest.split('-').next()?.parse::<u32>().ok());
     assert!(kept.is_some_and(|kept| (acknowledged..=number).contains(&kept)), "{kept:?} of {acknowledged}..={number}");
@@ -164,7 +164,7 @@ fn old_images_go_when_a_disk_fills_up_but_not_what_is_used_or_cannot_be_had_agai
     ));
     cluster.until_running(1);
 
-    // Nothing was used since yesterday, and the disk is nearly full.
+    // Make all images look unused since yesterday, and nearly fill the disk.
     let images = cluster.path("agent").join("images");
     for blob in fs::read_dir(images.join("blobs/sha256")).expect("there") {
         let blob = File::options().write(true).open(blob.expect("there").path()).expect("there");

@@ -1,4 +1,4 @@
-//! GPUs as a node's CDI files describe them, by the real programs on the real kernel. `/dev/zero` plays the GPU.
+//! GPUs described by a node's CDI files, with the real programs on the real kernel. `/dev/zero` stands in for the GPU.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! The example application: four services that find each other by name, with data, a secret and an order.
+//! The example application: four services that find each other by name, with data, a secret and a startup order.
 
 use std::process::Command;
 
@@ -20,7 +20,7 @@ fn example(file: &str) -> String {
     repository().join("deploy/examples/guestbook").join(file).to_string_lossy().into_owned()
 }
 
-/// In the official images' place: made of Debian's packages, once for this checkout.
+/// Loads substitutes for the official images, which are built from Debian's packages once per checkout.
 fn load_images(trial: &Trial) {
     let folder = repository().join("target/guestbook");
     let made = Command::new(example("images")).arg(&folder).status().expect("a shell");
@@ -30,7 +30,7 @@ fn load_images(trial: &Trial) {
     }
 }
 
-/// What curl prints on the host.
+/// Runs curl on the host and returns its output.
 fn curl(trial: &Trial, arguments: &[&str]) -> String {
     let mut curl = trial.done(trial.host("h1").command("curl"));
     let output = curl.args(["--silent", "--fail", "--max-time", "5"]).args(arguments).output().expect("curl is there");
@@ -67,7 +67,7 @@ fn what_people_wrote_outlives_database_agent_and_host() {
     let database = processes.iter().filter(|process| process.comm == "postgres");
     let sent: Vec<_> =
         database.map(|process| kill(Pid::from_raw(process.pid.cast_signed()), Signal::SIGKILL)).collect();
-    // Once one process is killed, the others end by themselves and may be gone before their signal.
+    // Once one process is killed, the others exit on their own and may be gone before they are signalled.
     assert!(sent.contains(&Ok(())) && sent.iter().all(|sent| matches!(sent, Ok(()) | Err(Errno::ESRCH))), "{sent:?}");
     until_read(&trial, "the database was killed", &["first"]);
     sign(&trial, "second");

@@ -1,4 +1,5 @@
-//! What people are used to from docker and kubectl, against a cluster: names alone, filters, templates, completion.
+//! Features that users know from docker and kubectl, against a cluster: quiet output, filters, templates and
+//! completion.
 
 use std::process::Command;
 
@@ -8,7 +9,7 @@ use roster_tests::{
     wait,
 };
 
-/// All that a program may write and a filter for colours would lose.
+/// Bytes that a program may write and that a filter for color codes would lose.
 const BYTES: &[u8] = b"\x1b[31mred\x1b[0m bell\x07 nul\x00 x80\x80 x9b\x9b xff\xff del\x7f\n";
 const WRITTEN: &str = r"printf '\033[31mred\033[0m bell\007 nul\000 x80\200 x9b\233 xff\377 del\177\n'";
 
@@ -37,7 +38,7 @@ fn names_filters_templates_and_completion() {
     let tasks = cluster.until_running(4);
     let lines = |arguments: &[&str]| cluster.ok(arguments).lines().map(str::to_owned).collect::<Vec<_>>();
 
-    // Names alone, of what is wanted.
+    // Quiet output with filters.
     let web: Vec<&str> =
         tasks.iter().filter(|task| task["service"] == "web").filter_map(|task| task["id"].as_str()).collect();
     let mut found = lines(&["ps", "-q", "--filter", "name=web", "-f", "status=running"]);
@@ -61,7 +62,7 @@ fn names_filters_templates_and_completion() {
     let table = lines(&["ps", "--format", "table {{.Name}}\\t{{.Node}}"]);
     assert!(table[0].starts_with("NAME") && table.len() == 5, "{table:?}");
 
-    // The way back for whoever lost the file: of a service too it is the whole stack's.
+    // Recovers a lost Compose file. For a service, too, it prints the whole stack.
     let printed = cluster.ok(&["inspect", "--compose", "a/db"]);
     for same in ["a", "db"] {
         assert_eq!(printed, cluster.ok(&["inspect", "--compose", same]));
@@ -71,7 +72,7 @@ fn names_filters_templates_and_completion() {
     let again = cluster.spec(&printed);
     assert_eq!(cluster.rctl(&["plan", &again.to_string_lossy()]).code, 0, "{printed}");
 
-    // Logs: of several, and as they were written.
+    // Logs of several targets, and byte for byte.
     let both = wait::until("the lines of both", || {
         let text = cluster.ok(&["logs", "db", "web.1"]);
         if text.contains("from db") && text.contains("from web") { Ok(text) } else { Err(text) }
@@ -82,14 +83,14 @@ fn names_filters_templates_and_completion() {
         if output.stdout == BYTES { Ok(()) } else { Err(output) }
     });
 
-    // Events of a span, and of a kind.
+    // Events by time range and by kind.
     assert!(!lines(&["events", "--since", "1h", "web"]).is_empty());
     assert_eq!(lines(&["events", "--until", "2020-01-01"]), [""; 0]);
     assert_eq!(lines(&["events", "--since", "0s", "--filter", "kind=node"]), [""; 0]);
     let kinds = lines(&["events", "--filter", "kind=service", "--format", "{{.Kind}} {{.Node}}"]);
     assert!(!kinds.is_empty() && kinds.iter().all(|line| line == "service "), "{kinds:?}");
 
-    // A shell asks for names.
+    // Shell completion of names.
     let complete = |words: &[&str]| {
         let output = Command::new(bin("rctl"))
             .env("ROSTER_ENDPOINT", cluster.endpoint())
@@ -103,7 +104,7 @@ fn names_filters_templates_and_completion() {
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         text.lines().map(str::to_owned).collect::<Vec<_>>()
     };
-    // It answers or is silent, and on a busy machine it may be silent at first.
+    // Completion prints either the names or nothing, and on a busy machine it may print nothing at first.
     let completes = |words: &[&str], names: &[&str]| {
         wait::until("the names", || {
             let found = complete(words);
@@ -124,7 +125,7 @@ fn names_filters_templates_and_completion() {
         }
     }
 
-    // Several images at once: those that are refused do not stop the rest.
+    // Remove several images at once: those that fail do not stop the rest.
     for name in ["one", "two"] {
         cluster.ok(&["image", "tag", "roster-hello", name]);
     }

@@ -56,7 +56,7 @@ fn a_crash_loop_backs_off_and_gives_up_as_told() {
     }
     assert_eq!(cluster.all_tasks().len(), 3, "the first attempt and two restarts");
 
-    // What is wrong with it is mended by a new spec.
+    // A new spec fixes the crash loop.
     cluster.apply(
         "name: c\nservices:\n  bad: {image: roster-hello, network_mode: none, init: true, command: sleep inf}\n",
     );

@@ -11,7 +11,7 @@ use roster_tests::{
     wait,
 };
 
-/// Each replica answers with its name and with the address it was asked from.
+/// Each replica responds with its name and the client's address.
 const SHOP: &str = r#"
 name: shop
 services:
@@ -38,7 +38,7 @@ configs:
 
 const PATH: &str = ":8080/cgi-bin/who";
 
-/// Who answers a client container on this host, until it was all of them.
+/// Sends requests from the client container on this host until exactly the replicas in `whom` have responded.
 #[track_caller]
 fn client_reaches(trial: &Trial, host: &str, name: &str, whom: &[&str]) {
     let (from, url) = (format!("client.{host}"), format!("http://{name}{PATH}"));
@@ -53,7 +53,7 @@ fn client_reaches(trial: &Trial, host: &str, name: &str, whom: &[&str]) {
 }
 
 #[test]
-fn every_host_leads_to_every_replica() {
+fn every_host_routes_to_every_replica() {
     let trial = Trial::up(3, 1);
     trial.apply(SHOP);
     let all = ["h1", "h2", "h3"];
@@ -62,7 +62,7 @@ fn every_host_leads_to_every_replica() {
         client_reaches(&trial, host, "web", &answers);
         client_reaches(&trial, host, "web.2", &["web.2"]);
     }
-    // Whoever asks from outside is seen by the replica, whichever host was asked.
+    // The replica sees an external client's own address, whichever host received the request.
     let stranger = trial.done(trial.lab.operator());
     for host in all {
         let url = format!("http://{}{PATH}", trial.host(host).address);
@@ -74,7 +74,7 @@ fn every_host_leads_to_every_replica() {
         assert_eq!(seen, answers.iter().map(|name| format!("{name} {OPERATOR}")).collect(), "through {host}");
     }
 
-    // What the hosts were told outlives their agents and the controller.
+    // The hosts' routes survive the death of their agents and of the controller.
     trial.signal("h1", Daemon::Controller, Signal::SIGKILL);
     trial.signal("h3", Daemon::Agent, Signal::SIGKILL);
     client_reaches_directly(&trial, "h3");
@@ -83,7 +83,7 @@ fn every_host_leads_to_every_replica() {
     trial.start_daemon("h1", Daemon::Controller);
     trial.until_nodes("Ready", &all);
 
-    // A lost host is left out, and the replacement is found by the same name.
+    // A lost host gets no more traffic, and the replacement is reachable by the same name.
     trial.kill("h2");
     wait::until("both replicas to run on what is left", || {
         let tasks = trial.tasks();
@@ -114,7 +114,7 @@ fn both_hosts_reach_each_other(trial: &Trial) {
     }
 }
 
-/// Under maintenance, so that the node keeps its tasks.
+/// Stops the agent under maintenance, so that the node keeps its tasks.
 #[track_caller]
 fn stop_agent(trial: &Trial, host: &str) {
     trial.ok(&["node", "maintenance", host]);
@@ -159,9 +159,9 @@ fn a_host_joins_the_tunnel_with_a_late_address_and_behind_nat() {
     trial.down();
 }
 
-/// Every replica is replaced, twice, while somebody asks each host again and again.
+/// Every replica is replaced twice, while clients send requests to each host continuously.
 #[test]
-fn a_rolling_update_turns_nobody_away() {
+fn no_request_fails_during_a_rolling_update() {
     let shop = |version: u8| {
         format!(
             "name: shop
@@ -196,13 +196,13 @@ networks:
         }
     });
 
-    // By IPv6, from wherever the others are.
+    // The service is reachable over IPv6 from every replica of the other one.
     for replica in 1..=4 {
         let name = format!("other.{replica}");
         let output = trial.rctl(&["exec", &name, "ping", "-6", "-c", "1", "-W", "5", "web"]);
         assert!(output.stdout.contains(" 1 packets received"), "{output:?}");
     }
-    // Whoever has an address of its own takes it along when its host is lost.
+    // A replica with a static address keeps it when its host is lost.
     let on = trial.tasks().iter().find(|task| task["service"] == "web").expect("it runs")["node"].clone();
     let node = on.as_str().expect("a name").to_owned();
     if node != "h1" {
@@ -221,7 +221,7 @@ networks:
     trial.down();
 }
 
-/// Without a controller there is no `rctl exec`: the published port of the host itself.
+/// Uses the host's own published port, because `rctl exec` does not work without a controller.
 #[track_caller]
 fn client_reaches_directly(trial: &Trial, host: &str) {
     let here = trial.done(trial.host(host).here());
@@ -231,7 +231,7 @@ fn client_reaches_directly(trial: &Trial, host: &str) {
     }
 }
 
-/// By what is known of a node: what people say of it, whether a controller runs there, and its processor.
+/// Placement by node attributes: labels, whether a controller runs there, and the architecture.
 #[test]
 fn services_run_on_the_nodes_that_they_ask_for() {
     let service = |name: &str, deploy: &str| {
@@ -259,12 +259,12 @@ fn services_run_on_the_nodes_that_they_ask_for() {
     };
     until(["board h1", "db h2", "web h2", "web h3"]);
 
-    // The node that is right is another one now.
+    // A different node matches the constraint now.
     trial.ok(&["node", "label", "h2", "disk-"]);
     trial.ok(&["node", "label", "h3", "disk=ssd"]);
     until(["board h1", "db h3", "web h2", "web h3"]);
 
-    // No node is: the plan says so before anything is done.
+    // No node matches: the plan reports that before anything is changed.
     let foreign = format!("name: far\nservices:\n{}", service("far", "platform: linux/s390x"));
     let plan = trial.rctl(&["plan", &trial.spec(&foreign).to_string_lossy()]);
     let why = "no node can take it: h1 does not meet node.platform.arch == s390x: it has x86_64; h2 does not";
@@ -314,7 +314,7 @@ fn hosts_with_two_interfaces_use_the_one_that_leads_to_the_cluster() {
         });
     }
 
-    // What `init` advises.
+    // Follow the advice that `init` printed.
     trial.signal("h1", Daemon::Controller, Signal::SIGTERM);
     start_controller("h1", Some("10.77.0.1:7640"));
     let printed = until_ok("h1", &["cluster", "init"]);
@@ -341,7 +341,7 @@ services:
     );
     let running = trial.running();
     let (original, clone) = (trial.host("h2"), trial.host("h3"));
-    // Without the journal, the clone takes the ledger's task for one that has not started yet.
+    // Without the journal, the clone treats the ledger's task as not started yet.
     let copy = format!(
         "cd {}; rm -r identity ledger; cp -a {1}/identity {1}/ledger .; rm ledger/journal",
         clone.agent_data().display(),

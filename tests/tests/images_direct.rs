@@ -1,4 +1,4 @@
-//! Images that nodes get from each other, where something goes wrong on the way.
+//! Image transfers between nodes, with failures during the transfer.
 
 use std::{fs, io::Write, os::unix::fs::FileExt, path::Path};
 
@@ -13,13 +13,13 @@ use roster_tests::{
     wait,
 };
 
-/// Bytes of the file `/data`.
+/// Size of the file `/data`.
 const DATA: usize = 24 << 20;
 const DIRECT: &str = "got the image from another node reference=";
 const BY_CONTROLLER: &str = "got the image from another node, by way of the controller";
 const TROUBLE: &str = "another node did not give the image";
 
-/// An image with much in it, on these nodes alone.
+/// Loads a large image onto these nodes only.
 fn load(trial: &Trial, nodes: &[&str]) {
     let folder = tempfile::tempdir().expect("a folder");
     let mut data = fs::File::create(folder.path().join("data")).expect("ours");
@@ -42,7 +42,7 @@ fn logged(trial: &Trial, hosts: &[&str], text: &str) -> usize {
     hosts.iter().map(|host| trial.host(host).log(Daemon::Agent).matches(text).count()).sum()
 }
 
-/// The files called `data` below, with their sizes.
+/// Finds the files named `data` below `dir`, with their sizes.
 fn find(dir: &Path, found: &mut Vec<(std::path::PathBuf, u64)>) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         match entry.metadata() {
@@ -77,14 +77,14 @@ fn a_node_that_sends_wrong_bytes_is_replaced_by_another() {
     trial.down();
 }
 
-/// Something becomes of the first source half-way.
+/// Applies a fault to the first source halfway through the transfer.
 fn replaced_after(what: impl FnOnce(&Trial)) -> Trial {
     let trial = Trial::up(4, 1);
     load(&trial, &["h2", "h3"]);
     let slow = Slowness { delay: None, rate: Some("20mbit".to_owned()), loss: None };
     trial.done(trial.lab.slow(trial.host("h2"), &slow));
     trial.ok(&["apply", "--detach", &trial.spec(EVERYWHERE).to_string_lossy()]);
-    // The first one is sent to h2, where it takes ten seconds.
+    // The first node is directed to h2, from which the transfer takes ten seconds.
     wait::until("a part of the image", || {
         let begun = ["h1", "h4"].iter().flat_map(|host| data(&trial, host, "staging")).any(|(_, size)| size > 1 << 20);
         if begun { Ok(()) } else { Err("nothing") }
@@ -116,7 +116,7 @@ fn wrong_bytes_never_run_also_where_nobody_has_the_right_ones() {
         let file = fs::File::options().write(true).open(path).expect("there");
         file.write_all_at(b"wrong", DATA as u64 / 2).expect("written");
     }
-    // By the controller, for they cannot reach each other.
+    // The transfer goes through the controller, because the nodes cannot reach each other.
     trial.cut_between("h2", "h3");
     let only = EVERYWHERE.replace("{mode: global}", "{placement: {constraints: [node.hostname == h3]}}");
     trial.ok(&["apply", "--detach", &trial.spec(&only).to_string_lossy()]);
@@ -139,7 +139,7 @@ fn nodes_that_cannot_reach_each_other_get_images_by_the_controller() {
     trial.down();
 }
 
-/// Over a folder, until this is dropped.
+/// A tmpfs over a directory, unmounted on drop.
 struct SmallDisk(std::path::PathBuf);
 
 impl Drop for SmallDisk {
@@ -151,7 +151,7 @@ impl Drop for SmallDisk {
 }
 
 #[test]
-fn a_disk_that_fills_up_on_the_way_costs_nothing_that_was_there() {
+fn a_disk_that_fills_up_during_a_transfer_damages_no_existing_image() {
     let trial = Trial::up(2, 1);
     load(&trial, &["h2"]);
     trial.ok(&["image", "load", "--node", "h1", &trial.image()]);

@@ -1,4 +1,4 @@
-//! Images that come from other nodes of the cluster.
+//! Images that nodes fetch from other nodes of the cluster.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +18,7 @@ use tempfile::TempDir;
 
 const PORT: u16 = 5000;
 
-/// The example image under another name, which no node has any more.
+/// Removes the example image from all nodes, and builds an archive of it under another name.
 fn image(trial: &Trial, folder: &Path, name: &str) -> String {
     trial.ok(&["image", "rm", IMAGE]);
     let archive = folder.join("image.tar");
@@ -41,7 +41,7 @@ fn an_image_on_one_node_is_enough() {
     let folder = tempfile::tempdir().expect("a folder");
     let archive = image(&trial, folder.path(), "only:here");
     trial.ok(&["image", "load", "--node", "h2", &archive]);
-    // For a build as for a task.
+    // A build fetches the image from another node, just as a task does.
     fs::write(folder.path().join("Dockerfile"), "FROM only:here\nRUN true\n").expect("ours");
     trial.ok(&["build", "--node", "h1", &folder.path().to_string_lossy()]);
     trial.apply(&everywhere("only:here"));
@@ -49,7 +49,7 @@ fn an_image_on_one_node_is_enough() {
     let nodes = || holders(&trial, "only:here").into_values().flatten().collect::<Vec<_>>();
     assert_eq!(nodes(), ["h1", "h2", "h3"]);
 
-    // A refused removal leaves it on the nodes that do not run it, too.
+    // A rejected removal also leaves the image on the nodes that do not run it.
     let is_refused = |arguments: &[&str], reason: &str| {
         let before = nodes();
         let refused = trial.rctl(&[&["image", "rm", "only:here"], arguments].concat());
@@ -66,7 +66,7 @@ fn an_image_on_one_node_is_enough() {
     trial.down();
 }
 
-/// The hosts that have an image of that name, by its id.
+/// The hosts that have an image of that name, by image ID.
 fn holders(trial: &Trial, name: &str) -> BTreeMap<String, Vec<String>> {
     let mut holders: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for image in trial.json(&["image", "ls", "-o", "json"]) {
@@ -91,7 +91,7 @@ fn two_nodes_keep_an_image_and_all_run_what_its_name_means_now() {
     trial.until_running(4);
     assert_eq!(holders(&trial, "shop:1").values().map(Vec::len).collect::<Vec<_>>(), [4]);
 
-    // Newer ones take the name from it, on hosts that do not get them as well.
+    // A newer image takes over the name, even on hosts that do not receive it.
     trial.kill("h4");
     trial.until_nodes("Down", &["h4"]);
     fs::write(folder.path().join("Dockerfile"), "FROM shop:1\nRUN echo second > /version\n").expect("ours");
@@ -100,7 +100,7 @@ fn two_nodes_keep_an_image_and_all_run_what_its_name_means_now() {
     let holding = holders(&trial, "shop:1");
     assert_eq!(holding.values().map(Vec::len).collect::<Vec<_>>(), [2], "{holding:?}");
 
-    // One that was away is told by the command that the warning has.
+    // A host that was down is updated by the command in the warning.
     trial.start("h4");
     trial.until_nodes("Ready", &["h1", "h2", "h3", "h4"]);
     assert_eq!(holders(&trial, "shop:1").len(), 2);
@@ -132,14 +132,14 @@ fn another_node_keeps_an_image_when_one_of_two_goes_away() {
         let holding = holders(&trial, "shop:1");
         if holding.values().any(|nodes| nodes.len() == 2) { Ok(()) } else { Err(holding) }
     });
-    // Back again, it changes nothing.
+    // The host's return changes nothing.
     trial.start("h3");
     trial.until_nodes("Ready", &["h1", "h2", "h3", "h4"]);
     assert_eq!(holders(&trial, "shop:1").values().map(Vec::len).collect::<Vec<_>>(), [3]);
     trial.down();
 }
 
-/// Debian's docker-registry in the operator's network, which writes down what it is asked for.
+/// Debian's docker-registry in the operator's network, with an access log.
 struct Registry {
     process: Child,
     folder: TempDir,
@@ -150,7 +150,7 @@ impl Registry {
         Self::start_with(trial, "")
     }
 
-    /// Only for ann, whose password is "secret".
+    /// A registry that only accepts ann, whose password is "secret".
     fn start_closed(trial: &Trial) -> Self {
         Self::start_with(trial, "auth: {htpasswd: {realm: closed, path: USERS}}\n")
     }
@@ -175,7 +175,7 @@ impl Registry {
         Self { process, folder }
     }
 
-    /// Agents that were not told of it insist on a certificate.
+    /// Restarts the agents with this registry marked insecure. Otherwise they require TLS.
     fn open_to(&self, trial: &Trial, hosts: &[&str]) {
         for host in hosts {
             trial.signal(host, Daemon::Agent, Signal::SIGTERM);
@@ -198,13 +198,13 @@ impl Registry {
 
 impl Drop for Registry {
     fn drop(&mut self) {
-        // It has ended already, or does now.
+        // Errors are ignored, because it may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
-/// From then on only the registry has an image of that name.
+/// Pushes the image and removes it from the nodes, so that only the registry has it.
 fn push(trial: &Trial, name: &str) {
     wait::until("the registry to take the image", || {
         let pushed = trial.rctl(&["push", name]);
@@ -232,7 +232,7 @@ fn a_tag_is_looked_up_once_for_all_replicas() {
     trial.ok(&["apply", &spec]);
     assert_eq!(versions(1), ["first\n".to_owned()].into());
 
-    // The tag moves on. That is for the next apply.
+    // The tag moves to a new image, which takes effect only at the next apply.
     let dockerfile = format!("FROM {name}\nRUN echo second > /version\n");
     fs::write(registry.folder.path().join("Dockerfile"), dockerfile).expect("ours");
     trial.ok(&["build", "-t", &name, &registry.folder.path().to_string_lossy()]);
@@ -246,7 +246,7 @@ fn a_tag_is_looked_up_once_for_all_replicas() {
     assert_eq!(versions(3), ["second\n".to_owned()].into());
     assert_eq!(trial.rctl(&["plan", &spec]).code, 0, "nothing is left to do");
 
-    // Without the registry the service keeps what it has.
+    // Without the registry, the service keeps its current image.
     drop(registry);
     let plan = trial.rctl(&["plan", &spec]);
     assert!(plan.code == 0 && plan.stderr.contains("service web: it keeps the image that it has"), "{plan:?}");
@@ -256,7 +256,7 @@ fn a_tag_is_looked_up_once_for_all_replicas() {
 }
 
 #[test]
-fn what_only_a_login_gets_runs_on_every_node() {
+fn a_private_image_runs_on_every_node() {
     let trial = Trial::up(3, 1);
     let registry = Registry::start_closed(&trial);
     let name = format!("{OPERATOR}:{PORT}/team/hello:v1");
@@ -280,7 +280,7 @@ fn what_only_a_login_gets_runs_on_every_node() {
     assert!(applied.status.success() && said.contains("with your login"), "{applied:?}");
     trial.until_running(3);
 
-    // Also by its digest.
+    // The same works with a digest reference.
     let pinned = trial.ok(&["services", "--format", "{{.Image}}"]);
     assert!(pinned.contains("@sha256:"), "{pinned}");
     trial.ok(&["rm", "shop"]);
@@ -298,7 +298,7 @@ fn what_only_a_login_gets_runs_on_every_node() {
     let applied = as_ann(&["apply", "--timeout=60s", &spec]);
     assert!(applied.status.success(), "{applied:?}");
 
-    // Also what is built on it.
+    // A build on the private image works too.
     trial.ok(&["rm", "shop"]);
     trial.ok(&["image", "prune", "--all"]);
     let folder = tempfile::tempdir().expect("a folder");
@@ -324,14 +324,14 @@ fn each_layer_leaves_the_registry_once() {
 
     trial.apply(&everywhere(&name));
     trial.until_running(5);
-    // The others have it from each other.
+    // The other nodes fetched it from each other.
     let direct =
         |host: &&str| trial.host(host).log(Daemon::Agent).contains("got the image from another node reference=");
     assert_eq!(hosts.iter().filter(|host| direct(host)).count(), 4);
     let fetched = registry.fetched();
     assert!(!fetched.is_empty() && fetched.values().all(|times| *times == 1), "{fetched:?}");
 
-    // The same when all are told to pull it. Each reads the configuration, whose digest is the image's id.
+    // The same holds when all nodes are asked to pull. Each reads the configuration, whose digest is the image ID.
     trial.ok(&["rm", "shop"]);
     wait::until("no node to have it", || {
         trial.ok(&["image", "prune", "--all"]);

@@ -1,4 +1,4 @@
-//! `deploy/install` and `deploy/deb`, into folders; what needs systemd as process 1 is not in here.
+//! `deploy/install` and `deploy/deb`, installing into directories. Tests that need systemd as PID 1 are elsewhere.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +14,7 @@ use roster_tests::{
 };
 
 const PROGRAMS: [&str; 4] = ["roster-controller", "roster-agent", "roster-shim", "rctl"];
-/// The units set these, or a person at most for a trial: they are in no configuration file.
+/// These are set by the systemd units, or manually for experiments, so they are in no configuration file.
 const NOT_CONFIGURED: [&str; 4] =
     ["ROSTER_CGROUP_PARENT", "ROSTER_SHIM", "ROSTER_CONTROLLER", "ROSTER_CONTROLLER_WAIT"];
 
@@ -28,7 +28,7 @@ fn install(destdir: &Path, more: &[&str]) -> String {
     run(script("install").arg("--destdir").arg(destdir).args(more)).unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// Files below a folder, by their path in it.
+/// The modes of the files below a directory, by relative path.
 fn files(root: &Path) -> BTreeMap<String, u32> {
     let mut found = BTreeMap::new();
     let mut folders = vec![root.to_owned()];
@@ -72,7 +72,7 @@ fn everything_is_put_in_its_place_and_taken_away_again() {
         run(Command::new(bin("rctl")).args(["config", "-q"]).arg(examples.join(example))).expect("it is complete");
     }
 
-    // A newer version leaves what an administrator wrote.
+    // An upgrade keeps the administrator's configuration.
     let config = folder.path().join("etc/roster/roster.env");
     fs::write(&config, "ROSTER_LOG=debug\n").expect("ours");
     install(folder.path(), &[]);
@@ -85,7 +85,8 @@ fn everything_is_put_in_its_place_and_taken_away_again() {
     assert_eq!(files(folder.path()), BTreeMap::new());
 }
 
-/// `tests/tests/package/purge` has volumes of a real agent in the default directory. These are the other layouts.
+/// `tests/tests/package/purge` covers a real agent's volumes in the default directory. This test covers the other
+/// layouts.
 #[test]
 fn a_purge_deletes_only_what_the_daemons_stored() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -96,7 +97,7 @@ fn a_purge_deletes_only_what_the_daemons_stored() {
         "disk/agent/volumes/shop_data/data/rows",
         "srv/photos/1.jpg",
         "var/lib/roster/cluster.backup",
-        // Of a second agent, as in `roster-agent --help`.
+        // A second agent's data, as described in `roster-agent --help`.
         "var/lib/roster/two/volumes/shop_data/data/rows",
         "var/lib/roster/volumes/shop_data/data/rows",
     ];
@@ -106,7 +107,7 @@ fn a_purge_deletes_only_what_the_daemons_stored() {
     }
     let agent = root.join("var/lib/roster/agent");
     std::os::unix::fs::symlink(root.join("disk/agent"), &agent).expect("ours");
-    // The other mounts make the kernel's list as long as on a host with many containers.
+    // The extra mounts make the mount table as long as on a host with many containers.
     let script = r#"for place in disk/agent/trash/1/photos etc/roster/photos run/roster/agent/volumes/0; do
             mkdir -p "$1/$place"
             mount --bind "$1/srv/photos" "$1/$place"
@@ -143,7 +144,7 @@ fn wrong_usage_is_told() {
     }
 }
 
-/// `(variable, default)` of a program, from what its help says.
+/// A program's environment variables and their defaults, from its help.
 fn variables(program: &str) -> BTreeMap<String, Option<String>> {
     let mut command = Command::new(bin(program));
     // A variable that is set would be shown with its value.
@@ -166,7 +167,7 @@ fn variables(program: &str) -> BTreeMap<String, Option<String>> {
     found
 }
 
-/// What `deploy/roster.env` has on a line of its own for each variable, and whether that is called an example.
+/// Each variable's value in `deploy/roster.env`, and whether it is marked as an example.
 fn configured() -> BTreeMap<String, (String, bool)> {
     let text = fs::read_to_string(repository().join("deploy/roster.env")).expect("it is there");
     let lines = text.lines().zip(text.lines().skip(1));
@@ -203,7 +204,8 @@ fn every_line_of_the_configuration_file_can_be_used_as_it_stands() {
     for program in ["roster-controller", "roster-agent"] {
         let mut command = Command::new(bin(program));
         command.envs(configured().into_iter().map(|(name, (value, _))| (name, value)));
-        // The first thing that is looked at once all of the configuration was understood: nothing is started.
+        // The log filter is checked first after the configuration is parsed, so an invalid one stops the program before
+        // it starts anything.
         let output = command.env("ROSTER_LOG", "[").output().expect("it is built");
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success() && said.contains("--log") && !said.contains("invalid value"), "{said}");
@@ -220,7 +222,7 @@ fn the_units_are_right() {
     for path in &paths {
         let text = fs::read_to_string(path).expect("a unit");
         assert!(!text.contains('@'), "a place was not filled in:\n{text}");
-        // The programs must be where the unit says; here that is below the folder.
+        // The programs must exist at the paths in the unit, which here are below the test directory.
         let there = folder.path().join("usr/local").display().to_string();
         fs::write(path, text.replace("/usr/local", &there)).expect("ours");
     }
@@ -234,7 +236,8 @@ fn the_units_are_right() {
     assert!(output.status.success() && ours.is_empty(), "{said}");
 }
 
-/// What containers inherit, and what keeps them from being ended; nothing else would notice that it is gone.
+/// Checks the limits that containers inherit, and the setting that keeps them from being stopped. No other test would
+/// notice their removal.
 #[test]
 fn containers_have_room_and_outlive_updates_of_the_host() {
     let read = |name: &str| fs::read_to_string(repository().join("deploy").join(name)).expect("it is there");
@@ -242,7 +245,7 @@ fn containers_have_room_and_outlive_updates_of_the_host() {
     for line in ["LimitNOFILE=1048576", "LimitNPROC=infinity", "LimitCORE=infinity", "TasksMax=infinity"] {
         assert!(agent.lines().any(|one| one == line), "{line}:\n{agent}");
     }
-    // As needrestart reads it: the first pattern that a unit's name matches decides, 0 is never.
+    // Evaluate the file as needrestart does: the first pattern that matches a unit's name decides, and 0 means never.
     let script = "our %nrconf; defined do $ARGV[0] or die; for my $unit (@ARGV[1..$#ARGV]) { \
                   my ($found) = grep { $unit =~ /$_/ } keys %{$nrconf{override_rc}}; \
                   print defined $found ? $nrconf{override_rc}{$found} : 'as usual', qq(\\n) }";

@@ -1,4 +1,4 @@
-//! The lab's own machinery: hosts that reach each other, faults that bite, and a power cut that leaves nothing.
+//! Tests of the lab itself: hosts reach each other, faults take effect, and a power cut leaves nothing.
 
 use std::process::{Command, Stdio};
 
@@ -8,7 +8,7 @@ use roster_tests::{
     wait,
 };
 
-/// An HTTP server on the host that answers with its name, as a user would start one in `deploy/lab shell`.
+/// Starts an HTTP server on the host that responds with its name, as a user would in `deploy/lab shell`.
 fn serve(trial: &Trial, name: &str) {
     let host = trial.host(name);
     let folder = host.data.join("www");
@@ -21,7 +21,7 @@ fn serve(trial: &Trial, name: &str) {
     wait::until(&format!("{name} to serve"), || host.here().expect("it is on").get("http://127.0.0.1/"));
 }
 
-/// Whether one host reaches another. A cut drops packets, so an answer that does not come is waited for.
+/// Whether one host reaches another. A partition drops packets, so a failure shows as a timeout.
 fn reaches(trial: &Trial, from: &str, to: &str) -> bool {
     let url = format!("http://{}/", trial.host(to).address);
     let mut command = trial.done(trial.host(from).command("curl"));
@@ -30,7 +30,7 @@ fn reaches(trial: &Trial, from: &str, to: &str) -> bool {
 }
 
 #[test]
-fn cuts_bite_and_heal() {
+fn cuts_take_effect_and_heal() {
     let trial = Trial::hosts(3, 3);
     for name in ["h1", "h2", "h3"] {
         serve(&trial, name);
@@ -74,7 +74,7 @@ fn slowness_is_of_one_host_and_ends() {
     };
     assert!(!trial.done(trial.lab.is_slow(host)));
     assert!(fetch() < 1.0);
-    // 200 kB at 1 Mbit/s take 1.6 s, less what the bucket lets through at once.
+    // 200 kB at 1 Mbit/s take 1.6 s, minus the token bucket's initial burst.
     let slowness = Slowness { delay: None, rate: Some("1mbit".to_owned()), loss: None };
     assert_eq!(trial.done(trial.lab.slow(host, &slowness)), Vec::<String>::new());
     assert!(trial.done(trial.lab.is_slow(host)));
@@ -91,7 +91,7 @@ fn slowness_is_of_one_host_and_ends() {
     trial.down();
 }
 
-/// This machine may have a cluster of its own, whose socket every namespace sees.
+/// This machine may run its own cluster, whose socket is visible in every namespace.
 #[test]
 fn rctl_on_a_host_without_a_controller_stays_in_the_lab() {
     let trial = Trial::hosts(2, 1);
@@ -120,12 +120,12 @@ fn a_power_cut_ends_every_process_and_a_boot_brings_the_address_back() {
     assert_eq!(trial.done(host.processes()), []);
     assert!(!host.run.exists() && host.data.join("www").exists(), "a power cut loses /run and keeps the disk");
     assert!(!reaches(&trial, "h2", "h1"));
-    // A second time is no error: it is off already.
+    // Killing a host that is already off is no error.
     trial.kill("h1");
 
     trial.done(trial.lab.switch_on(host));
     serve(&trial, "h1");
-    // The other asks for its card once a second, as it did while it was off.
+    // The other host retries ARP only once per second, as it did while this one was off.
     for (from, to) in [("h2", "h1"), ("h1", "h2")] {
         wait::until(&format!("{from} to reach {to}"), || reaches(&trial, from, to).then_some(()).ok_or("it does not"));
     }
@@ -144,7 +144,7 @@ fn hosts_bear_their_names_and_see_the_operator() {
     trial.down();
 }
 
-/// The script, as a person runs it; what needs no cluster.
+/// Runs the script as a user would, with commands that need no cluster.
 #[test]
 fn the_script_refuses_what_is_wrong() {
     let lab = |words: &[&str]| {
@@ -163,7 +163,7 @@ fn the_script_refuses_what_is_wrong() {
         assert!(code == Some(1) && stderr.contains(said), "{words:?}: {code:?} {stderr}");
     }
     assert_eq!(lab(&["explode"]).0, Some(2));
-    // Before anything is built.
+    // Help works before anything is built.
     let mut help = Command::new(repository().join("deploy/lab"));
     let output = help.arg("--help").env("ROSTER_BIN", "/absent").output().expect("bash runs it");
     assert!(

@@ -1,4 +1,4 @@
-//! A service's life on the real kernel, driven by `rctl` as a user drives it.
+//! A service's lifecycle on the real kernel, driven by `rctl` as a user would.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +31,7 @@ fn pids(cluster: &Cluster) -> BTreeSet<u32> {
 fn apply_scale_update_remove() {
     let cluster = Cluster::start();
 
-    // Plan first: it says what would happen and does nothing.
+    // Plan first: it reports what would happen and changes nothing.
     let three = cluster.spec(&web("deploy: {replicas: 3}"));
     let plan = cluster.rctl(&["plan", &three.to_string_lossy()]);
     assert_eq!(plan.code, 2, "a plan with changes: {plan:?}");
@@ -47,7 +47,7 @@ fn apply_scale_update_remove() {
         (0, "= hello/web  unchanged\n    keep web.1 … web.3 on vm1\nNothing to do: stack hello is as the file says.\n")
     );
 
-    // Every replica answers on the published port, on loopback and by name.
+    // Every replica responds with its name on the published port on loopback.
     let mut answers = BTreeSet::new();
     wait::until("an answer from each replica", || {
         answers.insert(cluster.netns.get("http://127.0.0.1:8080/")?);
@@ -55,7 +55,7 @@ fn apply_scale_update_remove() {
     });
     assert_eq!(answers, BTreeSet::from(["web.1".into(), "web.2".into(), "web.3".into()]));
 
-    // Scaling touches no replica that stays.
+    // Scaling does not touch the replicas that stay.
     let three_pids = pids(&cluster);
     cluster.ok(&["scale", "web=5"]);
     let five_pids = pids(&cluster);
@@ -80,7 +80,7 @@ fn apply_scale_update_remove() {
     assert!(updated.contains("replace web.1 … web.2 on vm1"), "{updated}");
     assert_eq!(pid(&idle(&cluster)), before, "an unchanged service is not touched");
     for task in cluster.tasks().iter().filter(|task| task["service"] == "web") {
-        // Process 1 is the init; the program is its child.
+        // PID 1 is the init, and the program is its child.
         let children = std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", pid(task))).expect("it runs");
         let program = children.split_whitespace().next().expect("init has a child");
         let environ = std::fs::read(format!("/proc/{program}/environ")).expect("it runs");
@@ -135,7 +135,7 @@ fn logs_follow_replacements_and_outlive_containers() {
     });
     follow.kill().and_then(|()| follow.wait()).expect("the follower ends");
 
-    // The task that was killed is gone, its log is not.
+    // The killed task is gone, but its log remains.
     let id = victim["id"].as_str().expect("an id");
     assert_eq!(cluster.ok(&["logs", id]).trim(), "begun");
     cluster.ok(&["scale", "t=0"]);
@@ -220,7 +220,7 @@ fn global_mode_and_host_network() {
 #[test]
 fn a_port_that_the_host_uses_is_not_taken_from_it() {
     let cluster = Cluster::start();
-    // Where this cluster's controller serves its metrics.
+    // This cluster's controller serves its metrics on that port.
     let spec = cluster.spec("name: p\nservices:\n  s: {image: roster-hello, init: true, ports: ['9640:8080']}\n");
     cluster.ok(&["apply", "--detach", &spec.to_string_lossy()]);
     let owner = "roster-controll (process ";
@@ -242,7 +242,7 @@ fn an_image_that_a_service_names_stays() {
     let spec = "name: i\nservices:\n  s: {image: roster-hello, network_mode: none, init: true, command: sleep inf, \
                 stop_grace_period: 1s}\n";
     cluster.apply(spec);
-    // The same image under a second name: that one may go, the one in the spec may not.
+    // The same image under a second name: that name can be removed, but the one in the spec cannot.
     let archive = cluster.path("again.tar");
     let build = std::process::Command::new(roster_tests::cluster::repository().join("deploy/hello/build"))
         .args([archive.as_os_str(), "other:1".as_ref()])
@@ -259,7 +259,7 @@ fn an_image_that_a_service_names_stays() {
     cluster.down();
 }
 
-/// Only what the update had replaced is replaced again, and `rctl` says what was wrong with it.
+/// Only the replicas that the update had replaced are replaced again, and `rctl` reports why the update failed.
 #[test]
 fn an_update_that_fails_is_rolled_back() {
     let cluster = Cluster::start();
@@ -297,7 +297,7 @@ fn an_update_that_fails_is_rolled_back() {
     let why = cluster.ok(&["why", "web"]);
     assert!(why.contains("web.1, web.2, web.3") && why.contains("applied revision 2 of s"), "{why}");
 
-    // The good file is what is wanted already.
+    // The good file already matches the desired state.
     let same = cluster.apply(&good);
     assert!(same.contains("3 to keep") || same.contains("Nothing"), "{same}");
     assert_eq!(pids(&cluster), after);
@@ -319,7 +319,7 @@ fn earlier_revisions_are_listed_and_applied_again() {
     cluster.apply(&spec("one", "old", ""));
     let db = "  db: {image: roster-hello, init: true, stop_grace_period: 1s, network_mode: none, command: sleep inf}\n";
     cluster.apply(&spec("two", "new", db));
-    // Nothing new.
+    // An unchanged apply creates no revision.
     cluster.apply(&spec("two", "new", db));
     assert_eq!(says(), "two two new\n");
 
@@ -330,7 +330,7 @@ fn earlier_revisions_are_listed_and_applied_again() {
     let second = cluster.ok(&["history", "s", "2"]);
     assert!(second.contains("environment.TEXT: one → two") && second.contains("+ s/db  create"), "{second}");
 
-    // The config is the one of then, the secret that of now, and what came since stays.
+    // The config is restored, the secret keeps its current content, and the service that was added since stays.
     let back = cluster.ok(&["rollback", "s"]);
     assert!(back.contains("environment.TEXT: two → one") && back.contains("Done in"), "{back}");
     assert_eq!(says(), "one one new\n");

@@ -1,5 +1,5 @@
-//! What `rctl build` makes of the Dockerfiles in `tests/dockerfiles` is what Debian's docker.io makes of them: files,
-//! modes, owners, settings.
+//! For the Dockerfiles in `tests/dockerfiles`, `rctl build` gives the same result as Debian's docker.io: files, modes,
+//! owners and settings.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,12 +17,12 @@ use roster_tests::{
     drive::Drive,
 };
 
-/// Debian's, which can build as BuildKit does without more programs.
+/// Debian's client, which can build with BuildKit without a plugin.
 const CLIENT: &str = "/usr/bin/docker";
 
-/// Bytes of a file that a difference tells.
+/// Number of bytes of a file to show in a difference.
 const SHOWN: usize = 40;
-/// Of every container, not of the image.
+/// Paths that belong to every container, not to the image.
 const MADE: [&str; 8] =
     ["dev", "proc", "sys", ".dockerenv", "etc/hosts", "etc/hostname", "etc/resolv.conf", "etc/mtab"];
 
@@ -76,7 +76,7 @@ fn images_are_as_docker_builds_them() {
     cluster.down();
 }
 
-/// What the Dockerfiles copy.
+/// Creates the files that the Dockerfiles copy.
 fn fill(context: &Path) {
     let files = [
         ("a.txt", 0o4755),
@@ -116,7 +116,7 @@ fn fill(context: &Path) {
     tar(&["cf", "owned.tar", "--owner=ann:12", "--group=staff:34", "--mode=u+s", "dir", "nested"]);
 }
 
-/// Mode, owner, link and content by path.
+/// Mode, owner, link target and content of an image's files, by path.
 fn tree(docker: &Dockerd, image: &str, folder: &Path) -> Tree {
     let container = docker.call(&["create", "--network=none", image, "x"]).expect("created");
     let archive = folder.join("tree.tar");
@@ -127,7 +127,7 @@ fn tree(docker: &Dockerd, image: &str, folder: &Path) -> Tree {
     for entry in archive.entries().expect("an archive") {
         let mut entry = entry.expect("an entry");
         let path = entry.path().expect("a path").to_string_lossy().trim_end_matches('/').to_owned();
-        // Also where one image's files are in another's.
+        // Also skip them where one image's files are copied into another.
         let inner = path.strip_prefix("all/").unwrap_or(&path);
         if MADE.iter().any(|made| inner == *made || inner.starts_with(&format!("{made}/"))) {
             continue;
@@ -147,7 +147,7 @@ fn tree(docker: &Dockerd, image: &str, folder: &Path) -> Tree {
     tree
 }
 
-/// Without what is only of the time or the program that built it.
+/// The image's configuration, without fields that depend only on the build time or the builder.
 fn settings(docker: &Dockerd, image: &str) -> serde_json::Value {
     let text = docker.call(&["image", "inspect", "--format={{json .Config}}", image]).expect("inspected");
     let mut settings: serde_json::Value = serde_json::from_str(&text).expect("JSON");

@@ -1,4 +1,4 @@
-//! Limits bite, and what they did is told.
+//! Resource limits are enforced, and their effects are reported.
 
 use std::{os::unix::fs::MetadataExt, time::Instant};
 
@@ -43,7 +43,7 @@ fn a_cpu_limit_is_kept() {
     let cluster = Cluster::start();
     cluster.apply(&service("while :; do :; done", "init: true\n    deploy: {resources: {limits: {cpus: 0.2}}}"));
     let busy = cluster.until_running(1).remove(0);
-    // The processor time of the whole container, from its processes: the loop's shell is the only one that works.
+    // The container's CPU time equals that of the loop's shell, which is the only busy process.
     let ticks = || -> u64 {
         let children = format!("/proc/{0}/task/{0}/children", pid(&busy));
         let child = std::fs::read_to_string(children).expect("init has a child");
@@ -73,7 +73,7 @@ fn a_fork_bomb_is_stopped_by_the_pids_limit() {
             "deploy: {resources: {limits: {pids: 20}}, restart_policy: {condition: none}}",
         ),
     );
-    // The shell cannot fork any more: it either waits or gives up. At no moment are there more than 20 processes.
+    // The shell can no longer fork, so it either waits or exits. There are never more than 20 processes.
     let most = wait::until("the bomb to meet its limit", || {
         let count = processes_in_cgroups(&cluster.name);
         assert!(count <= 20, "{count} processes despite a limit of 20");
@@ -98,7 +98,7 @@ fn processes_in_cgroups(parent: &str) -> usize {
 }
 
 #[test]
-fn what_cannot_be_is_told_as_data_and_in_words() {
+fn each_failure_is_reported_as_data_and_as_text() {
     let cluster = Cluster::start();
     let none = "restart_policy: {condition: none}";
     let cases = [
@@ -145,12 +145,12 @@ fn what_cannot_be_is_told_as_data_and_in_words() {
     cluster.down();
 }
 
-/// The cause itself or the one that a giving-up or a backoff wraps.
+/// Matches the cause itself, or the one that a `GaveUp` or `Backoff` wraps.
 fn is_kind(cause: &Value, kind: &str) -> bool {
     cause["kind"] == kind || cause["last"]["kind"] == kind
 }
 
-/// Only what is the same in each run: task, state and reason.
+/// Keeps only the columns that are the same in each run: task, state and reason.
 fn tidy(table: &str) -> String {
     let mut out = String::new();
     for line in table.lines().skip(1) {
@@ -168,7 +168,7 @@ fn tidy(table: &str) -> String {
 }
 
 #[test]
-fn a_container_that_fills_its_disk_is_alone_with_that() {
+fn a_container_that_fills_its_disk_affects_no_other() {
     let cluster = Cluster::start();
     cluster.apply(
         "name: limits\nservices:\n  \
@@ -187,7 +187,7 @@ fn a_container_that_fills_its_disk_is_alone_with_that() {
     assert!(limit.is_some_and(|limit| limit <= 32 << 20 && limit > 28 << 20), "{stats:#?}");
     assert!(used > limit.map(|limit| limit / 10 * 9), "{stats:#?}");
     assert!(of("other.1")["files_limit"].is_null(), "{stats:#?}");
-    // The host's disk has lost no more, whatever the files say of themselves.
+    // The host's disk usage stays within the limit, whatever the files' apparent sizes.
     let files = std::fs::read_dir(cluster.path("agent/disks")).expect("a folder").flatten();
     let taken: u64 = files.map(|file| file.metadata().expect("a file").blocks() * 512).sum();
     assert!(taken <= 33 << 20, "{taken} bytes are taken of the host's disk");
@@ -200,7 +200,7 @@ fn a_container_that_fills_its_disk_is_alone_with_that() {
 }
 
 #[test]
-fn a_container_that_prints_without_end_fills_neither_disk_nor_patience() {
+fn a_container_that_floods_its_log_neither_fills_the_disk_nor_blocks_others() {
     const PRINTED: u64 = 300 << 20;
     let cluster = Cluster::start();
     let line = "x".repeat(1023);
@@ -216,7 +216,7 @@ fn a_container_that_prints_without_end_fills_neither_disk_nor_patience() {
     let logs = |name: &str| {
         let id = cluster.tasks().into_iter().find(|task| task["name"] == name).expect("listed")["id"].clone();
         let folder = cluster.path("agent/logs").join(id.as_str().expect("an id"));
-        // A file may be renamed meanwhile.
+        // A file may be rotated in the meantime.
         let sizes = std::fs::read_dir(folder).expect("its logs").flatten().filter_map(|file| file.metadata().ok());
         sizes.map(|file| file.len()).sum::<u64>()
     };

@@ -1,5 +1,5 @@
-//! A lab whose hosts are virtual machines: a kernel of their own with cgroup v2, and a disk that forgets what was not
-//! synced. Where qemu or the kernel cannot be had, a line says that this was not tried.
+//! A lab whose hosts are virtual machines, each with its own kernel with cgroup v2 and a disk that loses unsynced
+//! writes. If qemu or the kernel is unavailable, the test prints that it was skipped.
 
 use std::{collections::BTreeSet, io::Write, os::fd::OwnedFd};
 
@@ -17,10 +17,10 @@ use roster_tests::{
 const WEB: &str = "name: web\nservices:\n  s:\n    image: roster-hello\n    ports: ['8080:8080']\n    \
                    stop_grace_period: 1s\n    deploy: {replicas: 3, restart_policy: {delay: 0s}}\n";
 
-/// In every request.
+/// A marker included in every request.
 const CANARY: &str = "canary-of-the-wire";
 
-/// Keeps what passes the lab's switch from now on.
+/// Captures the packets that pass the lab's switch from now on.
 struct Wiretap(OwnedFd);
 
 impl Wiretap {
@@ -31,9 +31,9 @@ impl Wiretap {
         Self(socket)
     }
 
-    /// Whether it can be read in what hosts have sent each other for their containers.
+    /// Whether `word` appears in clear text in the container traffic between hosts.
     fn has_seen(self, word: &str) -> bool {
-        // In a frame with IPv4.
+        // Offsets in an Ethernet frame that carries IPv4.
         const PROTOCOL: usize = 23;
         const PORT: usize = 36;
         let (mut frame, mut frames) = ([0; 2048], Vec::new());
@@ -83,7 +83,7 @@ fn traffic_is_encrypted_with_keys_that_are_renewed(trial: &Trial) {
     }
     let host = trial.host("h2");
     inside(trial, "h2", &format!("touch -t 200001010000 {}/tunnel-key", host.agent_run().display()));
-    // Its session must have lasted for a minute.
+    // The agent's session must have lasted for a minute.
     wait::within(wait::PATIENCE * 3, "the key to be renewed", || {
         let log = host.log(Daemon::Agent);
         if log.contains("renewed the key") { Ok(()) } else { Err(log) }
@@ -96,7 +96,7 @@ fn three_machines_are_a_cluster_and_outlive_a_power_cut() {
     let trial = match Trial::machines(3, 1) {
         Ok(trial) => trial,
         Err(why) => {
-            // Past the test harness, which shows what is printed only when a test fails.
+            // Bypass the test harness's capture, which shows output only when a test fails.
             let told = writeln!(std::io::stderr(), "SKIPPED: labs of virtual machines are not tried: {why}");
             return told.expect("standard error is open");
         }

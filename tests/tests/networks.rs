@@ -1,4 +1,4 @@
-//! Services find each other by name, on the networks that their file gives them.
+//! Services find each other by name on the networks that their Compose file assigns.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +30,7 @@ networks:
   back: {internal: true, ipam: {config: [{subnet: 10.77.0.0/28}]}}
 ";
 
-/// Who answers a container that asks for a name.
+/// Returns the replica that responds when container `from` sends a request to `name`.
 fn asks(cluster: &Cluster, from: &str, name: &str) -> Result<String, String> {
     let url = format!("http://{name}:8080/");
     let output = cluster.rctl(&["exec", from, "timeout", "3", "wget", "-q", "-O", "-", &url]);
@@ -82,7 +82,7 @@ fn services_find_each_other_on_their_networks_alone() {
         |question: &str| cluster.ok(&["network", "why"].into_iter().chain(question.split(' ')).collect::<Vec<_>>());
     let by_stack = why("proxy shop_web");
     assert!(by_stack.contains("it is shop/web, on the network shop_front"), "{by_stack}");
-    // What is wrong with the machine that runs the test is told, too.
+    // The output also reports problems of the machine that runs the test; filter those out.
     let told = questions.map(why).concat();
     insta::assert_snapshot!(
         "why",
@@ -93,7 +93,7 @@ fn services_find_each_other_on_their_networks_alone() {
     let plan = cluster.rctl(&["plan", &cluster.spec(&file).to_string_lossy()]);
     assert_eq!(plan.code, 0, "what is printed changes nothing: {plan:?}\n{file}");
 
-    // Names and routes do without the agent.
+    // DNS and routing work without the agent.
     cluster.kill_agent();
     let by_name = |cluster: &Cluster| {
         let pid = cluster.tasks().iter().find(|task| task["name"] == "proxy.1").map(roster_tests::drive::pid);
@@ -111,7 +111,7 @@ fn services_find_each_other_on_their_networks_alone() {
 }
 
 #[test]
-fn a_network_that_is_made_by_itself_joins_stacks_until_nobody_needs_it() {
+fn a_standalone_network_joins_stacks_and_cannot_be_removed_while_in_use() {
     let cluster = Cluster::start();
     let of = |name: &str| {
         format!(

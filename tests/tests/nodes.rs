@@ -1,4 +1,4 @@
-//! What people do with nodes, by the real programs: whole outputs.
+//! Node management with the real binaries, checked against complete outputs.
 
 use roster_tests::{
     cluster::{Cluster, bin},
@@ -9,7 +9,7 @@ use roster_tests::{
 const SPEC: &str =
     "name: a\nservices:\n  s: {image: roster-hello, network_mode: none, init: true, command: sleep inf}\n";
 
-/// What was said, command by command, without what differs from run to run.
+/// The output of each command, without the parts that vary between runs.
 struct Transcript<'a> {
     cluster: &'a Cluster,
     text: String,
@@ -29,7 +29,7 @@ impl Transcript<'_> {
     }
 }
 
-/// Without ids, times, addresses and versions.
+/// Removes IDs, times, addresses and versions.
 fn settled(line: &str) -> String {
     let words: Vec<&str> = line.split_whitespace().collect();
     if let ["vm1", state @ ("Ready" | "Down"), _for, availability, tasks, _age, _agent, _address, labels] = words[..] {
@@ -65,7 +65,7 @@ fn a_node_is_listed_labelled_paused_drained_and_removed() {
     cluster.ok(&["rm", "a"]);
     said.run(&["node", "drain", "vm1"]);
     let Transcript { mut text, .. } = said;
-    // The agent of a host that is in no cluster would come back at once.
+    // On a host that has not joined a cluster, a running agent would register again immediately.
     cluster.stop_agent();
     let mut said = Transcript { cluster: &cluster, text: String::new() };
     said.run(&["node", "rm", "vm1"]);
@@ -88,7 +88,7 @@ fn a_service_waits_for_a_node_with_its_runtime() {
     });
     assert!(!cluster.ok(&["node", "inspect", "vm1"]).contains("Runtimes"));
     cluster.stop_agent();
-    // Roster's own will do, by its command line.
+    // Roster's own runtime serves as the other one, through its command line.
     cluster.start_agent_with(&[format!("--runtime=other={}", bin("roster-runtime").display())]);
     cluster.until_running(1);
     assert!(cluster.ok(&["node", "inspect", "vm1"]).contains("Runtimes:     other\n"));

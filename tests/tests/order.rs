@@ -1,5 +1,5 @@
-//! `depends_on`: a migration that runs once, a database with a healthcheck, and a web service that waits for both; and
-//! a file of fifty services on several hosts.
+//! `depends_on`: a migration that runs once, a database with a healthcheck, and a web service that waits for both;
+//! also a file with fifty services on several hosts.
 
 use std::{collections::BTreeSet, fmt::Write, fs, path::Path};
 
@@ -12,7 +12,7 @@ use roster_tests::{
 };
 use serde_json::Value;
 
-/// The test says when the database answers, by a file that is there.
+/// The test makes the database healthy by creating a file.
 const SPEC: &str = "name: shop
 services:
   web:
@@ -86,7 +86,7 @@ fn services_start_in_order_at_first_after_a_failure_and_in_an_update() {
     let done = cluster.apply(&first);
     assert!(done.contains("2 up, 1 finished"), "{done}");
 
-    // All have ended while nobody looked, as after a boot of the host.
+    // All containers exit while the agent is down, as after a reboot of the host.
     let before = ["db.1", "web.1"].map(|name| pid(&task(&cluster, name)));
     fs::remove_file(&answers).expect("it is there");
     cluster.kill_agent();
@@ -98,7 +98,7 @@ fn services_start_in_order_at_first_after_a_failure_and_in_an_update() {
     let web = until(&cluster, "web.1", "to run again", |task| runs(task) && pid(task) != before[1]);
     assert_eq!(migrations(&shared), 1, "what has completed is not run again");
 
-    // A migration that fails for good ends the wait at once, and the web service that runs is left alone.
+    // A migration that fails permanently ends the wait immediately, and the running web service is not touched.
     let update = spec("echo no such table; exit 3").replace("sleep 1000", "sleep 1001");
     let update = update.replace("  migrate:\n", "  migrate:\n    restart: 'no'\n");
     let file = cluster.spec(&update);
@@ -118,12 +118,12 @@ fn services_start_in_order_at_first_after_a_failure_and_in_an_update() {
     cluster.down();
 }
 
-/// Those that a service of the large file waits for: one or two of the earlier ones, in a graph nine steps deep.
+/// The dependencies of a service in the large file: one or two earlier services, in a graph nine levels deep.
 fn waited_for(service: usize) -> BTreeSet<usize> {
     [service / 2, service * 2 / 3].into_iter().filter(|earlier| *earlier < service).collect()
 }
 
-/// Every other service is a job. Each tells when it begins and when others may.
+/// Every second service is a job. Each logs when it starts and when its dependents may start.
 fn fifty(shared: &Path) -> String {
     let mut spec = "name: large\nservices:\n".to_owned();
     for service in 0..50 {

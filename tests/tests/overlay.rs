@@ -1,5 +1,5 @@
-//! The network between hosts under load: who is led where, as whom a replica sees its clients, and that nobody is turned
-//! away while replicas and daemons come and go. One lab for all of it.
+//! The overlay network under load: load balancing, the client address that a replica sees, and that no request fails
+//! while replicas and daemons restart. All checks share one lab.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,7 +22,7 @@ use roster_tests::{
     wait,
 };
 
-/// `who` tells the replica's name and whom it sees. `careful` ends its connections before it ends itself.
+/// `who` prints the replica's name and the client's address. `careful` drains its connections before it exits.
 const SHOP: &str = r#"
 name: shop
 x-service: &service
@@ -78,7 +78,7 @@ networks:
 const HOSTS: [&str; 5] = ["h1", "h2", "h3", "h4", "h5"];
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Who answers, and whom it sees.
+/// Returns the name of the responding replica and the client address that it sees.
 fn who(address: Ipv4Addr, port: u16) -> String {
     get(address, port, "/cgi-bin/who").unwrap_or_else(|error| panic!("{address}:{port}: {error}"))
 }
@@ -97,7 +97,7 @@ fn container(trial: &Trial, name: &str) -> Netns {
 }
 
 #[test]
-fn all_are_served_whoever_comes_and_goes() {
+fn no_request_fails_while_replicas_and_daemons_restart() {
     let trial = Trial::up(HOSTS.len() as u8, 1);
     trial.apply(SHOP);
     wait::until("every host to know all containers", || trial.all_reach_all());
@@ -189,18 +189,18 @@ fn idle_connections_last_for_days(trial: &Trial) {
         [(client, to, 8080, router), (stranger, host.address, 8080, trial.done(trial.host("h3").here()))]
     {
         let idle = from.within(|| TcpStream::connect((to, port))).expect("it answers");
-        // Others have had the same port.
+        // Earlier connections may have used the same port.
         let own = idle.local_addr().expect("it has one");
         let ours = format!("src={} dst={to} sport={} dport={port} ", own.ip(), own.port());
         let known = on.within(|| std::fs::read_to_string("/proc/thread-self/net/nf_conntrack")).expect("the table");
         let line = known.lines().find(|line| line.contains(&ours)).unwrap_or_else(|| panic!("{ours}: {known}"));
-        // Both versions of IP, both protocols by name and number, then the seconds.
+        // The network and transport protocols, each by name and number, precede the timeout in seconds.
         let left: u32 = line.split_whitespace().nth(4).and_then(|it| it.parse().ok()).expect("seconds");
         assert!(left > DAY, "{line}");
     }
 }
 
-/// For ROSTER_IDLE_SECONDS. IPVS, by which Swarm leads to replicas, forgets one after 900.
+/// Idles for ROSTER_IDLE_SECONDS. IPVS, which Swarm uses for load balancing, drops an idle connection after 900 s.
 fn a_connection_that_was_busy_carries_data_after_idling(trial: &Trial) {
     let idle = std::env::var("ROSTER_IDLE_SECONDS").map_or(0, |seconds| seconds.parse().expect("a number"));
     let listener = container(trial, "one.1").within(|| TcpListener::bind("0.0.0.0:9000")).expect("the port is free");
@@ -241,7 +241,7 @@ fn a_udp_client_finds_the_next_replica(trial: &Trial) {
     let first = trial.tasks().iter().find(|task| task["name"] == "one.1").map(pid).expect("it runs");
     kill(Pid::from_raw(first.cast_signed()), Signal::SIGKILL).expect("it runs");
     wait::until("a replacement", || {
-        // The client goes on as if nothing had happened.
+        // The client keeps sending from the same socket.
         client.send_to(b"?", through).map_err(|error| error.to_string())?;
         let tasks = trial.tasks();
         let next = tasks.iter().find(|task| task["name"] == "one.1" && is_running(task) && pid(task) != first);
@@ -251,7 +251,7 @@ fn a_udp_client_finds_the_next_replica(trial: &Trial) {
     wait::until("the replacement to be asked", || arrives(&server));
 }
 
-/// Through a host that has none of its replicas.
+/// Requests go through a host that runs none of the service's replicas.
 fn no_connection_is_cut_by_a_restart(trial: &Trial) {
     let stranger = trial.done(trial.lab.operator());
     let through = trial.host("h1").address;
@@ -303,7 +303,7 @@ fn no_connection_fails_without_daemons(trial: &Trial) {
     });
 }
 
-/// What changes while a host is cut off is news to it afterwards.
+/// A host learns of the changes made while it was partitioned.
 fn after_a_cut_all_know_the_same(trial: &Trial) {
     trial.cut("h2");
     trial.ok(&["scale", "--detach", "web=3"]);
@@ -338,7 +338,7 @@ fn plans_name_networks_that_are_full_or_taken(trial: &Trial) {
     });
 }
 
-/// On a host that has nothing else of its stack.
+/// The container runs on a host that has no other container of its stack.
 fn a_container_on_the_hosts_network_finds_services_by_name(trial: &Trial) {
     let service = |name: &str, host: &str, more: &str| {
         format!(
@@ -359,7 +359,7 @@ fn a_container_on_the_hosts_network_finds_services_by_name(trial: &Trial) {
     for name in ["cook", "tasks.cook", "cook.inn_default"] {
         finds(name, "cook.1");
     }
-    // Its name server stays when everybody else has left.
+    // Its DNS server remains after all other containers have left the network.
     trial.ok(&["rm", "inn/cook"]);
     assert!(trial.ok(&["network", "ls"]).contains("inn_default"));
     trial.apply(&(alone + &service("porter", "h3", "")));

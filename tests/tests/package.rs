@@ -1,4 +1,4 @@
-//! Roster as people get it without a checkout: Debian's package, and rctl alone by `cargo install`.
+//! Installation without a checkout: the Debian package, and rctl alone with `cargo install`.
 
 use std::{
     collections::BTreeSet,
@@ -55,7 +55,7 @@ fn volumes_survive_every_kind_of_purge_and_are_used_again() {
     assert!(said.ends_with("volumes survived 3 purges\n"), "{said}");
 }
 
-/// The machine that somebody sits at needs no daemon.
+/// A workstation needs no daemon.
 #[test]
 fn rctl_alone_is_a_package() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -77,7 +77,7 @@ fn rctl_alone_is_a_package() {
     apply_with(&tree.join("usr/bin/rctl"));
 }
 
-/// The main job.
+/// Applies a stack with the given rctl binary.
 fn apply_with(rctl: &Path) {
     let cluster = Cluster::start();
     let spec = cluster.spec("name: i\nservices:\n  web: {image: roster-hello, init: true}\n");
@@ -86,7 +86,7 @@ fn apply_with(rctl: &Path) {
     assert!(said.as_ref().is_ok_and(|text| text.contains("1 up")), "{said:?}");
 }
 
-/// cargo refuses to build what wants a newer Rust than is there.
+/// cargo refuses to build a crate that requires a newer Rust than the installed one.
 #[test]
 fn the_oldest_rust_that_is_promised_builds_every_dependency() {
     let mut cargo = Command::new("cargo");
@@ -104,9 +104,9 @@ fn the_oldest_rust_that_is_promised_builds_every_dependency() {
     assert!(readme.contains(&format!("1.{ours} or newer")), "README.md names another Rust than 1.{ours}");
 }
 
-/// cargo moves the program that it installs, which would take it away from the other tests. What was built of the
-/// dependencies serves here too; our own crates are built anew, for cargo takes what an earlier commit's build scripts
-/// made for good.
+/// A separate target directory, because cargo moves the binary that it installs, which would break the other tests.
+/// Built dependencies are reused. The workspace's own crates are rebuilt, because cargo would treat the output of an
+/// earlier commit's build scripts as current.
 fn target_of_its_own() -> PathBuf {
     let target = repository().join("target/install");
     let script = r#"[ -d "$1" ] || { mkdir -p "$1/debug" && cd "$2" && cp -al deps build .fingerprint "$1/debug"; }

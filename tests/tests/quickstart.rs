@@ -1,4 +1,4 @@
-//! `deploy/quickstart`, as a newcomer runs it: twice in a row, then down, with nothing left.
+//! `deploy/quickstart` as a new user runs it: twice in a row, then `down`, which must leave nothing behind.
 
 use std::{fs, os::unix::fs::PermissionsExt, process::Command};
 
@@ -9,7 +9,7 @@ use roster_tests::{
     leftovers,
 };
 
-/// Below the directory `root` of a cluster that is only there for its directory, name and network namespace.
+/// Runs the script under the `root` directory of a cluster that only provides a directory, name and network namespace.
 fn quickstart(place: &Cluster, argument: &str) -> String {
     let output = place
         .netns
@@ -89,7 +89,7 @@ fn without_root_it_says_so() {
     assert!(said.contains("must run as root"), "{said}");
 }
 
-/// Only what runs `sudo deploy/quickstart` after an installation by rustup has: cargo in their home, and nowhere else.
+/// After a rustup installation, the user who runs `sudo deploy/quickstart` has cargo only in their home directory.
 #[test]
 fn sudo_finds_the_callers_rust_and_builds_as_the_caller() {
     const USER: &str = "newcomer";
@@ -100,7 +100,7 @@ fn sudo_finds_the_callers_rust_and_builds_as_the_caller() {
     let tools = home.join(".cargo/bin");
     fs::create_dir_all(&tools).expect("ours");
     fs::create_dir_all(checkout.join("target")).expect("ours");
-    // Instead of compiling, it says who it is and puts the programs there that this test was built with.
+    // Instead of compiling, the fake cargo records its user and links the binaries that this test was built with.
     let cargo = format!(
         "#!/bin/sh\nid -un > \"$HOME/builder\"\nmkdir -p target/quick\nln -sf {}/r* target/quick/\n",
         bin("rctl").parent().expect("a folder").display()
@@ -134,7 +134,7 @@ fn sudo_finds_the_callers_rust_and_builds_as_the_caller() {
     assert_eq!(fs::read_to_string(home.join("builder")).expect("cargo ran").trim(), USER);
 }
 
-/// A port that is taken, a folder that cannot be written: the daemon's log has it, and a newcomer does not look there.
+/// A port in use or an unwritable directory is reported in the daemon's log, where a new user would not look.
 #[test]
 fn a_daemon_that_does_not_start_says_why() {
     let place = Cluster::empty();

@@ -1,4 +1,4 @@
-//! A node that joins takes over replicas, and nobody who asks the service meanwhile is turned away.
+//! A node that joins takes over replicas, and no request to the service fails during the move.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ fn of(counts: &[(&str, usize)]) -> BTreeMap<String, usize> {
 }
 
 #[test]
-fn replicas_move_to_a_host_that_joins_and_nobody_is_turned_away() {
+fn replicas_move_to_a_host_that_joins_and_no_request_fails() {
     let mut trial = Trial::up(3, 1);
     trial.apply(SHOP);
     assert_eq!(spread(&trial.tasks()), of(&[("h1", 2), ("h2", 2), ("h3", 2)]));
@@ -42,7 +42,7 @@ fn replicas_move_to_a_host_that_joins_and_nobody_is_turned_away() {
     assert_eq!((moves.len(), &moves[0]["to"]), (1, &Value::from("h4")), "{plan}");
 
     Outsiders { trial: &trial, hosts: &["h1"], service: "web", port: 8080 }.throughout("a move", || {
-        // By itself, once the host has been there for a while.
+        // The move happens automatically once the host has been up for a while.
         wait::within(3 * wait::PATIENCE, "a replica to move to the new host, as was said", || {
             let tasks = trial.tasks();
             let (total, moved) = (spread(&tasks).values().sum::<usize>(), &moves[0]["replica"]);

@@ -1,5 +1,5 @@
-//! Today's daemons start on the data that a release left on a host, as after an upgrade and a reboot, and run its stacks.
-//! `tests/released/make` says what is in that data.
+//! The current daemons start on the data that a release left on a host, as after an upgrade and a reboot, and run its
+//! stacks. `tests/released/make` defines what that data contains.
 
 #[path = "../released/records.rs"]
 mod records;
@@ -8,8 +8,8 @@ use std::{fs, process::Command};
 
 use roster_tests::{cluster::Cluster, drive::Drive, lab::run, wait};
 
-/// The releases that stored volumes, networks, secrets, history, jobs and built images, each on a host whose daemons do
-/// not run yet.
+/// One host, with its daemons not yet started, for each release that stored volumes, networks, secrets, history, jobs
+/// and built images.
 fn hosts() -> impl Iterator<Item = Cluster> {
     let later = |file| records::of_each_release(file).into_iter().filter(|(release, _)| release != "fbd0efa");
     let archives: Vec<_> = later("controller.tar.gz").zip(later("agent.tar.gz")).collect();
@@ -19,7 +19,7 @@ fn hosts() -> impl Iterator<Item = Cluster> {
         let cluster = Cluster::empty();
         fs::write(cluster.path("controller.tar.gz"), controller).expect("ours");
         fs::write(cluster.path("agent.tar.gz"), agent).expect("ours");
-        // The record has the links to busybox, but not the program.
+        // The recorded data has the links to busybox, but not the binary.
         let unpack = r#"tar -xzf controller.tar.gz && mkdir agent
             tar -xzf agent.tar.gz -C agent --numeric-owner --xattrs --xattrs-include='*'
             cp "$(command -v busybox)" agent/images/layers/*/bin"#;

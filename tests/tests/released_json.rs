@@ -1,7 +1,7 @@
-//! What a release printed as JSON is still there: every field that scripts may read.
+//! Every JSON field that a release printed is still printed, because scripts may read it.
 //!
-//! `rctl-json.txt` of each release in `tests/released` has the fields that this test found with that release's programs
-//! beside it (`ROSTER_RECORD=DIRECTORY`).
+//! `rctl-json.txt` of each release in `tests/released` lists the fields that this test found when it ran with that
+//! release's binaries (`ROSTER_RECORD=DIRECTORY`).
 
 #[path = "../released/records.rs"]
 mod records;
@@ -34,7 +34,7 @@ services:
     deploy: {restart_policy: {condition: none}}
 "#;
 
-/// `ps[].cause.message`, for all that is in a document.
+/// Collects the path of every field in a document, such as `ps[].cause.message`.
 fn fields(path: &str, value: &Value, found: &mut BTreeSet<String>) {
     found.insert(path.to_owned());
     match value {
@@ -63,7 +63,7 @@ fn json_has_every_field_that_it_had() {
     let mut found = BTreeSet::new();
     let mut look = |arguments: &[&str]| {
         let text = run(&[arguments, &["-o", "json"]].concat());
-        // Events are one document a line.
+        // Events are printed as one document per line.
         let documents = serde_json::Deserializer::from_str(&text).into_iter::<Value>();
         for document in documents {
             fields(&arguments.join(" "), &document.unwrap_or_else(|error| panic!("{error}: {text}")), &mut found);
@@ -106,7 +106,7 @@ fn json_has_every_field_that_it_had() {
         look(arguments);
     }
 
-    // What came after the first release: networks, volumes, secrets, jobs, builds, history and faults.
+    // Features added after the first release: networks, volumes, secrets, jobs, builds, history and faults.
     let store = repository().join("tests/released/stacks/store/compose.yaml");
     let store = store.to_string_lossy();
     let (keys, secret) = (store.replace("/store/compose", "/keys/compose"), store.replace("compose.yaml", "page"));
@@ -156,7 +156,7 @@ fn json_has_every_field_that_it_had() {
     let image = run(&["image", "inspect", "store-app:1"]);
     fields("image inspect", &serde_json::from_str(&image).expect("JSON"), &mut found);
 
-    // The files' paths are others each time.
+    // The file paths differ between runs.
     let unnamed = |field: String| field.replace(&*file, "FILE").replace(&*store, "STORE").replace(&keys, "KEYS");
     let found: BTreeSet<String> = found.into_iter().map(unnamed).collect();
     if let Some(record) = std::env::var_os("ROSTER_RECORD") {

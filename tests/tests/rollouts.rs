@@ -1,4 +1,4 @@
-//! Updates with the real programs: under load, with images that do not work, while hosts go, and in people's hands.
+//! Rolling updates with the real binaries: under load, with broken images, during host loss, and under manual control.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use serde_json::Value;
 
 const HOSTS: [&str; 3] = ["h1", "h2", "h3"];
 
-/// A service that answers on every host, with a healthcheck; its version is in its environment.
+/// A service with a healthcheck that is published on every host; its version is an environment variable.
 fn web(image: &str, version: u8, replicas: u8, settings: &str) -> String {
     format!(
         "name: shop
@@ -35,7 +35,7 @@ fn updated(version: u8, update: &str) -> String {
     web("roster-hello", version, 4, "").replace("UPDATE", update)
 }
 
-/// How many run each spec.
+/// The number of running tasks per spec version.
 fn versions(cluster: &impl Drive) -> BTreeMap<u64, usize> {
     let mut versions = BTreeMap::new();
     for task in cluster.tasks().iter().filter(|task| is_running(task)) {
@@ -44,14 +44,14 @@ fn versions(cluster: &impl Drive) -> BTreeMap<u64, usize> {
     versions
 }
 
-/// Somebody outside asks every host as long as this lasts; nobody may be turned away.
+/// An external client sends requests to every host while `work` runs; none may fail.
 #[track_caller]
 fn without_a_failed_request<T>(trial: &Trial, what: &str, work: impl FnOnce() -> T) -> T {
     Outsiders { trial, hosts: &HOSTS, service: "web", port: 8080 }.until_answered().throughout(what, work)
 }
 
 #[test]
-fn no_strategy_turns_anybody_away() {
+fn no_update_strategy_fails_a_request() {
     let trial = Trial::up(3, 1);
     trial.apply(&updated(1, "order: start-first"));
     let strategies = [
@@ -67,7 +67,7 @@ fn no_strategy_turns_anybody_away() {
         assert_eq!(versions(&trial).len(), 1, "{strategy}");
     }
 
-    // One that does not work is taken back, and nobody notices.
+    // A failing update is rolled back without a failed request.
     let before = versions(&trial);
     let bad = web("127.0.0.1:1/none", 9, 4, "").replace("UPDATE", "order: start-first, failure_action: rollback");
     let bad = trial.spec(&bad);
@@ -80,7 +80,7 @@ fn no_strategy_turns_anybody_away() {
 }
 
 #[test]
-fn hosts_may_go_in_the_middle_of_an_update() {
+fn hosts_can_be_drained_or_lost_during_an_update() {
     let trial = Trial::up(3, 1);
     let update = "order: start-first, delay: 1s";
     trial.apply(&updated(1, update));
@@ -111,7 +111,7 @@ fn hosts_may_go_in_the_middle_of_an_update() {
     trial.down();
 }
 
-/// One host is enough for what people do.
+/// The tests of manual control need only one host.
 fn alone(version: u8, more: &str) -> String {
     format!(
         "name: shop
@@ -134,7 +134,7 @@ fn status(cluster: &Cluster) -> Value {
 }
 
 #[test]
-fn an_update_waits_for_people_after_its_first_replica() {
+fn a_canary_update_waits_for_the_user_after_its_first_replica() {
     let cluster = Cluster::start();
     cluster.apply(&alone(1, "x-canary: 1"));
     let old = *versions(&cluster).keys().next().expect("one version");
@@ -149,7 +149,7 @@ fn an_update_waits_for_people_after_its_first_replica() {
         let said = cluster.rctl(&command);
         assert!(format!("{}{}", said.stdout, said.stderr).contains("`rctl rollout resume shop/web`"), "{said:?}");
     }
-    // Whoever dies meanwhile comes back as it was.
+    // A replica that dies meanwhile is restarted with its previous version.
     cluster.ok(&["kill", "web.3"]);
     wait::until("three replicas again", || {
         let versions = versions(&cluster);
@@ -223,7 +223,7 @@ fn revisions_are_compared_field_by_field() {
         let refused = cluster.rctl(arguments);
         assert!(refused.code != 0 && refused.stderr.contains(why), "{arguments:?}: {refused:?}");
     }
-    // A container's files are told as before.
+    // `rctl diff` still lists a container's changed files.
     assert!(cluster.ok(&["diff", "web.1"]).lines().all(|line| line.starts_with(['A', 'C', 'D'])));
     cluster.down();
 }

@@ -1,4 +1,4 @@
-//! Secrets and configs, by the real programs on the real kernel: who sees them, and who does not.
+//! Secrets and configs with the real binaries on the real kernel: where they are visible, and where they are not.
 
 use std::{fs, path::Path, process::Command};
 
@@ -30,7 +30,7 @@ configs:
   motd: {content: 'hello, friends'}
 ";
 
-/// Also written as hexadecimal numbers and in base 64, none of them is anywhere but in the containers.
+/// These values must appear nowhere but in the containers.
 const PASSWORD: &str = "correct-horse-battery-staple";
 const CHANGED: &str = "another-horse-battery-staple";
 
@@ -42,7 +42,7 @@ fn write_password(cluster: &impl Drive, password: &str) {
     fs::write(cluster.spec_file().with_file_name("password.txt"), password).expect("the folder is ours");
 }
 
-/// The files below that hold the text, but for those that it comes from.
+/// The files under `below` that contain the text, except its source files.
 fn found(text: &str, below: &Path) -> String {
     let mut search = Command::new("grep");
     search
@@ -75,7 +75,7 @@ fn only_the_container_sees_what_is_in_a_secret() {
     let secret = mounts.lines().find(|line| line.contains(" /run/secrets/password ")).unwrap_or_default();
     assert!(secret.contains(" - tmpfs "), "{mounts}");
 
-    // Another content is another spec, whatever its name.
+    // New content changes the spec, even under the same name.
     assert!(cluster.rctl(&["plan", &spec]).stdout.starts_with("= shop/web  unchanged\n"));
     let before = pid(&cluster.until_running(1)[0]);
     write_password(&cluster, CHANGED);
@@ -85,7 +85,7 @@ fn only_the_container_sees_what_is_in_a_secret() {
     assert_eq!(read(&cluster, "/run/secrets/password"), CHANGED);
     assert_ne!(pid(&cluster.until_running(1)[0]), before);
 
-    // It is there again after whatever dies.
+    // The secret is still available after the agent, the controller or the container dies.
     for round in 0..3 {
         let pid = pid(&cluster.until_running(1)[0]);
         match round {
@@ -108,7 +108,7 @@ fn only_the_container_sees_what_is_in_a_secret() {
         assert_eq!(read(&cluster, "/run/secrets/password"), CHANGED);
     }
 
-    // What people and programs are told, and what is on any disk.
+    // The content appears neither in command output nor on disk.
     let mut said = String::new();
     for command in [
         &["secret", "ls", "-o", "json"][..],
@@ -134,7 +134,7 @@ fn only_the_container_sees_what_is_in_a_secret() {
 }
 
 #[test]
-fn people_make_secrets_that_several_files_use() {
+fn a_manually_created_secret_can_be_used_by_compose_files() {
     let cluster = Cluster::start();
     let file = |text: &str| {
         let path = cluster.path("secret.txt");
@@ -161,7 +161,7 @@ fn people_make_secrets_that_several_files_use() {
     assert!(used.code == 1 && used.stderr.contains("is used by service shop/web"), "{used:?}");
     let large = cluster.rctl(&["config", "create", "large", &file(&"x".repeat((1 << 20) + 1))]);
     assert!(large.code == 1 && large.stderr.contains("larger than 1 MiB"), "{large:?}");
-    // What it prints of a stack is applied again without its secrets.
+    // The output of `inspect --compose` can be applied again although it omits the secrets' content.
     let again = cluster.ok(&["inspect", "--compose", "shop"]);
     assert!(cluster.rctl(&["plan", &cluster.spec(&again).to_string_lossy()]).stdout.contains("unchanged"), "{again}");
     cluster.ok(&["rm", "shop"]);
@@ -169,7 +169,7 @@ fn people_make_secrets_that_several_files_use() {
     cluster.down();
 }
 
-/// Reads it in a container of each host.
+/// Reads the secret in a container on each host.
 fn until_read_everywhere(trial: &Trial, count: usize) {
     trial.until_running(count);
     for task in trial.tasks() {
@@ -190,11 +190,11 @@ fn a_secret_outlives_the_hosts_that_have_its_key() {
 
     let leader = trial.leader();
     trial.signal(&leader, Daemon::Controller, nix::sys::signal::Signal::SIGKILL);
-    // The next one seals and opens with its own copy.
+    // The next leader encrypts and decrypts with its own copy of the key.
     trial.apply(&with(6));
     until_read_everywhere(&trial, 6);
 
-    // Whoever lacks the key gets a copy, as one that joins does; and a backup has one.
+    // A controller that lacks the key receives a copy, as one that joins does. A backup also contains the key.
     let keys = |name: &str| trial.host(name).data.join("controller/keys");
     fs::remove_dir_all(keys(&leader)).expect("it had the key");
     trial.start_daemon(&leader, Daemon::Controller);

@@ -1,4 +1,4 @@
-//! What a user asks when something does not run: why, since when, and how long it took until it was mended.
+//! Troubleshooting commands: why something does not run, since when, and how long the recovery took.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ use roster_tests::{
 };
 use serde_json::Value;
 
-/// It is well two seconds after its program began, and is restarted a second after it failed.
+/// The service becomes healthy two seconds after it starts, and is restarted one second after it fails.
 const SLOW: &str = "name: shop
 services:
   web:
@@ -37,7 +37,7 @@ fn text<'a>(value: &'a Value, field: &str) -> &'a str {
     value[field].as_str().unwrap_or_else(|| panic!("no {field} in {value:#}"))
 }
 
-/// The replica's task as soon as another one than this is up.
+/// Waits until another task of the same replica is up, and returns it.
 #[track_caller]
 fn until_replaced(trial: &Trial, task: &Value) -> Value {
     wait::until(&format!("{} to be replaced", task["name"]), || {
@@ -47,7 +47,7 @@ fn until_replaced(trial: &Trial, task: &Value) -> Value {
     })
 }
 
-/// The failure of this task, once it is over.
+/// Waits until the incident for this task's failure is resolved, and returns it.
 #[track_caller]
 fn incident_of(trial: &Trial, task: &Value) -> Value {
     wait::until("the incident", || {
@@ -68,7 +68,7 @@ fn steps(incident: &Value) -> Duration {
 }
 
 #[test]
-fn failures_are_timed_as_a_stop_watch_has_it() {
+fn incident_durations_match_the_measured_time() {
     let trial = Trial::up(3, 1);
     trial.apply(SLOW);
     let second = Duration::from_secs(1);
@@ -83,11 +83,11 @@ fn failures_are_timed_as_a_stop_watch_has_it() {
     let sum = took(&incident, "sum");
     assert!((3 * second..=at_most).contains(&sum), "{sum:?} of {at_most:?}: {incident:#}");
     assert!(took(&incident, "start") + took(&incident, "ready") >= 2 * second, "{incident:#}");
-    // Each is rounded to a thousandth of a millisecond.
+    // Each step is rounded to a microsecond.
     assert!(steps(&incident).abs_diff(sum) < Duration::from_micros(20), "{incident:#}");
     assert_eq!((&incident["successor"]["id"], &incident["cause"]["kind"]), (&next["id"], &"signaled".into()));
 
-    // One that turns unhealthy.
+    // A container that becomes unhealthy.
     let begun = Instant::now();
     trial.ok(&["exec", text(&next, "name"), "rm", "/tmp/well"]);
     until_replaced(&trial, &next);
@@ -97,7 +97,7 @@ fn failures_are_timed_as_a_stop_watch_has_it() {
     assert!((3 * second..=at_most).contains(&sum), "{sum:?} of {at_most:?}: {incident:#}");
     assert_eq!(incident["cause"]["kind"], "unhealthy");
 
-    // One that is lost with its host, by its last heartbeat.
+    // A container that is lost with its host; the incident starts at the last heartbeat.
     let lost = trial.until_running(2).into_iter().find(|task| task["node"] != "h1").expect("one beside the controller");
     let begun = Instant::now();
     trial.kill(text(&lost, "node"));
@@ -116,7 +116,7 @@ fn failures_are_timed_as_a_stop_watch_has_it() {
 }
 
 #[test]
-fn why_things_are_where_they_are_or_would_be() {
+fn why_explains_actual_and_planned_placement() {
     let trial = Trial::up(3, 1);
     trial.ok(&["node", "label", "h2", "disk=ssd"]);
     trial.apply(&sleepers("even", "replicas: 3"));
@@ -130,7 +130,7 @@ fn why_things_are_where_they_are_or_would_be() {
         assert_eq!(task["choice"]["node"], task["node"], "{task:#}");
     }
 
-    // What it replaced, and why that one went.
+    // The output names the replaced task and why it exited.
     let victim = trial.tasks().into_iter().find(|task| task["stack"] == "picky").expect("it runs");
     kill(Pid::from_raw(pid(&victim).cast_signed()), Signal::SIGKILL).expect("it runs");
     until_replaced(&trial, &victim);
@@ -145,7 +145,7 @@ fn why_things_are_where_they_are_or_would_be() {
     assert!(trial.ok(&["why", "h3"]).contains("rctl node activate h3"));
     assert_eq!(trial.rctl(&["why", "h9"]).code, 1);
 
-    // Before it is applied. Nothing comes of it.
+    // A file that is not applied yet. The query has no side effects.
     let file = trial.spec(&sleepers("new", "replicas: 3, placement: {max_replicas_per_node: 1}"));
     let before = trial.ok(&["events", "-o", "json"]);
     let why = trial.ok(&["why", "-f", &file.to_string_lossy()]);
@@ -164,7 +164,7 @@ fn events(trial: &Trial, arguments: &[&str]) -> Vec<Value> {
 }
 
 #[test]
-fn a_script_goes_on_with_events_where_it_stopped() {
+fn a_script_resumes_events_from_a_cursor() {
     let trial = Trial::up(4, 3);
     trial.apply(&sleepers("gone", "replicas: 2"));
     trial.ok(&["rm", "gone"]);
@@ -179,7 +179,7 @@ fn a_script_goes_on_with_events_where_it_stopped() {
         whole[0]
     );
 
-    // Whoever leads, and after a restart.
+    // The events are the same through every controller, and after a restart of the leader.
     let leader = trial.leader();
     trial.signal(&leader, Daemon::Controller, Signal::SIGKILL);
     trial.start_daemon(&leader, Daemon::Controller);
@@ -198,7 +198,7 @@ fn a_script_goes_on_with_events_where_it_stopped() {
     let later = events(&trial, &["--since", at, "--until", text(&whole[whole.len() - 1], "at")]);
     assert!(!later.is_empty() && later.iter().all(|event| text(event, "at") >= at));
 
-    // What is gone is still known by its name.
+    // Removed objects can still be queried by name.
     let of_stack = events(&trial, &["--since", "1h", "gone"]);
     assert!(of_stack.iter().any(|event| event["message"] == "gone/s is removed"), "{of_stack:#?}");
     let of_node = events(&trial, &["h4"]);

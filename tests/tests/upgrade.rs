@@ -1,5 +1,5 @@
-//! A cluster of released daemons is upgraded host by host while people use it. `tests/upgrade` builds the released
-//! programs and says here where they are.
+//! A cluster of released daemons is upgraded host by host while in use. `tests/upgrade` builds the released binaries
+//! and passes their location to this test.
 
 use std::{
     collections::BTreeSet,
@@ -26,7 +26,7 @@ fn released() -> PathBuf {
     std::env::var_os("ROSTER_RELEASED_BIN").expect("tests/upgrade sets ROSTER_RELEASED_BIN").into()
 }
 
-/// Stops a daemon of the old version and starts today's on the same data.
+/// Stops a daemon of the old version and starts the current version on the same data.
 fn upgrade(trial: &Trial, name: &str, daemon: Daemon) {
     let host = trial.host(name);
     trial.signal(name, daemon, Signal::SIGTERM);
@@ -39,12 +39,12 @@ fn upgrade(trial: &Trial, name: &str, daemon: Daemon) {
     trial.until_nodes("Ready", &HOSTS);
 }
 
-/// The processes of the service that nobody changes.
+/// The process IDs of the service that the test never changes.
 fn web(trial: &Trial) -> BTreeSet<u32> {
     trial.tasks().iter().filter(|task| task["service"] == "web" && is_running(task)).map(pid).collect()
 }
 
-/// Changes and requests, one after another, until it is over. Returns how many there were and what failed.
+/// Alternates changes and requests until `over` is set. Returns the number of rounds and the failures.
 fn use_it(trial: &Trial, port: u16, over: &AtomicBool) -> (usize, Vec<String>) {
     let operator = trial.done(trial.lab.operator());
     let mut failed = Vec::new();
@@ -76,13 +76,13 @@ fn upgrade_under_load(trial: &Trial, port: u16) {
                 }
             }
         });
-        // Also after a failed upgrade, or the test would never end.
+        // Stop the load even after a failed upgrade, or the test would never finish.
         let upgraded = upgrades.join();
         over.store(true, Ordering::Relaxed);
         upgraded.expect("every daemon is upgraded");
         user.join().expect("it does not panic")
     });
-    // Until then the cluster behaves as the release did.
+    // Until all controllers have announced the new protocol, the cluster behaves like the release.
     wait::until("every controller to have announced today's protocol", || {
         let status = trial.status().unwrap_or_default();
         let controllers = status["controllers"].as_array().into_iter().flatten();
@@ -92,7 +92,7 @@ fn upgrade_under_load(trial: &Trial, port: u16) {
     assert!(count > 0 && failed.is_empty(), "{} of {count} failed: {failed:#?}", failed.len());
 }
 
-/// `rctl apply` of today, where [`Trial`] runs the release's.
+/// Runs the current `rctl apply`, whereas [`Trial`] runs the release's rctl.
 fn apply_today(trial: &Trial, file: &Path) -> String {
     let mut rctl = trial.done(trial.host("h1").command(programs().join("rctl")));
     trial.done(run(rctl.args(["apply", "--timeout=60s", "--settle=1s"]).arg(file)))
@@ -109,7 +109,7 @@ fn no_container_restarts_and_nothing_fails_while_each_host_is_upgraded() {
     let said = apply_today(&trial, &trial.spec_file());
     assert_eq!(web(&trial), before, "a container was restarted:\n{said}");
 
-    // What the old agents started, today's can enter, read and replace.
+    // The current agents can exec into, read the logs of and replace containers that the old agents started.
     let name = format!("u/web.{}", "h2");
     assert_eq!(trial.ok(&["exec", &name, "cat", "/www/index.html"]).trim(), "web.h2");
     assert!(trial.ok(&["logs", &name]).contains("web.h2 serves on port 8080"));
@@ -121,7 +121,7 @@ fn no_container_restarts_and_nothing_fails_while_each_host_is_upgraded() {
     trial.down();
 }
 
-/// Its one replica of `app` answers on every host, so requests cross the tunnel between old and new agents.
+/// The single replica of `app` is published on every host, so requests cross the tunnel between old and new agents.
 #[test]
 fn a_stateful_stack_keeps_its_containers_and_data() {
     let trial = Trial::up_of(3, 3, &released());

@@ -1,4 +1,4 @@
-//! What people keep in volumes, by the real programs on the real kernel.
+//! Data in volumes, with the real binaries on the real kernel.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ use roster_tests::{
     wait,
 };
 
-/// It counts its starts in a named volume, and in one of its own.
+/// A service that counts its starts in a named volume and in an anonymous one.
 fn spec(extra: &str) -> String {
     format!(
         "name: shop
@@ -32,13 +32,13 @@ fn starts(cluster: &impl Drive, path: &str) -> usize {
 }
 
 #[test]
-fn data_stays_until_somebody_removes_it() {
+fn data_stays_until_the_user_removes_it() {
     let mut cluster = Cluster::start();
     let plan = cluster.rctl(&["plan", &cluster.spec(&spec("")).to_string_lossy()]);
     assert!(plan.stdout.contains("volume shop_data will be created on vm1 and keeps it there\n"), "{plan:?}");
     cluster.apply(&spec(""));
 
-    // Over an update, the agent's death, and the stack's removal.
+    // The data survives an update, a killed agent and the removal of the stack.
     cluster.apply(&spec("environment: {A: b}"));
     cluster.kill_agent();
     cluster.start_agent();
@@ -60,7 +60,7 @@ fn data_stays_until_somebody_removes_it() {
         "{inspected}"
     );
 
-    // Out, and into another that is made for it.
+    // Export the volume, then import it into a new one that the import creates.
     let archive = cluster.path("data.tar").to_string_lossy().into_owned();
     let exported = cluster.rctl(&["volume", "export", "shop_data", "-o", &archive]);
     assert!(exported.code == 0 && exported.stderr.contains("warning: shop/db uses shop_data"), "{exported:?}");
@@ -72,7 +72,7 @@ fn data_stays_until_somebody_removes_it() {
     let refused = cluster.rctl(&["volume", "import", "copy", &broken.to_string_lossy()]);
     assert!(refused.code == 1 && refused.stderr.contains("archive"), "{refused:?}");
 
-    // An external one must be there; a folder that is to be there too.
+    // An external volume must exist, and so must a bind source with `create_host_path: false`.
     let external =
         |name: &str| spec("").replace("{labels: {keep: forever}}", &format!("{{name: {name}, external: true}}"));
     let missing = cluster.rctl(&["apply", &cluster.spec(&external("nowhere")).to_string_lossy()]);
@@ -88,7 +88,7 @@ fn data_stays_until_somebody_removes_it() {
     });
     cluster.ok(&["rm", "folder"]);
 
-    // Only what is unused goes, and all that a stack has when that is asked for.
+    // `prune` removes only unused volumes; `rm --volumes` removes all volumes that the stack owns.
     cluster.ok(&["volume", "prune", "--all", "--yes"]);
     assert_eq!(cluster.json(&["volume", "ls", "-o", "json"]).len(), 2);
     cluster.ok(&["rm", "--volumes", "shop"]);
@@ -113,7 +113,7 @@ fn refusal(cluster: &impl Drive, arguments: &[&str]) -> String {
     output.stderr
 }
 
-/// Once it runs, and has written its line.
+/// Waits until the service runs and has recorded `count` starts.
 #[track_caller]
 fn until_starts(cluster: &impl Drive, count: usize) {
     wait::until(&format!("start number {count}"), || {
@@ -145,7 +145,7 @@ fn removal_spares_external_volumes_other_stacks_and_what_is_mounted_inside() {
     let unmounted = umount2(&inside, MntFlags::MNT_DETACH);
     assert!(refused.stderr.contains("mounted inside volume shop_data") && refused.code == 1, "{refused:?}");
     assert_eq!((unmounted, share.join("photo").exists()), (Ok(()), true));
-    // The refusal has left it usable.
+    // The volume is still usable after the refusal.
     cluster.apply(&spec(""));
     until_starts(&cluster, 2);
     cluster.ok(&["rm", "--volumes", "shop"]);
@@ -162,7 +162,7 @@ fn a_replica_never_starts_without_its_volume_and_abandoned_data_stays_away() {
     trial.apply(&on_h3);
     trial.ok(&["volume", "export", "shop_data", "-o", &archive]);
 
-    // The host comes back with an empty disk, and gets a backup.
+    // The host returns with an empty disk, and a backup is imported.
     trial.kill("h3");
     until_says(&trial, &["ps"], "Unknown");
     until_says(&trial, &["services"], "waits for node h3");
@@ -174,7 +174,7 @@ fn a_replica_never_starts_without_its_volume_and_abandoned_data_stays_away() {
     trial.ok(&["volume", "import", "shop_data", &archive]);
     until_starts(&trial, 2);
 
-    // Its data is given up while the host is off.
+    // The volume is force-removed while the host is down.
     trial.kill("h3");
     trial.until_nodes("Down", &["h3"]);
     trial.ok(&["volume", "rm", "--force", "shop_data"]);
@@ -184,7 +184,7 @@ fn a_replica_never_starts_without_its_volume_and_abandoned_data_stays_away() {
     assert_eq!((listed.len(), &listed[0]["unknown_on"][0]), (1, &"h3".into()), "{listed:?}");
     let abandoned = listed[0]["name"].as_str().expect("a name");
 
-    // A volume that the cluster has no record of is not pruned, and takes a service of its name to its node.
+    // A volume that the cluster has no record of is not pruned, and a service that names it is placed on its node.
     trial.ok(&["rm", "--volumes", "shop"]);
     trial.ok(&["volume", "prune", "--all", "--yes"]);
     let plan = trial.apply(&spec("").replace("{labels: {keep: forever}}", &format!("{{name: {abandoned}}}")));
@@ -200,7 +200,7 @@ fn a_drain_keeps_a_replica_with_its_directory_and_names_what_others_leave() {
     let trial = Trial::up(2, 1);
     let directory = tempfile::tempdir_in("/var/tmp").expect("created");
     let root = directory.path();
-    // The lab's hosts share their files, as hosts do a network share.
+    // The lab's hosts share their files, like hosts with a network share.
     fs::create_dir_all(root.join("share/old")).expect("created");
     fs::create_dir_all(root.join("context")).expect("created");
     fs::write(root.join("context/Dockerfile"), "FROM roster-hello\nVOLUME /var/db/data\n").expect("written");
@@ -241,7 +241,7 @@ services:
         if nodes() == ["cache h1", "db h2", "shared h1"] { Ok(()) } else { Err(nodes()) }
     });
 
-    // The disk with its directory is not mounted.
+    // Simulate that the disk with the directory is not mounted.
     fs::rename(root.join("new"), root.join("away")).expect("renamed");
     trial.ok(&["kill", "db"]);
     until_says(&trial, &["ps"], "/new does not exist on node h2");

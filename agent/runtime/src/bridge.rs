@@ -1,5 +1,5 @@
-//! A process that goes ahead into namespaces, and there has a child for its maker: only children are born into a pid
-//! namespace, and whoever enters a user namespace cannot come back.
+//! Intermediate process ("bridge"): joins the namespaces, then clones a process as a child of its own parent ("maker").
+//! It is needed because only children enter a pid namespace, and a process cannot leave a user namespace.
 //!
 //! ```text
 //! maker ─ stays where it is
@@ -22,7 +22,7 @@ use crate::{
     sys,
 };
 
-/// Who returned from [`cross`].
+/// Which process returned from [`cross`].
 #[derive(Debug)]
 pub(crate) enum Crossed<T> {
     Maker {
@@ -30,12 +30,12 @@ pub(crate) enum Crossed<T> {
         pidfd: OwnedFd,
         channel: Channel,
     },
-    /// With what the bridge had made on its way.
+    /// The new process, with the value that the intermediate process produced.
     Process(T, Channel),
 }
 
-/// Has `way` gone by a bridge, whose child is cloned with `CLONE_*` flags, into a cgroup v2 directory where one is given.
-/// The channel's ends are the maker's and the process's.
+/// Runs `way` in an intermediate process, which then clones the new process with the `CLONE_*` flags, into a cgroup v2
+/// directory if one is given. The two channel ends are for the parent and the new process.
 ///
 /// # Safety
 /// The calling process must have one thread only.
@@ -45,7 +45,7 @@ pub(crate) unsafe fn cross<T>(
     group: Option<OwnedFd>,
     way: impl FnOnce() -> Result<T, StartError>,
 ) -> Result<Crossed<T>, StartError> {
-    // Not by the channel, on which the process may have spoken before its bridge comes to it.
+    // The pid has its own pipe: the new process may write to the channel before the intermediate one does.
     let (born, bore) = pipe2(OFlag::O_CLOEXEC).step(|| "make a pipe".to_owned())?;
     // SAFETY: promised by the caller.
     match unsafe { sys::fork_into(0, None) }.step(|| "fork".to_owned())? {
@@ -79,7 +79,7 @@ pub(crate) unsafe fn cross<T>(
                     _ => killed(),
                 });
             }
-            // Its own child, which nobody else can have reaped.
+            // The process is our child, so no other process can have reaped it.
             let pid = u32::from_ne_bytes(pid);
             let pidfd = sys::pidfd_open(pid).step(|| "open the container's new process".to_owned())?;
             Ok(Crossed::Maker { pid, pidfd, channel: maker })
@@ -87,7 +87,7 @@ pub(crate) unsafe fn cross<T>(
     }
 }
 
-/// For [`cross`]: a descriptor of its own, as the door goes to the process.
+/// Duplicates the cgroup's file descriptor for [`cross`], because the join handles move to the new process.
 pub(crate) fn group_of(door: &Door) -> Result<Option<OwnedFd>, StartError> {
     door.directory().map(|fd| fd.try_clone_to_owned()).transpose().step(|| "keep the cgroup".to_owned())
 }

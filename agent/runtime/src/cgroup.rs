@@ -1,20 +1,19 @@
-//! Control groups by a config's `linux.cgroupsPath` and `linux.resources`: on v1, hybrid and v2.
+//! cgroups for a config's `linux.cgroupsPath` and `linux.resources`, on v1, hybrid and v2.
 //!
-//! - [`Hierarchies`] finds where the kernel's hierarchies are, and makes, changes and lists groups in them;
-//! - [`CgroupDirs`] is one container's group as plain directories: joined, emptied, removed, asked for its [`Stats`];
-//! - [`resources`] and [`devices`] say, without a system call, which file gets which value for a config;
-//! - [`device_program`] is v2's form of device rules.
+//! - [`Hierarchies`] finds the hierarchies, and creates, updates and lists cgroups in them;
+//! - [`CgroupDirs`] is one container's cgroup as plain directories: join, kill, remove, read [`Stats`];
+//! - [`resources`] and [`devices`] map a config to files and values, without syscalls;
+//! - [`device_program`] is the v2 form of device rules.
 //!
-//! "Hybrid" is v1 to everything here: the controllers are mounted one by one, and the unified hierarchy beside them
-//! has none.
+//! "Hybrid" is treated as v1: the controllers are mounted separately, and the unified hierarchy next to them has none.
 //!
-//! On v2 a container's one group has every controller that the kernel offers. On v1 each controller takes a group of its
-//! own, which costs its making, its joining (a tenth of a millisecond together) and its removal, so a container gets those
-//! that something depends on: pids, memory, cpu and cpuacct, by which it is ended and measured; cpuset where it sees its
-//! groups; and what its resources speak of, as Docker's do of blocks, whose figures it then reads. The freezer's is made
-//! when it is first frozen, and a container leaves its caller's systemd service without a group of its own.
+//! On v2 a container's single cgroup has every available controller. On v1 each controller needs its own cgroup, which
+//! must be created, joined (0.1 ms together) and removed, so a container gets only those that are needed: pids, memory,
+//! cpu and cpuacct, to kill and measure it; cpuset if its cgroups are mounted inside it; and those named in its
+//! resources, such as blkio for Docker, which then reads its metrics. The freezer cgroup is created on the first
+//! freeze, and a container leaves its caller's systemd service without a cgroup of its own.
 //!
-//! Absent: systemd's slices and scopes (a path is a path), and Intel RDT.
+//! Not supported: systemd slices and scopes (a path is always a plain path), and Intel RDT.
 
 mod absent;
 mod delegation;
@@ -41,10 +40,10 @@ pub use memory_watch::MemoryWatch;
 pub use quota::Quota;
 pub use stats::{Pressure, Stats};
 
-/// Where the runtime's command makes groups for configs that name none, or a relative one.
+/// The parent cgroup that the runtime CLI uses if a config has no cgroup path or a relative one.
 pub const OWN_PARENT: &str = "/roster-runtime";
 
-/// Which interface a group has.
+/// The cgroup interface version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Version {
     V1,

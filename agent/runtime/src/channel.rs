@@ -1,7 +1,7 @@
-//! What a container's first process and its maker say to each other, as packets over a pair of sockets.
+//! Messages between a container's init process and its parent, sent as packets over a socket pair.
 //!
-//! The process's end is closed by exec. So an end of the conversation after [`Word::Executing`] means that the program
-//! runs, and one before it that the process was killed.
+//! exec closes the init process's end. So EOF after [`Word::Executing`] means that the program is running, and EOF
+//! before it means that the process was killed.
 
 use std::{
     fs::File,
@@ -27,37 +27,37 @@ use crate::{
     sys,
 };
 
-/// An error's words are far fewer.
+/// Maximum packet size; error messages are much shorter.
 const LARGEST: usize = 64 * 1024;
-/// The longest packet that is not words: a tag, and a filter's flags and instructions.
+/// The largest binary packet must fit: a tag, plus a seccomp filter's flags and instructions.
 const _: () = assert!(1 + size_of::<libc::c_ulong>() + libc::BPF_MAXINSNS as usize * 8 <= LARGEST);
 
-/// As a shell says for a program that cannot be run.
+/// The shell's exit code for a program that cannot be run.
 pub const EXIT_NOT_RUN: i32 = 127;
 
 #[derive(Debug)]
 pub enum Word {
-    /// The process is in its namespaces and waits for [`Word::Go`], for there are hooks to run before it goes on.
+    /// The process is in its namespaces and waits for [`Word::Go`], because hooks must run before it continues.
     Namespaces,
-    /// It may go on.
+    /// The process may continue.
     Go,
-    /// What the maker has compiled for it meanwhile.
+    /// The seccomp filter that the parent has compiled meanwhile.
     Filter(Filter),
-    /// The master of its terminal.
+    /// The master side of the process's pseudo-terminal.
     Terminal(OwnedFd),
-    /// The pidfd of the program's process, which the speaker only looks after.
+    /// The pidfd of the program's process, sent by its reaper.
     Program(OwnedFd),
-    /// All is made; it waits to be started.
+    /// The container is created, and the process waits to be started.
     Waiting,
-    /// It goes on, but not quite as it was asked to.
+    /// The process continues, but could not do everything as configured.
     Warning(String),
-    /// It executes the program next.
+    /// The process is about to execute the program.
     Executing,
     Failed(StartError),
 }
 
 impl Word {
-    /// What a packet says, with the descriptor that came with it; `None` for an empty one, by which the end is known.
+    /// Parses a packet and the file descriptor sent with it. Returns `None` for an empty packet, which means EOF.
     pub fn parse(packet: &[u8], descriptor: Option<OwnedFd>) -> io::Result<Option<Self>> {
         let misheard = || io::Error::new(io::ErrorKind::InvalidData, "an unknown word from the container's process");
         let Some((tag, text)) = packet.split_first() else { return Ok(None) };
@@ -80,13 +80,13 @@ impl Word {
 pub struct Channel(OwnedFd);
 
 impl Channel {
-    /// The maker's end and the process's.
+    /// Returns the parent's end and the child's end.
     pub fn pair() -> io::Result<(Self, Self)> {
         let (maker, process) = socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)?;
         Ok((Self(maker), Self(process)))
     }
 
-    /// To the process that listens there; `None` when none does.
+    /// Connects to the process that listens on this socket; `None` if none does.
     pub fn to(dir: &Path, name: &str) -> io::Result<Option<Self>> {
         let folder = File::open(dir)?;
         let socket = seqpacket()?;
@@ -101,12 +101,12 @@ impl Channel {
         self.0.as_fd()
     }
 
-    /// Of a process that lives on beside the one that will exec: it must not keep the conversation open.
+    /// Closes the channel in a process that lives on next to the one that will exec, so that the parent sees EOF.
     ///
     /// # Safety
     /// The value must never be used or dropped again.
     pub(crate) unsafe fn close_copy(&self) {
-        // SAFETY: promised by the caller. That it was open is all that can be wrong.
+        // SAFETY: guaranteed by the caller. The result is ignored: it only depends on the descriptor being open.
         unsafe { libc::close(self.0.as_raw_fd()) };
     }
 
@@ -137,7 +137,7 @@ impl Channel {
         let mut bytes = Vec::new();
         let mut space = cmsg_space!(RawFd);
         let (length, descriptor) = loop {
-            // No more room than it takes: who stays with a container keeps what memory it ever used.
+            // Allocate only what is needed: a process that stays with a container keeps all memory it ever used.
             let heard = recv(socket, &mut [], MsgFlags::MSG_PEEK | MsgFlags::MSG_TRUNC).and_then(|length| {
                 bytes.resize(length.min(LARGEST), 0);
                 let mut parts = [IoSliceMut::new(&mut bytes)];
@@ -146,7 +146,7 @@ impl Channel {
             });
             match heard {
                 Ok(heard) => break heard,
-                // The other end was closed with something unread, which is told before what it said: that comes next.
+                // ECONNRESET: the peer closed with unread data. It is reported before the peer's messages, so retry.
                 Err(nix::Error::EINTR | nix::Error::ECONNRESET) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -154,8 +154,8 @@ impl Channel {
         Word::parse(&bytes[..length], descriptor)
     }
 
-    /// Returns once the other end is closed; what was said before can be heard then. Waking the maker for a word takes the
-    /// process longer than saying it does.
+    /// Waits until the other end is closed; earlier messages can be received afterwards. This saves time, because
+    /// waking the parent for each message costs the child more than sending it.
     pub(crate) fn await_end(&self) -> io::Result<()> {
         loop {
             match poll(&mut [PollFd::new(self.as_fd(), PollFlags::empty())], PollTimeout::NONE) {
@@ -166,13 +166,13 @@ impl Channel {
         }
     }
 
-    /// Says why there will be no program, and exits.
+    /// Reports why the program cannot run, and exits.
     pub fn fail(&self, error: StartError) -> ! {
         let told = self.say(&Word::Failed(error));
         std::process::exit(if told.is_ok() { EXIT_NOT_RUN } else { EXIT_NOT_RUN - 1 })
     }
 
-    /// Asks the maker to go ahead with its part, and waits until it has.
+    /// Asks the parent to do its part, and waits until it is done.
     pub fn ask(&self, word: &Word) -> Result<(), StartError> {
         let step = || "wait for the container's maker".to_owned();
         self.say(word).step(step)?;
@@ -190,7 +190,7 @@ impl Channel {
         }
     }
 
-    /// Closes every descriptor but this one, the given ones, and those below `first`.
+    /// Closes all file descriptors except this channel, `others`, and those below `first`.
     pub(crate) fn keep_alone<'a>(
         &mut self,
         first: RawFd,
@@ -200,7 +200,7 @@ impl Channel {
         let keep = |fd: &mut OwnedFd| -> Result<RawFd, StartError> {
             if fd.as_raw_fd() < first {
                 let higher = fcntl(&*fd, FcntlArg::F_DUPFD_CLOEXEC(first)).step(step)?;
-                // SAFETY: just made, and owned by nobody else.
+                // SAFETY: the descriptor is new and has no other owner.
                 *fd = unsafe { OwnedFd::from_raw_fd(higher) };
             }
             Ok(fd.as_raw_fd())
@@ -223,7 +223,7 @@ impl Channel {
     }
 }
 
-/// Where a process that was created waits for whoever starts it: the other end of its next channel.
+/// The socket on which a created container waits to be started. The accepted connection is its next channel.
 #[derive(Debug)]
 pub struct Listener(OwnedFd);
 
@@ -242,7 +242,7 @@ impl Listener {
 
     pub(crate) fn accept(self) -> io::Result<Channel> {
         let accepted = accept4(self.0.as_raw_fd(), SockFlag::SOCK_CLOEXEC)?;
-        // SAFETY: just made, and owned by nobody else.
+        // SAFETY: the descriptor is new and has no other owner.
         Ok(Channel(unsafe { OwnedFd::from_raw_fd(accepted) }))
     }
 }
@@ -251,7 +251,7 @@ fn seqpacket() -> io::Result<OwnedFd> {
     Ok(socket(AddressFamily::Unix, SockType::SeqPacket, SockFlag::SOCK_CLOEXEC, None)?)
 }
 
-/// However long the folder's path is: an address has room for 107 bytes, unix(7).
+/// Works for a directory path of any length: a socket address holds only 107 bytes, unix(7).
 fn address_in(folder: &File, name: &str) -> io::Result<UnixAddr> {
     Ok(UnixAddr::new(format!("/proc/self/fd/{}/{name}", folder.as_raw_fd()).as_str())?)
 }
@@ -261,11 +261,11 @@ fn received(messages: impl Iterator<Item = ControlMessageOwned>) -> Option<Owned
         ControlMessageOwned::ScmRights(descriptors) => descriptors,
         _ => Vec::new(),
     });
-    // SAFETY: the kernel just made it for us; there is room for one.
+    // SAFETY: the kernel just created the descriptor for us; the buffer has space for only one.
     all.next().map(|fd| unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
-/// The maker's side: whether the program is executing, once the process says nothing more.
+/// Parent side: reads messages until EOF, and succeeds if the program was executed.
 pub fn await_exec(channel: &Channel, mut warn: impl FnMut(String)) -> Result<(), StartError> {
     let step = || "hear from the container's process".to_owned();
     let mut executing = false;
@@ -286,7 +286,7 @@ pub fn killed() -> StartError {
     StartError::Step { step: "make the container".to_owned(), error }
 }
 
-/// Asks for SIGKILL at the maker's death, and notices one that came before the asking.
+/// Requests SIGKILL when the parent dies, and fails if the parent is already dead.
 pub fn die_with(maker: &Channel) -> Result<(), StartError> {
     let step = || "ask to die with the container's maker".to_owned();
     sys::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as libc::c_ulong).step(step)?;

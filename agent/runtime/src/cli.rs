@@ -1,7 +1,7 @@
-//! The command line of an OCI runtime, as containerd, dockerd and people call it.
+//! The OCI runtime command line, as called by containerd, dockerd and users.
 //!
-//! One process and one thread for each call. What went wrong is said once: on standard error for people, and as a line
-//! of the log file for programs.
+//! Each call is one single-threaded process. An error is reported once: on standard error for users, and as a line in
+//! the log file for programs.
 
 mod events;
 mod exec;
@@ -33,9 +33,9 @@ use crate::{
     store::{Container, Record, Status, Store, StoreError},
 };
 
-/// Makes containers from OCI bundles.
+/// Creates and runs containers from OCI bundles.
 ///
-/// A bundle is a folder with config.json and a root file system (https://github.com/opencontainers/runtime-spec).
+/// A bundle is a directory with config.json and a root file system (https://github.com/opencontainers/runtime-spec).
 #[derive(Debug, Parser)]
 #[command(name = "roster-runtime", disable_version_flag = true, max_term_width = 100, after_help = EXAMPLES)]
 struct Cli {
@@ -58,46 +58,46 @@ Examples:
 
 #[derive(Debug, Args)]
 struct Global {
-    /// Folder of the containers' state, on tmpfs
+    /// Directory for container state, on tmpfs
     #[arg(long, value_name = "DIR", default_value = "/run/roster-runtime")]
     root: PathBuf,
-    /// Where to write errors, besides standard error
+    /// Also write errors to this file
     #[arg(long, value_name = "FILE")]
     log: Option<PathBuf>,
-    /// How the log is written
+    /// Format of the log file
     #[arg(long, value_name = "FORMAT", default_value = "text")]
     log_format: Format,
-    /// Accepted for other runtimes' callers: there is nothing more to tell
+    /// Accepted for compatibility with other runtimes: there is no debug output
     #[arg(long, hide = true)]
     debug: bool,
-    /// Refused: the cgroups are made directly, not by systemd
+    /// Not supported: cgroups are created directly, not through systemd
     #[arg(long)]
     systemd_cgroup: bool,
-    /// Accepted for other runtimes' callers; `true` is refused
+    /// Accepted for compatibility with other runtimes; `true` is rejected
     #[arg(long, value_name = "WHETHER", hide = true, default_value = "auto")]
     rootless: String,
-    /// Accepted for other runtimes' callers: nothing is saved or restored
+    /// Accepted for compatibility with other runtimes: checkpoint and restore are not supported
     #[arg(long, value_name = "FILE", hide = true)]
     criu: Option<PathBuf>,
 }
 
-// A command's arguments are defined when it is called: those of all take time, and more memory than a container's making.
+// Define only the called subcommand's arguments: defining all takes time, and more memory than creating a container.
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 enum Command {
-    /// Make a container, with its first process waiting to be started
+    /// Create a container, with its init process waiting to be started
     Create(make::Create),
-    /// Start what was created
+    /// Start a created container
     Start(life::Id),
-    /// Make a container, start it, and stay until it has ended
+    /// Create and start a container, and wait until it exits
     Run(make::Run),
     /// Print a container's state as JSON
     State(life::Id),
-    /// Send a signal to a container's first process
+    /// Send a signal to a container's init process
     Kill(life::Kill),
     /// Remove a stopped container
     Delete(life::Delete),
-    /// Run one more program in a container
+    /// Run an additional program in a container
     ///
     /// Exits with the program's exit code, or with 255 when the program could not be run.
     Exec(exec::Exec),
@@ -111,7 +111,7 @@ enum Command {
     Update(update::Update),
     /// List containers
     List(life::List),
-    /// Print a container's figures, at intervals
+    /// Print a container's resource usage periodically
     Events(events::Events),
     /// Print what this runtime supports as JSON
     Features,
@@ -119,24 +119,24 @@ enum Command {
     Spec(spec::Write),
 }
 
-/// Any error of a command, to be told once.
+/// Any error of a command; it is reported once.
 #[derive(Debug, thiserror::Error)]
 enum Error {
     #[error(transparent)]
     Start(#[from] StartError),
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// A command that does not fit what it was used on.
+    /// The command is invalid for its arguments or for the container's state.
     #[error("{0}")]
     Refused(String),
     #[error("cannot {doing}: {source}")]
     Io { doing: String, source: io::Error },
-    /// Said of several steps that were all tried.
+    /// The combined errors of several steps that were all attempted.
     #[error("{0}")]
     Several(String),
 }
 
-/// Names what an [`io::Error`] was about.
+/// Adds the failed operation to an [`io::Error`].
 trait Doing<T> {
     fn doing(self, doing: impl FnOnce() -> String) -> Result<T, Error>;
 }
@@ -147,7 +147,7 @@ impl<T, E: Into<io::Error>> Doing<T> for Result<T, E> {
     }
 }
 
-/// What every command works on.
+/// State shared by all commands.
 struct Context {
     store: Store,
     hierarchies: Hierarchies,
@@ -158,14 +158,14 @@ impl Context {
         Ok(container.status(record, &self.hierarchies)?)
     }
 
-    /// The container and its record, when it is in one of these states.
+    /// Returns the container and its record if it is in one of these states.
     fn found(&self, id: &str, verb: &str, fitting: &[Status]) -> Result<(Container, Record), Error> {
         let container = self.store.find(id)?;
         let record = container.record()?;
         let status = self.status(&container, record.as_ref())?;
         match record {
             Some(record) if fitting.contains(&status) => Ok((container, record)),
-            // containerd knows one that has ended by these words.
+            // containerd recognizes an exited container by this text.
             _ if status == Status::Stopped => {
                 Err(Error::Refused(format!("cannot {verb} container {id}: container not running")))
             }
@@ -174,12 +174,12 @@ impl Context {
     }
 }
 
-/// What a command ended as: a program's own exit code, where there is one.
+/// The result of a command: its exit code, which is the program's own if it ran one.
 type Outcome = Result<u8, Error>;
 
-/// As runc's, for any error.
+/// Exit code for any error, as in runc.
 pub const FAILED: u8 = 1;
-/// As runc's, for one of `exec`: 1 is what many programs end with.
+/// Exit code for an `exec` error, as in runc: many programs exit with 1 themselves.
 const NOT_EXECUTED: u8 = 255;
 
 /// Returns the exit code.
@@ -188,7 +188,7 @@ pub fn main() -> u8 {
     let cli = match parse(std::env::args_os()) {
         Ok(cli) => cli,
         Err(error) => {
-            // Nobody can be told that telling failed.
+            // A failure to print cannot be reported.
             let _ = error.print();
             return if error.use_stderr() { FAILED } else { 0 };
         }
@@ -217,7 +217,7 @@ fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Error> {
     Ok(cli)
 }
 
-/// In the lines that dockerd looks for.
+/// The version text, in the format that dockerd parses.
 fn version() -> String {
     format!("roster-runtime version {}\nspec: {}\n", env!("CARGO_PKG_VERSION"), NEWEST)
 }

@@ -1,9 +1,9 @@
-//! Reading a config.json, and what this runtime refuses of it before anything is made.
+//! Parses config.json, and rejects unsupported settings before anything is created.
 //!
-//! `Spec` and `Process` are filled here field by field, and not by their own reading: that judges one field of `process`
-//! by a regular expression, whose tables of Unicode were a third of the program and most of what is relocated each time
-//! it starts. The id maps that oci-spec has at the top are in no version of the standard: they are ignored as any unknown
-//! field. Keys count in any case.
+//! `Spec` and `Process` are filled field by field instead of through their own `Deserialize`, which validates one field
+//! of `process` with a regular expression. Its Unicode tables would be a third of the binary and most of the
+//! relocations at every start. The top-level id mappings of oci-spec are in no version of the OCI spec, and are ignored
+//! like any unknown field. Keys are case-insensitive.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -22,7 +22,7 @@ use serde_json::{Map, Value};
 
 use crate::{error::StartError, process::scheduling::cpu_mask, spelling};
 
-/// Versions of the specification that are understood.
+/// The supported versions of the OCI runtime spec.
 pub const OLDEST: &str = "1.0.0";
 pub const NEWEST: &str = "1.2.0";
 
@@ -30,7 +30,7 @@ pub fn parse(json: &[u8]) -> serde_json::Result<Spec> {
     parse_warning(json, |_| {})
 }
 
-/// `warn` is told what is left out, by the standard: capabilities that nobody knows.
+/// Calls `warn` for what is skipped as the OCI spec requires: unknown capabilities.
 pub fn parse_warning(json: &[u8], warn: impl FnMut(&str)) -> serde_json::Result<Spec> {
     let config: Config = match spelling::corrected(json)? {
         Some(corrected) => serde_json::from_value(corrected)?,
@@ -39,7 +39,7 @@ pub fn parse_warning(json: &[u8], warn: impl FnMut(&str)) -> serde_json::Result<
     Ok(config.into_spec(warn))
 }
 
-/// Of `exec --process`. Without `user` it is root's, as for other runtimes; the standard wants one in config.json.
+/// Parses the file of `exec --process`. `user` defaults to root, as in other runtimes; config.json requires it.
 pub fn parse_process(json: &[u8], warn: impl FnMut(&str)) -> serde_json::Result<Process> {
     let mut json = spelling::corrected(json)?.map_or_else(|| serde_json::from_slice(json), Ok)?;
     if let Some(fields) = json.as_object_mut() {
@@ -48,7 +48,7 @@ pub fn parse_process(json: &[u8], warn: impl FnMut(&str)) -> serde_json::Result<
     ProcessFields::deserialize(json).map(|fields| fields.into_process(warn))
 }
 
-/// Errors name the type that is asked for, not this one.
+/// `expecting` makes errors name the public type instead of this one.
 #[derive(Deserialize)]
 #[serde(expecting = "struct Spec", rename_all = "camelCase")]
 struct Config {
@@ -132,7 +132,7 @@ impl Capabilities {
     }
 }
 
-/// The crate that reads the rest has other names for two of the flags than the standard.
+/// The oci-spec crate names two of the flags differently from the OCI spec.
 fn scheduler<'de, D: Deserializer<'de>>(json: D) -> Result<Option<Scheduler>, D::Error> {
     let Some(mut json) = Option::<Value>::deserialize(json)? else { return Ok(None) };
     for flag in json.get_mut("flags").and_then(Value::as_array_mut).into_iter().flatten() {
@@ -192,14 +192,14 @@ impl ProcessFields {
 impl From<Affinity> for ExecCPUAffinity {
     fn from(affinity: Affinity) -> Self {
         let mut all = Self::default();
-        // By the standard an empty list is as good as none.
+        // The OCI spec treats an empty list like a missing one.
         let some = |list: Option<String>| list.filter(|cpus| !cpus.is_empty());
         all.set_initial(some(affinity.initial)).set_cpu_affinity_final(some(affinity.after));
         all
     }
 }
 
-/// What is refused lest it be ignored without a word. Each part checks the rest of its own.
+/// Rejects settings that would otherwise be silently ignored. Each module checks its own remaining fields.
 pub fn check(spec: &Spec) -> Result<(), StartError> {
     let refuse = |what: &str, reason: &str| Err(StartError::impossible(format!("config.json, {what}"), reason));
     let major = spec.version().split('.').next().unwrap_or_default();
@@ -244,7 +244,7 @@ mod tests {
 
     use super::*;
 
-    /// Every field of the two that are read here, and one more.
+    /// A config with every field of `Spec` and `Process`, plus an unknown one.
     fn whole() -> Value {
         json!({
             "ociVersion": "1.2.0",
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn is_read_as_its_types_read_themselves() {
+    fn parsing_matches_the_types_own_deserialize() {
         let whole = whole();
         both(&whole);
         both(&json!({}));
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_count_in_any_case() {
+    fn keys_are_case_insensitive() {
         let mut config = whole();
         for foreign in ["solaris", "windows", "vm"] {
             config.as_object_mut().expect("an object").remove(foreign);

@@ -1,8 +1,9 @@
-//! From a forked copy of the maker to the container's program: the order of steps, each named in what it reports.
+//! The steps from the forked init process to the container's program. Each step names itself in its errors.
 //!
-//! The order matters. The maker's death is watched for first. Everything that needs the host's files is opened before
-//! the root changes; every descriptor is closed before the working directory, which the user names, is entered:
-//! `/proc/self/fd/N` must not lead out. Identity and privileges come last, and the seccomp filter after them.
+//! The order matters. The parent-death signal is set first. Everything that needs the host's files is opened before the
+//! root changes. All file descriptors are closed before entering the user-supplied working directory, so that
+//! `/proc/self/fd/N` cannot escape the container. Identity and privileges come last, followed by the seccomp filter. In
+//! the diagram, "maker" is the parent and "bridge" the intermediate process.
 //!
 //! ```text
 //! maker ─ clone3: pid and user namespace, cgroup v2; by a bridge where namespaces exist beside a user namespace
@@ -42,18 +43,18 @@ use crate::{
     terminal,
 };
 
-/// Run a small init as process 1.
+/// Annotation: run the built-in init as process 1.
 pub const ANNOTATION_INIT: &str = "org.roster.init";
-/// Make an empty directory at this bind mount's source where there is nothing; one source a line.
+/// Annotation: bind mount sources to create as empty directories if they are missing, one per line.
 pub const ANNOTATION_CREATE: &str = "org.roster.create";
 
-/// The usual one, whatever the maker was started with.
+/// The default umask, regardless of the parent's.
 const UMASK: Mode = Mode::from_bits_truncate(0o022);
 
 /// The program's standard streams, unless it has a terminal.
 #[derive(Debug)]
 pub enum Stdio {
-    /// The maker's own.
+    /// The parent's streams.
     Inherited,
     Given {
         input: OwnedFd,
@@ -75,44 +76,44 @@ impl Stdio {
     }
 }
 
-/// All that a container's first process is given but the bundle.
+/// The arguments of a container's init process, apart from the spec.
 #[derive(Debug)]
 pub struct Birth<'a> {
     pub id: &'a str,
     pub bundle: &'a Path,
-    /// See [`Sources::mapped`]. Without, the process opens them itself, which it cannot in a user namespace.
+    /// See [`Sources::mapped`]. If `None`, the process opens them itself, which is impossible in a user namespace.
     pub mapped: Option<Vec<Option<OwnedFd>>>,
-    /// Where a bridge went ahead ([`crate::bridge`]), what it returned: they can no longer be judged.
+    /// The sysctls that the intermediate process ([`crate::bridge`]) validated, if any: init can no longer do that.
     pub sysctls: Option<Vec<Setting>>,
-    /// Of its cgroup.
+    /// Handles for joining the container's cgroups.
     pub door: Door,
     pub cgroup: &'a CgroupDirs,
     pub stdio: Stdio,
-    /// To its maker.
+    /// The channel to the parent.
     pub channel: Channel,
     pub dies_with_maker: bool,
-    /// When it is to be only created: where whoever starts it will knock.
+    /// If the container is only created: the socket on which it waits to be started.
     pub start: Option<Listener>,
-    /// Where an init tells how the program ended.
+    /// The pipe on which the built-in init reports how the program exited.
     pub ended: Option<OwnedFd>,
-    /// Descriptors beyond the standard ones that the program gets.
+    /// Number of file descriptors after the standard three that the program inherits.
     pub preserved: u32,
-    /// How many of these, the first, are sockets that systemd listens on for it.
+    /// How many of these, counted from the first, are systemd socket-activation sockets.
     pub sockets: u32,
     pub no_pivot: bool,
     pub keep_keyring: bool,
-    /// The maker compiles the seccomp profile meanwhile and sends the filter. One that has not read the spec cannot.
+    /// The parent compiles the seccomp profile in parallel and sends the filter. It must have read the spec for that.
     pub hears_filter: bool,
-    /// It is to have the host's programs beside its own root.
+    /// The host's programs, to mount next to the container's root.
     pub toolbox: Option<Toolbox>,
 }
 
-/// Makes the container around the calling process and executes its program. Reports failure to the maker and exits.
+/// Turns the calling process into the container and executes its program. On failure, reports to the parent and exits.
 ///
-/// The caller was forked for it with [`Namespaces::clone_flags`], and has one thread. What `spec` reads is read here so
-/// that a maker that stays need not have it in its memory.
+/// The caller must have been forked with [`Namespaces::clone_flags`] and be single-threaded. `spec` runs here, so that
+/// a long-lived parent does not need the spec in its memory.
 pub fn become_container<'a>(mut birth: Birth<'_>, spec: impl FnOnce() -> Result<Cow<'a, Spec>, StartError>) -> ! {
-    // Reached by whatever channel there is when it fails: the starter's is another than the maker's.
+    // Report on the channel that is current at the failure: after `start` it is no longer the parent's.
     let Err(error) = spec().and_then(|spec| live(&mut birth, &spec));
     birth.channel.fail(error)
 }
@@ -121,7 +122,7 @@ fn live(birth: &mut Birth<'_>, spec: &Spec) -> Result<Infallible, StartError> {
     if birth.dies_with_maker {
         die_with(&birth.channel)?;
     }
-    // Nobody in the container may look into a process that still has the host's.
+    // No process in the container may inspect this one while it still holds host resources.
     sys::prctl(libc::PR_SET_DUMPABLE, 0).step(|| "hide the process".to_owned())?;
     signal::reset().step(|| "reset signals".to_owned())?;
     umask(UMASK);
@@ -145,12 +146,12 @@ fn live(birth: &mut Birth<'_>, spec: &Spec) -> Result<Infallible, StartError> {
     let mut ended = birth.ended.take().filter(|_| has_init);
     let mut start = birth.start.take();
     drop(terminal);
-    // Before the waiting, which may be long: a lock or a pipe that the caller had open is not to be kept from it.
+    // Before the wait, which may be long: do not hold on to a lock or a pipe that the caller had open.
     birth.channel.keep_alone(first, ended.as_mut().into_iter().chain(start.as_mut().map(Listener::descriptor)))?;
     if let Some(listener) = start {
         signal::end_by_the_usual().step(|| "heed signals".to_owned())?;
         birth.channel.say(&Word::Waiting).step(|| "tell the container's maker".to_owned())?;
-        // What is said from now on is said to whoever starts it.
+        // From now on, messages go to the process that starts the container.
         birth.channel = listener.accept().step(|| "wait to be started".to_owned())?;
     }
     let program = program.ok_or_else(|| missing("process"))?;
@@ -163,13 +164,13 @@ fn live(birth: &mut Birth<'_>, spec: &Spec) -> Result<Infallible, StartError> {
     }
 }
 
-/// Everything up to the point from which on the host's root is no longer needed for anything but mounting.
+/// Does all steps up to the point after which the host's root is needed only for mounting.
 fn enter_namespaces(birth: &mut Birth<'_>, spec: &Spec) -> Result<Confinement, StartError> {
     let namespaces = Namespaces::of(spec)?;
-    // Judged by which namespaces are the maker's own.
+    // Validated against the parent's namespaces, so before entering any.
     let settings = birth.sysctls.take().map_or_else(|| sysctl::settings(spec), Ok)?;
     if namespaces.is_new(LinuxNamespaceType::User) {
-        // The maker maps the ids meanwhile.
+        // The parent writes the id mappings meanwhile.
         birth.channel.ask(&Word::Namespaces)?;
     }
     let door = std::mem::take(&mut birth.door);
@@ -201,15 +202,15 @@ fn enter_namespaces(birth: &mut Birth<'_>, spec: &Spec) -> Result<Confinement, S
     })
 }
 
-/// Whether the maker has hooks to run while the process waits in its namespaces.
+/// Whether the parent has hooks to run while the process waits in its namespaces.
 pub fn asks_maker(spec: &Spec) -> bool {
     ["prestart", "createRuntime"].iter().any(|stage| !stage_of(spec, stage).is_empty())
 }
 
-/// The maker's part of the hooks, while the process waits in its namespaces.
+/// Runs the parent's hooks while the process waits in its namespaces.
 pub fn run_makers_hooks(spec: &Spec, id: &str, bundle: &Path, process: u32) -> Result<(), StartError> {
-    // By the standard's first version prestart hooks come when the container is made, and what waits for them is told so
-    // still.
+    // In the first version of the OCI spec, prestart hooks run after the container is created, so they still get that
+    // status.
     let stages = [("prestart", ContainerState::Created), ("createRuntime", ContainerState::Creating)];
     for (stage, status) in stages {
         let around = Surroundings { directory: Some(bundle), env: None };
@@ -218,7 +219,7 @@ pub fn run_makers_hooks(spec: &Spec, id: &str, bundle: &Path, process: u32) -> R
     Ok(())
 }
 
-/// Mounts everything, enters it, and returns the terminal that there may be.
+/// Mounts everything, changes the root, and returns the terminal, if any.
 fn make_root(birth: &mut Birth<'_>, spec: &Spec) -> Result<Option<OwnedFd>, StartError> {
     let mapped = birth.mapped.take().map_or_else(|| Sources::mapped(spec, birth.bundle), Ok)?;
     let sources = Sources::open(spec, birth.bundle, mapped)?;
@@ -252,7 +253,7 @@ fn make_root(birth: &mut Birth<'_>, spec: &Spec) -> Result<Option<OwnedFd>, Star
     match &terminal {
         Some(terminal) => terminal::take(terminal).step(|| "take the terminal".to_owned())?,
         None => {
-            // Or it would be in its maker's process group, which whoever is in it can signal across pid namespaces.
+            // Otherwise it would stay in the parent's process group, whose members can signal it across pid namespaces.
             nix::unistd::setsid().step(|| "begin a session".to_owned())?;
             let stdio = std::mem::replace(&mut birth.stdio, Stdio::Inherited);
             stdio.place().step(|| "connect standard input and output".to_owned())?;
@@ -268,13 +269,13 @@ fn make_root(birth: &mut Birth<'_>, spec: &Spec) -> Result<Option<OwnedFd>, Star
     Ok(terminal)
 }
 
-/// Looking for the hierarchies takes time.
+/// Whether the spec mounts cgroups. Checked first because finding the hierarchies takes time.
 pub fn shows_cgroups(spec: &Spec) -> bool {
     let is_cgroup = |mount: &Mount| mount.typ().as_deref().is_some_and(|typ| typ.starts_with("cgroup"));
     spec.mounts().iter().flatten().any(is_cgroup)
 }
 
-/// For hooks that the process runs: in the container's own pid namespace, which is what it knows of itself.
+/// The state for hooks that the init process runs, with its pid as seen in the container's pid namespace.
 fn state_of(spec: &Spec, birth: &Birth<'_>, status: ContainerState) -> State {
     state(spec, birth.id, birth.bundle, status, std::process::id())
 }
@@ -293,7 +294,7 @@ pub fn stage_of<'a>(spec: &'a Spec, stage: &str) -> &'a [Hook] {
     all.as_deref().unwrap_or_default()
 }
 
-/// As the standard has it for `state` and for hooks.
+/// The OCI state, for the `state` command and for hooks.
 pub fn state(spec: &Spec, id: &str, bundle: &Path, status: ContainerState, pid: u32) -> State {
     let mut state = State::default();
     state
@@ -314,7 +315,7 @@ fn annotation<'a>(spec: &'a Spec, name: &str) -> Option<&'a String> {
     spec.annotations().as_ref().and_then(|annotations| annotations.get(name))
 }
 
-/// Does what [`ANNOTATION_CREATE`] says.
+/// Implements [`ANNOTATION_CREATE`].
 pub fn create_sources(spec: &Spec) -> Result<(), StartError> {
     let Some(sources) = annotation(spec, ANNOTATION_CREATE) else { return Ok(()) };
     for source in sources.lines().filter(|source| !Path::new(source).exists()) {
@@ -323,7 +324,7 @@ pub fn create_sources(spec: &Spec) -> Result<(), StartError> {
     Ok(())
 }
 
-/// A new container's first process, forked with the namespaces it is cloned into.
+/// Clones a new container's init process into the namespaces in `flags`.
 ///
 /// # Safety
 /// The calling process must have one thread only.

@@ -1,7 +1,7 @@
-//! One more process in a running container, with its namespaces, limits, identity and confinement.
+//! Starts an additional process in a running container, with its namespaces, limits, identity and confinement.
 //!
-//! A [`bridge`](crate::bridge) enters the container's namespaces; the process joins the cgroup, takes on the identity and
-//! executes. Where it is asked for, a [`reaper`] stands between the maker and the process.
+//! An [intermediate process](crate::bridge) enters the container's namespaces; the new process joins the cgroup, takes
+//! on the identity and executes the program. If requested, a [`reaper`] sits between the parent and the process.
 
 use std::{
     convert::Infallible,
@@ -32,10 +32,10 @@ use crate::{
     seccomp, signal, sys, terminal,
 };
 
-/// What the process is given.
+/// The arguments of the new process.
 #[derive(Debug)]
 pub struct Entry<'a> {
-    /// The container's first process.
+    /// A pidfd of the container's init process.
     pub container: &'a OwnedFd,
     /// See [`crate::namespaces::Namespaces::flags`].
     pub namespaces: libc::c_int,
@@ -46,13 +46,14 @@ pub struct Entry<'a> {
     pub personality: Option<LinuxPersonality>,
     pub dies_with_maker: bool,
     pub preserved: u32,
-    /// It is to have the host's programs.
+    /// The host's programs, if the process should see them.
     pub toolbox: Option<Toolbox>,
-    /// Of the cgroup of a [`reaper`], if there is to be one: another than the program's, with which it would be killed.
+    /// Join handles for a [`reaper`], if one is wanted. It has its own cgroup, so that it is not killed with the
+    /// program.
     pub reaper: Option<Door>,
 }
 
-/// The process is a child of the caller's, or of its reaper's; whether its program runs is heard by the channel.
+/// The new process: a child of the caller or of the reaper. The channel reports whether its program was executed.
 #[derive(Debug)]
 pub struct Entered {
     pub pid: u32,
@@ -62,12 +63,12 @@ pub struct Entered {
 }
 
 impl Entered {
-    /// Waits for the program's end and, where there is a reaper, for that of all that it started.
+    /// Waits for the program to exit and, with a reaper, also for everything that it started.
     pub fn wait(&self) -> io::Result<sys::WaitStatus> {
         sys::wait(self.reaper.as_ref().unwrap_or(&self.pidfd))
     }
 
-    /// How the program, which has ended, did. What it started and left is the container's from now on.
+    /// Returns the status of the exited program. Processes that it left behind now belong to the container.
     pub fn leave(&self) -> io::Result<sys::WaitStatus> {
         match self.reaper.as_ref().map_or(Ok(()), |reaper| sys::pidfd_send_signal(reaper, reaper::LEAVE)) {
             Err(error) if error.raw_os_error() != Some(libc::ESRCH) => Err(error),
@@ -93,7 +94,7 @@ pub unsafe fn enter(mut entry: Entry<'_>) -> Result<Entered, StartError> {
     }
 }
 
-/// What a reaper says first is whom it looks after.
+/// Receives the reaper's first message, the pidfd of the program's process.
 fn introduced(reaper: OwnedFd, channel: Channel) -> Result<Entered, StartError> {
     let error = match channel.hear().step(|| "hear from the reaper".to_owned())? {
         Some(Word::Program(pidfd)) => match sys::pid_of(&pidfd).and_then(|pid| channel.say(&Word::Go).map(|()| pid)) {
@@ -107,9 +108,9 @@ fn introduced(reaper: OwnedFd, channel: Channel) -> Result<Entered, StartError> 
     Err(error)
 }
 
-/// The bridge's way, up to where the process is forked.
+/// The steps of the intermediate process, up to the fork.
 fn go_ahead(entry: &mut Entry<'_>) -> Result<Confinement, StartError> {
-    // A process on its way into a container must not be open to the ones already there.
+    // A process that is entering a container must not be accessible to the processes already in it.
     sys::prctl(libc::PR_SET_DUMPABLE, 0).step(|| "hide the process".to_owned())?;
     let confinement = Confinement {
         seccomp: entry.seccomp.map(seccomp::compile).transpose()?,
@@ -119,14 +120,14 @@ fn go_ahead(entry: &mut Entry<'_>) -> Result<Confinement, StartError> {
     if let Some(score) = entry.process.oom_score_adj() {
         scheduling::set_oom_score_adj(score)?;
     }
-    // Of the process that is forked next: the kernel keeps the wish over fork.
+    // Meant for the process that is forked next: the kernel preserves the setting across fork.
     labels::take_on_exec(entry.process)?;
     if entry.reaper.is_some() {
         init::disguise()?;
     }
-    // On v2 the kernel lets nobody clone into a group across a cgroup namespace's border: that one comes later.
+    // On v2 the kernel forbids cloning into a cgroup across a cgroup namespace boundary, so that one is entered later.
     let first = entry.namespaces & !libc::CLONE_NEWCGROUP;
-    // Otherwise it comes with the mount namespace.
+    // With a mount namespace, entering it also sets the root.
     let root = if first & libc::CLONE_NEWNS == 0 { Some(root_of(entry.container)?) } else { None };
     if first != 0 {
         sys::enter_namespaces(entry.container, first).step(|| "enter the container's namespaces".to_owned())?;
@@ -140,7 +141,7 @@ fn go_ahead(entry: &mut Entry<'_>) -> Result<Confinement, StartError> {
     Ok(confinement)
 }
 
-/// Of a process that is still there once it is opened: what has its pid is the same one.
+/// Opens a process's root, then checks that the process is still alive, so that its pid cannot have been reused.
 fn root_of(pidfd: &OwnedFd) -> Result<OwnedFd, StartError> {
     let step = || "open the container's root".to_owned();
     let pid = sys::pid_of(pidfd).step(step)?;
@@ -165,7 +166,7 @@ fn process(
         confinement = reaper::part(shared, &entry.door, confinement, channel)?;
     }
     if entry.namespaces & libc::CLONE_NEWUSER != 0 {
-        // Not by the bridge: on v2 only the host's root may clone into a cgroup of the host's.
+        // Not in the intermediate process: on v2 only the host's root may clone into a host cgroup.
         become_root()?;
     }
     let affinity = entry.process.exec_cpu_affinity().as_ref();

@@ -1,25 +1,25 @@
-//! Where the kernel enters the program, before the C library's own beginning.
+//! The ELF entry point, which runs before the C library's startup code.
 //!
-//! What puts processes into containers is executed anew through a read-only mount (`cli/own_file.rs`). What the C library
-//! does at a start, half a millisecond where a hypervisor answers CPUID, would be done for nothing before that. So the
-//! same system calls are made here first, for every command, whose name need not be looked for then. When any of them
-//! fails, the program goes on as if nothing had been tried, tries again there, and tells what is wrong.
+//! Commands that put processes into containers re-execute the runtime through a read-only mount. The C library's
+//! startup, half a millisecond where a hypervisor traps CPUID, would be wasted before that. So the same syscalls are
+//! made here first, for every command, which avoids searching the arguments. If any of them fails, the program
+//! continues as if nothing had been tried, retries in the CLI's `protect`, and reports the error there.
 //!
-//! In assembly, for nothing is relocated yet: whatever a compiler calls, be it for copying bytes or for a check in a debug
-//! build, may lead nowhere.
+//! Written in assembly because nothing is relocated yet: any call that the compiler emits, such as memcpy or a debug
+//! check, could jump to an invalid address.
 
 use std::arch::global_asm;
 
 use nix::libc;
 use roster_runtime::sys::{MOUNT_ATTR_NODEV, MOUNT_ATTR_RDONLY};
 
-/// Bytes of `struct statfs`, and where its flags are.
+/// The size of `struct statfs` and the offset of its flags, in bytes.
 const STATFS: usize = 120;
 const STATFS_FLAGS: usize = 80;
 const ST_RDONLY: usize = 1;
 
-// The stack is as the kernel leaves it: the number of arguments, they, a null, the environment. The C library's `_start`
-// finds it, and rdx, as they were.
+// The stack is as the kernel leaves it: argc, the arguments, a null, the environment. The stack and rdx are restored
+// for the C library's `_start`.
 global_asm!(
     ".globl roster_entry",
     "roster_entry:",
@@ -35,7 +35,7 @@ global_asm!(
     "jnz 9f",
     "test qword ptr [rsp + {statfs_flags}], {read_only}",
     "jnz 9f",
-    // A copy of its mount.
+    // Clone its mount.
     "mov edi, {here}",
     "lea rsi, [rip + 20f]",
     "mov edx, {clone}",
@@ -44,7 +44,7 @@ global_asm!(
     "test rax, rax",
     "js 9f",
     "mov r14, rax",
-    // Read-only.
+    // Make the clone read-only.
     "mov qword ptr [rsp], {attributes}",
     "mov qword ptr [rsp + 8], 0",
     "mov qword ptr [rsp + 16], 0",
@@ -58,7 +58,7 @@ global_asm!(
     "syscall",
     "test rax, rax",
     "jnz 10f",
-    // /proc/self/fd/NUMBER, from its end.
+    // Build the path /proc/self/fd/NUMBER backwards.
     "lea rdi, [rsp + 63]",
     "mov byte ptr [rdi], 0",
     "mov eax, r14d",

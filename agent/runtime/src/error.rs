@@ -1,4 +1,4 @@
-//! Why a container could not be made or a process not started in it.
+//! Errors from creating a container or starting a process in it.
 
 use std::io;
 
@@ -9,17 +9,17 @@ use serde::{Deserialize, Serialize};
 pub enum StartError {
     #[error("{step}: {error}")]
     Step { step: String, error: String },
-    /// Trying again cannot help.
+    /// A permanent error: retrying cannot help.
     #[error("{what}: {reason}")]
     Impossible { what: String, reason: String },
-    /// So is this: there is no such program, or it is none that can be run. The code is a shell's for it.
+    /// Also permanent: the program is missing or not executable. `code` is the shell's exit code for that case.
     #[error("{what}: {reason}")]
     NotRun { what: String, reason: String, code: i32 },
 }
 
-/// There is no such program.
+/// Exit code for a program that does not exist.
 pub const NOT_FOUND: i32 = 127;
-/// There is, and it cannot be run.
+/// Exit code for a program that exists but cannot be executed.
 pub const NOT_EXECUTABLE: i32 = 126;
 
 impl StartError {
@@ -28,7 +28,7 @@ impl StartError {
     }
 }
 
-/// Names the step that a system call belonged to.
+/// Adds the name of the failed step to a syscall error.
 pub trait Step<T> {
     fn step(self, step: impl FnOnce() -> String) -> Result<T, StartError>;
 }

@@ -1,11 +1,12 @@
-//! Programs that the configuration names to be run at stages of a container's life.
+//! OCI hooks: programs that the config names for stages of a container's lifecycle.
 //!
-//! A hook is handed the container's state on its standard input, its own arguments, and no descriptor, ignored signal or
-//! signal mask of ours. What it prints goes nowhere but, the end of it, into the error. It runs wherever the calling
-//! process is, and with its privileges: the caller sees to the namespaces, the root and the confinement that the stage
-//! wants.
+//! A hook gets the container's state on standard input and its own arguments. It inherits no file descriptor, ignored
+//! signal or signal mask. Its output is discarded, except for the tail, which goes into the error. It runs in the
+//! caller's context and with the caller's privileges, so the caller must set up the namespaces, root and confinement
+//! for the stage.
 //!
-//! The standard is silent on a hook's directory, and on the environment of one without `env`: see [`Surroundings`].
+//! The OCI spec defines neither a hook's working directory nor the environment of one without `env`: see
+//! [`Surroundings`].
 //!
 //! Sources: config.md of the runtime specification, "POSIX-platform Hooks"; pipe(7); pidfd_open(2).
 
@@ -36,23 +37,23 @@ use crate::{
     signal, sys,
 };
 
-/// Bytes of what a failing hook said last that its error repeats.
+/// Bytes at the end of a failing hook's output that are included in the error.
 const TAIL: usize = 2048;
-/// What a pipe holds unless told otherwise, pipe(7): one read takes all that is in it.
+/// The default pipe capacity, pipe(7), so that one read drains the pipe.
 const PIPE: usize = 64 << 10;
-/// As a shell says for a program that cannot be run.
+/// The shell's exit code for a program that cannot be run.
 const EXIT_NOT_RUN: i32 = 127;
 
-/// What a stage's hooks find, as hooks written for runc expect it.
+/// The working directory and environment of a stage's hooks, as hooks written for runc expect them.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Surroundings<'a> {
-    /// Their working directory. Without one, or when it is gone, it is the caller's.
+    /// The working directory. If unset or removed, the caller's is used.
     pub directory: Option<&'a Path>,
-    /// The environment of those that have no `env`: the caller's, unless there is one here.
+    /// The environment for hooks without `env`. If unset, the caller's is used.
     pub env: Option<&'a [String]>,
 }
 
-/// Runs the hooks of a stage one after the other, up to the first that fails.
+/// Runs the hooks of a stage in order, and stops at the first failure.
 ///
 /// The process must have one thread.
 pub fn run(hooks: &[Hook], stage: &str, state: &State, around: Surroundings<'_>) -> Result<(), StartError> {
@@ -60,8 +61,7 @@ pub fn run(hooks: &[Hook], stage: &str, state: &State, around: Surroundings<'_>)
     hooks.iter().try_for_each(|hook| run_one(hook, stage, &text, around))
 }
 
-/// As [`run`], but goes on after a failure: for the stages at which it is too late for one to matter. The errors are
-/// for the log.
+/// Like [`run`], but continues after a failure, for stages that are too late to abort. Returns the errors for logging.
 pub fn run_all(hooks: &[Hook], stage: &str, state: &State, around: Surroundings<'_>) -> Vec<StartError> {
     match serialize(hooks, stage, state) {
         Ok(text) => hooks.iter().filter_map(|hook| run_one(hook, stage, &text, around).err()).collect(),
@@ -83,7 +83,7 @@ fn run_one(hook: &Hook, stage: &str, state: &[u8], around: Surroundings<'_>) -> 
     let (mut output, end) = Output::new().step(what)?;
     let pidfd = spawn(&command, stdin, end).step(what)?;
     let watched = watch(&pidfd, &mut output, command.timeout);
-    // Whatever went wrong, no hook is left behind.
+    // Never leave a hook running, whatever went wrong.
     if !matches!(watched, Ok(true)) {
         sys::pidfd_send_signal(&pidfd, libc::SIGKILL).step(what)?;
     }
@@ -101,7 +101,7 @@ fn run_one(hook: &Hook, stage: &str, state: &[u8], around: Surroundings<'_>) -> 
     Err(StartError::Step { step: what(), error: reason + &output.last_words() })
 }
 
-/// A hook that can be run, in the words of execve(2).
+/// A validated hook, as arguments for execve(2).
 struct Command<'a> {
     path: CString,
     args: Vec<CString>,
@@ -138,8 +138,8 @@ impl<'a> Command<'a> {
     }
 }
 
-/// The reading end of a pipe that holds all of `bytes` and then ends: nobody needs to go on writing, so that it cannot
-/// matter whether a hook reads.
+/// Returns the read end of a pipe that holds all of `bytes`, followed by EOF. No further writes are needed, so it does
+/// not matter whether the hook reads.
 fn filled_pipe(bytes: &[u8]) -> io::Result<OwnedFd> {
     let (reader, writer) = pipe2(OFlag::O_CLOEXEC)?;
     let capacity = fcntl(&writer, FcntlArg::F_GETPIPE_SZ)?;
@@ -151,9 +151,9 @@ fn filled_pipe(bytes: &[u8]) -> io::Result<OwnedFd> {
     Ok(reader)
 }
 
-/// The pipe that takes what a hook prints, and the end of what came through it.
+/// The pipe that receives a hook's output, and the tail of that output.
 struct Output {
-    /// `None` once everybody has closed the other end.
+    /// `None` once all writers have closed the pipe.
     pipe: Option<File>,
     tail: Vec<u8>,
     buffer: Vec<u8>,
@@ -162,12 +162,12 @@ struct Output {
 impl Output {
     fn new() -> io::Result<(Self, OwnedFd)> {
         let (reader, writer) = pipe2(OFlag::O_CLOEXEC)?;
-        // What the hook leaves running may hold the pipe open for ever.
+        // Non-blocking, because a process that the hook leaves running may hold the pipe open forever.
         fcntl(&reader, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
         Ok((Self { pipe: Some(reader.into()), tail: Vec::new(), buffer: vec![0; PIPE] }, writer))
     }
 
-    /// What is there by now.
+    /// Reads the output that is currently available.
     fn take_in(&mut self) -> io::Result<()> {
         let Some(pipe) = &mut self.pipe else { return Ok(()) };
         match pipe.read(&mut self.buffer) {
@@ -190,9 +190,9 @@ impl Output {
     }
 }
 
-/// Takes in output until the process has ended; `false` at the timeout.
+/// Reads output until the process exits; returns `false` on timeout.
 fn watch(pidfd: &OwnedFd, output: &mut Output, timeout: Option<Duration>) -> io::Result<bool> {
-    // One too far for a clock is none.
+    // A timeout that overflows the clock is treated as none.
     let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
     loop {
         let left = match deadline.map(|deadline| deadline.saturating_duration_since(Instant::now())) {
@@ -223,15 +223,15 @@ fn spawn(command: &Command<'_>, stdin: OwnedFd, output: OwnedFd) -> io::Result<O
         sys::Forked::Parent { pidfd, .. } => Ok(pidfd),
         sys::Forked::Child => {
             let Err(error) = exec(command, stdin, output);
-            // To where the parent looks for what the hook says. There is nobody else to tell if that fails.
+            // The parent reads this as the hook's output. If the write fails, there is nowhere else to report it.
             let _ = writeln!(io::stderr(), "it cannot be executed: {error}");
-            // SAFETY: ends the process without what the parent wants run at its own end.
+            // SAFETY: exits without running the parent's exit handlers.
             unsafe { libc::_exit(EXIT_NOT_RUN) }
         }
     }
 }
 
-/// The standard three were open in the parent, as its main sees to: the pipes have other numbers.
+/// The parent's `main` ensures that the standard streams are open, so the pipes have other descriptor numbers.
 fn exec(command: &Command<'_>, stdin: OwnedFd, output: OwnedFd) -> io::Result<Infallible> {
     sys::place_at(&stdin, libc::STDIN_FILENO)?;
     sys::place_at(&output, libc::STDOUT_FILENO)?;

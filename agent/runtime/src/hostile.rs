@@ -1,5 +1,5 @@
-//! What others write is understood or refused, whatever it is: config.json, and what is said over the channel. A panic
-//! would leave a container half made.
+//! Fuzz tests: any config.json and any channel packet must be parsed or rejected. A panic would leave a partially
+//! created container.
 
 use std::os::fd::AsRawFd;
 
@@ -18,7 +18,7 @@ use crate::{
     rootfs, seccomp, signal, sysctl,
 };
 
-/// With something of nearly everything.
+/// A config that uses nearly every feature.
 fn config() -> Value {
     let map = json!([{ "containerID": 0, "hostID": 1000, "size": 10 }]);
     let hook = json!([{ "path": "/bin/hook", "args": ["hook"], "env": ["A=b"], "timeout": 3 }]);
@@ -66,7 +66,7 @@ fn config() -> Value {
     })
 }
 
-/// All that reads a config without doing anything by it.
+/// Calls everything that interprets a config without side effects.
 fn understand(spec: &Spec) {
     let text = |error: StartError| error.to_string();
     let _ = Namespaces::of(spec).map(|all| (all.flags(), all.clone_flags())).map_err(text);
@@ -89,7 +89,7 @@ fn understand(spec: &Spec) {
     }
 }
 
-/// The number of values in one, itself among them.
+/// The number of JSON values in `value`, including itself.
 fn count(value: &Value) -> usize {
     1 + match value {
         Value::Array(all) => all.iter().map(count).sum(),
@@ -98,7 +98,7 @@ fn count(value: &Value) -> usize {
     }
 }
 
-/// Puts something else in the place of the value of this number.
+/// Replaces the value at this index.
 fn replace(value: &mut Value, number: &mut usize, by: &Value) {
     if *number == 0 {
         *value = by.clone();
@@ -163,7 +163,7 @@ proptest! {
     }
 
     #[test]
-    fn any_packet_is_a_word_or_an_error(packet in proptest::collection::vec(any::<u8>(), 0..200), tag in "[nogftw?+!]") {
+    fn any_packet_is_a_message_or_an_error(packet in proptest::collection::vec(any::<u8>(), 0..200), tag in "[nogftw?+!]") {
         let (here, there) = Channel::pair().expect("sockets");
         for packet in [packet.clone(), [tag.as_bytes(), &packet].concat()] {
             send(there.as_fd().as_raw_fd(), &packet, MsgFlags::empty()).expect("sent");

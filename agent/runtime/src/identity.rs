@@ -1,4 +1,4 @@
-//! How a process is told from a later one of the same pid.
+//! Distinguishes a process from a later one with the same pid.
 
 use std::{
     fs::File,
@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::sys;
 
-/// Of `include/linux/sched.h`, in field 9 of `/proc/PID/stat`.
+/// A flag from `include/linux/sched.h`, in field 9 of `/proc/PID/stat`.
 const PF_EXITING: u32 = 4;
 
-/// One process, for good: the pid alone is used again once it has ended.
+/// Identifies a process permanently; a pid alone is reused after the process exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     pub pid: u32,
@@ -28,27 +28,27 @@ impl Identity {
         Ok(Self { pid, start: stat.start })
     }
 
-    /// Runs: exists, is the same process, and is not a zombie.
+    /// Whether the process exists, is the same process, and is not a zombie.
     pub fn is_running(self) -> bool {
         Stat::read(self.pid).is_ok_and(|stat| stat.start == self.start && !matches!(stat.state, 'Z' | 'X'))
     }
 
-    /// On its way out, or gone: a pid namespace's first process stays so until every other process of it has ended.
+    /// Whether the process is exiting or gone. A pid namespace's init stays in this state until all others have exited.
     pub fn is_exiting(self) -> bool {
         !Stat::read(self.pid).is_ok_and(|stat| stat.start == self.start && stat.flags & PF_EXITING == 0)
     }
 
-    /// A descriptor of exactly this process; `None` when it is gone.
+    /// A pidfd of exactly this process; `None` if it is gone.
     pub fn pidfd(self) -> io::Result<Option<OwnedFd>> {
         let pidfd = match sys::pidfd_open(self.pid) {
             Ok(pidfd) => pidfd,
-            // The latter two, by the kernel's age, where the pid is a thread's by now.
+            // ENOENT or EINVAL, depending on the kernel version, if the pid now belongs to a thread.
             Err(error) if matches!(error.raw_os_error(), Some(libc::ESRCH | libc::ENOENT | libc::EINVAL)) => {
                 return Ok(None);
             }
             Err(error) => return Err(error),
         };
-        // Looked at after the descriptor was opened: had the pid passed to another process, the start would differ.
+        // Checked after opening the pidfd: if the pid had been reused, the start time would differ.
         let same = Stat::read(self.pid).is_ok_and(|stat| stat.start == self.start);
         Ok(same.then_some(pidfd))
     }
@@ -62,7 +62,7 @@ struct Stat {
 
 impl Stat {
     fn read(pid: u32) -> io::Result<Self> {
-        // Room for any line, or it is read in many small pieces.
+        // Preallocate, or the line is read in many small pieces.
         let mut text = String::with_capacity(1024);
         File::open(format!("/proc/{pid}/stat"))?.read_to_string(&mut text)?;
         Self::parse(&text)

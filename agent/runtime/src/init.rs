@@ -1,11 +1,11 @@
-//! The small init of `init: true`: reaps zombies, passes signals on, ends with its child and tells how that ended.
+//! The built-in init for `init: true`: reaps zombies, forwards signals, exits with its child and reports its status.
 //!
-//! It is the maker's own code going on as process 1, so nothing is put into the container for it. The kernel lets the
-//! container look at nothing of it but its name and its command line, which is the same: no file, descriptor,
-//! environment or path of the host's can be learnt through it.
+//! It is the parent's own code continuing as process 1, so no file is added to the container. The kernel lets the
+//! container see only its name and its command line, which is the same: it exposes no file, file descriptor,
+//! environment or path of the host.
 //!
-//! A process 1 cannot end by a signal that it sends itself, so the way the program ended goes to the maker by a pipe.
-//! Its own exit code is a shell's for the same.
+//! Process 1 cannot kill itself with a signal, so the program's exit status goes to the parent through a pipe. The
+//! init's own exit code is the same status in the shell's convention.
 
 use std::{convert::Infallible, io::IsTerminal, os::fd::OwnedFd};
 
@@ -29,20 +29,20 @@ use crate::{
 /// What `ps` shows, in the container and on the host.
 const NAME: &std::ffi::CStr = c"roster-init";
 
-/// To be called while `/proc` is still the host's: the container's may be anything.
+/// Renames the process. Call this while `/proc` is still the host's: the container's cannot be trusted.
 pub(crate) fn disguise() -> Result<(), StartError> {
     let step = || "name the init".to_owned();
     sys::set_process_name(NAME).step(step)?;
     sys::set_command_line(NAME).step(step)
 }
 
-/// Runs the program as a child of the calling process, the first of the container. Every descriptor but the standard
-/// three and the two given must be closed.
+/// Runs the program as a child of the calling process, the container's first. All file descriptors except the standard
+/// three and the two arguments must be closed.
 pub(crate) fn run(program: &Program, maker: &Channel, ended: Option<&OwnedFd>) -> Result<Infallible, StartError> {
-    // Before there is anybody in the container who could look. The program becomes visible to itself by exec.
+    // Before any process in the container could inspect this one. exec makes the program dumpable again.
     sys::prctl(libc::PR_SET_DUMPABLE, 0).step(|| "hide the init".to_owned())?;
     sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::all()), None).step(|| "block signals".to_owned())?;
-    // Without a pid namespace of its own it is not process 1, to which orphans come by themselves.
+    // Without its own pid namespace this is not process 1, which would adopt orphans automatically.
     sys::prctl(libc::PR_SET_CHILD_SUBREAPER, 1).step(|| "adopt orphans".to_owned())?;
     // SAFETY: this process is a copy of one thread.
     match unsafe { sys::fork_into(0, None) }.step(|| "fork the program from its init".to_owned())? {
@@ -53,14 +53,14 @@ pub(crate) fn run(program: &Program, maker: &Channel, ended: Option<&OwnedFd>) -
         }
         sys::Forked::Parent { child, pidfd } => {
             drop(pidfd);
-            // The program meets the same failure, but may be killed by this one's end before it has reported it. What is
-            // left out is for it to say.
+            // The program hits the same failure, but this process's exit may kill it before it reports that. Warnings
+            // about omitted capabilities are left to the program.
             program.take_on(|_| Ok(()))?;
-            // SAFETY: this process ends by exit(3) below.
+            // SAFETY: this process terminates through exit(3) below.
             unsafe { maker.close_copy() };
             let how = pass_on(child);
             if let Some(ended) = ended {
-                // Should this fail, the exit code still says nearly the same.
+                // If this fails, the exit code still carries nearly the same information.
                 let _ = nix::unistd::write(ended, &how.to_bytes());
             }
             std::process::exit(how.shell_code())
@@ -68,8 +68,8 @@ pub(crate) fn run(program: &Program, maker: &Channel, ended: Option<&OwnedFd>) -
     }
 }
 
-/// Puts the program alone in the foreground of its terminal, so that what is typed there to interrupt it does not come
-/// to it a second time through the init. All signals must be blocked.
+/// Makes the program the only foreground process of its terminal, so that a signal from the keyboard does not reach it
+/// a second time through the init. All signals must be blocked.
 fn lead_the_terminal() -> Result<(), StartError> {
     let stdin = std::io::stdin();
     if !stdin.is_terminal() {
@@ -81,7 +81,7 @@ fn lead_the_terminal() -> Result<(), StartError> {
     tcsetpgrp(stdin, getpgrp()).step(step)
 }
 
-/// Returns once the program has ended.
+/// Forwards signals until the program has exited.
 fn pass_on(child: u32) -> sys::WaitStatus {
     let child = Pid::from_raw(child as i32);
     loop {
@@ -92,8 +92,8 @@ fn pass_on(child: u32) -> sys::WaitStatus {
                 }
             }
             Ok(signal) => {
-                // SAFETY: plain integers. The child is not reaped yet, so the pid is its own. It may have exited, or
-                // belong to another user than this init by now: there is nobody to tell either to.
+                // SAFETY: plain integers. The child is not reaped yet, so its pid cannot be reused. It may have exited
+                // or changed its user by now; there is nowhere to report either error.
                 unsafe { libc::kill(child.as_raw(), signal) };
             }
             Err(_) => {}
@@ -101,7 +101,7 @@ fn pass_on(child: u32) -> sys::WaitStatus {
     }
 }
 
-/// Reaps all that have ended: how the program did, if it was among them; and whether any child is left.
+/// Reaps all exited children. Returns the program's status if it was among them, and whether any child is left.
 pub(crate) fn reap(child: Pid) -> (Option<sys::WaitStatus>, bool) {
     let mut how = None;
     loop {

@@ -1,14 +1,15 @@
-//! Makes containers from OCI bundles (<https://github.com/opencontainers/runtime-spec>): the library behind Roster's
-//! shim, and behind the command line of an OCI runtime, `roster-runtime`.
+//! Creates containers from OCI bundles (<https://github.com/opencontainers/runtime-spec>): the library behind Roster's
+//! shim and behind the OCI runtime CLI, `roster-runtime`.
 //!
-//! It knows nothing of clusters, services or images. A bundle's config.json and its root file system say all; three
-//! liberties with the format are documented where they are taken: a mount on `/` is the root itself ([`rootfs`]),
-//! `process.user.username` is looked up in the container ([`process::user`]), and two annotations ([`container`]).
+//! It knows nothing about clusters, services or images: a bundle's config.json and root file system define everything.
+//! Three extensions to the format are documented where they are implemented: a mount on `/` is the root itself
+//! ([`rootfs`]), `process.user.username` is looked up in the container ([`process::user`]), and two annotations
+//! ([`container`]).
 //!
-//! Guarantees: what is asked for and cannot be given is refused before anything is made, or ends the making, and is
-//! never left out without a word. What is half made when something fails is taken back.
+//! Guarantees: a setting that cannot be honored is rejected before anything is created, or aborts the creation; it is
+//! never silently ignored. A partially created container is rolled back on failure.
 //!
-//! Deliberately absent: systemd's cgroup driver, running without root, checkpoints, Intel RDT.
+//! Deliberately absent: the systemd cgroup driver, rootless mode, checkpoints, Intel RDT.
 
 mod bridge;
 pub mod cgroup;

@@ -1,4 +1,5 @@
-//! Namespaces new, by path, and absent: namespaces(7), user_namespaces(7), time_namespaces(7).
+//! A container's namespaces (new, joined by path, or the host's): namespaces(7), user_namespaces(7),
+//! time_namespaces(7).
 
 use std::{
     fs::{self, File},
@@ -20,10 +21,10 @@ use crate::{
     sysctl::{self, Setting},
 };
 
-/// What the bundle says of namespaces.
+/// The namespaces that the spec requests.
 #[derive(Debug, Default)]
 pub struct Namespaces {
-    /// The pid and the user namespace are cloned into; the rest is unshared.
+    /// Flags of the new namespaces. pid and user are created by clone, the others by unshare.
     new: libc::c_int,
     joined: Vec<(LinuxNamespaceType, PathBuf)>,
 }
@@ -42,12 +43,12 @@ impl Namespaces {
             }
             seen.push(typ);
             match namespace.path() {
-                // Written by some as "a new one".
+                // Some callers write an empty path for a new namespace.
                 Some(path) if !path.as_os_str().is_empty() => all.joined.push((typ, path.clone())),
                 _ => all.new |= flag(typ),
             }
         }
-        // The user namespace last: others may be the host's, which nobody in it has a right to.
+        // Join the user namespace last: from inside it there are no privileges over the host's other namespaces.
         all.joined.sort_by_key(|(typ, _)| *typ == LinuxNamespaceType::User);
         all.check(spec)?;
         Ok(all)
@@ -98,34 +99,34 @@ impl Namespaces {
         self.joined.iter().find(|(joined, _)| *joined == typ).map(|(_, path)| path.as_path())
     }
 
-    /// Who the root of the container's own user namespace is on the host.
+    /// The host uid of root in the container's user namespace.
     pub fn host_root(&self, spec: &Spec) -> Option<u32> {
         let ids = spec.linux().as_ref().and_then(|linux| linux.uid_mappings().as_deref());
         let root = ids.filter(|_| self.has(LinuxNamespaceType::User))?.iter().find(|map| map.container_id() == 0)?;
         Some(root.host_id())
     }
 
-    /// What the first process is cloned with.
+    /// The clone flags for the init process.
     pub fn clone_flags(&self) -> libc::c_int {
         self.new & (libc::CLONE_NEWPID | libc::CLONE_NEWUSER)
     }
 
-    /// All that a later process of the container has to enter.
+    /// The flags of all namespaces that an exec process must enter.
     pub fn flags(&self) -> libc::c_int {
         self.joined.iter().fold(self.new, |flags, (typ, _)| flags | flag(*typ))
     }
 
-    /// Whether the first process has to come by a bridge that went [ahead](Self::go_ahead): from within a user namespace
-    /// it could not enter what was made on the host, nor set clocks; and a pid namespace whose procfs it is to mount must
-    /// be made from within.
+    /// Whether init must be cloned by an [intermediate process](Self::go_ahead). From inside a user namespace it could
+    /// neither join namespaces created on the host nor set clock offsets; and a pid namespace whose procfs it mounts
+    /// must be created from inside.
     pub(crate) fn need_bridge(&self) -> bool {
         self.has(LinuxNamespaceType::User) && (!self.joined.is_empty() || self.is_new(LinuxNamespaceType::Time))
     }
 
-    /// Called by the bridge: enters what exists, and makes the time namespace, into which the first process is born.
-    /// Returns the sysctls, which are judged by what the maker's own namespaces are.
+    /// Runs in the intermediate process: joins the existing namespaces and creates the time namespace for init. Returns
+    /// the sysctls, which are validated against the parent's namespaces.
     pub(crate) fn go_ahead(&self, spec: &Spec) -> Result<Vec<Setting>, StartError> {
-        // Nobody in them may look into it.
+        // No process in those namespaces may inspect this one.
         sys::prctl(libc::PR_SET_DUMPABLE, 0).step(|| "hide the process".to_owned())?;
         let settings = sysctl::settings(spec)?;
         let joined = self.open(|typ| typ != LinuxNamespaceType::Cgroup)?;
@@ -138,8 +139,8 @@ impl Namespaces {
         Ok(settings)
     }
 
-    /// Called by the first process. The cgroup is joined before its namespace is made, whose root is then the
-    /// container's own group; and, as the kernel clones nobody across a cgroup namespace's border, before one is entered.
+    /// Runs in the init process. The cgroup is joined before the cgroup namespace is created, so that the container's
+    /// cgroup becomes its root; and before one is entered, because the kernel does not clone across its boundary.
     pub(crate) fn enter(&self, door: Door, spec: &Spec) -> Result<(), StartError> {
         if self.has(LinuxNamespaceType::User) {
             become_root()?;
@@ -163,7 +164,7 @@ impl Namespaces {
         Ok(())
     }
 
-    /// All of them before any is entered: in another mount namespace the paths may lead elsewhere.
+    /// Opens all namespaces before entering any: in another mount namespace the paths may resolve differently.
     fn open(&self, which: impl Fn(LinuxNamespaceType) -> bool) -> Result<Vec<Joined<'_>>, StartError> {
         let mut opened = Vec::new();
         for (typ, path) in self.joined.iter().filter(|(typ, _)| which(*typ)) {
@@ -179,7 +180,7 @@ impl Namespaces {
     }
 }
 
-/// One that exists.
+/// An existing namespace to join.
 struct Joined<'a> {
     typ: LinuxNamespaceType,
     path: &'a Path,
@@ -196,7 +197,7 @@ fn describe(typ: LinuxNamespaceType, path: &Path) -> String {
     format!("enter the {typ} namespace {}", path.display())
 }
 
-/// Of the time namespace that the calling process made and is not in: they must be set before anybody is.
+/// Sets the offsets of the time namespace that the caller created. This must happen before any process enters it.
 fn offset_clocks(spec: &Spec) -> Result<(), StartError> {
     let offsets = spec.linux().as_ref().and_then(|linux| linux.time_offsets().as_ref());
     for (clock, offset) in offsets.into_iter().flatten() {
@@ -213,20 +214,20 @@ pub(crate) fn is_ours(kind: LinuxNamespaceType, path: &Path) -> io::Result<bool>
     Ok((ours.st_dev, ours.st_ino) == (theirs.st_dev, theirs.st_ino))
 }
 
-/// In a user namespace whose ids have just been mapped, or that was just entered.
+/// Becomes root in a user namespace that was just entered, or whose ids were just mapped.
 pub(crate) fn become_root() -> Result<(), StartError> {
     let step = || "become the user namespace's root".to_owned();
     let (uid, gid) = (Uid::from_raw(0), Gid::from_raw(0));
     setresgid(gid, gid, gid).step(step)?;
     setresuid(uid, uid, uid).step(step)?;
-    // Where the namespace forbids it, there is nothing to give up that the maker did not have there.
+    // If the namespace forbids setgroups, there are no groups to drop that the parent did not have there.
     match setgroups(&[]) {
         Ok(()) | Err(nix::Error::EPERM) => Ok(()),
         Err(error) => Err(error).step(step),
     }
 }
 
-/// Gives ids to a new user namespace; called by the maker, user_namespaces(7).
+/// Writes the id mappings of a new user namespace; called by the parent, user_namespaces(7).
 pub fn map_ids(pid: u32, spec: &Spec) -> Result<(), StartError> {
     let Some(linux) = spec.linux() else { return Ok(()) };
     for (file, mappings) in [("uid_map", linux.uid_mappings()), ("gid_map", linux.gid_mappings())] {
@@ -236,12 +237,12 @@ pub fn map_ids(pid: u32, spec: &Spec) -> Result<(), StartError> {
     Ok(())
 }
 
-/// As the kernel reads it: one line for each range.
+/// The mappings in the kernel's format: one line per range.
 pub fn id_map<'a>(mappings: impl Iterator<Item = &'a LinuxIdMapping>) -> String {
     mappings.map(|range| format!("{} {} {}\n", range.container_id(), range.host_id(), range.size())).collect()
 }
 
-/// Its number is the flag of clone(2).
+/// The enum's discriminant is the clone(2) flag.
 fn flag(typ: LinuxNamespaceType) -> libc::c_int {
     typ as libc::c_int
 }

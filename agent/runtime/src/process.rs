@@ -1,6 +1,6 @@
-//! What a process in a container is given: the `process` object of its configuration, one file for each concern.
+//! Applies the `process` object of the config to a container process, with one module per concern.
 //!
-//! Nothing here decides when: the order is the caller's, and each function says what must hold when it is called.
+//! The caller decides the order; each function documents its preconditions.
 
 pub mod capabilities;
 #[cfg(test)]

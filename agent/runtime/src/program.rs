@@ -1,5 +1,5 @@
-//! What is executed, as whom, where and with which privileges; looked up in the container, which must already be the
-//! root.
+//! The program to execute, with its user, working directory and privileges. It is looked up in the container, whose
+//! root must already be the process's root.
 
 use std::{
     collections::BTreeSet,
@@ -29,7 +29,7 @@ use crate::{
     sys,
 };
 
-/// What is not of the process alone.
+/// Confinement settings that do not come from the `process` object.
 #[derive(Debug, Default)]
 pub(crate) struct Confinement {
     pub(crate) seccomp: Option<Filter>,
@@ -64,19 +64,19 @@ impl Program {
         Ok(Self { args, env, ids, process: process.clone(), confinement, hooks: None, sockets: 0 })
     }
 
-    /// With `startContainer` hooks, which the image may have written: they run with all that the program is denied, and
-    /// so does the process that waits for them, of which they could make use.
+    /// Adds `startContainer` hooks. They may come from the image, so they run with the program's confinement; so does
+    /// the process that waits for them, which they could otherwise exploit.
     pub(crate) fn after(self, hooks: &[Hook], state: impl FnOnce() -> State) -> Self {
         Self { hooks: (!hooks.is_empty()).then(|| (hooks.to_vec(), state())), ..self }
     }
 
-    /// Its first descriptors beyond the standard ones are so many sockets, on which systemd has listened for it:
-    /// sd_listen_fds(3). Their names are in the runtime's environment.
+    /// Marks this many file descriptors after the standard three as socket-activation sockets: sd_listen_fds(3). Their
+    /// names are in the runtime's environment.
     pub(crate) fn listening(self, sockets: u32) -> Self {
         Self { sockets, ..self }
     }
 
-    /// With the variables that only the process itself can know.
+    /// The environment, plus the variables that only the final process can know.
     fn whole_env(&self) -> Vec<String> {
         if self.sockets == 0 {
             return self.env.clone();
@@ -88,7 +88,7 @@ impl Program {
         last_of_each(&env)
     }
 
-    /// Becomes the program. Every descriptor but its own and the channel must be closed.
+    /// Executes the program. All file descriptors except the program's and the channel must be closed.
     pub(crate) fn exec(&self, maker: &Channel) -> Result<Infallible, StartError> {
         let say = |word| maker.say(&word).step(|| "tell the container's maker".to_owned());
         self.take_on(|left_out| say(Word::Warning(left_out)))?;
@@ -97,7 +97,7 @@ impl Program {
         if self.hooks.is_none() {
             say(Word::Executing)?;
         }
-        // The last, for it may refuse whatever comes after it but execve(2).
+        // Load the filter last, because it may deny every syscall except execve(2).
         if let Some(filter) = self.confinement.seccomp.as_ref().filter(|_| self.is_confined_late()) {
             filter.load()?;
         }
@@ -119,14 +119,15 @@ impl Program {
         Err(denied.map_or_else(|| self.not_found(), |(path, error)| cannot_run(&path, error)))
     }
 
-    /// Whether there is something to execute, for root: said as early as it can be.
+    /// Checks, as root, that the executable exists, so that the error is reported as early as possible.
     pub(crate) fn locate(&self) -> Result<(), StartError> {
-        // A relative one is looked for from the working directory, which is entered later.
+        // A relative path is resolved from the working directory, which is entered later.
         let is_here = |path: &PathBuf| path.is_relative() || path.exists();
         if self.candidates().iter().any(is_here) { Ok(()) } else { Err(self.not_found()) }
     }
 
-    /// Working directory, limits, identity, privileges. What of these cannot be had, and need not, is warned of.
+    /// Applies working directory, limits, identity and privileges. Calls `warn` for optional parts that are
+    /// unavailable.
     pub(crate) fn take_on(&self, mut warn: impl FnMut(String) -> Result<(), StartError>) -> Result<(), StartError> {
         enter_directory(self.process.cwd())?;
         if self.ids.uid != 0 {
@@ -135,10 +136,10 @@ impl Program {
         self.confine(&mut warn)
     }
 
-    /// As [`Self::take_on`], for a process that does nothing in a directory or with streams.
+    /// Like [`Self::take_on`], for a process that needs no working directory or streams.
     pub(crate) fn confine(&self, mut warn: impl FnMut(String) -> Result<(), StartError>) -> Result<(), StartError> {
         self.schedule()?;
-        // Without no_new_privs only CAP_SYS_ADMIN may load it, which the program may not have.
+        // Without no_new_privs, loading the filter needs CAP_SYS_ADMIN, which the program may not have.
         if let Some(filter) = self.confinement.seccomp.as_ref().filter(|_| !self.is_confined_late()) {
             filter.load()?;
         }
@@ -148,7 +149,7 @@ impl Program {
         if self.process.no_new_privileges() == Some(true) {
             privileges::forbid_new_privileges()?;
         }
-        // Changing identity forgot it.
+        // Changing the identity cleared the parent-death signal.
         if self.confinement.dies_with_parent {
             sys::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as libc::c_ulong)
                 .step(|| "ask to die with the parent".to_owned())?;
@@ -156,7 +157,7 @@ impl Program {
         Ok(())
     }
 
-    /// See [`own_pipes`]. The terminal is made for it alone as well.
+    /// See [`own_pipes`]. A terminal is also created only for this program.
     fn own_streams(&self) -> Result<(), StartError> {
         match self.process.terminal() {
             Some(true) => STREAMS.into_iter().try_for_each(|stream| own(stream, self.ids.uid)),
@@ -164,7 +165,7 @@ impl Program {
         }
     }
 
-    /// A deadline comes last: a task that has one cannot fork, and needs all its rights to get it.
+    /// The scheduler is set last: a `SCHED_DEADLINE` task cannot fork, and setting it needs full privileges.
     fn schedule(&self) -> Result<(), StartError> {
         if let Some(limits) = self.process.rlimits() {
             rlimits::set(limits)?;
@@ -192,7 +193,7 @@ impl Program {
             return vec![PathBuf::from(name)];
         }
         let path = self.path_variable();
-        // An empty one is no list of one empty directory, which would be the working directory.
+        // An empty PATH has no entries; a single empty entry would mean the working directory.
         path.split(':')
             .filter(|_| !path.is_empty())
             .map(|dir| Path::new(if dir.is_empty() { "." } else { dir }).join(name))
@@ -208,8 +209,8 @@ impl Program {
     }
 }
 
-/// A program that is not the host's root must be able to open `/dev/stdout` again: pipes are made for it alone. What else
-/// a stream may be, a file or a device of the caller's, stays as it is.
+/// Chowns the standard streams that are pipes, so that a program that is not the host's root can reopen `/dev/stdout`.
+/// Pipes are created only for it; files and devices of the caller stay unchanged.
 pub(crate) fn own_pipes(uid: u32) -> Result<(), StartError> {
     for stream in STREAMS {
         let kind = fstat(stream).step(|| "look at the standard streams".to_owned())?.st_mode;
@@ -231,13 +232,13 @@ const STREAMS: [BorrowedFd<'static>; 3] = unsafe {
 
 fn own(stream: BorrowedFd<'_>, uid: u32) -> Result<(), StartError> {
     match fchown(stream, Some(Uid::from_raw(uid)), None) {
-        // Somebody's whom the user namespace does not know: it stays theirs.
+        // The owner is not mapped in the user namespace, so it cannot be changed.
         Ok(()) | Err(Errno::EPERM | Errno::EINVAL) => Ok(()),
         Err(error) => Err(error).step(|| "give the standard streams away".to_owned()),
     }
 }
 
-/// Of a variable that is set more than once the last counts. The C library would take the first.
+/// Keeps the last value of a variable that is set more than once. The C library would use the first.
 fn last_of_each(env: &[String]) -> Vec<String> {
     let mut seen = BTreeSet::new();
     let name = |variable: &str| variable.split_once('=').map_or(variable.len(), |(name, _)| name.len());
@@ -250,22 +251,22 @@ fn last_of_each(env: &[String]) -> Vec<String> {
 fn enter_directory(cwd: &Path) -> Result<(), StartError> {
     let step = || format!("enter the working directory {}", cwd.display());
     std::env::set_current_dir(cwd).step(step)?;
-    // Fails for a directory that does not lie below the container's root.
+    // Fails for a directory outside the container's root.
     std::env::current_dir().map(drop).step(step)
 }
 
-/// The first descriptor that is not the program's, when it is to have so many beyond the standard ones.
+/// Makes `preserved` file descriptors after the standard three survive exec, and returns the first number after them.
 pub(crate) fn first_foreign(preserved: u32) -> Result<RawFd, StartError> {
     let first = i64::from(libc::STDERR_FILENO) + 1;
     let end = RawFd::try_from(first + i64::from(preserved))
         .map_err(|_| StartError::impossible("preserving descriptors", "there are not so many"))?;
     for fd in libc::STDERR_FILENO + 1..end {
-        // SAFETY: looks at a number.
+        // SAFETY: only queries a descriptor number.
         let flags = Errno::result(unsafe { libc::fcntl(fd, libc::F_GETFD) });
         let flags = flags.map_err(|_| {
             StartError::impossible(format!("preserving {preserved} descriptors"), format!("{fd} is not open"))
         })?;
-        // SAFETY: the descriptor is the caller's gift to the program; no value here owns it.
+        // SAFETY: the caller passed this descriptor for the program; no value here owns it.
         Errno::result(unsafe { libc::fcntl(fd, libc::F_SETFD, flags & !libc::FD_CLOEXEC) })
             .step(|| format!("preserve descriptor {fd}"))?;
     }

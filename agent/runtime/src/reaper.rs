@@ -1,5 +1,5 @@
-//! A parent for a program that runs beside a container's own: it reaps what the program leaves when it is killed.
-//! Otherwise that is left to the container's process 1, which is often one that never reaps, until no process can be made.
+//! A subreaper for an exec process: reaps what the program leaves behind when it is killed. Otherwise that falls to the
+//! container's process 1, which often never reaps, until no new process can be created.
 //!
 //! ```text
 //! maker
@@ -7,8 +7,8 @@
 //!       └ process ─ executes the program
 //! ```
 //!
-//! It ends when nobody is left, or by [`LEAVE`] once the program has ended; its exit code is the program's, as a shell
-//! counts.
+//! "maker" is the parent process. The reaper exits when no child is left, or on [`LEAVE`] once the program has exited.
+//! Its exit code is the program's, in the shell's convention.
 
 use std::{
     convert::Infallible,
@@ -35,20 +35,20 @@ use crate::{
     sys,
 };
 
-/// Not to wait for what the program has left.
+/// The signal that tells the reaper not to wait for processes that the program left behind.
 pub(crate) const LEAVE: i32 = libc::SIGTERM;
 
-/// What the reaper and its program have in common.
+/// Settings shared by the reaper and its program.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shared<'a> {
-    /// The container's first process, and which of its namespaces are entered.
+    /// A pidfd of the container's init process, and the namespaces to enter.
     pub(crate) container: &'a OwnedFd,
     pub(crate) namespaces: libc::c_int,
     pub(crate) process: &'a Process,
     pub(crate) dies_with_maker: bool,
 }
 
-/// Returns in the process that is to execute the program, in the cgroup of that door; the calling one becomes its reaper.
+/// Forks into the cgroup of `door`. Returns in the child, which executes the program; the caller becomes its reaper.
 pub(crate) fn part(
     shared: Shared<'_>,
     door: &Door,
@@ -65,10 +65,10 @@ pub(crate) fn part(
             if shared.dies_with_maker {
                 die_with(channel)?;
             }
-            // The program must not meet a reaper that may do more than itself.
+            // Wait until the reaper is confined: the program must never see a reaper with more privileges than its own.
             match File::from(ready).read_exact(&mut [0]) {
                 Ok(()) => Ok(confinement),
-                // It is for the reaper to say why.
+                // The reaper reports the error.
                 Err(_) => std::process::exit(EXIT_NOT_RUN),
             }
         }
@@ -88,7 +88,7 @@ fn stay(
     pidfd: OwnedFd,
     mut tell: OwnedFd,
 ) -> Result<Infallible, StartError> {
-    // The maker looks at it before it can have ended.
+    // Wait for the reply, so that the parent reads the pid before the process can have exited.
     channel.ask(&Word::Program(pidfd))?;
     if shared.namespaces & libc::CLONE_NEWUSER != 0 {
         become_root()?;
@@ -101,12 +101,12 @@ fn stay(
     sys::new_session_keyring().step(|| "make a session keyring".to_owned())?;
     let program = Program::of(shared.process, confinement)?;
     channel.keep_alone(0, [&mut tell])?;
-    // What is left out is for the program's process to say.
+    // Warnings about omitted capabilities are left to the program's process.
     program.confine(|_| Ok(()))?;
-    // SAFETY: this process ends by exit(3) below.
+    // SAFETY: this process terminates through exit(3) below.
     unsafe { channel.close_copy() };
     let mut tell = File::from(tell);
-    // Should this fail, there is no program any more, which shows below.
+    // If this fails, the program's process is gone, which the loop below detects.
     let _ = tell.write_all(&[0]);
     drop(tell);
     let child = Pid::from_raw(child as i32);
@@ -117,7 +117,7 @@ fn stay(
         if let Some(how) = how.filter(|_| told || !is_any_left) {
             std::process::exit(how.shell_code());
         }
-        // In the next round the program's end is known, if it was before the signal.
+        // If the program exited before the signal, the next iteration sees that.
         told = sys::wait_for_signal().is_ok_and(|signal| signal == LEAVE);
     }
 }

@@ -1,18 +1,18 @@
-//! The container's file system: made in its own mount namespace, every place in it reached by descriptor.
+//! The container's file system: built in its own mount namespace, with every path accessed by file descriptor.
 //!
-//! [`Sources::open`] takes from the host what is bound, [`Root::make`] mounts everything the spec wants beneath the new
-//! root, and [`Root::enter`] closes what shall be closed and changes to it. Between the last two, hooks may run and the
-//! terminal be bound: the host's root is still the process's.
+//! [`Sources::open`] opens the bind mount sources on the host, [`Root::make`] mounts everything beneath the new root,
+//! and [`Root::enter`] applies masks and read-only flags and switches to it. Between the last two, hooks can run and
+//! the terminal can be bind-mounted, because the process still has the host's root.
 //!
-//! The overlay of layers that a first mount on `/` describes is always `nodev`. Other mounts are as the spec says.
+//! The overlay of layers, given as a first mount on `/`, is always `nodev`. Other mounts follow the spec.
 //!
-//! * [`options`]: what the words of a mount mean, pure
-//! * [`sources`], [`id_map`]: what is copied from the host's mounts
-//! * [`overlay`], [`mounts`], [`cgroup`], [`copy_up`], [`dev`]: what is made beneath the root
-//! * [`root`]: how it is reached
+//! * [`options`]: parses mount options, pure
+//! * [`sources`], [`id_map`]: clones of the host's mounts
+//! * [`overlay`], [`mounts`], [`cgroup`], [`copy_up`], [`dev`]: what is created beneath the root
+//! * [`root`]: safe path resolution in the root
 //! * [`cover`], [`change`]: the last steps
-//! * [`host_mount`]: where the host's mounts have to do
-//! * [`toolbox`]: the host's programs, for whoever looks into a container
+//! * [`host_mount`]: containers without a mount namespace
+//! * [`toolbox`]: the host's programs, for debugging a container
 //!
 //! Deliberately absent: sysctls, `/dev/console`, hooks, and labels on files that exist already.
 
@@ -61,15 +61,15 @@ use crate::{
     sys,
 };
 
-/// What the spec alone does not tell.
+/// Settings that do not follow from the spec alone.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// In a user namespace: devices are bound from the host, not made.
+    /// In a user namespace: devices are bind-mounted from the host instead of created.
     pub rootless_devices: bool,
-    /// The host's cgroup hierarchies, for mounts of the type `cgroup`; those of v1 make it a directory of all.
+    /// The host's cgroup hierarchies, for mounts of type `cgroup`. On v1 such a mount is a directory of all of them.
     pub cgroups: Vec<Hierarchy>,
     pub has_cgroup_namespace: bool,
-    /// Without a mount namespace of its own: everything is mounted below the host's mount of the root.
+    /// The container has no mount namespace: everything is mounted below the root's mount on the host.
     pub on_host: bool,
 }
 
@@ -77,13 +77,13 @@ pub struct Options {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
     Pivot,
-    /// For a host whose own root cannot be left.
+    /// For a host on whose root pivot_root(2) fails.
     MoveOver,
-    /// Without a mount namespace of its own, which leaves no other.
+    /// The only option without a mount namespace.
     Chroot,
 }
 
-/// Modes as they are asked for, as long as this lives.
+/// Clears the umask until dropped, so that files get exactly the requested modes.
 struct NoUmask(Mode);
 
 impl NoUmask {
@@ -98,7 +98,7 @@ impl Drop for NoUmask {
     }
 }
 
-/// Mounts the spec's layers on `target`, a directory of the host, for a runtime that does not know such a mount.
+/// Mounts the spec's layers on the host directory `target`, for a runtime that does not support such a root mount.
 pub fn mount_layers(spec: &Spec, target: &Path) -> Result<(), StartError> {
     match root_mount(spec) {
         Some(mount) => overlay::mount(mount, target, mounts::label(spec)?).map(drop),
@@ -107,11 +107,11 @@ pub fn mount_layers(spec: &Spec, target: &Path) -> Result<(), StartError> {
 }
 
 impl Root {
-    /// Mounts everything and enters nothing. The calling process must have a mount namespace of its own, unless the root
-    /// is mounted already ([`HostMount`]).
+    /// Mounts everything without changing the root. The calling process must have its own mount namespace, unless the
+    /// root is already mounted ([`HostMount`]).
     ///
-    /// Its mounts become slaves of the host's: nothing made here appears there, and what the host unmounts meanwhile is
-    /// not kept busy.
+    /// The process's mounts become slaves of the host's: new mounts do not propagate to the host, and what the host
+    /// unmounts meanwhile is not kept busy.
     pub fn make(bundle: &Path, spec: &Spec, sources: Sources, options: &Options) -> Result<Self, StartError> {
         let _modes = NoUmask::new();
         let devices = Devices::of(spec, options.rootless_devices)?;
@@ -158,10 +158,9 @@ impl Root {
         devices.fill(&dev)
     }
 
-    /// Closes what shall be closed and makes this the process's root and working directory.
+    /// Applies masks and read-only flags, and makes this the process's root and working directory.
     ///
-    /// Paths are covered before the root changes, while `/dev/null` and `/proc` still are the host's and cannot be
-    /// anything else.
+    /// Paths are masked before the root changes, while `/dev/null` and `/proc` are still the host's and can be trusted.
     pub fn enter(self, spec: &Spec, way: Way) -> Result<(), StartError> {
         let propagation = rootfs_propagation(spec)?;
         self.cover(spec)?;
@@ -179,30 +178,30 @@ impl Root {
             Way::Chroot => chroot_into(&self.top),
         }?;
         match propagation {
-            // Last, because such a root can neither be left nor copied from.
+            // Set last, because a shared or unbindable root prevents pivoting and cloning.
             Some(Propagation { kind: kind @ (MsFlags::MS_SHARED | MsFlags::MS_UNBINDABLE), reach }) => {
                 let reach = if reach == Reach::Tree { MsFlags::MS_REC } else { MsFlags::empty() };
                 nix::mount::mount(None::<&str>, "/", None::<&str>, kind | reach, None::<&str>)
                     .step(|| "set the root's propagation".to_owned())
             }
-            // Private and slave it has been from the beginning.
+            // Private and slave propagation were set at the start.
             _ => Ok(()),
         }
     }
 }
 
-/// Whose the files in `/dev` are.
+/// Where the files in `/dev` come from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum WhoseDev {
     Image,
-    /// A new file system's, which is to be filled.
+    /// A new file system, which must be populated.
     New,
-    /// Whoever binds a `/dev` has it as he wants it, and it may be the host's own.
+    /// A bind mount, which is left as the user provided it: it may be the host's own `/dev`.
     Bound,
 }
 
 impl WhoseDev {
-    /// Whether `mount` is on `/dev`.
+    /// Updates the state and returns true if `mount` is on `/dev`.
     fn changes_by(&mut self, mount: &Mount) -> bool {
         let options = sources::options(mount);
         if options.remount || without_dots(mount.destination()) != Path::new("/dev") {

@@ -1,15 +1,14 @@
-//! The container's system call filter: `linux.seccomp` of config.json made into one BPF program, and loaded.
+//! The container's seccomp filter: compiles `linux.seccomp` from config.json into one BPF program, and loads it.
 //!
-//! [`compile()`] is pure; [`Filter::load`] is one system call. The meaning of a
-//! profile is that of libseccomp as runc drives it (see `compile.rs`). Whatever the profile, there is one program:
-//! the system call's number is looked up in a binary tree of ranges that share an answer, so that a profile of
-//! hundreds of names costs some ten instructions a call, and the kernel's own cache of numbers that are always
-//! allowed (since 5.11) is filled quickly.
+//! [`compile()`] is pure; [`Filter::load`] is one syscall. Profiles have the semantics of libseccomp as used by runc
+//! (see `compile.rs`). The result is always a single program, which looks the syscall number up in a binary tree of
+//! ranges with the same verdict. So a profile with hundreds of names costs about ten instructions per syscall, and the
+//! kernel's cache of always-allowed numbers (since 5.11) fills quickly.
 //!
-//! Besides native programs the kernel runs 32-bit ones, and on x86-64 those of x32, whose calls have other numbers. They
-//! are answered by the same profile if it lists `SCMP_ARCH_X86`, `SCMP_ARCH_X32` or `SCMP_ARCH_ARM`, as Docker's does.
-//! If not, they get the profile's default action where that is a refusal, and EPERM where it is not: such a call is never
-//! mistaken for the native one of the same number.
+//! The kernel also runs 32-bit programs and, on x86-64, x32 programs, whose syscalls have different numbers. The same
+//! profile applies to them if it lists `SCMP_ARCH_X86`, `SCMP_ARCH_X32` or `SCMP_ARCH_ARM`, as Docker's does. Otherwise
+//! they get the default action if that denies, and EPERM if not: such a syscall is never mistaken for the native one
+//! with the same number.
 //!
 //! Deliberately absent: `SCMP_ACT_NOTIFY` and its listener. Profiles that need them are refused.
 
@@ -29,7 +28,7 @@ use crate::{
     sys,
 };
 
-/// A compiled profile, for as many processes as wanted.
+/// A compiled profile, which any number of processes can load.
 #[derive(Clone, Debug)]
 pub struct Filter {
     program: Vec<libc::sock_filter>,
@@ -37,22 +36,22 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// Puts the calling thread, and all that it executes and forks, under the filter, for good.
+    /// Permanently applies the filter to the calling thread and everything that it executes or forks.
     ///
-    /// Needs the no_new_privs attribute or `CAP_SYS_ADMIN` in the thread's user namespace: seccomp(2). The caller
-    /// orders that: with `noNewPrivileges` this is the very last step before execve(2), without it the last one that
-    /// still has the capability.
+    /// Needs no_new_privs or `CAP_SYS_ADMIN` in the thread's user namespace: seccomp(2). The caller ensures that: with
+    /// `noNewPrivileges` this is the last step before execve(2); without it, the last step that still has the
+    /// capability.
     ///
-    /// From here on the caller lives by the profile too. It still needs execve (once for each directory of PATH);
-    /// write, close and exit_group, to tell why execve failed; and what its own allocations take, brk, mmap and
-    /// munmap. Where privileges are dropped afterwards: capget, capset, prctl, setgroups, setresgid and setresuid.
-    /// Under a profile that refuses one of these the step fails, and says so if write is among the allowed.
+    /// The profile then applies to the caller too, which still needs: execve (once per directory of PATH); write, close
+    /// and exit_group, to report why execve failed; and brk, mmap and munmap for allocations. If privileges are dropped
+    /// afterwards, it also needs capget, capset, prctl, setgroups, setresgid and setresuid. If the profile denies one
+    /// of these, that step fails, and reports it if write is allowed.
     pub fn load(&self) -> Result<(), StartError> {
         sys::set_seccomp_filter(&self.program, self.flags)
             .step(|| "load the seccomp filter (takes noNewPrivileges or CAP_SYS_ADMIN)".to_owned())
     }
 
-    /// Its flags, then its instructions.
+    /// Serializes the flags, then the instructions.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = self.flags.to_ne_bytes().to_vec();
         for libc::sock_filter { code, jt, jf, k } in &self.program {
@@ -77,13 +76,13 @@ impl Filter {
     }
 }
 
-/// Makes the filter of a profile, or says what in it cannot be done.
+/// Compiles a profile, or reports which part of it is unsupported.
 ///
-/// Best not called in a process that was just forked: there, most of its time goes into page faults.
+/// Avoid calling this in a freshly forked process, where page faults take most of the time.
 pub fn compile(profile: &LinuxSeccomp) -> Result<Filter, StartError> {
     let flags = compile::flags(profile)?;
     let program = program::assemble(compile::plan(profile)?);
-    // The kernel's limit, and far from what a profile of sense needs.
+    // The kernel's limit, far above what a reasonable profile needs.
     let most = libc::BPF_MAXINSNS as usize;
     if program.len() > most {
         let reason =
@@ -93,13 +92,13 @@ pub fn compile(profile: &LinuxSeccomp) -> Result<Filter, StartError> {
     Ok(Filter { program, flags })
 }
 
-/// All whose programs run on this machine, the native one first.
+/// The architectures whose programs run on this machine, the native one first.
 pub fn architectures() -> Vec<Arch> {
     let x32 = cfg!(target_arch = "x86_64").then_some(Arch::ScmpArchX32);
     [convention::NATIVE.arch, convention::OTHER.arch].into_iter().chain(x32).collect()
 }
 
-/// What [`compile()`] understands, for the runtime's `features` document.
+/// What [`compile()`] supports, for the runtime's `features` document.
 pub fn features() -> Seccomp {
     let flags: Vec<String> = compile::FLAGS.iter().map(|(flag, _)| flag.to_string()).collect();
     let mut features = Seccomp::default();

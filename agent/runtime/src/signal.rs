@@ -1,4 +1,4 @@
-//! Signals as people write them, and as a program expects them at its start.
+//! Parses signal names, and resets signal state for a new program.
 
 use std::io;
 
@@ -9,7 +9,7 @@ use nix::{
 
 use crate::sys;
 
-/// `SIGTERM`, `term`, `15`, `RTMIN+3`; `None` for what is none.
+/// Parses `SIGTERM`, `term`, `15` or `RTMIN+3`; `None` if the text is not a signal.
 pub fn parse(text: &str) -> Option<i32> {
     if let Ok(number) = text.parse::<i32>() {
         return (1..=libc::SIGRTMAX()).contains(&number).then_some(number);
@@ -27,14 +27,14 @@ pub fn parse(text: &str) -> Option<i32> {
     (libc::SIGRTMIN()..=libc::SIGRTMAX()).contains(&number).then_some(number)
 }
 
-/// What ends a program that does not say otherwise.
+/// The usual termination signals.
 const ENDING: [Signal; 4] = [Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM];
 
-/// Has the calling process end by the usual signals until it executes a program. The kernel keeps them from the first
-/// process of a pid namespace, unless that handles them.
+/// Makes the calling process exit on the usual termination signals until it executes a program. The kernel does not
+/// deliver them to a pid namespace's init unless it has handlers.
 pub(crate) fn end_by_the_usual() -> io::Result<()> {
     extern "C" fn end(signal: libc::c_int) {
-        // SAFETY: may be called at any time, signal-safety(7).
+        // SAFETY: async-signal-safe, signal-safety(7).
         unsafe { libc::_exit(128 + signal) }
     }
     for signal in ENDING {
@@ -44,7 +44,7 @@ pub(crate) fn end_by_the_usual() -> io::Result<()> {
     Ok(())
 }
 
-/// An ignored signal and a blocked one would stay so in the program, whoever along the way to us ignored it.
+/// Resets all dispositions and the signal mask. The program would inherit signals that any ancestor ignored or blocked.
 pub fn reset() -> io::Result<()> {
     for signal in 1..=libc::SIGRTMAX() {
         sys::set_default_disposition(signal)?;

@@ -1,13 +1,13 @@
-//! Keys that are written in another case than the standard's, as `"Limit"`.
+//! Case-insensitive matching of config keys, such as `"Limit"`.
 //!
-//! Runtimes that are written in Go take them all the same. Left as they are they would be unknown ones, and a container
-//! would run without the limit, or whatever else they ask for.
+//! Runtimes written in Go accept such keys. Without correction they would be unknown keys, and the container would run
+//! without the limit or other setting.
 
 use std::mem;
 
 use serde_json::{Map, Value};
 
-/// Of `linux.resources` and all below it, sorted.
+/// The keys of `linux.resources` and everything below it, sorted.
 pub(crate) const RESOURCES: &[&str] = &[
     "access",
     "allow",
@@ -58,7 +58,7 @@ pub(crate) const RESOURCES: &[&str] = &[
     "weightDevice",
 ];
 
-/// The others of config.json, sorted; without what is only below those of other systems.
+/// The other keys of config.json, sorted, without those that occur only in other platforms' sections.
 const OTHERS: &[&str] = &[
     "action",
     "additionalGids",
@@ -161,10 +161,10 @@ const OTHERS: &[&str] = &[
     "zos",
 ];
 
-/// What is below these has names that somebody chose, be it the user or the kernel: they count as they are.
+/// Maps whose keys are chosen by the user or the kernel, and are therefore left unchanged.
 const NAMED: [&str; 6] = ["annotations", "netDevices", "rdma", "sysctl", "timeOffsets", "unified"];
 
-/// A config.json, or a part of it, with the standard's spelling; `None` where it has that already, as nearly all do.
+/// Corrects the key case of a config.json or part of one; `None` if it is already correct, as nearly all are.
 pub(crate) fn corrected(json: &[u8]) -> serde_json::Result<Option<Value>> {
     if !may_differ(json) {
         return Ok(None);
@@ -172,7 +172,7 @@ pub(crate) fn corrected(json: &[u8]) -> serde_json::Result<Option<Value>> {
     Ok(Some(correct(serde_json::from_slice(json)?, &[RESOURCES, OTHERS], &mut |_| {})))
 }
 
-/// `unknown` is told of each key that is none, in any case.
+/// Calls `unknown` for each key that matches no known key, ignoring case.
 pub(crate) fn correct(value: Value, known: &[&[&'static str]], unknown: &mut dyn FnMut(&str)) -> Value {
     match value {
         Value::Object(map) => {
@@ -203,7 +203,7 @@ fn standard(key: &str, known: &[&[&'static str]]) -> Option<&'static str> {
     exact.or_else(|| known.iter().copied().flatten().copied().find(|standard| standard.eq_ignore_ascii_case(key)))
 }
 
-/// A look at what is in quotes before a colon, without reading the whole as JSON.
+/// A quick check of the quoted strings before colons, without parsing the JSON.
 fn may_differ(json: &[u8]) -> bool {
     let mut last: &[u8] = &[];
     json.split(|byte| *byte == b'"').any(|piece| {
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_somebody_chose_stay() {
+    fn user_chosen_keys_are_unchanged() {
         let json =
             br#"{ "Annotations": { "Path": "PATH" }, "linux": { "sysctl": { "kernel.Name": "1", "Name": "" } } }"#;
         let corrected = corrected(json).expect("JSON").expect("another spelling").to_string();

@@ -1,7 +1,7 @@
-//! In place of what std does around a `main` of its own, for the programs that start with each container.
+//! Replaces std's startup code around `main`, for the programs that start with every container.
 //!
-//! For a message about an overflown stack, which is a fault all the same, std reads and parses `/proc/self/maps`: a
-//! thirtieth of making a container. The rest of what it does is done here.
+//! To print a message on stack overflow, which crashes either way, std reads and parses `/proc/self/maps`. That takes a
+//! thirtieth of the time to create a container. The rest of std's startup is done here.
 
 #[cfg(not(target_env = "gnu"))]
 compile_error!("without std's own main, only with glibc std knows the program's arguments");
@@ -13,26 +13,28 @@ use std::{
 
 use nix::libc;
 
-/// To be called by C's `main`, which returns what this does.
+/// Call this from the C `main`, and return its result.
 pub fn run(main: fn() -> u8) -> c_int {
     if !open_standard_streams() {
         // Standard error may be the closed one.
         let _ = writeln!(io::stderr(), "roster-runtime: cannot open /dev/null in place of a closed standard stream");
         return c_int::from(crate::cli::FAILED);
     }
-    // A container is removed as well when whoever read its output is gone.
+    // Ignore SIGPIPE, so that a container is still removed when the reader of its output is gone.
     // SAFETY: no handler is installed.
     unsafe { libc::signal(libc::SIGPIPE, libc::SIG_IGN) };
     let code = main();
-    // Nobody can be told that it failed.
+    // A failure here cannot be reported.
     let _ = io::stdout().flush();
     c_int::from(code)
 }
 
-/// A file that is opened later must not get one of their numbers and be taken for it, by this program or the container's.
+/// Opens /dev/null for closed standard streams, so that a file opened later is not mistaken for one, here or in the
+/// container.
 fn open_standard_streams() -> bool {
     [libc::STDIN_FILENO, libc::STDOUT_FILENO, libc::STDERR_FILENO].into_iter().all(|stream| {
-        // SAFETY: asks about a number, and opens a file that has no owner yet: the lowest free number is the stream's.
+        // SAFETY: only queries a descriptor number, and opens a file without an owner; it gets the lowest free number,
+        // the stream's.
         unsafe { libc::fcntl(stream, libc::F_GETFD) >= 0 || libc::open(c"/dev/null".as_ptr(), libc::O_RDWR) == stream }
     })
 }

@@ -1,4 +1,4 @@
-//! The containers of the command line: a folder each below the root folder, which only root may enter.
+//! The CLI's container state: one directory per container below the root directory, accessible only to root.
 //!
 //! ```text
 //! ROOT/ID/config.json  the bundle's, as it was when the container was created
@@ -7,9 +7,10 @@
 //! ROOT/ID/mount.json   its root on the host, for one without a mount namespace of its own
 //! ```
 //!
-//! Whether a container runs is asked of the kernel each time, never remembered. So is whether somebody is at work on it:
-//! who makes a container has config.json locked until it is made, and `run` until it has ended. What goes wrong or is
-//! killed meanwhile they remove themselves. Such a lock is not inherited, and goes with its process, fcntl_locking(2).
+//! Whether a container is running is always queried from the kernel, never stored. So is whether a process owns it:
+//! `create` locks config.json until the container is created, and `run` until it has exited. If the container fails or
+//! is killed meanwhile, that process removes it. The lock is not inherited and is released when its process exits,
+//! fcntl_locking(2).
 
 use std::{
     fs::{self, File},
@@ -28,12 +29,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{cgroup::Hierarchies, channel::Channel, config, error::StartError, identity::Identity, rootfs::HostMount};
 
-/// The socket's name.
+/// The name of the start socket.
 pub const START: &str = "start";
 const STATE: &str = "state.json";
 const MOUNT: &str = "mount.json";
 const CONFIG: &str = "config.json";
-/// As long as a file name may be.
+/// The maximum length of a file name.
 const LONGEST_ID: usize = 255;
 
 #[derive(Debug, thiserror::Error)]
@@ -65,16 +66,16 @@ pub struct Store {
 pub struct Record {
     pub bundle: PathBuf,
     pub rootfs: PathBuf,
-    /// RFC 3339.
+    /// Creation time, RFC 3339.
     pub created: String,
-    /// Below the root of each hierarchy.
+    /// The cgroup path, relative to the root of each hierarchy.
     pub cgroup: PathBuf,
     pub init: Identity,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// Its first process is not there yet, or whoever made it was killed before it was.
+    /// The init process does not exist yet, or its creator was killed before it did.
     Creating,
     Created,
     Running,
@@ -98,7 +99,7 @@ impl Status {
 pub struct Container {
     pub id: String,
     pub dir: PathBuf,
-    /// Its config.json, of which the lock must be kept: it goes when this process closes any descriptor of that file.
+    /// The locked config.json. The lock is released when this process closes any descriptor of that file.
     _locked: Option<File>,
 }
 
@@ -107,7 +108,7 @@ impl Store {
         Self { root }
     }
 
-    /// A new container's folder.
+    /// Creates the directory of a new container.
     pub fn reserve(&self, id: &str, config: &[u8]) -> Result<Container, StoreError> {
         let container = self.named(id)?;
         let folder = |recursive| {
@@ -142,7 +143,7 @@ impl Store {
         }
     }
 
-    /// In order of their ids.
+    /// All containers, sorted by id.
     pub fn list(&self) -> Result<Vec<Container>, StoreError> {
         let entries = match fs::read_dir(&self.root) {
             Ok(entries) => entries,
@@ -152,7 +153,7 @@ impl Store {
         let mut all = Vec::new();
         for entry in entries {
             let entry = entry.map_err(failed("list", &self.root))?;
-            // What has no id's name is not ours.
+            // Entries whose name is not a valid id are not ours.
             all.extend(entry.file_name().into_string().ok().and_then(|id| self.named(&id).ok()));
         }
         all.sort_by(|a, b| a.id.cmp(&b.id));
@@ -169,7 +170,7 @@ impl Store {
 }
 
 impl Container {
-    /// Whether another process makes it, or stays with it.
+    /// Whether another process holds the lock: it is creating the container or running it in the foreground.
     pub fn is_attended(&self) -> Result<bool, StoreError> {
         let path = self.dir.join(CONFIG);
         let mut lock = whole_file(libc::F_WRLCK);
@@ -194,7 +195,7 @@ impl Container {
         }
     }
 
-    /// Whole or not at all.
+    /// Writes the record atomically.
     pub fn write(&self, record: &Record) -> Result<(), StoreError> {
         let (path, temporary) = (self.dir.join(STATE), self.dir.join(".state.json"));
         let written = serde_json::to_vec(record)
@@ -207,7 +208,7 @@ impl Container {
     pub fn spec(&self) -> Result<Spec, StoreError> {
         let path = self.dir.join(CONFIG);
         let bytes = match fs::read(&path) {
-            // Removed since it was found, or not quite there yet.
+            // Removed since it was found, or not written yet.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(StoreError::NotFound(self.id.clone())),
             Ok(bytes) if bytes.is_empty() => return Err(StoreError::NotFound(self.id.clone())),
             read => read.map_err(failed("read", &path))?,
@@ -226,25 +227,25 @@ impl Container {
         Ok(if self.dir.join(START).exists() { Status::Created } else { Status::Running })
     }
 
-    /// The process that waits to be started, when there is one.
+    /// Connects to the process that waits to be started, if there is one.
     pub fn knock(&self) -> Result<Option<Channel>, StoreError> {
         Channel::to(&self.dir, START).map_err(failed("connect to", &self.dir.join(START)))
     }
 
-    /// It waits no longer.
+    /// Records that the container no longer waits to be started.
     pub fn started(&self) -> Result<(), StoreError> {
         let path = self.dir.join(START);
         fs::remove_file(&path).map_err(failed("remove", &path))
     }
 
-    /// Written down before it is there.
+    /// Records the host mount. Call this before attaching it.
     pub fn write_mount(&self, mount: &HostMount) -> Result<(), StoreError> {
         let path = self.dir.join(MOUNT);
         let written = serde_json::to_vec(mount).map_err(io::Error::from).and_then(|text| fs::write(&path, text));
         written.map_err(failed("write", &path))
     }
 
-    /// Its processes must have ended.
+    /// Removes the container's state. Its processes must have exited.
     pub fn remove(&self) -> Result<(), StoreError> {
         let path = self.dir.join(MOUNT);
         match fs::read(&path) {
@@ -256,7 +257,7 @@ impl Container {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(failed("read", &path)(error)),
         }
-        // All there is in most: without looking. Whatever goes wrong, goes wrong again below.
+        // Fast path: usually these are the only files. Any error recurs below.
         let _ = fs::remove_file(self.dir.join(STATE)).and_then(|()| fs::remove_file(self.dir.join(CONFIG)));
         match fs::remove_dir(&self.dir).or_else(|_| fs::remove_dir_all(&self.dir)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", &self.dir)(error)),
@@ -266,13 +267,13 @@ impl Container {
 }
 
 impl Record {
-    /// `None`: it has ended.
+    /// A pidfd of the init process; `None` if it has exited.
     pub fn init(&self) -> Result<Option<OwnedFd>, StoreError> {
         self.init.pidfd().map_err(failed("open", Path::new("/proc")))
     }
 }
 
-/// l_start and l_len of 0: from its beginning to wherever its end is.
+/// l_start and l_len of 0 lock the whole file, whatever its size.
 fn whole_file(kind: libc::c_int) -> libc::flock {
     libc::flock {
         l_type: kind as libc::c_short,
@@ -288,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_stay_within_their_folder() {
+    fn ids_cannot_escape_the_state_directory() {
         let store = Store::new("/run/none".into());
         for id in ["", ".", "..", "a/b", "../x", "a b", "a\0", &"x".repeat(256)] {
             assert!(matches!(store.find(id), Err(StoreError::BadId(_))), "{id:?}");
@@ -296,7 +297,7 @@ mod tests {
         assert!(matches!(store.find("web-1_2.3+4"), Err(StoreError::NotFound(_))));
     }
 
-    /// Another process has made its folder, and is about to write its config.json.
+    /// Another process has created the directory and is about to write config.json.
     #[test]
     fn a_container_that_is_being_made_is_not_there_yet() {
         let root = tempfile::tempdir().expect("a folder");
@@ -321,7 +322,7 @@ mod tests {
             init,
         };
         one.write(&record).expect("written");
-        // By this process itself.
+        // This process's own lock does not count.
         assert!(!one.is_attended().expect("looked at"));
         assert_eq!(store.find("one").expect("there").record().expect("readable"), Some(record));
         assert_eq!(store.list().expect("listed").len(), 1);

@@ -1,6 +1,6 @@
 //! System calls that neither std nor nix wraps.
 //!
-//! Every function here is one system call with types: no policy, no retries. Descriptors are always close-on-exec.
+//! Every function here is one typed syscall: no policy, no retries. File descriptors are always close-on-exec.
 
 mod bpf;
 mod loops;
@@ -26,7 +26,7 @@ fn check(result: libc::c_long) -> io::Result<libc::c_long> {
 fn descriptor(result: libc::c_long) -> io::Result<OwnedFd> {
     let fd = check(result)?;
     let fd = RawFd::try_from(fd).map_err(io::Error::other)?;
-    // SAFETY: the kernel just made this descriptor for us; nobody else owns it.
+    // SAFETY: the kernel just created this descriptor for us, so it has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
@@ -48,8 +48,8 @@ pub fn raise_loopback() -> io::Result<()> {
     check(unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFFLAGS, &raw const request) }.into()).map(drop)
 }
 
-/// Domain of NIS, setdomainname(2).
+/// Sets the NIS domain name, setdomainname(2).
 pub fn set_domain_name(name: &str) -> io::Result<()> {
-    // SAFETY: the pointer and the length are of one string.
+    // SAFETY: the pointer and the length belong to the same string.
     check(unsafe { libc::setdomainname(name.as_ptr().cast(), name.len()) }.into()).map(drop)
 }

@@ -1,8 +1,8 @@
-//! Kernel parameters of a container: only those of namespaces that it has of its own.
+//! A container's sysctls. Only those of its own namespaces are allowed.
 //!
-//! Most of what lies below `/proc/sys` is the host's, whoever writes it. The kernel picks the namespace by the process
-//! that writes, so that the host's procfs serves for writing when the process is in the container's namespaces and its
-//! root is still the host's: the container's own `/proc` cannot be trusted ([`procfs`]), and is read-only later.
+//! Most of `/proc/sys` is global to the host. For the rest, the kernel uses the namespace of the writing process. So
+//! sysctls are written through the host's procfs, while the process is in the container's namespaces but still has the
+//! host's root: the container's own `/proc` cannot be trusted ([`procfs`]), and is read-only later.
 
 use std::{io, path::Path};
 
@@ -14,24 +14,24 @@ use crate::{
     process::procfs,
 };
 
-/// Those of `/proc/sys/kernel` that each IPC namespace has for itself: ipc_namespaces(7).
+/// The sysctls in `/proc/sys/kernel` that are per IPC namespace: ipc_namespaces(7).
 const IPC: [&str; 8] = ["msgmax", "msgmnb", "msgmni", "sem", "shm_rmid_forced", "shmall", "shmmax", "shmmni"];
 
-/// One parameter, found to be the container's.
+/// A sysctl that was verified to affect only the container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setting {
-    /// Below `/proc/sys`.
+    /// The path relative to `/proc/sys`.
     path: String,
     value: String,
 }
 
-/// The parameters of `linux.sysctl` in the order of their paths, or why one of them may not be set. To be called
-/// before the process enters any namespace: one that is joined by its path could be the one the runtime is in.
+/// Validates `linux.sysctl` and returns the settings sorted by path. Call this before entering any namespace, because
+/// one that is joined by path could be the runtime's own.
 pub fn settings(spec: &Spec) -> Result<Vec<Setting>, StartError> {
     spec.linux().as_ref().map_or_else(|| Ok(Vec::new()), |linux| plan(linux, is_ours))
 }
 
-/// See above for where the process must be.
+/// The process must be in the container's namespaces and still have the host's root.
 pub fn apply(settings: &[Setting]) -> Result<(), StartError> {
     for Setting { path, value } in settings {
         procfs::write(&format!("sys/{path}"), value).step(|| format!("set the sysctl {path} to {value:?}"))?;
@@ -39,7 +39,7 @@ pub fn apply(settings: &[Setting]) -> Result<(), StartError> {
     Ok(())
 }
 
-/// `is_ours` says whether a path shows the namespace of this type that the runtime itself is in.
+/// `is_ours` returns whether a path refers to the runtime's own namespace of this type.
 fn plan(
     linux: &Linux,
     is_ours: impl Fn(LinuxNamespaceType, &Path) -> io::Result<bool>,
@@ -72,8 +72,8 @@ fn namespace(linux: &Linux, kind: LinuxNamespaceType) -> Option<&LinuxNamespace>
     linux.namespaces().iter().flatten().find(|namespace| namespace.typ() == kind)
 }
 
-/// As sysctl.d(5) reads names: the first separator is the one that separates, and where that is a dot, a slash stands
-/// for a dot (`net.ipv4.conf.eth0/1.forwarding`).
+/// Converts a name as sysctl.d(5) does: the first separator decides which one is used; if it is a dot, a slash stands
+/// for a literal dot (`net.ipv4.conf.eth0/1.forwarding`).
 fn path_of(key: &str) -> Option<String> {
     let path: String = match key.find(['.', '/']).map(|at| key.as_bytes()[at]) {
         Some(b'.') => key
@@ -94,7 +94,7 @@ fn path_of(key: &str) -> Option<String> {
     path.split('/').all(is_name).then_some(path)
 }
 
-/// The type of namespace that has this parameter for itself.
+/// The type of namespace that this sysctl belongs to.
 fn namespace_of(path: &str) -> Result<LinuxNamespaceType, &'static str> {
     let parts: Vec<&str> = path.split('/').collect();
     match parts[..] {
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_namespace_has_for_itself_may_be_set() {
+    fn namespaced_sysctls_may_be_set() {
         let keys = [
             ("net.ipv4.ip_forward", "net/ipv4/ip_forward"),
             ("net.ipv4.conf.eth0/1.forwarding", "net/ipv4/conf/eth0.1/forwarding"),
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_the_hosts_is_refused() {
+    fn global_sysctls_are_refused() {
         for key in ["kernel.panic", "vm.swappiness", "fs.file-max", "fs.mqueue.a.b", "kernel.shmmax.x", "net", "user"] {
             assert!(refused(all_new(), key).contains("it is the host's"), "{key}");
         }
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_name_is_refused() {
+    fn invalid_names_are_refused() {
         for key in ["", "net..x", "net/../kernel/panic", "net.//.kernel.panic", "/net/x", "net/", "net/./x", "net/a\0"]
         {
             assert!(refused(all_new(), key).contains("not the name of a sysctl"), "{key:?}");
@@ -173,7 +173,7 @@ mod tests {
         };
         assert!(failure(with("/proc/self/ns/net")).contains("is the runtime's own"));
         assert!(failure(with("/nowhere")).contains("look at the namespace /nowhere"));
-        // Any other file is another namespace as far as this goes; entering it will fail.
+        // For this check any other file is a different namespace; entering it fails later.
         assert_eq!(with("/proc/self/ns/ipc").unwrap().len(), 1);
     }
 

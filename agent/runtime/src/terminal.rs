@@ -1,7 +1,7 @@
-//! A container's terminal: made in the container's own devpts, its master handed to whoever will talk to it.
+//! A container's pseudo-terminal: created in the container's own devpts, with the master sent to the parent.
 //!
-//! Nothing is reached by a path once it is made: the image decides what `/dev/pts/0` is, and another process of a
-//! shared namespace may replace it meanwhile.
+//! Once created, it is never accessed by path: the image controls `/dev/pts/0`, and another process in a shared
+//! namespace may replace it.
 
 use std::{
     io,
@@ -27,7 +27,7 @@ use crate::{
 /// DEVPTS_SUPER_MAGIC of linux/magic.h.
 const DEVPTS: FsType = FsType(0x1cd1);
 
-/// Makes a terminal, tells the maker its master, and returns the end for the program.
+/// Creates a terminal, sends its master to the parent, and returns the slave for the program.
 pub(crate) fn make(ptmx: OwnedFd, process: &Process, maker: &Channel) -> Result<OwnedFd, StartError> {
     let step = || "make a terminal".to_owned();
     if fstatfs(&ptmx).step(step)?.filesystem_type() != DEVPTS {
@@ -43,26 +43,26 @@ pub(crate) fn make(ptmx: OwnedFd, process: &Process, maker: &Channel) -> Result<
             libc::winsize { ws_row: cells(size.height()), ws_col: cells(size.width()), ws_xpixel: 0, ws_ypixel: 0 };
         sys::set_window_size(&ptmx, &size).step(|| "set the terminal's size".to_owned())?;
     }
-    // So that a program that is not root may open it again; the group stays devpts's own.
+    // Lets a non-root program reopen the terminal. The group stays the one set by devpts.
     fchown(&terminal, Some(Uid::from_raw(process.user().uid())), None).step(|| "give the terminal away".to_owned())?;
     maker.say(&Word::Terminal(ptmx)).step(step)?;
     Ok(terminal)
 }
 
-/// Of the root that is being made.
+/// Opens `/dev/pts/ptmx` in the root that is being built.
 pub(crate) fn ptmx_of(root: &Root) -> Result<OwnedFd, StartError> {
     let flags = OFlag::O_RDWR | OFlag::O_NOCTTY;
     root.open(Path::new("/dev/pts/ptmx"), flags).step(|| "open the container's /dev/pts/ptmx".to_owned())
 }
 
-/// The terminal is `/dev/console` too.
+/// Bind-mounts the terminal on `/dev/console`.
 pub(crate) fn bind_console(root: &Root, terminal: &OwnedFd) -> Result<(), StartError> {
     let step = || "bind the terminal on /dev/console".to_owned();
     let tree = sys::clone_mount_of(terminal.as_fd()).step(step)?;
     root.attach(tree, root.file(Path::new("/dev/console")).step(step)?).step(step)
 }
 
-/// In the calling process's session, as its controlling terminal and its standard streams.
+/// Starts a new session, with the terminal as controlling terminal and standard streams.
 pub(crate) fn take(terminal: &OwnedFd) -> io::Result<()> {
     nix::unistd::setsid()?;
     sys::take_terminal(terminal)?;

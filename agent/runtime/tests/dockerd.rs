@@ -1,6 +1,7 @@
-//! Docker itself, with this runtime under it: dockerd, containerd and its shim as Debian ships them.
+//! Runs Docker on this runtime: dockerd, containerd and its shim as Debian ships them.
 //!
-//! The daemon has folders, a socket and a cgroup parent of its own and makes no network: it can run beside another one.
+//! The daemon has its own directories, socket and cgroup parent and creates no network, so it can run next to another
+//! one.
 
 use std::{
     fs,
@@ -26,7 +27,7 @@ impl Docker {
         let path = |name: &str| folder.path().join(name);
         let cgroup = format!("roster-dockerd-test-{}", std::process::id());
         let log = fs::File::create(path("log")).expect("a file");
-        // It tells apart what is its own by its exec-root's name; everything else has a flag.
+        // dockerd recognizes its own resources by the exec-root's name; everything else has a flag.
         let daemon = Command::new("dockerd")
             .arg(format!("--host=unix://{}", path("socket").display()))
             .arg(format!("--data-root={}", path("data").display()))
@@ -116,7 +117,7 @@ impl Drop for Docker {
         }
         let roots = fs::read_dir("/sys/fs/cgroup").into_iter().flatten().flatten();
         for root in roots.map(|entry| entry.path()).chain([PathBuf::from("/sys/fs/cgroup")]) {
-            // Absent where there was nothing to make.
+            // The cgroup does not exist in unused hierarchies.
             let _ = fs::remove_dir(root.join(&self.cgroup));
         }
     }
@@ -134,7 +135,7 @@ fn docker_runs_on_it() {
     let words = String::from_utf8_lossy(&missing.stderr);
     assert!(words.contains("executable file not found"), "{words}");
 
-    // All devices of the host are named then, and its pseudo-terminals are not the container's all the same.
+    // Docker then lists all host devices, but the container must still get its own pseudo-terminals.
     let privileged = docker.ok(&["run", "--rm", "--privileged", "box", "ls", "-l", "/dev/ptmx"]);
     assert!(privileged.contains("/dev/ptmx -> pts/ptmx"), "{privileged}");
 
@@ -156,7 +157,7 @@ fn docker_runs_on_it() {
     docker.ok(&["update", "--memory=32m", "--memory-swap=32m", "--pids-limit=40", "web"]);
     let figures = docker.ok(&["stats", "--no-stream", "--format", "{{.MemUsage}} {{.PIDs}}", "web"]);
     assert!(figures.contains("/ 32MiB"), "{figures}");
-    // Docker counts in whichever group a container is in, be it the host's own.
+    // Docker reads metrics from whichever cgroup a container is in, even the host's root cgroup.
     let groups = fs::read_to_string(format!("/proc/{}/cgroup", docker.ok(&["inspect", "-f", "{{.State.Pid}}", "web"])));
     for group in groups.expect("its groups").lines() {
         let is_counted = ["memory", "cpuacct", "blkio", "pids"].iter().any(|controller| group.contains(controller));
@@ -170,7 +171,7 @@ fn docker_runs_on_it() {
     docker.ok(&["rm", "web"]);
 }
 
-/// `script` gives docker the terminal that `-it` wants.
+/// `script` gives docker the terminal that `-it` needs.
 fn with_a_terminal(docker: &Docker) {
     let exec = format!("docker --host unix://{} exec -it web sh -c 'tty; exit 3'", docker.path("socket").display());
     let mut script = Command::new("script");

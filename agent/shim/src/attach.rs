@@ -1,12 +1,13 @@
-//! Those who watch a container: what it writes goes to them as it goes to the log.
+//! Attached clients ("watchers"): they receive a container's output as it goes to the log.
 //!
-//! Each has a connection to a socket in the bundle. The first packet says what the container reads from, and brings the
-//! descriptor; every later one is a piece of what it writes, behind a byte that says which output. The last says how it
-//! ended. The connection ends when that is on record.
+//! Each client connects to a socket in the bundle. The first packet gives the kind of input that the container has,
+//! with its file descriptor. Each later packet is a chunk of output, prefixed by a byte for the stream. The last one
+//! gives the exit status. The connection is closed once that is recorded.
 //!
-//! Guarantees: no more than [`MOST`] watch. One who does not read holds the container up for [`PATIENCE`] at most and is
-//! sent away then, but for the one for whom it began: as a pipe would, it waits for him for as long as he is there and it
-//! runs. Absent: what was written before; the log has it.
+//! Guarantees: at most [`MOST`] clients are attached. A client that does not read blocks the container for at most
+//! [`PATIENCE`] and is then disconnected. The exception is the client for which the container was started: like a pipe,
+//! it blocks the container for as long as it is connected and the container runs. Earlier output is not replayed; it is
+//! in the log.
 
 use std::{
     fs::File,
@@ -28,22 +29,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::{exit::Ended, making::Streams, record::BundleDir};
 
-/// In the bundle.
+/// The socket's name in the bundle.
 pub const SOCKET: &str = "attach.sock";
-/// What the first packet says.
+/// Tags of the first packet: the kind of input.
 pub const TERMINAL: u8 = b't';
 pub const PIPE: u8 = b'p';
 pub const NOTHING: u8 = b'n';
-/// What every other one begins with.
+/// Tags of all later packets.
 pub const STDOUT: u8 = b'o';
 pub const STDERR: u8 = b'e';
 pub const END: u8 = b'x';
 
-/// What comes behind [`END`], as JSON.
+/// The JSON payload after [`END`].
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Last {
     pub ended: Ended,
-    /// Why its program never ran, if it did not.
+    /// Why the program never ran; empty if it did.
     pub words: String,
 }
 
@@ -54,16 +55,16 @@ const PATIENCE: Duration = Duration::from_secs(10);
 pub(crate) struct Watchers {
     listener: OwnedFd,
     all: Vec<Watcher>,
-    /// The container has ended, and others wait for this process to.
+    /// The container has exited, and other processes are waiting for the shim to exit.
     has_ended: bool,
 }
 
 #[derive(Debug)]
 struct Watcher {
     socket: OwnedFd,
-    /// A packet there was no room for, and since when.
+    /// A packet that did not fit into the socket buffer, and since when it has been waiting.
     waiting: Option<(Vec<u8>, Instant)>,
-    /// The container began for it.
+    /// The container was started for this client.
     is_first: bool,
 }
 
@@ -77,7 +78,7 @@ impl Watchers {
         Ok(Self { listener, all: Vec::new(), has_ended: false })
     }
 
-    /// What [`Watchers::serve`] waits for.
+    /// The file descriptors to poll before calling [`Watchers::serve`].
     pub(crate) fn polled(&self) -> impl Iterator<Item = PollFd<'_>> {
         let wanted =
             |watcher: &Watcher| if watcher.waiting.is_some() { PollFlags::POLLOUT } else { PollFlags::empty() };
@@ -85,12 +86,12 @@ impl Watchers {
         std::iter::once(PollFd::new(self.listener.as_fd(), PollFlags::POLLIN)).chain(all)
     }
 
-    /// Somebody has not read yet what there is.
+    /// Whether a client has not yet read the pending output.
     pub(crate) fn hold_up(&self) -> bool {
         self.all.iter().any(|watcher| watcher.waiting.is_some())
     }
 
-    /// When the next one who does not read is to be sent away.
+    /// The time until the next stalled client is disconnected.
     pub(crate) fn timeout(&self) -> PollTimeout {
         let limited = self.all.iter().filter(|watcher| watcher.is_limited(self.has_ended));
         match limited.filter_map(|watcher| watcher.waiting.as_ref().map(|(_, since)| *since)).min() {
@@ -99,14 +100,14 @@ impl Watchers {
         }
     }
 
-    /// Lets in who knocks, and goes on with those who have room again.
+    /// Accepts new clients, and sends pending packets to those that can receive again.
     pub(crate) fn serve(&mut self, streams: &Streams) -> io::Result<()> {
         loop {
             match accept4(self.listener.as_raw_fd(), SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK) {
                 Ok(accepted) => {
-                    // SAFETY: just made, and owned by nobody else.
+                    // SAFETY: the descriptor is new and has no other owner.
                     let socket = unsafe { OwnedFd::from_raw_fd(accepted) };
-                    // One that is gone already, or one too many, is let go.
+                    // Drop a client that is already gone or exceeds the limit.
                     if self.all.len() < MOST && greet(&socket, streams).is_ok() {
                         self.all.push(Watcher { socket, waiting: None, is_first: false });
                     }
@@ -120,7 +121,7 @@ impl Watchers {
         Ok(())
     }
 
-    /// A piece of what the container writes.
+    /// Sends a chunk of the container's output to all clients.
     pub(crate) fn show(&mut self, stream: LogStream, bytes: &[u8]) {
         if self.all.is_empty() {
             return;
@@ -143,14 +144,14 @@ impl Watchers {
         !self.all.is_empty()
     }
 
-    /// The container begins for whoever came first.
+    /// Marks the first client as the one for which the container is started.
     pub(crate) fn begin(&mut self) {
         if let Some(first) = self.all.first_mut() {
             first.is_first = true;
         }
     }
 
-    /// For those who have everything else.
+    /// Sends the exit status. All earlier output must have been delivered.
     pub(crate) fn tell_end(&mut self, last: &Last) -> io::Result<()> {
         let text = serde_json::to_vec(last)?;
         let packet = [&[END], &text[..]].concat();
@@ -160,12 +161,12 @@ impl Watchers {
         self.settle()
     }
 
-    /// From now on nobody is waited for without a limit.
+    /// From now on the write timeout applies to all clients.
     pub(crate) fn hurry(&mut self) {
         self.has_ended = true;
     }
 
-    /// Until everybody has what there is, or has been sent away.
+    /// Blocks until every client has received the pending packet or has been disconnected.
     pub(crate) fn settle(&mut self) -> io::Result<()> {
         self.go_on();
         while self.hold_up() {
@@ -187,7 +188,7 @@ impl Watchers {
 }
 
 impl Watcher {
-    /// False: it is gone, or too slow.
+    /// Tries to send the pending packet. Returns false if the client is gone or too slow.
     fn go_on(&mut self, has_ended: bool) -> bool {
         let is_limited = self.is_limited(has_ended);
         let Some((packet, since)) = &self.waiting else { return !self.is_gone() };
@@ -213,7 +214,7 @@ impl Watcher {
 
 fn greet(socket: &OwnedFd, streams: &Streams) -> nix::Result<()> {
     let (tag, input) = match (&streams.outputs[..], &streams.input) {
-        // A terminal is both.
+        // A terminal is both input and output.
         ([(_, terminal)], _) => (TERMINAL, Some(terminal)),
         (_, Some(input)) => (PIPE, Some(input)),
         (_, None) => (NOTHING, None),
@@ -225,7 +226,7 @@ fn greet(socket: &OwnedFd, streams: &Streams) -> nix::Result<()> {
     sendmsg::<()>(socket.as_raw_fd(), &[IoSlice::new(&tag)], control, MsgFlags::MSG_NOSIGNAL, None).map(drop)
 }
 
-/// However long the folder's path is: an address has room for 107 bytes, unix(7).
+/// Works for a directory path of any length: a socket address holds only 107 bytes, unix(7).
 pub fn address_in(folder: &File) -> io::Result<UnixAddr> {
     Ok(UnixAddr::new(format!("/proc/self/fd/{}/{SOCKET}", folder.as_raw_fd()).as_str())?)
 }

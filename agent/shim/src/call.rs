@@ -1,10 +1,10 @@
-//! What the agent asks of a shim, as its arguments.
+//! The shim's command line, which the agent builds.
 
 use std::{ffi::OsString, net::Ipv4Addr, path::PathBuf, time::Duration};
 
 use crate::{guard::Terms, lease::LeaseFile, partner::Partner};
 
-/// What `roster-shim` was asked to do. Written by the agent only, so it is strict and not a user interface.
+/// An invocation of `roster-shim`. Only the agent writes it, so parsing is strict and it is not a user interface.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Call {
     Run {
@@ -14,15 +14,15 @@ pub enum Call {
         address: Option<Ipv4Addr>,
         /// Keep standard input open.
         stdin: bool,
-        /// It is in the host's pid namespace.
+        /// The container is in the host's pid namespace.
         host_pid: bool,
-        /// Whose namespaces it shares.
+        /// The container whose namespaces this one shares.
         partner: Option<Partner>,
-        /// Another runtime makes it, which the bundle names.
+        /// An external OCI runtime, named in the bundle, creates the container.
         foreign: bool,
-        /// Its program begins when somebody attaches.
+        /// The program starts only when a client attaches.
         attended: bool,
-        /// Of a singleton.
+        /// The lease terms, for a singleton.
         lease: Option<Terms>,
     },
     Exec {
@@ -37,7 +37,7 @@ pub enum Call {
         /// The program's own cgroup, below the container's first.
         group: String,
     },
-    /// As `Live`, in a failed container that is kept.
+    /// Like `Live`, but in a failed container that is kept for debugging.
     Kept {
         bundle: PathBuf,
         cgroup: Vec<PathBuf>,

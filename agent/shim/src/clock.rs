@@ -1,7 +1,7 @@
-//! The clocks of a shim and of what it shares with its agent.
+//! The clocks used by the shim and shared with its agent.
 //!
-//! What is reported is told by the wall clock, so that it can be compared between hosts. Leases go by the time since
-//! boot, which nobody sets and which passes while the host sleeps.
+//! Reports use the wall clock, so that they can be compared between hosts. Leases use the time since boot, which is
+//! monotonic and keeps counting while the host is suspended.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -11,7 +11,7 @@ use nix::{
 };
 use roster_model::time::Timestamp;
 
-/// A moment of this boot of this host: CLOCK_BOOTTIME, clock_gettime(2).
+/// A point in time since this host's boot: CLOCK_BOOTTIME, clock_gettime(2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BootTime(pub Duration);
 
@@ -25,7 +25,7 @@ impl BootTime {
         Self(self.0.saturating_add(duration))
     }
 
-    /// How long after `earlier`; zero when that lies ahead.
+    /// The time elapsed since `earlier`; zero if that is later.
     pub fn since(self, earlier: BootTime) -> Duration {
         self.0.saturating_sub(earlier.0)
     }
@@ -35,7 +35,7 @@ pub fn now() -> Timestamp {
     SystemTime::now().into()
 }
 
-/// As the log has it: nanoseconds since 1970.
+/// The timestamp for the log: nanoseconds since 1970.
 pub(crate) fn nanos() -> u64 {
     let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX)

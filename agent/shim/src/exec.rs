@@ -1,7 +1,7 @@
-//! `roster-shim exec`: one command in a running container, with its identity and limits, up to a timeout.
+//! `roster-shim exec`: runs one command in a running container, with its identity and limits, and with a timeout.
 //!
-//! The command has a cgroup of its own below the container's, so that at the end, or at the timeout, everything it
-//! started goes with it. A reaper beside it sees to it that nothing of that stays as a zombie.
+//! The command gets a child cgroup of the container's, so that everything it started is killed when it exits or times
+//! out. A reaper ensures that no zombies remain.
 
 use std::{ffi::OsString, os::fd::OwnedFd, time::Duration};
 
@@ -45,7 +45,7 @@ pub(crate) fn exec(
     let name = format!("exec-{}", std::process::id());
     let group = cgroup.child(&name).step(|| "make a cgroup for the command".to_owned())?;
     let result = run(&group, &container, &spec, timeout);
-    // Only its own directory: the others are the container's.
+    // Remove only the command's own directory: the others are the container's.
     let removed = own(&group).remove().step(|| "remove the command's cgroup".to_owned());
     let answer = result?;
     removed?;
@@ -61,7 +61,7 @@ fn run(group: &CgroupDirs, container: &OwnedFd, spec: &Spec, timeout: Duration) 
     let missing = || StartError::impossible("running a command in the container", "config.json has no process");
     let linux = spec.linux().as_ref();
     let commands = group.child(PROGRAM).step(|| "make a cgroup for the command".to_owned())?;
-    // Standard output is the agent's pipe for what the command says; the report's pipe is not for the container.
+    // Standard output is the agent's pipe for the command's output. The container must not get the report pipe.
     let output = || {
         let output = std::os::fd::AsFd::as_fd(&std::io::stdout()).try_clone_to_owned();
         output.step(|| "connect standard output".to_owned())
@@ -87,7 +87,7 @@ fn run(group: &CgroupDirs, container: &OwnedFd, spec: &Spec, timeout: Duration) 
     let entered = unsafe { enter(entry) }?;
     let ended = sys::wait_readable(&entered.pidfd, timeout).step(|| "wait for the command".to_owned())?;
     if !ended {
-        // Had it not come as far as its cgroup, it would be no member yet.
+        // Kill it directly, because it may not have joined its cgroup yet.
         kill(&entered.pidfd).step(|| "kill the command".to_owned())?;
     }
     own(&commands).kill().step(|| "kill what the command started".to_owned())?;

@@ -1,11 +1,11 @@
-//! How containers end.
+//! Container exit reasons.
 
 use std::time::Duration;
 
 use roster_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// In which somebody must attach to a container that waits for that.
+/// Timeout for a client to attach to a container that waits for one.
 pub const ATTACH_DEADLINE: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,10 +24,10 @@ pub enum Exit {
     },
     /// The shim died without leaving an exit record.
     ShimLost,
-    /// A singleton, ended by its shim.
+    /// The shim stopped a singleton because the node's lease expired.
     LeaseLost,
-    /// The container whose namespaces it shares has ended.
+    /// The container whose namespaces it shares has exited.
     Severed,
-    /// Nobody attached in time, and only then its program would have begun.
+    /// No client attached in time, so the program never started.
     Unattended,
 }

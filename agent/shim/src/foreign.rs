@@ -1,7 +1,7 @@
-//! Containers made by another OCI runtime's program, for services that ask for one: gVisor, crun, runc.
+//! External OCI runtimes (gVisor, crun, runc), for services that request one.
 //!
-//! The program gets a bundle that holds to the standard (see [`standard`]) and a place of its own for its state, below
-//! the task's bundle. Whatever it can do beyond the standard's five verbs and `exec` is not used.
+//! The runtime gets a standard OCI bundle (see [`standard`]) and its own state directory below the task's bundle. Only
+//! the five standard operations and `exec` are used.
 
 use std::{
     fmt,
@@ -22,15 +22,15 @@ use roster_runtime::{
 };
 use serde::{Deserialize, Serialize};
 
-/// What a program says of a failure: its beginning is enough.
+/// Maximum bytes read of a runtime's error output; the beginning is enough.
 const MOST_SAID: usize = 4096;
 pub const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// How one is called.
+/// The command line of an external runtime.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForeignRuntime {
     pub program: PathBuf,
-    /// Before the verb.
+    /// Arguments placed before the subcommand.
     pub args: Vec<String>,
 }
 
@@ -52,10 +52,10 @@ impl fmt::Display for ForeignRuntime {
     }
 }
 
-/// The places of one container that such a program makes.
+/// The paths that an external runtime uses for one container.
 #[derive(Clone, Debug)]
 pub struct Places {
-    /// Its bundle, as the standard has it.
+    /// The standard OCI bundle.
     pub(crate) bundle: PathBuf,
     state: PathBuf,
     log: PathBuf,
@@ -65,7 +65,7 @@ pub struct Places {
 }
 
 impl Places {
-    /// Of the container of this name whose own bundle is here.
+    /// The paths for the container with this id and this Roster bundle.
     pub(crate) fn of(bundle: &Path, id: &str) -> Self {
         let dir = bundle.join("oci");
         Self {
@@ -78,15 +78,15 @@ impl Places {
         }
     }
 
-    /// Whether the program still has something of the container's: a folder of its name as with runc, or files as with
-    /// runsc. Nobody else has anything there.
+    /// Whether the runtime still has state for the container: a directory (runc) or files (runsc). Nothing else writes
+    /// there.
     pub fn has_state(&self) -> bool {
         std::fs::read_dir(&self.state).is_ok_and(|mut entries| entries.next().is_some())
     }
 }
 
 impl ForeignRuntime {
-    /// `VERB [OPTION]... ID [REST]...`, with nothing as standard streams.
+    /// Builds `VERB [OPTION]... ID [REST]...`, with /dev/null as standard streams.
     pub(crate) fn command(&self, places: &Places, verb: &str, options: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
         command.args(&self.args).arg("--root").arg(&places.state).arg("--log").arg(&places.log);
@@ -96,14 +96,14 @@ impl ForeignRuntime {
         command
     }
 
-    /// Runs a verb to its end.
+    /// Runs a subcommand to completion.
     pub fn call(&self, places: &Places, verb: &str, options: &[&str], rest: &[&str]) -> Result<(), StartError> {
         let mut command = self.command(places, verb, options);
         self.finish(places, verb, command.args(rest), None)
     }
 
-    /// Runs a command of [`Self::command`] to its end; what it logged is its error, or what it wrote to `stderr`, whose
-    /// other end this is: one that does not understand its arguments knows of no log.
+    /// Runs a command from [`Self::command`] to completion. The error text comes from its log, or else from `stderr`,
+    /// the read end of its standard error: a runtime that cannot parse its arguments writes no log.
     pub(crate) fn finish(
         &self,
         places: &Places,
@@ -112,7 +112,7 @@ impl ForeignRuntime {
         stderr: Option<&OwnedFd>,
     ) -> Result<(), StartError> {
         let step = || format!("{verb} the container by {self}");
-        // Only what this call says counts.
+        // Remove the old log, so that only this call's messages are reported.
         match std::fs::remove_file(&places.log) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error).step(step),
             _ => {}
@@ -127,7 +127,7 @@ impl ForeignRuntime {
     }
 }
 
-/// What is in the pipe now: something that the program left may hold it open.
+/// Reads only what is in the pipe now, because a process left by the runtime may hold it open.
 fn written(pipe: &OwnedFd) -> Option<String> {
     let mut text = vec![0; MOST_SAID];
     let length = match sys::wait_readable(pipe, Duration::ZERO) {
@@ -138,7 +138,7 @@ fn written(pipe: &OwnedFd) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
 
-/// The last message in a log of the form that runc began.
+/// The last message of a log in runc's format.
 fn said(log: &Path) -> Option<String> {
     let mut text = Vec::new();
     std::fs::File::open(log).ok()?.take(MOST_SAID as u64).read_to_end(&mut text).ok()?;
@@ -148,8 +148,8 @@ fn said(log: &Path) -> Option<String> {
     Some(message(last).unwrap_or_else(|| last.to_owned()))
 }
 
-/// The bundle without the liberties that Roster's own takes: its root is mounted already at `rootfs`, and its user are
-/// numbers.
+/// Converts the spec to one without Roster's extensions: the root is already mounted at `rootfs`, and the user is
+/// numeric.
 pub(crate) fn standard(mut spec: Spec, rootfs: &Path, ids: &Ids, home: &str) -> Result<Spec, StartError> {
     let unfit = |error: oci_spec::OciSpecError| StartError::Step {
         step: "write the bundle".to_owned(),
@@ -184,7 +184,7 @@ pub(crate) fn standard(mut spec: Spec, rootfs: &Path, ids: &Ids, home: &str) -> 
     Ok(spec)
 }
 
-/// Words for whole trees are young, and not every runtime has them.
+/// Replaces recursive mount options, which are recent and not supported by every runtime.
 fn plain(mut mount: Mount) -> Mount {
     let older = |word: String| match word.as_str() {
         "rnodev" => "nodev".to_owned(),
@@ -197,7 +197,8 @@ fn plain(mut mount: Mount) -> Mount {
     mount
 }
 
-/// Others make the nodes of `/dev`, which must not be `nodev` then: a control group keeps away what is not listed.
+/// Other runtimes create the nodes in `/dev`, so it cannot be `nodev`; the device cgroup denies unlisted devices
+/// instead.
 fn deny_devices(spec: &mut Spec) -> Result<(), oci_spec::OciSpecError> {
     let Some(linux) = spec.linux_mut() else { return Ok(()) };
     let mut resources = linux.resources().clone().unwrap_or_default();
@@ -221,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn the_standards_bundle_has_no_liberties() {
+    fn the_standard_bundle_has_no_roster_extensions() {
         let spec: Spec = serde_json::from_value(serde_json::json!({
             "ociVersion": "1.0.2",
             "root": {"path": "rootfs", "readonly": true},

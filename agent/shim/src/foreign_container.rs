@@ -1,8 +1,8 @@
-//! Making the container by another OCI runtime's program, and staying with it.
+//! Creates and manages a container through an external OCI runtime.
 //!
-//! The layers are mounted in a mount namespace of the shim's own, in which the program is run, so that no mount is ever
-//! seen, or left behind, on the host. The container's first process, which the program leaves behind, becomes a child
-//! of the shim's. It does not die with the shim: the agent, which finds the shim gone, kills it.
+//! The layers are mounted in the shim's own mount namespace, in which the runtime runs, so no mount is ever visible or
+//! left behind on the host. When the runtime exits, the container's init process becomes a child of the shim. It does
+//! not die with the shim: the agent kills it when it finds the shim gone.
 
 use std::{
     fs,
@@ -41,7 +41,7 @@ use crate::{
     report::ExecReport,
 };
 
-/// What a child that has entered the container's root tells of the user there.
+/// The result of the user lookup, from a child that has entered the container's root.
 #[derive(Serialize, Deserialize)]
 enum Told {
     Ids { uid: u32, gid: u32, groups: Vec<u32>, home: String },
@@ -53,13 +53,13 @@ fn runtime_of(bundle: &BundleDir) -> Result<ForeignRuntime, StartError> {
     found.ok_or_else(|| StartError::impossible("making the container by another runtime", "none is named"))
 }
 
-/// Returns once the program's `start` has, or, where that is for later, its `create`.
+/// Returns after the runtime's `start`, or after its `create` if the start is deferred.
 pub(crate) fn start(making: &Making<'_>) -> Result<Begun, StartError> {
     let runtime = runtime_of(making.bundle)?;
     let places = making.bundle.foreign_places();
     let result = begin(making, &runtime, &places);
     if result.is_err() && places.has_state() {
-        // The first error is the one to tell; what this leaves behind the agent finds and removes.
+        // Report the first error. The agent finds and removes anything that this leaves behind.
         let _ = runtime.call(&places, "delete", &["--force"], &[]);
     }
     result
@@ -82,7 +82,7 @@ fn begin(making: &Making<'_>, runtime: &ForeignRuntime, places: &Places) -> Resu
     let pid = fs::read_to_string(&places.pid_file).step(|| "read the container's process id".to_owned())?;
     let pid = pid.trim().parse().map_err(io::Error::other).step(|| "read the container's process id".to_owned())?;
     let pidfd = sys::pidfd_open(pid).step(|| "open the container's first process".to_owned())?;
-    // Nobody tells by it: there is no init of Roster's.
+    // Nothing writes to this pipe, because there is no built-in init.
     let (ended, _) = pipe().step(|| "make a pipe".to_owned())?;
     if !making.attended {
         runtime.call(places, "start", &[], &[])?;
@@ -98,7 +98,7 @@ fn mount_root(spec: &Spec, root: &Path) -> Result<(), StartError> {
     rootfs::mount_layers(spec, root)
 }
 
-/// Looked up by a child whose root is the container's, which cannot lead it out.
+/// Looks up the user in a child chrooted to the container, so that symlinks cannot escape.
 fn ids(spec: &Spec, root: &Path) -> Result<(Ids, String), StartError> {
     let step = || "look up the container's user".to_owned();
     let user = spec.process().as_ref().map(|process| process.user().clone()).unwrap_or_default();
@@ -173,7 +173,7 @@ fn create(
     Ok((vec![(LogStream::Stdout, out), (LogStream::Stderr, err)], input))
 }
 
-/// What the program sent before it ended: one message with the terminal's master.
+/// Receives the one message that the runtime sent before it exited, with the terminal master.
 fn terminal(listener: &UnixListener) -> Result<OwnedFd, StartError> {
     let step = || "receive the terminal".to_owned();
     let (stream, _) = listener.accept().step(step)?;
@@ -187,22 +187,22 @@ fn terminal(listener: &UnixListener) -> Result<OwnedFd, StartError> {
         _ => None,
     });
     let descriptor = descriptor.ok_or_else(|| io::Error::other("the message has none")).step(step)?;
-    // SAFETY: the kernel just made it for us.
+    // SAFETY: the kernel just created the descriptor for us.
     Ok(unsafe { OwnedFd::from_raw_fd(descriptor) })
 }
 
-/// Of a container that was only created.
+/// Starts a container that was only created.
 pub(crate) fn begin_program(bundle: &BundleDir) -> Result<(), StartError> {
     runtime_of(bundle)?.call(&bundle.foreign_places(), "start", &[], &[])
 }
 
-/// After the container's end.
+/// Deletes the runtime's state after the container has exited.
 pub(crate) fn delete(bundle: &BundleDir) -> Result<(), StartError> {
     let places = bundle.foreign_places();
     if places.has_state() { runtime_of(bundle)?.call(&places, "delete", &["--force"], &[]) } else { Ok(()) }
 }
 
-/// One command by the program's `exec`, up to a timeout.
+/// Runs one command through the runtime's `exec`, with a timeout.
 pub(crate) fn exec(
     runtime: &ForeignRuntime,
     bundle: &BundleDir,
@@ -228,7 +228,7 @@ fn wait(child: &mut Child, pid_file: &Path, timeout: Duration) -> io::Result<Exe
     if sys::wait_readable(&pidfd, timeout)? {
         return Ok(ExecReport::Exited(sys::wait(&pidfd)?.shell_code()));
     }
-    // The command first, then the program that waits for it.
+    // Kill the command first, then the runtime that waits for it.
     if let Some(pid) = fs::read_to_string(pid_file).ok().and_then(|text| text.trim().parse().ok()) {
         kill(sys::pidfd_open(pid))?;
     }
@@ -237,7 +237,7 @@ fn wait(child: &mut Child, pid_file: &Path, timeout: Duration) -> io::Result<Exe
     Ok(ExecReport::TimedOut)
 }
 
-/// Gone already is as good.
+/// Succeeds if the process is already gone.
 fn kill(pidfd: io::Result<OwnedFd>) -> io::Result<()> {
     match pidfd.and_then(|pidfd| sys::pidfd_send_signal(pidfd, libc::SIGKILL)) {
         Err(error) if error.raw_os_error() != Some(libc::ESRCH) => Err(error),

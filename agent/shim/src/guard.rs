@@ -1,12 +1,12 @@
-//! The end of a singleton whose node's lease is over: stop signal, grace, SIGKILL, by the shim alone.
+//! Fencing: the shim alone stops a singleton when its node's lease expires, with the stop signal, the grace period,
+//! then SIGKILL.
 //!
-//! Guarantees: what the deadline in the file says is looked at when that deadline comes, not before, so an idle
-//! singleton costs one wake-up for each lease. Once the end has begun nothing takes it back. The grace counts from the
-//! deadline, not from when this process came to see it: after a host has slept for long, SIGKILL comes at once, for
-//! another host may run the task by then.
+//! Guarantees: the lease file is read again only when its last known deadline arrives, so an idle singleton costs one
+//! wakeup per lease. Once stopping has begun, it cannot be cancelled. The grace period counts from the deadline, not
+//! from when this process noticed it: after a long suspend SIGKILL is sent immediately, because another host may be
+//! running the task by then.
 //!
-//! What it cannot help: a process that the kernel does not let die, and the moments between the waking of a host and
-//! of this process.
+//! Not covered: a process that the kernel cannot kill, and the time between a host resuming and this process waking.
 
 use std::{
     io,
@@ -29,7 +29,7 @@ use roster_runtime::{
 
 use crate::{clock::BootTime, lease::LeaseFile};
 
-/// How a singleton ends when its lease does.
+/// How a singleton is stopped when its lease expires.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Terms {
     pub file: LeaseFile,
@@ -52,7 +52,7 @@ enum Stage {
 }
 
 impl Guard {
-    /// Refuses where there is no lease: nothing has been started yet.
+    /// Fails without a valid lease, before anything is started.
     pub(crate) fn begin(terms: Terms) -> Result<Self, StartError> {
         let until = terms.file.read().filter(|until| *until > BootTime::now()).ok_or_else(|| StartError::Step {
             step: "look at the node's lease".to_owned(),
@@ -65,17 +65,17 @@ impl Guard {
         Ok(guard)
     }
 
-    /// Readable when there is something to [`Guard::act`] on.
+    /// Readable when [`Guard::act`] should be called.
     pub(crate) fn timer(&self) -> BorrowedFd<'_> {
         self.timer.as_fd()
     }
 
-    /// The container was told to end because the lease was over.
+    /// Whether the container was signalled because the lease expired.
     pub(crate) fn is_lost(&self) -> bool {
         !matches!(self.stage, Stage::Held { .. })
     }
 
-    /// Does what is due, to the container whose first process is given.
+    /// Takes the action that is due. `init` is a pidfd of the container's init process.
     pub(crate) fn act(&mut self, init: &impl AsFd) -> io::Result<()> {
         let now = BootTime::now();
         if let Stage::Held { until } = self.stage {
@@ -99,14 +99,14 @@ impl Guard {
         }
     }
 
-    /// Setting it also takes back that it has gone off.
+    /// Setting the timer also clears a pending expiration.
     fn set_timer(&self, at: BootTime) -> io::Result<()> {
         let at = Expiration::OneShot(TimeSpec::from_duration(at.0));
         Ok(self.timer.set(at, TimerSetTimeFlags::TFD_TIMER_ABSTIME)?)
     }
 }
 
-/// A process that is gone already needs none.
+/// Succeeds if the process is already gone.
 fn signal(init: &impl AsFd, signal: i32) -> io::Result<()> {
     match sys::pidfd_send_signal(init, signal) {
         Err(error) if error.raw_os_error() != Some(libc::ESRCH) => Err(error),

@@ -1,5 +1,5 @@
-//! A container that is made, and begins only when somebody watches: nothing it writes is missed, and what it reads comes
-//! from whoever watches first, whose its input is from then on.
+//! A created container that starts only when a client attaches. No output is missed, and the first client owns the
+//! container's input from then on.
 
 use std::{
     fs, io,
@@ -28,18 +28,18 @@ use crate::{
     record::BundleDir,
 };
 
-/// In the bundle: where the container's first process waits to be started.
+/// The socket in the bundle on which the container's init process waits to be started.
 const SOCKET: &str = "begin.sock";
 
-/// For a container's first process.
+/// Binds the start socket for a container's init process.
 pub(crate) fn door(bundle: &BundleDir) -> io::Result<Listener> {
     Listener::bind(&bundle.0, SOCKET)
 }
 
-/// How it ended, where it ended without its program's having run, and why, in words.
+/// The exit reason and error text of a container whose program never ran.
 pub(crate) type Unbegun = Option<(Exit, String)>;
 
-/// Begins it once somebody watches. One that nobody does, or that cannot begin, is ending when this returns.
+/// Starts the container once a client attaches. If none does, or the start fails, the container is exiting on return.
 pub(crate) fn until_watched(
     making: &Making<'_>,
     pidfd: &OwnedFd,
@@ -62,13 +62,13 @@ pub(crate) fn until_watched(
             Err(error) => return Err(error).step(step),
         }
         if polled[0].any().unwrap_or(false) {
-            // It was killed.
+            // The container was killed.
             return Ok(None);
         }
         drop(polled);
         watchers.serve(streams).step(step)?;
     }
-    // The first one's copy is the last, whose closing is the input's end.
+    // Drop our copy, so that the input gets EOF when the first client closes its own.
     streams.input = None;
     watchers.begin();
     let begun = begin(making);
@@ -76,7 +76,7 @@ pub(crate) fn until_watched(
     let Err(error) = begun else { return Ok(None) };
     let words = error.to_string();
     let code = if let StartError::NotRun { code, .. } = error { code } else { NOT_EXECUTABLE };
-    // Its first process has ended by itself, unless another runtime's is left.
+    // The init process has already exited, unless it belongs to an external runtime.
     kill(pidfd).step(step)?;
     let stream = streams.outputs.last().map_or(LogStream::Stderr, |(stream, _)| *stream);
     log.write(stream, format!("{words}\n").as_bytes(), clock::nanos());
@@ -88,6 +88,6 @@ fn begin(making: &Making<'_>) -> Result<(), StartError> {
         return foreign_container::begin_program(making.bundle);
     }
     let channel = Channel::to(&making.bundle.0, SOCKET).step(|| "start the container's program".to_owned())?;
-    // There is nobody to tell of what this host cannot give; the container goes on without it, as with Docker.
+    // Warnings about what this host cannot provide have no recipient; the container runs without it, as with Docker.
     await_exec(&channel.ok_or_else(killed)?, |_| {})
 }

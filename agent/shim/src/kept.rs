@@ -1,8 +1,8 @@
-//! `roster-shim kept`: a program of the host's in a failed container that is kept, for somebody who watches it.
+//! `roster-shim kept`: runs a host program interactively in a failed container that was kept for debugging.
 //!
-//! Its files are as the container left them, and what is written stays. Everything else is made anew for as long as the
-//! program runs, and ends with it: the namespaces, all of its own, with a network of nothing but loopback; an init; the
-//! container's limits. What was mounted from the host is there read-only: by now it is its replacement's.
+//! The files are as the container left them, and writes persist. Everything else is created again and lasts only as
+//! long as the program: all namespaces (the network has only loopback), an init, and the container's limits. Bind
+//! mounts from the host are read-only, because the replacement container uses them by now.
 
 use std::{borrow::Cow, path::Path};
 
@@ -70,7 +70,8 @@ fn begin(agent: &Agent, bundle: &BundleDir, cgroup: &CgroupDirs) -> Result<Optio
     }
 }
 
-/// From the host, from its service's network, and from what its replacement uses. `own`: where its files are kept.
+/// Isolates the container from the host, its service's network, and its replacement's data. `own`: the directory of its
+/// kept files.
 fn seclude(spec: &mut Spec, own: &Path) -> Result<(), StartError> {
     use LinuxNamespaceType::{Cgroup, Ipc, Mount as Mounts, Network, Pid as Pids, Uts};
     let namespaces: Result<Vec<_>, _> = [Mounts, Uts, Cgroup, Pids, Ipc, Network]
@@ -89,7 +90,7 @@ fn seclude(spec: &mut Spec, own: &Path) -> Result<(), StartError> {
         mount.set_options(Some(words.to_vec()));
     }
     spec.set_mounts(Some(mounts));
-    // They did their part when the container was made, perhaps with what is its replacement's by now.
+    // The hooks already ran when the container was created, possibly on resources that its replacement now uses.
     spec.set_hooks(None);
     let mut annotations = spec.annotations().clone().unwrap_or_default();
     annotations.remove(ANNOTATION_CREATE);

@@ -1,7 +1,7 @@
-//! Until when singletons may run on this host: one small file, written by the agent, read by the shims.
+//! The lease file: the deadline until which singletons may run on this host. The agent writes it and the shims read it.
 //!
-//! The shim of a singleton goes by this file and its own timer alone, so that the promise holds also while the agent is
-//! stopped, stuck or dead. A file that cannot be read or makes no sense is no lease.
+//! A singleton's shim relies only on this file and its own timer, so the guarantee holds even while the agent is
+//! stopped, stuck or dead. An unreadable or invalid file means no lease.
 
 use std::{
     fs, io,
@@ -25,7 +25,7 @@ impl LeaseFile {
         text.trim_end().parse().ok().map(|nanos| BootTime(Duration::from_nanos(nanos)))
     }
 
-    /// A reader sees the old one or the new one, whole.
+    /// Replaces the file atomically.
     pub fn write(&self, until: BootTime) -> io::Result<()> {
         let fresh = self.0.with_extension("new");
         fs::write(&fresh, format!("{}\n", until.0.as_nanos()))?;

@@ -1,5 +1,5 @@
-//! The shim: one small process for each container, which makes it, owns its output and its exit status, and outlives
-//! the agent.
+//! The shim: one small process per container, which creates it, owns its output and exit status, and outlives the
+//! agent.
 //!
 //! ```text
 //! agent ── roster-shim run ── container's process 1
@@ -11,9 +11,8 @@
 //!             └ tasks/TASK/exit.json    once it has ended
 //! ```
 //!
-//! The process that will be the container reads the bundle after the fork, so that the shim that stays behind has
-//! neither the bundle nor a parser in its memory. The container dies with its shim: its process 1 asks the kernel for
-//! SIGKILL at its parent's death.
+//! The container's process reads the bundle after the fork, so that the long-lived shim has neither the bundle nor a
+//! parser in its memory. The container dies with its shim: its process 1 has SIGKILL as its parent-death signal.
 //!
 //! Runs as root with one thread, without an async runtime. Deliberately absent: restarting.
 
@@ -55,7 +54,7 @@ use self::{
     report::{ExecReport, StartReport},
 };
 
-/// All of `roster-shim`'s `main`. Returns the exit code.
+/// The whole `main` of `roster-shim`. Returns the exit code.
 pub fn main() -> u8 {
     let Some(call) = Call::parse(std::env::args_os().skip(1)) else {
         eprintln!("roster-shim makes containers for roster-agent, which starts it; it is not to be run by hand");

@@ -1,4 +1,4 @@
-//! `roster-shim live`: one program in a running container for somebody who watches it.
+//! `roster-shim live`: runs one interactive program in a running container.
 //!
 //! ```text
 //! agent ── roster-shim live ── its reaper ── the program, in a cgroup of its own below the container's
@@ -6,9 +6,9 @@
 //!   └ reads and writes the program's streams itself
 //! ```
 //!
-//! When the socket closes, the agent or whoever asked it has gone, and the program and all that it started end, unless
-//! they were detached from: then the shim reads and forgets what the program writes. When the program ends by itself,
-//! what it left in the background stays, as a process of the container.
+//! If the socket closes, the agent or its client is gone, and the program and everything that it started are killed,
+//! unless the client has detached: then the shim reads and discards the program's output. If the program exits on its
+//! own, its background processes stay, as processes of the container.
 
 use std::{
     collections::HashSet,
@@ -48,24 +48,24 @@ use crate::{
     report::{DETACH, LiveReport, Order},
 };
 
-/// Bytes of an order: what the controller lets through, as JSON.
+/// Maximum size of a request in bytes: what the controller accepts, encoded as JSON.
 const ORDER_LIMIT: u64 = 16 << 20;
-/// Of the program's streams the first that it writes to: its terminal, or standard output and standard error.
+/// How many of the program's streams, from the first, are outputs: its terminal, or standard output and standard error.
 const WRITTEN_TO: usize = 2;
-/// Milliseconds after which a terminal that nobody had open is read from again.
+/// Milliseconds before reading again from a terminal that no process had open.
 const LOOKING_AGAIN: u16 = 1000;
-/// Read at a time where nobody sees it.
+/// Bytes per read when discarding output.
 const FORGOTTEN: usize = 16 * 1024;
-/// As Docker gives a terminal's program where nothing else is said.
+/// Docker's default for a program with a terminal.
 const TERM: &str = "TERM=xterm";
-/// In which processes that are left must have moved to the container's own cgroup.
+/// Timeout for moving leftover processes to the container's own cgroup.
 const MOVING_DEADLINE: Duration = Duration::from_secs(5);
 
 pub(crate) fn live(bundle: &BundleDir, cgroup: &CgroupDirs, group: &str) -> Result<(), StartError> {
     serve(|agent| begin(agent, bundle, cgroup, group))
 }
 
-/// Does what the agent orders, and tells it how that ended.
+/// Runs the agent's request and reports the result to it.
 pub(crate) fn serve(work: impl FnOnce(&Agent) -> Result<Option<i32>, StartError>) -> Result<(), StartError> {
     let agent = Agent::on_standard_input().step(|| "use the agent's socket".to_owned())?;
     let ended = process::stand_alone().and_then(|()| work(&agent));
@@ -74,12 +74,12 @@ pub(crate) fn serve(work: impl FnOnce(&Agent) -> Result<Option<i32>, StartError>
         Ok(None) => return Ok(()),
         Err(error) => LiveReport::Failed(error.clone()),
     };
-    // An agent that is gone does not want to know.
+    // Ignore the error if the agent is gone.
     let _ = agent.tell(&report, &[]);
     ended.map(drop)
 }
 
-/// The program's exit code, unless the agent went away first.
+/// Returns the program's exit code, or `None` if the agent disconnected first.
 fn begin(agent: &Agent, bundle: &BundleDir, cgroup: &CgroupDirs, group: &str) -> Result<Option<i32>, StartError> {
     let order = agent.order().step(|| "read the order".to_owned())?;
     let gone = || StartError::impossible("running a program in the container", "it is not running");
@@ -90,7 +90,7 @@ fn begin(agent: &Agent, bundle: &BundleDir, cgroup: &CgroupDirs, group: &str) ->
     let own = cgroup.child(group).step(|| "make a cgroup for the program".to_owned())?;
     let toolbox = order.tools.then(|| Toolbox::of_host(&bundle.rootfs())).transpose()?;
     let result = run(agent, &own, &container, &spec, &order, toolbox);
-    // Only its own directory: the others are the container's.
+    // Only the program's own directory: the others are the container's.
     let alone = CgroupDirs(own.0[..1].to_vec());
     let left = match result {
         Ok(Some(_)) => cgroup.beside(running.init.pid).and_then(|home| leave_behind(&alone, &home)),
@@ -101,13 +101,13 @@ fn begin(agent: &Agent, bundle: &BundleDir, cgroup: &CgroupDirs, group: &str) ->
     cleared.map(|()| code)
 }
 
-/// The container's process as the order wants this one.
+/// Overrides the spec's process with the settings of the request.
 pub(crate) fn take_over(spec: &mut Spec, order: &Order) -> Result<(), StartError> {
     let missing = || StartError::impossible("running a program in the container", "config.json has no process");
     let process = spec.process_mut().as_mut().ok_or_else(missing)?;
     let env = environment(process, order);
     process.set_args(Some(order.args.clone())).set_env(Some(env));
-    // What the container works in may lie where the host's programs are.
+    // The container's working directory may be hidden by the host's program directories.
     if let Some(dir) = order.working_dir.as_deref().or(order.tools.then_some("/")) {
         process.set_cwd(dir.into());
     }
@@ -134,13 +134,13 @@ pub(crate) fn take_over(spec: &mut Spec, order: &Order) -> Result<(), StartError
     Ok(())
 }
 
-/// The order's variables in the place of those of the same name; execve(2) would let the first of two win.
+/// The request's variables replace those of the same name; with duplicates in execve(2), the first would win.
 fn environment(process: &Process, order: &Order) -> Vec<String> {
     fn name(variable: &str) -> &str {
         variable.split_once('=').map_or(variable, |(name, _)| name)
     }
     let mut env = process.env().clone().unwrap_or_default();
-    // Another user has another home.
+    // A different user has a different home directory.
     if order.user.is_some() && process.user().username() != &order.user {
         env.retain(|variable| name(variable) != "HOME");
     }
@@ -148,7 +148,7 @@ fn environment(process: &Process, order: &Order) -> Vec<String> {
         env.push(TERM.to_owned());
     }
     if order.tools {
-        // Where the container's own programs are, and what they are loaded with, is of no use to the host's.
+        // The container's search path and loader settings do not apply to the host's programs.
         env.retain(|variable| name(variable) != "PATH" && !name(variable).starts_with("LD_"));
         env.push(format!("PATH={}", toolbox::PATH));
     }
@@ -189,15 +189,15 @@ fn run(
     let leader = i32::try_from(entered.pid).map_err(io::Error::other).step(|| "read a process id".to_owned())?;
     let ended = watch(agent, &entered, Pid::from_raw(-leader), ours)?;
     if ended.is_none() {
-        // All of it, before its reaper goes.
+        // Kill all its processes before its reaper exits.
         CgroupDirs(programs.0[..1].to_vec()).kill().step(|| "kill the program".to_owned())?;
         entered.wait().step(|| "wait for the program".to_owned())?;
     }
     Ok(ended)
 }
 
-/// Until the program has ended, or the agent is gone. Signals are passed on to `whom`; `ours` is what the agent is to
-/// get, unless there is a terminal.
+/// Runs until the program exits or the agent is gone. Forwards signals to `whom`. `ours` are the stream ends to send to
+/// the agent, unless there is a terminal.
 pub(crate) fn watch(
     agent: &Agent,
     entered: &Entered,
@@ -208,7 +208,7 @@ pub(crate) fn watch(
     let (mut executing, mut told) = (false, false);
     loop {
         let mut polled = vec![PollFd::new(agent.socket.as_fd(), PollFlags::POLLIN)];
-        // First it says that it runs, then that it has ended, however short it was.
+        // Always report that the program is running before reporting its exit, however briefly it ran.
         polled.push(PollFd::new(if told { pidfd.as_fd() } else { channel.as_fd() }, PollFlags::POLLIN));
         match poll(&mut polled, PollTimeout::NONE) {
             Ok(_) | Err(Errno::EINTR) => {}
@@ -225,7 +225,7 @@ pub(crate) fn watch(
                     return leave(entered).map(Some);
                 }
                 Heard::Detached | Heard::Gone => {
-                    // Had it not come as far as its cgroup, killing that would miss it.
+                    // Kill it directly, because it may not have joined its cgroup yet.
                     let _ = sys::pidfd_send_signal(pidfd, libc::SIGKILL);
                     return Ok(None);
                 }
@@ -238,7 +238,7 @@ pub(crate) fn watch(
                 Some(Word::Executing) => executing = true,
                 Some(Word::Warning(_)) => {}
                 Some(Word::Failed(error)) => {
-                    // Or it would be a zombie in the container for somebody else to reap.
+                    // Reap it, or it would stay in the container as a zombie.
                     entered.wait().step(|| "wait for the program".to_owned())?;
                     return Err(error);
                 }
@@ -247,7 +247,8 @@ pub(crate) fn watch(
                 }
                 None if executing => {
                     agent.tell(&LiveReport::Running, &ours).step(|| "tell the agent".to_owned())?;
-                    // Its closing the input is what the program must notice; the others are here for when it detaches.
+                    // Drop the input, so that the program sees EOF when the agent closes it. Keep the outputs for a
+                    // detach.
                     ours.truncate(WRITTEN_TO);
                     told = true;
                 }
@@ -262,17 +263,17 @@ fn leave(entered: &Entered) -> Result<i32, StartError> {
     Ok(entered.leave().step(|| "wait for the program".to_owned())?.shell_code())
 }
 
-/// Until the program ends: what nobody sees any more must not hold it up.
+/// Discards the program's output until it exits, so that it does not block after a detach.
 fn unwatched(pidfd: &OwnedFd, written_to: Vec<OwnedFd>) -> io::Result<()> {
-    // Whoever waits for the end of what the agent says does not wait for this.
+    // Close standard error, so that a reader that waits for its EOF does not wait for this process.
     sys::place_at(sys::open_null()?, libc::STDERR_FILENO)?;
     let mut sources: Vec<File> = written_to.into_iter().map(File::from).collect();
     for source in &sources {
-        // What was ready to be read may have been closed since.
+        // Non-blocking, because a source may be closed after poll reports it as readable.
         let flags = OFlag::from_bits_retain(fcntl(source, FcntlArg::F_GETFL)?);
         fcntl(source, FcntlArg::F_SETFL(flags | OFlag::O_NONBLOCK))?;
     }
-    // Terminals that nobody has open. Of one that is opened anew, as /dev/tty for instance, nobody tells.
+    // Terminals that no process has open. There is no event when one is reopened, for example as /dev/tty.
     let mut closed = Vec::new();
     loop {
         let mut polled = vec![PollFd::new(pidfd.as_fd(), PollFlags::POLLIN)];
@@ -300,7 +301,7 @@ fn unwatched(pidfd: &OwnedFd, written_to: Vec<OwnedFd>) -> io::Result<()> {
     }
 }
 
-/// The program's ends, and the others in the order in which the agent expects them.
+/// Returns the program's stream ends, and the opposite ends in the order that the agent expects.
 pub(crate) fn streams(order: &Order) -> Result<(Stdio, Vec<OwnedFd>), StartError> {
     if order.terminal.is_some() {
         return Ok((Stdio::Inherited, Vec::new()));
@@ -325,13 +326,13 @@ pub(crate) fn streams(order: &Order) -> Result<(Stdio, Vec<OwnedFd>), StartError
 
 enum Heard {
     Signals,
-    /// The program is to go on by itself.
+    /// The program continues without a client.
     Detached,
-    /// The agent is.
+    /// The agent has disconnected.
     Gone,
 }
 
-/// To a process, or to the group that the program leads, as a terminal does it.
+/// Forwards the agent's signals to a process, or to the program's process group as a terminal does.
 fn pass_on(agent: &Agent, whom: Pid) -> io::Result<Heard> {
     let mut signals = [0; 16];
     let length = match (&agent.socket).read(&mut signals) {
@@ -345,10 +346,10 @@ fn pass_on(agent: &Agent, whom: Pid) -> io::Result<Heard> {
         if *signal == DETACH {
             return Ok(Heard::Detached);
         }
-        // SAFETY: kill(2) takes any number, real-time signals too, which the typed one does not.
+        // SAFETY: kill(2) accepts any number, including real-time signals, which the typed wrapper does not.
         let sent = unsafe { libc::kill(whom.as_raw(), i32::from(*signal)) };
         match Errno::result(sent) {
-            // It has ended, or does not lead its group yet.
+            // The program has exited, or is not a process group leader yet.
             Ok(_) | Err(Errno::ESRCH) => {}
             Err(error) => return Err(error.into()),
         }
@@ -356,7 +357,7 @@ fn pass_on(agent: &Agent, whom: Pid) -> io::Result<Heard> {
     Ok(Heard::Signals)
 }
 
-/// What the program started and did not wait for goes on as part of the container.
+/// Moves the program's background processes into the container's cgroup, where they keep running.
 fn leave_behind(group: &CgroupDirs, home: &CgroupDirs) -> io::Result<()> {
     let home = home.0[0].join("cgroup.procs");
     let deadline = Instant::now() + MOVING_DEADLINE;
@@ -377,7 +378,7 @@ fn leave_behind(group: &CgroupDirs, home: &CgroupDirs) -> io::Result<()> {
     }
 }
 
-/// The other end of the socket on standard input.
+/// The agent, connected through the socket on standard input.
 pub(crate) struct Agent {
     socket: UnixStream,
 }
@@ -385,12 +386,12 @@ pub(crate) struct Agent {
 impl Agent {
     fn on_standard_input() -> io::Result<Self> {
         let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-        // What the program is given is put there; the socket must not be.
+        // The program's input is placed on this descriptor; it must not inherit the socket.
         sys::place_at(sys::open_null()?, libc::STDIN_FILENO)?;
         Ok(Self { socket })
     }
 
-    /// Signals may follow right behind it, so it is read byte by byte up to its end.
+    /// Reads the request line byte by byte, because signals may follow immediately.
     pub(crate) fn order(&self) -> io::Result<Order> {
         let mut line = Vec::new();
         BufReader::with_capacity(1, (&self.socket).take(ORDER_LIMIT)).read_until(b'\n', &mut line)?;
@@ -405,7 +406,7 @@ impl Agent {
         let control = if numbers.is_empty() { &[][..] } else { &control[..] };
         let sent =
             sendmsg::<()>(self.socket.as_raw_fd(), &[IoSlice::new(&line)], control, MsgFlags::MSG_NOSIGNAL, None)?;
-        // The descriptors went with the first byte.
+        // The file descriptors were sent with the first byte.
         (&self.socket).write_all(&line[sent..])
     }
 }

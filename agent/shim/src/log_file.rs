@@ -1,7 +1,8 @@
-//! The writing end of a container's log: lines with their moment and stream, in files of bounded size.
+//! Writes a container's log: lines with timestamp and stream, in files of bounded size.
 //!
-//! `0.log` is written to; when full it becomes `1.log`, that one `2.log`, and the oldest goes. A disk that is full
-//! loses lines, never the container: how much was lost is noted in the log as soon as it can be written again.
+//! `0.log` is the current file. When it is full it is rotated to `1.log`, that one to `2.log`, and the oldest is
+//! deleted. A full disk loses lines but never stops the container; the amount lost is noted in the log once writing
+//! works again.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -16,9 +17,9 @@ use crate::{
     log_format::{Entry, LOG_FILE_SIZE, LOG_FILES, file_name},
 };
 
-/// Bytes of a line kept in one piece; longer ones are split, as the Container Runtime Interface has it.
+/// Maximum bytes per entry; longer lines are split, as in the Container Runtime Interface (CRI).
 const LONGEST_LINE: usize = 16 * 1024;
-/// What will be `0.log`, for the moment of a rotation.
+/// The temporary name of the new `0.log` during a rotation.
 const NEXT_FILE: &str = "next.log";
 
 #[derive(Debug)]
@@ -26,13 +27,13 @@ pub struct LogFile {
     dir: PathBuf,
     file: File,
     size: u64,
-    /// When to begin a new file.
+    /// The file size at which the log is rotated.
     capacity: u64,
-    /// The beginning of an unfinished line of each stream.
+    /// The incomplete last line of each stream.
     unfinished: [Vec<u8>; 2],
-    /// Entries on their way to the file.
+    /// Entries that are not written to the file yet.
     pending: Vec<u8>,
-    /// Bytes that could not be written since the last note of it.
+    /// Bytes lost since the last note about a loss.
     lost: u64,
 }
 
@@ -41,7 +42,7 @@ impl LogFile {
         Self::with_capacity(dir, LOG_FILE_SIZE)
     }
 
-    /// Begins a new file after so many bytes.
+    /// Rotates the file after `capacity` bytes.
     pub fn with_capacity(dir: &Path, capacity: u64) -> io::Result<Self> {
         fs::create_dir_all(dir)?;
         let file = append_to(dir, &file_name(0))?;
@@ -50,7 +51,7 @@ impl LogFile {
         Ok(Self { dir: dir.to_owned(), file, size, capacity, unfinished, pending: Vec::new(), lost: 0 })
     }
 
-    /// Takes what the container wrote at `nanos`, in pieces of any kind.
+    /// Logs output that the container wrote at `nanos`. It need not consist of whole lines.
     pub fn write(&mut self, stream: LogStream, mut bytes: &[u8], nanos: u64) {
         self.note_loss(nanos);
         while !bytes.is_empty() {
@@ -69,7 +70,7 @@ impl LogFile {
         self.flush();
     }
 
-    /// Writes what is left of a line without an end.
+    /// Writes the last line if it has no newline.
     pub fn finish(&mut self, stream: LogStream) {
         if !self.unfinished[stream as usize].is_empty() {
             self.entry(stream, false, &[], clock::nanos());
@@ -109,7 +110,7 @@ impl LogFile {
             }
             Err(_) => {
                 self.lost += length;
-                // Part of it may be there: cut it off, so that no half line stays in the middle of the file.
+                // Truncate a partial write, so that no half line stays in the middle of the file.
                 if self.file.set_len(self.size).is_err() {
                     self.size = self.file.metadata().map_or(self.size, |metadata| metadata.len());
                 }
@@ -125,7 +126,7 @@ impl LogFile {
         self.file.write_all(&self.pending)
     }
 
-    /// The new file is made first: where that fails, nothing has moved.
+    /// Creates the new file first, so that nothing has been renamed if that fails.
     fn rotate(&mut self) -> io::Result<()> {
         let fresh = append_to(&self.dir, NEXT_FILE)?;
         for number in (1..LOG_FILES).rev() {
@@ -190,7 +191,7 @@ mod tests {
         assert_eq!(fs::read_dir(dir.path()).expect("dir").count(), LOG_FILES as usize);
     }
 
-    /// A tmpfs of its own for the calling thread, which must end with the test.
+    /// Mounts a private tmpfs for the calling thread, which must exit with the test.
     fn tiny_disk(dir: &Path, size: &str) {
         use nix::{mount::MsFlags, sched::CloneFlags};
         nix::sched::unshare(CloneFlags::CLONE_NEWNS).expect("root");
@@ -200,14 +201,14 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_costs_lines_and_is_told_and_gotten_over() {
+    fn a_full_disk_loses_lines_reports_it_and_recovers() {
         let dir = tempfile::tempdir().expect("tempdir");
-        // Of the file entries one is the directory itself, one 0.log and one the file that fills the disk.
+        // Three inodes: the directory itself, 0.log, and the file that fills the disk.
         tiny_disk(dir.path(), "size=64k,nr_inodes=3");
         let (logs, filler) = (dir.path(), dir.path().join("filler"));
         let mut log = LogFile::with_capacity(logs, 100).expect("log");
         fs::write(&filler, "").expect("the last inode");
-        // Rotation cannot make a file; then the disk has no room for a line either.
+        // Rotation cannot create a file, so no further line can be written either.
         (0..20).for_each(|number| log.write(LogStream::Stdout, format!("first {number:02}\n").as_bytes(), number));
         let kept = lines(logs, 0);
         assert!(!kept.is_empty() && kept.len() <= 2, "{kept:?}");

@@ -1,13 +1,13 @@
-//! The files of a container's log, and one line of them, in the Container Runtime Interface's format, so that other tools
-//! can read them too. Pure.
+//! File names and line format of a container's log. It is the Container Runtime Interface (CRI) format, so that other
+//! tools can read it too. Pure.
 //!
-//! `2026-01-02T03:04:05.000000006Z stdout F the line`; `P` instead of `F` for a piece of a line that goes on.
+//! `2026-01-02T03:04:05.000000006Z stdout F the line`; `P` instead of `F` marks a partial line.
 
 use roster_model::report::LogStream;
 
-/// Files of one container's log, the one being written included.
+/// Number of log files per container, including the current one.
 pub const LOG_FILES: u32 = 3;
-/// Bytes of one file.
+/// Maximum size of one file in bytes.
 pub const LOG_FILE_SIZE: u64 = 10 << 20;
 
 /// `0.log` is the newest.
@@ -17,7 +17,7 @@ pub fn file_name(number: u32) -> String {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry<'a> {
-    /// Since 1970.
+    /// Nanoseconds since 1970.
     pub nanos: u64,
     pub stream: LogStream,
     pub partial: bool,
@@ -25,7 +25,7 @@ pub struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    /// Appends the entry with its line end.
+    /// Appends the entry and a newline.
     pub fn write(&self, out: &mut Vec<u8>) {
         let stream: &[u8] = match self.stream {
             LogStream::Stdout => b"stdout",
@@ -39,7 +39,7 @@ impl<'a> Entry<'a> {
         out.push(b'\n');
     }
 
-    /// Reads an entry without its line end; `None` for what is none.
+    /// Parses an entry without its newline; `None` if it is invalid.
     pub fn parse(bytes: &'a [u8]) -> Option<Self> {
         let mut parts = bytes.splitn(4, |byte| *byte == b' ');
         let moment = std::str::from_utf8(parts.next()?).ok()?;

@@ -1,4 +1,4 @@
-//! What is to be made, and what the shim has of it once that is done.
+//! The arguments for creating a container, and the resources that the shim holds afterwards.
 
 use std::{os::fd::OwnedFd, path::Path};
 
@@ -7,20 +7,20 @@ use roster_runtime::cgroup::CgroupDirs;
 
 use crate::{log_file::LogFile, partner::Partner, record::BundleDir};
 
-/// The ends of the pipes that stay with the shim.
+/// The pipe ends that the shim keeps.
 pub(crate) struct Streams {
-    /// What the container writes: its terminal, or a pipe for each of its two outputs.
+    /// The container's output: its terminal, or one pipe each for standard output and standard error.
     pub(crate) outputs: Vec<(LogStream, OwnedFd)>,
-    /// Of a standard input that stays open; a terminal has none beside itself.
+    /// The write end of standard input, if that stays open. A terminal has no separate input.
     pub(crate) input: Option<OwnedFd>,
-    /// An init's word on how the program ended.
+    /// The pipe on which the built-in init reports how the program exited.
     pub(crate) ended: OwnedFd,
 }
 
-/// The container's first process, its streams and its log.
+/// The container's init process (pid and pidfd), its streams and its log.
 pub(crate) type Begun = (u32, OwnedFd, Streams, LogFile);
 
-/// What the agent says of a container beside its bundle.
+/// The container settings that the agent passes in addition to the bundle.
 pub(crate) struct Making<'a> {
     pub(crate) bundle: &'a BundleDir,
     pub(crate) logs: &'a Path,
@@ -33,7 +33,7 @@ pub(crate) struct Making<'a> {
 }
 
 impl Making<'_> {
-    /// Its first process is the first of a pid namespace, with whose end all others end.
+    /// Whether the container has its own pid namespace, so that all its processes die with its init.
     pub(crate) fn has_own_pids(&self) -> bool {
         !self.host_pid && self.partner.is_none_or(|partner| !partner.pid)
     }

@@ -1,4 +1,4 @@
-//! The container of another service whose namespaces a container shares.
+//! Sharing namespaces with another service's container (the "partner").
 
 use std::{
     fmt,
@@ -25,35 +25,35 @@ use roster_runtime::{
 
 use crate::record::BundleDir;
 
-/// What is shared, and with whom.
+/// The other container, and which of its namespaces are shared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Partner {
-    /// Its first process.
+    /// The other container's init process.
     pub init: Identity,
     pub ipc: bool,
     pub pid: bool,
     pub network: bool,
 }
 
-/// Where POSIX shared memory is: files, which no namespace of System V's separates.
+/// POSIX shared memory consists of files, which the IPC namespace does not cover.
 const SHARED_MEMORY: &str = "/dev/shm";
 
-/// What the container is to be, with its partner's namespaces and memory in the place of new ones.
+/// The container's spec, with the partner's namespaces and shared memory instead of new ones.
 pub(crate) struct Shared {
     pub(crate) spec: Spec,
-    /// For each mount of the spec, what is opened already.
+    /// For each mount of the spec, its source if that is already open.
     pub(crate) mounts: Vec<Option<OwnedFd>>,
-    /// Which the spec names by these descriptors.
+    /// The namespaces, which the spec refers to through these file descriptors.
     pub(crate) namespaces: Vec<File>,
 }
 
 impl Partner {
-    /// Also while its first process is ending, which waits for those of others in its pid namespace.
+    /// Also true while its init is exiting, which waits for other containers' processes in its pid namespace.
     pub fn is_gone(self) -> bool {
         !self.init.is_running() || self.init.is_exiting()
     }
 
-    /// Looked at after it was opened: had the pid passed to another process, the start would differ.
+    /// Checks the process after opening: if the pid had been reused, the start time would differ.
     fn open(self, typ: LinuxNamespaceType) -> Result<File, StartError> {
         let path = format!("/proc/{}/ns/{typ}", self.init.pid);
         let file = File::open(&path).step(|| format!("open the shared {typ} namespace {path}"))?;
@@ -64,7 +64,7 @@ impl Partner {
         Ok(file)
     }
 
-    /// What it has mounted there. Only from within its mount namespace can that be copied.
+    /// Clones the partner's `/dev/shm` mount, which is possible only from inside its mount namespace.
     fn memory(self) -> Result<OwnedFd, StartError> {
         let step = || format!("share {SHARED_MEMORY} with the other container");
         let open = |path| File::open(path).step(step);
@@ -72,27 +72,27 @@ impl Partner {
         let theirs = self.open(LinuxNamespaceType::Mount)?;
         setns(&theirs, CloneFlags::CLONE_NEWNS).step(step)?;
         let copy = copy_of_memory();
-        // It has put this process at the root of each namespace.
+        // setns moves this process to the namespace's root, so restore the root and the working directory.
         let back = setns(&ours, CloneFlags::CLONE_NEWNS).and_then(|()| fchdir(&root)).and_then(|()| chroot("."));
         back.and_then(|()| fchdir(&cwd)).step(|| "leave the other container's mount namespace".to_owned())?;
         copy.step(step)
     }
 }
 
-/// Nothing that is in the way there leads out of the root that it has.
+/// Clones `/dev/shm`. Symlinks in the path cannot escape the current root.
 fn copy_of_memory() -> io::Result<OwnedFd> {
     let root = File::open("/")?;
     let how = OpenHow::new()
         .flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
         .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
     let memory = sys::clone_mount_of(openat2(&root, SHARED_MEMORY, how)?.as_fd())?;
-    // What is mounted below it later stays where it was mounted.
+    // Private, so that later submounts do not propagate.
     sys::set_mount_attributes(&memory, 0, MsFlags::MS_PRIVATE.bits(), false)?;
     Ok(memory)
 }
 
 impl Shared {
-    /// What is forked after it is in the shared pid namespace; the others are for the container to enter.
+    /// Children forked afterwards are in the shared pid namespace; the container enters the other namespaces itself.
     pub(crate) fn with(partner: Partner, bundle: &BundleDir) -> Result<Self, StartError> {
         let mut spec = bundle.spec()?;
         let mut mounts = Sources::mapped(&spec, &bundle.0)?;
@@ -112,7 +112,7 @@ impl Shared {
         if partner.network {
             join(LinuxNamespaceType::Network)?;
         }
-        // The last: see below.
+        // Must be last: the code below uses `namespaces.last()`.
         if partner.pid {
             join(LinuxNamespaceType::Pid)?;
         }
@@ -138,7 +138,7 @@ const IPC: &str = "ipc";
 const PID: &str = "pid";
 const NETWORK: &str = "network";
 
-/// As the agent writes it for the shim: `PID:START:ipc,pid`.
+/// The format in which the agent passes it to the shim: `PID:START:ipc,pid`.
 impl fmt::Display for Partner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let shared = [(self.ipc, IPC), (self.pid, PID), (self.network, NETWORK)];

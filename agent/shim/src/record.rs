@@ -1,6 +1,6 @@
-//! What a container's directory says of it.
+//! The state records in a container's directory.
 //!
-//! Records are written to a temporary name and renamed, so that a reader sees a whole one or none.
+//! Records are written to a temporary file and renamed, so that a reader never sees a partial one.
 
 use std::{
     ffi::OsStr,
@@ -54,12 +54,12 @@ impl BundleDir {
         self.0.join(name)
     }
 
-    /// There for as long as the container waits for somebody to attach.
+    /// A marker file that exists while the container waits for a client to attach.
     pub fn held(&self) -> PathBuf {
         self.0.join("held")
     }
 
-    /// The container's name: its task's.
+    /// The container's id, which is its task's id.
     pub fn id(&self) -> &str {
         self.0.file_name().and_then(OsStr::to_str).unwrap_or_default()
     }
@@ -70,7 +70,7 @@ impl BundleDir {
         config::parse(&text).step(|| format!("read {}", config.display()))
     }
 
-    /// Which other runtime makes the container, where one does.
+    /// The external runtime that creates the container, if any.
     pub fn foreign(&self) -> io::Result<Option<ForeignRuntime>> {
         read(&self.0.join("runtime.json"))
     }
@@ -79,7 +79,7 @@ impl BundleDir {
         write(&self.0, "runtime.json", runtime)
     }
 
-    /// Where that one has what it needs of the container.
+    /// The paths that the external runtime uses for the container.
     pub fn foreign_places(&self) -> Places {
         Places::of(&self.0, self.id())
     }
@@ -113,8 +113,8 @@ impl BundleDir {
     }
 }
 
-/// A record that makes no sense, cut short by a loss of power for instance, is as good as none: one container's must
-/// not keep the agent from all others.
+/// An invalid record, for example one truncated by a power loss, is treated as missing: one container's record must not
+/// stop the agent from managing the others.
 pub fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     match fs::read(path) {
         Ok(bytes) => Ok(serde_json::from_slice(&bytes)

@@ -1,6 +1,6 @@
-//! What a shim tells its agent, as one JSON document over the pipe that is its standard error.
+//! The shim's reports to its agent: one JSON document on the pipe that is its standard error.
 //!
-//! A shim that panics writes its panic to the same pipe, where it does not parse and is passed on as it is.
+//! A panic message goes to the same pipe. It does not parse, and is passed on verbatim.
 
 use roster_model::cause::Cause;
 use roster_runtime::error::StartError;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::record::Running;
 
-/// The answer of `roster-shim run`.
+/// The response of `roster-shim run`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StartReport {
@@ -16,22 +16,22 @@ pub enum StartReport {
     Failed(StartError),
 }
 
-/// The answer of `roster-shim exec`.
+/// The response of `roster-shim exec`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ExecReport {
-    /// As a shell counts: 128 and the signal's number for a command that a signal ended.
+    /// The exit code in the shell's convention: 128 plus the signal number if a signal killed the command.
     Exited(i32),
     TimedOut,
     Failed(StartError),
 }
 
-/// What `roster-shim live` is to run; the first line it is sent. Every byte after that is a signal for the program,
-/// or [`DETACH`].
+/// The request for `roster-shim live`, sent as the first line. Every later byte is a signal for the program, or
+/// [`DETACH`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
     pub args: Vec<String>,
-    /// NAME=VALUE, over the container's own.
+    /// NAME=VALUE pairs that override the container's environment.
     pub env: Vec<String>,
     pub user: Option<String>,
     pub working_dir: Option<String>,
@@ -39,28 +39,28 @@ pub struct Order {
     /// Rows and columns.
     pub terminal: Option<(u16, u16)>,
     pub privileged: bool,
-    /// With the host's programs in the place of the container's.
+    /// Use the host's programs instead of the container's.
     pub tools: bool,
-    /// What it writes, other than to its terminal, goes to /dev/null.
+    /// Output goes to /dev/null, unless the program has a terminal.
     pub detached: bool,
 }
 
-/// In the place of a signal: the program goes on when the socket is closed. kill(2) sends nothing by this number.
+/// Sent instead of a signal: the program keeps running when the socket is closed. 0 is not a real signal for kill(2).
 pub const DETACH: u8 = 0;
 
-/// What `roster-shim live` says, one to a line.
+/// The reports of `roster-shim live`, one per line.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LiveReport {
-    /// With it come the other ends of the program's streams: its terminal's master; or those it writes to, then the
-    /// one it reads from, if it reads.
+    /// Carries the file descriptors of the program's streams: the terminal master; or the outputs, followed by the
+    /// input if there is one.
     Running,
-    /// As a shell counts.
+    /// The exit code in the shell's convention.
     Exited(i32),
     Failed(StartError),
 }
 
-/// For the task that could not start.
+/// Converts the error to the failure cause of the task that could not start.
 pub fn cause(error: StartError) -> Cause {
     match error {
         StartError::Step { step, error } => Cause::StartFailed { step, error },

@@ -1,4 +1,4 @@
-//! `roster-shim run`: makes the container, then stays with it until it has ended.
+//! `roster-shim run`: creates the container and supervises it until it exits.
 
 use std::{
     borrow::Cow,
@@ -38,7 +38,7 @@ use crate::{
     squeeze::Squeezer,
 };
 
-/// Bytes read from the container at a time, and the most of one line that is kept in one piece, as in CRI's logs.
+/// Bytes per read from the container; also the maximum length of one log entry, as in CRI logs.
 const READ_SIZE: usize = 16 * 1024;
 
 pub(crate) fn run(making: &Making<'_>, address: Option<Ipv4Addr>, lease: Option<Terms>) -> Result<(), StartError> {
@@ -56,7 +56,7 @@ pub(crate) fn run(making: &Making<'_>, address: Option<Ipv4Addr>, lease: Option<
     report(&StartReport::Running(running));
     close_report().step(|| "open /dev/null".to_owned())?;
 
-    // From here on nobody listens; what fails ends the shim and with it the container, which the agent then calls lost.
+    // Errors can no longer be reported: a failure kills the shim and the container, which the agent then marks as lost.
     let unbegun = match making.attended {
         true => hold::until_watched(making, &pidfd, &mut streams, &mut watchers, &mut log)?,
         false => None,
@@ -75,15 +75,15 @@ pub(crate) fn run(making: &Making<'_>, address: Option<Ipv4Addr>, lease: Option<
     if making.foreign {
         foreign_container::delete(bundle)?;
     }
-    // The agent waits for this process to end, so nothing comes after it: the cgroup is the agent's to remove.
+    // The agent waits for this process to exit, so do nothing more here: the agent removes the cgroup.
     let last = Last { ended: Ended { how, at: clock::now() }, words: words.unwrap_or_default() };
     bundle.write_ended(&last.ended).step(|| "record that the container ended".to_owned())?;
-    // Who cannot be told finds the record.
+    // A client that cannot be notified reads the record.
     let _ = watchers.tell_end(&last);
     Ok(())
 }
 
-/// Returns once the image's program is executing, or waits to.
+/// Returns once the image's program is executing or waits to be started.
 fn fork_container(making: &Making<'_>) -> Result<Begun, StartError> {
     let Making { bundle, logs, cgroup, .. } = *making;
     let pipe = || pipe().step(|| "make a pipe".to_owned());
@@ -105,7 +105,7 @@ fn fork_container(making: &Making<'_>) -> Result<Begun, StartError> {
     // SAFETY: the shim never starts a thread.
     match unsafe { container::fork(namespaces, &door) }? {
         sys::Forked::Child => {
-            // Not to keep open what only the shim reads: its death must be noticed.
+            // Close the shim's ends, so that its death can be detected.
             drop((out, err, channel, ended, input_write));
             // The namespaces stay open until they are entered.
             let (spec, mounts, _namespaces) = match shared {
@@ -135,7 +135,7 @@ fn fork_container(making: &Making<'_>) -> Result<Begun, StartError> {
         }
         sys::Forked::Parent { child, pidfd } => {
             drop((out_write, err_write, ended_write, process, input, door, start));
-            // Beside the child's work. When it fails this process ends, and the child with it.
+            // Runs in parallel with the child's setup. On failure this process exits, and the child dies with it.
             let log = LogFile::open(logs).step(|| format!("open the log in {}", logs.display()))?;
             match converse(&channel, bundle, child) {
                 Ok(terminal) => {
@@ -146,7 +146,7 @@ fn fork_container(making: &Making<'_>) -> Result<Begun, StartError> {
                     Ok((child, pidfd, Streams { outputs, input: input_write, ended }, log))
                 }
                 Err(error) => {
-                    // It may wait for an answer.
+                    // The child may be waiting for a reply.
                     drop(channel);
                     sys::wait(&pidfd).step(|| "wait for the container's first process".to_owned())?;
                     Err(error)
@@ -156,8 +156,8 @@ fn fork_container(making: &Making<'_>) -> Result<Begun, StartError> {
     }
 }
 
-/// The maker's side of the conversation, up to the program's execution or its waiting for that: returns the terminal,
-/// where there is one.
+/// Runs the parent's side of the protocol until the program is executed or waits to be started. Returns the terminal,
+/// if any.
 fn converse(channel: &Channel, bundle: &BundleDir, child: u32) -> Result<Option<OwnedFd>, StartError> {
     let step = || "hear from the container's process".to_owned();
     let (mut terminal, mut executing) = (None, false);
@@ -170,7 +170,8 @@ fn converse(channel: &Channel, bundle: &BundleDir, child: u32) -> Result<Option<
             Some(Word::Terminal(master)) => terminal = Some(master),
             Some(Word::Executing) => executing = true,
             Some(Word::Waiting) => return Ok(terminal),
-            // There is nobody to tell of what this host cannot give; the container goes on without it, as with Docker.
+            // Warnings about what this host cannot provide have no recipient; the container runs without it, as with
+            // Docker.
             Some(Word::Warning(_)) => {}
             Some(Word::Failed(error)) => return Err(error),
             Some(other) => return Err(io::Error::other(format!("it says {other:?}"))).step(step),
@@ -180,14 +181,14 @@ fn converse(channel: &Channel, bundle: &BundleDir, child: u32) -> Result<Option<
     }
 }
 
-/// Ends the report: the agent reads up to the end of the pipe.
+/// Closes the report pipe: the agent reads it until EOF.
 fn close_report() -> io::Result<()> {
     let null = fs::OpenOptions::new().write(true).open("/dev/null")?;
     sys::place_at(null, nix::libc::STDERR_FILENO)
 }
 
-/// Writes the log until the container's first process has ended and all it wrote is read. Those who watch are kept until
-/// its end is on record, which is what their connection's end tells.
+/// Writes the log until the container's init has exited and all output is read. Returns the attached clients, which
+/// stay connected until the exit is recorded, because the disconnect signals that.
 fn supervise(
     (mut log, mut watchers): (LogFile, Watchers),
     pidfd: &OwnedFd,
@@ -201,7 +202,7 @@ fn supervise(
         fcntl(fd, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
     }
     let status = loop {
-        // Who watches slows the container down, as a terminal does, but not for long.
+        // A slow client applies backpressure to the container, as a terminal does, but only up to a timeout.
         let held_up = watchers.hold_up();
         let mut polled = vec![PollFd::new(pidfd.as_fd(), PollFlags::POLLIN)];
         polled.extend(
@@ -234,8 +235,8 @@ fn supervise(
             }
         }
         if ended {
-            // Its pid namespace is empty before it can be waited for: nothing more will be written. In another's
-            // the rest lives on until it is killed.
+            // A pid namespace is empty before its init can be reaped, so no more output comes. In a shared namespace
+            // the other processes keep running until they are killed.
             let status = sys::wait(pidfd)?;
             if !making.has_own_pids() {
                 making.cgroup.kill()?;
@@ -247,7 +248,7 @@ fn supervise(
         }
     };
     watchers.hurry();
-    // Whoever has not read the last piece yet: the next one would take its place.
+    // Deliver the pending chunk first, or the next one would overwrite it.
     watchers.settle()?;
     for (stream, fd) in &streams.outputs {
         while copy(&mut log, &mut watchers, *stream, fd, &mut buffer)? == Copied::Some {
@@ -266,7 +267,7 @@ enum Copied {
     End,
 }
 
-/// Takes what one read gives.
+/// Copies one read to the log and the attached clients.
 fn copy(
     log: &mut LogFile,
     watchers: &mut Watchers,
@@ -275,7 +276,7 @@ fn copy(
     buffer: &mut [u8],
 ) -> io::Result<Copied> {
     match nix::unistd::read(fd, buffer) {
-        // Of a terminal that nobody in the container has open any more: EIO.
+        // EIO: no process in the container has the terminal open any more.
         Ok(0) | Err(nix::Error::EIO) => Ok(Copied::End),
         Ok(length) => {
             log.write(stream, &buffer[..length], clock::nanos());
@@ -287,7 +288,8 @@ fn copy(
     }
 }
 
-/// An exit by SIGKILL, or what a shell makes of one in a child, after the kernel killed for memory.
+/// Classifies the exit. SIGKILL, or a shell's code 137 for it, counts as out of memory if the kernel recorded an OOM
+/// kill.
 fn verdict(status: sys::WaitStatus, cgroup: &CgroupDirs) -> Exit {
     const KILLED: i32 = nix::libc::SIGKILL;
     let memory = cgroup.out_of_memory();
@@ -300,7 +302,7 @@ fn verdict(status: sys::WaitStatus, cgroup: &CgroupDirs) -> Exit {
     }
 }
 
-/// Reads a short pipe to its end.
+/// Reads a short pipe until EOF.
 fn read_to_end(pipe: OwnedFd) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     fs::File::from(pipe).read_to_end(&mut bytes)?;

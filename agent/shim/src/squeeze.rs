@@ -1,10 +1,10 @@
-//! A container that has less of the processors for a while, or stands still: a fault that people begin.
+//! Fault injection that throttles a container's CPU or freezes it for a limited time ("squeeze").
 //!
-//! The agent asks for it by a socket in the bundle. From there on it is the shim's, which puts back what was there when
-//! the time is over, by its own timer: also while the agent is stopped, stuck or dead. A shim that cannot put it back
-//! ends, and the container with it, which is then replaced: no container stays squeezed.
+//! The agent requests it through a socket in the bundle. The shim then restores the previous state on its own timer,
+//! even while the agent is stopped, stuck or dead. If it cannot, it exits together with the container, which is then
+//! replaced: no container stays throttled.
 //!
-//! One at a time: another one takes its place.
+//! Only one such fault is active at a time; a new one replaces it.
 
 use std::{
     fs,
@@ -31,27 +31,27 @@ use serde::{Deserialize, Serialize};
 use crate::{clock::BootTime, record::BundleDir};
 
 const SOCKET: &str = "squeeze.sock";
-/// How long processes may take to stand still: meanwhile the shim reads nothing of what the container writes.
+/// Timeout for freezing the processes. The shim reads no container output meanwhile.
 const FREEZE_PATIENCE: Duration = Duration::from_secs(2);
-/// For the other side's word.
+/// Timeout for reading the peer's message.
 const PATIENCE: Duration = Duration::from_secs(4);
 
-/// What is on, and on record for that long.
+/// The active fault; it is recorded on disk for as long as it lasts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Squeezed {
-    /// The fault's.
+    /// The fault's id.
     pub id: String,
     pub how: Squeeze,
-    /// The container's cgroup, below the root of each hierarchy.
+    /// The container's cgroup, relative to the root of each hierarchy.
     pub group: PathBuf,
-    /// Since the host's boot.
+    /// When the fault expires, as time since the host's boot.
     pub until: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Order {
     Begin(Squeezed),
-    /// Nothing happens where another one is on, or none.
+    /// Stops the fault with this id. Does nothing if another one or none is active.
     End(String),
 }
 
@@ -65,7 +65,7 @@ pub enum OrderError {
     Refused(String),
 }
 
-/// For the agent. Blocks until it is done.
+/// Sends a request from the agent to the shim, and blocks until it is done.
 pub fn order(bundle: &BundleDir, order: &Order) -> Result<(), OrderError> {
     let folder = fs::File::open(&bundle.0)?;
     let mut shim = UnixStream::connect(address(&folder)).map_err(|error| match error.kind() {
@@ -78,7 +78,7 @@ pub fn order(bundle: &BundleDir, order: &Order) -> Result<(), OrderError> {
     answer.map_err(OrderError::Refused)
 }
 
-/// However long the folder's path is: an address has room for 107 bytes, unix(7).
+/// Works for a directory path of any length: a socket address holds only 107 bytes, unix(7).
 fn address(folder: &fs::File) -> PathBuf {
     Path::new("/proc/self/fd").join(folder.as_raw_fd().to_string()).join(SOCKET)
 }
@@ -95,7 +95,7 @@ fn hear<T: for<'a> Deserialize<'a>>(from: &UnixStream) -> io::Result<T> {
     Ok(serde_json::from_str(&line)?)
 }
 
-/// The shim's side.
+/// The shim's side: applies and reverts faults.
 #[derive(Debug)]
 pub(crate) struct Squeezer<'a> {
     bundle: &'a BundleDir,
@@ -105,7 +105,7 @@ pub(crate) struct Squeezer<'a> {
     on: Option<(Squeezed, Before)>,
 }
 
-/// What is to be put back.
+/// The state to restore.
 #[derive(Clone, Copy, Debug)]
 enum Before {
     Quota { was: Quota, is: Quota },
@@ -120,24 +120,24 @@ impl<'a> Squeezer<'a> {
         Ok(Self { bundle, cgroup, listener, timer, on: None })
     }
 
-    /// What [`Self::serve`] waits for.
+    /// The file descriptors to poll before calling [`Self::serve`].
     pub(crate) fn polled(&self) -> [PollFd<'_>; 2] {
         [self.listener.as_fd(), self.timer.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN))
     }
 
-    /// Ends what is over, then hears who asks for more.
+    /// Reverts an expired fault, then handles a new request.
     pub(crate) fn serve(&mut self) -> io::Result<()> {
         if self.on.as_ref().is_some_and(|(squeezed, _)| squeezed.until <= BootTime::now().0) {
             self.end()?;
         }
         match self.listener.accept() {
             Ok((agent, _)) => self.answer(agent),
-            // It has gone again, or was not there.
+            // The client has disconnected, or there was none.
             Err(_) => Ok(()),
         }
     }
 
-    /// Of what goes wrong with the conversation the agent is told by its end.
+    /// Handles one request. The agent sees a protocol error as a closed connection.
     fn answer(&mut self, mut agent: UnixStream) -> io::Result<()> {
         let asked = agent.set_nonblocking(false).and_then(|()| agent.set_read_timeout(Some(PATIENCE)));
         let Ok(order) = asked.and_then(|()| hear(&agent)) else { return Ok(()) };
@@ -153,14 +153,14 @@ impl<'a> Squeezer<'a> {
                 Ok(())
             }
         };
-        // Whoever has gone finds the record.
+        // An agent that has disconnected reads the record instead.
         let _ = say(&mut agent, &answer);
         Ok(())
     }
 
-    /// The inner error: nothing was done, for this reason.
+    /// The inner error is the reason why the fault was not applied.
     fn begin(&mut self, squeezed: Squeezed) -> io::Result<Result<(), String>> {
-        // First, so that nobody takes it for a pause.
+        // Write the record first, so that the freeze is not mistaken for a pause.
         self.bundle.write_squeezed(&squeezed)?;
         match self.apply(&squeezed) {
             Ok(before) => {
@@ -202,7 +202,7 @@ impl<'a> Squeezer<'a> {
     fn end(&mut self) -> io::Result<()> {
         let Some((squeezed, before)) = self.on.take() else { return Ok(()) };
         match before {
-            // Somebody has set another one meanwhile, which stays.
+            // The quota was changed meanwhile; keep the new one.
             Before::Quota { is, .. } if self.cgroup.quota()? != is => {}
             Before::Quota { was, .. } => self.cgroup.set_quota(was)?,
             Before::Moving => {

@@ -1,5 +1,5 @@
-//! `roster-shim`: see the library of that name. Its program is this package's, so that whoever builds or installs the agent
-//! has it beside that.
+//! `roster-shim`: see the library of that name. The binary belongs to this package, so that building or installing the
+//! agent also puts the shim next to it.
 
 #![no_main]
 

@@ -21,7 +21,7 @@ pub(super) fn open(tree: &Tree, path: &Path) -> io::Result<Option<File>> {
     if is_dir(&found)? { Ok(None) } else { only_archive(File::open(through(&found))?) }
 }
 
-/// The file at its start, if it is an archive.
+/// Returns the file, rewound to its start, if it is an archive.
 pub(super) fn only_archive(mut file: File) -> io::Result<Option<File>> {
     let bounds = Bounds { entries: u64::MAX, extension_bytes: 1 << 20 };
     let is_archive = decompress(&file, "the file")
@@ -30,7 +30,7 @@ pub(super) fn only_archive(mut file: File) -> io::Result<Option<File>> {
     Ok(is_archive.then_some(file))
 }
 
-/// Unpacks into the directory `target`. `owner` replaces the owners that the archive names.
+/// Unpacks into the directory `target`. `owner` overrides the owners recorded in the archive.
 pub(super) fn unpack(archive: &File, to: &Tree, target: &str, owner: Option<Owner>) -> io::Result<()> {
     let dir = to.directory(Path::new(target), owner.unwrap_or(Owner { uid: 0, gid: 0 }))?;
     let root = Root::whole(File::open(through(&dir))?);

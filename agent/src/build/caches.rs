@@ -16,7 +16,7 @@ use serde_json::json;
 use super::{context::use_now, stages::Build};
 use crate::image::Digest;
 
-/// Mode, user and group of a cache that names none.
+/// Default mode, uid and gid of a cache.
 const DEFAULT_PERMISSIONS: (u32, u32, u32) = (0o755, 0, 0);
 
 /// One shared value for each cache, for as long as it is in use.
@@ -39,7 +39,7 @@ pub(super) struct Cache {
 }
 
 impl Build {
-    /// `None`: the mount is of another type.
+    /// Returns `None` if the mount is not a cache mount.
     pub(super) async fn cache(&self, mount: &RunMount) -> Result<Option<Cache>, String> {
         let MountKind::Cache { id, sharing, mode, uid, gid } = &mount.kind else { return Ok(None) };
         let permissions = (*mode, *uid, *gid);
@@ -69,8 +69,8 @@ impl Build {
             fs::set_permissions(new, fs::Permissions::from_mode(*mode)).map_err(cannot)?;
             chown(new, Some(*uid), Some(*gid)).map_err(cannot)?;
             if starts_again && dir.is_dir() {
-                // Apart from the map and this step, a step of another build may hold it. Then the old content must stay,
-                // and expires like an unused cache.
+                // The map and this step hold one reference each. Any more means that a step of another build uses the
+                // cache, so the old content must stay. It expires like an unused cache.
                 let old = match Arc::strong_count(&user) > 2 {
                     true => dir.with_file_name(format!("{:016x}", rand::random::<u64>())),
                     false => new.with_extension("old"),
@@ -78,7 +78,7 @@ impl Build {
                 fs::rename(dir, old).map_err(cannot)?;
             }
             match fs::rename(new, dir) {
-                // Another build was faster.
+                // Another build created it first.
                 Err(_) if dir.is_dir() => {}
                 made => made.map_err(cannot)?,
             }

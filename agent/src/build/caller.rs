@@ -1,6 +1,7 @@
-//! Whoever asked for a build, as the one who has what this node has not: the context, an SSH agent, rights to git.
+//! The client that requested a build. It provides what the node lacks: the build context, an SSH agent and git
+//! credentials.
 //!
-//! Guarantees: an archive that breaks off is never taken for whole; what nobody has asked for is passed over.
+//! Guarantees: a truncated archive is never treated as complete; unsolicited input is ignored.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -16,27 +17,27 @@ use tokio::sync::{mpsc, oneshot};
 use super::event;
 use crate::session::Archive;
 
-/// What comes from the caller.
+/// The stream of messages from the caller.
 pub type BuildInput = BoxStream<'static, Result<Part, String>>;
 
-/// Pieces of an archive that wait for their reader.
+/// Number of archive chunks buffered for their reader.
 const PIECES: usize = 4;
 const GONE: &str = "whoever asked for the build has gone";
 
 pub(super) struct Caller {
     events: mpsc::Sender<wire::BuildEvent>,
-    /// Held while an archive is asked for: they come in the order of the questions.
+    /// Held while an archive is requested, because archives arrive in request order.
     asking: tokio::sync::Mutex<()>,
     open: Mutex<Open>,
 }
 
-/// What has been asked for.
+/// Requests that the caller has not answered yet.
 #[derive(Default)]
 struct Open {
     archives: VecDeque<mpsc::Sender<Piece>>,
     answers: HashMap<u32, oneshot::Sender<wire::BuildAnswer>>,
     questions: u32,
-    /// Why nothing comes any more.
+    /// Why the input stream ended, once it has.
     end: Option<String>,
 }
 
@@ -50,14 +51,14 @@ impl Caller {
         Self { events, asking: tokio::sync::Mutex::default(), open: Mutex::default() }
     }
 
-    /// Hands on what comes. Never ends.
+    /// Dispatches the caller's input to the pending requests. Never returns.
     pub(super) async fn listen(&self, mut input: BuildInput) -> std::convert::Infallible {
         let end = loop {
             match input.next().await {
                 Some(Ok(Part::Context(data))) => {
                     let reader = self.open().archives.front().cloned();
                     if let Some(reader) = reader {
-                        // One that reads no more says why itself.
+                        // A reader that has stopped reading reports its own error.
                         _ = reader.send(Piece::Data(data)).await;
                     }
                 }
@@ -70,7 +71,7 @@ impl Caller {
                 Some(Ok(Part::Answer(answer))) => {
                     let asked = self.open().answers.remove(&answer.id);
                     if let Some(asked) = asked {
-                        // The step that asked may have ended.
+                        // The requesting step may have finished.
                         _ = asked.send(answer);
                     }
                 }
@@ -88,7 +89,7 @@ impl Caller {
         std::future::pending().await
     }
 
-    /// The files that are wanted, as they come.
+    /// Requests files from the caller and returns them as a stream.
     pub(super) async fn archive(&self, wants: wire::BuildWantsContext) -> Result<Archive, String> {
         let (sender, pieces) = mpsc::channel(PIECES);
         let _asking = self.asking.lock().await;
@@ -162,7 +163,7 @@ mod tests {
             for _ in 0..4 {
                 told.recv().await.expect("a question");
             }
-            // Something that nobody wants, too.
+            // Includes an unsolicited response.
             let all = [answer(9, "x"), answer(2, "two"), data("a"), answer(1, "one"), data("b"), end(), data("c")];
             for part in all.into_iter().chain([Err("it broke off".to_owned())]) {
                 parts.send(part).await.expect("it listens");

@@ -1,18 +1,18 @@
-//! `--chmod`: a mode as chmod(1) takes it, `755` or `u=rwX,go=rX`.
+//! `--chmod`: a mode in the syntax of chmod(1), such as `755` or `u=rwX,go=rX`.
 
-/// Of owner, group and others.
+/// All permission bits of owner, group and others.
 const ALL: u32 = 0o777;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Chmod {
     Exactly(u32),
-    /// One after another.
+    /// Symbolic changes, applied in order.
     Changes(Vec<Change>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Change {
-    /// Whose bits change.
+    /// Mask of the classes (owner, group, others) whose bits change.
     who: u32,
     operator: Operator,
     rights: Rights,
@@ -27,11 +27,11 @@ enum Operator {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Rights {
-    /// Of everybody, and the special bits.
+    /// Permission bits for all three classes, and the setuid, setgid and sticky bits.
     bits: u32,
-    /// `X`: to execute what is a directory, or what somebody may execute already.
+    /// `X`: execute permission, only for directories and for files that already have an execute bit.
     where_sensible: bool,
-    /// `u`, `g` or `o`: what these may do now; by how many bits theirs are shifted.
+    /// `u`, `g` or `o`: copy the current permissions of that class. The value is the shift of its bits.
     like: Option<u32>,
 }
 
@@ -75,7 +75,7 @@ impl Chmod {
         Ok(Self::Changes(changes))
     }
 
-    /// What becomes of a mode.
+    /// Returns `mode` with the changes applied.
     pub(super) fn of(&self, mode: u32, is_directory: bool) -> u32 {
         match self {
             Self::Exactly(mode) => *mode,
@@ -114,13 +114,13 @@ impl Change {
         if let Some(shift) = rights.like {
             wanted |= (mode >> shift & 0o7) * 0o111;
         }
-        // The special bits belong to somebody too.
+        // Each special bit belongs to a class: setuid to `u`, setgid to `g`, sticky to `o`.
         let special = |of: u32, bit: u32| if who & of == 0 { 0 } else { bit };
         let mask = who | special(0o700, 0o4000) | special(0o070, 0o2000) | special(0o007, 0o1000);
         match operator {
             Operator::Add => mode | wanted & mask,
             Operator::Remove => mode & !(wanted & mask),
-            // Directories keep theirs, as with chmod(1).
+            // Directories keep their special bits, as with chmod(1).
             Operator::Set if is_directory => mode & !(mask & ALL) | wanted & mask,
             Operator::Set => mode & !mask | wanted & mask,
         }

@@ -1,4 +1,4 @@
-//! What is in files that a step uses, as one digest: names, modes, owners, links, attributes and bytes, but no times.
+//! Content digest of the files that a step uses: names, modes, owners, symlinks, xattrs and data, but not timestamps.
 
 use std::{
     ffi::OsStr,
@@ -23,10 +23,11 @@ use crate::image::{
 };
 
 const BUFFER: usize = 128 << 10;
-/// Directories within each other.
+/// Maximum nesting depth of directories.
 pub(super) const MAX_DEPTH: usize = 256;
 
-/// Of all that the paths lead to, without what is left out. Where the files come from counts only `with_parents`.
+/// Hashes everything under `paths` that is not excluded. Parent directories affect the digest only if `with_parents` is
+/// set.
 pub(super) fn digest(tree: &Tree, paths: &[PathBuf], exclude: &Ignore, with_parents: bool) -> io::Result<Digest> {
     let mut hasher = Sha256::new();
     for path in paths {
@@ -68,7 +69,7 @@ fn directory(hasher: &mut Sha256, dir: &OwnedFd, at: &Path, exclude: &Ignore, de
             _ => {}
         }
     }
-    // What follows is not in it.
+    // Marks the end of the directory's entries.
     word(hasher, b"/");
     Ok(())
 }
@@ -99,7 +100,7 @@ fn file(hasher: &mut Sha256, file: &File) -> io::Result<()> {
     }
 }
 
-/// Those that an image keeps.
+/// Returns the extended attributes that images preserve.
 pub(super) fn attributes(file: &File) -> Vec<(std::ffi::OsString, Vec<u8>)> {
     let kept = |name: &OsStr| name == "security.capability" || name.as_bytes().starts_with(b"user.");
     let names = file.list_xattr().into_iter().flatten().filter(|name| kept(name));

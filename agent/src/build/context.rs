@@ -1,4 +1,4 @@
-//! The files that a build copies from: sent once, and kept for the next build of the same files.
+//! Build contexts: uploaded once, and cached for the next build of the same files.
 
 use std::{
     fs::{self, File},
@@ -20,24 +20,24 @@ use super::{
 };
 use crate::{image::Digest, session::Archive};
 
-/// In which a build may still need what it has asked for.
+/// A directory used within this period may still be needed by a running build.
 const RECENT: Duration = Duration::from_secs(60 * 60);
 const GONE: &str = "gone";
-/// Files that one message asks for.
+/// Maximum number of files requested in one message.
 const AT_A_TIME: usize = 100_000;
 
-/// The directory of a context that is there.
+/// Returns the directory of the context, if it is cached.
 pub(super) fn known(contexts: &Path, digest: Digest) -> Option<PathBuf> {
     let dir = contexts.join(digest.hex());
     use_now(&dir).is_ok().then(|| dir.join(FILES))
 }
 
-/// Says that it was used last now.
+/// Marks the directory as just used by updating its mtime.
 pub(super) fn use_now(dir: &Path) -> io::Result<()> {
     File::open(dir)?.set_modified(SystemTime::now())
 }
 
-/// Asks the caller for what is in it, and for those files that no earlier context has.
+/// Requests the context's file list from the caller, then the files that no earlier context has.
 pub(super) async fn receive(contexts: PathBuf, digest: Digest, name: &str, caller: &Caller) -> Result<PathBuf, String> {
     let aside = contexts.join(format!(".{:016x}", rand::random::<u64>()));
     let wants = |files: &[u32]| wire::BuildWantsContext { git: None, name: name.to_owned(), files: files.to_vec() };
@@ -57,7 +57,7 @@ pub(super) async fn receive(contexts: PathBuf, digest: Digest, name: &str, calle
     finished.map_err(|error| format!("cannot keep the context: {error}"))
 }
 
-/// Files that only this build uses, into a new directory.
+/// Unpacks files that only this build uses into a new directory.
 pub(super) async fn receive_into(dir: PathBuf, archive: Archive) -> Result<(), String> {
     taking(archive, move |reader| unpack_into(&dir, reader)).await
 }
@@ -79,8 +79,8 @@ fn unpack_into(dir: &Path, archive: impl Read) -> Result<(), String> {
     unpacked.map_err(|error| format!("cannot take in files: {}", Chain(&error)))
 }
 
-/// Removes the directories that were not used for so long, and the oldest beyond so many, but none of the last hour. What is
-/// half removed has another name. Several builds may do this at once.
+/// Removes directories unused for longer than `longest`, and all but the newest `most`, but none used in the last hour.
+/// Each is renamed first, so that a partly removed one is never found. Several builds may call this concurrently.
 pub(super) fn tidy(kept: &Path, longest: Duration, most: usize) -> io::Result<()> {
     let mut all = Vec::new();
     for entry in fs::read_dir(kept)? {
@@ -109,7 +109,7 @@ pub(super) fn tidy(kept: &Path, longest: Duration, most: usize) -> io::Result<()
     Ok(())
 }
 
-/// Others may do the same at once.
+/// Removes the directory, tolerating concurrent removal.
 pub(super) fn remove(dir: &Path) -> io::Result<()> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

@@ -1,4 +1,4 @@
-//! COPY and ADD: files from one tree into another.
+//! COPY and ADD: copies files from one tree into another.
 
 use std::{
     collections::HashMap,
@@ -28,7 +28,7 @@ use super::{
 };
 use crate::image::beneath::{file_type, stat_at};
 
-/// How copied files are to look, where not as they did.
+/// The destination of a copy, with owner and mode overrides and exclude patterns.
 #[derive(Debug)]
 pub(super) struct Copying<'a> {
     pub(super) to: &'a Tree,
@@ -37,23 +37,23 @@ pub(super) struct Copying<'a> {
     pub(super) exclude: &'a Ignore,
 }
 
-/// One source: of a directory what is in it, else the file.
+/// The copy of one source directory's contents.
 #[derive(Debug)]
 struct Job<'a> {
     copying: &'a Copying<'a>,
-    /// The directory that all goes into.
+    /// The destination directory.
     top: OwnedFd,
-    /// Files with several names, by device and inode: the first name, counted from the top.
+    /// Hard-linked files by device and inode: the first path copied, relative to `top`.
     linked: HashMap<(u64, u64), PathBuf>,
 }
 
 impl Copying<'_> {
-    /// `target` is a directory where it ends in a slash or is one.
+    /// `target` is treated as a directory if it ends in a slash or is an existing directory.
     pub(super) fn copy(&self, from: &Tree, source: &Path, target: &str) -> io::Result<()> {
         let found = from.find(source, true)?;
         let made_by = self.owner.unwrap_or(Owner { uid: 0, gid: 0 });
         if is_dir(&found)? {
-            // Of its own only what is in it goes there: where the directory is new, it looks as any other.
+            // Only the contents are copied, not the directory's own metadata: a new target gets the defaults.
             let top = self.to.directory(Path::new(target), made_by)?;
             let top: OwnedFd = File::open(through(&top))?.into();
             let dir: OwnedFd = File::open(through(&found))?.into();
@@ -69,7 +69,7 @@ impl Copying<'_> {
         self.file(&File::open(through(&found))?, &stat, &dir, &name)
     }
 
-    /// A file with that content.
+    /// Writes a file with the given content.
     pub(super) fn write(
         &self,
         mut content: impl io::Read,
@@ -87,7 +87,7 @@ impl Copying<'_> {
         Ok(futimens(&file, &time, &time)?)
     }
 
-    /// The directory of a file that is copied there, and what it is called in it.
+    /// Returns the parent directory and the name of a file that is copied to `target`.
     fn place(&self, target: &str, name: &OsStr, made_by: Owner) -> io::Result<(OwnedFd, OsString)> {
         let path = Path::new(target);
         let is_directory =
@@ -101,10 +101,10 @@ impl Copying<'_> {
 
     fn file(&self, from: &File, stat: &FileStat, dir: &OwnedFd, name: &OsStr) -> io::Result<()> {
         let mut file = create(dir, name)?;
-        // By the kernel alone, where the file systems can.
+        // `io::copy` copies within the kernel where the file systems support it.
         io::copy(&mut &*from, &mut file)?;
         self.dress(&file, stat)?;
-        // Last: a change of owner takes capabilities away.
+        // Set xattrs last, because chown clears file capabilities.
         attributes(from).into_iter().try_for_each(|(name, value)| file.set_xattr(name, &value))
     }
 
@@ -180,7 +180,7 @@ impl Job<'_> {
                 symlinkat(readlinkat(from, name)?.as_os_str(), to, name)?;
                 self.dress_special(to, name, stat)
             }
-            // Devices, sockets and named pipes are left out, as by Docker.
+            // Devices, sockets and FIFOs are skipped, as in Docker.
             _ => Ok(()),
         }
     }
@@ -197,7 +197,7 @@ fn time(stat: &FileStat) -> TimeSpec {
     TimeSpec::new(stat.st_mtime, stat.st_mtime_nsec)
 }
 
-/// In the place of what has the name.
+/// Creates a file, replacing any existing file of that name.
 fn create(dir: &OwnedFd, name: &OsStr) -> io::Result<File> {
     let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     let open = || openat(dir, name, flags, Mode::S_IRUSR | Mode::S_IWUSR);
@@ -219,7 +219,7 @@ fn clear(dir: &OwnedFd, name: &OsStr) -> io::Result<()> {
     }
 }
 
-/// No file of the tree is younger afterwards.
+/// Lowers every mtime in the tree to at most `latest`.
 pub(super) fn clamp_times(dir: &OwnedFd, latest: i64, depth: usize) -> io::Result<()> {
     if depth > MAX_DEPTH {
         return Err(io::Error::other("directories are nested too deep"));

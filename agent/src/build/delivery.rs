@@ -1,12 +1,12 @@
-//! The folder of a context: made from its list, files that earlier contexts have, and what the caller sends of the rest.
+//! Assembles the directory of a build context from its file list, files of earlier contexts, and uploads of the rest.
 //!
 //! ```text
-//! HEX/list    its files, as `HEX` is the digest of
-//! HEX/files   what is copied from
+//! HEX/list    the file list; `HEX` is its digest
+//! HEX/files   the files that steps copy from
 //! ```
 //!
-//! Guarantees: what is in the folder is what the list says, whoever sends it; nothing outside the folder is reached. A file
-//! that did not change is one file for all contexts, so nobody may write to them.
+//! Guarantees: the directory matches the list, whatever the client sends; no path outside the directory is accessed. An
+//! unchanged file is hard-linked between contexts, so context files must never be written to.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -46,12 +46,12 @@ pub(super) struct Delivery {
     tree: Tree,
     list: Bytes,
     files: Vec<ContextFile>,
-    /// The numbers of those that nobody has here.
+    /// Indexes of the files that must be uploaded.
     pub(super) missing: Vec<u32>,
 }
 
 impl Delivery {
-    /// Makes all that needs no bytes from the caller. `dir` is new. Blocks.
+    /// Creates everything that needs no data from the caller. `dir` must not exist yet. Blocks.
     pub(super) fn begin(contexts: &Path, digest: Digest, dir: &Path, list: &mut dyn Read) -> Result<Self, String> {
         let mut bytes = Vec::new();
         let read = list.take(MAX_LIST + 1).read_to_end(&mut bytes);
@@ -94,7 +94,7 @@ impl Delivery {
         Ok(missing)
     }
 
-    /// Takes the bytes of these files, one after another. Blocks.
+    /// Reads the concatenated contents of these files from `bytes`. Blocks.
     pub(super) fn fill(&self, numbers: &[u32], bytes: &mut dyn Read) -> Result<(), String> {
         let mut places = Places::of(&self.tree);
         for number in numbers {
@@ -114,10 +114,10 @@ impl Delivery {
         Ok(())
     }
 
-    /// Puts the whole where it is found by its digest. Blocks.
+    /// Moves the finished context to the directory named by its digest. Blocks.
     pub(super) fn finish(&self, contexts: &Path, digest: Digest) -> io::Result<PathBuf> {
         let mut places = Places::of(&self.tree);
-        // Those within come first, for they change the times of those around them.
+        // Children before parents, because changing a child can update the parent's mtime.
         for file in self.files.iter().rev().filter(|file| kind(file) == SFlag::S_IFDIR) {
             let (parent, name) = places.find(file)?;
             dress(&open_dir(parent, &name)?, file)?;
@@ -125,7 +125,7 @@ impl Delivery {
         fs::write(self.dir.join(LIST), &self.list)?;
         let dir = contexts.join(digest.hex());
         match fs::rename(&self.dir, &dir) {
-            // Another build was faster.
+            // Another build created it first.
             Err(_) if dir.is_dir() => {}
             renamed => renamed?,
         }
@@ -134,7 +134,7 @@ impl Delivery {
 }
 
 impl Drop for Delivery {
-    /// What is finished is no longer there.
+    /// Removes an unfinished context. A finished one has already been moved away.
     fn drop(&mut self) {
         if let Err(error) = super::context::remove(&self.dir) {
             tracing::warn!(dir = %self.dir.display(), %error, "an unfinished context stays for now");
@@ -178,7 +178,7 @@ fn dress(made: &File, file: &ContextFile) -> io::Result<()> {
     Ok(futimens(made, &time(file), &time(file))?)
 }
 
-/// Remembers the last directory, for most files are beside the one before them.
+/// Caches the last parent directory, because most files are in the same directory as the previous one.
 struct Places<'t> {
     tree: &'t Tree,
     last: Option<(PathBuf, OwnedFd)>,
@@ -189,7 +189,7 @@ impl<'t> Places<'t> {
         Self { tree, last: None }
     }
 
-    /// The directory that the entry is in, and its name there.
+    /// Returns the entry's parent directory and file name.
     fn find(&mut self, file: &ContextFile) -> io::Result<(&OwnedFd, OsString)> {
         let path = Path::new(OsStr::from_bytes(&file.path));
         let is_plain = path.components().all(|part| matches!(part, Component::Normal(_)));
@@ -204,7 +204,7 @@ impl<'t> Places<'t> {
     }
 }
 
-/// The bytes of a file, its mode and when it was changed.
+/// Content digest, mode and mtime of a file.
 type Looks = (Bytes, u32, i64);
 
 fn looks(file: &ContextFile) -> Looks {
@@ -214,11 +214,11 @@ fn looks(file: &ContextFile) -> Looks {
 /// Files of earlier contexts.
 struct Known {
     contexts: Vec<Tree>,
-    /// In the latest context that has any: those that are as they are to be.
+    /// Files with the same content, mode and mtime, from the latest context that has any.
     same: HashMap<Looks, (usize, Vec<Bytes>)>,
-    /// With the same bytes.
+    /// Files with the same content only.
     alike: HashMap<Bytes, (usize, Bytes)>,
-    /// Several names of one file would be one file in the image too.
+    /// Inodes already linked into this context. Linking one twice would create a hard link in the image too.
     taken: HashSet<u64>,
 }
 
@@ -227,7 +227,7 @@ impl Known {
         let mut earlier: Vec<(SystemTime, PathBuf, Vec<u8>)> = Vec::new();
         for entry in fs::read_dir(contexts)? {
             let path = entry?.path();
-            // Another build may remove it meanwhile, or not have finished it.
+            // Another build may be removing this context, or may not have finished it.
             let modified = path.metadata().and_then(|metadata| metadata.modified());
             if let (Ok(modified), Ok(list)) = (modified, fs::read(path.join(LIST))) {
                 earlier.push((modified, path.join(FILES), list));
@@ -255,7 +255,7 @@ impl Known {
         Ok(known)
     }
 
-    /// Puts the file there, if it is known.
+    /// Links or copies the file from an earlier context. Returns false if none has it.
     fn give(&mut self, file: &ContextFile, dir: &OwnedFd, name: &OsStr) -> io::Result<bool> {
         let same = self.same.get_mut(&looks(file)).and_then(|(context, paths)| Some((*context, paths.pop()?)));
         let Some((context, path)) = same.clone().or_else(|| self.alike.get(&file.digest).cloned()) else {
@@ -270,7 +270,7 @@ impl Known {
         }
         if same.is_some() && self.taken.insert(stat.st_ino) {
             match linkat(AT_FDCWD, &through(&found), dir, name, AtFlags::AT_SYMLINK_FOLLOW) {
-                // Removed meanwhile, or it has as many names as the file system allows.
+                // The file was removed concurrently, or has reached the file system's hard link limit.
                 Err(Errno::ENOENT | Errno::EMLINK) => {}
                 linked => return Ok(linked.map(|()| true)?),
             }

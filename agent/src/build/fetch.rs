@@ -1,4 +1,4 @@
-//! ADD from the web and from git.
+//! ADD from URLs and git repositories.
 
 use std::{
     fs::File,
@@ -17,31 +17,31 @@ use sha2::{Digest as _, Sha256};
 use super::{caller::Caller, context, tree::Tree};
 use crate::image::Digest;
 
-/// Of one file.
+/// Maximum size of one downloaded file.
 const MAX_BYTES: u64 = 32 << 30;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a server may send nothing.
+/// Maximum time without data from the server.
 const READ_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// BuildKit's name for a file whose URL has no path.
 const UNNAMED: &str = "__unnamed__";
 
-/// A file that has come.
+/// A downloaded file.
 #[derive(Debug)]
 pub(super) struct Fetched {
-    /// The last part of its address.
+    /// The last path segment of its URL.
     pub(super) name: String,
     pub(super) path: PathBuf,
     pub(super) digest: Digest,
-    /// Seconds since 1970; 0: its server does not say.
+    /// `Last-Modified` as Unix time; 0 if the server did not send it.
     pub(super) modified: i64,
 }
 
-/// Digits of a commit that tell it.
+/// Minimum length of an abbreviated commit hash.
 const LEAST_DIGITS: usize = 7;
 
-/// What a source of ADD is.
+/// The kind of an ADD source.
 pub(super) enum Place {
-    /// In the context.
+    /// A path in the build context.
     Path(String),
     Web(String),
     Git(GitAddress),
@@ -57,14 +57,14 @@ impl Place {
     }
 }
 
-/// Files of a repository, which the caller fetches: he has the rights, and git.
+/// Files of a git repository. The caller fetches them, because it has git and the credentials.
 pub(super) struct Repository {
     source: wire::GitSource,
     folder: String,
 }
 
 impl Repository {
-    /// Asks which commit it is now.
+    /// Asks the caller to resolve the reference to a commit.
     pub(super) async fn find(
         git: &GitAddress,
         checksum: Option<&str>,
@@ -86,13 +86,13 @@ impl Repository {
         Ok(Self { source: wire::GitSource { address, commit, keep_git_dir }, folder: folder.clone() })
     }
 
-    /// What stands for its files. The repository itself knows where it is from.
+    /// The cache key for the files. It includes the URL only if `.git` is kept, which records the remote.
     pub(super) fn key(&self) -> Value {
         let wire::GitSource { address, commit, keep_git_dir } = &self.source;
         json!(["git", commit, self.folder, keep_git_dir.then_some(address)])
     }
 
-    /// Brings them into a new directory.
+    /// Fetches the files into a new directory.
     pub(super) async fn fetch(&self, dir: PathBuf, caller: &Caller) -> Result<Tree, String> {
         let wants = wire::BuildWantsContext { git: Some(self.source.clone()), ..Default::default() };
         let archive = caller.archive(wants).await?;

@@ -24,23 +24,23 @@ use crate::{
     runtime::linux::containers::kept::merged,
 };
 
-/// Of files that the Dockerfile holds.
+/// Mode of files created from heredocs.
 const HEREDOC_MODE: u32 = 0o644;
-/// Of files from the web.
+/// Mode of downloaded files.
 const FETCHED_MODE: u32 = 0o600;
-/// Files and directories that the sources of one step may match.
+/// Maximum number of files and directories that the sources of one step may match.
 const MAX_SOURCES: usize = 1_000_000;
 
-/// Files to read, and what stands for all that is in them.
+/// A read-only set of source files, and a digest that identifies their content.
 #[derive(Clone)]
 pub(super) struct Files {
-    /// Uppermost first.
+    /// Topmost layer first.
     pub(super) layers: Vec<PathBuf>,
     pub(super) digest: Digest,
 }
 
 impl Files {
-    /// `place`: an empty directory to mount on for a moment.
+    /// `place` is an empty directory to use as a temporary mount point.
     pub(super) fn open(&self, place: &Path) -> io::Result<Tree> {
         match &self.layers[..] {
             [only] => Tree::open(only),
@@ -126,7 +126,7 @@ impl Build {
         self.write(key, below, work, move |to, place| copy(&step, &sources, &exclude, to, place)).await
     }
 
-    /// What the sources hold; looked through only once for the same files.
+    /// Returns the content digest of the sources. It is cached, so the same files are hashed only once.
     fn content(
         &self,
         step: &CopyStep,
@@ -180,7 +180,7 @@ impl Build {
         .await
     }
 
-    /// What `change` makes of the files, unless it is known.
+    /// Returns the cached layer for `key`, or creates it by applying `change`.
     async fn layer(
         &self,
         key: serde_json::Value,
@@ -221,7 +221,7 @@ impl Build {
         self.adopt(key, below, upper).await.map(|layer| (Some(layer), false))
     }
 
-    /// Of everything that a step depends on.
+    /// The cache key: a digest of everything that a step depends on.
     pub(super) fn key(&self, step: serde_json::Value, below: &[BuiltLayer]) -> Digest {
         let below = below.last().map(|layer| layer.chain.to_string());
         Digest::of(json!([step, below, self.epoch]).to_string().as_bytes())
@@ -246,21 +246,21 @@ impl Build {
     }
 }
 
-/// Overlayfs wants something below, whatever there is.
+/// Appends empty directories, because overlayfs requires lower layers even if the image has none.
 fn with_empty(layers: &[PathBuf], work: &Path) -> io::Result<Vec<PathBuf>> {
     let nothing = [work.join("nothing"), work.join("nothing2")];
     nothing.iter().try_for_each(fs::create_dir_all)?;
     Ok(layers.iter().cloned().chain(nothing).collect())
 }
 
-/// Each with the number of directories above it that `--parents` leaves out: those before `/./`.
+/// Returns each matching path with the number of leading directories that `--parents` strips: those before `/./`.
 fn sources(tree: &Tree, step: &CopyStep) -> Result<Vec<(PathBuf, usize)>, String> {
     let (mut all, exclude) = (Vec::new(), Ignore::of(&step.exclude)?);
     for source in &step.sources {
         let cannot = |error: io::Error| format!("cannot look for {source}: {error}");
         let found = tree.matching(source, step.parents).map_err(cannot)?;
         let is_pattern = source.contains(['*', '?', '[']);
-        // A pattern may fit nothing.
+        // A wildcard pattern may match nothing.
         if found.is_empty() && !is_pattern {
             let place = match &step.from {
                 Source::Context if source.split('/').any(|part| part == "..") => {
@@ -277,7 +277,7 @@ fn sources(tree: &Tree, step: &CopyStep) -> Result<Vec<(PathBuf, usize)>, String
         let left_out = source.split_once("/./").map_or("", |(before, _)| before);
         let left_out = left_out.split('/').filter(|name| !matches!(*name, "" | ".")).count();
         for path in found {
-            // A file is compared by the path that it gets below the target.
+            // Exclude patterns match the path that the file will have below the target.
             let skipped = if step.parents { 1 + left_out } else { path.iter().count() - 1 };
             let copied: PathBuf = path.iter().skip(skipped).collect();
             let is_excluded = is_pattern
@@ -292,7 +292,7 @@ fn sources(tree: &Tree, step: &CopyStep) -> Result<Vec<(PathBuf, usize)>, String
     Ok(all)
 }
 
-/// The source as an archive, if the step unpacks it.
+/// Opens the source as an archive, if the step unpacks it.
 fn archive_at(tree: &Tree, path: &Path, step: &CopyStep) -> Result<Option<File>, String> {
     if !step.adds || step.unpack == Some(false) {
         return Ok(None);
@@ -300,7 +300,7 @@ fn archive_at(tree: &Tree, path: &Path, step: &CopyStep) -> Result<Option<File>,
     archive::open(tree, path).map_err(|error| format!("cannot read {}: {error}", path.display()))
 }
 
-/// For each source that the step finds, whether `test` holds for it.
+/// Returns the result of `test` for each matching source.
 fn test_sources(
     files: Option<&Files>,
     step: &CopyStep,
@@ -314,11 +314,11 @@ fn test_sources(
     })
 }
 
-/// What is copied, all of it on this node by now.
+/// The sources of a copy, all available locally by now.
 struct Sources {
     files: Option<Files>,
     fetched: Vec<Fetched>,
-    /// Of repositories.
+    /// Checkouts of git repositories.
     trees: Vec<Tree>,
 }
 
@@ -343,7 +343,7 @@ fn copy(step: &CopyStep, from: &Sources, exclude: &Ignore, to: &Tree, place: &Pa
                 true => {
                     let kept: PathBuf = path.iter().skip(1 + left_out).collect();
                     let found = tree.find(&path, true).map_err(|errno| cannot(&shown)(errno.into()))?;
-                    // Of a directory only what is in it is copied.
+                    // For a directory, only its contents are copied.
                     let is_directory = super::tree::is_dir(&found).map_err(cannot(&shown))?;
                     let above = if is_directory { &kept } else { kept.parent().unwrap_or(Path::new("")) };
                     format!("{target}/{}/", above.display())

@@ -1,4 +1,4 @@
-//! RUN, with what is mounted for it.
+//! RUN steps and their mounts.
 
 use std::{
     collections::BTreeSet,
@@ -24,9 +24,9 @@ use super::{
 };
 use crate::image::{BuiltLayer, Digest};
 
-/// What is there while the step runs.
+/// Resources held while the step runs.
 struct Held {
-    /// Secrets, in memory: removed with the step.
+    /// In-memory directory for secrets, removed when the step finishes.
     run_dir: PathBuf,
     _cache_locks: Vec<OwnedMutexGuard<()>>,
     caches: Vec<Arc<()>>,
@@ -61,7 +61,7 @@ impl Build {
             return Ok((Some(known), true));
         }
         let cannot = |error: io::Error| format!("cannot prepare the step: {error}");
-        // All in one order, and before a turn is taken: else two steps could wait for each other.
+        // Lock caches in a fixed order, and before acquiring a permit, so that two steps cannot deadlock.
         let mut locked = BTreeSet::new();
         for mount in &step.mounts {
             locked.extend(self.cache(mount).await?.filter(|cache| cache.is_exclusive).map(|cache| cache.dir));
@@ -178,7 +178,7 @@ impl Build {
         Ok(())
     }
 
-    /// Where the files lie on this host: as they are, or a copy that may be written to.
+    /// Returns the host path for a bind mount: the files themselves, or a writable copy.
     pub(super) async fn bound(&self, mount: &RunMount, copy: &Path) -> Result<PathBuf, String> {
         let from = mount.from.clone().unwrap_or(Source::Context);
         let files = self.files(&from).await?;
@@ -189,7 +189,7 @@ impl Build {
             let tree = files.open(copy).map_err(cannot)?;
             let found = tree.find(&source, true).map_err(|errno| cannot(errno.into()))?;
             if matches!(from, Source::Context | Source::Named(_)) && mount.read_only {
-                // What is open has been found within the context.
+                // The file descriptor was resolved within the context, so its path is safe to mount.
                 return fs::read_link(through(&found)).map_err(cannot);
             }
             let to = Tree::open(copy).map_err(cannot)?;

@@ -1,8 +1,8 @@
-//! RUN: a program in a container of its own, whose changes become a layer.
+//! RUN: runs a program in its own container and turns its changes into a layer.
 //!
-//! The containers are made as all others are, but apart from them: below directories and a control group of their own,
-//! where no assignment set looks. Guarantees: whatever becomes of a build, its containers go; what is mounted for a step
-//! leaves no trace in the layer; a step that takes too much memory ends before any service does.
+//! Step containers are created like all others, but under separate directories and a separate cgroup, which assignment
+//! sets do not affect. Guarantees: a build's containers are removed whatever its outcome; a step's mounts leave no
+//! trace in the layer; a step that uses too much memory is killed before any service is.
 
 use std::{
     collections::BTreeMap,
@@ -40,9 +40,9 @@ use crate::{
     },
 };
 
-/// Above every service: the kernel ends builds first.
+/// `oom_score_adj` above that of every service, so that the OOM killer picks builds first.
 const OOM_SCORE: i32 = 900;
-/// What every container is told of itself, and no image should keep.
+/// Environment variables that are set in every service container but must not end up in an image.
 const OF_SERVICES: [&str; 6] =
     ["ROSTER_TASK_NAME", "ROSTER_TASK_ID", "ROSTER_SERVICE", "ROSTER_STACK", "ROSTER_SLOT", "ROSTER_NODE"];
 
@@ -57,7 +57,7 @@ pub(super) struct Order {
     pub(super) places: Vec<Place>,
 }
 
-/// What is mounted for it.
+/// A mount of the step's container.
 #[derive(Debug)]
 pub(super) enum Place {
     Host { source: PathBuf, target: String, read_only: bool },
@@ -81,7 +81,8 @@ struct Step {
 }
 
 impl Step {
-    /// In a task of its own; `None`: it is under way, or the agent ends and the next one does it.
+    /// Removes the container in a spawned task. Returns `None` if removal has already started, or if the agent is
+    /// shutting down, in which case the next agent removes it.
     fn clear(&mut self) -> Option<JoinHandle<()>> {
         let runtime = tokio::runtime::Handle::try_current().ok()?;
         if std::mem::replace(&mut self.is_cleared, true) {
@@ -96,7 +97,7 @@ impl Step {
     }
 }
 
-/// Containers of steps that have ended. The next step does not wait until they are gone, but the end of the build does.
+/// Pending removals of finished steps' containers. The next step does not wait for them, but the end of the build does.
 #[derive(Debug, Default)]
 pub(super) struct Clearing(Mutex<Vec<JoinHandle<()>>>);
 
@@ -130,8 +131,8 @@ pub(super) async fn clear(containers: &Arc<Containers>, network: &Network, task:
 }
 
 impl Builder {
-    /// Runs it on these layers, lowest first, and puts what it wrote into the directory `upper`, which is not there yet.
-    /// What it prints goes to `events` under the step's number.
+    /// Runs the program on these layers, lowest first, and moves its changes to `upper`, which must not exist yet. Its
+    /// output is sent to `events` under the step's id.
     pub(super) async fn run(
         &self,
         order: Order,
@@ -153,7 +154,7 @@ impl Builder {
         let done = async {
             self.start(&assignment, &layers).await?;
             self.watch(&task, id, events).await.map_err(|problem| {
-                // Then its own words may be lost.
+                // On a full disk the step's own error output may have been lost.
                 let is_full = disk_space::is_full(&self.data_dir).unwrap_or(false);
                 if is_full { format!("{problem}: No space left on device") } else { problem }
             })?;
@@ -190,7 +191,7 @@ impl Builder {
         started.map(drop).map_err(|error| error.cause.to_string())
     }
 
-    /// To its end, which is an error unless it is 0.
+    /// Forwards the step's output until it exits. A non-zero exit code is an error.
     async fn watch(&self, task: &TaskId, id: u32, events: &mpsc::Sender<wire::BuildEvent>) -> Result<(), String> {
         let source = LogSource { dir: self.containers.log_dir(task), task: task.clone(), name: String::new() };
         let stop = CancellationToken::new();
@@ -236,7 +237,7 @@ impl Builder {
         spec.names.extra_hosts = order.surroundings.hosts;
         spec.kernel.ulimits = order.surroundings.ulimits;
         spec.kernel.shm_size = order.surroundings.shm_size;
-        // As with Docker: sudo and programs with capabilities work.
+        // As in Docker, so that sudo and programs with file capabilities work.
         spec.rights = Rights { no_new_privileges: Some(false), ..Rights::default() };
         spec.kernel.oom_score_adj = Some(OOM_SCORE);
         spec.resources.limits.memory = self.memory;
@@ -274,11 +275,11 @@ fn mount(place: Place) -> Mount {
     }
 }
 
-/// A layer below all others with the places to mount on, so that none is made in the one that is written to.
+/// Creates a bottom layer that holds the mount points, so that they are not created in the writable layer.
 fn stub_places(stubs: &Path, places: &[Place]) -> io::Result<()> {
     fs::create_dir_all(stubs)?;
     fs::set_permissions(stubs, Permissions::from_mode(0o755))?;
-    // Those below /dev are made in memory.
+    // Mount points below /dev are created on a tmpfs.
     for place in places.iter().filter(|place| !place.target().starts_with("/dev/")) {
         let path = stubs.join(place.target().trim_start_matches('/'));
         let is_file = matches!(place, Place::Host { source, .. } if !source.is_dir());
@@ -290,14 +291,14 @@ fn stub_places(stubs: &Path, places: &[Place]) -> io::Result<()> {
     Ok(())
 }
 
-/// Where an image hides the stubs, the places were made after all.
+/// Removes mount points from the writable layer. They are created there if the image hides the stub layer's.
 fn remove_traces(upper: &Path, targets: &[String]) -> io::Result<()> {
     let root = Root::open(upper)?;
     for target in targets {
         let path = Path::new(target.trim_start_matches('/'));
         let (parent, name) = (path.parent().unwrap_or(Path::new("")), path.file_name().unwrap_or(OsStr::new("")));
         let Ok(parent) = root.at(parent) else { continue };
-        // Only what is empty goes, for that is what was made.
+        // Remove only empty files and directories, because mount points are created empty.
         match crate::image::beneath::stat_at(&parent, name)? {
             Some(stat) if crate::image::beneath::is_dir(&stat) => {
                 _ = unlinkat(&parent, name, UnlinkatFlags::RemoveDir);
@@ -311,7 +312,7 @@ fn remove_traces(upper: &Path, targets: &[String]) -> io::Result<()> {
     Ok(())
 }
 
-/// A file that only a step sees.
+/// Writes a file to be mounted into a step, with the given mode and owner.
 pub(super) fn hand_over(path: &Path, content: &[u8], mode: u32, uid: u32, gid: u32) -> io::Result<()> {
     fs::write(path, content)?;
     fs::set_permissions(path, Permissions::from_mode(mode))?;

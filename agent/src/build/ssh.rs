@@ -1,6 +1,6 @@
-//! `RUN --mount=type=ssh`: a socket at which the programs of a step find the caller's SSH agent.
+//! `RUN --mount=type=ssh`: a socket that forwards a step's requests to the caller's SSH agent.
 //!
-//! Guarantees: no key comes to this node, only signatures. The socket is there for no longer than its step.
+//! Guarantees: only signatures reach this node, never private keys. The socket exists only while its step runs.
 
 use std::{fs, io, os::unix::fs::PermissionsExt, path::Path, sync::Arc, time::Duration};
 
@@ -14,14 +14,14 @@ use tokio::{
 
 use super::caller::Caller;
 
-/// Of one message; OpenSSH's own agent takes no longer ones.
+/// Maximum size of one message, the same as in OpenSSH's agent.
 const LONGEST: u32 = 256 << 10;
-/// After a connection that could not be taken.
+/// Delay after a failed `accept`.
 const PAUSE: Duration = Duration::from_millis(100);
 /// SSH_AGENT_FAILURE of the protocol.
 const FAILURE: &[u8] = &[5];
 
-/// Ends with this value.
+/// A forwarding socket. Dropping it stops the listener.
 pub(super) struct Socket(tokio::task::JoinHandle<()>);
 
 impl Drop for Socket {
@@ -62,7 +62,7 @@ impl Socket {
     }
 }
 
-/// Until the program closes the connection, or says what is no message.
+/// Forwards requests until the program closes the connection or sends an invalid message.
 async fn serve(mut stream: UnixStream, agent: &str, caller: &Caller) -> io::Result<()> {
     loop {
         let length = stream.read_u32().await?;

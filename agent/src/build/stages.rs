@@ -1,4 +1,4 @@
-//! One build: its stages side by side, and the image that comes out.
+//! Runs one build: its stages in parallel, then the resulting image.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,12 +35,12 @@ use crate::{
     session::Failure,
 };
 
-/// What ended a build.
+/// The error that stopped a build.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Trouble {
     line: u32,
     last_line: u32,
-    /// The step's number; 0: none was begun.
+    /// The step's id, or 0 if no step had started.
     id: u32,
     pub(super) message: String,
 }
@@ -57,17 +57,17 @@ impl From<Problem> for Trouble {
     }
 }
 
-/// What a stage, or an image, is for those that build on it or copy from it.
+/// A finished stage or an image, as a base or copy source for other stages.
 #[derive(Debug)]
 pub(super) struct Stage {
     /// Lowest first.
     pub(super) layers: Vec<BuiltLayer>,
-    /// As the base image has it.
+    /// The configuration of the base image.
     config: Arc<Map<String, Value>>,
     scene: Scene,
     /// One part for the base image and for each stage on it, shared so that many stages do not multiply it.
     history: Vec<Arc<Vec<Value>>>,
-    /// The image at the bottom.
+    /// The name of the base image.
     base: String,
 }
 
@@ -85,7 +85,7 @@ pub(super) struct Build {
     pub(super) events: mpsc::Sender<wire::BuildEvent>,
     pub(super) caller: Arc<Caller>,
     pub(super) surroundings: Surroundings,
-    /// By the names that the order gives them; the first has none.
+    /// Build contexts by their names in the request. The main context has the empty name.
     contexts: BTreeMap<String, OnceCell<Files>>,
     stages: Vec<OnceCell<Arc<Stage>>>,
     images: Mutex<BTreeMap<String, Arc<OnceCell<Arc<Stage>>>>>,
@@ -93,7 +93,7 @@ pub(super) struct Build {
     /// The caches that `--no-cache` has emptied, which it does once for each build.
     pub(super) emptied_caches: Mutex<BTreeSet<PathBuf>>,
     pub(super) clearing: Clearing,
-    /// What `SOURCE_DATE_EPOCH` says.
+    /// The value of `SOURCE_DATE_EPOCH`.
     pub(super) epoch: Option<i64>,
 }
 
@@ -118,12 +118,12 @@ pub(super) async fn build(
     let last = match said {
         Ok(result) => Event::Result(result),
         Err(Trouble { line, last_line, id, message }) => {
-            // The next build goes on from what this one had.
+            // Save the cache so that the next build reuses the steps that succeeded.
             building.save_cache().await?;
             Event::Failed(wire::BuildFailure { line, last_line, message, id })
         }
     };
-    // Whoever asked may have gone.
+    // The client may have disconnected.
     _ = events.send(event(last)).await;
     Ok(())
 }
@@ -206,7 +206,7 @@ impl Build {
         let written: Vec<&Value> = stage.history().filter_map(|entry| entry.get("created_by")).collect();
         let key = Digest::of(json!(["image", chains, settings, written, self.epoch]).to_string().as_bytes());
         let failed = |error: crate::image::ImageError| plain(error.describe());
-        // The same image as before, and not one that differs by its date.
+        // Reuse the earlier image rather than create one that differs only in its creation date.
         if !self.order.no_cache
             && let Some(id) = self.building.known_content(key)
             && self.building.name_again(id, names.clone()).await.map_err(failed)?
@@ -223,7 +223,7 @@ impl Build {
     fn config(&self, stage: &Stage, settings: &Settings) -> Result<Vec<u8>, String> {
         let mut config = (*stage.config).clone();
         let mut settings = serde_json::to_value(settings).map_err(|error| error.to_string())?;
-        // It is no setting but of the whole.
+        // The author is a top-level field of the image configuration, not part of `config`.
         let author = settings.as_object_mut().and_then(|settings| settings.remove("Author"));
         config.extend(author.map(|author| ("author".to_owned(), author)));
         let platform = host_platform();
@@ -240,13 +240,13 @@ impl Build {
         serde_json::to_vec(&config).map_err(|error| error.to_string())
     }
 
-    /// As RFC 3339 has it.
+    /// The creation date in RFC 3339 format.
     fn date(&self) -> String {
         let now = || jiff::Timestamp::now();
         self.epoch.and_then(|epoch| jiff::Timestamp::from_second(epoch).ok()).unwrap_or_else(now).to_string()
     }
 
-    /// Whoever needs a stage begins it or waits for it.
+    /// Returns the stage. The first caller builds it, and the others wait.
     pub(super) fn stage(&self, index: usize) -> BoxFuture<'_, Result<Arc<Stage>, Trouble>> {
         async move { self.stages[index].get_or_try_init(|| self.make(index)).await.cloned() }.boxed()
     }
@@ -294,7 +294,7 @@ impl Build {
         Ok(Arc::new(Stage { layers, config: base.config.clone(), scene: plan.scene, history, base: base.base.clone() }))
     }
 
-    /// The layer that it makes, if it makes one, and whether that was there already.
+    /// Runs a step. Returns its layer, if it creates one, and whether it was cached.
     async fn step(&self, step: &Step, below: &[BuiltLayer], id: u32) -> Result<(Option<BuiltLayer>, bool), String> {
         match &step.action {
             Action::None => Ok((None, true)),
@@ -305,11 +305,11 @@ impl Build {
     }
 
     pub(super) async fn tell(&self, what: Event) {
-        // When nobody listens any more, the build is about to be dropped.
+        // If the receiver is gone, the build is about to be dropped.
         _ = self.events.send(event(what)).await;
     }
 
-    /// An image, pulled where it is not here.
+    /// Returns an image, pulling it if it is not present.
     pub(super) async fn image(&self, name: &str) -> Result<Arc<Stage>, String> {
         let cell = self.images.lock().await.entry(name.to_owned()).or_default().clone();
         cell.get_or_try_init(|| self.find_image(name)).await.cloned()
@@ -317,7 +317,7 @@ impl Build {
 
     async fn find_image(&self, name: &str) -> Result<Arc<Stage>, String> {
         let images = &self.builder.images;
-        // What is named by its digest has no newer one.
+        // A reference by digest is immutable, so it need not be pulled again.
         let pulls = self.order.pull && !name.contains("sha256:");
         let is_here = !pulls && matches!(images.resolve(name).await, Ok(Some(_)));
         let (id, since) = (self.steps.fetch_add(1, Ordering::Relaxed), Instant::now());
@@ -336,7 +336,7 @@ impl Build {
                 && let Some(login) = self.caller.ask(Question::Login(name.to_owned())).await?.login
             {
                 let logged_in = images.pull_as(name, login.into()).await;
-                // A login that has expired does not end the wait for a busy registry.
+                // Expired credentials must not stop the retries against a busy registry.
                 if logged_in.is_ok() || is_busy(&logged_in) || !is_busy(&found) {
                     found = logged_in;
                 }
@@ -369,7 +369,7 @@ impl Build {
         }))
     }
 
-    /// Waits for a busy registry, as a step that people see. False: waiting would not help.
+    /// Waits for a busy registry, shown to the user as a step. Returns false if waiting would not help.
     async fn waited_out(&self, error: &ImageError, times: u32) -> bool {
         let wait = error.busy_for().and_then(|rest| roster_proto::call::registry_wait(times, rest.as_secs()));
         let Some(seconds) = wait else { return false };
@@ -381,7 +381,7 @@ impl Build {
         true
     }
 
-    /// What was sent under that name, or is now; the empty one is the folder that is built.
+    /// Returns the named build context, uploading it if necessary. The empty name is the main context.
     pub(super) async fn context(&self, name: &str) -> Result<Files, String> {
         let context = self.contexts.get(name).ok_or_else(|| format!("there are no files called {name}"))?;
         context.get_or_try_init(|| self.find_context(name)).await.cloned()

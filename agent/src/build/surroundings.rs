@@ -1,4 +1,4 @@
-//! What the programs of steps have around them where a build asks for it: the network, further hosts, limits.
+//! Options that a build sets for its RUN steps: network mode, extra hosts and limits.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +42,8 @@ impl Surroundings {
         Ok(Self { network, hosts: names.extra_hosts, ulimits, shm_size })
     }
 
-    /// What of it is a reason to run a step again: as for Docker, not which addresses hosts have. `None`: all is as usual.
+    /// The part of the options that goes into a step's cache key. As in Docker, the addresses of extra hosts are left
+    /// out. Returns `None` if all options have their defaults.
     pub(super) fn key(&self) -> Option<Value> {
         let hosts: Vec<&str> = self.hosts.iter().map(|host| host.name.as_str()).collect();
         let key = json!([self.network, hosts, self.ulimits, self.shm_size]);

@@ -1,6 +1,6 @@
-//! A directory as if it were `/`: what copies read from and write to.
+//! A directory treated as `/`: the source or destination of a copy.
 //!
-//! Guarantees: nothing outside is reached, whatever links there are: each path is resolved by openat2(2) within the root.
+//! Guarantees: no symlink can lead outside, because each path is resolved within the root by openat2(2).
 
 use std::{
     collections::BTreeSet,
@@ -20,7 +20,7 @@ use nix::{
 use roster_archive::links;
 use roster_dockerfile::Ignore;
 
-/// Names that one pattern may fit.
+/// Maximum number of paths that one pattern may match.
 const MAX_MATCHES: usize = 100_000;
 const MAX_ACCOUNTS_BYTES: u64 = 16 << 20;
 
@@ -43,7 +43,7 @@ impl Tree {
         Self(root.into())
     }
 
-    /// Also the last name is followed if it is a link, when that is wanted.
+    /// Opens a path with `O_PATH`. `follow` decides whether a symlink in the last component is followed.
     pub(super) fn find(&self, path: &Path, follow: bool) -> nix::Result<OwnedFd> {
         links::open(&self.0, path, if follow { OFlag::O_PATH } else { OFlag::O_PATH | OFlag::O_NOFOLLOW })
     }
@@ -61,7 +61,8 @@ impl Tree {
         fs::read(through(&found))
     }
 
-    /// The directory there, made with those above it where they are missing. A link to a missing directory gets its target.
+    /// Opens the directory, creating it and its parents if they are missing. For a dangling symlink, creates its
+    /// target.
     pub(super) fn directory(&self, path: &Path, owner: Owner) -> io::Result<OwnedFd> {
         match self.find(path, true) {
             Ok(found) if is_dir(&found)? => return Ok(found),
@@ -85,8 +86,8 @@ impl Tree {
         Ok(dir)
     }
 
-    /// The paths that a pattern fits, sorted; one without `*`, `?` and `[` is there or not. With `is_recursive`, `**` matches
-    /// any number of directories.
+    /// Returns the existing paths that match a pattern, sorted. A pattern without `*`, `?` and `[` is a literal path.
+    /// With `is_recursive`, `**` matches any number of directories.
     pub(super) fn matching(&self, pattern: &str, is_recursive: bool) -> io::Result<Vec<PathBuf>> {
         let mut found = vec![PathBuf::from("/")];
         let mut parts = Path::new(pattern).components().peekable();
@@ -129,7 +130,7 @@ impl Tree {
         Ok(there)
     }
 
-    /// These directories and all below them. Links below them are not followed.
+    /// Returns these directories and all their subdirectories. Symlinks below them are not followed.
     fn with_subdirectories(&self, mut pending: Vec<PathBuf>) -> io::Result<Vec<PathBuf>> {
         let mut all = BTreeSet::new();
         while let Some(dir) = pending.pop() {
@@ -156,7 +157,8 @@ impl Tree {
         }
     }
 
-    /// `USER[:GROUP]`, by names of its own passwd and group files or by numbers. Of a user alone the group is his number.
+    /// Resolves `USER[:GROUP]`, given as numbers or as names from the tree's passwd and group files. Without a group, a
+    /// named user gets its primary group and a numeric user gets gid = uid.
     pub(super) fn owner(&self, text: &str) -> Result<Owner, String> {
         let (user, group) = text.split_once(':').map_or((text, None), |(user, group)| (user, Some(group)));
         let of_file = |file: &str, name: &str| -> Result<(u32, Option<u32>), String> {
@@ -186,7 +188,7 @@ impl Tree {
     }
 }
 
-/// What is open may be opened again for reading by this path, without looking its own up once more.
+/// Returns a `/proc/self/fd` path that reopens the file descriptor without resolving the original path again.
 pub(super) fn through(fd: &impl AsRawFd) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", fd.as_raw_fd()))
 }
@@ -199,7 +201,7 @@ pub(super) fn is_dir(fd: &OwnedFd) -> io::Result<bool> {
     Ok(crate::image::beneath::is_dir(&fstat(fd)?))
 }
 
-/// Sorted, so that the same tree is always gone through in the same order.
+/// Returns the entry names sorted, so that traversal order is deterministic.
 pub(super) fn names(dir: &impl AsRawFd) -> io::Result<Vec<OsString>> {
     let mut names = fs::read_dir(through(dir))?
         .map(|entry| entry.map(|entry| entry.file_name()))

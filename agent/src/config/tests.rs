@@ -81,7 +81,7 @@ fn only_local_addresses_are_taken() {
 }
 
 #[test]
-fn names_cannot_leave_their_place() {
+fn names_cannot_escape_their_directory() {
     for wrong in ["", "../x", "a/b", "a b", "-a", "a\"", "a;b"] {
         assert!(plain_name(wrong).is_err(), "{wrong}");
     }

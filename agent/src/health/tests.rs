@@ -44,20 +44,20 @@ async fn next(changes: &mut mpsc::Receiver<Change>) -> Option<Change> {
 }
 
 #[tokio::test]
-async fn a_check_that_begins_to_fail_is_told_after_one_interval() {
+async fn a_failing_check_is_reported_after_one_interval() {
     let (runtime, task, mut changes) = probed(false).await;
     assert_eq!(next(&mut changes).await.unwrap().health, Health::Healthy);
     runtime.set_sick(&task, Some("503"));
     let began = Instant::now();
     let change = next(&mut changes).await.unwrap();
     assert_eq!((change.health, change.failures, change.output.as_str()), (Health::Unhealthy, 1, "503"));
-    // Generous, for the machine may be busy; the point is that it is not two intervals and more.
+    // Generous, because the machine may be busy; what matters is that it is less than two intervals.
     assert!(began.elapsed() < INTERVAL * 2, "{:?}", began.elapsed());
     assert_eq!(next(&mut changes).await, None, "nothing is probed any more");
 }
 
 #[tokio::test]
-async fn a_container_taken_back_is_probed_at_once() {
+async fn an_adopted_container_is_probed_immediately() {
     let (_, _, mut changes) = probed(true).await;
     assert_eq!(next(&mut changes).await.unwrap().health, Health::Healthy);
 }

@@ -1,9 +1,8 @@
-//! What probes say about a container. Pure: probes and the clock come from outside.
+//! Derives a container's health from its probe results. Pure: the caller supplies the results and the time.
 //!
-//! The rules are Docker's (Dockerfile reference, HEALTHCHECK): a probe follows `interval` after the one before it has
-//! ended; `retries` failures in a row make a container unhealthy; one success makes it healthy at once. Failures
-//! within `start_period` of a container that was not yet healthy do not count, and there probes come every
-//! `start_interval`.
+//! The rules are Docker's (Dockerfile reference, HEALTHCHECK): a probe starts `interval` after the previous one
+//! finished; `retries` consecutive failures make a container unhealthy; one success makes it healthy. Within
+//! `start_period`, until the container is first healthy, failures do not count and probes run every `start_interval`.
 
 use std::time::Duration;
 
@@ -14,10 +13,10 @@ use roster_model::{
 
 use crate::clock::BootTime;
 
-/// The number of bytes kept of what a probe wrote.
+/// Maximum number of bytes kept of a probe's output.
 pub const OUTPUT_LIMIT: usize = 4096;
 
-/// A healthcheck with every blank filled in.
+/// A healthcheck with all defaults applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
     pub command: Vec<String>,
@@ -28,9 +27,10 @@ pub struct Check {
     pub start_interval: Duration,
 }
 
-/// The spec's healthcheck over the image's, over Docker's defaults. `None`: the container is not probed.
+/// Merges the healthcheck: the spec overrides the image, which overrides Docker's defaults. `None`: the container is
+/// not probed.
 ///
-/// As in Docker, zero stands for "not said".
+/// As in Docker, zero means "unset".
 pub fn resolve(spec: Option<&Healthcheck>, image: Option<&Healthcheck>) -> Option<Check> {
     let command = spec.and_then(|check| words(&check.test));
     let command = match (spec.map(|check| &check.test), command) {
@@ -62,14 +62,14 @@ fn words(test: &HealthTest) -> Option<Vec<String>> {
     }
 }
 
-/// What one probe found.
+/// The result of one probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     pub passed: bool,
     pub output: String,
 }
 
-/// What all probes of one container so far amount to.
+/// The health state of one container, accumulated from its probes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict {
     started: BootTime,
@@ -79,7 +79,7 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// Of a container that started at `started` and was not probed yet.
+    /// The initial state of a container that started at `started` and has not been probed yet.
     pub fn new(started: BootTime) -> Self {
         Self { started, health: Health::Starting, failures: 0, output: String::new() }
     }
@@ -88,22 +88,22 @@ impl Verdict {
         self.health
     }
 
-    /// Counted failures in a row.
+    /// Consecutive failures that count toward `retries`.
     pub fn failures(&self) -> u32 {
         self.failures
     }
 
-    /// Of the last probe that failed.
+    /// Output of the last failed probe.
     pub fn output(&self) -> &str {
         &self.output
     }
 
-    /// How long after the last probe's end (at first, after the start) the next one is due.
+    /// Delay from the end of the last probe (initially, from the container's start) to the next probe.
     pub fn pause(&self, check: &Check, now: BootTime) -> Duration {
         if self.in_start_period(check, now) { check.start_interval } else { check.interval }
     }
 
-    /// Takes in a probe that ended at `now`; true when the health changed.
+    /// Records a probe that finished at `now`. Returns true if the health changed.
     pub fn observe(&mut self, check: &Check, finding: Finding, now: BootTime) -> bool {
         let before = self.health;
         if finding.passed {

@@ -1,11 +1,12 @@
-//! Loads images from a tar: what `docker save` writes, old and new, and an OCI image layout.
+//! Loads images from a tar archive: the old and new formats of `docker save`, and the OCI image layout.
 //!
-//! Where an archive has both a `manifest.json` and an `index.json`, the first decides: Docker leaves untagged images out
-//! of the second, and 25.0 gives their layers there in any order. What only the `index.json` has is loaded as well.
+//! If an archive has both a `manifest.json` and an `index.json`, the first takes precedence: Docker omits untagged
+//! images from the second, and 25.0 lists their layers there in arbitrary order. Images found only in `index.json` are
+//! loaded too.
 //!
-//! The old format has its manifest at the end, so the files are first spooled to disk as they come, hashed on the way;
-//! then the manifest says what they are. Guarantees: memory is bounded, no name of the archive becomes a name on disk,
-//! a blob must be what its name says, and a stream that is cut off is refused even where all images are complete.
+//! The old format has its manifest at the end, so all files are first hashed and spooled to disk, and then interpreted
+//! using the manifest. Guarantees: memory is bounded, no name from the archive is used on disk, a blob must match the
+//! digest in its name, and a truncated stream is rejected even if all its images are complete.
 
 use std::{
     collections::{BTreeMap, btree_map},
@@ -36,14 +37,14 @@ use super::{
 };
 
 const PLACE: &str = "the archive";
-/// Bytes of a name within an archive: `blobs/sha256/…` has 77.
+/// Maximum length in bytes of a name in an archive. `blobs/sha256/…` has 77.
 const NAME_BYTES: usize = 512;
-/// A link that leads to a link, and so on.
+/// Maximum length of a chain of links.
 const LINKS: usize = 8;
-/// The image's whole name, in an OCI layout by containerd and Docker.
+/// The annotation in which containerd and Docker store the full image name in an OCI layout.
 const NAME_ANNOTATION: &str = "io.containerd.image.name";
 
-/// Reads a whole archive and brings its images into the store. Blocks.
+/// Reads a whole archive and imports its images into the store. Blocks.
 pub(super) fn load(store: Arc<Store>, origin: Option<Origin>, input: impl Read) -> Result<Vec<Digest>, ImageError> {
     let mut import = Import::begin(store, origin)?;
     let spool = Spool::fill(import.staging(), input, &import.store().limits.clone())?;
@@ -62,7 +63,7 @@ pub(super) fn load(store: Arc<Store>, origin: Option<Origin>, input: impl Read) 
     import.commit()
 }
 
-/// The files of an archive, on disk under numbers.
+/// The files of an archive, stored on disk under sequential numbers.
 #[derive(Debug)]
 struct Spool {
     files: BTreeMap<String, Spooled>,
@@ -108,7 +109,7 @@ impl Spool {
                 }
             }
         }
-        // To its very end, where a compressed stream has its checksum.
+        // Read to the end, where a compressed stream has its checksum.
         io::copy(&mut tar.into_inner(), &mut io::sink()).map_err(failed)?;
         Ok(spool)
     }
@@ -143,7 +144,7 @@ impl Spool {
         Err(ImageError::bad(PLACE, format!("it lacks {}, which it refers to", printable(name.as_bytes()))))
     }
 
-    /// A file that is read into memory.
+    /// Reads a file into memory, subject to the document size limit.
     fn document(&self, name: &str) -> Result<Vec<u8>, ImageError> {
         let file = self.file(name)?;
         if file.size > self.document_bytes {
@@ -188,7 +189,7 @@ impl Spooled {
     }
 }
 
-/// Tells errors of reading from errors of writing, which io::copy returns alike.
+/// Tags read errors, because `io::copy` does not distinguish them from write errors.
 struct Tagged<R>(R);
 
 impl<R: Read> Read for Tagged<R> {
@@ -200,7 +201,7 @@ impl<R: Read> Read for Tagged<R> {
     }
 }
 
-/// `None` for the archive's root.
+/// Returns the entry's normalized name, or `None` for the archive's root.
 fn archive_name(entry: &Entry, limits: &Limits) -> Result<Option<String>, ImageError> {
     let Some(path) = EntryPath::parse(&entry.path, limits).map_err(|what| ImageError::bad(PLACE, what))? else {
         return Ok(None);
@@ -211,14 +212,14 @@ fn archive_name(entry: &Entry, limits: &Limits) -> Result<Option<String>, ImageE
     }
 }
 
-/// Resolves a link by its text alone: nothing of the archive is on disk under its name.
+/// Resolves a link lexically, because no file of the archive is on disk under its own name.
 fn link_target(name: &str, entry: &Entry) -> Result<String, ImageError> {
     let wrong = || ImageError::bad(PLACE, format!("the link {} leads out of it", printable(name.as_bytes())));
     let target = std::str::from_utf8(&entry.link).map_err(|_| wrong())?;
     if target.starts_with('/') || target.len() > NAME_BYTES {
         return Err(wrong());
     }
-    // A hard link's target counts from the root, a symbolic link's from its own directory.
+    // A hard link's target is relative to the root, a symlink's to its own directory.
     let mut parts: Vec<&str> = match entry.kind {
         EntryType::Symlink => name.split('/').collect(),
         _ => vec![""],
@@ -270,7 +271,7 @@ impl DockerImage {
         self.repo_tags.iter().flatten().map(|name| archived_name(name)).collect()
     }
 
-    /// The image's id, where the configuration's file is named by it.
+    /// The image id, if the name of the configuration file contains it.
     fn claimed_id(&self) -> Option<Digest> {
         let name = self.config.strip_prefix("blobs/sha256/").unwrap_or(&self.config);
         Digest::from_hex(name.strip_suffix(".json").unwrap_or(name))
@@ -314,7 +315,7 @@ fn add_images(
     indexed.iter().try_for_each(|image| add_indexed(import, spool, image))
 }
 
-/// The index.json has the image of that name for this host, and this is not it.
+/// Whether this image is for another architecture, and index.json has this host's image under the same names.
 fn is_of_another_platform(config: &[u8], names: &[Name], indexed: &[IndexedImage]) -> bool {
     #[derive(Deserialize)]
     struct Built {
@@ -350,7 +351,8 @@ fn add_listed(
     }
     image.names = names;
     for layer in &listed.layers {
-        // One that is here need not be in the archive: a commit's has only the container's own.
+        // A layer that is already in the store may be missing from the archive: a commit sends only the container's
+        // layer.
         if !import.reuse_layer(&mut image) {
             import.add_layer(&mut image, spool.file(layer)?.open()?, None, &printable(layer.as_bytes()))?;
         }
@@ -363,18 +365,18 @@ fn add_listed(
 struct IndexedImage {
     name: Option<Name>,
     manifest: ImageManifest,
-    /// Of the manifest.
+    /// Digest of the manifest.
     digest: Digest,
-    /// Of the configuration.
+    /// Digest of the configuration.
     id: Option<Digest>,
 }
 
 impl IndexedImage {
-    /// For those of `listed` there need be none for this host.
+    /// Images that are also in `listed` need not have a manifest for this host's platform.
     fn read_all(spool: &Spool, listed: &[DockerImage], limits: &Limits) -> Result<Vec<Self>, ImageError> {
         let descriptors = manifest::listed(&spool.document("index.json")?, "index.json")?;
-        // One image's descriptors: those of one name. Without a name, they are platforms of one image, or several images
-        // of this host's.
+        // Descriptors with the same name belong to one image. Unnamed ones are either platforms of one image, or
+        // several images for this host's platform.
         let mut named: BTreeMap<&str, Vec<&Descriptor>> = BTreeMap::new();
         let mut nameless: Vec<&Descriptor> = Vec::new();
         for descriptor in &descriptors {
@@ -418,7 +420,8 @@ impl IndexedImage {
     }
 }
 
-/// `org.opencontainers.image.ref.name` is by the specification only a tag; many write the whole name.
+/// Returns the image name. The specification defines `org.opencontainers.image.ref.name` as a tag only, but many tools
+/// write the full name.
 fn name_annotation(descriptor: &Descriptor) -> Option<&str> {
     let annotations = descriptor.annotations().as_ref()?;
     let name = annotations
@@ -427,7 +430,7 @@ fn name_annotation(descriptor: &Descriptor) -> Option<&str> {
     name.map(String::as_str)
 }
 
-/// From an image's descriptors through indexes to the manifest for this host.
+/// Follows an image's descriptors through nested indexes to the manifest for this host.
 fn find_manifest(
     spool: &Spool,
     descriptors: &[&Descriptor],

@@ -1,8 +1,8 @@
-//! Makes files beneath one directory, for names that an attacker chose.
+//! Creates files beneath one directory from untrusted paths.
 //!
-//! Guarantees: a path reaches nothing outside the root. It is taken apart here ([`EntryPath`]: plain names, counted from
-//! the root), its directory is opened by openat2(2) with `RESOLVE_BENEATH` and without following any symbolic link, and
-//! the last part is made or removed relative to that directory by calls that do not follow links either.
+//! Guarantees: no path escapes the root. A path is normalized here ([`EntryPath`]: plain names, relative to the root),
+//! its parent is opened by openat2(2) with `RESOLVE_BENEATH` and without following symlinks, and the last component is
+//! created or removed relative to that parent by syscalls that do not follow symlinks either.
 //!
 //! Overlayfs' own notation (kernel documentation, filesystems/overlayfs.rst): a whiteout is a character device 0/0, an
 //! opaque directory has the attribute `trusted.overlay.opaque` = `y`.
@@ -33,15 +33,15 @@ pub(crate) const OPAQUE: &str = "trusted.overlay.opaque";
 
 /// A path from an archive: at least one plain name, none of them `.` or `..`. The root itself is [`None`].
 ///
-/// Builders write `bin/sh`, `./bin/sh` and `/bin/sh` alike: each counts from the root. A `..` takes back the name before
-/// it; one that would lead above the root is refused.
+/// Image builders write `bin/sh`, `./bin/sh` and `/bin/sh` interchangeably: all are relative to the root. A `..`
+/// cancels the preceding name, and is rejected if it would go above the root.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct EntryPath {
     path: PathBuf,
 }
 
 impl EntryPath {
-    /// `Ok(None)` for the root. The error says what is wrong with the path.
+    /// Returns `Ok(None)` for the root. The error describes what is wrong with the path.
     pub(super) fn parse(bytes: &[u8], limits: &Limits) -> Result<Option<Self>, String> {
         let wrong = |what: &str| Err(format!("the path {} {what}", printable(bytes)));
         if bytes.is_empty() {
@@ -77,7 +77,7 @@ impl EntryPath {
         }
     }
 
-    /// The same name in another directory, which has plain names only.
+    /// Returns this file name under `parent`, which must consist of plain names only.
     pub(super) fn moved_to(&self, parent: &Path) -> Self {
         Self { path: parent.join(self.name()) }
     }
@@ -95,7 +95,7 @@ impl EntryPath {
     }
 }
 
-/// A directory that nothing below reaches out of.
+/// A directory that paths resolved beneath it cannot escape.
 #[derive(Debug)]
 pub(crate) struct Root {
     fd: OwnedFd,
@@ -109,12 +109,12 @@ impl Root {
         Ok(Self { fd, path: path.to_owned() })
     }
 
-    /// The directory itself, for its attributes.
+    /// Opens a directory for access to its attributes.
     pub(crate) fn dir(&self, path: &Path) -> nix::Result<File> {
         self.resolve(path, OFlag::O_RDONLY | OFlag::O_DIRECTORY).map(File::from)
     }
 
-    /// The directory as a place to make things in.
+    /// Opens a directory with `O_PATH`, for use with the `*at` syscalls.
     pub(crate) fn at(&self, path: &Path) -> nix::Result<OwnedFd> {
         self.resolve(path, OFlag::O_PATH | OFlag::O_DIRECTORY)
     }
@@ -130,7 +130,7 @@ impl Root {
         openat2(&self.fd, path, how)
     }
 
-    /// An error of the host's, not of the archive.
+    /// Builds an I/O error, which blames the host rather than the archive.
     pub(super) fn error(&self, action: &'static str, path: &Path, errno: Errno) -> ImageError {
         ImageError::io(action, &self.path.join(path), errno)
     }
@@ -172,18 +172,18 @@ pub(crate) fn is_opaque(dir: &File) -> io::Result<bool> {
     Ok(dir.get_xattr(OPAQUE)?.is_some_and(|value| value == b"y"))
 }
 
-/// Removes whatever has that name, with all that is in it.
+/// Removes the entry, recursively if it is a directory.
 pub(super) fn remove_at(dir: &OwnedFd, name: &OsStr, stat: &FileStat) -> io::Result<()> {
     if !is_dir(stat) {
         return Ok(unlinkat(dir, name, UnlinkatFlags::NoRemoveDir)?);
     }
-    // Through the open directory: no other path is walked. remove_dir_all does not follow the links it meets.
+    // Go through the open descriptor so that no other path is resolved. `remove_dir_all` does not follow symlinks.
     let path = Path::new("/proc/self/fd").join(dir.as_raw_fd().to_string()).join(name);
     std::fs::remove_dir_all(path)
 }
 
-/// A directory of mode 0700 that `dir` holds afterwards under that name. Instead of a whiteout it is opaque: what it
-/// hid stays hidden. Anything else but a directory is in the way: `Err(EEXIST)`.
+/// Creates a directory of mode 0700 in `dir` unless one exists. If it replaces a whiteout it is made opaque, so that
+/// the lower files stay hidden. Any other non-directory gives `Err(EEXIST)`.
 pub(super) fn make_dir(dir: &OwnedFd, name: &OsStr) -> io::Result<Made> {
     let mut opaque = false;
     match stat_at(dir, name)? {

@@ -1,8 +1,8 @@
-//! A blob's bytes from its registry, however often the line breaks.
+//! Downloads a blob from its registry, resuming after interruptions.
 //!
-//! Proxies end long answers, and lines fail; the rest is then asked for by a range (RFC 9110, 14.2). A registry that knows
-//! none sends all of it again, of which the beginning is passed over. As long as bytes arrive it goes on; after
-//! [`TRIES`] that brought none it is given up, for the caller to try again later.
+//! Proxies cut long responses and connections fail; the rest is then fetched with a range request (RFC 9110, 14.2). A
+//! registry without range support resends the whole blob, and the part already received is skipped. The download
+//! continues while it makes progress, and fails after [`TRIES`] attempts without any. The caller retries later.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use super::{
 };
 
 const TRIES: u32 = 5;
-/// Before the second try in vain; doubled for each.
+/// Backoff after the second attempt without progress, doubled for each further one.
 const DELAY: Duration = Duration::from_millis(200);
 
 pub(super) struct Download<'d> {
@@ -29,23 +29,23 @@ pub(super) struct Download<'d> {
     name: &'d Name,
     digest: Digest,
     size: u64,
-    /// Bytes that have been read, or were here before.
+    /// Current offset, including bytes from an earlier download.
     at: u64,
     answer: Option<Answer>,
-    /// The registry understands them, as far as it is known.
+    /// Whether the registry is believed to support range requests.
     takes_ranges: bool,
-    /// Tries in a row that brought nothing.
+    /// Consecutive attempts without progress.
     failures: u32,
 }
 
 struct Answer {
     response: Response,
-    /// Bytes at its beginning that are here already.
+    /// Leading bytes of the response to skip because they were already received.
     known: u64,
 }
 
 impl<'d> Download<'d> {
-    /// The bytes from the one numbered `from` on. More than `size` in all is an error.
+    /// Streams the blob starting at offset `from`. More than `size` bytes in total is an error.
     pub(super) fn stream(
         registries: &'d Registries,
         name: &'d Name,
@@ -86,7 +86,7 @@ impl<'d> Download<'d> {
         }
     }
 
-    /// What comes next of the answer; `None`: it ended.
+    /// Returns the next chunk of the response, or `None` at its end.
     async fn piece(&mut self) -> Result<Option<Bytes>, ImageError> {
         let answer = match self.answer.take() {
             Some(answer) => answer,
@@ -129,7 +129,7 @@ impl<'d> Download<'d> {
     }
 }
 
-/// Of a Content-Range: `bytes 1000-1999/2000`.
+/// Returns the start offset from a Content-Range header such as `bytes 1000-1999/2000`.
 fn begin_of(response: &Response) -> Option<u64> {
     let range = response.headers().get(CONTENT_RANGE)?.to_str().ok()?;
     range.strip_prefix("bytes ")?.split('-').next()?.trim().parse().ok()

@@ -1,8 +1,8 @@
-//! Images that are made here, layer by layer, from directories that overlayfs has written.
+//! Images built on this node, layer by layer, from overlayfs upper directories.
 //!
-//! The layer's archive is by definition what [`Layers::upper`] writes of its directory, so no archive need be kept: whoever
-//! asks for it gets the same bytes again. Guarantees: a layer that a build has is not swept away before the build ends,
-//! however it ends; until [`Building::finish`] no image is in the store.
+//! A layer's tar archive is defined as the output of [`Layers::upper`] for its directory, so it is reproducible and
+//! need not be stored. Guarantees: a layer used by a build is not garbage-collected before the build ends, whatever its
+//! outcome; no image appears in the store before [`Building::finish`].
 
 use std::{
     fs,
@@ -27,17 +27,17 @@ use super::{
 };
 use crate::layers::Layers;
 
-/// A layer and what it lies on.
+/// A layer, identified together with the layers below it by its chain id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BuiltLayer {
     pub(crate) chain: Digest,
-    /// Of its archive.
+    /// The diff id: the digest of the layer's tar archive.
     pub(crate) diff: Digest,
-    /// Bytes of its files.
+    /// Total size of its files in bytes.
     pub(crate) size: u64,
 }
 
-/// One build's hold on the store.
+/// One build's handle on the store. It pins the layers that the build uses.
 #[derive(Debug)]
 pub(crate) struct Building {
     store: Arc<Store>,
@@ -64,7 +64,7 @@ impl Building {
         Ok((config, layers))
     }
 
-    /// The same as it is stored.
+    /// Returns an image's configuration as the stored bytes, and its layers.
     pub(super) fn read(&self, image: &Image) -> Result<(Vec<u8>, Vec<BuiltLayer>), ImageError> {
         let id: Digest = image.id.parse().map_err(|_| ImageError::bad(&image.id, "its id is no digest"))?;
         let path = self.store.blob_path(id);
@@ -81,19 +81,19 @@ impl Building {
             .map(|(layer, diff)| BuiltLayer { chain: layer.chain, diff, size: layer.size })
             .collect();
         layers.iter().for_each(|layer| self.pin(layer.chain));
-        // Removed between the look and the pin.
+        // The image may have been removed between the index lookup and the pin.
         if layers.iter().any(|layer| !self.store.layer_path(layer.chain).is_dir()) {
             return Err(gone());
         }
         Ok((bytes, layers))
     }
 
-    /// The layer's archive as it came, if that can be told.
+    /// The path of the layer's tar-split file, which reproduces its original archive, if there is one.
     pub(super) fn recipe(&self, layer: &BuiltLayer) -> Option<PathBuf> {
         Some(self.store.recipe_path(layer.chain)).filter(|recipe| recipe.is_file())
     }
 
-    /// All names, whole, also those by digest.
+    /// Returns all fully qualified names of the image, including those by digest.
     pub(super) fn names(&self, image: &Image) -> Vec<String> {
         let index = self.store.index();
         index.names.iter().filter(|(_, id)| id.to_string() == image.id).map(|(name, _)| name.clone()).collect()
@@ -103,7 +103,7 @@ impl Building {
         self.store.layer_path(layer.chain)
     }
 
-    /// Takes the directory as the layer above `below`. Blocks.
+    /// Moves the directory into the store as the layer above `below`. Blocks.
     pub(crate) fn adopt(&self, below: &[BuiltLayer], dir: &Path) -> Result<BuiltLayer, ImageError> {
         let limit = self.store.limits.layers;
         if below.len() >= limit {
@@ -115,19 +115,19 @@ impl Building {
         let target = self.store.layer_path(chain);
         match fs::rename(dir, &target) {
             Ok(()) => {}
-            // The same came out of another build.
+            // Another build produced the same layer.
             Err(error) if is_taken(&error) => {}
             Err(error) => return Err(ImageError::io("make", &target, error)),
         }
         Ok(BuiltLayer { chain, diff, size })
     }
 
-    /// Before anything is done for them.
+    /// Validates image names before the build starts.
     pub(crate) fn check_names(names: &[String]) -> Result<(), ImageError> {
         names.iter().try_for_each(|name| Name::parse(name).map(drop))
     }
 
-    /// What came of the same step before.
+    /// Looks up a step's layer in the build cache and pins it.
     pub(crate) fn known_layer(&self, key: Digest) -> Option<BuiltLayer> {
         let layer = lock(&self.store.built).layer(key)?;
         self.pin(layer.chain);
@@ -146,7 +146,7 @@ impl Building {
         lock(&self.store.built).keep_content(key, content);
     }
 
-    /// Makes what was built last, also where the build failed: it goes on from there.
+    /// Persists the build cache. Also called after a failed build, so that the next one resumes from there.
     pub(crate) async fn save_cache(self: &Arc<Self>) -> Result<(), ImageError> {
         let this = self.clone();
         blocking(move || {
@@ -172,7 +172,7 @@ impl Building {
         .await
     }
 
-    /// Puts the image into the store, under those names beside any others it has.
+    /// Adds the image to the store under `names`, in addition to any names it already has.
     pub(crate) async fn finish(
         self: &Arc<Self>,
         config: Vec<u8>,
@@ -209,7 +209,7 @@ impl Building {
         .await
     }
 
-    /// Gives an image that is here those names too. False: it is not here.
+    /// Adds `names` to an existing image. Returns false if the image is not in the store.
     pub(crate) async fn name_again(self: &Arc<Self>, id: Digest, names: Vec<String>) -> Result<bool, ImageError> {
         let this = self.clone();
         blocking(move || {
@@ -244,7 +244,7 @@ impl Drop for Building {
     }
 }
 
-/// Each name, and the same with the image's id: that one means this image also when the tag means another.
+/// Returns each name and its `name@id` form, which still refers to this image after the tag has moved.
 fn lasting(names: &[String], id: Digest) -> Result<Vec<Name>, ImageError> {
     let mut all = Vec::new();
     for name in names {
@@ -254,12 +254,12 @@ fn lasting(names: &[String], id: Digest) -> Result<Vec<Name>, ImageError> {
     Ok(all)
 }
 
-/// A layer's archive, as far as one can tell without keeping it.
+/// Digest and sizes of a layer's tar archive, computed without storing it.
 pub(super) struct Measured {
     pub(super) diff: Digest,
-    /// Bytes of the archive.
+    /// Size of the archive in bytes.
     pub(super) archive: u64,
-    /// Bytes of the files in it.
+    /// Total size of the files in it.
     pub(super) size: u64,
 }
 

@@ -1,8 +1,8 @@
-//! What builds have made: of which step which layer came, and what is in directories that steps copied from.
+//! The build cache: the layer that each step produced, and the content digests of copy sources.
 //!
-//! A key is the digest of all that a step depends on, its base's layers included, so a record is never wrong, only unused
-//! some day. Guarantees: a record is written only after its layer's files are on the disk; a file that cannot be read
-//! counts as empty. The records used longest ago go first.
+//! A key is the digest of everything a step depends on, including the layers below it, so a record can become unused
+//! but never wrong. Guarantees: a record is written only after its layer's files are on disk; an unreadable cache file
+//! counts as empty. The least recently used records are evicted first.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +20,7 @@ use super::{
     index::{Index, write_durably},
 };
 
-/// What may be kept for builds to come: bytes of layers, and days that nobody used them.
+/// Cache limits: total size of the layers, and days since last use.
 const MAX_BYTES: u64 = 20 << 30;
 const MAX_DAYS: u64 = 30;
 const MAX_CONTENTS: usize = 50_000;
@@ -35,7 +35,7 @@ pub(super) struct BuildCache {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Record {
     layer: BuiltLayer,
-    /// Days since 1970.
+    /// Last use, in days since the Unix epoch.
     used: u64,
 }
 
@@ -83,8 +83,8 @@ impl BuildCache {
         self.contents.insert(key, content);
     }
 
-    /// Forgets what nobody has used for long, and the oldest beyond what may be kept. The steps of the index's images stay:
-    /// they take no extra space, and without them an unchanged Dockerfile would give a new image and restart its service.
+    /// Evicts expired records, then the oldest ones beyond the size limit. The steps of the index's images stay: they
+    /// take no extra space, and without them an unchanged Dockerfile would give a new image and restart its service.
     pub(super) fn trim(&mut self, index: &Index) {
         let in_images: BTreeSet<Digest> =
             index.images.values().flat_map(|image| &image.layers).map(|layer| layer.chain).collect();
@@ -103,7 +103,7 @@ impl BuildCache {
         }
     }
 
-    /// All of it goes.
+    /// Removes all records.
     pub(super) fn clear(&mut self) {
         *self = Self::default();
     }

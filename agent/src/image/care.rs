@@ -1,7 +1,8 @@
-//! Removes images that were not used for a long time, where the disk fills up, and says which ones nobody could pull again.
+//! Image garbage collection: removes long-unused images when the disk fills up, and reports which images cannot be
+//! pulled again.
 //!
-//! The leader asks for it now and then, for it knows what services may go back to and what other nodes have. Guarantee: an
-//! image goes only if nothing uses it, and its registry or two other nodes have it.
+//! The leader triggers it periodically, because it knows which images services may roll back to and what other nodes
+//! have. Guarantee: an image is removed only if nothing uses it, and its registry or two other nodes have it.
 
 use std::{
     collections::HashSet,
@@ -22,12 +23,12 @@ use super::{
     store::Store,
 };
 
-/// One that was used since stays.
+/// An image used within this period is not removed.
 const UNUSED_FOR: Duration = Duration::from_secs(3600);
 
 impl ImageStore {
-    /// `in_use`: images, by their ids. `surplus`: those that enough other nodes have. Returns the ones that need not be in a
-    /// registry.
+    /// `in_use` holds the ids of images in use, `surplus` those that enough other nodes have. Returns the remaining
+    /// images that may not be in any registry.
     pub async fn care(
         &self,
         in_use: HashSet<String>,
@@ -38,7 +39,7 @@ impl ImageStore {
             let ids = |ids: HashSet<String>| ids.iter().filter_map(|id| id.parse().ok()).collect::<HashSet<Digest>>();
             let (in_use, surplus) = (ids(in_use), ids(surplus));
             for id in &in_use {
-                // One that has just been removed is used no more.
+                // Ignore errors: the image may just have been removed.
                 _ = File::open(store.blob_path(*id)).and_then(|blob| blob.set_modified(SystemTime::now()));
             }
             remove_old(&store, |index, id| !in_use.contains(&id) && (surplus.contains(&id) || is_pulled(index, id)))?;
@@ -53,7 +54,7 @@ impl ImageStore {
     }
 }
 
-/// The one that was used last goes last.
+/// Removes images, least recently used first, until the disk has enough free space.
 fn remove_old(store: &Store, may_go: impl Fn(&Index, Digest) -> bool) -> Result<(), ImageError> {
     let dir = store.layer_dir();
     let failed = |error: io::Error| ImageError::io("measure", &dir, error);
@@ -86,11 +87,11 @@ fn remove_old(store: &Store, may_go: impl Fn(&Index, Digest) -> bool) -> Result<
     Ok(())
 }
 
-/// Its registry has it, as far as is known.
+/// Whether the image came from a registry, which presumably still has it.
 fn is_pulled(index: &Index, id: Digest) -> bool {
     let names = || index.names.iter().filter(|(_, of)| **of == id).map(|(name, _)| name);
     let origins = || names().filter_map(|name| index.origins.get(name));
-    // By a digest that is not its own, which only registries give.
+    // A name with a digest other than the image id refers to a manifest, and only registries assign those.
     let by_manifest = |name: &String| match Name::parse(name).map(|name| name.version) {
         Ok(NameVersion::Digest(digest)) => digest != id,
         _ => false,

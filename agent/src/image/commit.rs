@@ -1,9 +1,9 @@
-//! An image made of a container: its image's layers, and one more with what it wrote.
+//! Commits a container to an image: the layers of its base image, plus one with the container's changes.
 //!
-//! The layer is spooled to the store's disk first, for its digest is in the configuration, which comes before it. Then an
-//! archive goes out as `docker save` writes it, but without the layers of the container's image: whoever loads it has
-//! those, or is refused. Guarantees: nothing of it is left in the store, whatever happens. Absent: putting it into this
-//! store, which is done as in every other.
+//! The layer is first spooled to the store's disk, because its digest is part of the configuration, which is sent
+//! before it. The output is a `docker save` archive without the base image's layers: a node that lacks them rejects it.
+//! Guarantees: nothing is left in the store, whatever the outcome. This module does not add the image to the local
+//! store, which loads the archive like any other node's store.
 
 use std::{
     collections::BTreeMap,
@@ -22,34 +22,35 @@ use super::{
 };
 
 const LAYER: &str = "layer.tar";
-/// Of layers that are left out.
+/// Placeholder directory in the manifest for the omitted base layers.
 const LEFT_OUT: &str = "of-the-base";
 
-/// What people want of the image.
+/// The name, metadata and configuration changes requested for a new image.
 #[derive(Clone, Debug, Default)]
 pub struct Wanted {
     pub name: String,
     pub message: String,
     pub author: String,
-    /// As RFC 3339 has it.
+    /// Creation time in RFC 3339 format.
     pub created: String,
     pub changes: Vec<wire::ImageChange>,
 }
 
-/// Ready to be sent.
+/// A committed image that is ready to be sent.
 #[derive(Debug)]
 pub struct Staged {
     name: Name,
     config: Vec<u8>,
     id: Digest,
-    /// Of the image it is made on.
+    /// Diff ids of the base image's layers.
     below: Vec<Digest>,
     layer: PathBuf,
     _staging: Staging,
 }
 
 impl ImageStore {
-    /// The image that a container of these layers, uppermost first, was made of: the one called so, if it has them still.
+    /// Finds the image of a container with these layers (topmost first). Prefers the image named `reference` if it
+    /// still has them.
     pub async fn under(&self, reference: &str, layers: &[PathBuf]) -> Result<Image, ImageError> {
         let is_it = |image: &Image| layers.iter().rev().eq(image.layers.iter());
         if let Some(image) = self.resolve(reference).await?.filter(is_it) {
@@ -62,7 +63,7 @@ impl ImageStore {
         })
     }
 
-    /// Refuses at once what no image may be called.
+    /// Validates the name of a new image, so that a bad name fails early.
     pub fn may_be_called(&self, name: &str) -> Result<(), ImageError> {
         tagged(name).map(drop)
     }
@@ -102,7 +103,7 @@ impl ImageStore {
 }
 
 impl Staged {
-    /// The archive. Blocks.
+    /// Writes the archive. Blocks.
     pub fn send(&self, out: impl Write) -> io::Result<()> {
         let config = format!("{}.json", self.id.hex());
         let mut layers: Vec<String> = self.below.iter().map(|diff| format!("{LEFT_OUT}/{}", diff.hex())).collect();
@@ -127,7 +128,7 @@ impl Staged {
     }
 }
 
-/// A name for a new image.
+/// Parses the name of a new image, which must not contain a digest.
 pub(super) fn tagged(name: &str) -> Result<Name, ImageError> {
     let parsed = Name::parse(name)?;
     if parsed.is_tag() {
@@ -155,7 +156,7 @@ fn spool(
     Ok(Digest::finished(hashing.hasher))
 }
 
-/// Keeps the digest of what is written, up to a limit.
+/// A writer that hashes its data and enforces a size limit.
 struct Hashing<W> {
     inner: W,
     hasher: Sha256,
@@ -180,8 +181,8 @@ impl<W: Write> Write for Hashing<W> {
     }
 }
 
-/// The base's, with one more layer, made by that command, and what is wanted of it. What it says that is not known here
-/// stays.
+/// Returns the base configuration with one more layer, recorded as created by the command `by`, and with the requested
+/// changes applied. Unknown fields are preserved.
 pub(super) fn configuration(base: &[u8], diff: Digest, wanted: &Wanted, by: &str) -> Result<Vec<u8>, String> {
     let mut config: Map<String, Value> = serde_json::from_slice(base).map_err(|error| error.to_string())?;
     let diffs = config.get_mut("rootfs").and_then(|rootfs| rootfs.get_mut("diff_ids")).and_then(Value::as_array_mut);
@@ -218,7 +219,7 @@ fn apply(settings: &mut Map<String, Value>, change: &Change, has_command: bool) 
         Change::Cmd(words) => _ = settings.insert("Cmd".to_owned(), json!(words.values)),
         Change::Entrypoint(words) => {
             settings.insert("Entrypoint".to_owned(), json!(words.values));
-            // The base's command was for the base's entrypoint.
+            // The base image's command was meant for its old entrypoint.
             if !has_command {
                 settings.remove("Cmd");
             }

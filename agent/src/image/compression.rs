@@ -1,8 +1,8 @@
-//! Reads what is packed with gzip, zstd, xz or bzip2, or not at all, with bounded memory.
+//! Decompresses gzip, zstd, xz and bzip2 streams with bounded memory. Uncompressed streams pass through.
 //!
-//! A zstd stream says how much of what it unpacked must be kept to unpack the rest: its window (RFC 8878, 3.1.1.1).
-//! Usual ones are up to 8 MiB; `zstd --long` and the highest levels ask for up to 128 MiB. Of such only [`WIDE_STREAMS`]
-//! are read at a time, the next ones wait. Those of xz count as such, for only each of their blocks says what it takes.
+//! A zstd stream declares how much output the decoder must retain: its window (RFC 8878, 3.1.1.1). Usual windows are up
+//! to 8 MiB; `zstd --long` and the highest levels need up to 128 MiB. Only [`WIDE_STREAMS`] such streams are decoded at
+//! a time, and the others wait. Every xz stream counts as one, because xz declares its memory needs only per block.
 
 use std::{
     io::{self, BufRead, BufReader, Cursor, Read},
@@ -17,25 +17,27 @@ use super::error::ImageError;
 const BUFFER: usize = 64 << 10;
 const GZIP: &[u8] = &[0x1f, 0x8b];
 const XZ: &[u8] = b"\xfd7zXZ\0";
-/// Followed by a digit for the blocks' size, and the first block's mark. A name in a tar may begin like it.
+/// Followed by a digit for the block size and the first block's magic number. That is checked too, because a file name
+/// in a tar may start with `BZh`.
 const BZIP2: &[u8] = b"BZh";
 const BZIP2_BLOCK: &[u8] = b"1AY&SY";
 const ZSTD: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
-/// Follows a first byte of 0x50 to 0x5f, and comes before a frame that is to be passed over. `pzstd` begins with one.
+/// Magic number of a skippable frame, after a first byte of 0x50 to 0x5f. `pzstd` output starts with such a frame.
 const ZSTD_SKIPPABLE: &[u8] = &[0x2a, 0x4d, 0x18];
-/// Of such a frame with pzstd's four bytes, and of a header up to its window.
+/// Bytes needed for detection: pzstd's skippable frame (four bytes of payload), plus a frame header up to its window
+/// size.
 const HEAD: usize = 12 + 14;
 
-/// Base-2 logarithm of the window that any stream may have: what RFC 8878 recommends every decoder to take.
+/// Base-2 logarithm of the window allowed for any stream: the size that RFC 8878 recommends every decoder to support.
 const USUAL_WINDOW_LOG: u32 = 23;
-/// And of the widest: 128 MiB, what `zstd` itself unpacks without being asked twice.
+/// Base-2 logarithm of the largest window: 128 MiB, the default decompression limit of `zstd` itself.
 const WIDEST_WINDOW_LOG: u32 = 27;
-/// What xz takes besides its window, in KiB.
+/// Memory that xz needs in addition to its window, in KiB.
 const XZ_BESIDES: u32 = 1024;
-/// Half a gigabyte in all.
+/// Maximum number of large-window streams decoded at a time: 512 MiB in total.
 const WIDE_STREAMS: usize = 4;
 
-/// How a stream is packed.
+/// The compression format of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Packing {
     Plain,
@@ -51,7 +53,7 @@ pub(crate) fn decompress<'r>(input: impl Read + 'r, place: &str) -> io::Result<B
 }
 
 impl Packing {
-    /// Told by the first bytes: media types lie. Gives the whole stream back.
+    /// Detects the format from the first bytes, because media types are unreliable. Also returns the complete stream.
     pub(super) fn of(mut input: impl Read) -> io::Result<(Self, impl Read)> {
         let mut head = Vec::with_capacity(HEAD);
         input.by_ref().take(HEAD as u64).read_to_end(&mut head)?;
@@ -107,12 +109,12 @@ fn undo_zstd<'r>(input: impl BufRead + 'r, window: u64, place: &str) -> io::Resu
     Ok(if is_wide { Box::new(Wide { decoder, _turn: Turn::take() }) } else { Box::new(decoder) })
 }
 
-/// The bytes that a stream's first frame wants to be kept, by its header; `None`: it is not zstd.
+/// Returns the window size from the header of the first frame, or `None` if the stream is not zstd.
 fn zstd_window(head: &[u8]) -> Option<u64> {
     if head.get(1..4) == Some(ZSTD_SKIPPABLE) && head[0] & 0xf0 == 0x50 {
         let size: [u8; 4] = head.get(4..8)?.try_into().ok()?;
         let next = usize::try_from(u32::from_le_bytes(size)).ok()?.saturating_add(8);
-        // What comes after a longer one is not seen yet; it may be anything that is allowed.
+        // After a longer skippable frame the next header is not in `head`, so assume the largest window.
         let follows = head.get(next..).and_then(frame_window);
         return Some(follows.unwrap_or(1 << WIDEST_WINDOW_LOG));
     }
@@ -128,7 +130,7 @@ fn frame_window(frame: &[u8]) -> Option<u64> {
         let base = 1u64 << (10 + (window >> 3));
         return Some(base + base / 8 * u64::from(window & 7));
     }
-    // Then all of it is kept, and its size is there, after the dictionary's number.
+    // In a single-segment frame the window is the content size, which follows the dictionary id.
     let dictionary = [0, 1, 2, 4][usize::from(descriptor & 3)];
     let (length, least) = [(1, 0), (2, 256), (4, 0), (8, 0)][usize::from(descriptor >> 6)];
     let mut size = [0; 8];
@@ -136,7 +138,7 @@ fn frame_window(frame: &[u8]) -> Option<u64> {
     Some(u64::from_le_bytes(size) + least)
 }
 
-/// A stream, and what to say once it wants more memory than it may have.
+/// A decoder, and the error to return if it exceeds its memory limit.
 struct Bounded<R> {
     decoder: R,
     excess: ImageError,
@@ -145,14 +147,14 @@ struct Bounded<R> {
 impl<R: Read> Read for Bounded<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.decoder.read(buffer).map_err(|error| {
-            // The zstd library has a text for it, no kind.
+            // The zstd library reports this only as message text, not as an error kind.
             let is_excess = error.kind() == io::ErrorKind::OutOfMemory || error.to_string().contains("too much memory");
             if is_excess { self.excess.clone().into() } else { error }
         })
     }
 }
 
-/// A stream that takes much memory, and its turn.
+/// A large-window decoder and its permit.
 struct Wide<R> {
     decoder: R,
     _turn: Turn,
@@ -170,7 +172,7 @@ static GIVEN_BACK: Condvar = Condvar::new();
 struct Turn;
 
 impl Turn {
-    /// Blocks until there is one.
+    /// Blocks until a permit is available.
     fn take() -> Self {
         let taken = TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
         let free = GIVEN_BACK.wait_while(taken, |taken| *taken >= WIDE_STREAMS);
@@ -197,7 +199,7 @@ mod tests {
 
     const CONTENT: usize = 1 << 20;
 
-    /// Written as it comes, so that the encoder cannot know that it needs no such window.
+    /// Compresses in streaming mode, so that the encoder cannot shrink the window to the content size.
     fn packed(window_log: u32) -> Vec<u8> {
         let mut encoder = zstd::Encoder::new(Vec::new(), 1).unwrap();
         encoder.window_log(window_log).unwrap();
@@ -232,7 +234,7 @@ mod tests {
         assert_eq!(length(&[packed(24), packed(20)].concat()).unwrap(), 2 * CONTENT);
     }
 
-    /// By the programs themselves.
+    /// Uses the real `xz` and `bzip2` programs to compress.
     #[test]
     fn xz_and_bzip2_are_unpacked_too() {
         let by = |program: &str, option: &str| {
@@ -263,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_may_begin_with_a_frame_to_be_passed_over() {
+    fn a_stream_may_begin_with_a_skippable_frame() {
         let content = zstd::encode_all(&b"content"[..], 1).unwrap();
         for skipped in [0usize, 4, 300] {
             let head = [&[0x50, 0x2a, 0x4d, 0x18][..], &(skipped as u32).to_le_bytes(), &vec![9; skipped]].concat();

@@ -1,4 +1,4 @@
-//! An image's configuration, as its builder wrote it: OCI's fields and Docker's healthcheck. Pure.
+//! Parses an image's configuration: the OCI fields and Docker's healthcheck. No I/O.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,7 +11,7 @@ use super::{digest::Digest, error::ImageError, limits::Limits, platform::host_ar
 
 #[derive(Clone, Debug)]
 pub(super) struct ParsedConfig {
-    /// Without the history, which only tells how the image was built and may be long.
+    /// Without the history, which only records how the image was built and may be long.
     pub(super) config: Arc<ImageConfiguration>,
     pub(super) healthcheck: Option<Healthcheck>,
     /// Lowest first.
@@ -23,7 +23,7 @@ impl ParsedConfig {
         let malformed = |error: serde_json::Error| ImageError::bad(place, format!("its configuration: {error}"));
         let mut fields: Map<String, Value> = serde_json::from_slice(bytes).map_err(malformed)?;
         fields.remove("history");
-        // Some builders leave out what every image of theirs is made for; it then is what Docker takes it for.
+        // Some builders omit the OS or architecture. Apply the same defaults as Docker.
         for (field, usual) in [("os", "linux"), ("architecture", host_architecture())] {
             let value = fields.entry(field).or_insert(Value::Null);
             if value.is_null() || value == "" {

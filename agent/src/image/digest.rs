@@ -1,4 +1,4 @@
-//! SHA-256 digests: as values, as file names, and of what flows through a reader.
+//! SHA-256 digests: as values, as file names, and computed over streams.
 
 use std::{fmt, io, str::FromStr};
 
@@ -7,7 +7,7 @@ use sha2::{Digest as _, Sha256};
 
 /// A SHA-256 digest, written `sha256:` and 64 lower-case hexadecimal digits.
 ///
-/// Other algorithms of the OCI descriptor syntax are not taken: no image in use has them.
+/// Other algorithms that OCI descriptors allow are rejected, because images do not use them in practice.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub(crate) struct Digest([u8; 32]);
@@ -90,7 +90,7 @@ impl From<Digest> for String {
     }
 }
 
-/// Passes a reader's bytes on and keeps their digest and count.
+/// A reader that hashes and counts the bytes passing through it.
 #[derive(Debug)]
 pub(super) struct HashingReader<R> {
     inner: R,
@@ -118,7 +118,7 @@ impl<R: io::Read> io::Read for HashingReader<R> {
     }
 }
 
-/// The same for a writer.
+/// A writer that hashes the bytes passing through it.
 #[derive(Debug)]
 pub(super) struct HashingWriter<W> {
     inner: W,

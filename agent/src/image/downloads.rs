@@ -1,13 +1,13 @@
-//! What has arrived of layers whose image is not whole yet, so that the next try goes on from there.
+//! Partial layer downloads of incomplete images, kept so that the next pull can resume.
 //!
 //! ```text
 //! ROOT/downloads/HEX     the first bytes of the blob with that digest, as the registry sent them
 //! ```
 //!
-//! A blob is written here while it is unpacked, and removed when its image is in the store. One that a failed pull left
-//! stays for a day, over restarts too, within a limit for all of them. Where the disk is nearly full nothing is kept, so
-//! that the image itself has the room. Nothing here is trusted: whoever reads it checks the digest, and throws away what
-//! does not hold.
+//! A blob is written here while it is unpacked, and removed once its image is in the store. Blobs left by a failed pull
+//! are kept for a day, across restarts, up to a total size limit. If the disk is nearly full nothing is kept, to leave
+//! space for the image itself. These files are not trusted: the reader verifies the digest and discards the file on a
+//! mismatch.
 
 use std::{
     collections::HashMap,
@@ -28,9 +28,9 @@ use tokio::sync::OwnedMutexGuard;
 use super::{blocking, digest::Digest, error::ImageError};
 
 const STALE: Duration = Duration::from_secs(24 * 3600);
-/// Between looks at what is left.
+/// Interval between cleanups of leftover downloads.
 const LOOK: Duration = Duration::from_secs(3600);
-/// Bytes written between looks at the room on the disk.
+/// Bytes written between checks of free disk space.
 const ROOM_STEP: u64 = 16 << 20;
 
 type Turn = tokio::sync::Mutex<()>;
@@ -38,9 +38,9 @@ type Turn = tokio::sync::Mutex<()>;
 #[derive(Debug)]
 pub(super) struct Downloads {
     dir: PathBuf,
-    /// Bytes that may be left of pulls that failed.
+    /// Maximum total size of the files left by failed pulls.
     limit: u64,
-    /// One at a time works on a blob; who comes later finds what the first one fetched.
+    /// Per-blob locks. A later pull of the same blob waits, then reuses what the first one downloaded.
     turns: Mutex<HashMap<Digest, Weak<Turn>>>,
     is_watched: AtomicBool,
 }
@@ -50,7 +50,7 @@ impl Downloads {
         Self { dir, limit, turns: Mutex::default(), is_watched: AtomicBool::new(false) }
     }
 
-    /// Waits until nobody else works on the blob.
+    /// Waits for exclusive access to the blob.
     pub(super) async fn claim(self: &Arc<Self>, digest: Digest) -> Claim {
         let turn = {
             let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
@@ -65,15 +65,15 @@ impl Downloads {
         Claim { downloads: self.clone(), path: self.dir.join(digest.hex()), _turn: turn.lock_owned().await }
     }
 
-    /// Their image is whole.
+    /// Removes the downloads of these blobs once their image is complete.
     pub(super) fn remove(&self, blobs: &[Digest]) {
         for blob in blobs {
             discard(&self.dir.join(blob.hex()));
         }
     }
 
-    /// Removes what is old, what is too much, and all where the disk is nearly full; not what is being worked on. Returns
-    /// whether anything is left.
+    /// Removes downloads that are stale or over the size limit, or all of them if the disk is nearly full. Skips those
+    /// in use. Returns whether any remain.
     pub(super) fn tidy(&self) -> Result<bool, ImageError> {
         let failed = |error| ImageError::io("tidy up", &self.dir, error);
         let mut left = Vec::new();
@@ -83,7 +83,7 @@ impl Downloads {
             if digest.is_some_and(|digest| self.is_worked_on(digest)) {
                 continue;
             }
-            // It may just have been removed, with its image whole.
+            // The file may just have been removed because its image is complete.
             let Ok(meta) = entry.metadata() else { continue };
             let age = meta.modified().ok().and_then(|modified| modified.elapsed().ok()).unwrap_or_default();
             if digest.is_none() || age > STALE {
@@ -95,7 +95,7 @@ impl Downloads {
         left.sort();
         let mut room = if has_room(&self.dir).map_err(failed)? { self.limit } else { 0 };
         let mut is_left = false;
-        // The newest stay.
+        // Keep the newest.
         for (_, size, path) in left {
             match room.checked_sub(size) {
                 Some(rest) => (room, is_left) = (rest, true),
@@ -114,7 +114,7 @@ impl Downloads {
     }
 }
 
-/// After a pull that failed: tidies up now, and again until nothing is left.
+/// Called after a failed pull: cleans up now, then periodically until no download remains.
 pub(super) fn watch(downloads: &Arc<Downloads>) {
     if downloads.is_watched.swap(true, Ordering::AcqRel) {
         return;
@@ -149,7 +149,7 @@ fn discard(path: &Path) {
     }
 }
 
-/// A blob that nobody else works on.
+/// Exclusive access to a blob's download file.
 #[derive(Debug)]
 pub(super) struct Claim {
     downloads: Arc<Downloads>,
@@ -157,7 +157,7 @@ pub(super) struct Claim {
     _turn: OwnedMutexGuard<()>,
 }
 
-/// What has arrived of it.
+/// The part of a blob that has already been downloaded.
 #[derive(Debug)]
 pub(super) struct Arrived {
     claim: Claim,
@@ -166,7 +166,7 @@ pub(super) struct Arrived {
 }
 
 impl Claim {
-    /// Blocks.
+    /// Opens or creates the download file. Blocks.
     pub(super) fn open(self, size: u64) -> Result<Arrived, ImageError> {
         let failed = |error| ImageError::io("open", &self.path, error);
         let options = OpenOptions::new().read(true).append(true).create(true).mode(0o600).clone();
@@ -181,12 +181,12 @@ impl Claim {
 }
 
 impl Arrived {
-    /// Reads what is here, then `rest`, which is kept as it comes.
+    /// Returns a reader of the downloaded part followed by `rest`, which is appended to the file as it is read.
     pub(super) fn then<R: Read>(&self, rest: R) -> Then<'_, R> {
         Then { arrived: self, here: (&self.file).take(self.bytes), rest, is_kept: true, unchecked: ROOM_STEP }
     }
 
-    /// It is not what it should be.
+    /// Deletes the file because its content is invalid.
     pub(super) fn discard(self) {
         discard(&self.claim.path);
     }
@@ -212,7 +212,7 @@ pub(super) struct Then<'a, R> {
     here: io::Take<&'a File>,
     rest: R,
     is_kept: bool,
-    /// Bytes kept since the disk was last seen to have room.
+    /// Bytes written since the last check of free disk space.
     unchecked: u64,
 }
 
@@ -220,14 +220,14 @@ impl<R: Read> Read for Then<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.here.limit() > 0 {
             let read = self.here.read(buffer)?;
-            // Somebody cut the file off.
+            // EOF here means that another process truncated the file.
             return if read > 0 || buffer.is_empty() { Ok(read) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
         }
         let read = self.rest.read(buffer)?;
         if self.is_kept
             && let Err(error) = self.arrived.keep(&buffer[..read], &mut self.unchecked)
         {
-            // The image itself comes first. What is here is still the beginning of the blob, or nothing.
+            // The pull itself continues. The file still holds a valid prefix of the blob, or nothing.
             tracing::debug!("a download is not kept: {}", error.describe());
             self.is_kept = false;
         }

@@ -1,6 +1,6 @@
-//! Images that other nodes of the cluster have: fetched from one of them, or by way of the controller that leads.
+//! Fetches images from other nodes of the cluster, directly or relayed by the leader.
 //!
-//! Whatever goes wrong there, the image can still be pulled: it costs time, and nothing else.
+//! A failure here only costs time, because the image can still be pulled from its registry.
 
 use std::{
     io,
@@ -29,16 +29,16 @@ use super::{
 };
 use crate::membership::Membership;
 
-/// A controller that lets so much time pass between two pieces is given up.
+/// Maximum wait between two chunks from the controller.
 const PIECE_WITHIN: Duration = Duration::from_secs(60);
-/// Layers that are told to be here: the question must stay small.
+/// Maximum number of local layers listed in a request, to keep it small.
 const MOST_PRESENT: usize = 10_000;
-/// Nodes that are asked for an image before the controller is to send it.
+/// Number of nodes tried directly before the controller is asked to relay the image.
 const NODES: usize = 3;
-/// For so long images come by way of the controller after another node could not be reached.
+/// How long images are relayed by the controller after another node was unreachable.
 const UNREACHABLE_FOR: Duration = Duration::from_secs(300);
 
-/// This node's way to the others.
+/// What this node needs to fetch images from other nodes.
 #[derive(Clone, Debug)]
 pub struct Elsewhere {
     pub node: NodeId,
@@ -47,7 +47,7 @@ pub struct Elsewhere {
     pub reach: Arc<Reach>,
 }
 
-/// Whether other nodes can be reached from here.
+/// Tracks whether other nodes are directly reachable, by the time of the last failure.
 #[derive(Debug, Default)]
 pub struct Reach(Mutex<Option<Instant>>);
 
@@ -61,26 +61,26 @@ impl Reach {
     }
 }
 
-/// Why no other node's image is here.
+/// Why the image was not obtained from another node.
 #[derive(Debug)]
 pub(super) enum Missed {
-    /// It is to be pulled, during this turn.
+    /// This node should pull the image while it holds the guard.
     Turn(Turn),
-    /// This host is what is in the way, as when its disk is full: no other way would help.
+    /// A local failure, such as a full disk. No other source would help.
     Here(ImageError),
 }
 
-/// While it is held, other nodes wait for this one to pull the image, and can follow it.
+/// While this guard is held, other nodes wait for this node to pull the image, and can stream it as it arrives.
 #[derive(Debug)]
 pub(super) struct Turn {
     _call: Option<Box<Streaming<wire::ImageAnswer>>>,
     _expected: Arc<Expected>,
-    /// Why the last node that was asked did not give it.
+    /// Why the last node that was tried did not provide the image.
     trouble: Option<String>,
 }
 
 impl Turn {
-    /// Where it cannot be pulled either.
+    /// Adds the other node's failure to the error of a failed pull.
     pub(super) fn explain(&self, pulled: ImageError) -> ImageError {
         match &self.trouble {
             Some(trouble) => ImageError::Nowhere { trouble: trouble.clone(), pulled: Box::new(pulled) },
@@ -90,13 +90,13 @@ impl Turn {
 }
 
 impl ImageStore {
-    /// From now on images are looked for there before they are pulled; `None`: no longer.
+    /// Makes the store try other nodes before pulling an image. `None` disables this.
     pub fn look_elsewhere(&self, elsewhere: Option<Elsewhere>) {
         *lock(&self.elsewhere) = elsewhere;
     }
 }
 
-/// Brings the image here, if another node has it.
+/// Fetches the image if another node has it.
 pub(super) async fn fetch(elsewhere: Option<Elsewhere>, store: &Arc<Store>, reference: &str) -> Result<Digest, Missed> {
     let expected = store.expect(reference);
     let turn = |call: Option<_>, trouble: Option<String>| {
@@ -141,7 +141,7 @@ pub(super) async fn fetch(elsewhere: Option<Elsewhere>, store: &Arc<Store>, refe
         };
         let Some(member) = &member else { return turn(Some(call), last) };
         let fetched = handover::fetch(store, &member.identity, &source, &expected, &mut partial).await;
-        // Until then others are sent here.
+        // Until the call is dropped, the leader directs other nodes to this one.
         drop(call);
         let trouble = match fetched.map(|id| (id, store.find(&store.index(), reference))) {
             Ok((id, Ok(Some(found)))) if id == found => {
@@ -172,7 +172,7 @@ async fn take_in(
     rest: Streaming<wire::ImageAnswer>,
 ) -> Result<Option<Digest>, ImageError> {
     let pieces = stream::once(future::ready(Ok(first))).chain(pieces(rest));
-    // Whether people brought it, those know who got it first.
+    // No origin is recorded: only the nodes that got the image first know whether a user supplied it.
     load(store, None, pieces).await?;
     store.find(&store.index(), reference)
 }
@@ -194,7 +194,7 @@ fn pieces(rest: Streaming<wire::ImageAnswer>) -> impl Stream<Item = Result<Bytes
     })
 }
 
-/// Takes in all images of an archive that arrives piece by piece, or none.
+/// Imports all images of a streamed archive, or none.
 pub(super) async fn load(
     store: &Arc<Store>,
     origin: Option<Origin>,

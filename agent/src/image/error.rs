@@ -1,10 +1,10 @@
-//! What can go wrong with an image, in words for the person who asked for it.
+//! Errors of the image store, worded for the user.
 
 use std::{io, path::Path, path::PathBuf, sync::Arc, time::Duration};
 
 use roster_archive::read::TarError;
 
-/// `Clone`, because everyone who waits for one pull gets its error.
+/// `Clone`, because all callers waiting for one pull get its error.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ImageError {
     #[error("there is no image {reference}: {place}")]
@@ -24,10 +24,10 @@ pub enum ImageError {
         registry: String,
         what: String,
         transient: bool,
-        /// It has answered that it is overloaded or broken, and wants to be left alone at least so long.
+        /// Set if the registry responded that it is overloaded or failing: the minimum delay before a retry.
         busy_for: Option<Duration>,
     },
-    /// Also the last of the other nodes that were asked did not give it.
+    /// Both the fetch from other nodes and the pull failed.
     #[error("no other node has sent it ({trouble}), and {}", pulled.describe())]
     Nowhere { trouble: String, pulled: Box<ImageError> },
     #[error("image {reference} is used by a container of this node: remove the service first")]
@@ -48,15 +48,15 @@ pub enum ImageError {
     DamagedIndex { path: PathBuf, reason: String },
 }
 
-/// What the asker can do about it; the wire's `Failure.Kind`.
+/// The error category, which maps to `Failure.Kind` on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
     NotFound,
-    /// The archive, the reference or the name is wrong.
+    /// The archive, the reference or the name is invalid.
     Invalid,
-    /// In use, or a registry says no.
+    /// The image is in use, or a registry refused the request.
     Precondition,
-    /// A registry, the sender or the disk failed: may pass.
+    /// A registry, the sender or the disk failed. May be temporary.
     Unavailable,
 }
 
@@ -77,7 +77,7 @@ impl ImageError {
         }
     }
 
-    /// Trying the same again may succeed.
+    /// Whether a retry may succeed.
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Registry { transient, .. } => *transient,
@@ -87,7 +87,7 @@ impl ImageError {
         }
     }
 
-    /// How long to wait at least, if it is worth waiting for a registry.
+    /// The minimum delay before a retry, if a registry is busy.
     pub fn busy_for(&self) -> Option<Duration> {
         match self {
             Self::Registry { busy_for, .. } => *busy_for,
@@ -96,7 +96,7 @@ impl ImageError {
         }
     }
 
-    /// The message with all its sources, for where only one line of text goes on.
+    /// The message with all its sources, as a single line.
     pub fn describe(&self) -> String {
         let mut text = self.to_string();
         let mut source = std::error::Error::source(self);
@@ -124,7 +124,8 @@ impl ImageError {
         }
     }
 
-    /// An error of reading `place`, which may be the disk's, the sender's, a decompressor's or one of our own limits.
+    /// Classifies an error from reading `place`. It may come from the disk, the sender, a decompressor or one of our
+    /// own limits.
     pub(super) fn reading(place: &str, error: io::Error) -> Self {
         if let Some(own) = error.get_ref().and_then(|inner| inner.downcast_ref::<ImageError>()) {
             return own.clone();

@@ -1,6 +1,7 @@
-//! An image of one layer, made of an archive of files: what `rctl export`, `docker export` or debootstrap and tar write.
+//! Creates a single-layer image from a tar of files, such as the output of `rctl export`, `docker export` or
+//! debootstrap and tar.
 //!
-//! Guarantees: the same archive with the same wishes gives the same image on every node.
+//! Guarantees: the same archive with the same options gives the same image on every node.
 
 use std::{
     fs,
@@ -27,7 +28,7 @@ use super::{
 const PLACE: &str = "the archive";
 
 impl ImageStore {
-    /// Without a name where none is wanted.
+    /// Imports the archive. The image is unnamed if `wanted.name` is empty.
     pub async fn import(&self, wanted: Wanted, archive: impl AsyncRead + Send + Unpin) -> Result<Image, ImageError> {
         let (writer, reader) = pipe::pipe();
         let store = self.store.clone();
@@ -38,7 +39,7 @@ impl ImageStore {
     }
 }
 
-/// Blocks.
+/// Unpacks the archive and adds the image to the store. Blocks.
 fn make(store: Arc<Store>, wanted: &Wanted, archive: impl Read) -> Result<Digest, ImageError> {
     let name = Some(&wanted.name).filter(|name| !name.is_empty()).map(|name| tagged(name)).transpose()?;
     let mut import = Import::begin(store, Some(Origin::Given))?;
@@ -61,13 +62,13 @@ fn make(store: Arc<Store>, wanted: &Wanted, archive: impl Read) -> Result<Digest
     Ok(id)
 }
 
-/// What somebody has most likely mistaken for files.
+/// Detects archives that were probably imported by mistake: empty ones and saved images.
 fn unlike_files(dir: &Path) -> io::Result<Option<&'static str>> {
     if fs::read_dir(dir)?.next().is_none() {
         return Ok(Some("there are no files in it"));
     }
     let manifest = dir.join("manifest.json");
-    // A link could lead out of the layer.
+    // A symlink could point outside the layer.
     if !manifest.symlink_metadata().is_ok_and(|metadata| metadata.is_file()) {
         return Ok(None);
     }

@@ -1,8 +1,8 @@
-//! A layer that is being unpacked, for nodes that fetch it from here at the same time.
+//! A layer that is still being unpacked, served to nodes that fetch it from this one at the same time.
 //!
-//! They get its archive by the recipe and the files while both are being written. Guarantee: what they are sent is the
-//! archive as it came; where an entry replaced an earlier one, which cannot be followed, they get the rest once the layer is
-//! whole. Blocks: not for async code.
+//! Their archive is rebuilt from the tar-split file and the unpacked files while both are being written. Guarantee:
+//! they receive the original archive. If an entry replaces an earlier one, streaming cannot continue, and they get the
+//! rest once the layer is complete. Blocks: not for async code.
 
 use std::{
     fs::File,
@@ -14,10 +14,10 @@ use std::{
 
 use super::{beneath::Root, recipe};
 
-/// Whoever waits for more lets himself be heard as often.
+/// Keepalive interval while a reader waits for data.
 pub(super) const PULSE: Duration = Duration::from_secs(1);
 
-/// How far it is.
+/// The progress of unpacking a layer.
 #[derive(Debug, Default)]
 pub(super) struct Growth {
     now: Mutex<Now>,
@@ -27,9 +27,9 @@ pub(super) struct Growth {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Now {
     steps: u64,
-    /// Something that was there has been replaced.
+    /// An entry has replaced a file that was already unpacked.
     spoilt: bool,
-    /// Whether it is whole, or there will be no more of it.
+    /// `Some(true)` once the layer is complete, `Some(false)` if unpacking failed.
     end: Option<bool>,
 }
 
@@ -38,7 +38,7 @@ impl Growth {
         self.change(|now| now.steps += 1);
     }
 
-    /// To be called before the replaced file is gone.
+    /// Records that a file is being replaced. Must be called before the old file is removed.
     pub(super) fn spoil(&self) {
         self.change(|now| now.spoilt = true);
     }
@@ -60,7 +60,7 @@ impl Growth {
         self.now.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Until it is another than it was. `pulse` fails when nobody waits any more.
+    /// Waits until the state differs from `was`. `pulse` sends a keepalive, and fails once the receiver is gone.
     fn wait(&self, was: Now, pulse: Pulse<'_>) -> io::Result<()> {
         let mut now = self.lock();
         while *now == was {
@@ -81,13 +81,14 @@ pub(super) type Pulse<'p> = &'p (dyn Fn() -> io::Result<()> + 'p);
 #[derive(Debug)]
 pub(super) struct Growing {
     pub(super) growth: std::sync::Arc<Growth>,
-    /// Where its recipe and its files are written, and where they go when the whole image is here.
+    /// Paths of the tar-split file and the layer directory: in staging (`aside`), and once the image is complete
+    /// (`place`).
     pub(super) aside: (PathBuf, PathBuf),
     pub(super) place: (PathBuf, PathBuf),
 }
 
 impl Growing {
-    /// Writes the layer's archive as it comes.
+    /// Writes the layer's archive as it arrives.
     pub(super) fn write(&self, out: impl Write, pulse: Pulse<'_>) -> io::Result<()> {
         let mut out = Counted { inner: out, written: 0, known: 0 };
         let tail = |file| Tail { file, growth: &self.growth, pulse };
@@ -121,7 +122,7 @@ fn lost() -> io::Error {
     io::Error::other("the layer did not arrive here")
 }
 
-/// Reads a file to where it will end.
+/// Reads a file that is still being written, waiting at EOF until the layer is complete.
 struct Tail<'t> {
     file: File,
     growth: &'t Growth,
@@ -133,7 +134,7 @@ impl Read for Tail<'_> {
         loop {
             let now = self.growth.look();
             let read = self.file.read(buffer)?;
-            // Looked at again: another file may have taken the place of the one that is meant.
+            // Check again after the read: the file may have been replaced in the meantime.
             if self.growth.look().spoilt {
                 return Err(io::Error::other("a file was replaced"));
             }
@@ -150,7 +151,7 @@ impl Read for Tail<'_> {
 struct Counted<W> {
     inner: W,
     written: u64,
-    /// So much of the beginning was sent before.
+    /// Number of leading bytes to skip because they were already sent.
     known: u64,
 }
 

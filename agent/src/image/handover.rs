@@ -1,9 +1,9 @@
-//! Images from one node to another, without the controller between them.
+//! Direct image transfer between nodes, bypassing the controller.
 //!
-//! The leader gives the node that needs an image a ticket, and tells it to the node that has the image or is getting it.
-//! The two speak TLS, each with its certificate of the cluster. Guarantees: only the node for which the leader made the
-//! ticket gets something, and only the image that it is for; what arrives is checked as a registry's would be; a node that
-//! says nothing for [`SILENCE`] is given up. Absent: layers from several nodes at once.
+//! The leader issues a ticket to the node that needs an image, and sends it to the node that has the image or is
+//! fetching it. The two use mutual TLS with their cluster certificates. Guarantees: a ticket is valid only for the node
+//! and the image that it was issued for; received data is verified like a registry's; a node that sends nothing for
+//! [`SILENCE`] times out. Not supported: fetching layers from several nodes at once.
 
 mod fetch;
 mod serve;
@@ -23,16 +23,16 @@ pub use self::serve::Offered;
 pub(super) use self::{fetch::fetch, serve::Offers};
 use super::{error::ImageError, growth::PULSE};
 
-/// Whoever has nothing to send says at least that, every [`PULSE`].
+/// Receive timeout. An idle sender sends a keepalive every [`PULSE`].
 const SILENCE: Duration = Duration::from_secs(10);
-/// For the other node to take a message. Its disk may be busy.
+/// Send timeout. It is long because the other node's disk may be busy.
 const TAKEN_WITHIN: Duration = Duration::from_secs(60);
-/// A configuration has at most a MiB, and pieces of layers are smaller.
+/// Maximum message size. A configuration is at most 1 MiB, and layer chunks are smaller.
 const MESSAGE_BYTES: usize = 4 << 20;
 
 const _: () = assert!(PULSE.as_secs() * 5 <= SILENCE.as_secs());
 
-/// Why another node gave no image.
+/// Why a transfer between nodes failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Trouble {
     #[error("cannot reach it")]
@@ -53,7 +53,7 @@ pub(super) enum Trouble {
     Image(#[from] ImageError),
 }
 
-/// Messages on a connection.
+/// A connection that carries length-delimited protobuf messages.
 pub(super) struct Talk<S>(Framed<S, LengthDelimitedCodec>);
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Talk<S> {

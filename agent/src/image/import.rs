@@ -1,8 +1,8 @@
-//! Brings images into the store: layers are unpacked aside, and all appears at once.
+//! Imports images into the store: layers are unpacked in a staging directory, then published atomically.
 //!
-//! Guarantees: until [`Import::commit`] has written the index, nothing of the import is in the store; what a crash
-//! leaves behind is removed at the next open. Every layer is checked against the DiffID its image's configuration
-//! gives, and where it has one against the digest and size of its blob.
+//! Guarantees: until [`Import::commit`] has written the index, no part of the import is in the store; leftovers of a
+//! crash are removed at the next open. Every layer is verified against the DiffID in its image's configuration, and
+//! against the digest and size of its blob if those are known.
 
 use std::{
     collections::BTreeMap,
@@ -33,29 +33,29 @@ pub(super) struct Import {
     store: Arc<Store>,
     staging: Staging,
     pinned: Vec<Digest>,
-    /// Layers unpacked aside, by their ChainID.
+    /// Layers unpacked in staging, by their ChainID.
     unpacked: BTreeMap<Digest, (LayerRecord, PathBuf)>,
     images: Vec<Pending>,
-    /// Why their tags mean them.
+    /// The origin to record for the images' tags.
     origin: Option<Origin>,
     /// Bytes that may still be unpacked.
     budget: u64,
 }
 
-/// An image whose layers come one after another.
+/// An image whose layers are being added in order.
 #[derive(Debug)]
 pub(super) struct Pending {
     id: Digest,
     config: Vec<u8>,
     diff_ids: Vec<Digest>,
-    /// Those that are there already.
+    /// The layers added so far.
     layers: Vec<LayerRecord>,
     pub(super) names: Vec<Name>,
-    /// For those who follow it.
+    /// Progress, shared with nodes that stream the image from this one.
     journey: Option<Arc<Journey>>,
 }
 
-/// What is known of a layer's blob beforehand.
+/// The expected digest and size of a layer's blob.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Blob {
     pub(super) digest: Digest,
@@ -88,7 +88,7 @@ impl Import {
         Ok(Pending { id: Digest::of(&config), config, diff_ids, layers: Vec::new(), names: Vec::new(), journey: None })
     }
 
-    /// The image's next layer if the store has it already; it then need not be fetched.
+    /// Adds the image's next layer if the store already has it. Returns false if it must be fetched.
     pub(super) fn reuse_layer(&mut self, image: &mut Pending) -> bool {
         let chain = image.next_chain();
         let known = self.unpacked.get(&chain).map(|(record, _)| *record).or_else(|| {
@@ -103,7 +103,7 @@ impl Import {
         known.is_some()
     }
 
-    /// Unpacks the image's next layer. After a failure the same may be tried again.
+    /// Unpacks the image's next layer. May be retried after a failure.
     pub(super) fn add_layer(
         &mut self,
         image: &mut Pending,
@@ -134,8 +134,8 @@ impl Import {
         Ok(())
     }
 
-    /// Unpacks what is to be the only layer of an image whose configuration is still to be made. Returns the DiffID that
-    /// this names it by, and where it is.
+    /// Unpacks the only layer of an image that has no configuration yet. Returns the layer's DiffID, for that
+    /// configuration, and its directory.
     pub(super) fn first_layer(&mut self, input: impl Read, place: &str) -> Result<(Digest, PathBuf), ImageError> {
         let target = self.staging.path.join("layer-first");
         fs::create_dir(&target).map_err(|error| ImageError::io("make", &target, error))?;
@@ -149,7 +149,7 @@ impl Import {
         Ok((found.diff, target))
     }
 
-    /// Returns the bytes of its files.
+    /// Unpacks and verifies a layer. Returns the total size of its files.
     fn unpack(
         &mut self,
         image: &Pending,
@@ -192,7 +192,7 @@ impl Import {
         Ok(found.size)
     }
 
-    /// All of the image's layers are there.
+    /// Adds an image whose layers are all present.
     pub(super) fn add_image(&mut self, image: Pending) {
         debug_assert_eq!(image.layers.len(), image.diff_ids.len(), "an image is added when it is whole");
         self.images.push(image);
@@ -205,7 +205,7 @@ impl Import {
         }
     }
 
-    /// Of a layer that is here; there need not be one.
+    /// The path of a present layer's tar-split file, which may not exist.
     fn recipe_at(&self, chain: Digest) -> PathBuf {
         match self.unpacked.get(&chain) {
             Some((_, path)) => recipe_of(path),
@@ -213,18 +213,19 @@ impl Import {
         }
     }
 
-    /// Puts everything in place. Returns the images' ids, each once, in the order they were added.
+    /// Publishes all layers and images. Returns the image ids without duplicates, in the order they were added.
     pub(super) fn commit(self) -> Result<Vec<Digest>, ImageError> {
         let store = self.store.clone();
         if !self.unpacked.is_empty() {
-            // The one call that makes thousands of small files last; the index must not name what a crash could take.
+            // One `syncfs` makes thousands of small files durable. The index must not refer to data that a crash could
+            // lose.
             fs::File::open(&self.staging.path)
                 .and_then(|dir| Ok(nix::unistd::syncfs(&dir)?))
                 .map_err(|error| ImageError::io("flush", &self.staging.path, error))?;
         }
         let writing = store.write_lock();
         let result = self.install(&writing);
-        // Unpins before a sweep could take what was installed for an index that could not be written.
+        // Unpin first, so that the sweep can remove the installed layers if the index could not be written.
         drop(self);
         if result.is_err() {
             store.sweep(&writing)?;
@@ -235,12 +236,12 @@ impl Import {
     fn install(&self, writing: &super::store::Writing<'_>) -> Result<Vec<Digest>, ImageError> {
         for (chain, (_, path)) in &self.unpacked {
             let target = self.store.layer_path(*chain);
-            // First: a layer without one can only be packed otherwise.
+            // Move the tar-split file first: without it, a layer's original archive cannot be reproduced.
             absent_is_fine(fs::rename(recipe_of(path), self.store.recipe_path(*chain)))
                 .map_err(|error| ImageError::io("make", &target, error))?;
             match fs::rename(path, &target) {
                 Ok(()) => {}
-                // Someone else brought the same layer meanwhile.
+                // A concurrent import installed the same layer.
                 Err(error) if is_taken(&error) => {}
                 Err(error) => return Err(ImageError::io("make", &target, error)),
             }
@@ -277,12 +278,12 @@ impl Pending {
         self.id
     }
 
-    /// From now on others can follow it. Its names are known.
+    /// Lets other nodes stream the image from now on. Its names must already be set.
     pub(super) fn show(&mut self, expected: &Expected) {
         self.journey = Some(expected.begin(&self.config, &self.names, self.diff_ids.len()));
     }
 
-    /// How many layers are there, and how many there will be.
+    /// Returns the number of layers added so far, and the total.
     pub(super) fn progress(&self) -> (usize, usize) {
         (self.layers.len(), self.diff_ids.len())
     }
@@ -304,7 +305,7 @@ impl Drop for Pending {
     }
 }
 
-/// Beside the directory of a layer that is not in its place yet.
+/// The path of the tar-split file next to a layer directory in staging.
 fn recipe_of(layer: &Path) -> PathBuf {
     layer.with_extension("recipe")
 }

@@ -1,6 +1,6 @@
-//! What the store has, as one small file: written whole, flushed, and put in place by a rename.
+//! The store's index: one small file that is written whole, flushed, and renamed into place.
 //!
-//! The index alone says what is in the store. A layer or blob it does not name is a leftover.
+//! The index alone defines what is in the store. A layer or blob that it does not list is a leftover.
 
 use std::{
     collections::BTreeMap,
@@ -13,28 +13,28 @@ use serde::{Deserialize, Serialize};
 
 use super::{digest::Digest, error::ImageError, reference::Name};
 
-/// Of the file's format.
+/// Version of the file format.
 const FORMAT: u32 = 1;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Index {
     format: u32,
-    /// By the digest of their configuration.
+    /// Images by id, the digest of their configuration.
     pub(super) images: BTreeMap<Digest, ImageRecord>,
-    /// Whole names, with tag or digest, and the image each means.
+    /// Fully qualified names, with tag or digest, and the image that each refers to.
     pub(super) names: BTreeMap<String, Digest>,
-    /// Of those with a tag, as far as it is known.
+    /// The origin of each tag, if known.
     #[serde(default)]
     pub(super) origins: BTreeMap<String, Origin>,
 }
 
-/// Why a tag means its image here.
+/// How a tag came to refer to its image on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Origin {
-    /// People brought the image, made it, or named it so.
+    /// A user loaded, built or tagged the image.
     Given,
-    /// At its registry it led to this manifest.
+    /// The tag resolved to this manifest at its registry.
     Pulled(Digest),
 }
 
@@ -42,14 +42,14 @@ pub(super) enum Origin {
 pub(super) struct ImageRecord {
     /// Lowest first, each by its ChainID, which is also the name of its directory.
     pub(super) layers: Vec<LayerRecord>,
-    /// Bytes of the configuration.
+    /// Size of the configuration in bytes.
     pub(super) config_size: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct LayerRecord {
     pub(super) chain: Digest,
-    /// Bytes of its files.
+    /// Total size of its files in bytes.
     pub(super) size: u64,
 }
 
@@ -78,13 +78,13 @@ impl Index {
         Ok(index)
     }
 
-    /// Returns when it is on disk.
+    /// Returns once the index is durable.
     pub(super) fn write(&self, path: &Path) -> Result<(), ImageError> {
         let bytes = serde_json::to_vec(self).expect("maps with string keys and plain numbers serialize");
         write_durably(path, &bytes)
     }
 
-    /// False: it was so before.
+    /// Points `name` at the image. Returns false if nothing changed.
     pub(super) fn name(&mut self, name: &Name, id: Digest, origin: Option<Origin>) -> bool {
         let key = name.to_string();
         let before = match origin.filter(|_| name.is_tag()) {
@@ -94,7 +94,7 @@ impl Index {
         self.names.insert(key, id) != Some(id) || (name.is_tag() && before != origin)
     }
 
-    /// Names with a tag; for an image that has none, those with a digest.
+    /// Returns the image's tags or, if it has none, its names by digest.
     pub(super) fn names_of(&self, id: Digest) -> Vec<&str> {
         let all: Vec<&str> = self.names.iter().filter(|(_, of)| **of == id).map(|(name, _)| name.as_str()).collect();
         let tags: Vec<&str> = all.iter().copied().filter(|name| !name.contains('@')).collect();
@@ -118,7 +118,7 @@ pub(super) fn write_durably(path: &Path, bytes: &[u8]) -> Result<(), ImageError>
     }
 }
 
-/// Makes the renames within a directory last.
+/// Makes the renames within a directory durable.
 pub(super) fn sync_dir(path: &Path) -> Result<(), ImageError> {
     File::open(path).and_then(|dir| dir.sync_all()).map_err(|error| ImageError::io("flush", path, error))
 }

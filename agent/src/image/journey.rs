@@ -1,7 +1,7 @@
-//! Images on their way here, which other nodes may have from here at the same time.
+//! Images that are being fetched, which other nodes may stream from this one at the same time.
 //!
-//! Whoever looks for an image says so first ([`Store::expect`]), so that nodes which are sent here wait instead of being
-//! turned away. Each try to bring it is a [`Journey`] of its own: another one may bring another image of that name.
+//! A fetch registers its image first ([`Store::expect`]), so that nodes directed here wait instead of being refused.
+//! Each attempt is a separate [`Journey`], because another attempt may resolve the name to a different image.
 
 use std::sync::{Arc, Weak};
 
@@ -14,17 +14,17 @@ use super::{
     store::{Store, lock},
 };
 
-/// An image that is looked for. Forgotten with the last one who does.
+/// An image being fetched. Dropped with its last waiter.
 #[derive(Debug, Default)]
 pub(super) struct Expected(watch::Sender<Option<Arc<Journey>>>);
 
-/// What is known of an image before its layers.
+/// The image metadata that is known before its layers arrive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) config: Vec<u8>,
-    /// Whole ones.
+    /// Fully qualified names.
     pub(super) names: Vec<String>,
-    /// How many it has.
+    /// Number of layers.
     pub(super) layers: usize,
 }
 
@@ -38,7 +38,7 @@ pub(super) struct Journey {
 struct Layers {
     /// Lowest first.
     begun: Vec<Layer>,
-    /// There will be no more.
+    /// No more layers will arrive.
     lost: bool,
 }
 
@@ -66,7 +66,7 @@ impl Store {
     }
 }
 
-/// `web` and `web:latest` are the same.
+/// Normalizes a reference, so that `web` and `web:latest` give the same key.
 fn key(reference: &str) -> String {
     match Reference::parse(reference) {
         Ok(Reference::Name(name)) => name.to_string(),
@@ -88,7 +88,7 @@ impl Expected {
 }
 
 impl Journey {
-    /// The layer of that number is here, or begins to arrive.
+    /// Publishes layer `number`, which is present or has started to arrive.
     pub(super) fn reach(&self, number: usize, layer: Layer) {
         self.layers.send_modify(|layers| {
             layers.begun.truncate(number);
@@ -100,7 +100,7 @@ impl Journey {
         self.layers.send_modify(|layers| layers.lost = true);
     }
 
-    /// Waits for it. `None`: it does not come.
+    /// Waits for layer `number`. Returns `None` if it will never arrive.
     pub(super) async fn layer(&self, number: usize) -> Option<Layer> {
         let mut layers = self.layers.subscribe();
         let layers = layers.wait_for(|layers| layers.lost || layers.begun.len() > number).await.ok()?;

@@ -1,4 +1,4 @@
-//! What an image may cost at most. Far above any image in use: they stop bombs, not people.
+//! Resource limits for images. They are far above any real image, and exist to stop decompression bombs.
 
 use roster_archive::read::Bounds;
 
@@ -6,15 +6,15 @@ use roster_archive::read::Bounds;
 const UNPACKED_BYTES: u64 = 64 << 30;
 /// Bytes of one archive given to `load`, after decompression.
 const ARCHIVE_BYTES: u64 = 128 << 30;
-/// Bytes that pulls which failed may leave, all together.
+/// Total bytes of partial downloads kept from failed pulls.
 const DOWNLOAD_BYTES: u64 = 32 << 30;
-/// Bytes of the layer that a container is made into.
+/// Bytes of the layer of a committed container.
 const COMMIT_BYTES: u64 = 32 << 30;
 /// Files, directories and links in one layer.
 const LAYER_ENTRIES: u64 = 2_000_000;
 /// Files in an archive given to `load`: a handful for each layer.
 const ARCHIVE_ENTRIES: u64 = 10_000;
-/// As the kernel's own limit on overlay's lower directories leaves room for, and as Docker's.
+/// Layers per image: within the kernel's limit on overlayfs lower directories, and the same as in Docker.
 const LAYERS: usize = 127;
 /// Bytes of one manifest, index or configuration. Parsed in memory, so it also bounds that.
 const DOCUMENT_BYTES: u64 = 1 << 20;
@@ -24,13 +24,13 @@ const ARCHIVE_IMAGES: usize = 100;
 const PATH_BYTES: usize = 4096;
 /// NAME_MAX.
 const NAME_BYTES: usize = 255;
-/// Directories within each other.
+/// Nesting depth of directories.
 const PATH_DEPTH: usize = 256;
 /// Bytes of one extended header: holds a path, a link target and extended attributes of at most 64 KiB each.
 const EXTENSION_BYTES: u64 = 1 << 20;
 /// Bytes of the paths of one layer's directories, which are kept in memory until their times can be set.
 const DIRECTORY_PATH_BYTES: usize = 16 << 20;
-/// Indexes that lead to indexes.
+/// Nesting depth of image indexes.
 const INDEX_DEPTH: usize = 4;
 
 #[derive(Clone, Debug)]

@@ -1,4 +1,4 @@
-//! Manifests and indexes: told apart and checked.
+//! Distinguishes and validates image manifests and indexes.
 
 use oci_spec::image::{Descriptor, ImageIndex, ImageManifest};
 use serde::Deserialize;
@@ -10,14 +10,14 @@ use super::{
     platform::{self, Host},
 };
 
-/// What a descriptor of an image may lead to.
+/// A document that an image descriptor can refer to.
 #[derive(Debug)]
 pub(super) enum Document {
     Index(Box<ImageIndex>),
     Manifest(Box<ImageManifest>),
 }
 
-/// The fields that tell the two apart.
+/// The fields that distinguish an index from a manifest.
 #[derive(Deserialize)]
 struct Probe {
     manifests: Option<serde::de::IgnoredAny>,
@@ -26,7 +26,7 @@ struct Probe {
 }
 
 impl Document {
-    /// A document that could be read as both is refused: two readers would see two images (CVE-2021-41190).
+    /// Rejects a document that is valid as both, because two clients could see different images (CVE-2021-41190).
     pub(super) fn parse(bytes: &[u8], place: &str, limits: &Limits) -> Result<Self, ImageError> {
         let malformed = |error: serde_json::Error| ImageError::bad(place, format!("it is malformed: {error}"));
         let probe: Probe = serde_json::from_slice(bytes).map_err(malformed)?;
@@ -54,7 +54,7 @@ pub(super) fn digest_of(descriptor: &Descriptor, place: &str) -> Result<Digest, 
         .map_err(|error: super::digest::InvalidDigest| ImageError::bad(place, error.to_string()))
 }
 
-/// The image of these that is for this host.
+/// Selects the descriptor that best matches this host's platform.
 pub(super) fn select_platform<'d>(
     descriptors: &[&'d Descriptor],
     reference: &str,
@@ -62,7 +62,7 @@ pub(super) fn select_platform<'d>(
     platform::best(descriptors, Host::this(), reference).map(|best| best[0])
 }
 
-/// What the `index.json` of an image layout lists. Docker 25.0 writes `null` for nothing.
+/// Returns the descriptors in the `index.json` of an image layout. Docker 25.0 writes `null` for an empty list.
 pub(super) fn listed(index_json: &[u8], place: &str) -> Result<Vec<Descriptor>, ImageError> {
     #[derive(Deserialize)]
     struct Index {

@@ -1,4 +1,4 @@
-//! What names mean: here, and at their registries.
+//! Tags: setting them, and resolving them locally and at their registries.
 
 use roster_proto::wire;
 
@@ -14,7 +14,7 @@ use super::{
 };
 
 impl ImageStore {
-    /// Gives an image that is here one more name, also one that another image had.
+    /// Adds a tag to a local image, moving it from another image if necessary.
     pub async fn tag(&self, reference: &str, name: &str) -> Result<Image, ImageError> {
         let parsed = Name::parse(name)?;
         if !parsed.is_tag() {
@@ -34,8 +34,8 @@ impl ImageStore {
         self.image(id.await?).await?.ok_or_else(|| not_here(name))
     }
 
-    /// From now on the names mean the image of that id and no other: it gets them if it is here, else `None` and nobody
-    /// has them. An image that lost its names stays.
+    /// Ensures that `names` refer to image `id` and no other. If that image is present it gets the names; otherwise the
+    /// names are removed and the result is `None`. Images that lose their names are not deleted.
     pub async fn settle_names(&self, id: &str, names: &[String]) -> Result<Option<Image>, ImageError> {
         let id: Digest = id.parse().map_err(|_| ImageError::BadReference {
             reference: id.to_owned(),
@@ -64,7 +64,7 @@ impl ImageStore {
         self.image(id).await
     }
 
-    /// What is known here of an image with a tag; `None`: it is not here.
+    /// Returns the origin of a local tag, or `None` if the tag is not present.
     pub fn origin(&self, reference: &str) -> Option<wire::ImageSeen> {
         let name = Name::parse(reference).ok()?.to_string();
         let index = self.store.index();
@@ -77,8 +77,8 @@ impl ImageStore {
         Some(wire::ImageSeen { reference: reference.to_owned(), given, digest })
     }
 
-    /// The digest of the manifest to which the name leads at its registry now. `download`: by GET instead of HEAD, which
-    /// shows whether a rate limit would refuse a pull.
+    /// Returns the digest of the manifest that the name currently resolves to at its registry. `download` uses GET
+    /// instead of HEAD, which shows whether a rate limit would refuse a pull.
     pub async fn remote_digest(
         &self,
         reference: &str,

@@ -1,7 +1,7 @@
 //! Carries bytes from async code to a blocking reader, with bounded memory.
 //!
-//! A sender that goes away without saying that it was the end is an error for the reader: half an archive must not
-//! look like a whole one.
+//! If the sender is dropped without signalling the end, the reader gets an error, so that a truncated archive cannot
+//! look complete.
 
 use std::{
     io::{self, Read},
@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 
 use super::error::ImageError;
 
-/// Chunks under way; each is as large as its source makes it, 64 KiB for an upload.
+/// Number of buffered chunks. Their size depends on the source: 64 KiB for an upload.
 const CHUNKS: usize = 4;
 
 enum Piece {
@@ -39,7 +39,7 @@ pub(super) fn pipe() -> (PipeWriter, PipeReader) {
 }
 
 impl PipeWriter {
-    /// Sends a whole stream; returns early when the reader has gone, for whatever reason: it will tell.
+    /// Sends a whole stream. Returns early if the reader is dropped, which reports its own error.
     pub(super) async fn send(self, stream: impl Stream<Item = Result<Bytes, ImageError>>) {
         let mut stream = pin!(stream);
         loop {

@@ -1,18 +1,18 @@
-//! Which of an image's platforms this host runs, and which of them best.
+//! Selects the platform of a multi-platform image that best matches this host.
 //!
-//! As containerd orders them: the host's own architecture before an older one that it runs too, and of its variants the
-//! plain one first, for that is the one most tried. A variant that the processor lacks instructions for is not taken.
+//! The order is containerd's: the host's own architecture before an older compatible one, and the baseline variant
+//! first, because it is the best tested. A variant that needs instructions that the CPU lacks is rejected.
 
 use oci_spec::image::{Descriptor, Platform};
 
 use super::error::ImageError;
 
-/// A processor.
+/// A host's CPU architecture and variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Host {
-    /// In Go's words, which images use.
+    /// The architecture by its Go name (`GOARCH`), which images use.
     architecture: &'static str,
-    /// The highest variant that it runs: 1 to 4 for amd64, 5 to 8 for arm, else without meaning.
+    /// The highest supported variant: 1 to 4 for amd64, 5 to 8 for arm, otherwise unused.
     variant: u32,
 }
 
@@ -22,7 +22,7 @@ impl Host {
         Self { architecture, variant: host_variant(architecture) }
     }
 
-    /// How well it runs such an image: the lowest is the best, `None`: not at all.
+    /// Ranks an image's platform: lower is better, and `None` means that the host cannot run it.
     fn rank(self, architecture: &str, variant: Option<&str>) -> Option<u32> {
         let variant = variant.unwrap_or_default();
         let number = |text: &str| text.strip_prefix('v').unwrap_or(text).parse::<u32>().ok();
@@ -32,7 +32,7 @@ impl Host {
             ("amd64", "386") => Some(OLDER),
             ("arm64", "arm64") => Some(u32::from(!matches!(variant, "" | "v8" | "8"))),
             ("arm64", "arm") => Some(OLDER + 8 - number(variant).unwrap_or(PLAIN_ARM).min(8)),
-            // One that does not say is for v7, and may still be for less.
+            // An image without a variant is assumed to be v7, but may still run on an older CPU.
             ("arm", "arm") if variant.is_empty() && self.variant < PLAIN_ARM => Some(OLDER),
             ("arm", "arm") => self.variant.checked_sub(number(variant).unwrap_or(PLAIN_ARM)),
             (own, other) => (own == other).then_some(u32::from(!variant.is_empty())),
@@ -45,11 +45,11 @@ impl Host {
     }
 }
 
-/// The rank where those of an older architecture begin.
+/// The first rank of images for an older compatible architecture.
 const OLDER: u32 = 100;
 const PLAIN_ARM: u32 = 7;
 
-/// The host's architecture in Go's words.
+/// The host's architecture by its Go name (`GOARCH`).
 pub(super) fn host_architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -94,7 +94,7 @@ fn amd64_level() -> u32 {
     1
 }
 
-/// Those that `host` runs best. One that does not say what it is for counts where none does that fits.
+/// Returns the descriptors that best match `host`. One without a platform is used only if no other matches.
 pub(super) fn best<'d>(
     descriptors: &[&'d Descriptor],
     host: Host,
@@ -110,7 +110,7 @@ pub(super) fn best<'d>(
         return Err(ImageError::NoPlatform {
             reference: reference.to_owned(),
             wanted: format!("linux/{}", host.architecture),
-            // BuildKit's attestations are for no platform.
+            // BuildKit's attestation manifests have the platform `unknown/unknown`.
             offered: platforms.filter(|platform| platform.os().to_string() != "unknown").map(shown).collect(),
         });
     };
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fits_no_host_is_told_with_its_variants() {
+    fn a_platform_mismatch_lists_the_offered_variants() {
         let descriptor = json!({
             "mediaType": "x/y", "digest": format!("sha256:{}", "0".repeat(64)), "size": 1,
             "platform": {"os": "linux", "architecture": "amd64", "variant": "v3"},

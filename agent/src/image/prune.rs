@@ -1,4 +1,4 @@
-//! What is in images, and removing those that nobody needs any more.
+//! Inspecting images, and pruning unused ones.
 
 use std::collections::HashSet;
 
@@ -11,7 +11,7 @@ use super::{
 };
 
 impl ImageStore {
-    /// An image with its configuration as it is stored, and its layers, lowest first: digest and bytes of each.
+    /// Returns an image, its stored configuration, and the digest and size of each layer, lowest first.
     pub async fn details(&self, reference: &str) -> Result<(Image, Vec<u8>, Vec<(String, u64)>), ImageError> {
         let image = self.resolve(reference).await?.ok_or_else(|| not_here(reference))?;
         let held = self.building()?;
@@ -23,8 +23,8 @@ impl ImageStore {
         .await
     }
 
-    /// Removes the images without a tag; with `all` every image, and what builds have kept. Those whose ids are in
-    /// `in_use` stay. Returns what went, and how many bytes are free by that.
+    /// Removes untagged images or, with `all`, every image and the build cache. Images whose ids are in `in_use` are
+    /// kept. Returns the removed images and the number of bytes freed.
     pub async fn prune(&self, all: bool, in_use: HashSet<String>) -> Result<(Vec<Image>, u64), ImageError> {
         let unwanted = |image: &Image| {
             let is_tagged = image.names.iter().any(|name| !name.contains('@'));

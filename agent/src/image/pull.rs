@@ -1,11 +1,11 @@
-//! Pulls images by the OCI distribution protocol.
+//! Pulls images using the OCI distribution protocol.
 //!
-//! Guarantees: the manifest is what a digest reference says, configuration and layers are what the manifest says; a
-//! layer is unpacked while it arrives, never whole in memory. What arrived stays when a pull fails, and the next one goes
-//! on from there ([`super::downloads`]).
+//! Guarantees: the manifest is verified against a digest reference, and the configuration and layers against the
+//! manifest; a layer is unpacked as it arrives and is never held in memory. A failed pull keeps its downloads, and the
+//! next one resumes from them ([`super::downloads`]).
 //!
-//! Deliberately absent: parallel downloads (a layer's directory depends on those
-//! below). Trying again is for the caller, who has a backoff: [`ImageError::is_transient`].
+//! Deliberately absent: parallel downloads (a layer's directory depends on those below). Retries and backoff are left
+//! to the caller: see [`ImageError::is_transient`].
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,9 +27,9 @@ use super::{
     store::Store,
 };
 
-/// For a manifest or configuration, once its answer has begun.
+/// Timeout for reading a manifest or configuration, from the start of the response.
 const DOCUMENT_TIMEOUT: Duration = Duration::from_secs(60);
-/// For a whole image. The next try goes on with what has arrived.
+/// Timeout for a whole image. The next attempt resumes from what was downloaded.
 const PULL_TIMEOUT: Duration = Duration::from_secs(3600);
 
 const CONTENT_DIGEST: &str = "docker-content-digest";
@@ -38,8 +38,8 @@ const MANIFESTS: HeaderValue = HeaderValue::from_static(
      application/vnd.docker.distribution.manifest.v2+json, application/vnd.docker.distribution.manifest.list.v2+json",
 );
 
-/// Brings the image into the store whether or not it has one of that name. With credentials nothing is known of the
-/// registries that others have asked.
+/// Pulls the image even if the store has one of that name. With credentials it uses a separate registry client, which
+/// shares no cached state with other pulls.
 pub(super) async fn pull(
     store: Arc<Store>,
     name: Name,
@@ -58,7 +58,7 @@ pub(super) async fn pull(
     pulled
 }
 
-/// The manifest, or the index of them, that the name leads to now.
+/// Returns the digest of the manifest or index that the name currently resolves to.
 pub(super) async fn resolve(
     store: &Arc<Store>,
     name: &Name,
@@ -71,7 +71,7 @@ pub(super) async fn resolve(
     if !download {
         let accept = HeaderMap::from_iter([(ACCEPT, MANIFESTS)]);
         let answer = registries.head(name, &format!("manifests/{reference}"), accept).await?;
-        // Not every registry says it.
+        // Not every registry sends `Docker-Content-Digest`.
         if let Some(digest) = expected.or_else(|| said_digest(answer.headers())) {
             return Ok(digest);
         }
@@ -87,7 +87,7 @@ fn manifest_reference(name: &Name) -> (String, Option<Digest>) {
     }
 }
 
-/// The manifest for this host that the name leads to now.
+/// Returns the manifest for this host that the name currently resolves to.
 pub(super) async fn manifest(
     store: &Arc<Store>,
     registries: &Registries,
@@ -134,7 +134,7 @@ impl Pull<'_> {
         import.add_image(image);
         let store = self.store.clone();
         blocking(move || {
-            // First, so that they need not be written to disk with the rest.
+            // Remove the downloads first, so that the commit's `syncfs` need not flush them.
             store.downloads.remove(&blobs.iter().map(|blob| blob.digest).collect::<Vec<_>>());
             import.commit()
         })
@@ -142,7 +142,8 @@ impl Pull<'_> {
         Ok(id)
     }
 
-    /// The layers, lowest first. They are kept on disk until all are there, so together they have a limit.
+    /// Returns the layer blobs, lowest first. Their total size is limited, because they stay on disk until all have
+    /// arrived.
     fn blobs(&self, manifest: &ImageManifest) -> Result<Vec<Blob>, ImageError> {
         let limit = self.store.limits.unpacked_bytes;
         let mut left = limit;
@@ -206,10 +207,10 @@ impl Pull<'_> {
         }
     }
 
-    /// What is read into memory.
+    /// Downloads a manifest or configuration into memory and verifies it.
     async fn document(&self, path: &str, headers: HeaderMap, expected: Option<Digest>) -> Result<Vec<u8>, ImageError> {
         let response = self.registries.get(self.name, path, headers).await?;
-        // Of a tag nobody else knows it.
+        // For a tag, only the registry knows the digest.
         let expected = expected.or_else(|| said_digest(response.headers()));
         let limit = usize::try_from(self.store.limits.document_bytes).unwrap_or(usize::MAX - 1);
         let bytes = tokio::time::timeout(DOCUMENT_TIMEOUT, registry::read(self.name, response, limit))
@@ -247,7 +248,7 @@ impl Pull<'_> {
             (import, image, unpacked) = done?;
             match unpacked {
                 Ok(()) => return Ok((import, image)),
-                // What was here before may have been damaged since, as by a crash of the host.
+                // The resumed part may be corrupt, for example after a host crash.
                 Err(error) if from > 0 && !error.is_transient() => {
                     tracing::info!("fetching all of a layer again: {}", error.describe());
                 }

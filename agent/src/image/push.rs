@@ -1,8 +1,8 @@
-//! Images on their way to a registry.
+//! Pushes images to a registry.
 //!
-//! Layers are packed with gzip, which every program reads, and only those that the registry lacks: which blob came of a
-//! layer is remembered, and those of [`related`] images are mounted. The manifest comes last, so that whoever sees the name
-//! can have the image.
+//! Layers are compressed with gzip, which every client supports. Only those that the registry lacks are uploaded: the
+//! blob digest of each layer is cached, and the blobs of [`related`] images are mounted. The manifest is uploaded last,
+//! so that the image is complete once its tag is visible.
 
 mod related;
 
@@ -29,7 +29,7 @@ const MANIFEST: &str = "application/vnd.docker.distribution.manifest.v2+json";
 const CONFIG: &str = "application/vnd.docker.container.image.v1+json";
 const LAYER: &str = "application/vnd.docker.image.rootfs.diff.tar.gzip";
 
-/// What has arrived.
+/// Progress of a push.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Pushed {
     Layer {
@@ -37,21 +37,21 @@ pub enum Pushed {
         size: u64,
         was_there: bool,
     },
-    /// All of it; the manifest's digest.
+    /// The push is complete. Holds the manifest's digest.
     Image {
         digest: String,
     },
 }
 
 impl ImageStore {
-    /// Whether a registry takes the credentials.
+    /// Checks that a registry accepts the credentials.
     pub async fn verify(&self, registry: &str, credentials: Credentials) -> Result<(), ImageError> {
-        // Of any repository, for the registry's own address.
+        // Any repository name will do, because only the registry's address is used.
         let name = Name::parse(&format!("{registry}/library/any"))?;
         self.store.registries.with(Some(credentials)).verify(&name).await
     }
 
-    /// Sends the image to the registry that its name says.
+    /// Pushes the image to the registry in its name.
     pub async fn push(
         &self,
         reference: &str,
@@ -73,7 +73,7 @@ impl ImageStore {
                 Some((digest, size)) => (digest, size, true),
                 None => self.push_layer(&registries, &name, content).await?,
             };
-            // Whoever listened may have gone.
+            // The receiver may be gone.
             _ = told.send(Pushed::Layer { digest: digest.to_string(), size, was_there }).await;
             layers.push(json!({ "mediaType": LAYER, "digest": digest.to_string(), "size": size }));
         }
@@ -113,7 +113,7 @@ impl ImageStore {
             let _held = packing;
             let cannot = |error| ImageError::io("write", &target, error);
             let file = BufWriter::new(File::create_new(&target).map_err(cannot)?);
-            // Without a date: the same layer is the same blob.
+            // A zero mtime makes the blob reproducible.
             let mut packed = GzBuilder::new().mtime(0).write(HashingWriter::new(file), Compression::default());
             content.write(&mut packed).map_err(cannot)?;
             let (mut file, digest) = packed.finish().map_err(cannot)?.finish();

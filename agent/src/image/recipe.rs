@@ -1,13 +1,15 @@
-//! How to give back a layer's archive, byte for byte, from the directory that it was unpacked into.
+//! Tar-split data (the "recipe"): reproduces a layer's archive byte for byte from the directory that it was unpacked
+//! into.
 //!
-//! Everything of the archive but the content of files: headers, their order, padding. Compressed that is a few bytes a file.
+//! It holds everything in the archive except file contents: headers, their order, and padding. Compressed, that is a
+//! few bytes per file.
 //!
 //! ```text
-//! zstd( { 0 LENGTH BYTES | 1 LENGTH PATH SIZE }* )     numbers of 8 bytes, little-endian; a path counts from the directory
+//! zstd( { 0 LENGTH BYTES | 1 LENGTH PATH SIZE }* )     numbers: 8 bytes, little-endian; paths: relative to the layer
 //! ```
 //!
-//! The content of a file that a later entry replaces is in the recipe itself. There is none for a layer that does so with
-//! more files than are to be kept in mind.
+//! The content of a file that a later entry replaces is stored in the recipe itself. A layer that replaces more files
+//! than can be tracked in memory gets no recipe.
 
 use std::{
     cell::RefCell,
@@ -32,15 +34,15 @@ use crate::layers::open_plain;
 
 const LITERAL: u8 = 0;
 const CONTENT: u8 = 1;
-/// What is written of the archive itself is kept back until so much has come together.
+/// Literal bytes are buffered up to this size before they are written.
 const PIECE: usize = 64 << 10;
-/// A path has no more.
+/// Maximum length of a path.
 const MAX_PATH: u64 = 4096;
-/// Of memory, for files that later entries replace.
+/// Memory limit for tracking files that later entries replace.
 const REPLACED_BYTES: usize = 16 << 20;
-/// Bytes of the archive between two moments at which those who follow it are shown more.
+/// Bytes of the archive between progress notifications to streaming readers.
 const STEP: usize = 256 << 10;
-/// Fast, for headers are nearly all zeros.
+/// A fast compression level is enough, because headers are mostly zeros.
 const LEVEL: i32 = 1;
 
 /// Writes a recipe while its layer is unpacked.
@@ -48,32 +50,33 @@ pub(super) struct Recorder {
     out: Option<Encoder>,
     path: PathBuf,
     literal: Vec<u8>,
-    /// Bytes to come that are a file's.
+    /// Remaining bytes of the current file's content.
     content: u64,
-    /// Files whose content was left to the layer's directory.
+    /// Number of files recorded by reference to the layer's directory.
     files: usize,
-    /// Those that are there no longer, by their paths.
+    /// Files that were replaced, by path.
     replaced: HashMap<PathBuf, Vec<Replaced>>,
     replaced_bytes: usize,
-    /// What was in them, one after another.
+    /// A spool file with the concatenated contents of the replaced files.
     contents: Option<File>,
     failure: Option<io::Error>,
     growth: Arc<Growth>,
-    /// Bytes that passed since it was told.
+    /// Bytes read since the last progress notification.
     untold: usize,
 }
 
 type Encoder = zstd::Encoder<'static, BufWriter<File>>;
 
 struct Replaced {
-    /// [`Recorder::files`] by then: the last one before is meant.
+    /// [`Recorder::files`] at the time of the replacement. The replaced file is the last one recorded under that path
+    /// before then.
     files: usize,
-    /// Where its content begins.
+    /// Offset of its content in the spool file.
     at: u64,
 }
 
 impl Recorder {
-    /// `growth` is told how far it is.
+    /// Progress is reported to `growth`.
     pub(super) fn create(path: &Path, growth: Arc<Growth>) -> io::Result<Self> {
         Ok(Self {
             out: Some(encoder(path)?),
@@ -94,7 +97,7 @@ impl Recorder {
         &self.path
     }
 
-    /// The next so many bytes are those of the file there.
+    /// Declares that the next `size` bytes are the content of the file at `path`.
     pub(super) fn file(&mut self, path: &Path, size: u64) {
         if size == 0 {
             return;
@@ -105,7 +108,7 @@ impl Recorder {
         self.files += 1;
     }
 
-    /// What has that name in the directory is about to be replaced, with all that is in it.
+    /// Saves the content of the entry in `dir`, recursively, because it is about to be replaced.
     pub(super) fn replace(&mut self, dir: &OwnedFd, path: &Path) -> io::Result<()> {
         let name = path.file_name().unwrap_or_default();
         if self.out.is_none() {
@@ -171,7 +174,7 @@ impl Recorder {
         }
     }
 
-    /// Only what is whole stays.
+    /// Completes the recipe, or removes it if recording was abandoned.
     pub(super) fn finish(mut self) -> io::Result<()> {
         self.flush();
         match (self.failure.take(), self.out.take()) {
@@ -184,7 +187,7 @@ impl Recorder {
         }
     }
 
-    /// Writes the recipe again, with what is no longer in the layer's directory.
+    /// Rewrites the recipe with the contents of replaced files inlined.
     fn take_in(&self, mut contents: &File) -> io::Result<()> {
         let whole = self.path.with_extension("whole");
         let (mut out, mut files) = (encoder(&whole)?, 0);
@@ -237,7 +240,7 @@ impl fmt::Debug for Recorder {
     }
 }
 
-/// Passes a reader's bytes on, and shows them to the recorder.
+/// A reader that also feeds its bytes to the recorder.
 pub(super) struct Recorded<'r, R> {
     pub(super) inner: R,
     pub(super) recorder: Option<&'r RefCell<Recorder>>,
@@ -253,7 +256,7 @@ impl<R: Read> Read for Recorded<'_, R> {
     }
 }
 
-/// The bytes of the archive.
+/// Returns the size of the archive in bytes.
 pub(super) fn length(recipe: &Path) -> io::Result<u64> {
     let mut total = 0;
     read(File::open(recipe)?, &mut |part| {
@@ -271,7 +274,7 @@ pub(super) fn follow(recipe: &Path, layer: &Path, out: &mut impl Write) -> io::R
     retrace(File::open(recipe)?, &Root::open(layer)?, out, |file| file)
 }
 
-/// The same, with what is open already. `reader`: by which a file's content is read.
+/// Writes the archive from an open recipe and layer directory. `reader` wraps each file to read its content.
 pub(super) fn retrace<C: Read>(
     recipe: impl Read,
     layer: &Root,

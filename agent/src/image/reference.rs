@@ -1,28 +1,29 @@
-//! Image references as Docker writes them: `[registry/]repository[:tag][@digest]`. Pure.
+//! Image references in Docker's syntax: `[registry/]repository[:tag][@digest]`. No I/O.
 //!
-//! `busybox` is short for `docker.io/library/busybox:latest`; names are kept whole and shown short.
+//! `busybox` is short for `docker.io/library/busybox:latest`. Names are stored fully qualified and displayed in short
+//! form.
 
 use std::fmt;
 
 use super::{digest::Digest, error::ImageError};
 
 pub(super) const DEFAULT_REGISTRY: &str = "docker.io";
-/// Where it is served: the host that Docker asks, and that firewalls therefore let through.
+/// The host that serves Docker Hub. Docker uses the same one, so firewalls allow it.
 const DEFAULT_REGISTRY_HOST: &str = "registry-1.docker.io";
 const OFFICIAL: &str = "library/";
 const DEFAULT_TAG: &str = "latest";
 /// The specification's limits on a tag and on a name with its registry.
 const TAG_LENGTH: usize = 128;
 const NAME_LENGTH: usize = 255;
-/// Fewer digits of an image id are taken for a name.
+/// Minimum length of an image id prefix. A shorter string is treated as a name.
 const ID_PREFIX: usize = 12;
 
-/// What a user may write where an image is asked for.
+/// An image reference as a user may write it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Reference {
     Id(Digest),
-    /// Lower-case hexadecimal digits, 12 to 63 of them. A name, where there is no such image and none was given with
-    /// `sha256:`.
+    /// 12 to 63 lower-case hexadecimal digits. Treated as a name if no image id matches and there was no `sha256:`
+    /// prefix.
     IdPrefix {
         digits: String,
         name: Option<Name>,
@@ -71,7 +72,7 @@ fn is_id_prefix(text: &str) -> bool {
 }
 
 impl Name {
-    /// A tag beside a digest is checked and dropped, as Docker does: the digest says it all.
+    /// As in Docker, a tag next to a digest is validated and then dropped, because the digest identifies the image.
     pub(super) fn parse(text: &str) -> Result<Self, ImageError> {
         if text.is_empty() {
             return Err(bad(text, "it is empty"));
@@ -115,7 +116,7 @@ impl Name {
         matches!(self.version, NameVersion::Tag(_))
     }
 
-    /// As people write it: without Docker's registry.
+    /// The short form, without Docker Hub's registry and `library/` prefix.
     pub(super) fn familiar(&self) -> String {
         let whole = self.to_string();
         match whole.strip_prefix(DEFAULT_REGISTRY).and_then(|rest| rest.strip_prefix('/')) {
@@ -129,7 +130,7 @@ impl Name {
         if self.registry == DEFAULT_REGISTRY { DEFAULT_REGISTRY_HOST } else { &self.registry }
     }
 
-    /// The registry is this very host.
+    /// Whether the registry is on a loopback address.
     pub(super) fn is_on_loopback(&self) -> bool {
         is_loopback(match self.registry.rsplit_once(':') {
             Some((host, port)) if port.bytes().all(|b| b.is_ascii_digit()) => host,
@@ -138,13 +139,13 @@ impl Name {
     }
 }
 
-/// A host as addresses on the web have it, IPv6 in brackets.
+/// `host` is written as in a URL, with IPv6 addresses in brackets.
 pub(super) fn is_loopback(host: &str) -> bool {
     let host = host.trim_start_matches('[').trim_end_matches(']');
     host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
-/// The whole name, the form kept in the index.
+/// The fully qualified name, as stored in the index.
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.registry, self.repository)?;
@@ -259,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_told_from_names() {
+    fn ids_are_distinguished_from_names() {
         let id = Digest::of(b"x");
         assert_eq!(Reference::parse(&id.to_string()).unwrap(), Reference::Id(id));
         assert_eq!(Reference::parse(&id.hex()).unwrap(), Reference::Id(id));
@@ -269,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn what_names_nothing_is_refused() {
+    fn invalid_references_are_refused() {
         for wrong in [
             "",
             ":",

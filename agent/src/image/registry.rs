@@ -1,15 +1,16 @@
-//! Asks registries by the OCI distribution protocol, with credentials or without.
+//! Registry client for the OCI distribution protocol, with or without credentials.
 //!
-//! Registries are reached by TLS. On this host's loopback, where nobody is between, and where the operator allows it, TLS
-//! is tried first with any certificate, then plain HTTP, and no proxy is used. What such a registry speaks is remembered
-//! for as long as it answers to that. Mirrors are asked first, without credentials; whatever goes wrong there costs only
-//! time. A registry that answers 429 or 503 is left alone for as long as it asks for, at most
-//! [`LONGEST_REST`]: a short rest is waited for, in a longer one every call fails at once.
+//! Registries are reached over TLS. For loopback registries, where traffic cannot be intercepted, and those that the
+//! operator marks as insecure, TLS with any certificate is tried first, then plain HTTP, and no proxy is used. The
+//! protocol that worked is cached for as long as it keeps working. Mirrors are tried first, without credentials, and
+//! their failures only cost time. After a 429 or 503 the client backs off for as long as the registry asks, at most
+//! [`LONGEST_REST`]: calls wait out a short backoff, and fail immediately during a longer one.
 //!
-//! Every error says whether the same may succeed a moment later: a registry or a token server that is not reached, breaks
-//! off or is overloaded will, one that does not have or not give the image will not.
+//! Every error records whether it is transient. An unreachable or overloaded registry or token server and a broken
+//! connection are transient; a missing image and a denied request are not.
 //!
-//! Guarantees: an answer is read only as far as its reader wants it, and a token goes to the registry it is for alone.
+//! Guarantees: a response is read only up to the caller's limit, and a token is sent only to the registry that it is
+//! for.
 
 mod places;
 mod refusal;
@@ -45,49 +46,50 @@ use super::{
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two pieces of an answer.
+/// Maximum wait between two chunks of a response.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
-/// For a registry on loopback to answer by TLS. Some that speak plain HTTP wait for the end of a line instead.
+/// Timeout of the TLS probe of an insecure registry. Some plain HTTP servers do not reject it but wait for a newline.
 const TLS_TIMEOUT: Duration = Duration::from_secs(2);
-/// For one that does not understand plain HTTP either.
+/// Timeout of the second TLS probe, after plain HTTP has failed too.
 const PATIENT_TLS_TIMEOUT: Duration = Duration::from_secs(10);
 const REDIRECTS: usize = 10;
-/// Of an answer that is an error or a token.
+/// Maximum size of an error or token response.
 const WORDS_BYTES: usize = 64 << 10;
 
-/// The longest that a registry is left alone, whatever it asks for.
+/// Upper bound on the backoff, whatever `Retry-After` requests.
 const LONGEST_REST: Duration = Duration::from_secs(15 * 60);
-/// After "too many requests" without a word on how long.
+/// Backoff after a 429 without `Retry-After`.
 const USUAL_REST: Duration = Duration::from_secs(5);
-/// A rest that is waited for, and how often in one call.
+/// The longest backoff that a call waits out, and how many times it does so.
 const PATIENCE: Duration = Duration::from_secs(10);
 const RESTS: usize = 3;
-/// How long a mirror that failed is not asked.
+/// How long a mirror is skipped after a failure.
 const MIRROR_REST: Duration = Duration::from_secs(60);
 
 const RATE_LIMIT_HINT: &str =
     " (a login may raise the limit: run `rctl login`, then `rctl apply` again or `rctl image pull`)";
 const BODY_LIMIT_HINT: &str = " (raise the request size limit of the registry or its proxy)";
 
-/// What is known of all registries. The clients are made when first needed: most nodes of a lab never pull.
+/// HTTP clients and cached state for all registries. The clients are created lazily, because most nodes of a lab never
+/// pull.
 #[derive(Default)]
 pub(super) struct Registries {
     outside: OnceLock<Client>,
-    /// For those without a certificate that counts.
+    /// The client for insecure registries, which accepts any certificate.
     trusting: OnceLock<Client>,
     known: Mutex<HashMap<String, Known>>,
     places: Places,
     credentials: Option<Credentials>,
-    /// Asks the mirrors, which must never see the credentials. `None`: this is the anonymous one.
+    /// The anonymous instance, used for mirrors, which must never see the credentials. `None` in that instance itself.
     anonymous: Option<Arc<Registries>>,
 }
 
-/// As whom to ask, for one registry and as long as it takes.
+/// Credentials for one registry, held only for the duration of an operation.
 #[derive(Clone)]
 pub struct Credentials {
     pub user: String,
     pub password: String,
-    /// Instead of a password: what the registry's token server takes.
+    /// An OAuth2 refresh token for the registry's token server, used instead of a password.
     pub identity_token: String,
 }
 
@@ -98,7 +100,7 @@ impl fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// For messages. An identity token comes without a user.
+    /// Names the user in messages. An identity token has no user name.
     fn who(&self) -> String {
         if self.user.is_empty() { "your login".to_owned() } else { format!("user {}", self.user) }
     }
@@ -108,15 +110,15 @@ impl Credentials {
     }
 }
 
-/// Of one registry.
+/// Cached state of one registry.
 #[derive(Default)]
 struct Known {
-    /// Found out where that is allowed: it speaks plain HTTP.
+    /// Whether the registry uses plain HTTP. Only probed for insecure registries.
     is_plain: Option<bool>,
     rests_until: Option<Instant>,
-    /// It wants the credentials themselves, and no token.
+    /// The registry uses Basic authentication instead of tokens.
     wants_password: bool,
-    /// By repository and by what is to be done there.
+    /// Bearer tokens by repository and purpose.
     tokens: HashMap<(String, Purpose), Token>,
 }
 
@@ -131,18 +133,18 @@ impl Registries {
         Self { places, ..Self::default() }
     }
 
-    /// The same for somebody: nothing is known of them that others have found out.
+    /// Returns a client for the given credentials that shares no cached registry state with this one.
     pub(super) fn with(self: &Arc<Self>, credentials: Option<Credentials>) -> Self {
         Self { credentials, places: self.places.clone(), anonymous: Some(self.clone()), ..Self::default() }
     }
 
-    /// Asks for `path` of the image's repository, mirrors first. What is returned is a success, or 416: the range asked
-    /// for is none.
+    /// GETs `path` in the image's repository, trying mirrors first. The response is a success or 416 (range not
+    /// satisfiable).
     pub(super) async fn get(&self, name: &Name, path: &str, headers: HeaderMap) -> Result<Response, ImageError> {
         self.ask(&Method::GET, name, path, headers).await
     }
 
-    /// The same without the content, which registries do not count as a pull.
+    /// Like `get`, but with HEAD, which registries do not count as a pull.
     pub(super) async fn head(&self, name: &Name, path: &str, headers: HeaderMap) -> Result<Response, ImageError> {
         self.ask(&Method::HEAD, name, path, headers).await
     }
@@ -166,7 +168,7 @@ impl Registries {
         self.ask_at(method, "", name, path, headers).await
     }
 
-    /// `root`: what stands before `/v2` in the URL's path.
+    /// `root` is the URL path prefix before `/v2`.
     async fn ask_at(
         &self,
         method: &Method,
@@ -208,7 +210,7 @@ impl Registries {
         }
     }
 
-    /// What goes with a request, as far as it is known.
+    /// The cached `Authorization` header for a request, if there is one.
     fn authorization(&self, name: &Name, purpose: Purpose) -> Option<String> {
         let known = self.known(name);
         if known.wants_password {
@@ -218,7 +220,7 @@ impl Registries {
         token.map(|token| format!("Bearer {token}"))
     }
 
-    /// Gets what a registry that refused a request wants to see.
+    /// Obtains the authorization that a 401 response asks for.
     async fn authorize(&self, name: &Name, refusal: &Response, purpose: Purpose) -> Result<(), ImageError> {
         match Challenge::of(refusal.headers().get_all(WWW_AUTHENTICATE)) {
             Some(challenge) => {
@@ -260,7 +262,7 @@ impl Registries {
         Entry { all: self.known.lock().unwrap_or_else(PoisonError::into_inner), registry: name.registry.clone() }
     }
 
-    /// Waits until the registry may be asked again, or says for how long it may not.
+    /// Waits out the registry's backoff, or fails with the remaining time if that is too long.
     async fn rest(&self, name: &Name) -> Result<(), ImageError> {
         let until = self.known(name).rests_until;
         let left = until.and_then(|until| until.checked_duration_since(Instant::now())).unwrap_or_default();
@@ -273,7 +275,7 @@ impl Registries {
         Ok(())
     }
 
-    /// Takes down how long the registry wants to be left alone; returns what it said itself.
+    /// Records the backoff that the response calls for. Returns the registry's own `Retry-After`.
     fn note_rest(&self, name: &Name, response: &Response) -> Option<Duration> {
         let is_busy = matches!(response.status(), StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
         let asked_for = rest_asked_for(response);
@@ -286,7 +288,7 @@ impl Registries {
         asked_for
     }
 
-    /// Whether it is spoken to whatever its certificate, or without any.
+    /// Whether the registry may use any certificate, or plain HTTP.
     fn is_trusted(&self, name: &Name) -> bool {
         name.is_on_loopback() || self.places.is_insecure(&name.registry)
     }
@@ -326,7 +328,8 @@ impl Registries {
         Ok(slot.get_or_init(|| client).clone())
     }
 
-    /// Registries send blobs from elsewhere, where other rules hold and the token is nobody's business.
+    /// Follows redirects. Registries serve blobs from other hosts, which have their own TLS rules and must not get the
+    /// token.
     async fn follow(
         &self,
         method: &Method,
@@ -392,7 +395,7 @@ impl Registries {
     }
 }
 
-/// What is known of one registry, locked.
+/// A lock guard for the cached state of one registry.
 struct Entry<'k> {
     all: MutexGuard<'k, HashMap<String, Known>>,
     registry: String,
@@ -412,7 +415,7 @@ impl std::ops::DerefMut for Entry<'_> {
     }
 }
 
-/// Reads an answer that may have so many bytes; of a longer one that many and one more.
+/// Reads at most `limit + 1` bytes of a response, so that the caller can detect an oversized one.
 pub(super) async fn read(name: &Name, mut response: Response, limit: usize) -> Result<Vec<u8>, ImageError> {
     let mut bytes = Vec::new();
     while let Some(piece) = response.chunk().await.map_err(|error| unreachable(name, &error))? {
@@ -425,10 +428,10 @@ pub(super) async fn read(name: &Name, mut response: Response, limit: usize) -> R
     Ok(bytes)
 }
 
-/// The registry was not reached, or broke off.
+/// The error for a failed or interrupted connection to the registry.
 pub(super) fn unreachable(name: &Name, error: &reqwest::Error) -> ImageError {
     let cause = chain(error);
-    // The client hands on rustls's errors as text.
+    // The HTTP client exposes rustls errors only as text.
     let remedy = match &cause {
         _ if cause.contains("InvalidContentType") => {
             " (if it speaks plain HTTP, name it in `ROSTER_INSECURE_REGISTRIES`)"
@@ -447,7 +450,7 @@ fn busy(name: &Name, what: String, rest: Duration) -> ImageError {
     ImageError::Registry { registry: name.registry.clone(), what, transient: true, busy_for: Some(rest) }
 }
 
-/// By a registry that was asked in the way that it speaks.
+/// Whether the response shows that the request used the right protocol (TLS or plain HTTP).
 fn was_understood(answer: &Result<Response, ImageError>) -> bool {
     let understands = |status: StatusCode| {
         status.is_success() || matches!(status, StatusCode::UNAUTHORIZED | StatusCode::RANGE_NOT_SATISFIABLE)
@@ -455,7 +458,8 @@ fn was_understood(answer: &Result<Response, ImageError>) -> bool {
     answer.as_ref().is_ok_and(|response| understands(response.status()))
 }
 
-/// Servers that speak TLS answer 400 to plain HTTP, or hang up; a registry that speaks plain HTTP hangs up on TLS.
+/// Whether the protocol may be wrong. A TLS server responds to plain HTTP with 400 or disconnects; a plain HTTP server
+/// disconnects on TLS.
 fn may_speak_otherwise(answer: &Result<Response, ImageError>) -> bool {
     match answer {
         Ok(response) => response.status() == StatusCode::BAD_REQUEST,
@@ -467,7 +471,7 @@ fn url(name: &Name, text: &str) -> Result<Url, ImageError> {
     Url::parse(text).map_err(|error| failed(name, format!("{text:?} is not an address: {error}"), false))
 }
 
-/// The message with those below it: the outer ones of an HTTP client say little.
+/// The message with its sources, because the outer errors of an HTTP client carry little information.
 fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

@@ -1,5 +1,5 @@
-//! Bytes that are given up for the time in which images are removed: before anything is free, it must be written down which
-//! ones stay, also on a disk that is full to the last byte.
+//! A 1 MiB ballast file, deleted while images are removed. The new index must be written before any space is freed, and
+//! that must work on a completely full disk.
 
 use std::{fs, io};
 
@@ -8,7 +8,7 @@ use super::{error::ImageError, store::Store};
 const BYTES: usize = 1 << 20;
 
 impl Store {
-    /// For what removes images.
+    /// Runs `remove` with the ballast file deleted, then recreates the file.
     pub(super) fn freeing<T>(&self, remove: impl FnOnce() -> Result<T, ImageError>) -> Result<T, ImageError> {
         let path = self.reserve_path();
         match fs::remove_file(&path) {
@@ -22,7 +22,7 @@ impl Store {
         removed
     }
 
-    /// As far as there is room.
+    /// Creates the ballast file, if there is space.
     pub(super) fn keep_reserve(&self) {
         let path = self.reserve_path();
         if let Err(error) = fs::write(&path, vec![0; BYTES]) {

@@ -1,9 +1,9 @@
-//! Images as archives of the kind that `docker save` writes.
+//! Writes images as `docker save` archives.
 //!
-//! A layer's archive is written anew from its directory: by the recipe that was kept when it was unpacked, or for a layer
-//! that was built here as [`Layers::upper`] has it. Guarantees: an archive that does not have the digest that the image's
-//! configuration gives it breaks off. Absent: layers for which there is neither, as those that agents of the first release
-//! unpacked; they can only be left out for a receiver that has them.
+//! A layer's archive is recreated from its directory: from the tar-split data recorded when it was unpacked or, for a
+//! layer built on this node, by [`Layers::upper`]. Guarantees: writing fails if an archive does not match the digest in
+//! the image's configuration. Not supported: layers for which neither works, such as those unpacked by agents that
+//! recorded no tar-split data. They can only be omitted for a receiver that already has them.
 
 use std::{
     io::{self, Write},
@@ -22,37 +22,37 @@ use super::{
 };
 use crate::layers::Layers;
 
-/// Of layers that are left out.
+/// Placeholder directory in the manifest for omitted layers.
 const LEFT_OUT: &str = "of-the-base";
 
-/// An image that can be written.
+/// An image that is ready to be written as an archive.
 #[derive(Debug)]
 pub(crate) struct Saving {
     pub(super) names: Vec<String>,
-    /// With its name in the archive.
+    /// The configuration's file name in the archive, and its content.
     pub(super) config: (String, Vec<u8>),
-    /// Each with its name in the archive, and with its content where it is in it.
+    /// Each layer's file name in the archive, and its content unless it is omitted.
     pub(super) layers: Vec<(String, Option<Content>)>,
     _held: Building,
 }
 
-/// A layer as it can be packed again.
+/// What is needed to recreate a layer's archive.
 #[derive(Clone, Debug)]
 pub(super) struct Content {
     dir: PathBuf,
     recipe: Option<PathBuf>,
-    /// Bytes of its archive.
+    /// Size of its archive in bytes.
     size: u64,
     pub(super) diff: Digest,
 }
 
 impl Content {
-    /// What is in its archive is known only when it is written.
+    /// Leaves `size` at 0: the archive's size is only known once it is written.
     pub(super) fn of(dir: PathBuf, recipe: PathBuf, diff: Digest) -> Self {
         Self { dir, recipe: Some(recipe).filter(|recipe| recipe.is_file()), size: 0, diff }
     }
 
-    /// What is written has the layer's digest, or it ends with an error.
+    /// Writes the layer's archive. Fails at the end if it does not match the layer's digest.
     pub(super) fn write(&self, out: impl Write) -> io::Result<()> {
         let mut out = HashingWriter::new(out);
         match &self.recipe {
@@ -68,8 +68,8 @@ impl Content {
 }
 
 impl ImageStore {
-    /// `base`: an image whose layers are left out; empty: none. `present`: the same of single layers, by ChainID.
-    /// `all_names`: also those by digest.
+    /// Prepares an image for saving. Omits the layers of the image `base`, unless that is empty, and those whose
+    /// ChainIDs are in `present`. `all_names` includes names by digest.
     pub(crate) async fn saving(
         &self,
         reference: &str,
@@ -118,7 +118,7 @@ impl ImageStore {
 }
 
 impl Saving {
-    /// Blocks.
+    /// Writes the archive. Blocks.
     pub(crate) fn write(&self, out: impl Write) -> io::Result<()> {
         let layers: Vec<&String> = self.layers.iter().map(|(name, _)| name).collect();
         let manifest = json!([{ "Config": self.config.0, "RepoTags": self.names, "Layers": layers }]).to_string();
@@ -136,7 +136,7 @@ impl Saving {
         archive.append_data(&mut header(self.config.1.len() as u64), &self.config.0, &self.config.1[..])?;
         let mut done: Vec<&String> = Vec::new();
         for (name, content) in &self.layers {
-            // Two layers may be the same.
+            // An image may contain the same layer twice.
             let Some(content) = content.as_ref().filter(|_| !done.contains(&name)) else {
                 continue;
             };

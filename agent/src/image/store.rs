@@ -1,7 +1,7 @@
-//! The directory of the store, its index in memory, and what keeps the two together.
+//! The store's directory and its in-memory index, and the locking that keeps them consistent.
 //!
-//! One writer at a time changes the index (`writing`); readers take the current one without waiting for a disk. A
-//! layer that someone is about to rely on is pinned, so that [`Store::sweep`] leaves it alone.
+//! One writer at a time changes the index (`writing`); readers take the current snapshot without waiting for disk I/O.
+//! A layer that is about to be used is pinned, so that [`Store::sweep`] does not remove it.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -30,7 +30,7 @@ use super::{
     registry::{Places, Registries},
 };
 
-/// Images whose parsed configuration is kept in memory.
+/// Maximum number of parsed image configurations cached in memory.
 const PARSED_IMAGES: usize = 128;
 
 #[derive(Debug)]
@@ -44,14 +44,14 @@ pub(super) struct Store {
     pins: Mutex<HashMap<Digest, usize>>,
     parsed: Mutex<HashMap<Digest, Parsed>>,
     staged: AtomicU64,
-    /// Images that are looked for, by their names.
+    /// Images being fetched, by name.
     pub(super) expected: Mutex<HashMap<String, Weak<Expected>>>,
-    /// What builds have made, and may use again.
+    /// The build cache.
     pub(super) built: Mutex<BuildCache>,
     users: Users,
 }
 
-/// Tells which layers are in use by containers.
+/// A callback that returns the layers in use by containers.
 pub(super) struct Users(pub(super) Box<dyn Fn() -> io::Result<Vec<PathBuf>> + Send + Sync>);
 
 impl fmt::Debug for Users {
@@ -66,10 +66,11 @@ struct Parsed {
     layers: Arc<[PathBuf]>,
 }
 
-/// Held by whoever changes the index or removes files.
+/// The write lock, held while the index is changed or files are removed.
 pub(super) type Writing<'s> = MutexGuard<'s, ()>;
 
-/// Nothing panics while it holds one of these locks; what they guard is whole between any two statements anyway.
+/// Locks a mutex, ignoring poisoning: nothing panics under these locks, and their data is consistent between any two
+/// statements.
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -132,7 +133,7 @@ impl Store {
         lock(&self.writing)
     }
 
-    /// Puts a changed index on disk, then in force.
+    /// Writes a changed index to disk, then makes it the current one.
     pub(super) fn replace_index(&self, _writing: &Writing<'_>, mut index: Index) -> Result<(), ImageError> {
         let Index { names, origins, .. } = &mut index;
         origins.retain(|name, _| names.contains_key(name));
@@ -165,7 +166,7 @@ impl Store {
         self.root.join("layers")
     }
 
-    /// How to pack a layer again; there need not be one.
+    /// The path of a layer's tar-split file, which may not exist.
     pub(super) fn recipe_path(&self, chain: Digest) -> PathBuf {
         self.recipe_dir().join(chain.hex())
     }
@@ -174,7 +175,7 @@ impl Store {
         self.root.join("recipes")
     }
 
-    /// Named by bare digits: a colon would end a path in overlayfs' mount options.
+    /// The directory name omits `sha256:`, because a colon separates paths in overlayfs mount options.
     pub(super) fn layer_path(&self, chain: Digest) -> PathBuf {
         self.layer_dir().join(chain.hex())
     }
@@ -187,9 +188,9 @@ impl Store {
         Ok(Staging { path })
     }
 
-    /// Keeps a layer from being swept away, and tells whether it is there.
+    /// Protects a layer from the sweep. Returns its record if an image has it.
     pub(super) fn pin(&self, chain: Digest) -> Option<LayerRecord> {
-        // First pinned, then looked up: a sweep in between leaves it.
+        // Pin before the lookup, so that a concurrent sweep cannot remove the layer.
         *lock(&self.pins).entry(chain).or_default() += 1;
         self.index().images.values().flat_map(|image| &image.layers).find(|layer| layer.chain == chain).copied()
     }
@@ -204,12 +205,12 @@ impl Store {
         }
     }
 
-    /// Of all images, by ChainID.
+    /// The ChainIDs of all images' layers.
     pub(super) fn layers(&self) -> BTreeSet<Digest> {
         self.index().images.values().flat_map(|image| &image.layers).map(|layer| layer.chain).collect()
     }
 
-    /// The image a reference means, if the store has it.
+    /// Resolves a reference to the id of an image in the store.
     pub(super) fn find(&self, index: &Index, text: &str) -> Result<Option<Digest>, ImageError> {
         Ok(match Reference::parse(text)? {
             Reference::Id(id) => index.images.contains_key(&id).then_some(id),
@@ -235,7 +236,7 @@ impl Store {
         Some(image_of(id, index.images.get(&id)?, index, parsed))
     }
 
-    /// The image, its configuration read and checked. Blocks on the disk.
+    /// Returns the image, reading and verifying its configuration. Blocks on disk I/O.
     pub(super) fn load_image(&self, index: &Index, id: Digest) -> Result<Option<Image>, ImageError> {
         if let Some(image) = self.cached(index, id) {
             return Ok(Some(image));
@@ -265,7 +266,8 @@ impl Store {
         Ok(Some(image_of(id, record, index, parsed)))
     }
 
-    /// Takes a name away, or with an id all of an image's; an image without a tag goes. Blocks on the disk.
+    /// Removes a name or, given an id, all names of an image. An image left without a tag is deleted. Blocks on disk
+    /// I/O.
     pub(super) fn remove(&self, text: &str, in_use: &HashSet<String>) -> Result<Removed, ImageError> {
         let writing = self.write_lock();
         let mut index = (*self.index()).clone();
@@ -295,7 +297,7 @@ impl Store {
             Some(name) => {
                 index.names.remove(&name.to_string());
                 removed.untagged.push(name.familiar());
-                // Digests stay only as long as a tag does, unless it was by digest that people named it.
+                // Names by digest keep the image only if the user removed a name by digest, not a tag.
                 let mut left = index.names.iter().filter(|(_, of)| **of == id).map(|(name, _)| name);
                 !left.any(|left| !name.is_tag() || !left.contains('@'))
             }
@@ -311,7 +313,8 @@ impl Store {
         Ok((id, removed))
     }
 
-    /// Removes the layers and blobs that no image refers to, no container uses, and nobody is about to refer to.
+    /// Removes the layers and blobs that are not referenced by an image or the build cache, used by a container, or
+    /// pinned.
     pub(super) fn sweep(&self, _writing: &Writing<'_>) -> Result<(), ImageError> {
         let index = self.index();
         let mut layers: HashSet<String> =
@@ -346,7 +349,7 @@ impl Store {
         Ok(())
     }
 
-    /// Forgets images that lost a part, for example to a careless `rm`: they would fail at every start.
+    /// Drops images with missing files, for example after a careless `rm`, because every start of them would fail.
     fn drop_incomplete(&self, index: &mut Index) -> bool {
         let is_whole = |id: &Digest, image: &ImageRecord| {
             self.blob_path(*id).is_file() && image.layers.iter().all(|layer| self.layer_path(layer.chain).is_dir())

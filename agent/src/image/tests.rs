@@ -1,6 +1,6 @@
-//! The store as its users see it. Archives are built here, byte by byte where they must be wrong.
+//! Tests of the store through its public interface. Archives are built here, byte by byte where they must be invalid.
 //!
-//! Unpacking sets owners and makes device nodes, so these tests run as root, like the agent.
+//! Unpacking sets owners and creates device nodes, so these tests run as root, like the agent.
 
 mod build;
 mod commit;
@@ -59,7 +59,7 @@ impl Fixture {
         found
     }
 
-    /// The archive is refused, and nothing is left of it.
+    /// Asserts that the archive is rejected and leaves nothing behind.
     async fn refuses(&self, archive: &[u8]) -> ImageError {
         let before = self.contents();
         let error = match self.store.load(archive).await {
@@ -73,7 +73,7 @@ impl Fixture {
     }
 }
 
-/// Each file with what tells it from others: kind, mode, owner, and content or link target.
+/// Records each file's type, mode, owner, and content digest or symlink target.
 fn describe(root: &Path, relative: &Path, found: &mut BTreeMap<PathBuf, String>) {
     for entry in there(std::fs::read_dir(root.join(relative))).into_iter().flatten() {
         let name = relative.join(entry.unwrap().file_name());
@@ -93,7 +93,7 @@ fn describe(root: &Path, relative: &Path, found: &mut BTreeMap<PathBuf, String>)
     }
 }
 
-/// Unless it has gone: the store may be tidying up meanwhile.
+/// Returns `None` if the file is gone, because the store may be cleaning up concurrently.
 fn there<T>(read: std::io::Result<T>) -> Option<T> {
     match read {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,

@@ -1,12 +1,13 @@
-//! One layer's tar stream becomes a directory that overlayfs can take as a lower directory.
+//! Unpacks a layer's tar stream into a directory that overlayfs can use as a lower directory.
 //!
-//! Guarantees: nothing is made outside the directory ([`super::beneath`]); owners, modes with setuid, times, hard
-//! links, `security.capability` and `user.*` attributes are as the archive says; whiteouts take overlayfs' form. Where
-//! a layer leaves out a directory it puts something into, that directory looks as it does in the layers below. What lies
-//! behind a symbolic link to a directory goes where the link leads in the container ([`route`]).
+//! Guarantees: nothing is created outside the directory ([`super::beneath`]); owners, modes including setuid, times,
+//! hard links, and the `security.capability` and `user.*` xattrs are preserved; whiteouts are converted to overlayfs
+//! format. A parent directory that the layer omits gets its attributes from the layers below. An entry whose path
+//! contains a symlink is created where that symlink resolves in the container ([`route`]).
 //!
-//! Deliberately absent: device nodes. A container gets its `/dev` from the runtime, an image's own would open the
-//! host's disks; they are left out with a debug line. The one exception is the character device 0/0, a whiteout.
+//! Deliberately absent: device nodes. A container gets its `/dev` from the runtime, and an image's own nodes could
+//! expose the host's disks, so they are skipped with a debug log. The one exception is the character device 0/0, a
+//! whiteout.
 
 mod layer;
 mod route;
@@ -28,21 +29,21 @@ use super::{
     recipe::{Recorded, Recorder},
 };
 
-/// What a layer turned out to be.
+/// Digests and sizes of an unpacked layer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Unpacked {
-    /// Of the stream as it came, compressed or not, and its length.
+    /// Digest and size of the input stream, compressed or not.
     pub(super) blob: Digest,
     pub(super) blob_size: u64,
-    /// Of the tar stream within: the layer's DiffID.
+    /// Digest of the uncompressed tar stream: the layer's DiffID.
     pub(super) diff: Digest,
-    /// Bytes of its files.
+    /// Total size of its files in bytes.
     pub(super) size: u64,
 }
 
-/// Unpacks a layer (tar, plain or packed) into the empty directory `target`. `lowers` are the layers below,
-/// lowest first. `budget` is what it may unpack to, and is used up by it. `recorder` writes down how to pack it again, where
-/// that is possible.
+/// Unpacks a layer (tar, plain or compressed) into the empty directory `target`. `lowers` are the layers below, lowest
+/// first. `budget` is the number of uncompressed bytes allowed, and is decremented. `recorder` records the tar-split
+/// data, if possible.
 pub(super) fn unpack(
     input: impl Read,
     place: &str,
@@ -58,7 +59,7 @@ pub(super) fn unpack(
         extract(plain, place, target, lowers, limits, recorder)
     };
     match Packing::of(input).map_err(failed)? {
-        // Hashing is most of the work, and here both digests are the same.
+        // Hash only once: hashing is most of the work, and without compression both digests are the same.
         (packing @ Packing::Plain, input) => extract(&mut packing.undo(input, place).map_err(failed)?),
         (packing, input) => {
             let mut blob = HashingReader::new(input);
@@ -70,7 +71,7 @@ pub(super) fn unpack(
     }
 }
 
-/// The same of a tar stream that is not packed.
+/// Unpacks an uncompressed tar stream.
 fn extract(
     plain: impl Read,
     place: &str,
@@ -95,7 +96,7 @@ fn extract(
     Ok(Unpacked { blob: diff, blob_size: length, diff, size })
 }
 
-/// Stops a stream that unpacks to more than it may.
+/// A reader that fails once a stream exceeds its size budget.
 #[derive(Debug)]
 pub(super) struct Budgeted<'b, R> {
     pub(super) inner: R,

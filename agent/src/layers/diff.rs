@@ -1,4 +1,4 @@
-//! What a container changed: its upper layer beside those below.
+//! Lists a container's changes by comparing its upper layer with the lower ones.
 
 use std::{
     collections::BTreeMap,
@@ -12,17 +12,17 @@ use nix::sys::stat::FileStat;
 use super::{Change, Layers, Level, is_opaque, names};
 use crate::image::beneath::{is_dir, is_whiteout};
 
-/// Of one name: what the upper layer has, and what those below show.
+/// The entries for one name in the upper layer and in the merged lower layers.
 struct Pair {
     upper: Option<FileStat>,
     lower: Option<FileStat>,
-    /// Of a directory: nothing below it shows through.
+    /// The parent directory is opaque, or inside an opaque one, so lower entries are hidden.
     covers: bool,
 }
 
 impl Layers {
-    /// Every change, each directory before what is in it, by name. A directory that was made anew in the place of
-    /// another one is changed, and what it lacks is deleted.
+    /// Reports every change in name order, each directory before its contents. A directory that was removed and created
+    /// again is reported as changed, and its former entries as deleted.
     pub(crate) fn changes(&self, tell: &mut dyn FnMut(Change, &Path) -> io::Result<()>) -> io::Result<()> {
         let below: Vec<usize> = (1..self.0.len()).collect();
         let mut levels: Vec<Level<Pair>> = self.compare(PathBuf::new(), below, false)?.into_iter().collect();
@@ -47,7 +47,7 @@ impl Layers {
         Ok(())
     }
 
-    /// `None` where the directory has gone meanwhile.
+    /// Compares one directory. Returns `None` if it was removed concurrently.
     fn compare(&self, path: PathBuf, among: Vec<usize>, covered: bool) -> io::Result<Option<Level<Pair>>> {
         let upper = self.directories(&path, &[0])?;
         let Some((_, dir)) = upper.first() else { return Ok(None) };

@@ -28,16 +28,16 @@ use super::{
 use crate::image::beneath::{file_type, is_dir, is_whiteout};
 
 const BUFFER: usize = 128 << 10;
-/// The holes of a smaller file are written as the zeros they read as.
+/// Files below this size are never stored as sparse: their holes are written as zeros.
 const WORTH_IT: u64 = 1 << 20;
-/// Stretches of data in one file that are told apart; behind them it is written whole.
+/// Maximum number of data extents per sparse file. The rest of the file is written as one extent.
 const MAX_STRETCHES: usize = 10_000;
-/// Files with several names that are remembered; further ones are written once for each name.
+/// Maximum number of hard-linked files tracked. Further ones are written once for each name.
 const MAX_LINKED: usize = 100_000;
 
 impl Layers {
-    /// All files, as the container sees them without what is mounted over them. Sockets are left out, as tar has no
-    /// place for them; of a file that shrinks meanwhile the rest is zeros.
+    /// Writes all files as the container sees them, without its mounts. Sockets are skipped, because tar cannot
+    /// represent them. A file that shrinks during the export is padded with zeros.
     pub(crate) fn export(&self, out: impl Write) -> io::Result<()> {
         let mut export = Export::new(self, out);
         let mut levels: Vec<Level<(usize, FileStat)>> = vec![self.level(PathBuf::new(), &self.all())?];
@@ -68,11 +68,11 @@ impl Layers {
 pub(super) struct Export<'a, W> {
     layers: &'a Layers,
     pub(super) tar: TarWriter<W>,
-    /// Holes are written as the zeros they read as.
+    /// Whether to write holes as zeros instead of using sparse entries.
     pub(super) dense: bool,
-    /// Of files, so far.
+    /// Total size of the files written so far.
     pub(super) bytes: u64,
-    /// By layer, device and inode: the first name.
+    /// The first path of each hard-linked file, by layer, device and inode.
     linked: HashMap<(usize, u64, u64), PathBuf>,
 }
 
@@ -156,7 +156,7 @@ impl<'a, W: Write> Export<'a, W> {
         self.tar.pad(size)
     }
 
-    /// `None` for what is no plain file by now.
+    /// Returns `None` if the entry is no longer a regular file.
     fn open(&self, layer: usize, path: &Path) -> io::Result<Option<File>> {
         open_plain(&self.parent(layer, path)?, path.file_name().unwrap_or_default())
     }
@@ -171,7 +171,8 @@ impl<'a, W: Write> Export<'a, W> {
     }
 }
 
-/// `None` for what is no plain file. Looked at before it is opened: opening a device or a fifo does things.
+/// Opens a regular file, or returns `None` for any other type. The type is checked first, because opening a device or a
+/// FIFO has side effects.
 pub(crate) fn open_plain(dir: &OwnedFd, name: &OsStr) -> io::Result<Option<File>> {
     let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     let found = openat(dir, name, flags, Mode::empty())?;
@@ -181,7 +182,7 @@ pub(crate) fn open_plain(dir: &OwnedFd, name: &OsStr) -> io::Result<Option<File>
     File::open(format!("/proc/self/fd/{}", found.as_raw_fd())).map(Some)
 }
 
-/// Exactly so many bytes.
+/// Copies exactly `length` bytes, padding with zeros if the file is shorter.
 fn copy(file: &File, mut at: u64, length: u64, out: &mut impl Write) -> io::Result<()> {
     let end = at + length;
     let mut buffer = vec![0; BUFFER];
@@ -198,7 +199,7 @@ fn copy(file: &File, mut at: u64, length: u64, out: &mut impl Write) -> io::Resu
     Ok(())
 }
 
-/// Where the file has data; at its end an empty one, so that its length is kept.
+/// Returns the file's data extents. If it ends in a hole, a final empty extent preserves its length.
 fn stretches(file: &File, size: u64) -> io::Result<Vec<Stretch>> {
     let mut file = file.try_clone()?;
     let offset = |number: u64| i64::try_from(number).map_err(io::Error::other);
@@ -230,7 +231,7 @@ fn stretches(file: &File, size: u64) -> io::Result<Vec<Stretch>> {
     Ok(found)
 }
 
-/// Those that are the file's, not the layer's.
+/// Returns the xattrs that belong to the file, not those that overlayfs uses.
 fn attributes(file: &File) -> Vec<(Vec<u8>, Vec<u8>)> {
     let ours = |name: &[u8]| name == b"security.capability" || name.starts_with(b"user.");
     let Ok(names) = file.list_xattr() else { return Vec::new() };
@@ -241,7 +242,7 @@ fn attributes(file: &File) -> Vec<(Vec<u8>, Vec<u8>)> {
     found.collect()
 }
 
-/// Removed, or replaced by something else, since it was listed.
+/// Whether the error means that the entry was removed or replaced since it was listed.
 fn is_gone(error: &io::Error) -> bool {
     let gone = [Errno::ENOENT, Errno::ENOTDIR, Errno::ELOOP, Errno::EINVAL];
     error.raw_os_error().is_some_and(|number| gone.contains(&Errno::from_raw(number)))

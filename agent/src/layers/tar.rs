@@ -1,4 +1,4 @@
-//! Writes a tar stream: ustar, with pax extended headers for what does not fit it, and GNU's form of files with holes.
+//! Writes a tar stream: ustar, with pax extended headers for fields that do not fit, and GNU sparse files.
 //!
 //! Formats: tar(5); POSIX.1-2017, pax, "pax Extended Header"; GNU tar's manual, "PAX Format, Version 1.0" of sparse
 //! files.
@@ -8,10 +8,10 @@ use std::io::{self, Write};
 use tar::{EntryType, Header};
 
 const BLOCK: usize = 512;
-/// Of a name or a link in ustar, without its prefix.
+/// Maximum length of a name or link target in ustar, without the prefix field.
 const NAME: usize = 100;
 
-/// What a header says.
+/// The fields of a tar header.
 #[derive(Clone, Debug)]
 pub(super) struct Head {
     pub(super) kind: EntryType,
@@ -20,13 +20,13 @@ pub(super) struct Head {
     pub(super) mode: u32,
     pub(super) uid: u32,
     pub(super) gid: u32,
-    /// Seconds since 1970.
+    /// Unix time in seconds.
     pub(super) mtime: u64,
     pub(super) device: (u32, u32),
     pub(super) xattrs: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-/// A stretch of a file that holds data: where it begins, and its length.
+/// A data extent of a sparse file: offset and length.
 pub(super) type Stretch = (u64, u64);
 
 #[derive(Debug)]
@@ -39,12 +39,13 @@ impl<W: Write> TarWriter<W> {
         Self { out }
     }
 
-    /// Its `size` bytes of content follow, then [`TarWriter::pad`].
+    /// Writes a header. The caller then writes `size` bytes of content and calls [`TarWriter::pad`].
     pub(super) fn head(&mut self, head: &Head, size: u64) -> io::Result<&mut W> {
         self.write(head, size, Vec::new())
     }
 
-    /// The data of all stretches follows, then [`TarWriter::pad`]; returned is how many bytes to pad for.
+    /// Writes a sparse file's header and map. The caller then writes the data of all extents and calls
+    /// [`TarWriter::pad`] with the returned size.
     pub(super) fn sparse(&mut self, head: &Head, size: u64, stretches: &[Stretch]) -> io::Result<u64> {
         let mut map = format!("{}\n", stretches.len());
         stretches.iter().for_each(|(at, length)| map.push_str(&format!("{at}\n{length}\n")));
@@ -57,7 +58,7 @@ impl<W: Write> TarWriter<W> {
             (b"GNU.sparse.name".to_vec(), head.path.clone()),
             (b"GNU.sparse.realsize".to_vec(), size.to_string().into_bytes()),
         ];
-        // For those who do not know the form, under a name that is not the file's.
+        // Readers without sparse support extract the raw entry under this name instead of the file's.
         let path = [b"GNUSparseFile.0/".as_slice(), &head.path].concat();
         let stored = map.len() as u64 + data;
         self.write(&Head { path, ..head.clone() }, stored, records)?.write_all(&map)?;
@@ -68,7 +69,7 @@ impl<W: Write> TarWriter<W> {
         &mut self.out
     }
 
-    /// After `size` bytes of content.
+    /// Pads to a block boundary after `size` bytes of content.
     pub(super) fn pad(&mut self, size: u64) -> io::Result<()> {
         let over = usize::try_from(size % BLOCK as u64).unwrap_or(0);
         if over > 0 { self.out.write_all(&[0; BLOCK][over..]) } else { Ok(()) }
@@ -119,7 +120,7 @@ fn block(head: &Head, size: u64) -> io::Result<Header> {
     Ok(header)
 }
 
-/// `LENGTH KEY=VALUE\n`, where the length counts its own digits.
+/// A pax record, `LENGTH KEY=VALUE\n`, where the length includes its own digits.
 fn record(key: &[u8], value: &[u8]) -> Vec<u8> {
     let rest = key.len() + value.len() + 3;
     let mut length = rest + 1;

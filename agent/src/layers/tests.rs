@@ -1,4 +1,4 @@
-//! Layers as overlayfs leaves them. Whiteouts and opaque marks need root, as all of the agent does.
+//! Tests on layers in overlayfs format. Creating whiteouts and opaque directories needs root, like the agent itself.
 
 use std::{
     collections::BTreeMap,
@@ -18,7 +18,7 @@ use xattr::FileExt;
 
 use super::*;
 
-/// Directories `2`, `1` (both of an image) and `0` (the container's).
+/// Three layer directories: `2` and `1` belong to the image, `0` to the container.
 struct Stack(TempDir);
 
 impl Stack {
@@ -96,13 +96,13 @@ fn changes_are_added_changed_or_deleted() {
     stack.file("0/etc/made", "");
     stack.whiteout("0/usr");
     stack.whiteout("0/gone");
-    // Hides nothing: it was never there, or is hidden already.
+    // These whiteouts hide nothing: the name never existed, or is already hidden.
     stack.whiteout("0/etc/never");
     stack.whiteout("0/nothing");
-    // The directory was made anew, with something of the same name in it.
+    // The directory was removed and created again, with an entry of the same name.
     stack.opaque("0/var/cache");
     stack.file("0/var/cache/sub/new", "");
-    // A link became a directory.
+    // A symlink was replaced by a directory.
     stack.file("0/link/file", "");
     assert_eq!(
         stack.changes(),
@@ -169,7 +169,7 @@ fn an_export_has_what_the_container_sees() {
 }
 
 #[test]
-fn a_huge_file_of_holes_is_a_small_archive() {
+fn a_huge_sparse_file_gives_a_small_archive() {
     let stack = Stack::new();
     let file = File::create(stack.path("0/huge")).expect("made");
     file.set_len(1 << 40).expect("no blocks");
@@ -206,7 +206,7 @@ fn a_tree_that_is_too_deep_is_refused_and_not_followed() {
 }
 
 #[test]
-fn the_own_layer_says_by_whiteouts_what_is_gone() {
+fn the_upper_layer_archive_records_deletions_as_whiteouts() {
     let stack = Stack::new();
     stack.file("1/etc/gone", "");
     stack.file("1/www/old", "");

@@ -1,6 +1,6 @@
-//! A container's own layer as the tar stream of an image's layer: what it changed, and by whiteouts what it removed.
+//! Writes a container's upper layer as an image layer's tar stream: its changes, with whiteouts for deletions.
 //!
-//! The names of whiteouts are by the OCI image specification ("Image Layer Filesystem Changeset").
+//! Whiteout names follow the OCI image specification ("Image Layer Filesystem Changeset").
 
 use std::{
     collections::BTreeMap,
@@ -20,8 +20,8 @@ const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE_MARK: &[u8] = b".wh..wh..opq";
 
 impl Layers {
-    /// The uppermost layer alone. Files are written whole, for layers know no holes. Returns how many bytes they have. The
-    /// same files give the same archive.
+    /// Writes only the topmost layer, and returns the total size of its files. Holes are written as zeros, because
+    /// image layers do not support sparse files. The same files always give the same archive.
     pub(crate) fn upper(&self, out: impl Write) -> io::Result<u64> {
         let mut export = Export::new(self, out);
         export.dense = true;
@@ -57,7 +57,7 @@ impl Layers {
         Ok(bytes)
     }
 
-    /// What the uppermost layer has there, and whether that hides all below.
+    /// Returns the topmost layer's entries in a directory, and whether that directory is opaque.
     fn own(&self, path: PathBuf) -> io::Result<(Level<FileStat>, bool)> {
         let dirs = self.directories(&path, &[0])?;
         let opaque = dirs.first().map_or(Ok(false), |(_, dir)| is_opaque(dir))?;

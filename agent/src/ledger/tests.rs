@@ -89,7 +89,7 @@ fn a_damaged_set_counts_as_none_and_keeps_the_journal() {
 }
 
 #[test]
-fn a_torn_last_line_is_dropped_and_a_damaged_one_told() {
+fn a_torn_last_line_is_dropped_and_a_damaged_one_reported() {
     let directory = tempfile::tempdir().unwrap();
     let (_, mut journal, _) = open(directory.path()).unwrap();
     for name in ["a", "b", "c"] {
@@ -122,9 +122,9 @@ fn the_journal_does_not_grow_for_ever() {
 }
 
 #[test]
-fn a_line_cut_short_by_a_full_disk_is_made_up_for() {
+fn a_line_truncated_by_a_full_disk_is_repaired() {
     let directory = tempfile::tempdir().unwrap();
-    // In a mount namespace of this thread's own, which ends with the test.
+    // Use a mount namespace private to this thread, which disappears with the test.
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
     let (none, private) = (None::<&str>, nix::mount::MsFlags::MS_REC | nix::mount::MsFlags::MS_PRIVATE);
     nix::mount::mount(none, "/", none, private, none).unwrap();
@@ -132,7 +132,7 @@ fn a_line_cut_short_by_a_full_disk_is_made_up_for() {
     nix::mount::mount(Some("tmpfs"), directory.path(), Some("tmpfs"), flags, Some("size=64k")).unwrap();
     let (_, mut journal, _) = open(directory.path()).unwrap();
     let filler = directory.path().join("filler");
-    // All pages but the journal's first.
+    // Fill all pages except the journal's first.
     fs::write(&filler, vec![0; 15 * 4096]).unwrap();
     let mut tasks = (0..).map(|number| id(&format!("t{number}")));
     let failed = tasks.by_ref().find(|task| journal.ended(task, &outcome()).is_err()).unwrap();

@@ -22,7 +22,7 @@ fn authority() -> Authority {
 }
 
 #[test]
-fn what_is_on_disk_counts_whenever_it_comes_and_goes() {
+fn the_identity_on_disk_is_reloaded_when_it_changes() {
     let data = tempfile::tempdir().unwrap();
     let membership = Membership::new(data.path(), "vm1".parse().unwrap());
     assert!(membership.look().unwrap().is_none() && !membership.is_stale());
@@ -44,7 +44,7 @@ fn what_is_on_disk_counts_whenever_it_comes_and_goes() {
 }
 
 #[test]
-fn news_of_the_cluster_never_overwrites_a_newer_identity() {
+fn a_cluster_update_never_overwrites_a_newer_identity() {
     let data = tempfile::tempdir().unwrap();
     let membership = Membership::new(data.path(), "vm1".parse().unwrap());
     let (old, new) = (authority(), authority());
@@ -64,6 +64,6 @@ fn a_certificate_is_due_with_age_or_with_another_authority() {
     assert!(wait > Duration::from_secs(2000) && wait <= Duration::from_secs(2400), "{wait:?}");
     identity.authorities.reverse();
     assert_eq!(due(&identity, None), Duration::ZERO);
-    // One that goes on being signed by the other is not asked for again and again.
+    // If the renewed certificate is still signed by the old CA, renewal is not repeated.
     assert!(due(&identity, signing(&identity)) > Duration::from_secs(2000));
 }

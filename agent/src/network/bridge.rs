@@ -1,6 +1,6 @@
-//! What all containers share on the host: the bridge with its address, two settings of the kernel, the rules.
+//! The host resources that all containers share: the bridge with its address, two sysctls, and the nftables rules.
 //!
-//! Made when the first container needs it, and mended by the same steps, each of which says what it found missing.
+//! They are created when the first container needs them. The same steps repair them, and each reports what was missing.
 
 use std::{
     fs,
@@ -17,7 +17,7 @@ use super::{
 
 const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
 
-/// The bridge's index, and what had to be made or put back.
+/// The bridge's interface index, and what had to be created or restored.
 #[derive(Debug)]
 pub(super) struct Prepared {
     pub(super) index: u32,
@@ -25,7 +25,7 @@ pub(super) struct Prepared {
 }
 
 impl Network {
-    /// The bridge's index, after making whatever is missing of what all tasks share.
+    /// Creates any missing shared resources and returns the bridge's interface index.
     pub(super) async fn bridge(&self) -> Result<u32, NetworkError> {
         let mut prepared = self.prepared.lock().await;
         let link = self.link(&self.config.bridge).await?;
@@ -60,7 +60,7 @@ impl Network {
                 self.make_bridge().await?
             }
         };
-        // Before the bridge gets an address and route_localnet: the rules protect the host from it.
+        // Load the rules before the bridge gets an address and route_localnet, because they protect the host from it.
         missing.extend(self.restore_rules().await?);
         let (address, prefix) = (subnet.gateway(), subnet.prefix());
         let added = self.netlink.add_address(index, address, prefix).await;
@@ -78,12 +78,12 @@ impl Network {
         Ok(Prepared { index, missing })
     }
 
-    /// Containers need both to be reached.
+    /// The two sysctls that must be on for containers to be reachable.
     pub(super) fn settings(&self) -> [PathBuf; 2] {
         [FORWARDING.into(), format!("/proc/sys/net/ipv4/conf/{}/route_localnet", self.config.bridge).into()]
     }
 
-    /// A bridge that has gone leaves its ports behind.
+    /// Creates the bridge and reattaches the veths that a deleted bridge left behind.
     async fn make_bridge(&self) -> Result<u32, NetworkError> {
         let bridge = &self.config.bridge;
         let added = self.netlink.add_bridge(bridge, self.config.subnet.gateway()).await;
@@ -99,7 +99,7 @@ impl Network {
         Ok(made.index)
     }
 
-    /// Loads the rules again where the kernel no longer has them, and says what was wrong.
+    /// Reloads the rules if the kernel no longer has them, and returns what was wrong.
     pub(super) async fn restore_rules(&self) -> Result<Option<String>, NetworkError> {
         let mut rules = self.rules.lock().await;
         if let Some(ports) = rules.ports.clone()
@@ -130,7 +130,7 @@ impl Network {
         Ok(Some(what))
     }
 
-    /// What speaks against taking an interface with the bridge's name for it.
+    /// The reason, if any, why an interface with the bridge's name cannot be used as the bridge.
     async fn foreign(&self, link: &Link) -> Result<Option<String>, NetworkError> {
         if !link.is_bridge {
             return Ok(Some("it is not a bridge".to_owned()));
@@ -163,11 +163,11 @@ impl Network {
     pub(super) async fn remove_bridge(&self) -> Result<(), NetworkError> {
         let bridge = &self.config.bridge;
         let Some(link) = self.link(bridge).await? else { return Ok(()) };
-        // An interface of somebody else's is not ours to remove; nothing of ours can be on it.
+        // Do not remove another program's interface; none of our veths can be attached to it.
         if self.foreign(&link).await?.is_some() {
             return Ok(());
         }
-        // Pairs that no name leads to any more.
+        // Delete orphaned veth pairs that no task refers to any more.
         let ports = self.links().await?.into_iter().filter(|port| port.controller == Some(link.index));
         for port in ports.filter(|port| port.mac.is_some_and(|mac| naming::address_of(&port.name, mac).is_some())) {
             self.delete_pair(&port.name).await?;
@@ -176,7 +176,7 @@ impl Network {
     }
 }
 
-/// Turns a kernel setting on, and says whether it was off.
+/// Enables a sysctl and returns whether it was off.
 fn enable(path: &Path) -> Result<bool, NetworkError> {
     let is_off = !is_on(path).map_err(NetworkError::file("read", path))?;
     if is_off {

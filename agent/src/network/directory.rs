@@ -1,5 +1,5 @@
-//! Who is on this host's networks, here and on other hosts, and who of them answers for a service. Pure data, which the
-//! reconciler makes.
+//! The service directory: the local and remote containers on this host's networks, and the backends of each service.
+//! Pure data, built by the reconciler.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,32 +18,32 @@ use super::names::{Entry, Zone};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Directory {
     pub networks: BTreeMap<NetworkName, Arc<NetworkView>>,
-    /// Those that run, and are not about to stop, wherever they are.
+    /// The replicas on any host that are running and not about to stop.
     pub replicas: Vec<Arc<Replica>>,
     pub beyond: Beyond,
 }
 
-/// The other hosts, and the way to what runs there.
+/// The other hosts, and the routes to their containers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Beyond {
-    /// Where this host takes containers' packets from the others; `None`: it neither takes nor sends any.
+    /// This host's tunnel address. `None`: it neither receives nor sends container traffic.
     pub own: Option<Ipv4Addr>,
-    /// By which the others know it.
+    /// This host's WireGuard public key, as the other hosts know it.
     pub own_key: Option<TunnelKey>,
-    /// UDP, the same on all hosts.
+    /// The tunnel's UDP port, the same on all hosts.
     pub port: u16,
     pub encrypted: bool,
     pub hosts: BTreeMap<Ipv4Addr, Host>,
-    /// By a container's address, its host.
+    /// Maps a container's address to its host.
     pub ways: BTreeMap<Ipv4Addr, Ipv4Addr>,
-    /// Those that no container of this host is on, but which published ports lead to.
+    /// Networks that have no container on this host, but that published ports forward to.
     pub networks: BTreeMap<NetworkName, NetworkSettings>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Host {
     pub node: NodeId,
-    /// Nobody expects it to answer.
+    /// The host is not expected to respond.
     pub silent: bool,
     pub key: Option<TunnelKey>,
 }
@@ -53,28 +53,30 @@ pub struct Replica {
     pub service: ServiceId,
     /// `web.2`
     pub name: Arc<str>,
-    /// No map, which has room for eleven: there may be thousands of replicas, most with one address.
+    /// Not a `BTreeMap`, which allocates room for eleven entries: there may be thousands of replicas, most with one
+    /// address.
     pub addresses: Box<[(NetworkName, Ipv4Addr)]>,
     /// False: its healthcheck has not succeeded yet, or its node is Down.
     pub ready: bool,
     pub node_is_down: bool,
 }
 
-/// By each virtual address, who is behind it.
+/// The backends of each virtual address.
 pub(super) type Targets = BTreeMap<Ipv4Addr, Target>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Target {
     pub(super) containers: Vec<Ipv4Addr>,
-    /// One client is always led to the same.
+    /// Session affinity: a client always reaches the same container.
     pub(super) affinity: bool,
 }
 
-/// The addresses on one network that a service's name leads to.
+/// The backend addresses of each service on each network.
 type Backends<'a> = BTreeMap<(&'a NetworkName, &'a ServiceId), Vec<Ipv4Addr>>;
 
 impl Beyond {
-    /// Leaves out a node that has this host's address, such as a Down one that had it before. The kernel refuses routes to it.
+    /// Drops a node that has this host's address, such as a Down node that had it before. The kernel rejects routes
+    /// through it.
     pub(super) fn drop_own_address(&mut self) {
         if let Some(own) = self.own
             && self.hosts.remove(&own).is_some()
@@ -85,12 +87,12 @@ impl Beyond {
 }
 
 impl Directory {
-    /// Nobody here needs a way to a network.
+    /// Whether this host needs no route to any network.
     pub(super) fn is_empty(&self) -> bool {
         self.networks.is_empty() && self.beyond.networks.is_empty()
     }
 
-    /// As on a host that has no IPv6.
+    /// Removes all IPv6 subnets, for a host without IPv6.
     pub(super) fn do_without_six(&mut self) {
         for view in self.networks.values_mut().filter(|view| view.settings.ipv6.is_some()) {
             Arc::make_mut(view).settings.ipv6 = None;
@@ -98,8 +100,8 @@ impl Directory {
         self.beyond.networks.values_mut().for_each(|settings| settings.ipv6 = None);
     }
 
-    /// Healthy replicas; those that are still starting only where there is none. Members of a cluster that must find each
-    /// other before any of them is healthy would never come up otherwise.
+    /// The healthy replicas of each service or, if it has none, those that are still starting. Otherwise cluster
+    /// members that must find each other before becoming healthy would never come up.
     fn backends(&self) -> Backends<'_> {
         self.preferring(|replica| replica.ready)
     }
@@ -134,7 +136,7 @@ impl Directory {
         targets
     }
 
-    /// What names mean on each network.
+    /// The DNS zone of each network.
     pub(super) fn zones(&self) -> BTreeMap<NetworkName, Zone> {
         let backends = self.backends();
         // Replicas that are still starting are included: members of a cluster wait for each other by `tasks.NAME`.
@@ -167,7 +169,7 @@ impl Directory {
 }
 
 impl Zone {
-    /// Several services of a stack may share a name, which then stands for all of them.
+    /// Adds a DNS name. Several services of a stack may share a name, which then resolves to all of them.
     fn add(&mut self, name: Arc<str>, service: &ServiceId, addresses: Vec<Ipv4Addr>, stable: bool) {
         let entries = self.names.entry(name).or_insert_with(|| Vec::with_capacity(1));
         match entries.iter_mut().find(|entry| entry.stack == service.stack) {

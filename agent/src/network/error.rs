@@ -1,4 +1,4 @@
-//! What can go wrong with the network, each with what to do about it.
+//! Network errors, each with its remedy.
 
 use std::{fmt, io, path::PathBuf};
 
@@ -7,7 +7,7 @@ use roster_model::id::TaskId;
 use super::{faults::DelayError, nft::NftError, subnet::Subnet};
 use crate::capacity::CapacityError;
 
-/// BR_MAX_PORTS (net/bridge/br_private.h) without the number that stands for no port.
+/// BR_MAX_PORTS (net/bridge/br_private.h) minus the reserved number that means "no port".
 pub const MOST_PORTS: u32 = 1023;
 
 #[derive(Debug, thiserror::Error)]
@@ -66,7 +66,7 @@ pub enum NetworkError {
     Several(Errors),
 }
 
-/// What went wrong while going on past errors; never empty.
+/// The errors of an operation that continues after failures; never empty.
 #[derive(Debug)]
 pub struct Errors(pub Vec<NetworkError>);
 
@@ -80,7 +80,7 @@ impl fmt::Display for Errors {
 }
 
 impl NetworkError {
-    /// All errors as one, `Ok` if there are none.
+    /// Combines the errors into one; `Ok` if there are none.
     pub(super) fn all(mut errors: Vec<NetworkError>) -> Result<(), NetworkError> {
         match errors.len() {
             0 => Ok(()),

@@ -1,12 +1,12 @@
-//! Faults of this host's network: packets that vanish between it and others for a while.
+//! Network fault injection: temporarily drops or delays packets between this host and others.
 //!
-//! Each has a table of its own in the packet filter, whose rules count only while an element is in its set. The element
-//! has a timeout: the kernel forgets it by itself, whatever has become of the agent by then, and the rules do nothing any
-//! more. The next look removes them.
+//! Each fault has its own nftables table, whose rules apply only while its set contains an element. The element has a
+//! timeout, so the kernel expires it even if the agent has died, and the rules stop matching. The next check deletes
+//! them.
 //!
-//! Rules meet what comes from other hosts and what goes there, of the host itself, its containers and the tunnel between
-//! hosts alike. Loopback, the containers' bridge and port 22 stay open, and so do IPv6's questions for neighbours, without
-//! which port 22 could not be reached.
+//! The rules match all traffic to and from other hosts: that of the host itself, its containers and the tunnel.
+//! Loopback, the container bridge and port 22 are exempt, and so is IPv6 neighbour discovery, without which port 22
+//! would be unreachable.
 
 mod delay;
 
@@ -21,12 +21,12 @@ use serde_json::Value;
 pub use self::delay::DelayError;
 use super::{Network, NetworkError, nft};
 
-/// Of what vanishes above a rate, bytes that may come at once: the kernel hands on pieces of up to 64 KiB.
+/// Minimum burst of a rate limit, in bytes: the kernel passes on packets of up to 64 KiB.
 const LEAST_BURST: u64 = 128 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Disturbance {
-    /// Nothing passes between this host and those addresses; none: any other host.
+    /// Drops all traffic between this host and these addresses. Empty: all other hosts.
     Cut(Vec<IpAddr>),
     Slow(Slowness),
 }
@@ -41,7 +41,7 @@ impl Disturbance {
 }
 
 impl Network {
-    /// Whether the kernel would take it. Changes nothing for longer than that takes.
+    /// Checks whether the kernel would accept the fault. Leaves no lasting change.
     pub async fn try_fault(&self, id: &FaultId, what: &Disturbance, lasts: Duration) -> Result<(), NetworkError> {
         let mut is_disturbed = self.is_disturbed.lock().await;
         if self.prepare_delay(&mut is_disturbed, id, what).await? {
@@ -50,7 +50,7 @@ impl Network {
         nft::check(&self.disturbing(id, what, lasts)).await.map_err(|source| self.fault_error(id, source))
     }
 
-    /// From now on. The same again counts its time anew.
+    /// Starts the fault. Calling this again restarts its timeout.
     pub async fn begin_fault(&self, id: &FaultId, what: &Disturbance, lasts: Duration) -> Result<(), NetworkError> {
         let mut is_disturbed = self.is_disturbed.lock().await;
         let prepared = self.prepare_delay(&mut is_disturbed, id, what).await?;
@@ -62,7 +62,7 @@ impl Network {
         begun.map_err(|source| self.fault_error(id, source))
     }
 
-    /// Whether there was something to prepare.
+    /// Installs the delay qdiscs if the fault needs them. Returns whether it did.
     async fn prepare_delay(
         &self,
         is_disturbed: &mut bool,
@@ -81,7 +81,7 @@ impl Network {
         Ok(true)
     }
 
-    /// Nothing happens where it is not on.
+    /// Stops the fault. Does nothing if it is not active.
     pub async fn end_fault(&self, id: &FaultId) -> Result<(), NetworkError> {
         let _turn = self.is_disturbed.lock().await;
         match self.table_of(id).await? {
@@ -90,13 +90,13 @@ impl Network {
         }
     }
 
-    /// Those that are on. What is left of others is removed.
+    /// Lists the active faults and removes the leftovers of expired ones.
     pub async fn faults(&self) -> Result<Vec<FaultId>, NetworkError> {
         let on = self.look(&mut *self.is_disturbed.lock().await).await?;
         Ok(on.into_iter().map(|(id, _)| id).collect())
     }
 
-    /// The same, each with whether it delays packets.
+    /// Lists the active faults, each with whether it delays packets, and removes expired ones.
     async fn look(&self, is_disturbed: &mut bool) -> Result<Vec<(FaultId, bool)>, NetworkError> {
         let mut on = Vec::new();
         if !*is_disturbed {
@@ -113,7 +113,7 @@ impl Network {
         Ok(on)
     }
 
-    /// Ends all.
+    /// Stops all faults.
     pub(super) async fn remove_faults(&self) -> Result<(), NetworkError> {
         for id in self.disturbed_tables().await? {
             self.end_fault(&id).await?;
@@ -129,10 +129,10 @@ impl Network {
         Ok(())
     }
 
-    /// What is in it; `None`: it is not there.
+    /// The objects in the fault's table; `None` if the table does not exist.
     async fn table_of(&self, id: &FaultId) -> Result<Option<Vec<Value>>, NetworkError> {
         match nft::objects(&["list", "table", "inet", &self.fault_table(id)]).await {
-            // Nobody can have begun any without nft.
+            // Without nft, no fault can have been started.
             Err(nft::NftError::Refused(_) | nft::NftError::Run(_)) => Ok(None),
             table => table.map(Some).map_err(|source| self.fault_error(id, source)),
         }
@@ -169,7 +169,7 @@ fn has_elements(table: &[Value]) -> bool {
     table.iter().any(|object| object.pointer("/set/elem").is_some())
 }
 
-/// Its rules change packets, which they do only to have them delayed.
+/// Whether the table's rules modify packets, which they do only to mark them for a delay.
 fn marks(table: &[Value]) -> bool {
     let expressions = |object: &Value| object.pointer("/rule/expr").and_then(Value::as_array).cloned();
     table.iter().filter_map(expressions).flatten().any(|expression| expression.get("mangle").is_some())
@@ -209,7 +209,7 @@ fn rules(table: &str, bridge: &str, what: &Disturbance, lasts: Duration) -> Stri
     )
 }
 
-/// What becomes of packets that have the others' address on this side.
+/// The rules that apply the fault, matching the other hosts' addresses as `side` (`saddr` or `daddr`).
 fn effect(what: &Disturbance, side: &str) -> String {
     let lines = match what {
         Disturbance::Cut(from) if from.is_empty() => vec!["drop".to_owned()],

@@ -1,9 +1,9 @@
-//! The kernel's table of UDP flows (conntrack), which remembers for each where its packets go.
+//! UDP flows in the kernel's conntrack table, which records where each flow's packets go.
 //!
-//! The packet filter is asked for a flow's first packet only. UDP has no end, so a client that goes on sending from one
-//! port would reach for ever what the rules said when it began: a container that is gone, or nothing. Flows are therefore
-//! ended when the rules they follow change, and the next packet begins a new one. TCP connections are left alone: they
-//! end with their container, and a client opens new ones.
+//! NAT rules are evaluated only for a flow's first packet. UDP flows are never closed, so a client that keeps sending
+//! from one port would stay bound to its first destination: a removed container, or nothing. Flows are therefore
+//! deleted when their rules change, and the next packet creates a new one. TCP connections are left alone: they close
+//! with their container, and clients reconnect.
 
 use std::{
     io,
@@ -26,18 +26,18 @@ use super::{
 /// Address and port of one side.
 type End = (IpAddr, u16);
 
-/// One flow, as its first packet was and as it is answered.
+/// A conntrack entry: its original tuple and its reply tuple.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Flow {
     pub(super) from: End,
     pub(super) to: End,
-    /// Who answers: `to`, unless the packets are sent elsewhere.
+    /// The source of replies: `to`, unless the flow is DNATed.
     pub(super) answers: End,
-    /// Where the answers go: `from`, unless it is hidden behind another address.
+    /// The destination of replies: `from`, unless the flow is SNATed.
     pub(super) answered: End,
 }
 
-/// A published UDP port as flows are measured by it.
+/// A published UDP port, against which flows are checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Service {
     /// `None`: every address of the host.
@@ -47,13 +47,13 @@ pub(super) struct Service {
 }
 
 impl Flow {
-    /// Whether one of its ends has such an address.
+    /// Whether any address of the flow satisfies `is_one`.
     pub(super) fn touches(&self, is_one: impl Fn(Ipv4Addr) -> bool) -> bool {
         [self.from, self.to, self.answers, self.answered].iter().any(|end| is_one(four(end.0)))
     }
 
-    /// Whether its packets go elsewhere than a new flow's would. `subnets` are the containers', `local` the host's own
-    /// addresses, `relay` the port of [`super::relay`].
+    /// Whether the flow is stale: its packets do not go where a new flow's would. `subnets` are the container subnets,
+    /// `local` the host's own addresses, and `relay` the port of [`super::relay`].
     pub(super) fn is_astray(
         &self,
         services: &[Service],
@@ -68,7 +68,7 @@ impl Flow {
         let is_published =
             |service: &&Service| service.port == self.to.1 && service.address.is_none_or(|address| address == to);
         let answers = (four(self.answers.0), self.answers.1);
-        // As in the rules: one that names an address goes before one that does not.
+        // As in the rules, a port bound to one address takes precedence over a wildcard.
         let service = services.iter().filter(is_published).max_by_key(|service| service.address.is_some());
         let is_sent_on = self.answers != self.to && subnets.iter().any(|subnet| subnet.contains(answers.0));
         let is_relayed = self.to.0.is_ipv6() && self.answers != self.to && Some(self.answers.1) == relay;
@@ -113,7 +113,7 @@ const CTA_ZONE: u16 = 18;
 const CTA_FILTER: u16 = 25;
 const CTA_TUPLE_IP: u16 = 1;
 const CTA_TUPLE_PROTO: u16 = 2;
-/// Of IPv4 and of IPv6.
+/// The attribute types for IPv4 and IPv6.
 const CTA_IP_SRC: [u16; 2] = [1, 3];
 const CTA_IP_DST: [u16; 2] = [2, 4];
 const CTA_PROTO_NUM: u16 = 1;
@@ -123,15 +123,15 @@ const CTA_FILTER_ORIG_FLAGS: u16 = 1;
 /// In CTA_FILTER_ORIG_FLAGS: the protocol's number must match.
 const FILTER_PROTO_NUM: u32 = 1 << 3;
 
-/// Ends the UDP flows that `which` picks, and says how many there were. Blocks for as long as the kernel's table is long,
-/// `with_six` for twice that.
+/// Deletes the UDP flows that `which` selects and returns their number. Blocks for a scan of the whole conntrack table,
+/// or two scans if `with_six` is set.
 pub(super) fn end(socket: &Netfilter, with_six: bool, which: impl Fn(&Flow) -> bool) -> io::Result<usize> {
     let mut doomed = Vec::new();
     for family in [IPV4].into_iter().chain(with_six.then_some(IPV6)) {
         socket.dump(GET, family, &udp_only(), |entry| {
             let is_udp = nested(entry, &[CTA_TUPLE_ORIG, CTA_TUPLE_PROTO, CTA_PROTO_NUM]) == Some(&[IPPROTO_UDP as u8]);
             if is_udp && Flow::read(entry).is_some_and(|flow| which(&flow)) {
-                // Its number too, for its place may be another flow's by then.
+                // Include the ID, because another flow may have the same tuple by the time of deletion.
                 let names = [CTA_TUPLE_ORIG, CTA_ZONE, CTA_ID];
                 let name = |kind| Some(DefaultNla::new(nesting(kind), attribute(entry, kind)?.to_vec()));
                 doomed.push((family, names.into_iter().filter_map(name).collect::<Vec<_>>()));
@@ -149,7 +149,7 @@ pub(super) fn end(socket: &Netfilter, with_six: bool, which: impl Fn(&Flow) -> b
     Ok(ended)
 }
 
-/// What a client had asked for, before the rules sent it to this server.
+/// The client's original destination, before DNAT sent it to this server.
 pub(super) fn meant(socket: &Netfilter, protocol: Protocol, client: SocketAddr, server: SocketAddr) -> io::Result<End> {
     let address = |[four, six]: [u16; 2], end: SocketAddr| match end.ip() {
         IpAddr::V4(address) => DefaultNla::new(four, address.octets().to_vec()),
@@ -166,7 +166,7 @@ pub(super) fn meant(socket: &Netfilter, protocol: Protocol, client: SocketAddr, 
     Flow::read(&entry).map(|flow| flow.to).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
-/// A container's IPv6 address ends in its IPv4 address. Of others this is nobody's.
+/// The IPv4 address embedded at the end of a container's IPv6 address. Meaningless for other IPv6 addresses.
 fn four(address: IpAddr) -> Ipv4Addr {
     match address {
         IpAddr::V4(address) => address,
@@ -178,7 +178,7 @@ fn nesting(kind: u16) -> u16 {
     if kind == CTA_TUPLE_ORIG { kind | NLA_F_NESTED } else { kind }
 }
 
-/// Spares the way of every TCP connection from the kernel; one that is too old for it (before 5.8) sends them all.
+/// A dump filter that keeps the kernel from sending every TCP connection. Kernels before 5.8 ignore it.
 fn udp_only() -> [DefaultNla; 2] {
     let number = DefaultNla::new(CTA_PROTO_NUM, vec![IPPROTO_UDP as u8]);
     let flags = DefaultNla::new(CTA_FILTER_ORIG_FLAGS, FILTER_PROTO_NUM.to_ne_bytes().to_vec());

@@ -1,8 +1,8 @@
-//! Which address a container gets: the next free one, going round.
+//! IP address allocation for containers: the next free address, round robin.
 //!
-//! Pure. The pool is a table of reservations, not the truth: the truth is in the interfaces that exist, and the pool is
-//! filled from them when it is opened and again before it says that nothing is left. Going round keeps an address that
-//! was just given back unused for as long as possible, so that a peer's stale connection does not meet a new container.
+//! Pure. The pool only holds reservations; the existing interfaces are the source of truth. The pool is refreshed from
+//! them when it is opened, and again before it reports exhaustion. Round robin delays the reuse of a released address
+//! as long as possible, so that a peer's stale connection does not reach a new container.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,9 +22,9 @@ pub(super) struct Pool {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Since {
-    /// Its interface existed during this reading of the interfaces, or was made after it began.
+    /// The address's interface existed during this scan of the interfaces, or was created after the scan began.
     Reading(u64),
-    /// Its interface is being made.
+    /// The address's interface is being created.
     Pending,
 }
 
@@ -33,7 +33,7 @@ impl Pool {
         Self { subnet, taken: BTreeMap::new(), next: subnet.first(), reading: 0 }
     }
 
-    /// The next free address, kept for the caller until [`settle`](Self::settle) or [`release`](Self::release).
+    /// Reserves the next free address until [`settle`](Self::settle) or [`release`](Self::release).
     pub(super) fn take(&mut self) -> Option<Ipv4Addr> {
         if self.taken.len() >= self.subnet.capacity() {
             return None;
@@ -47,7 +47,7 @@ impl Pool {
         Some(address)
     }
 
-    /// The address is on an interface now.
+    /// Records that the address is now assigned to an interface.
     pub(super) fn settle(&mut self, address: Ipv4Addr) {
         if self.is_usable(address) {
             self.taken.insert(address, Since::Reading(self.reading));
@@ -66,13 +66,13 @@ impl Pool {
         self.taken.len()
     }
 
-    /// To be called before the interfaces are read; what is settled from here on outlives [`observe`](Self::observe).
+    /// Call this before scanning the interfaces. Addresses settled from now on survive [`observe`](Self::observe).
     pub(super) fn begin_reading(&mut self) -> u64 {
         self.reading += 1;
         self.reading
     }
 
-    /// Takes what a reading of the interfaces found in place of everything settled before that reading began.
+    /// Replaces all addresses settled before the scan `reading` began with those that the scan found.
     pub(super) fn observe(&mut self, reading: u64, found: impl IntoIterator<Item = Ipv4Addr>) {
         self.taken.retain(|_, since| *since >= Since::Reading(reading));
         for address in found {
@@ -82,7 +82,7 @@ impl Pool {
         }
     }
 
-    /// Begins after the highest address in use, where a pool that had gone on would most likely stand.
+    /// Resumes allocation after the highest address in use, which is most likely where the previous agent's pool stood.
     pub(super) fn begin_after_highest(&mut self) {
         if let Some((&highest, _)) = self.taken.last_key_value() {
             self.next = self.after(highest);
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reading_frees_what_is_gone_and_keeps_what_came_meanwhile() {
+    fn a_scan_frees_vanished_addresses_and_keeps_concurrent_ones() {
         let mut pool = pool("10.0.0.0/29");
         let (gone, stays) = (pool.take().unwrap(), pool.take().unwrap());
         pool.settle(gone);
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pool_taken_back_goes_on_after_the_highest() {
+    fn an_adopted_pool_resumes_after_the_highest_address() {
         let mut pool = pool("10.0.0.0/29");
         let reading = pool.begin_reading();
         pool.observe(reading, [ip(3), ip(6)]);

@@ -1,8 +1,8 @@
-//! Keeps what the host was given for its containers: others reload the firewall, remove addresses, reset the kernel's
-//! settings. And finds what of the host stands in the containers' way, for people to mend.
+//! Repairs the host's container network when other programs reload the firewall, remove addresses or reset sysctls.
+//! Also detects host settings that interfere with containers, for the user to fix.
 //!
-//! A look that finds everything in its place costs some ten system calls: a number that the kernel raises with every
-//! change of rules, two settings, and the way to the containers as the kernel would choose it.
+//! A check that finds nothing wrong costs about ten syscalls: it reads the nftables generation and two sysctls, and
+//! looks up the route to the containers.
 
 use std::{convert::Infallible, net::Ipv4Addr, time::Duration};
 
@@ -20,20 +20,20 @@ use super::{
 };
 use crate::capacity;
 
-/// Between two looks.
+/// Interval between checks.
 const PERIOD: Duration = Duration::from_secs(1);
-/// The same, while somebody undoes again and again what is put back.
+/// Maximum interval between checks, reached when another program keeps undoing the repairs.
 const LONGEST_PERIOD: Duration = Duration::from_secs(64);
-/// Between two searches for obstacles at least; one costs milliseconds.
+/// Minimum interval between searches for interfering host settings; each takes milliseconds.
 const SEARCH_PERIOD: Duration = Duration::from_secs(30);
-/// Between two questions to other hosts.
+/// Interval between probes of other hosts.
 const PROBE_PERIOD: Duration = Duration::from_secs(5);
 
-/// What stands in the containers' way on this host, each with what to do about it.
+/// Warnings about host settings that interfere with container networking, each with its remedy.
 pub type Obstacles = watch::Receiver<Vec<String>>;
 
 impl Network {
-    /// Puts back what is taken away, and says so. Never ends.
+    /// Restores missing network state and logs each repair. Never returns.
     pub async fn keep(&self) -> Infallible {
         let mut told = None;
         let mut tell = |error: &NetworkError| {
@@ -93,7 +93,7 @@ impl Network {
         self.obstacles.subscribe()
     }
 
-    /// What an earlier agent had set up for containers that still run.
+    /// Adopts the network that an earlier agent set up for containers that are still running.
     async fn take_back(&self) -> Result<(), NetworkError> {
         if !self.attached().await?.is_empty() {
             self.bridge().await?;
@@ -101,7 +101,7 @@ impl Network {
         self.take_back_router().await
     }
 
-    /// What was missing and has been put back.
+    /// Repairs the bridge, sysctls and rules. Returns what was missing.
     pub(super) async fn mend(&self) -> Result<Vec<String>, NetworkError> {
         let prepared = self.prepared.lock().await;
         if *prepared && !self.is_reachable() {
@@ -113,14 +113,15 @@ impl Network {
         Ok(missing.into_iter().collect())
     }
 
-    /// Whether the host would forward what containers send, and send to them over their bridge.
+    /// Whether the host forwards the containers' traffic and routes to them through their bridge.
     fn is_reachable(&self) -> bool {
         let subnet = self.config.subnet;
         self.settings().iter().all(|setting| bridge::is_on(setting).is_ok_and(|is_on| is_on))
             && source_toward(subnet.first()) == Some(subnet.gateway())
     }
 
-    /// Looks for what is in the containers' way and tells of what is new. `silent`: hosts that do not answer.
+    /// Searches for host settings that interfere with containers and logs new findings. `silent`: the warning about
+    /// hosts that do not respond.
     pub(super) async fn search(&self, silent: Option<String>) -> Result<(), NetworkError> {
         let mut found: Vec<String> = silent.into_iter().collect();
         let others = self.others().await?;
@@ -139,7 +140,7 @@ impl Network {
                  cannot be reached from this host; if that is needed, choose another subnet with --subnet"
             ));
         }
-        // The others have a name server that asks as the host does.
+        // Containers on networks are unaffected: their DNS server forwards queries from the host's namespace.
         let has_bridged = self.attached().await?.len() > self.connected()?.len();
         let servers = self.resolv_conf()?.servers;
         if has_bridged && servers.contains(&subnet.gateway()) {
@@ -173,14 +174,14 @@ impl Network {
         Ok(())
     }
 
-    /// What the rules of others mean for this network.
+    /// Analyzes how other programs' firewall rules affect this network.
     pub(super) async fn others(&self) -> Result<Others, NetworkError> {
-        // The kernel does not count changes of these.
+        // iptables-legacy has no generation counter, so its rules are read every time.
         let legacy = others::legacy::save().await;
         Ok(self.others_in_nftables().await?.and(Others::read_legacy(&legacy, &self.scope)))
     }
 
-    /// Read again only after others have changed some.
+    /// Analyzes other programs' nftables rules. Cached until another program changes the ruleset.
     async fn others_in_nftables(&self) -> Result<Others, NetworkError> {
         let mut known = self.others.lock().await;
         let changes = {
@@ -201,7 +202,7 @@ impl Network {
     }
 }
 
-/// The address from which the kernel would send there. Nothing is sent.
+/// The source address that the kernel would use to reach `address`. No packet is sent.
 pub(super) fn source_toward(address: Ipv4Addr) -> Option<Ipv4Addr> {
     const ANY_PORT: u16 = 9;
     capacity::source_toward((address, ANY_PORT).into())

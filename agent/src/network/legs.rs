@@ -1,4 +1,4 @@
-//! A container's part in its networks. Pure.
+//! A container's endpoints on its networks. Pure.
 
 use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
@@ -8,7 +8,7 @@ use roster_model::{
     network::{NetworkSettings, NetworkView},
 };
 
-/// Where a container stands on one of its networks.
+/// A container's endpoint on one network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leg {
     pub network: NetworkName,
@@ -16,9 +16,11 @@ pub struct Leg {
     pub settings: NetworkSettings,
 }
 
-/// All of a task's, that of its default route first: of those that lead outside, the one that the spec prefers.
+/// All endpoints of a task. The first has the default route: of the non-internal networks, the one that the spec
+/// prefers.
 ///
-/// One of which the set does not tell is left out. A guest has the host's address there, the gateway.
+/// Networks that the assignment set does not describe are skipped. A host-network container uses the host's address on
+/// its network, which is the gateway.
 pub fn legs(assignment: &Assignment, networks: &BTreeMap<NetworkName, Arc<NetworkView>>) -> Vec<Leg> {
     if let Some(network) = assignment.spec.guest_of(&assignment.service.stack) {
         let settings = networks.get(&network).map(|view| view.settings.clone());

@@ -1,4 +1,4 @@
-//! Whether a program of the host listens on a port.
+//! Detects whether a process on the host listens on a port.
 //!
 //! Reads `/proc/net/{tcp,tcp6,udp,udp6}` (proc(5)) of the calling thread's network namespace.
 
@@ -15,13 +15,14 @@ use roster_model::spec::Protocol;
 /// The state of a TCP socket that listens, in hexadecimal (TCP_LISTEN of linux/net/tcp_states.h).
 const LISTEN: &str = "0A";
 
-/// Whether a socket waits on the port, on any of the host's addresses: publishing the port would take it away from that
-/// program. For UDP any socket bound to the port counts.
+/// Whether a socket listens on the port, on any of the host's addresses. Publishing the port would take its traffic
+/// away from that process. For UDP, any socket bound to the port counts.
 pub fn listening(port: u16, protocol: Protocol) -> io::Result<bool> {
     any_socket(protocol, |local| local.ends_with(&format!(":{port:04X}")))
 }
 
-/// The program whose socket waits on the port, as `nginx (process 812)`; `None`: nobody's, or the kernel's own.
+/// The process that listens on the port, such as `nginx (process 812)`. `None`: there is no listener, or it is the
+/// kernel.
 pub fn listener(port: u16, protocol: Protocol) -> io::Result<Option<String>> {
     let inode = RefCell::new(None);
     any_line(protocol, |local, rest| {
@@ -47,7 +48,7 @@ pub fn listener(port: u16, protocol: Protocol) -> io::Result<Option<String>> {
     }))
 }
 
-/// Every port that a socket waits on, as [`listening`] counts them.
+/// All ports that have a listener, as defined by [`listening`].
 pub fn listening_ports(protocol: Protocol) -> io::Result<BTreeSet<u16>> {
     let ports = RefCell::new(BTreeSet::new());
     any_socket(protocol, |local| {
@@ -58,9 +59,9 @@ pub fn listening_ports(protocol: Protocol) -> io::Result<BTreeSet<u16>> {
     Ok(ports.into_inner())
 }
 
-/// Whether what is sent to this address of the host's finds a socket, be it one for all addresses.
+/// Whether a socket, possibly a wildcard one, receives traffic sent to this host address.
 pub(super) fn is_served(to: SocketAddrV4, protocol: Protocol) -> io::Result<bool> {
-    // In the order of the machine's bytes, an IPv6 address in four such numbers.
+    // Addresses are in host byte order; an IPv6 address is four such words.
     let hex = |address: Ipv4Addr| format!("{:08X}", u32::from_ne_bytes(address.octets()));
     let addresses = [hex(*to.ip()), hex(Ipv4Addr::UNSPECIFIED), "0".repeat(32)];
     let sockets = addresses.map(|address| format!("{address}:{:04X}", to.port()));
@@ -71,7 +72,7 @@ fn any_socket(protocol: Protocol, fits: impl Fn(&str) -> bool) -> io::Result<boo
     any_line(protocol, |local, _| fits(local))
 }
 
-/// `fits` gets the local address, and what follows the remote one.
+/// `fits` receives the local address and the fields after the remote address.
 fn any_line(protocol: Protocol, fits: impl Fn(&str, &[&str]) -> bool) -> io::Result<bool> {
     let tables = match protocol {
         Protocol::Tcp => ["tcp", "tcp6"],

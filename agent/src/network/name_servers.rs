@@ -1,8 +1,8 @@
-//! Whom containers can ask for names: `/etc/resolv.conf` of a container that has an address of its own.
+//! Selects the DNS servers and generates `/etc/resolv.conf` for a container that has its own address.
 //!
-//! The host's file often names a program of the host that listens on loopback, where no container reaches it. Then the
-//! servers count that this program asks itself, wherever it is usual to write them down; then the program, if it listens
-//! on the containers' bridge as well. Only IPv4 addresses are of use, for containers have no others.
+//! The host's file often lists a local resolver on loopback, which containers cannot reach. In that case the resolver's
+//! upstream servers are used, read from their usual locations; failing that, the resolver itself, if it also listens on
+//! the container bridge. Only IPv4 addresses are usable, because containers on the bridge have no IPv6.
 
 use std::{
     fs, io,
@@ -16,22 +16,22 @@ use super::{listening::is_served, names};
 
 const RESOLV_CONF: &str = "etc/resolv.conf";
 
-/// In which systemd-resolved, NetworkManager and dnsmasq (with resolvconf) keep the servers behind their own.
+/// The files in which systemd-resolved, NetworkManager and dnsmasq (with resolvconf) list their upstream servers.
 const UPSTREAMS: [&str; 3] =
     ["run/systemd/resolve/resolv.conf", "run/NetworkManager/no-stub-resolv.conf", "run/dnsmasq/resolv.conf"];
 
 const PORT: u16 = 53;
 
-/// The lines of resolv.conf(5) that mean something to a container.
+/// The lines of resolv.conf(5) that are relevant to a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ResolvConf {
     pub servers: Vec<Ipv4Addr>,
-    /// `search`, `options` and the like, as they were written.
+    /// `search`, `options` and similar lines, verbatim.
     others: Vec<String>,
 }
 
 impl ResolvConf {
-    /// For containers behind `gateway`. `given` goes before whatever the host has.
+    /// The settings for containers behind `gateway`. Servers in `given` override the host's.
     pub(super) fn of_host(given: &[Ipv4Addr], gateway: Ipv4Addr) -> io::Result<Self> {
         let mut found = Self::find(Path::new("/"), given)?;
         if found.servers.is_empty() && is_served(SocketAddrV4::new(gateway, PORT), Protocol::Udp)? {
@@ -61,9 +61,10 @@ impl ResolvConf {
         }
     }
 
-    /// What the file of a container says. `ours`: where it finds the name server of its networks, which asks the others.
+    /// Renders a container's file. `ours`: the address of its networks' DNS server, which forwards to the other
+    /// servers.
     pub fn text(&self, names: &Names, ours: Option<Ipv4Addr>) -> String {
-        // In a container that address means the container: it has a server of its own.
+        // A loopback address refers to the container itself, so it runs its own DNS server.
         let has_own = names.dns.iter().any(IpAddr::is_loopback);
         let servers: Vec<IpAddr> = match ours {
             Some(ours) if !has_own => vec![ours.into()],
@@ -82,8 +83,8 @@ impl ResolvConf {
             true => of_host("options").flat_map(|line| line.split_whitespace().skip(1)).collect(),
             false => names.dns_options.iter().map(String::as_str).collect(),
         };
-        // A name without a dot is most likely a service's, and not one of the host's domain. Not on the host's network,
-        // whose short names musl would no longer find.
+        // A name without a dot is most likely a service name, not a name in the host's domain. Skip this on the host
+        // network, where musl would no longer resolve short host names.
         if ours == Some(names::ADDRESS) && !options.iter().any(|option| option.starts_with("ndots:")) {
             options.push("ndots:0");
         }
@@ -91,7 +92,7 @@ impl ResolvConf {
         lines.iter().map(|line| format!("{line}\n")).collect()
     }
 
-    /// Comments go: they speak of the host.
+    /// Parses resolv.conf(5). Comments are dropped, because they describe the host.
     pub fn parse(text: &str) -> Self {
         let mut parsed = Self::default();
         for line in text.lines() {
@@ -106,7 +107,7 @@ impl ResolvConf {
     }
 }
 
-/// The address, unless it means the host itself.
+/// Parses a server address, rejecting those that refer to the host itself.
 fn reachable(server: &str) -> Option<Ipv4Addr> {
     let mapped = || server.parse::<Ipv6Addr>().ok()?.to_ipv4_mapped();
     let address = server.parse().ok().or_else(mapped)?;

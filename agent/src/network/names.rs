@@ -1,17 +1,17 @@
-//! Names in containers that are on networks: the name server at 127.0.0.11.
+//! DNS for containers on networks: the embedded DNS server at 127.0.0.11.
 //!
-//! One process for all of a host's containers, started by the agent and outliving it as shims do: while no agent runs, it
-//! goes on answering from the files that the last one wrote. The agent writes, the server reads:
+//! One process serves all of a host's containers. The agent starts it, and like the shims it outlives the agent: while
+//! no agent runs, it keeps serving from the files written last. The agent writes these files and the server reads them:
 //!
-//! * `networks/NAME`: who is found on that network ([`Zone`]). Written when that changes, health included.
-//! * `containers/TASK`: how one container asks ([`Asker`]), and `addresses/ADDRESS`, a link to it for each of its
-//!   addresses. Written before the container begins.
-//! * `addresses/GATEWAY`: how the guests of a network ask, containers on the host's own. They all have the host's address,
-//!   and are told apart by the gateway that they ask.
+//! * `networks/NAME`: the records of that network ([`Zone`]). Written on every change, including health changes.
+//! * `containers/TASK`: one container's DNS settings ([`Asker`]), and `addresses/ADDRESS`, a symlink to it for each of
+//!   the container's addresses. Written before the container starts.
+//! * `addresses/GATEWAY`: the DNS settings of host-network containers that use a network's names. They all have the
+//!   host's address, so they are distinguished by the gateway that they query.
 //!
-//! The server listens in the router's namespace ([`super::router`]), so it is in nobody's way on port 53, neither on the
-//! host nor in a container, and no firewall of the host stands before it. It asks others from the host's own namespace, so
-//! whatever resolver the host has, on loopback or by IPv6, serves its containers too.
+//! The server listens in the router's namespace ([`super::router`]), so it occupies port 53 neither on the host nor in
+//! a container, and the host's firewall cannot block it. It forwards queries from the host's namespace, so any resolver
+//! that the host uses, even on loopback or over IPv6, also works for containers.
 
 mod answer;
 pub(super) mod files;
@@ -35,44 +35,44 @@ use serde::{Deserialize, Serialize};
 
 pub use self::server::{ServeError, serve};
 
-/// Where containers ask, as in Docker: files of nginx and others have it written down.
+/// The DNS server's address in containers. The same as in Docker, because nginx configs and others hardcode it.
 pub const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 
-/// Who is found on one network.
+/// The DNS records of one network.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Zone {
-    /// Subnets, each as its first address and its prefix: whose addresses nobody outside can name.
+    /// The network's subnets, as (first address, prefix length). Reverse lookups in them are never forwarded.
     pub(super) ranges: Vec<(Ipv4Addr, u8)>,
-    /// Where each address has its twin.
+    /// The IPv6 subnet to which each IPv4 address is mapped.
     #[serde(default)]
     pub(super) ipv6: Option<Subnet6>,
-    /// By name in lower case. Several stacks may use the same one.
+    /// Keyed by lower-case name. Several stacks may use the same name.
     pub(super) names: BTreeMap<Arc<str>, Vec<Entry>>,
-    /// What an address is called.
+    /// Reverse records: the name of each address.
     pub(super) hosts: BTreeMap<Ipv4Addr, Arc<str>>,
 }
 
-/// What a name stands for, as one stack uses it.
+/// The addresses that a name resolves to within one stack.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Entry {
     pub(super) stack: StackName,
     pub(super) addresses: Vec<Ipv4Addr>,
-    /// They stay what they are for as long as the service does.
+    /// The addresses do not change during the service's lifetime.
     pub(super) stable: bool,
 }
 
-/// How one container asks.
+/// The DNS settings of one container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Asker {
     pub(super) stack: String,
     /// Its own addresses.
     pub(super) addresses: Vec<Ipv4Addr>,
-    /// The networks it is on, that of its default route first. The server needs their names alone.
+    /// The container's networks, starting with that of its default route. The server needs only their names.
     pub(super) networks: Vec<(NetworkName, NetworkSettings)>,
-    /// All of them are internal: it asks nobody outside.
+    /// All of its networks are internal, so its queries are never forwarded.
     pub(super) internal: bool,
-    /// What it alone calls other services of its stack.
+    /// Aliases (`links`) for other services of its stack, visible only to this container.
     pub(super) links: BTreeMap<String, String>,
-    /// Whom to ask in place of the host's name servers.
+    /// Upstream servers to use instead of the host's DNS servers.
     pub(super) servers: Vec<IpAddr>,
 }

@@ -1,34 +1,33 @@
-//! What the interfaces are called and which hardware addresses they have.
+//! Interface names and MAC addresses.
 //!
-//! Pure. Names follow from the task alone, so that a second attempt and a teardown find what a first one left. An
-//! address follows from the IP address, and can be read back from it: the interface and the note of whose IP address it
-//! stands for come into being in one system call.
+//! Pure. Names are derived from the task alone, so that a retry or a teardown finds what a first attempt left. A MAC
+//! address encodes the IP address, so a single syscall creates both the interface and the record of its IP address.
 
 use std::net::Ipv4Addr;
 
 use roster_model::id::TaskId;
 use sha2::{Digest, Sha256};
 
-/// IFNAMSIZ without the closing zero, see netdevice(7).
+/// IFNAMSIZ without the terminating NUL, see netdevice(7).
 pub(super) const MAX_INTERFACE_NAME: usize = 15;
 
-/// The container's end of its pair.
+/// The container's end of its veth pair.
 pub(super) const CONTAINER_INTERFACE: &str = "eth0";
 
 const VETH_PREFIX: &str = "veth";
 const BASE32: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
 
-/// Locally administered unicast (IEEE 802, second bit of the first octet). The host's ends begin with fe, above every
-/// other address.
+/// Locally administered unicast (IEEE 802, second bit of the first octet). Host-side veths start with fe, which sorts
+/// above every other address.
 pub(super) const HOST_MAC: [u8; 2] = [0xfe, 0x52];
 const CONTAINER_MAC: [u8; 2] = [0x02, 0x52];
 
-/// The host's end of a task's pair: 15 characters, 55 bits of them from a digest of bridge and task.
+/// The name of a task's host-side veth: 15 characters, including 55 bits of a digest of bridge and task.
 pub(super) fn veth(bridge: &str, task: &TaskId) -> String {
     interface(bridge, task.as_str())
 }
 
-/// The host's end of the router's pair. No task is called so.
+/// The name of the router's host-side veth. `/router` is not a valid task ID, so it cannot collide.
 pub(super) fn router(bridge: &str) -> String {
     interface(bridge, "/router")
 }
@@ -52,7 +51,7 @@ pub(super) fn container_mac(address: Ipv4Addr) -> [u8; 6] {
     mac(CONTAINER_MAC, address)
 }
 
-/// A host's in the tunnel, by its address among the hosts.
+/// A host's MAC address in the tunnel, derived from its tunnel address.
 pub(super) fn tunnel_mac(host: Ipv4Addr) -> [u8; 6] {
     mac(CONTAINER_MAC, host)
 }
@@ -63,7 +62,7 @@ pub(super) fn mark(host: Ipv4Addr) -> u32 {
     u32::from_ne_bytes(host.octets())
 }
 
-/// Whether an interface of the host with this address is the bridge of an agent, be it another one's.
+/// Whether a host interface with these addresses is the bridge of this or another agent.
 pub fn is_bridge(address: Ipv4Addr, mac: [u8; 6]) -> bool {
     mac == container_mac(address)
 }
@@ -73,13 +72,13 @@ fn mac([a, b]: [u8; 2], address: Ipv4Addr) -> [u8; 6] {
     [a, b, c, d, e, f]
 }
 
-/// The address of the container behind a host's end, `None` for an interface that is not ours.
+/// The IP address of the container behind a host-side veth; `None` for an interface that is not ours.
 pub(super) fn address_of(name: &str, mac: [u8; 6]) -> Option<Ipv4Addr> {
     let [a, b, c, d, e, f] = mac;
     (name.starts_with(VETH_PREFIX) && [a, b] == HOST_MAC).then(|| Ipv4Addr::new(c, d, e, f))
 }
 
-/// The alias of a host's end, for people (`ip link`) and for finding the task when its namespace is gone.
+/// The alias of a host-side veth. It is shown by `ip link`, and identifies the task when its namespace is gone.
 pub(super) fn alias(task: &TaskId) -> String {
     format!("{ALIAS_PREFIX}{task}")
 }
@@ -92,7 +91,7 @@ const ALIAS_PREFIX: &str = "roster task ";
 
 pub(super) const ROUTER_ALIAS: &str = "roster router";
 
-/// Why `name` may not be the bridge's: it becomes part of a path under /proc/sys and of the packet filter's rules.
+/// Validates the bridge name, which becomes part of a path under /proc/sys and of nftables rules.
 pub(super) fn check_bridge(name: &str) -> Result<(), &'static str> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     let is_free = !["all", "default", "lo"].contains(&name) && !name.starts_with(VETH_PREFIX);

@@ -1,7 +1,7 @@
-//! Questions to the kernel's packet filter and to its table of flows: netlink(7), family NETLINK_NETFILTER.
+//! Requests to nftables and conntrack: netlink(7), family NETLINK_NETFILTER.
 //!
-//! Speaks to the network namespace of the calling thread. The kernel answers within the call, so nothing waits here; a
-//! long list takes its time all the same.
+//! Operates in the calling thread's network namespace. The kernel responds synchronously, so nothing waits here, but a
+//! large dump still takes time.
 
 use std::io;
 
@@ -22,15 +22,15 @@ pub(super) const IPV6: u8 = 10;
 const BATCH_BEGIN: u16 = 16;
 const BATCH_END: u16 = 17;
 
-/// To any but a dump, and a little more: it is cut off.
+/// Buffer size for discarding a non-dump response. Longer responses are truncated.
 const LONGEST_ANSWER: usize = 256;
 
 /// struct nlmsghdr.
 const HEADER: usize = 16;
-/// With struct nfgenmsg after it.
+/// struct nlmsghdr plus struct nfgenmsg.
 const HEADERS: usize = HEADER + 4;
 
-/// A kind of message of one of the family's subsystems (linux/netfilter/nfnetlink.h).
+/// A message type of one of the netfilter subsystems (linux/netfilter/nfnetlink.h).
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Kind {
     pub(super) subsystem: u16,
@@ -45,14 +45,14 @@ impl Netfilter {
         Ok(Self(Socket::new(NETLINK_NETFILTER)?))
     }
 
-    /// The attributes of the one message that answers, or none for a request that is only acknowledged.
+    /// Sends a request and returns the attributes of its single response; empty if the request is only acknowledged.
     pub(super) fn ask(&self, kind: Kind, flags: u16, family: u8, attributes: &[DefaultNla]) -> io::Result<Vec<u8>> {
         let mut answer = Vec::new();
         self.converse(kind, flags, family, attributes, |message| answer = message.to_vec())?;
         Ok(answer)
     }
 
-    /// Every entry of a table, its attributes each time. `Interrupted`: the table changed meanwhile.
+    /// Calls `each` with the attributes of every entry of a table. `Interrupted`: the table changed during the dump.
     pub(super) fn dump(
         &self,
         kind: Kind,
@@ -63,7 +63,7 @@ impl Netfilter {
         self.converse(kind, NLM_F_DUMP, family, attributes, each)
     }
 
-    /// Makes all of these changes or none. `subsystem` is that of their kinds.
+    /// Applies all changes atomically. `subsystem` is the subsystem of their message types.
     pub(super) fn change(&self, subsystem: u16, changes: &[Message]) -> io::Result<()> {
         let Some((last, before)) = changes.split_last() else { return Ok(()) };
         let mut batch = border(BATCH_BEGIN, subsystem);
@@ -71,9 +71,9 @@ impl Netfilter {
         batch.extend(last.encoded(NLM_F_ACK));
         batch.extend(border(BATCH_END, subsystem));
         self.0.send_to(&batch, &SocketAddr::new(0, 0), 0)?;
-        // Whatever went wrong with any of them is told before the last one is acknowledged.
+        // The error for any message arrives before the acknowledgement of the last one.
         let heard = self.hear(false, |_| {});
-        // There may be more of that. It is all there by now, and no answer to the next question.
+        // Drain further errors, which are all queued by now, so that they are not taken for the next response.
         while heard.is_err() && self.0.recv(&mut Vec::with_capacity(LONGEST_ANSWER), MSG_DONTWAIT).is_ok() {}
         heard
     }
@@ -91,7 +91,8 @@ impl Netfilter {
         self.hear(flags & NLM_F_DUMP == NLM_F_DUMP, each)
     }
 
-    /// An answer's own flags do not tell whether more follows: the table of flows calls a single entry one of many.
+    /// Receives a response. Its flags do not show whether more follows: conntrack sets NLM_F_MULTI even on a single
+    /// entry.
     fn hear(&self, is_dump: bool, mut each: impl FnMut(&[u8])) -> io::Result<()> {
         loop {
             let (reply, _) = self.0.recv_from_full()?;
@@ -102,7 +103,7 @@ impl Netfilter {
                     return Err(io::ErrorKind::Interrupted.into());
                 }
                 match message.kind {
-                    // Both begin with an error number, zero for success.
+                    // Both start with an errno, which is zero on success.
                     NLMSG_DONE | NLMSG_ERROR => return message.outcome(),
                     _ => each(message.body.get(HEADERS - HEADER..).unwrap_or_default()),
                 }
@@ -115,7 +116,7 @@ impl Netfilter {
     }
 }
 
-/// One of several changes.
+/// One change in a batch.
 #[derive(Debug)]
 pub(super) struct Message {
     pub(super) kind: Kind,
@@ -131,7 +132,7 @@ impl Message {
     }
 }
 
-/// What stands before and after the changes.
+/// The message that begins or ends a batch.
 fn border(kind: u16, subsystem: u16) -> Vec<u8> {
     let [high, low] = subsystem.to_be_bytes();
     encoded(kind, 0, [0, 0, high, low], &[])
@@ -177,12 +178,12 @@ pub(super) fn attribute(attributes: &[u8], kind: u16) -> Option<&[u8]> {
     found.into_inner().get(4..length)
 }
 
-/// The value of an attribute within others.
+/// The value of a nested attribute.
 pub(super) fn nested<'a>(attributes: &'a [u8], path: &[u16]) -> Option<&'a [u8]> {
     path.iter().try_fold(attributes, |attributes, kind| attribute(attributes, *kind))
 }
 
-/// An attribute that holds others.
+/// Builds an attribute that contains nested attributes.
 pub(super) fn nest(kind: u16, inner: impl AsRef<[DefaultNla]>) -> DefaultNla {
     let inner = inner.as_ref();
     let mut value = vec![0; inner.buffer_len()];

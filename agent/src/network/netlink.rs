@@ -1,7 +1,7 @@
-//! The few rtnetlink(7) requests the network is made of.
+//! The rtnetlink(7) requests that set up the network.
 //!
-//! A [`Netlink`] speaks to the network namespace of the thread that opened it, from whatever thread it is used later.
-//! Requests that find the wanted state already there succeed; nothing is cached.
+//! A [`Netlink`] operates in the network namespace of the thread that opened it, whichever thread uses it later.
+//! Requests succeed if the desired state already exists. Nothing is cached.
 
 mod behind;
 mod filters;
@@ -42,15 +42,16 @@ use super::{
 /// The index of `lo` in every network namespace.
 pub(super) const LOOPBACK_INDEX: u32 = 1;
 
-/// The group (ip-link(8)) of interfaces about to be deleted. Whoever else is met in it has been marked as well.
+/// The link group (ip-link(8)) of interfaces about to be deleted. Any other interface in it has been marked for
+/// deletion too.
 const DOOMED: u32 = 0x726f_7374;
 
 #[derive(Clone, Debug)]
 pub(super) struct Netlink(
     Handle,
-    /// Whose turn it is to list something: while the kernel still does that for a socket, it refuses the next (EBUSY).
+    /// Serializes dumps: the kernel rejects a dump (EBUSY) while another is in progress on the same socket.
     Arc<Mutex<()>>,
-    /// The socket's number, by which the kernel says who has changed something.
+    /// The socket's port ID, by which kernel notifications identify the originator of a change.
     u32,
 );
 
@@ -61,23 +62,23 @@ pub(super) struct Link {
     pub(super) is_bridge: bool,
     pub(super) is_up: bool,
     pub(super) mtu: Option<u32>,
-    /// Into so many it cuts a large packet at most.
+    /// Maximum number of GSO segments per packet.
     pub(super) segments: Option<u32>,
     pub(super) mac: Option<[u8; 6]>,
     pub(super) alias: Option<String>,
     pub(super) controller: Option<u32>,
-    /// Of a tunnel.
+    /// The UDP port, for a VXLAN device.
     pub(super) port: Option<u16>,
 }
 
-/// A pair of interfaces: one end here, the other in a container's namespace.
+/// A veth pair: one end in this namespace, the other in a container's.
 pub(super) struct Pair<'a> {
     pub(super) name: &'a str,
-    /// Of which the host's end becomes a port.
+    /// The bridge to attach the host's end to.
     pub(super) bridge: Option<u32>,
     pub(super) address: Ipv4Addr,
     pub(super) netns: BorrowedFd<'a>,
-    /// Of both ends; the bridge follows the smallest of its ports.
+    /// The MTU of both ends. The bridge uses the smallest MTU of its ports.
     pub(super) mtu: u32,
 }
 
@@ -112,8 +113,8 @@ impl Netlink {
         present(self.0.link().add(bridge).execute().await)
     }
 
-    /// Makes both ends, each where it belongs, in one request: there is no moment at which an end is elsewhere. The host's
-    /// end is up; the other cannot be at this point (ENOTCONN). Unlike the other requests this one fails with EEXIST.
+    /// Creates both ends in their namespaces in one request, so neither is ever in the wrong namespace. The host's end
+    /// is up; the other cannot be yet (ENOTCONN). Unlike the other requests, this one fails with EEXIST.
     pub(super) async fn add_pair(&self, pair: Pair<'_>) -> Result<(), Error> {
         let peer = LinkMessageBuilder::<LinkUnspec>::new()
             .name(naming::CONTAINER_INTERFACE)
@@ -134,8 +135,8 @@ impl Netlink {
         self.0.link().add(host.build()).execute().await
     }
 
-    /// Names a port of the bridge for people, and lets it have back what it sent itself (hairpin): a container that
-    /// reaches itself through a published port does, where bridged packets pass the packet filter (br_netfilter).
+    /// Sets a bridge port's alias and enables hairpin mode. A container that reaches itself through a published port
+    /// needs hairpin mode when bridged packets pass through netfilter (br_netfilter).
     pub(super) async fn set_port(&self, name: &str, alias: &str) -> Result<(), Error> {
         let port = LinkMessageBuilder::<LinkBridgePort>::default()
             .name(name)
@@ -169,17 +170,17 @@ impl Netlink {
         absent_as_none(self.0.link().set(link.build()).execute().await).map(drop)
     }
 
-    /// Deletes all marked interfaces at once, which takes no longer than deleting one: most of that time the kernel
-    /// waits for grace periods.
+    /// Deletes all marked interfaces at once. This is as fast as deleting one, because the kernel spends most of the
+    /// time waiting for RCU grace periods.
     pub(super) async fn delete_doomed(&self) -> Result<(), Error> {
         let group = LinkMessageBuilder::<LinkUnspec>::new().link_group(DOOMED).build();
         absent_as_none(LinkDelRequest::new_with_message(self.0.clone(), group).execute().await).map(drop)
     }
 
-    /// False: it had it already.
+    /// Returns false if the interface already had the address.
     pub(super) async fn add_address(&self, index: u32, address: impl Into<IpAddr>, prefix: u8) -> Result<bool, Error> {
         let mut request = self.0.address().add(index, address.into(), prefix);
-        // Nobody else has it: it can be used at once.
+        // Skip duplicate address detection: the address is unique, so it can be used immediately.
         request.message_mut().header.flags |= AddressHeaderFlags::Nodad;
         match request.execute().await {
             Err(error) if errno(&error) == Some(Errno::EEXIST) => Ok(false),
@@ -192,7 +193,7 @@ impl Netlink {
         present(self.0.route().add(route).execute().await)
     }
 
-    /// In the place of the one that leads there, if there is one.
+    /// Adds a route, replacing any existing route to the same destination.
     pub(super) async fn set_route<A>(&self, route: RouteMessageBuilder<A>) -> Result<(), Error> {
         self.0.route().add(route.build()).replace().execute().await
     }
@@ -204,7 +205,8 @@ impl Netlink {
         }
     }
 
-    /// Spares asking for it, and the kernel's table of neighbours, which is one for all namespaces, from filling up.
+    /// Adds a permanent neighbour entry. This avoids ARP and NDP lookups, and keeps the kernel's neighbour table, which
+    /// all namespaces share, from filling up.
     pub(super) async fn add_neighbour(
         &self,
         interface: u32,
@@ -226,7 +228,7 @@ impl Netlink {
         Ok(())
     }
 
-    /// Nobody behind another port of the bridge can take this hardware address over (bridge(8), `static sticky`).
+    /// Pins a MAC address to a bridge port, so that no other port can take it over (bridge(8), `static sticky`).
     pub(super) async fn pin(&self, port: u32, mac: [u8; 6]) -> Result<(), Error> {
         let entry = self.0.neighbours().add_bridge(port, &mac).state(NeighbourState::Noarp);
         entry.flags(NeighbourFlags::Controller | NeighbourFlags::Sticky).replace().execute().await
@@ -248,7 +250,7 @@ impl Netlink {
         Ok(claims.collect())
     }
 
-    /// Those of both versions of IP, and nothing about them.
+    /// The IPv4 and IPv6 addresses of all interfaces, without further details.
     pub(super) async fn local_addresses(&self) -> Result<Vec<IpAddr>, Error> {
         let _turn = self.1.lock().await;
         let messages: Vec<_> = self.0.address().get().execute().try_collect().await?;
@@ -283,7 +285,7 @@ impl Netlink {
         Ok(ranked.min().map(|(_, interface)| interface))
     }
 
-    /// The IPv4 routes of the main table that lead to an interface.
+    /// The IPv4 routes of the main table that have an output interface.
     pub(super) async fn routes(&self) -> Result<Vec<Claim>, Error> {
         let every = RouteMessageBuilder::<Ipv4Addr>::new().build();
         let _turn = self.1.lock().await;

@@ -1,8 +1,7 @@
 //! Named network namespaces: files on which a namespace is bind-mounted, as ip-netns(8) does it.
 //!
-//! A namespace is made, and a socket into one opened, on a thread that lives for that alone: the threads of the runtime
-//! stay in the namespace of the process. A namespace gets its settings before it gets its name, so that one with a name
-//! is complete.
+//! A namespace is created, and a socket in it opened, on a dedicated short-lived thread, so that the tokio threads stay
+//! in the process's namespace. Its sysctls are set before it is bind-mounted, so a named namespace is always complete.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -22,23 +21,23 @@ use tokio::{runtime::Handle, sync::oneshot};
 
 use super::netlink::Netlink;
 
-/// The thread makes a handful of system calls and nothing deep.
+/// A small stack suffices: the thread makes only a few syscalls.
 const THREAD_STACK: usize = 128 * 1024;
 
 #[derive(Debug)]
 pub(super) struct Netns {
     pub(super) file: File,
-    /// Speaks to this namespace.
+    /// A netlink socket in this namespace.
     pub(super) netlink: Netlink,
-    /// Made by this call, hence empty.
+    /// The namespace was created by this call, so it is empty.
     pub(super) is_new: bool,
 }
 
-/// Settings of a new namespace, `/proc/sys/net/` left out.
+/// The sysctls of a new namespace, relative to `/proc/sys/net/`.
 pub(super) type Settings = &'static [(&'static str, &'static str)];
 
-/// As Docker does it, programs that are not root may listen on ports below 1024 and ping: the ports are the container's
-/// own. IPv6 is off since nothing would route it.
+/// Sysctls for a container on the bridge. As in Docker, non-root processes may ping and listen on ports below 1024,
+/// because the ports are the container's own. IPv6 is off because nothing would route it.
 pub(super) const ON_BRIDGE: Settings = &[
     ("ipv4/ip_unprivileged_port_start", "0"),
     ("ipv4/ping_group_range", "0 2147483647"),
@@ -46,8 +45,8 @@ pub(super) const ON_BRIDGE: Settings = &[
     ("ipv6/conf/default/disable_ipv6", "1"),
 ];
 
-/// The same for a container behind the router, where 127.0.0.11 leads out of it. On a bridge its neighbours could reach
-/// its loopback by that; here it has none.
+/// Sysctls for a container behind the router. `route_localnet` lets packets for 127.0.0.11 leave the container. On a
+/// bridge it would expose the container's loopback to its neighbours, but here it has none.
 pub(super) const ON_NETWORKS: Settings = &[
     ("ipv4/ip_unprivileged_port_start", "0"),
     ("ipv4/ping_group_range", "0 2147483647"),
@@ -56,13 +55,13 @@ pub(super) const ON_NETWORKS: Settings = &[
     ("ipv6/conf/default/disable_ipv6", "1"),
 ];
 
-/// The namespace of that name, made with these settings where there is none.
+/// Opens the named namespace, or creates it with these sysctls.
 pub(super) async fn open_or_create(path: PathBuf, settings: Settings) -> io::Result<Netns> {
     let runtime = Handle::current();
     let (answer, result) = oneshot::channel();
     thread::Builder::new().name("netns".to_owned()).stack_size(THREAD_STACK).spawn(move || {
         let _context = runtime.enter();
-        // Whoever asked may have gone; what was made has a name and is found again by it.
+        // The caller may have been cancelled. The namespace has a name, so it can be found again.
         drop(answer.send(open_or_create_here(&path, settings)));
     })?;
     result.await.map_err(|_| io::Error::other("the thread that was to make the network namespace ended"))?
@@ -104,7 +103,7 @@ fn create(path: &Path, settings: Settings) -> io::Result<File> {
     File::open(path)
 }
 
-/// Does something from within a namespace.
+/// Runs `work` inside a namespace.
 pub(super) fn within<T: Send>(netns: &File, work: impl FnOnce() -> T + Send) -> io::Result<T> {
     thread::scope(|scope| {
         let inside = move || setns(netns, CloneFlags::CLONE_NEWNET).map(|()| work());
@@ -114,7 +113,8 @@ pub(super) fn within<T: Send>(netns: &File, work: impl FnOnce() -> T + Send) -> 
     })
 }
 
-/// Takes the name away; the namespace itself goes with its last process and descriptor. Succeeds where there is none.
+/// Removes the name; the namespace itself disappears with its last process and file descriptor. Succeeds if it does not
+/// exist.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
     loop {
         match umount2(path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
@@ -129,7 +129,8 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// The names in a directory of namespaces, of finished and of half-made ones; none if there is no such directory.
+/// The names in a namespace directory, including those of half-created namespaces. Empty if the directory does not
+/// exist.
 pub(super) fn names(directory: &Path) -> io::Result<Vec<String>> {
     let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,

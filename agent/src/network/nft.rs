@@ -1,9 +1,9 @@
-//! Loads rules with nft(8) and knows whether they are still what was loaded.
+//! Loads rules with nft(8) and detects whether they have changed since.
 //!
-//! The kernel counts every change of its rules by anyone in one number (`NFT_MSG_GETGEN`, linux/netfilter/nf_tables.h).
-//! As long as that number is the one our own load made, nobody has touched our table, and asking for it costs
-//! microseconds where running nft costs milliseconds. Once it differs, what the kernel has of our table tells whether it
-//! was ours that changed.
+//! The kernel increments a generation counter on every ruleset change by any process (`NFT_MSG_GETGEN`,
+//! linux/netfilter/nf_tables.h). While the generation is the one that our own load produced, our table is untouched.
+//! Reading it takes microseconds, whereas running nft takes milliseconds. When it differs, a digest of our table shows
+//! whether that table changed.
 
 use std::{
     fs::File,
@@ -28,10 +28,10 @@ use super::{
     netns,
 };
 
-/// nft answers in milliseconds; one that hangs must not hold up the agent.
+/// Timeout for nft, which normally takes milliseconds. A hung nft must not block the agent.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Before it is an error that the rules never stand still while they are read.
+/// Maximum retries when the ruleset keeps changing while it is being read.
 const RULE_READINGS: u32 = 10;
 
 #[derive(Debug, thiserror::Error)]
@@ -50,13 +50,13 @@ pub enum NftError {
     Kernel(#[source] io::Error),
 }
 
-/// What became of the rules that were loaded last.
+/// The current state of the rules that were loaded last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Found {
     Whole,
-    /// Nothing was loaded by this process, or others changed rules while it did.
+    /// This process has loaded nothing, or another program changed rules during the load.
     Unknown,
-    /// The table is there, with other rules in it.
+    /// The table exists, but its rules differ.
     Changed,
     /// The whole table is gone.
     Gone,
@@ -69,7 +69,7 @@ pub(super) struct Loaded {
     table: String,
     rules: Option<String>,
     seen: Option<Seen>,
-    /// Of the kernel's generations, how many this process made.
+    /// The number of ruleset generations that this process created.
     own: u32,
 }
 
@@ -84,7 +84,7 @@ impl Loaded {
         Self { family, table: table.to_owned(), rules: None, seen: None, own: 0 }
     }
 
-    /// Makes the kernel have these rules, doing nothing where it still has them. Returns what was found before.
+    /// Loads these rules unless the kernel still has them. Returns the state found before.
     pub(super) async fn ensure(&mut self, rules: &str) -> Result<Found, NftError> {
         let found = match self.rules.as_deref() == Some(rules) {
             true => self.look()?,
@@ -96,7 +96,7 @@ impl Loaded {
         Ok(found)
     }
 
-    /// Whether the kernel has what was loaded last.
+    /// Checks whether the kernel still has the rules that were loaded last.
     pub(super) fn look(&mut self) -> Result<Found, NftError> {
         let Some(seen) = &mut self.seen else { return Ok(Found::Unknown) };
         let now = own_generation().map_err(NftError::Kernel)?;
@@ -119,7 +119,7 @@ impl Loaded {
         let before = own_generation().map_err(NftError::Kernel)?;
         load(rules).await?;
         let generation = own_generation().map_err(NftError::Kernel)?;
-        // Any other number means that somebody else changed rules meanwhile, perhaps ours.
+        // Any other generation means that another program changed rules concurrently, possibly ours.
         if generation == before.wrapping_add(1) {
             self.own = self.own.wrapping_add(1);
             let state = state(self.family, &self.table).map_err(NftError::Kernel)?;
@@ -128,7 +128,7 @@ impl Loaded {
         Ok(())
     }
 
-    /// How many of the kernel's generations this one made.
+    /// The number of ruleset generations that loading this table has created.
     pub(super) fn own(&self) -> u32 {
         self.own
     }
@@ -143,16 +143,16 @@ impl Loaded {
     }
 }
 
-/// Runs one batch: all of it takes effect, or none.
+/// Runs one batch atomically.
 pub(super) async fn load(rules: &str) -> Result<(), NftError> {
     run(Command::new("nft").args(["-f", "-"]), rules).await.map(drop)
 }
 
-/// The same in another network namespace.
+/// Runs one batch atomically in another network namespace.
 pub(super) async fn load_within(netns: &File, rules: &str) -> Result<(), NftError> {
     let runtime = Handle::current();
-    // By a thread that is in there already. To enter it between fork and exec, the child would have to be a copy of the
-    // whole agent, which takes longer than the rules do.
+    // Spawn from a thread that is already in the namespace. Entering it between fork and exec would require a full fork
+    // of the agent, which takes longer than loading the rules.
     let spawned = netns::within(netns, || {
         let _context = runtime.enter();
         spawn(Command::new("nft").args(["-f", "-"]))
@@ -160,12 +160,12 @@ pub(super) async fn load_within(netns: &File, rules: &str) -> Result<(), NftErro
     feed(spawned.map_err(NftError::Run)??, rules).await.map(drop)
 }
 
-/// Whether the kernel would take a batch.
+/// Checks whether the kernel would accept a batch.
 pub(super) async fn check(rules: &str) -> Result<(), NftError> {
     run(Command::new("nft").args(["-c", "-f", "-"]), rules).await.map(drop)
 }
 
-/// What nft answers, as JSON.
+/// Runs nft and returns its JSON output.
 async fn show(arguments: &[&str]) -> Result<Vec<u8>, NftError> {
     run(Command::new("nft").arg("-j").args(arguments), "").await
 }
@@ -180,7 +180,7 @@ fn objects_in(json: &[u8]) -> Result<Vec<Value>, NftError> {
     whole.get("nftables").and_then(Value::as_array).cloned().ok_or(NftError::Unreadable)
 }
 
-/// Every rule of the host as nft's JSON (libnftables-json(5)), without what named sets hold.
+/// The host's whole ruleset as nft JSON (libnftables-json(5)), without the elements of named sets.
 pub(super) async fn list() -> Result<Vec<u8>, NftError> {
     show(&["-t", "list", "ruleset"]).await
 }
@@ -201,7 +201,7 @@ fn spawn(nft: &mut Command) -> Result<Child, NftError> {
 async fn feed(mut child: Child, input: &str) -> Result<Vec<u8>, NftError> {
     let mut stdin = child.stdin.take().expect("stdin was asked for as a pipe");
     let run = async {
-        // nft reads everything before it complains, and its complaint says more than a broken pipe.
+        // nft reads all input before it reports an error, and its message is more useful than a broken pipe.
         let written = stdin.write_all(input.as_bytes()).await;
         drop(stdin);
         let output = child.wait_with_output().await.map_err(NftError::Run)?;
@@ -235,7 +235,7 @@ pub(super) fn own_generation() -> io::Result<u32> {
     generation(&Netfilter::open()?)
 }
 
-/// The number that every change of rules by anyone raises, in the namespace that the socket speaks to.
+/// The ruleset generation of the socket's namespace, which every change by any process increments.
 pub(super) fn generation(netfilter: &Netfilter) -> io::Result<u32> {
     let answer = netfilter.ask(kind(NFT_MSG_GETGEN), 0, 0, &[])?;
     let number = attribute(&answer, NFTA_GEN_ID).and_then(|value| value.try_into().ok());
@@ -247,7 +247,7 @@ pub(super) fn has_table(netfilter: &Netfilter, family: u8, table: &str) -> io::R
     match netfilter.ask(kind(NFT_MSG_GETTABLE), 0, family, &[name]) {
         Ok(_) => Ok(true),
         Err(error) => match error.raw_os_error().map(Errno::from_raw) {
-            // The latter: a kernel without that version of IP.
+            // EAFNOSUPPORT: the kernel lacks this IP version.
             Some(Errno::ENOENT | Errno::EAFNOSUPPORT) => Ok(false),
             _ => Err(error),
         },
@@ -267,10 +267,10 @@ pub(super) fn delete_chain(family: u8, table: &str, chain: &str) -> io::Result<(
     }
 }
 
-/// A digest of the table and its rules with the numbers that the kernel gave them: what is made anew differs, also where
-/// it reads the same. `None`: there is no such table.
+/// A digest of the table and its rules, including their kernel handles, so that a recreated table differs even if its
+/// text is the same. `None`: the table does not exist.
 fn state(family: u8, table: &str) -> io::Result<Option<u64>> {
-    // Somebody may be changing rules at this very moment.
+    // Retry, because another program may be changing rules right now.
     let mut result = read_state(family, table);
     for _ in 0..RULE_READINGS {
         match &result {
@@ -299,7 +299,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_that_cannot_be_read_is_no_empty_host() {
+    fn unreadable_output_is_not_an_empty_ruleset() {
         assert!(matches!(objects_in(b""), Err(NftError::Unreadable)));
         assert!(matches!(objects_in(b"{}"), Err(NftError::Unreadable)));
         assert!(objects_in(br#"{"nftables": []}"#).is_ok_and(|objects| objects.is_empty()));

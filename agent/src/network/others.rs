@@ -1,12 +1,13 @@
-//! What the packet filter's other tables mean for this network: ports that somebody else publishes, and firewalls that
-//! drop what containers send and get, or what they ask a name server of this host.
+//! Analyzes other programs' firewall rules on the host: ports that they publish, and chains that drop container traffic
+//! or containers' queries to a DNS server on this host.
 //!
-//! Reads nft's JSON (libnftables-json(5)), in which rules of iptables appear too where it works through nftables, as it
-//! does by default since Debian 10. Those of iptables-legacy, which nft does not see, are put in the same form
+//! Reads nft's JSON (libnftables-json(5)), which includes iptables rules if iptables uses the nftables backend, the
+//! default since Debian 10. Rules of iptables-legacy, which nft does not see, are converted to the same format
 //! ([`legacy`]).
 //!
-//! Looks for the usual forms, it does not run the rules: a firewall counts as open to the bridge as soon as one of its
-//! rules names it in each direction. Only firewalld's are followed, where a name says nothing yet ([`zones`]).
+//! This is a heuristic that does not evaluate the rules: a firewall counts as open to the bridge if its rules name the
+//! bridge in both directions. Only firewalld's rules are evaluated, because naming the bridge means nothing there
+//! ([`zones`]).
 
 pub(super) mod legacy;
 mod rule;
@@ -20,24 +21,24 @@ use serde_json::Value;
 use self::{legacy::Saved, rule::Rule, zones::Way};
 use super::rules::Scope;
 
-/// The port of name servers.
+/// The DNS port.
 const DNS: u16 = 53;
-/// Rules of IPv6 alone, by the names that nft has for versions of IP.
+/// nft's name for the IPv6-only address family.
 const SIX: &str = "ip6";
-/// The table of the firewall of that name.
+/// The name of firewalld's table.
 const FIREWALLD: &str = "firewalld";
-/// firewalld has it for the second that it takes to load its rules anew.
+/// A table that exists only for the second in which firewalld reloads its rules.
 const FIREWALLD_RELOADING: &str = "firewalld_policy_drop";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Others {
     redirects: Vec<Redirect>,
     pub(super) barriers: Vec<Barrier>,
-    /// Only for what containers ask a name server of this host.
+    /// Chains that drop containers' queries to a DNS server on this host.
     pub(super) silencers: Vec<Barrier>,
 }
 
-/// A rule that sends what comes for these ports to somewhere else.
+/// A DNAT or redirect rule for these ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Redirect {
     owner: String,
@@ -47,20 +48,20 @@ struct Redirect {
     address: Option<Ipv4Addr>,
 }
 
-/// A chain that drops packets which nothing in it lets through.
+/// A chain that drops every packet that none of its rules accepts.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Barrier {
     /// As in `nftables chain ip filter FORWARD`.
     pub(super) chain: String,
-    /// What it keeps from arriving.
+    /// A description of the dropped traffic.
     pub(super) drops: &'static str,
-    /// What lets the containers' packets through.
+    /// The command that allows the containers' traffic.
     pub(super) remedy: String,
-    /// It concerns IPv6 alone.
+    /// The chain affects only IPv6.
     pub(super) six: bool,
 }
 
-/// By what the rules are kept in the kernel, which also has to change them.
+/// The backend that holds the rules, which is also the tool needed to change them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tool {
     Nftables,
@@ -68,12 +69,12 @@ enum Tool {
 }
 
 impl Others {
-    /// `None`: this is not what nft writes.
+    /// Parses nft's JSON. `None`: the input is not in that format.
     pub(super) fn read(json: &[u8], own: &Scope) -> Option<Self> {
         Self::of(&serde_json::from_slice(json).ok()?, Tool::Nftables, own)
     }
 
-    /// What `iptables-legacy-save` writes, and its twin.
+    /// Parses the output of `iptables-legacy-save` and `ip6tables-legacy-save`.
     pub(super) fn read_legacy(saved: &Saved, own: &Scope) -> Self {
         let of =
             |saved, family| Self::of(&legacy::as_json(saved, family), Tool::IptablesLegacy, own).unwrap_or_default();
@@ -112,7 +113,7 @@ impl Others {
         let has_firewalld = tables.keys().any(|(_, name)| *name == FIREWALLD);
         for table in tables.values() {
             others.barriers.extend(table.barriers(own, has_firewalld));
-            // Names are asked for by IPv4, and whoever publishes a port does so by that as well.
+            // DNS queries use IPv4, and a program that publishes a port does so on IPv4 too.
             if table.family != SIX {
                 others.redirects.extend(table.redirects());
                 others.silencers.extend(table.silencers(own));
@@ -121,7 +122,7 @@ impl Others {
         Some(others)
     }
 
-    /// Who has a port that is to be published on this address, or on all.
+    /// The program that already redirects a port that is to be published on this address, or on all addresses.
     pub(super) fn owner(&self, port: u16, protocol: Protocol, address: Option<Ipv4Addr>) -> Option<&str> {
         let address = address.filter(|address| !address.is_unspecified());
         let meets = |redirect: &&Redirect| {
@@ -160,7 +161,8 @@ impl<'a> Table<'a> {
         rules.filter(|(_, rule)| sends_on(rule)).filter_map(redirect).collect()
     }
 
-    /// A chain whose rules send packets elsewhere whatever their port: the port was asked for on the way to it.
+    /// Whether the chain redirects packets regardless of their port, because the rule that jumps to it matches the
+    /// port.
     fn leads_away(&self, chain: &str) -> bool {
         let sends_all_on = |rule: &Rule<'_>| rule.sends_on() && rule.ports().is_none();
         self.chains.get(chain).is_some_and(|chain| chain.rules.iter().any(sends_all_on))
@@ -175,7 +177,7 @@ impl<'a> Table<'a> {
         };
         let barrier = |chain: &str| Barrier {
             chain: self.place(chain),
-            // It lets through what the host has redirected, as it does for published ports.
+            // firewalld accepts DNATed traffic, which includes that of published ports.
             drops: match (self.is_firewalld(), self.family) {
                 (true, _) => "what containers send to other hosts",
                 (false, SIX) => "what containers send and get by IPv6, except between the host and them",
@@ -201,7 +203,7 @@ impl<'a> Table<'a> {
         self.dropping("input").filter(|chain| !is_open(chain)).map(silencer).collect()
     }
 
-    /// The chains of a hook that drop what none of their rules is for.
+    /// The chains of a hook that drop packets by default.
     fn dropping(&self, hook: &str) -> impl Iterator<Item = &'a str> {
         let drops = move |chain: &Chain<'_>| {
             chain.hook == Some(hook)
@@ -210,7 +212,7 @@ impl<'a> Table<'a> {
         self.chains.iter().filter(move |(_, chain)| drops(chain)).map(|(name, _)| *name)
     }
 
-    /// A chain, and those that its rules go on in.
+    /// A chain and all chains reachable from it by jump or goto.
     fn reached_from(&self, chain: &'a str) -> impl Iterator<Item = &Chain<'a>> {
         let mut names = vec![chain];
         let mut seen = 0;
@@ -225,7 +227,7 @@ impl<'a> Table<'a> {
         names.into_iter().filter_map(|name| self.chains.get(name))
     }
 
-    /// Where there is a choice, what outlives a reload and a boot.
+    /// The command that allows container traffic. Where possible, one that survives a reload and a reboot.
     fn remedy(&self, chain: &str, bridge: &str, has_firewalld: bool) -> String {
         let (family, table) = (self.family, self.name);
         let iptables = |chain| {
@@ -238,7 +240,7 @@ impl<'a> Table<'a> {
         } else if self.chains.contains_key("ufw-user-forward") {
             format!("ufw route allow in on {bridge} && ufw route allow out on {bridge}")
         } else if has_firewalld && family != "inet" && (table, chain) == ("filter", "FORWARD") {
-            // Whenever it reloads, it removes all rules of iptables but its own.
+            // On every reload, firewalld removes all iptables rules except its own.
             let version = if family == SIX { "ipv6" } else { "ipv4" };
             let rule = |side| {
                 let add = format!("firewall-cmd --permanent --direct --add-rule {version} filter {chain} 0");
@@ -273,7 +275,7 @@ impl<'a> Table<'a> {
         }
     }
 
-    /// Whose rules these are, as far as their names tell.
+    /// Guesses the program that owns a chain from the chain names.
     fn owner(&self, chain: &str) -> String {
         let is_roster =
             ["published", "guard", "prerouting", "output"].iter().all(|chain| self.chains.contains_key(chain));

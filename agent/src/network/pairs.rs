@@ -1,5 +1,5 @@
-//! The pair of interfaces by which a namespace reaches its host: one end is a port of the bridge, the other one is inside
-//! and has an address of the containers' subnet.
+//! The veth pair that connects a namespace to its host: one end is a port of the bridge, the other is inside the
+//! namespace and has an address in the container subnet.
 
 use std::{
     collections::BTreeSet,
@@ -20,14 +20,14 @@ use super::{
     six,
 };
 
-/// Without a default route.
+/// The MTU used when there is no default route.
 const USUAL_MTU: u32 = 1500;
-/// RFC 791 demands it of every host.
+/// The size that RFC 791 requires every host to accept.
 const SMALLEST_MTU: u32 = 576;
-/// An IPv4 packet has no more; loopback does.
+/// The maximum size of an IPv4 packet. Loopback's MTU is larger.
 const LARGEST_MTU: u32 = 65535;
 
-/// Free again where nobody waits for it any more.
+/// An address reservation that is released on drop, for example when the caller is cancelled.
 struct Reserved<'n> {
     network: &'n Network,
     address: Ipv4Addr,
@@ -48,8 +48,8 @@ impl Drop for Reserved<'_> {
 }
 
 impl Network {
-    /// The address of the pair that an earlier call left in this namespace, brought back onto the bridge. What does not
-    /// lead into the namespace is removed.
+    /// Returns the address of a veth pair that an earlier call left in this namespace, and reattaches it to the bridge.
+    /// A pair whose other end is not in the namespace is deleted.
     pub(super) async fn existing_pair(
         &self,
         name: &str,
@@ -83,7 +83,7 @@ impl Network {
         if let Err(error) = &result
             && netlink::errno(error) == Some(Errno::EEXIST)
         {
-            // The other end of what has this name is in a namespace that has lost its own.
+            // A veth with this name exists, but its peer is in a namespace that has lost its name.
             let deleted = self.delete_pair(name).await;
             if deleted.is_err() {
                 self.pool().release(address);
@@ -106,7 +106,7 @@ impl Network {
         }
     }
 
-    /// That of the link by which the host reaches others: larger packets may get lost on the way without a word.
+    /// The MTU of the host's uplink. Larger packets could be dropped silently.
     pub(super) async fn mtu(&self) -> Result<u32, NetworkError> {
         let failed = || NetworkError::netlink("find the default route's MTU");
         let Some(uplink) = self.netlink.uplink().await.map_err(failed())? else { return Ok(USUAL_MTU) };
@@ -144,7 +144,7 @@ impl Network {
         steps.await.map_err(NetworkError::netlink(format!("configure the network of {whose}")))
     }
 
-    /// Of many calls at once the first deletes what all have marked.
+    /// Deletes a veth pair. Concurrent calls are batched: the first deletes all pairs marked so far.
     pub(super) async fn delete_pair(&self, name: &str) -> Result<(), NetworkError> {
         let Some(link) = self.link(name).await? else { return Ok(()) };
         let failed = || NetworkError::netlink(format!("delete the interface {name}"));
@@ -163,8 +163,9 @@ impl Network {
         self.returned.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// So that nobody gets packets that were for a container before. The kernel has to go through its whole table, so this
-    /// is done for all free addresses when the first of them is taken again: once in a round of the subnet.
+    /// Deletes the conntrack entries of a reused address, so that the new container gets no packets meant for the old
+    /// one. This scans the whole table, so it is done for all released addresses when the first is reused: once per
+    /// cycle through the subnet.
     async fn end_flows_with(&self, address: Ipv4Addr) {
         let _turn = self.ending_flows.lock().await;
         let returned = {
@@ -178,7 +179,7 @@ impl Network {
         end_flows(move || flows::end(&Netfilter::open()?, six::is_there(), is_returned)).await;
     }
 
-    /// Nobody has told which addresses they gave back.
+    /// Deletes the conntrack entries of all free addresses, because it is unknown which ones earlier agents released.
     pub(super) async fn end_flows_of_earlier_agents(&self) -> Result<(), NetworkError> {
         if self.link(&self.config.bridge).await?.is_some() {
             let (subnet, used) = (self.config.subnet, self.pool().in_use());

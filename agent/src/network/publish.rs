@@ -1,5 +1,5 @@
-//! Has the packet filter do what is wanted now: which ports lead to which containers, by IPv4 and IPv6, and which hosts
-//! may send to the tunnel. What the rules say is [`super::rules`]'.
+//! Keeps the host's nftables rules up to date: which ports forward to which containers over IPv4 and IPv6, and which
+//! hosts may send to the tunnel. [`super::rules`] generates the rules.
 
 use std::net::IpAddr;
 
@@ -17,7 +17,7 @@ use super::{
 use crate::runtime::Publication;
 
 impl Network {
-    /// Makes exactly these ports answer on the host. Where they already do, this costs next to nothing.
+    /// Publishes exactly these ports on the host. Very cheap if nothing has changed.
     pub async fn publish(&self, ports: &[Publication]) -> Result<(), NetworkError> {
         let mut rules = self.rules.lock().await;
         let former = rules.ports.replace(ports.to_vec());
@@ -31,7 +31,7 @@ impl Network {
         Ok(())
     }
 
-    /// What the host needs before it leads to the router by IPv6.
+    /// Loads the IPv6 rules that the host needs before it routes IPv6 to the router.
     pub(super) async fn protect_six(&self) -> Result<(), NetworkError> {
         let mut rules = self.rules.lock().await;
         let text = self.scope.six(rules.ports.as_deref().unwrap_or_default(), rules.relay);
@@ -39,7 +39,7 @@ impl Network {
         loaded.ensure(&text).await.map(drop).map_err(|source| self.rules_error(source))
     }
 
-    /// Rules of IPv6 are there from when something needs them, until the agent ends.
+    /// Updates the IPv6 rules. They are loaded when first needed and maintained until the agent exits.
     pub(super) async fn publish_six(&self, rules: &mut Rules, ports: &[Publication]) -> Result<(), NetworkError> {
         let failed = |source| self.rules_error(source);
         if !six::is_there() {
@@ -58,7 +58,7 @@ impl Network {
         }
     }
 
-    /// Lets these send to the tunnel, and nobody else.
+    /// Allows only these hosts to send to the tunnel.
     pub(super) async fn know_hosts(&self, beyond: &Beyond) -> Result<(), NetworkError> {
         let mut rules = self.rules.lock().await;
         let is_needed = beyond.own.is_some() || rules.hosts.is_some();
@@ -67,13 +67,13 @@ impl Network {
             return Ok(());
         }
         rules.hosts = Some(hosts);
-        // Those that an earlier agent has published are not to be lost: the first of this one load the hosts too.
+        // Do not wipe the ports that an earlier agent published. This agent's first `publish` loads the hosts too.
         let Some(ports) = rules.ports.clone() else { return Ok(()) };
         let text = self.scope.full(&ports, rules.hosts.as_ref());
         rules.loaded.ensure(&text).await.map(drop).map_err(|source| self.rules_error(source))
     }
 
-    /// Who else on this host publishes this port by rules of the packet filter, on this address or on all.
+    /// The other program, if any, that publishes this port with firewall rules, on this address or on all addresses.
     pub async fn publisher(
         &self,
         port: u16,
@@ -82,14 +82,14 @@ impl Network {
     ) -> Result<Option<String>, NetworkError> {
         let address = match address {
             Some(IpAddr::V4(address)) => Some(address),
-            // Rules of IPv4 are in nobody's way there.
+            // IPv4 rules cannot conflict with an IPv6 address.
             Some(IpAddr::V6(_)) => return Ok(None),
             None => None,
         };
         Ok(self.others().await?.owner(port, protocol, address).map(str::to_owned))
     }
 
-    /// Lets UDP clients follow a change of the rules.
+    /// Deletes stale conntrack entries, so that UDP clients follow a change of the rules.
     pub(super) async fn redirect_flows(&self, ports: &[Publication]) {
         let subnets: Vec<Subnet> = std::iter::once(self.config.subnet).chain(self.routed().iter().copied()).collect();
         let local = match self.netlink.local_addresses().await {

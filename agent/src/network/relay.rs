@@ -1,11 +1,11 @@
-//! Published ports by IPv6, for containers that have IPv4 alone.
+//! A userspace proxy that publishes ports on IPv6 for IPv4-only containers.
 //!
-//! No rule of the kernel turns packets of one version of IP into those of the other: a program has to carry the bytes, as
-//! Docker's does. The host's rules ([`super::rules`]) send such connections to this one. It asks the kernel which address
-//! and port was meant, and goes on to a loopback address that [stands in](stand_in) for it, from where the rules of IPv4
-//! lead to a replica on whichever host. So it needs to be told nothing, and one port is enough for all.
+//! The kernel has no rule that translates between IP versions, so a process has to copy the bytes, as docker-proxy
+//! does. The host's rules ([`super::rules`]) redirect such connections to this relay. It asks the kernel for the
+//! original destination and connects to a loopback address that [stands in](stand_in) for it, from where the IPv4 rules
+//! forward to a replica on any host. So the relay needs no configuration, and one port serves all published ports.
 //!
-//! Part of the process of the name server, which goes on while no agent runs.
+//! The relay is part of the DNS server process, which keeps running without an agent.
 
 mod datagrams;
 
@@ -31,22 +31,23 @@ use tokio::{
 use self::datagrams::Datagrams;
 use super::six;
 
-/// In the name server's directory, with the port's number.
+/// The file in the DNS server's directory that contains the relay's port.
 const FILE: &str = "relay";
-/// Connections, which take two descriptors each: others wait in the kernel's queue. As many flows of UDP.
+/// Maximum number of TCP connections, and also of UDP flows. A connection takes two file descriptors; further ones wait
+/// in the listen backlog.
 const MOST_AT_ONCE: usize = 10_000;
-/// For a port that is free for both protocols.
+/// Attempts to find a port that is free for both TCP and UDP.
 const TRIES: usize = 16;
-/// While descriptors or memory are short.
+/// Delay after a failed accept, when file descriptors or memory are short.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Where it listens; `None`: there is none, or this host has no IPv6.
+/// The relay's port. `None`: there is no relay, or this host has no IPv6.
 pub(super) fn port(directory: &Path) -> Option<u16> {
     fs::read_to_string(directory.join(FILE)).ok()?.trim().parse().ok()
 }
 
-/// Begins to serve, if it can on the port of the one before, to which rules may still lead. Returns what the next program
-/// may inherit.
+/// Starts the relay, if possible on the previous relay's port, which rules may still use. Returns the listener to pass
+/// on across exec.
 pub(super) fn start(
     directory: &Path,
     inherited: Option<std::net::TcpListener>,
@@ -66,17 +67,17 @@ pub(super) fn start(
     Ok(Some(listener))
 }
 
-/// The loopback address that the rules of IPv4 know an IPv6 address of the host by. Nobody listens there.
+/// The loopback address that represents a host IPv6 address in the IPv4 rules. Nothing listens on it.
 pub(super) fn stand_in(address: Ipv6Addr) -> Ipv4Addr {
-    // FNV-1a; clear of the first half of 127.0.0.0/8, which programs use, and of the last address.
+    // FNV-1a. Avoids the first half of 127.0.0.0/8, which programs use, and the last address.
     let add = |hash: u32, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
     let hash = address.octets().into_iter().fold(0x811c_9dc5, add);
     Ipv4Addr::from(0x7f80_0000 | (hash % 0x007f_ffff))
 }
 
-/// Carries connections on for as long as the process lives.
+/// Relays connections for the life of the process.
 async fn serve(listener: Arc<TcpListener>) {
-    // Whoever cannot have more goes on with those it has.
+    // If the limit cannot be raised, continue with the current one.
     if let Ok((_, most)) = getrlimit(Resource::RLIMIT_NOFILE) {
         let _ = setrlimit(Resource::RLIMIT_NOFILE, most, most);
     }
@@ -88,7 +89,7 @@ async fn serve(listener: Arc<TcpListener>) {
             continue;
         };
         tokio::spawn(async move {
-            // Either side may break off; the other then sees its connection end.
+            // Either side may disconnect; the other side's connection is then closed.
             let _ = carry(client).await;
             drop(place);
         });
@@ -98,7 +99,7 @@ async fn serve(listener: Arc<TcpListener>) {
 async fn carry(mut client: TcpStream) -> io::Result<()> {
     let meant = getsockopt(&client, Ip6tOriginalDst)?;
     let (address, port) = (Ipv6Addr::from(meant.sin6_addr.s6_addr), u16::from_be(meant.sin6_port));
-    // Whoever asks for this port itself meant nothing.
+    // A direct connection to the relay's port has no published destination.
     if port == client.local_addr()?.port() {
         return Ok(());
     }

@@ -1,16 +1,16 @@
 //! The router: a network namespace between the host and all containers that are on networks.
 //!
-//! Each of them hangs on it by one routed pair of interfaces, without a bridge, so that every packet passes the router's
-//! rules ([`rules`]). To the host the router is one more container on its bridge, and whatever the containers send out
-//! comes from its address.
+//! Each container is attached by one routed veth pair, without a bridge, so that every packet passes through the
+//! router's rules ([`rules`]). To the host, the router is just another container on its bridge, and all outbound
+//! container traffic has the router's address as its source.
 //!
-//! Why not the host's own namespace: there Docker, ufw and firewalld drop what is forwarded, and what comes in, unless
-//! somebody tells them otherwise. Here nobody else has rules, so containers reach each other, their services' addresses
-//! and the name server whatever firewall the host has; a remedy that names the bridge lets them all out. Nor does any
-//! program of the host meet an interface for each container.
+//! The host's own namespace is not used because Docker, ufw and firewalld drop forwarded and incoming traffic there by
+//! default. No other program has rules in the router, so containers reach each other, service addresses and the DNS
+//! server regardless of the host's firewall, and one firewall rule for the bridge allows all their outbound traffic.
+//! Programs on the host also do not see an interface per container.
 //!
-//! Guarantees: a network's subnet is routed before the first container on it begins; a container's network stays for as
-//! long as the container, whatever the last directory says. The router goes with the last container that needs it.
+//! Guarantees: a network's subnet is routed before its first container starts; a container's network exists as long as
+//! the container, even if the latest directory omits it. The router is removed with the last container that needs it.
 
 mod fast_path;
 mod half_closed;
@@ -58,13 +58,13 @@ use super::{
     subnet::Subnet,
 };
 
-/// By which containers know the router; it is on its loopback, once for all of them.
+/// The containers' gateway address. It is assigned once, to the router's loopback, and shared by all of them.
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 
-/// A container's packets are believed only when they bear its own address (`rp_filter`).
+/// The router's sysctls. `rp_filter` accepts a container's packets only if they have its own source address.
 const SETTINGS: Settings = &[
     ("ipv4/ip_forward", "1"),
-    // What is too large for the way between two hosts is told to whoever sent it, not lost.
+    // Report packets that exceed the path MTU between two hosts to their sender instead of dropping them silently.
     ("ipv4/ip_forward_use_pmtu", "1"),
     ("ipv4/conf/all/rp_filter", "1"),
     ("ipv4/conf/default/rp_filter", "1"),
@@ -75,35 +75,35 @@ const SETTINGS: Settings = &[
     ("ipv6/conf/default/disable_ipv6", "1"),
 ];
 
-/// Packets that come late would otherwise be taken for no connection's, pass untranslated, and end it. There only once the
-/// namespace has rules that need it.
+/// Without this sysctl, conntrack treats late packets as invalid, so they pass without NAT and reset the connection.
+/// The file exists only once the namespace has rules that use conntrack.
 const LIBERAL: &str = "/proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal";
 
 #[derive(Debug, Default)]
 pub(super) struct Routing {
     router: Option<Router>,
     directory: Directory,
-    /// Whether `directory` holds for the router that there is: not yet for one that an earlier agent has left.
+    /// Whether `directory` is valid for the current router. Initially false for a router adopted from an earlier agent.
     arranged: watch::Sender<bool>,
     /// The networks of all containers that are connected.
     joined: Joined,
     trouble: Option<Trouble>,
     missed: probe::Missed,
-    /// Subnets that collide with something of this host, as they were told of.
+    /// Subnets that conflict with an address or route of this host and have already been logged.
     unrouted: BTreeSet<Subnet>,
 }
 
-/// The containers of other hosts cannot be reached.
+/// Why the containers of other hosts are unreachable.
 #[derive(Debug)]
 struct Trouble {
-    /// This host's address among them, and their port.
+    /// This host's tunnel address. `port` is the tunnel port of all hosts.
     own: Ipv4Addr,
     port: u16,
     encrypted: bool,
     why: String,
 }
 
-/// What no packet is led to, each with the reason.
+/// Subnets that could not be routed, each with the reason.
 type Unrouted = Vec<(Subnet, NetworkError)>;
 
 type Joined = BTreeMap<TaskId, Vec<(NetworkName, NetworkSettings)>>;
@@ -113,22 +113,22 @@ struct Router {
     netns: Netns,
     netfilter: Arc<Netfilter>,
     uplink: Uplink,
-    /// Its own on the host's bridge.
+    /// The router's address on the host's bridge.
     address: Ipv4Addr,
-    /// The rules, and the kernel's number for them.
+    /// The loaded rules, with their nftables generation.
     loaded: Option<(u32, Rules)>,
     subnets: BTreeSet<Subnet>,
-    /// The same of IPv6; `None`: it is not connected by that.
+    /// The routed IPv6 subnets. `None`: the router has no IPv6 connection.
     six: Option<BTreeSet<Subnet6>>,
     zones: BTreeMap<NetworkName, Zone>,
     tunnel: Option<Tunnel>,
-    /// Where requests are counted; `None`: an earlier agent may have left something.
+    /// The state of request counting. `None`: unknown, because an earlier agent may have left some.
     counted: Option<requests::Counted>,
     fast_path: Option<FastPath>,
 }
 
 impl Network {
-    /// Makes this what the containers on networks find: names, virtual addresses, each other.
+    /// Applies the directory: the DNS records, virtual addresses and routes that containers on networks see.
     pub async fn arrange(&self, directory: &Directory) -> Result<(), NetworkError> {
         let mut routing = self.routing.lock().await;
         routing.directory = directory.clone();
@@ -152,7 +152,7 @@ impl Network {
         NetworkError::all(own.into_iter().map(|(_, error)| error).collect())
     }
 
-    /// Ends the router once nobody is on a network.
+    /// Removes the router once no container is on a network.
     async fn close_unused(&self, routing: &mut Routing) -> Result<(), NetworkError> {
         if !routing.directory.is_empty() || !routing.joined.is_empty() || !self.connected()?.is_empty() {
             return Ok(());
@@ -194,7 +194,7 @@ impl Network {
         deleted.map_err(NetworkError::netlink("delete the router's neighbour entries"))
     }
 
-    /// Makes whatever differs from what `routing` says; costs next to nothing where nothing does.
+    /// Reconciles the router with `routing`. Very cheap if nothing differs.
     async fn bring_up_to_date(&self, routing: &mut Routing) -> Result<Unrouted, NetworkError> {
         let mut router = match routing.router.take() {
             Some(router) => router,
@@ -225,7 +225,7 @@ impl Network {
         self.write_names(router, routing.directory.zones()).map(|()| unrouted)
     }
 
-    /// What is here works without the others.
+    /// Sets up the tunnel to other hosts. A failure is only recorded, because local networking works without it.
     async fn reach_others(&self, router: &mut Router, routing: &mut Routing, ways: &BTreeMap<IpAddr, IpAddr>) {
         let Beyond { own, port, encrypted, .. } = routing.directory.beyond;
         match (self.reach(router, &routing.directory.beyond, ways).await, own) {
@@ -237,7 +237,7 @@ impl Network {
                 }
                 routing.trouble = Some(Trouble { own, port, encrypted, why });
             }
-            // The controller sends no address while this host says that it cannot use it.
+            // The controller sends no tunnel address while this host reports that it cannot use the tunnel.
             (_, None) => {
                 if let Some(trouble) = &mut routing.trouble {
                     (trouble.port, trouble.encrypted) = (port, encrypted);
@@ -247,7 +247,7 @@ impl Network {
         self.is_cut_off.send_replace(routing.trouble.is_some());
     }
 
-    /// What kept this host from reaching others may have gone: a module loaded, a port given up.
+    /// Retries opening the tunnel. The cause of the failure may be gone: a module was loaded, or a port was freed.
     async fn retry_others(&self, routing: &mut Routing) -> Result<(), NetworkError> {
         let Routing { router: Some(router), trouble: Some(trouble), .. } = routing else { return Ok(()) };
         let Ok(tunnel) = self.open_tunnel(router, trouble.own, trouble.port, trouble.encrypted).await else {
@@ -255,10 +255,10 @@ impl Network {
         };
         router.tunnel = Some(tunnel);
         if routing.directory.beyond.own.is_some() {
-            // The trouble may have been with what leads by it, which is made up for now.
+            // The failure may have been in the routes through the tunnel, so apply them now.
             return self.bring_up_to_date(routing).await.map(drop);
         }
-        // The controller sends the others once it hears that this host can reach them.
+        // The controller sends the other hosts once this host reports that it can reach them.
         routing.trouble = None;
         self.is_cut_off.send_replace(false);
         Ok(())
@@ -288,7 +288,7 @@ impl Network {
                 };
                 nft::load_within(&router.netns.file, &text).await.map_err(failed)?;
             }
-            // To look at all flows takes the kernel long, on a host that can have many.
+            // Scan conntrack only if necessary: that is slow on a host with a large table.
             if known.is_none_or(|known| known.strand(&rules)) {
                 let (netfilter, rules) = (router.netfilter.clone(), rules.clone());
                 let has_six = router.six.is_some();
@@ -299,7 +299,7 @@ impl Network {
         Ok(())
     }
 
-    /// Whether somebody here, or behind a published port, is reached by IPv6.
+    /// Whether any local container, or any container behind a published port, is reachable over IPv6.
     pub(super) async fn has_six_networks(&self) -> bool {
         let routing = self.routing.lock().await;
         routing.router.as_ref().and_then(|router| router.six.as_ref()).is_some_and(|subnets| !subnets.is_empty())
@@ -326,13 +326,13 @@ impl Network {
         Ok(())
     }
 
-    /// Every container that is on networks, with these.
+    /// Every container that is attached to networks, with its networks.
     pub(super) fn connected(&self) -> Result<Joined, NetworkError> {
         let askers = self.names().askers().map_err(NetworkError::file("read names from", self.router_directory()))?;
         Ok(askers.into_iter().map(|(task, asker)| (task, asker.networks)).collect())
     }
 
-    /// Takes back the router that there is, with its containers, or makes one.
+    /// Adopts the existing router and its containers, or creates a new router.
     async fn open_router(&self, routing: &mut Routing) -> Result<Router, NetworkError> {
         let bridge = self.bridge().await?;
         let directory = self.router_directory();
@@ -343,7 +343,7 @@ impl Network {
         let netfilter = netns::within(&netns.file, Netfilter::open).and_then(|opened| opened).map_err(failed())?;
         let address = self.connect_router(bridge, &netns).await?;
         let uplink = Uplink { host: self.config.subnet.gateway(), subnet: self.config.subnet };
-        // A server in a namespace that has lost its name answers nobody.
+        // A DNS server in a namespace that has lost its name is unreachable, so stop it.
         if netns.is_new {
             let ended = directory.clone();
             let ended = blocking(move || process::end(&ended)).await;
@@ -366,7 +366,7 @@ impl Network {
             for subnet in std::mem::take(&mut router.subnets) {
                 self.unroute(&router, subnet).await?;
             }
-            // Nothing passes before there are rules.
+            // Load rules first, so that no traffic passes unfiltered.
             self.load(&mut router, Rules::none(uplink)).await?;
             let liberal = netns::within(&router.netns.file, || fs::write(LIBERAL, "1")).and_then(|written| written);
             liberal.map_err(NetworkError::file("turn on", LIBERAL))?;
@@ -396,7 +396,7 @@ impl Network {
             inside.add_address(1, GATEWAY, 32).await?;
             let own = inside.link(naming::CONTAINER_INTERFACE).await?.ok_or(rtnetlink::Error::RequestFailed)?;
             let port = outside.link(&name).await?.ok_or(rtnetlink::Error::RequestFailed)?;
-            // Containers on the bridge itself cannot pose as one of the two to the other.
+            // Static entries keep containers on the bridge from impersonating the host to the router, or vice versa.
             let host = outside.link_at(bridge).await?.and_then(|link| link.mac);
             if let Some(mac) = host {
                 inside.add_neighbour(own.index, self.config.subnet.gateway(), mac).await?;
@@ -409,7 +409,7 @@ impl Network {
         Ok(address)
     }
 
-    /// What was missing of the router and has been put back. Costs some ten system calls where nothing was.
+    /// Repairs the router and returns what was missing. Costs about ten syscalls if nothing was.
     pub(super) async fn mend_router(&self) -> Result<Vec<String>, NetworkError> {
         let mut routing = self.routing.lock().await;
         self.retry_others(&mut routing).await?;
@@ -446,18 +446,18 @@ impl Network {
             return Ok(missing);
         }
         match is_arranged {
-            // What collides was told before.
+            // Subnet conflicts have already been reported.
             true => drop(self.bring_up_to_date(&mut routing).await?),
             false => routing.router = Some(self.open_router(&mut routing).await?),
         }
         self.ensure_names().await.map(|()| missing)
     }
 
-    /// What an earlier agent had set up for containers that still run.
+    /// Adopts the router that an earlier agent set up for containers that are still running.
     pub(super) async fn take_back_router(&self) -> Result<(), NetworkError> {
         let mut routing = self.routing.lock().await;
         if routing.router.is_none() && self.router_directory().join(process::NETNS).exists() {
-            // What it is to say comes with the first directory.
+            // Its rules and DNS records are updated when the first directory arrives.
             routing.router = Some(self.open_router(&mut routing).await?);
         }
         Ok(())
@@ -482,7 +482,7 @@ impl Routing {
         &self.directory.beyond
     }
 
-    /// Everything that somebody here is on, or that a published port leads to.
+    /// All networks that have a local container or that a published port forwards to.
     fn networks(&self) -> BTreeMap<NetworkName, NetworkSettings> {
         let mut networks = self.directory.beyond.networks.clone();
         networks.extend(self.joined.values().flatten().cloned());

@@ -1,33 +1,33 @@
-//! The packet filter's rules as text for `nft -f -`.
+//! Generates the host's nftables rules, as text for `nft -f -`.
 //!
-//! Pure. One table of family `ip`, loaded as one batch, which the kernel takes as a whole or not at all (nft(8)):
+//! Pure. One table of family `ip`, loaded as one atomic batch (nft(8)):
 //!
-//! - `published`: a published port's first packet is sent to one of the port's backends, each in its turn. Reached from
-//!   the network (`prerouting`) and from the host itself (`output`), for every address of the host's own. A port without
-//!   backends has no rule: the connection is refused as on any port on which nothing listens.
-//! - `postrouting`: what leaves the subnet for elsewhere gets the host's address; so does what comes back to the bridge
-//!   it came from through a published port, and what the host sends from 127.0.0.1, since the answers must pass the host.
+//! - `published`: DNATs the first packet to a published port to one of its backends, round robin. Reached from the
+//!   network (`prerouting`) and from the host itself (`output`), for all local addresses. A port without backends has
+//!   no rule, so connections are refused as on any closed port.
+//! - `postrouting`: masquerades traffic that leaves the subnet. It also SNATs hairpin traffic that returns to the
+//!   bridge through a published port, and traffic from 127.0.0.1, because the replies must pass through the host.
 //! - `guard`: the bridge has `route_localnet` on, without which the kernel would not route from 127.0.0.1 to it. That
-//!   would also let containers reach services that listen on the host's loopback (CVE-2020-8558), so whatever comes
-//!   from the bridge with a loopback address is dropped before routing.
-//! - `strangers`: nobody but the cluster's hosts may send to the tunnel, which believes whatever arrives; no container may,
-//!   whatever address it gives.
-//! - `tunnel_output`: the tunnel's packets to other hosts skip conntrack, as those from them do. A lookup would cost each
-//!   packet time.
-//! - `forward`: from outside the bridge only answers and connections to published ports reach a container, even for a
-//!   neighbour of the host who knows the way to the subnet.
+//!   would also let containers reach services on the host's loopback (CVE-2020-8558), so packets from the bridge with a
+//!   loopback address are dropped before routing.
+//! - `strangers`: only the cluster's hosts may send to the tunnel, which trusts every packet. No container may,
+//!   whatever source address it uses.
+//! - `tunnel_output`: the tunnel's outgoing packets skip conntrack, like its incoming ones, to save a lookup per
+//!   packet.
+//! - `forward`: from outside the bridge, only replies and connections to published ports reach a container, even from a
+//!   neighbouring machine that has a route to the subnet.
 //!
-//! Toward the bridge `postrouting` names the address. Masqueraded connections would be forgotten when the bridge loses it or
-//! goes down, and would hang though both are put back.
+//! Toward the bridge, `postrouting` uses SNAT with an explicit address. The kernel drops masqueraded connections when
+//! the bridge loses its address or goes down, so they would hang even after the repair.
 //!
-//! Every packet between hosts passes `guard`, `strangers` and `tunnel_output`. Their rules therefore begin with fields of
-//! the header, which the kernel compares without a call.
+//! Every packet between hosts passes through `guard`, `strangers` and `tunnel_output`. Their rules therefore start with
+//! header fields, which the kernel compares without a function call.
 //!
-//! IPv6 has a table of the same name, where some network has it. There containers that have IPv4 alone are behind a program of
-//! the host ([`super::relay`]), which reaches them by the rules of IPv4.
+//! If any network has IPv6, there is an IPv6 table of the same name. It sends traffic for IPv4-only containers to a
+//! userspace relay on the host ([`super::relay`]), which reaches them through the IPv4 rules.
 //!
-//! A drop in another table cannot be undone here: where the host's own firewall drops forwarded packets (Docker sets
-//! the policy of iptables' FORWARD chain to DROP), it must be told to accept those of the bridge, in both directions.
+//! A drop in another table cannot be overridden here. If the host's firewall drops forwarded packets (Docker sets the
+//! policy of iptables' FORWARD chain to DROP), it must be configured to accept the bridge's traffic in both directions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -40,16 +40,17 @@ use roster_model::spec::Protocol;
 use super::{flows::Service, relay::stand_in, six, subnet::Subnet};
 use crate::runtime::Publication;
 
-/// All hosts lead a client to the same container by it.
+/// A fixed hash seed, so that all hosts send a client to the same container.
 pub(super) const AFFINITY_SEED: u32 = 0x726f_7374;
 
-/// What commit 89596bf called `tunnel_output`. The word is a keyword in nft 1.1.7, so only netlink can name that chain.
+/// The name of `tunnel_output` in commit 89596bf. It is a keyword in nft 1.1.7, so only netlink can refer to that
+/// chain.
 pub(super) const OBSOLETE_CHAIN: &str = "tunnel";
 
-/// A set that is told its size is a faster kind of table.
+/// The size of the `hosts` set. With a declared size, the kernel uses a faster set implementation.
 const MOST_HOSTS: u32 = 16_384;
 
-/// What the rules speak of. `bridge` and `table` have passed the checks in `naming`.
+/// The names and the subnet that the rules refer to. `bridge` and `table` have already been validated.
 #[derive(Clone, Debug)]
 pub(super) struct Scope {
     pub(super) table: String,
@@ -57,7 +58,7 @@ pub(super) struct Scope {
     pub(super) subnet: Subnet,
 }
 
-/// Who may send to the tunnel, and where it is.
+/// The tunnel's port, and the hosts that may send to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Tunnelled {
     pub(super) port: u16,
@@ -65,15 +66,15 @@ pub(super) struct Tunnelled {
 }
 
 impl Scope {
-    /// Everything but the published ports and the known hosts, which stay as they are. May be loaded again and again.
+    /// All rules except the published ports and the known hosts, which are left unchanged. Idempotent.
     pub(super) fn base(&self) -> String {
         let chains = ["guard", "forward", "prerouting", "output", "postrouting"];
         let flush = chains.iter().map(|chain| format!("flush chain ip {} {chain}\n", self.table)).collect::<String>();
         format!("{}{flush}{}", self.declarations(), self.fixed_rules())
     }
 
-    /// The whole table with exactly these ports, and these other hosts that may send to the tunnel; `None`: those of
-    /// before.
+    /// The whole table, with exactly these ports and these hosts that may send to the tunnel. `None` leaves the hosts
+    /// unchanged.
     pub(super) fn full(&self, ports: &[Publication], hosts: Option<&Tunnelled>) -> String {
         let table = &self.table;
         let mut text = format!("{}flush chain ip {table} published\n", self.base());
@@ -90,8 +91,8 @@ impl Scope {
         text
     }
 
-    /// The same of IPv6. `relay`: where a program of the host takes what is for containers that have IPv4 alone, and what the
-    /// host sends from its loopback, from where the kernel leads nowhere else.
+    /// The whole IPv6 table. `relay` is the port of the userspace relay, which takes traffic for IPv4-only containers,
+    /// and traffic from the host's loopback, which the kernel does not route elsewhere.
     pub(super) fn six(&self, ports: &[Publication], relay: Option<u16>) -> String {
         let Self { table, bridge, subnet } = self;
         let uplink = six::UPLINK;
@@ -165,7 +166,7 @@ add rule ip {table} tunnel_output ip protocol udp udp dport {port} ip daddr @hos
         )
     }
 
-    /// Removes the table whether it exists or not; that of IPv6 if there is one.
+    /// A batch that removes the table whether or not it exists, and the IPv6 table if `has_six`.
     pub(super) fn removal(&self, has_six: bool) -> String {
         let six = if has_six { format!("delete table ip6 {}\n", self.table) } else { String::new() };
         format!("add table ip {0}\ndelete table ip {0}\n{six}", self.table)
@@ -215,15 +216,15 @@ fn is_relayed(port: &Publication) -> bool {
     !port.backends.is_empty() && !matches!(port.host_ip, Some(IpAddr::V4(_)))
 }
 
-/// Whether there are rules of IPv6 for the port.
+/// Whether the port needs IPv6 rules.
 pub(super) fn answers_six(port: &Publication, relay: Option<u16>) -> bool {
     !port.backends6.is_empty() || (relay.is_some() && is_relayed(port))
 }
 
-/// What tells published ports apart. One that names an address is asked first, since it orders before one that does not.
+/// The key of a published port. A port bound to one address sorts, and therefore matches, before a wildcard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Port {
-    /// Inverted for the order: `false` with an address.
+    /// Inverted for sorting: `false` if the port is bound to an address.
     any_address: bool,
     host_ip: Option<IpAddr>,
     udp: bool,
@@ -238,7 +239,7 @@ impl Port {
         Self { any_address: host_ip.is_none(), host_ip, udp: publication.protocol == Protocol::Udp, port, affinity }
     }
 
-    /// As the rules of IPv4 know it.
+    /// The port as it appears in the IPv4 rules.
     fn by_four(self) -> Self {
         match self.host_ip {
             Some(IpAddr::V6(address)) => Self { host_ip: Some(stand_in(address).into()), ..self },
@@ -258,7 +259,7 @@ impl fmt::Display for Port {
     }
 }
 
-/// Ports in a fixed order, with the backends of equal ones put together: equal wishes render as equal text.
+/// Sorts the ports and merges the backends of equal ones, so that equivalent input renders as the same text.
 fn canonical(ports: &[Publication]) -> BTreeMap<Port, Vec<(Ipv4Addr, u16)>> {
     let mut all: BTreeMap<Port, Vec<_>> = BTreeMap::new();
     for publication in ports {
@@ -272,7 +273,7 @@ fn canonical(ports: &[Publication]) -> BTreeMap<Port, Vec<(Ipv4Addr, u16)>> {
     all
 }
 
-/// The UDP ports of the rules, as flows are measured by them.
+/// The published UDP ports, against which conntrack flows are checked.
 pub(super) fn udp_services(ports: &[Publication]) -> Vec<Service> {
     let udp = canonical(ports).into_iter().filter(|(port, _)| port.udp);
     udp.map(|(port, backends)| Service { address: port.host_ip, port: port.port, backends }).collect()
@@ -280,7 +281,7 @@ pub(super) fn udp_services(ports: &[Publication]) -> Vec<Service> {
 
 struct Rule<'a> {
     port: Port,
-    /// All of one version of IP.
+    /// All of the same IP version.
     backends: &'a [Backend],
 }
 

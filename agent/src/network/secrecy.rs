@@ -1,8 +1,8 @@
-//! This host's part in the encryption between hosts: WireGuard's key, which never leaves it.
+//! This host's WireGuard key for encryption between hosts. The private key never leaves the host.
 //!
-//! What it protects has keys of its own, which WireGuard renews every two minutes. The host's key is made at boot, and
-//! renewed in two steps: the next one is announced, and used only when the controller says that it has told the others. So
-//! a renewal that no controller hears of changes nothing.
+//! Traffic is encrypted with session keys, which WireGuard rotates every two minutes. The host key is generated at boot
+//! and rotated in two steps: the next key is announced, and used only once the controller confirms that it has
+//! distributed it. So a rotation that reaches no controller changes nothing.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -23,19 +23,19 @@ use x25519_dalek::{PublicKey, StaticSecret};
 
 use super::{Beyond, Network, NetworkError, six};
 
-/// In the agent's run directory.
+/// The key file in the agent's run directory.
 pub(crate) const FILE: &str = "tunnel-key";
 const KEY_BYTES: u64 = 32;
-/// Of a host's key.
+/// The lifetime of a host key.
 const LIFE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
-/// Of the session with the controller, before what it says of other hosts counts: one that has just begun to lead does not
-/// know yet who has gone.
+/// How long the controller session must have lasted before its view of other hosts is trusted: a new leader does not
+/// know yet which nodes are down.
 pub(super) const SETTLED: Duration = Duration::from_secs(60);
-/// For the others, who hear of a key at the same moment. Both sides then greet each other, and of two greetings that cross
-/// neither counts: WireGuard would try again only after five seconds.
+/// Delay before using a new key, so that the other hosts, which learn of it at the same time, go first. Both sides
+/// start a handshake, and two handshakes that cross both fail: WireGuard would retry only after five seconds.
 const HEAD_START: Duration = Duration::from_millis(100);
 
-/// Hosts among themselves, within the encryption.
+/// The subnet of the hosts' addresses inside WireGuard.
 pub(super) const INSIDE: Subnet6 =
     Subnet6::new_unchecked(Ipv6Addr::new(0xfd52, 0x6f73, 0x7465, 0x7202, 0, 0, 0, 0), 96);
 
@@ -57,7 +57,7 @@ impl From<[u8; 32]> for Key {
     }
 }
 
-/// The key in use, and the one that is to follow it: one after the other in [`FILE`].
+/// The current key and, during a rotation, the next one. They are stored consecutively in [`FILE`].
 #[derive(Debug)]
 pub(super) struct Keys {
     file: File,
@@ -66,7 +66,7 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    /// `None` where the kernel cannot encrypt.
+    /// `None` if the kernel lacks WireGuard or IPv6.
     pub(super) fn of_host(run_dir: &Path) -> io::Result<Option<Self>> {
         if !six::is_there() || !is_possible()? {
             return Ok(None);
@@ -74,7 +74,7 @@ impl Keys {
         Self::open(run_dir).map(Some)
     }
 
-    /// One is made where there is none yet.
+    /// Loads the keys, generating one if there is none yet.
     fn open(run_dir: &Path) -> io::Result<Self> {
         fs::create_dir_all(run_dir)?;
         let mut options = OpenOptions::new();
@@ -83,17 +83,18 @@ impl Keys {
         file.read_to_end(&mut kept)?;
         let mut kept = kept.as_chunks().0.iter().copied().map(Key::from);
         let current = kept.next().map_or_else(|| make(&file, 0), Ok)?;
-        // The same twice, if an agent died while it advanced.
+        // The file has the same key twice if an agent died during `advance`.
         let next = kept.next().filter(|next| next.public != current.public);
         Ok(Self { file, current, next })
     }
 
-    /// By which the others are to know this host.
+    /// The public key to announce to the other hosts.
     pub(super) fn announced(&self) -> TunnelKey {
         self.next.as_ref().unwrap_or(&self.current).public
     }
 
-    /// Makes the next key when it is time, and all hosts would hear of it: one that did not would be cut off from this one.
+    /// Generates the next key if a rotation is due and all hosts would receive it. A host that missed it would lose its
+    /// connection to this one.
     fn prepare(&mut self, beyond: &Beyond) -> io::Result<()> {
         let is_heard = beyond.own_key == Some(self.current.public) && beyond.hosts.values().all(|host| !host.silent);
         if self.next.is_none() && is_heard && self.file.metadata()?.modified()?.elapsed().is_ok_and(|age| age > LIFE) {
@@ -102,7 +103,8 @@ impl Keys {
         Ok(())
     }
 
-    /// Whether the others have been told the next key, or may have: an earlier release's controller does not say.
+    /// Whether the other hosts have received the next key, or may have: a controller of an earlier release does not
+    /// report that.
     fn is_next_known(&self, beyond: &Beyond) -> bool {
         self.next.is_some() && beyond.own.is_some() && beyond.own_key != Some(self.current.public)
     }
@@ -116,7 +118,7 @@ impl Keys {
     }
 }
 
-/// A new key, as the one of that number in the file.
+/// Generates a key and stores it at index `number` in the file.
 fn make(file: &File, number: u64) -> io::Result<Key> {
     let key = Key::from(StaticSecret::from(rand::random::<[u8; 32]>()).to_bytes());
     file.write_all_at(&key.private, number * KEY_BYTES)?;
@@ -129,17 +131,17 @@ impl Network {
         self.keys().as_ref().map(|keys| keys.current.clone())
     }
 
-    /// By which others are to know this host, where it can encrypt.
+    /// The public key to announce to other hosts, if this host can encrypt.
     pub fn public_key(&self) -> watch::Receiver<Option<TunnelKey>> {
         self.announced.subscribe()
     }
 
-    /// For the session with the controller to say since when there is one.
+    /// The channel on which the controller session reports its start time.
     pub fn session(&self) -> watch::Sender<Option<Instant>> {
         self.session.clone()
     }
 
-    /// The first step of a renewal, when one is due.
+    /// The first step of a key rotation, if one is due.
     pub(super) async fn announce_next_key(&self) -> Result<(), NetworkError> {
         if self.session.borrow().is_none_or(|since| since.elapsed() < SETTLED) {
             return Ok(());
@@ -152,7 +154,7 @@ impl Network {
         Ok(())
     }
 
-    /// The second one, once the controller has told everybody.
+    /// The second step of a key rotation, once the controller has distributed the next key.
     pub(super) async fn use_next_key(&self, beyond: &Beyond) -> Result<(), NetworkError> {
         if !self.keys().as_ref().is_some_and(|keys| keys.is_next_known(beyond)) {
             return Ok(());
@@ -165,12 +167,12 @@ impl Network {
     }
 
     fn keys(&self) -> MutexGuard<'_, Option<Keys>> {
-        // They change only after their file has.
+        // Poisoning is harmless: the keys change only after their file has.
         self.keys.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Whether a device can be made, tried where it is in nobody's way.
+/// Tests whether a WireGuard device can be created, in a temporary network namespace.
 fn is_possible() -> io::Result<bool> {
     let trial = std::thread::spawn(|| -> io::Result<bool> {
         unshare(CloneFlags::CLONE_NEWNET)?;
@@ -198,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_key_is_renewed_when_all_can_hear_of_it_and_used_until_they_have() {
+    fn an_old_key_is_rotated_once_all_hosts_can_receive_the_next() {
         let dir = tempfile::tempdir().unwrap();
         let open = || Keys::open(dir.path()).unwrap();
         let mut keys = open();

@@ -1,7 +1,8 @@
-//! IPv6, where a network has it.
+//! IPv6 support for the networks that enable it.
 //!
-//! Whoever has an IPv4 address has a twin of it in IPv6: containers in their network's subnet, the host and its router in
-//! one of their own, hosts among themselves in another. So nothing more is given out, stored or looked up.
+//! Every IPv6 address is derived from an IPv4 address: containers use their network's IPv6 subnet, the host and its
+//! router a dedicated subnet, and the hosts among themselves another. So no IPv6 address has to be allocated, stored or
+//! looked up.
 
 use std::{
     fs::{self, File},
@@ -15,35 +16,35 @@ use rtnetlink::RouteMessageBuilder;
 
 use super::{Network, NetworkError, naming, netns};
 
-/// Between a host and its router, the same on all hosts: the world sees the host's own address.
+/// The subnet between a host and its router. It is the same on all hosts, because outbound traffic is masqueraded.
 pub(super) const UPLINK: Subnet6 =
     Subnet6::new_unchecked(Ipv6Addr::new(0xfd52, 0x6f73, 0x7465, 0x7200, 0, 0, 0, 0), 96);
-/// Hosts, as containers on other hosts see them.
+/// The subnet of the hosts' addresses as containers on other hosts see them.
 pub(super) const HOSTS: Subnet6 = Subnet6::new_unchecked(Ipv6Addr::new(0xfd52, 0x6f73, 0x7465, 0x7201, 0, 0, 0, 0), 96);
-/// By which containers know the router.
+/// The containers' IPv6 gateway, which is the router.
 pub(super) const GATEWAY: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 
 const SETTINGS: &str = "/proc/sys/net/ipv6/conf";
-/// RFC 8200: no device whose packets are smaller has IPv6.
+/// The minimum MTU for IPv6 (RFC 8200).
 pub(super) const SMALLEST_MTU: u32 = 1280;
 
-/// A host, as the next one on a way.
+/// A host's link-local address in the tunnel, used as the next hop.
 pub(super) fn next_hop(host: Ipv4Addr) -> Ipv6Addr {
     const LINK_LOCAL: Subnet6 = Subnet6::new_unchecked(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 64);
     LINK_LOCAL.of(host)
 }
 
-/// Whether this host's kernel has it.
+/// Whether this host's kernel supports IPv6.
 pub fn is_there() -> bool {
     Path::new(SETTINGS).exists()
 }
 
-/// Lets interfaces of the namespace have IPv6, and no other addresses than they are given. `all`: also those to come.
+/// Enables IPv6 on interfaces of the namespace, without address autoconfiguration. `all` also covers future interfaces.
 pub(super) fn enable(netns: &File, interfaces: &[&str]) -> io::Result<()> {
     netns::within(netns, || enable_here(interfaces))?
 }
 
-/// The same for the tunnel, whose neighbours know no address of its but [`next_hop`].
+/// Enables IPv6 on the tunnel, without an automatic link-local address: its neighbours know only [`next_hop`].
 pub(super) fn enable_tunnel(netns: &File, tunnel: &str) -> io::Result<()> {
     netns::within(netns, || {
         fs::write(Path::new(SETTINGS).join(tunnel).join("addr_gen_mode"), "1")?;
@@ -61,8 +62,8 @@ fn enable_here(interfaces: &[&str]) -> io::Result<()> {
     Ok(())
 }
 
-/// Has this host forward IPv6. The kernel then no longer takes its own routes from advertisements, unless it is told that
-/// it shall all the same (`accept_ra` of ip-sysctl).
+/// Enables IPv6 forwarding. The kernel then ignores router advertisements unless `accept_ra` is 2 (see ip-sysctl), so
+/// that is set first.
 fn forward() -> io::Result<()> {
     let forwarding = Path::new(SETTINGS).join("all/forwarding");
     if fs::read_to_string(&forwarding)?.trim() != "0" {
@@ -77,7 +78,7 @@ fn forward() -> io::Result<()> {
     fs::write(forwarding, "1")
 }
 
-/// A host and its router, by their addresses on the bridge.
+/// The bridge, and the addresses of the host and its router on it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Uplinked {
     pub(super) bridge: u32,
@@ -86,7 +87,7 @@ pub(super) struct Uplinked {
 }
 
 impl Network {
-    /// Makes the way between the host and its router.
+    /// Sets up IPv6 between the host and its router.
     pub(super) async fn connect_six(&self, inside: &netns::Netns, uplinked: Uplinked) -> Result<(), NetworkError> {
         let Uplinked { bridge, host, router } = uplinked;
         self.protect_six().await?;
@@ -109,7 +110,7 @@ impl Network {
     }
 }
 
-/// Whether the host would go there over the bridge between it and its router.
+/// Whether the host routes this subnet over the bridge to its router.
 pub(super) fn leads_to_router(subnet: &Subnet6, host: Ipv4Addr) -> bool {
     const ANY_PORT: u16 = 9;
     const ANYBODY: Ipv4Addr = Ipv4Addr::new(0, 0, 0, 1);

@@ -1,10 +1,10 @@
-//! Whether a host already uses some of a subnet. Pure.
+//! Detects conflicts between a subnet and the host's addresses and routes. Pure.
 
 use std::{fmt, net::Ipv4Addr};
 
 pub use roster_model::subnet::{InvalidSubnet, Subnet};
 
-/// A range of addresses that an interface of the host already uses or leads to.
+/// An address range that a host interface already uses or routes to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Claim {
     pub(super) what: ClaimKind,
@@ -29,11 +29,11 @@ impl fmt::Display for Claim {
     }
 }
 
-/// Default routes, and the two halves that VPN clients write instead of one, lead everywhere and claim nothing.
+/// Default routes, and the two /1 routes that VPN clients install instead, match everything and claim nothing.
 const SHORTEST_CLAIMING_PREFIX: u8 = 2;
 
-/// The first claim of another interface than `own` that would take packets away from the subnet: the kernel follows the
-/// longest prefix, so a wider one does not, unless it is that of an address within the subnet.
+/// The first claim of an interface other than `own` that would divert the subnet's packets. The kernel uses the longest
+/// prefix, so a wider claim does not, unless it belongs to an address inside the subnet.
 pub(super) fn collision(subnet: Subnet, own: Option<u32>, claims: &[Claim]) -> Option<&Claim> {
     claims.iter().find(|claim| {
         let is_within = claim.what == ClaimKind::Address && subnet.contains(claim.address);
@@ -43,7 +43,8 @@ pub(super) fn collision(subnet: Subnet, own: Option<u32>, claims: &[Claim]) -> O
     })
 }
 
-/// Routes around the subnet, whose part of it is hidden by it. An address's own network is among them.
+/// Wider routes that contain the subnet and are partly shadowed by it. Includes the connected routes of interface
+/// addresses.
 pub(super) fn surroundings(subnet: Subnet, claims: &[Claim]) -> impl Iterator<Item = &Claim> {
     claims.iter().filter(move |claim| {
         claim.what == ClaimKind::Route

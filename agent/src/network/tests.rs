@@ -1,4 +1,4 @@
-//! On the real kernel, each test on a throw-away host.
+//! Tests against the real kernel, each on a disposable host.
 
 mod clients;
 mod company;
@@ -34,7 +34,7 @@ async fn attach(network: &Network, name: &str) -> Attachment {
     network.attach(&task(name)).await.unwrap()
 }
 
-/// Interfaces, tables and names that are left, one a line.
+/// Describes the remaining interfaces, nftables tables and named namespaces.
 fn traces(run_dir: &Path) -> String {
     let links = run("ip -o link").lines().map(|line| line.split(": ").nth(1).unwrap().to_owned()).collect::<Vec<_>>();
     let names = netns::names(&run_dir.join("run/netns")).unwrap();
@@ -70,7 +70,7 @@ fn containers_reach_each_other_and_the_host_and_leave_nothing() {
 }
 
 #[test]
-fn published_ports_are_shared_in_turn_on_every_address() {
+fn published_ports_are_balanced_round_robin_on_every_address() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
         let mut backends = Vec::new();
@@ -140,7 +140,7 @@ fn a_container_cannot_reach_what_listens_on_the_hosts_loopback() {
         assert_eq!(within(&a.netns, attack).unwrap_err().kind(), io::ErrorKind::TimedOut);
         network.publish(&[]).await.unwrap();
         assert_eq!(within(&a.netns, attack).unwrap_err().kind(), io::ErrorKind::TimedOut);
-        // Without the guard the attack works: it is the guard that stops it.
+        // Without the guard chain the attack works, which proves that the guard is what stops it.
         run("nft flush chain ip roster guard");
         within(&a.netns, attack).unwrap();
         network.publish(&[]).await.unwrap();
@@ -149,7 +149,7 @@ fn a_container_cannot_reach_what_listens_on_the_hosts_loopback() {
     });
 }
 
-/// A machine next to the host, on the same wire, that knows the way to the subnet.
+/// A neighbour is a machine on the host's link that has a route to the subnet.
 #[test]
 fn a_neighbour_reaches_published_ports_only() {
     on_a_host(|dir| async move {
@@ -166,7 +166,7 @@ fn a_neighbour_reaches_published_ports_only() {
         let direct =
             move || std::net::TcpStream::connect_timeout(&direct, std::time::Duration::from_millis(300)).map(drop);
         assert_eq!(within(&neighbour, direct).unwrap_err().kind(), io::ErrorKind::TimedOut);
-        // What a container sends out carries the host's address.
+        // Outbound container traffic has the host's address as its source.
         serve(&neighbour, 90, "n");
         let other = Ipv4Addr::new(198, 51, 100, 2);
         assert_eq!(within(&a.netns, move || ask(other, 90)).unwrap(), ("n".into(), "198.51.100.1".into()));
@@ -175,7 +175,7 @@ fn a_neighbour_reaches_published_ports_only() {
 }
 
 #[test]
-fn a_second_opening_takes_back_what_is_there() {
+fn a_second_open_adopts_the_existing_state() {
     on_a_host(|dir| async move {
         let first = Network::open(config(&dir)).await.unwrap();
         let (a, b) = (attach(&first, "a").await, attach(&first, "b").await);
@@ -188,7 +188,7 @@ fn a_second_opening_takes_back_what_is_there() {
         assert_eq!(ask(LOCALHOST, 8080).unwrap().0, "a", "taking back must leave published ports alone");
         let c = attach(&second, "c").await;
         assert!(c.address != a.address && c.address != b.address);
-        // Whatever somebody else removed comes back with the next call.
+        // The next call restores whatever another program removed.
         run("nft delete table ip roster");
         second.publish(&[tcp(8080, &[(a.address, 80)])]).await.unwrap();
         assert_eq!(ask(LOCALHOST, 8080).unwrap().0, "a");
@@ -206,15 +206,15 @@ fn what_a_crash_leaves_half_made_is_finished_or_removed() {
         let network = Network::open(config(&dir)).await.unwrap();
         let names = dir.join("run/netns");
         attach(&network, "other").await;
-        // Died before the namespace had its mount.
+        // Crash before the namespace was bind-mounted.
         fs::write(names.join("file"), "").unwrap();
-        // Died before the pair was made.
+        // Crash before the veth pair was created.
         drop(netns::open_or_create(names.join("empty"), netns::ON_BRIDGE).await.unwrap());
-        // The pair is there and the name is gone.
+        // The veth pair exists, but the namespace has lost its name.
         let nameless = attach(&network, "nameless").await;
         let keep = fs::File::open(&nameless.netns).unwrap();
         netns::remove(&nameless.netns).unwrap();
-        // Died before addresses and routes.
+        // Crash before addresses and routes were added.
         let bare = attach(&network, "bare").await;
         within(&bare.netns, || run("ip address flush dev eth0"));
 
@@ -256,7 +256,7 @@ fn two_networks_live_side_by_side() {
         one.publish(&[tcp(8081, &[(a.address, 80)])]).await.unwrap();
         two.publish(&[tcp(8082, &[(b.address, 80)])]).await.unwrap();
         assert_eq!((ask(LOCALHOST, 8081).unwrap().0, ask(HOST, 8082).unwrap().0), ("one".into(), "two".into()));
-        // From one to the other over a published port only.
+        // One network reaches the other only through a published port.
         assert_eq!(within(&a.netns, || ask(HOST, 8082)).unwrap().0, "two");
         one.remove().await.unwrap();
         assert_eq!(two.attached().await.unwrap(), [task("same")]);
@@ -267,7 +267,7 @@ fn two_networks_live_side_by_side() {
 }
 
 #[test]
-fn conflicts_and_exhaustion_are_told_with_the_way_out() {
+fn conflicts_and_exhaustion_are_reported_with_a_remedy() {
     on_a_host(|dir| async move {
         let with = |subnet: &str| NetworkConfig { subnet: subnet.parse().unwrap(), ..config(&dir) };
         let taken = Network::open(with("192.0.2.0/25")).await.unwrap();
@@ -291,11 +291,11 @@ fn conflicts_and_exhaustion_are_told_with_the_way_out() {
 }
 
 #[test]
-fn the_kernels_limit_of_a_bridge_is_told_in_words() {
+fn a_full_bridge_has_a_clear_error() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
         attach(&network, "last").await;
-        // The ports of the bridge that are left, two a pair.
+        // Fill the bridge's remaining ports, two per veth pair.
         let pairs = (0..(MOST_PORTS - 1) / 2).flat_map(|number| {
             let ends = [format!("a{number}"), format!("b{number}")];
             let add = format!("link add {} type veth peer name {}\n", ends[0], ends[1]);
@@ -311,7 +311,7 @@ fn the_kernels_limit_of_a_bridge_is_told_in_words() {
 }
 
 #[test]
-fn a_hundred_at_once_and_what_it_takes() {
+fn a_hundred_concurrent_attaches_with_timings() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
         let tasks: Vec<_> = (0..100).map(|n| task(&format!("t{n:03}"))).collect();

@@ -1,6 +1,6 @@
-//! What the loop learns: ends of steps and of containers, listings, health, confirmations.
+//! Handles the loop's inputs: finished steps, container exits, listings, health changes and acknowledgements.
 //!
-//! Each is only written down and marks the tasks it concerns; what follows from it is [`super::plan`]'s to say.
+//! Each input is only recorded and marks the affected tasks dirty. [`super::plan`] decides what to do.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -106,10 +106,10 @@ impl<R: Runtime> Reconciler<R> {
                 }
             }
         }
-        // Also after a failure: a container that is to end does not outlive a broken packet filter.
+        // Do this even after a failure, so that broken nftables rules do not keep a container from stopping.
         let has_others = !self.parts.remote.borrow().hosts.others.is_empty();
         let set = self.current.set.clone().unwrap_or_default();
-        // Nobody elsewhere leads to one that is on no network.
+        // No other host routes to a container that is on no network.
         let is_known = |task| set.tasks.get(task).is_some_and(|assignment| !assignment.addresses.is_empty());
         for (task, local) in &mut self.tasks {
             let reported = self.upkeep.get(task).and_then(|upkeep| upkeep.reported.as_ref());
@@ -136,7 +136,8 @@ impl<R: Runtime> Reconciler<R> {
         }
     }
 
-    /// Takes over what differs from what was expected, except where something changed since the listing began.
+    /// Applies the differences between a listing and the expected state, except for tasks that changed since the
+    /// listing began.
     fn absorb_listing(&mut self, began: u64, result: Result<Vec<Observed>, RuntimeError>) {
         let found = match result {
             Ok(found) => found,
@@ -175,7 +176,7 @@ impl<R: Runtime> Reconciler<R> {
         self.written = Some(set);
         self.write_set();
         if result.is_err() && !self.writing {
-            // Nothing newer to write: this one again, with the next full pass.
+            // There is nothing newer to write, so retry this set with the next full pass.
             self.written = None;
         }
     }
@@ -183,7 +184,7 @@ impl<R: Runtime> Reconciler<R> {
     pub(super) fn absorb_health(&mut self, change: Change) {
         let Some(local) = self.tasks.get_mut(&change.task) else { return };
         let paused = |set: &Arc<AssignmentSet>| set.tasks.get(&change.task).is_some_and(|assignment| assignment.paused);
-        // A probe that was under way when its container came to stand still says nothing.
+        // Ignore a probe that was in flight when its container was paused.
         if !matches!(local.phase, Some(Phase::Running(_))) || self.current.set.as_ref().is_some_and(paused) {
             return;
         }

@@ -1,5 +1,5 @@
-//! What is done for a container that runs: its end is waited for, its health is probed; and its beginning is waited for
-//! where somebody must attach first.
+//! Background watchers for a running container: they wait for its exit, probe its health and, if a user must attach
+//! first, wait for its start.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::{
 };
 
 impl<R: Runtime> Reconciler<R> {
-    /// Sees to it that what runs is watched and probed, and nothing else is.
+    /// Ensures that running containers, and only those, are watched and probed.
     pub(super) fn attend(&mut self, assignment: &Assignment) {
         let task = &assignment.task;
         self.watch_end(task);
@@ -36,7 +36,7 @@ impl<R: Runtime> Reconciler<R> {
         let Some(prepared) = facts.prepared.as_ref().filter(|_| upkeep.probes.is_none()) else { return };
         let spec = assignment.spec.healthcheck.as_ref();
         let Some(check) = health::resolve(spec, prepared.healthcheck.as_ref()) else { return };
-        // What was judged before it was paused is as it was.
+        // Keep the health that the container had before it was paused.
         let judged = facts.health != Health::None;
         if !judged {
             facts.health = Health::Starting;
@@ -59,7 +59,7 @@ impl<R: Runtime> Reconciler<R> {
         }
     }
 
-    /// Of one that begins only when somebody attaches.
+    /// Waits for the start of a container that starts only when a user attaches.
     fn watch_begin(&mut self, assignment: &Assignment) {
         let task = &assignment.task;
         let (Some(local), Some(upkeep)) = (self.tasks.get(task), self.upkeep.get_mut(task)) else { return };
@@ -75,7 +75,7 @@ impl<R: Runtime> Reconciler<R> {
     }
 }
 
-/// The runtime's word is waited for as long as it takes; a runtime that cannot tell is asked again.
+/// Waits for the container to exit, without a timeout. Retries if the runtime returns an error.
 async fn await_end<R: Runtime>(runtime: Arc<R>, task: TaskId) -> Event {
     let mut failures = 0;
     loop {

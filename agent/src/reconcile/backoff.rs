@@ -1,4 +1,4 @@
-//! How long to wait before trying a failed step again. Pure: the randomness is an argument.
+//! Exponential backoff for retrying failed steps. Pure: the jitter is an argument.
 
 use std::time::Duration;
 
@@ -10,9 +10,9 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// The wait after `failures` failures in a row (counted from 1).
+    /// The delay after `failures` consecutive failures (counted from 1).
     ///
-    /// `jitter` in `0.0..=1.0` takes up to half of it away, so that what failed together is not tried again together.
+    /// `jitter` in `0.0..=1.0` shortens it by up to half, so that steps that failed together are not retried together.
     pub fn delay(self, failures: u32, jitter: f64) -> Duration {
         let doublings = failures.saturating_sub(1).min(31);
         let full = self.base.saturating_mul(1 << doublings).min(self.cap);

@@ -1,4 +1,4 @@
-//! Carries out one step. Decides nothing.
+//! Executes one step. Makes no decisions.
 
 use super::{local::Done, step::Step};
 use crate::runtime::{Runtime, RuntimeError};
@@ -14,7 +14,7 @@ pub(super) async fn execute<R: Runtime>(runtime: &R, step: &Step) -> Result<Done
         Step::Kill { task } => runtime.kill(task).await.map(|()| Done::Nothing),
         Step::Remove { task } => runtime.remove(task).await.map(|()| Done::Nothing),
         Step::Keep { task } => runtime.keep(task).await.map(Done::Kept),
-        // These change the agent's own books only, which the loop that owns them has done by now.
+        // These only change the agent's own state, which the loop has already updated.
         Step::Abandon { .. } | Step::Settle { .. } | Step::Forget { .. } => Ok(Done::Nothing),
     }
 }

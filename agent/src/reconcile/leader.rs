@@ -1,5 +1,5 @@
-//! What passes between the loop and the leader beside sets and statuses: leases and what runs on other hosts in, Settled
-//! and Applied out.
+//! Messages between the loop and the leader other than sets and statuses: leases and remote state come in; Settled and
+//! Applied go out.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use super::{Reconciler, Settled, plan};
 use crate::runtime::Runtime;
 
 impl<R: Runtime> Reconciler<R> {
-    /// Hands the lease on to what enforces it, where there is something to enforce it on.
+    /// Passes the lease to the runtime, which enforces it, if this node has any singletons.
     pub(super) fn adopt_lease(&mut self) {
         let until = *self.parts.lease.borrow_and_update();
         let Some(set) = self.current.set.clone() else { return };
@@ -22,14 +22,15 @@ impl<R: Runtime> Reconciler<R> {
         match self.parts.runtime.extend_lease(until) {
             Ok(()) => {
                 self.leased = Some(until);
-                // One may have waited for it.
+                // A singleton may have been waiting for the lease.
                 self.dirty.extend(singletons().map(|assignment| assignment.task.clone()));
             }
             Err(error) => warn!("{}; the singletons of this node end with the lease they have", Chain(&error)),
         }
     }
 
-    /// What runs elsewhere is looked at with every turn. Whom the other hosts lead to no more may have waited for that.
+    /// Marks the tasks that other hosts no longer route to, which may be waiting to stop. The rest of the remote state
+    /// is read on every iteration.
     pub(super) fn adopt_remote(&mut self) {
         let remote = self.parts.remote.borrow_and_update().clone();
         for (task, local) in &mut self.tasks {
@@ -41,13 +42,13 @@ impl<R: Runtime> Reconciler<R> {
         }
     }
 
-    /// This host leads to the others' containers as it was told to.
+    /// Reports the version of the remote state that this host's routing reflects.
     pub(super) fn tell_applied(&self) {
         let version = self.ports.version;
         self.parts.applied.send_if_modified(|told| std::mem::replace(told, version) != version);
     }
 
-    /// Once for each set of the controller's.
+    /// Reports that the host has settled, once per set from the controller.
     pub(super) fn tell_settled(&self) {
         let Some(set) = self.current.set.as_ref().filter(|_| self.current.authoritative) else { return };
         let told = self.parts.settled.borrow().0.as_ref().is_some_and(|told| Arc::ptr_eq(told, set));

@@ -1,7 +1,7 @@
-//! What the agent knows of one task on this host, and how that changes. Pure.
+//! The agent's state for one task on this host, and its transitions. Pure.
 //!
-//! Two of the facts outlive the agent, in the ledger's journal: that a task was started, and how it ended. With them
-//! a task stays one-shot over any restart of the agent or the host. Everything else is found out anew.
+//! Two facts persist in the ledger's journal: that a task was started, and its outcome. They ensure that a task runs
+//! only once across restarts of the agent or the host. Everything else is rediscovered.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -22,61 +22,61 @@ use crate::{
     runtime::{ATTACH_DEADLINE, Ended, Exit, Phase, Prepared, RuntimeError, Started},
 };
 
-/// Waits between tries of a failed step.
+/// Backoff between attempts of a failed step.
 pub const RETRY: Backoff = Backoff { base: Duration::from_millis(100), cap: Duration::from_secs(10) };
-/// Transient failures after which a task is given up. The controller's restart policy takes over from there, if it allows
-/// another task: a job that runs once has only these. A registry that restarts has one to two minutes.
+/// Transient failures after which a task is given up. The controller's restart policy then applies, if it allows
+/// another task; a job that runs once gets only these attempts. This gives a restarting registry one to two minutes.
 pub const PREPARE_TRIES: u32 = 20;
 pub const START_TRIES: u32 = 3;
 /// A step that takes less than this is not reported: most tasks go straight from Assigned to Running.
 pub const QUIET: Duration = Duration::from_millis(25);
-/// Between a kill that did not end the container and the next one.
+/// Delay before a container that survived a kill is killed again.
 pub const KILL_AGAIN: Duration = Duration::from_secs(1);
 
 /// One task on this host.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Local {
-    /// What the runtime has of it; `None`: nothing.
+    /// The container's state in the runtime. `None`: there is no container.
     pub phase: Option<Phase>,
     pub facts: Facts,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Facts {
-    /// When the container started, once it did.
+    /// When the container started, if it has.
     pub started: Option<Timestamp>,
-    /// Its container was found running when this agent started.
+    /// The container was already running when this agent started, and was adopted.
     pub taken_back: bool,
-    /// Of one that begins only when somebody attaches: that has been so.
+    /// For a container that starts only when a user attaches: it has started.
     pub begun: bool,
     pub prepared: Option<Prepared>,
     pub preparing_since: Option<Moment>,
     pub starting_since: Option<Moment>,
-    /// The step under way, and since when. There is at most one.
+    /// The step in progress and its start time. There is at most one.
     pub busy: Option<(Verb, BootTime)>,
     pub troubles: BTreeMap<Verb, Trouble>,
-    /// Its processes stand still.
+    /// The container's processes are frozen.
     pub frozen: bool,
-    /// Published ports lead to it, or may.
+    /// Published ports forward to the container, or may.
     pub exposed: bool,
-    /// Since when nothing of this host does, where other hosts may still lead to it.
+    /// When this host stopped routing to the container, if other hosts may still route to it.
     pub hidden: Option<BootTime>,
-    /// By the controller's word they do no more.
+    /// The controller has confirmed that no other host routes to the container.
     pub forgotten: bool,
     pub health: Health,
     pub unhealthy: Option<Unhealthy>,
     /// The output of a probe that failed, until one passes.
     pub failed_probe: Option<String>,
     pub stopping: Option<Stopping>,
-    /// How it ended. Never changes again.
+    /// The task's final status. Never changes once set.
     pub outcome: Option<TaskStatus>,
     /// The controller has the outcome on disk.
     pub acknowledged: bool,
-    /// Of the last assignment seen: what a task that has left the set is stopped with.
+    /// The stop grace period of the last assignment seen, used to stop a task that has left the set.
     pub grace: Duration,
 }
 
-/// A step that failed and may be tried again.
+/// A failed step that may be retried.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Trouble {
     pub cause: Cause,
@@ -100,12 +100,12 @@ pub struct Stopping {
     pub killed: Option<BootTime>,
 }
 
-/// What a step that succeeded brought.
+/// The result of a successful step.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Done {
     Prepared(Prepared),
     Started(Started),
-    /// Whether there was anything to keep, and room for it.
+    /// Whether the container was kept for inspection: there was something to keep, and enough disk space.
     Kept(bool),
     Nothing,
 }
@@ -137,7 +137,7 @@ impl Default for Facts {
 }
 
 impl Local {
-    /// A step goes off.
+    /// Records the start of a step.
     pub fn begin(&mut self, step: &Step, now: Moment) {
         let facts = &mut self.facts;
         match step {
@@ -152,7 +152,7 @@ impl Local {
         facts.busy = Some((step.verb(), now.boot));
     }
 
-    /// The step under way ended. `jitter` spreads the retries, see [`Backoff::delay`].
+    /// Records the result of the step in progress. `jitter` spreads the retries, see [`Backoff::delay`].
     pub fn finish(&mut self, verb: Verb, result: &Result<Done, RuntimeError>, now: BootTime, jitter: f64) {
         self.facts.busy = None;
         match result {
@@ -162,7 +162,7 @@ impl Local {
             }
             Err(error) => {
                 if verb == Verb::Start {
-                    // Whatever was half made is taken away before the next try.
+                    // The partly created container is removed before the next attempt.
                     self.phase = Some(Phase::Broken);
                 }
                 let failures = self.facts.troubles.get(&verb).map_or(0, |trouble| trouble.failures) + 1;
@@ -206,12 +206,12 @@ impl Local {
         self.facts.frozen = false;
     }
 
-    /// The step under way was given up before it had an effect.
+    /// Records that the step in progress was cancelled before it had any effect.
     pub fn abandoned(&mut self) {
         self.facts.busy = None;
     }
 
-    /// The runtime, listed afresh, says otherwise than expected.
+    /// Records the phase that a fresh listing of the runtime found.
     pub fn observe(&mut self, phase: Option<Phase>) {
         if let Some(Phase::Running(started)) = &phase {
             self.facts.started = Some(started.at);
@@ -221,7 +221,7 @@ impl Local {
 
     pub fn take_back(&mut self, started: Started) {
         self.facts.taken_back = true;
-        // The ports of the agent before this one may lead to it.
+        // The previous agent's published ports may still forward to it.
         self.facts.exposed = true;
         self.facts.hidden = None;
         self.observe(Some(Phase::Running(started)));
@@ -241,29 +241,30 @@ impl Facts {
     pub fn is_serving(&self) -> bool {
         match self.health {
             Health::None | Health::Healthy => true,
-            // It answered before the agent restarted; only a failed check takes it out.
+            // An adopted container was serving before the agent restarted; only a failed check takes it out of
+            // rotation.
             Health::Starting => self.taken_back,
             Health::Unhealthy => false,
         }
     }
 
-    /// It ran, and its outcome is a failure.
+    /// Whether the task ran and then failed.
     pub fn has_failed(&self) -> bool {
         let failed = |outcome: &TaskStatus| outcome.state == TaskState::Failed && outcome.started.is_some();
         self.outcome.as_ref().is_some_and(failed)
     }
 
-    /// The failure that ends the task, if trying again makes no sense any more.
+    /// The error that fails the task, if retrying is pointless.
     pub fn fatal(&self) -> Option<&Trouble> {
         [(Verb::Prepare, PREPARE_TRIES), (Verb::Start, START_TRIES)].into_iter().find_map(|(verb, tries)| {
-            // Whatever its restart policy is, a task waits for its data.
+            // A task waits for its volume's data, regardless of its restart policy.
             let trouble = self.troubles.get(&verb).filter(|it| !matches!(it.cause, Cause::VolumeMissing { .. }));
             trouble.filter(|trouble| !trouble.transient || trouble.failures >= tries)
         })
     }
 }
 
-/// What to report of a task now; `None`: nothing beyond what the controller knows.
+/// The status to report for a task now. `None`: there is nothing that the controller does not know.
 pub fn status(assignment: &Assignment, local: &Local, now: BootTime) -> Option<TaskStatus> {
     let facts = &local.facts;
     if let Some(outcome) = &facts.outcome {
@@ -295,7 +296,7 @@ fn running(assignment: &Assignment, facts: &Facts, started: &Started) -> TaskSta
     }
 }
 
-/// Preparing or Starting, once it takes long enough to be worth a word or has failed before.
+/// The Preparing or Starting status, once the step is slow enough to be worth reporting or has failed before.
 fn underway(assignment: &Assignment, facts: &Facts, now: BootTime) -> Option<TaskStatus> {
     let (state, since, verb) = match (facts.starting_since, facts.preparing_since) {
         (Some(since), _) => (TaskState::Starting, since, Verb::Start),
@@ -310,12 +311,13 @@ fn underway(assignment: &Assignment, facts: &Facts, now: BootTime) -> Option<Tas
     Some(TaskStatus { cause: trouble.or(pulling), ..TaskStatus::new(state, since.wall) })
 }
 
-/// The last status of a task whose container ended.
+/// The final status of a task whose container has exited.
 pub fn ended_status(desired_stop: Option<&StopReason>, facts: &Facts, ended: &Ended) -> TaskStatus {
     let told = match &facts.stopping {
         Some(Stopping { why: Why::Told(reason), .. }) => Some(reason),
         Some(Stopping { why: Why::Unhealthy, .. }) => None,
-        // An agent restarted in the middle of a stop no longer knows that it gave the signal; the set does.
+        // An agent that restarted during a stop does not know that it sent the signal, but the set still has the
+        // reason.
         Some(Stopping { why: Why::Unwanted, .. }) | None => desired_stop,
     };
     let stopped_unwell = matches!(&facts.stopping, Some(Stopping { why: Why::Unhealthy, .. }));
@@ -340,13 +342,13 @@ fn by_exit(exit: Exit) -> (TaskState, Cause) {
     }
 }
 
-/// The last status of a task whose container has vanished without a record of its end.
+/// The final status of a task whose container has vanished without a record of its exit.
 pub fn lost_status(facts: &Facts, now: Moment) -> TaskStatus {
     let host_restarted = facts.started.is_some_and(|started| now.wall.since(started) > now.boot.0);
     last_status(TaskState::Failed, Cause::ShimLost { host_restarted }, now.wall, facts)
 }
 
-/// The last status of a task that could not be made.
+/// The final status of a task whose container could not be created.
 pub fn failed_status(trouble: &Trouble, facts: &Facts, now: Timestamp) -> TaskStatus {
     let state = match trouble.cause {
         Cause::ImageUnavailable { .. } | Cause::Impossible { .. } | Cause::NotRun { .. } => TaskState::Rejected,

@@ -1,6 +1,6 @@
-//! How long things took on this host, for those who look into failures.
+//! Timings of a task's phases on this host, for failure analysis.
 //!
-//! By the time since boot, which nobody sets. What this agent did not see itself it does not tell.
+//! Measured with the time since boot, which is monotonic. Only events that this agent observed itself are reported.
 
 use std::time::Duration;
 
@@ -11,25 +11,25 @@ use roster_model::{
 
 use crate::clock::BootTime;
 
-/// Of one task.
+/// The timings of one task.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pace {
     pub(super) pull: Option<Duration>,
     pub(super) start: Option<Duration>,
-    /// Its program runs.
+    /// When the container's process started.
     pub(super) began: Option<BootTime>,
-    /// From then until it was reported to be up.
+    /// Time from that start until the task was reported as up.
     ready: Option<Duration>,
     up: Option<BootTime>,
-    /// Since the first of the probes that found it unhealthy.
+    /// Start time of the first of the probes that found it unhealthy.
     pub(super) unwell: Option<BootTime>,
     ended: Option<BootTime>,
 }
 
-/// What is told with a status.
+/// The timings that are sent with a status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Times {
-    /// Since when it is as the status says.
+    /// When the task entered the reported state.
     pub since: Option<BootTime>,
     pub pull: Option<Duration>,
     pub start: Option<Duration>,
@@ -37,12 +37,13 @@ pub struct Times {
 }
 
 impl Pace {
-    /// The runtime dates the end by the wall clock: this is called as soon as it is heard of.
+    /// Records the container's exit. The runtime reports it in wall-clock time, so call this as soon as the exit is
+    /// known.
     pub(super) fn ended(&mut self, at: Timestamp, wall: Timestamp, now: BootTime) {
         self.ended = Some(BootTime(now.0.saturating_sub(wall.since(at))));
     }
 
-    /// For a status that is about to be reported.
+    /// The timings for a status that is about to be reported.
     pub(super) fn times(&mut self, status: &TaskStatus, now: BootTime) -> Times {
         if status.is_up() && self.up.is_none() {
             self.up = Some(now);
@@ -65,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_seen_is_told_and_nothing_else() {
+    fn only_observed_timings_are_reported() {
         let at = |millis| BootTime(Duration::from_millis(millis));
         let status = |state, health| TaskStatus { health, ..TaskStatus::new(state, Timestamp(0)) };
         let mut pace = Pace::default();
@@ -75,11 +76,11 @@ mod tests {
         assert_eq!(pace.times(&status(TaskState::Running, Health::Starting), at(41)).since, None);
         let up = pace.times(&status(TaskState::Running, Health::Healthy), at(100));
         assert_eq!((up.since, up.ready, up.pull), (Some(at(100)), Some(Duration::from_millis(60)), pace.pull));
-        // Said again later, it is since then all the same.
+        // Reporting the same status later does not change its time.
         assert_eq!(pace.times(&status(TaskState::Running, Health::Healthy), at(500)), up);
         pace.unwell = Some(at(700));
         assert_eq!(pace.times(&status(TaskState::Running, Health::Unhealthy), at(900)).since, Some(at(700)));
-        // By the wall clock it ended 20 ms ago.
+        // By the wall clock, the container exited 20 ms ago.
         pace.ended(Timestamp(1_000_000), Timestamp(1_020_000), at(1_000));
         assert_eq!(pace.times(&status(TaskState::Failed, Health::Unhealthy), at(1_001)).since, Some(at(980)));
         assert_eq!(Pace::default().times(&status(TaskState::Failed, Health::None), at(1)).since, None);

@@ -1,4 +1,4 @@
-//! How many steps of each kind are carried out at a time.
+//! Concurrency limits for each kind of step.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use tokio::sync::Semaphore;
 
 use super::step::Verb;
 
-/// Starts are bound by cores, removals by the disk; a preparation mostly waits.
+/// Starts are CPU-bound and removals disk-bound; a preparation mostly waits.
 const PREPARES: usize = 32;
 const STARTS: usize = 12;
 const ENDS: usize = 32;

@@ -1,19 +1,21 @@
-//! What is left to do so that this host has what the assignment set says. Pure: the clock is an argument.
+//! Plans the steps that make this host match the assignment set. Pure: the time is an argument.
 //!
-//! For every task at most one step, the next one; the step's end leads to the next plan. So the steps of one task
-//! come strictly in order, those of different tasks are independent, and a plan made right after one that was carried
-//! out is empty.
+//! A plan has at most one step per task, the next one, and each finished step triggers a new plan. So the steps of one
+//! task run strictly in order, those of different tasks are independent, and a plan made after all steps have been
+//! executed is empty.
 //!
 //! Guarantees:
-//! * A task with an outcome is never started, nor is one that was started before.
-//! * Published ports and names lead away from a container before it is told to stop, or to stand still.
-//! * Nothing that is outside the set is touched before the controller itself has sent a set: the ledger may be older
-//!   than what runs, so it can tell what to start, not what to destroy.
+//! * A task that has an outcome, or was started before, is never started.
+//! * A container is removed from published ports and DNS before it is stopped or paused.
+//! * Containers outside the set are untouched until the controller has sent a set. The ledger may be older than what is
+//!   running, so it is trusted for what to start, not for what to destroy.
 //! * A singleton is started only while the node holds a lease.
-//! * What shares another container's namespaces is started only while that one runs, and is stopped when it has ended.
+//! * A container that shares another's namespaces is started only while that one runs, and is stopped when it has
+//!   exited.
 //! * An outcome is recorded before its container is removed, and the container stays until the controller has the
 //!   outcome on disk.
-//! * What failed is kept for inspection, until the controller's set names the task in none of its two parts.
+//! * A failed container is kept for inspection until the controller's set lists the task neither as assigned nor as
+//!   kept.
 
 mod exposure;
 
@@ -44,39 +46,39 @@ use crate::{
     runtime::{Exposure, Phase},
 };
 
-/// What the agent may go by.
+/// The conditions under which a task's next step is planned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Footing {
-    /// The set came from the controller, in this life of the agent.
+    /// This agent process received the set from the controller.
     pub authoritative: bool,
     /// The node holds a lease: singletons may be started.
     pub leased: bool,
-    /// Of the one task that is planned for.
+    /// The state of the container whose namespaces the planned task shares.
     pub partner: Partner,
 }
 
-/// The container on this host whose namespaces a task's is to share.
+/// The state of the local container whose namespaces a task shares.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Partner {
-    /// Or there is none to share with.
+    /// It is running, or the task shares no namespaces.
     #[default]
     Runs,
-    /// It is not there yet, or about to end.
+    /// It has not started yet, or is stopping.
     Waits,
-    /// It ran, and does no more.
+    /// It ran and has exited.
     Gone,
 }
 
 /// Everything a plan depends on.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
-    /// `None`: neither the controller nor the ledger has given one.
+    /// `None`: neither the controller nor the ledger has provided a set.
     pub set: Option<&'a AssignmentSet>,
     /// What runs on other hosts.
     pub remote: &'a Remote,
     pub footing: Footing,
     pub tasks: &'a BTreeMap<TaskId, Local>,
-    /// What leads to the host's containers now; `None`: not known.
+    /// The ports and DNS records that are currently published. `None`: unknown.
     pub published: Option<&'a Exposure>,
     pub now: Moment,
 }
@@ -84,7 +86,7 @@ pub struct View<'a> {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
     pub steps: Vec<Step>,
-    /// When to plan again though nothing happened.
+    /// When to plan again if no event occurs.
     pub wake: Option<BootTime>,
 }
 
@@ -126,11 +128,11 @@ impl Partner {
     }
 }
 
-/// What the set says of one task.
+/// The desired state of one task, from the assignment set.
 #[derive(Clone, Copy, Debug)]
 pub struct Wish<'a> {
     pub assignment: Option<&'a Assignment>,
-    /// It failed, and is there for inspection.
+    /// The task failed and its container is to be kept for inspection.
     pub kept: bool,
     pub networks: &'a Networks,
 }
@@ -170,8 +172,8 @@ pub fn next(task: &TaskId, wish: Wish<'_>, footing: Footing, local: &Local, now:
     }
 }
 
-/// What is to be done now, or until when nothing is.
-// It is taken apart as soon as it is made.
+/// The step to take now, or the time to wait until.
+// The size does not matter: the value is destructured immediately.
 #[allow(clippy::large_enum_variant)]
 enum Turn {
     Step(Step),
@@ -179,15 +181,15 @@ enum Turn {
 }
 
 const REST: Turn = Turn::Wait(None);
-/// One that does not say in this time that it leads elsewhere is not waited for.
+/// Maximum wait for other hosts to confirm that they no longer route to a container.
 const OTHERS_FORGET: Duration = Duration::from_secs(2);
 
-/// `over`: a preparation under way has lost its purpose.
+/// Plans for a task that has a step in progress. `over`: a preparation in progress is no longer needed.
 fn while_busy(task: &TaskId, over: bool, verb: Verb, since: BootTime, now: Moment) -> Next {
     if verb == Verb::Prepare && over {
         return Next { step: Some(Step::Abandon { task: task.clone() }), wake: None };
     }
-    // To say what takes so long.
+    // Wake up to report the step if it is slow.
     let wake =
         Some(since.plus(local::QUIET)).filter(|at| matches!(verb, Verb::Prepare | Verb::Start) && *at > now.boot);
     Next { step: None, wake }
@@ -207,7 +209,7 @@ fn unwanted(task: &TaskId, kept: bool, local: &Local, now: Moment) -> Turn {
 fn settled(task: &TaskId, local: &Local, now: Moment) -> Turn {
     match local.phase {
         None | Some(Phase::Kept) => REST,
-        // Its record says it ended, so this is none of what the controller counts on.
+        // The journal says that the task has finished, so the controller does not count on this container.
         Some(Phase::Running(_)) => stop(task.clone(), Why::Unwanted, local.facts.grace, &local.facts, now),
         Some(Phase::Ended(_) | Phase::Broken) if local.facts.acknowledged => {
             Turn::Step(match local.facts.has_failed() {
@@ -253,20 +255,20 @@ fn make(assignment: &Assignment, networks: &Networks, footing: Footing, local: &
     Turn::Step(match (&local.phase, &local.facts.prepared) {
         (Some(_), _) => Step::Remove { task: assignment.task.clone() },
         (None, None) => Step::Prepare { assignment: assignment.clone() },
-        // A lease that comes leads here again.
+        // A new lease triggers another plan.
         (None, Some(_)) if assignment.spec.singleton && !footing.leased => return REST,
-        // So does its partner's running.
+        // So does the start of the container whose namespaces it shares.
         (None, Some(_)) if footing.partner == Partner::Waits => return REST,
         (None, Some(_)) => Step::Start { legs: network::legs(assignment, networks), assignment: assignment.clone() },
     })
 }
 
-/// Everything that this host must no longer run has ended, or executes nothing more.
+/// Whether every container that this host must no longer run has exited or been killed.
 pub fn is_settled(set: &AssignmentSet, tasks: &BTreeMap<TaskId, Local>) -> bool {
     tasks.iter().all(|(task, local)| {
         let facts = &local.facts;
         let wanted = set.tasks.get(task).is_some_and(|assignment| assignment.desired == Desired::Run);
-        // What is half made may have processes, too.
+        // A partly created container may have processes too.
         let runs = matches!(local.phase, Some(Phase::Running(_) | Phase::Broken))
             || matches!(facts.busy, Some((Verb::Start, _)));
         let killed = facts.stopping.as_ref().is_some_and(|stopping| stopping.killed.is_some());
@@ -274,7 +276,7 @@ pub fn is_settled(set: &AssignmentSet, tasks: &BTreeMap<TaskId, Local>) -> bool 
     })
 }
 
-/// A container taken back runs already, but its image may have a healthcheck this agent does not know yet.
+/// An adopted container is already running, but its image may have a healthcheck that this agent does not know yet.
 fn look_up_healthcheck(assignment: &Assignment, facts: &Facts) -> Turn {
     let disabled = assignment.spec.healthcheck.as_ref().is_some_and(|check| check.test == HealthTest::Disabled);
     let hopeless = facts.troubles.get(&Verb::Prepare).is_some_and(|trouble| !trouble.transient);
@@ -292,7 +294,7 @@ fn stopped_status(reason: &StopReason, facts: &Facts, now: Moment) -> TaskStatus
     local::last_status(TaskState::Shutdown, Cause::Stopped { reason: reason.clone() }, now.wall, facts)
 }
 
-/// What stands still answers nobody, so the published ports lead elsewhere first.
+/// Pauses or resumes a container. A frozen container cannot respond, so it is removed from published ports first.
 fn pause(assignment: &Assignment, facts: &Facts, now: Moment) -> Turn {
     let task = assignment.task.clone();
     match assignment.paused {
@@ -303,7 +305,7 @@ fn pause(assignment: &Assignment, facts: &Facts, now: Moment) -> Turn {
     }
 }
 
-/// When other hosts lead to it no more, as far as they are waited for.
+/// The deadline for other hosts to stop routing to the container. `None`: there is nothing to wait for.
 fn forgotten_at(facts: &Facts) -> Option<BootTime> {
     facts.hidden.filter(|_| !facts.forgotten).map(|since| since.plus(OTHERS_FORGET))
 }
@@ -312,7 +314,8 @@ fn is_known_elsewhere(facts: &Facts, now: Moment) -> bool {
     forgotten_at(facts).is_some_and(|at| now.boot < at)
 }
 
-/// Signal, grace, SIGKILL; before all that, names and published ports lead elsewhere, on other hosts too.
+/// Stops a container: stop signal, grace period, SIGKILL. It is first removed from DNS and published ports, on other
+/// hosts too.
 fn stop(task: TaskId, why: Why, grace: Duration, facts: &Facts, now: Moment) -> Turn {
     if facts.exposed {
         return REST;
@@ -322,7 +325,7 @@ fn stop(task: TaskId, why: Why, grace: Duration, facts: &Facts, now: Moment) -> 
         None => Turn::Step(Step::Stop { task, why, grace }),
         Some(stopping) if now.boot >= kill_due(stopping) => Turn::Step(Step::Kill { task }),
         Some(Stopping { signaled: true, .. }) => Turn::Wait(facts.stopping.as_ref().map(kill_due)),
-        // The signal did not get through. What was begun goes on under its own name and with its own deadline.
+        // The signal was not delivered. Retry with the original reason and deadline.
         Some(stopping) => match facts.troubles.get(&Verb::Stop) {
             Some(trouble) if now.boot < trouble.retry_at => Turn::Wait(Some(trouble.retry_at.min(kill_due(stopping)))),
             _ => Turn::Step(Step::Stop { task, why: stopping.why.clone(), grace }),

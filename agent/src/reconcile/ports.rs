@@ -1,4 +1,4 @@
-//! The published ports and names of this host, which are set right all at once.
+//! This host's published ports and DNS names, which are always updated together.
 
 use std::{
     net::Ipv4Addr,
@@ -22,16 +22,18 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct Ports {
     pub(super) published: Option<Exposure>,
-    /// From which `published` follows, or what is about to be; `None`: a task may have changed since, or it failed.
+    /// The inputs of `published`, or of the update in progress. `None`: a task may have changed since, or the update
+    /// failed.
     pub(super) basis: Option<Basis>,
-    /// Of what runs on other hosts, as it is published or about to be.
+    /// The version of the remote state that is published or being published.
     pub(super) version: Version,
     pub(super) busy: bool,
     pub(super) failures: u32,
     pub(super) retry_at: Option<BootTime>,
 }
 
-/// Weak, so that it is no reason to copy either for a change: what has changed is elsewhere then.
+/// Holds weak references, so that it does not force a copy when either value is modified. A modified value has a new
+/// address.
 #[derive(Debug)]
 pub(super) struct Basis {
     set: Weak<AssignmentSet>,
@@ -49,13 +51,14 @@ impl Basis {
 }
 
 impl Ports {
-    /// What is published is to be looked at again, whatever it follows from.
+    /// Forces the published state to be recomputed and reapplied, even if its inputs are unchanged.
     pub(super) fn forget(&mut self) {
         self.published = None;
         self.basis = None;
     }
 
-    /// Whether they will lead to this container in a moment. Not if that fails: it is well all the same.
+    /// Whether the ports are about to forward to this container. False if publishing is failing, because the container
+    /// is healthy regardless.
     pub(super) fn are_awaited(&self, assignment: &Assignment, address: Option<Ipv4Addr>) -> bool {
         let Some(address) = address.filter(|_| assignment.desired == Desired::Run && self.failures == 0) else {
             return false;
@@ -67,7 +70,7 @@ impl Ports {
 }
 
 impl<R: Runtime> Reconciler<R> {
-    /// Sets the ports right unless that is under way; its end leads here again.
+    /// Updates the ports unless an update is in progress. This is called again when that one finishes.
     pub(super) fn publish(&mut self) {
         let Some(set) = &self.current.set else { return };
         if self.ports.busy || self.ports.retry_at.is_some() {
@@ -76,7 +79,8 @@ impl<R: Runtime> Reconciler<R> {
         let began = Instant::now();
         let remote = self.parts.remote.borrow().clone();
         self.ports.version = remote.version;
-        // Most events change none of it, and other hosts may have thousands of replicas.
+        // Skip the computation if its inputs are unchanged: most events change none of them, and other hosts may have
+        // thousands of replicas.
         if self.ports.basis.as_ref().is_some_and(|basis| basis.is_of(set, &remote)) {
             return self.tell_applied();
         }

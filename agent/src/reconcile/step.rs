@@ -1,4 +1,4 @@
-//! What the agent can do about a task, as data.
+//! The actions that the agent can take for a task, as data.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
@@ -16,21 +16,21 @@ pub enum Step {
     Prepare {
         assignment: Assignment,
     },
-    /// Gives up a preparation under way.
+    /// Cancels a preparation in progress.
     Abandon {
         task: TaskId,
     },
     Start {
         assignment: Assignment,
-        /// Where it stands on its networks.
+        /// The container's endpoints on its networks.
         legs: Vec<Leg>,
     },
     Publish {
         exposure: Exposure,
-        /// The tasks behind them.
+        /// The local tasks that the ports and names forward to.
         behind: BTreeSet<TaskId>,
     },
-    /// Its processes stand still from then on, or go on.
+    /// Freezes the container's processes; `Thaw` resumes them.
     Freeze {
         task: TaskId,
     },
@@ -46,7 +46,7 @@ pub enum Step {
     Kill {
         task: TaskId,
     },
-    /// Records and reports how the task ended.
+    /// Records and reports the task's outcome.
     Settle {
         task: TaskId,
         status: TaskStatus,
@@ -54,11 +54,11 @@ pub enum Step {
     Remove {
         task: TaskId,
     },
-    /// Removes all of it but what can be looked at later: its files, its log, its figures.
+    /// Removes the container except what can be inspected later: its files, its log and its usage metrics.
     Keep {
         task: TaskId,
     },
-    /// Nothing is left of the task and nobody asks for it.
+    /// Drops the state of a task that has no container and is not in the set.
     Forget {
         task: TaskId,
     },

@@ -1,7 +1,7 @@
-//! The real runtime: the image store, the network and [`containers`] behind the whole-container verbs.
+//! The production runtime: implements the container operations with the image store, the network and [`containers`].
 //!
-//! A container needs no more of the other two than its unpacked layers and, in bridge mode, a network namespace; each
-//! can be used and tested without the others.
+//! A container needs only its unpacked layers from the image store and, in bridge mode, a namespace from the network.
+//! So each of the three can be used and tested without the others.
 
 pub mod bundle;
 pub mod containers;
@@ -63,7 +63,7 @@ use crate::{
     network::{Attachment, Leg, Network, NetworkError},
 };
 
-/// For secrets and configs, which come beside the set that names them.
+/// How long to wait for secrets and configs, which arrive separately from the assignment set that names them.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
@@ -77,13 +77,13 @@ pub struct LinuxConfig {
     pub node: NodeId,
     /// See [`shim_beside`].
     pub shim: PathBuf,
-    /// Other OCI runtimes that services may ask for, by name.
+    /// External OCI runtimes that services may select, by name.
     pub runtimes: BTreeMap<String, ForeignRuntime>,
-    /// The devices that services may ask for by name.
+    /// The CDI devices that services may request by name.
     pub cdi: Arc<Cdi>,
-    /// Bytes of disk for a container whose spec says nothing; `None`: no limit.
+    /// Default disk limit of a container in bytes; `None`: no limit.
     pub disk: Option<u64>,
-    /// Failed containers kept for inspection at the most; 0: none.
+    /// Maximum number of failed containers kept for inspection; 0: none.
     pub keep_failed: usize,
 }
 
@@ -93,18 +93,18 @@ pub struct LinuxRuntime {
     containers: Arc<Containers>,
     images: Arc<ImageStore>,
     network: Arc<Network>,
-    /// Published ports that are not answered here, since something else of the host has them.
+    /// Published ports that this host does not forward, because something else on it uses them.
     withheld: Arc<Mutex<BTreeSet<(u16, Protocol)>>>,
 }
 
-/// `roster-shim` beside the running program, where it is installed.
+/// The path of `roster-shim`, which is installed next to the running executable.
 pub fn shim_beside() -> io::Result<PathBuf> {
     let own = std::env::current_exe()?;
     Ok(own.parent().unwrap_or(Path::new("/")).join("roster-shim"))
 }
 
 impl LinuxRuntime {
-    /// Takes over what an earlier agent with the same configuration left running. Blocks on the disk.
+    /// Adopts the containers of an earlier agent with the same configuration. Blocks on disk I/O.
     pub fn open(config: LinuxConfig, images: Arc<ImageStore>, network: Arc<Network>) -> Result<Self, OpenError> {
         let LinuxConfig { data_dir, run_dir, cgroup_parent, node, shim, runtimes, cdi, disk, keep_failed } = config;
         let config =
@@ -113,22 +113,22 @@ impl LinuxRuntime {
         Ok(Self { containers: Arc::new(containers), images, network, withheld: Arc::default() })
     }
 
-    /// Where the task's log is, also after its removal; `name` is what its lines are to be called (`web.2`).
+    /// The task's log, which outlives its container. `name` labels its lines (`web.2`).
     pub fn log_source(&self, task: &TaskId, name: String) -> LogSource {
         LogSource { dir: self.containers.log_dir(task), task: task.clone(), name }
     }
 
-    /// Where secrets and configs are kept for its containers.
+    /// The store of secrets and configs for its containers.
     pub fn files(&self) -> Arc<Files> {
         self.containers.files.clone()
     }
 
-    /// The devices that its containers can have.
+    /// The CDI devices available to its containers.
     pub fn cdi(&self) -> Arc<Cdi> {
         self.containers.config.cdi.clone()
     }
 
-    /// What there is to look at of a container that runs.
+    /// The init process, cgroup and disk of a container, if it is running.
     pub fn see(&self, task: &TaskId) -> Result<Option<Seen>, RuntimeError> {
         self.containers.see(task)
     }
@@ -138,51 +138,51 @@ impl LinuxRuntime {
         self.network.count_requests(tasks).await
     }
 
-    /// What is known of a failed container that is kept, if it is.
+    /// The metadata of a failed container, if it is kept for inspection.
     pub fn kept(&self, task: &TaskId) -> io::Result<Option<KeptRecord>> {
         self.containers.kept_record(task)
     }
 
-    /// The layers of its root file system, the one it writes to first.
+    /// The layers of a container's root file system, the writable one first.
     pub fn layers(&self, task: &TaskId) -> Result<Vec<PathBuf>, RuntimeError> {
         self.containers.layers(task)
     }
 
-    /// Its processes stand still.
+    /// Whether the container's cgroup is frozen.
     pub fn is_frozen(&self, task: &TaskId) -> bool {
         self.containers.is_frozen(task)
     }
 
-    /// Which other runtime made it, if one did.
+    /// The external runtime that created the container, if any.
     pub fn foreign(&self, task: &TaskId) -> Result<Option<String>, RuntimeError> {
         self.containers.made_by_other(task)
     }
 
-    /// False: the container has ended.
+    /// Signals the container's init process. Returns false if it has exited.
     pub async fn signal(&self, task: &TaskId, signal: i32) -> Result<bool, RuntimeError> {
         let (containers, task) = (self.containers.clone(), task.clone());
         blocking(move || containers.signal(&task, signal)).await
     }
 
-    /// For so long, whatever becomes of this agent.
+    /// Throttles or freezes the container for `lasts`. The fault expires even if this agent exits.
     pub async fn squeeze(&self, task: &TaskId, fault: &str, how: Squeeze, lasts: Duration) -> Result<(), OrderError> {
         let (containers, task, fault) = (self.containers.clone(), task.clone(), fault.to_owned());
         aside(move || containers.squeeze(&task, &fault, how, lasts)).await
     }
 
-    /// Nothing happens where there is no such fault.
+    /// Removes the fault. Does nothing if there is no such fault.
     pub async fn end_squeeze(&self, fault: &str) -> Result<(), OrderError> {
         let (containers, fault) = (self.containers.clone(), fault.to_owned());
         aside(move || containers.end_squeeze(&fault)).await
     }
 
-    /// The faults that containers have.
+    /// The ids of the throttle and freeze faults currently applied to containers.
     pub async fn squeezed(&self) -> Result<Vec<String>, OrderError> {
         let containers = self.containers.clone();
         aside(move || Ok(containers.squeezed().into_iter().map(|(_, squeezed)| squeezed.id).collect())).await
     }
 
-    /// What people do in a running container, to its end.
+    /// Runs an exec, attach or copy session in a container until it finishes.
     pub async fn live(&self, task: &TaskId, work: Work, input: LiveInput, output: LiveOutput) -> Result<(), LiveError> {
         match work {
             Work::Program(program) => self.containers.run_program(task, &program, input, output).await,
@@ -197,30 +197,30 @@ impl LinuxRuntime {
         }
     }
 
-    /// What there is of those volumes here, or of all; with how much is in them if that is asked for.
+    /// Lists the named volumes on this node, or all if `names` is empty. `measure` adds their sizes.
     pub async fn volumes(&self, names: Vec<VolumeName>, measure: bool) -> Result<Vec<NodeVolume>, VolumeError> {
         let containers = self.containers.clone();
         volumes::blocking(move || containers.volumes().list(&names, measure)).await
     }
 
-    /// With its files. Nothing happens where there is none.
+    /// Removes a volume and its files. Does nothing if it does not exist.
     pub async fn remove_volume(&self, name: VolumeName) -> Result<(), VolumeError> {
         let containers = self.containers.clone();
         volumes::blocking(move || containers.remove_volume(&name)).await
     }
 
-    /// Marks the volume if it has no mark, and renames data of its name that was given up.
+    /// Marks the volume if it has no mark, and renames abandoned data of the same name.
     pub async fn identify_volume(&self, name: VolumeName, identity: VolumeIdentity) -> Result<(), VolumeError> {
         let containers = self.containers.clone();
         volumes::blocking(move || containers.volumes().identify(&name, identity)).await
     }
 
-    /// What is at the source of a bind mount. Blocks for as long as its file server does not answer.
+    /// Inspects the source of a bind mount. Blocks for as long as its file server is unresponsive.
     pub fn inspect_source(&self, source: &Path) -> Option<Source> {
         self.containers.volumes().inspect(source)
     }
 
-    /// A volume's files as a tar archive.
+    /// Writes a volume's files as a tar archive.
     pub async fn export_volume(
         &self,
         volume: &WantedVolume,
@@ -242,7 +242,7 @@ impl LinuxRuntime {
         self.images.ensure(&spec.image).await.map_err(|error| no_image(&spec.image, &error))
     }
 
-    /// Processes first: a namespace is gone only when nothing is in it.
+    /// Detaches the network after the processes are gone, because a namespace exists as long as a process is in it.
     async fn detach_after<T>(&self, task: &TaskId, ended: Result<T, RuntimeError>) -> Result<T, RuntimeError> {
         let detached = self.network.detach(task).await.map_err(|error| no_network("remove its network", &error));
         match (ended, detached) {
@@ -253,7 +253,8 @@ impl LinuxRuntime {
         }
     }
 
-    /// Whom a task on the host's network can ask for its stack's names. It needs no network to run.
+    /// Sets up stack DNS for a host-network task, and returns the DNS server's address. A failure is only logged,
+    /// because the task can run without it.
     async fn welcome(&self, assignment: &Assignment, legs: &[Leg]) -> Option<Ipv4Addr> {
         let (task, leg) = (&assignment.task, legs.first()?);
         if let Err(error) = self.network.welcome(task, assignment.service.stack.as_str(), leg).await {
@@ -283,7 +284,7 @@ impl Runtime for LinuxRuntime {
         let mut all = blocking(move || containers.list()).await?;
         let attached = self.network.attached().await.map_err(|error| no_network("list networks", &error))?;
         let known: BTreeSet<TaskId> = all.iter().map(|observed| observed.task.clone()).collect();
-        // Those of builds come and go with their steps.
+        // Skip the networks of build steps, which the builder removes itself.
         let alone = attached.into_iter().filter(|task| !known.contains(task) && !crate::build::is_step(task));
         all.extend(alone.map(|task| Observed { task, phase: Phase::Broken, frozen: false }));
         Ok(all)
@@ -292,7 +293,7 @@ impl Runtime for LinuxRuntime {
     async fn prepare(&self, spec: &TaskSpec) -> Result<Prepared, RuntimeError> {
         let prepared = Prepared { healthcheck: self.image(spec).await?.healthcheck };
         let files = &self.containers.files;
-        // Whatever comes later is found when this is tried again.
+        // Files that arrive after the timeout are found on the next retry.
         _ = tokio::time::timeout(PATIENCE, files.arrived(&spec.files)).await;
         files.ready(&spec.files).map_err(not_ready)?;
         Ok(prepared)
@@ -371,7 +372,8 @@ impl Runtime for LinuxRuntime {
         self.containers.extend_lease(until)
     }
 
-    /// Ports lead where there is a way by then. One that fails does not keep the other from what it can do.
+    /// Updates the networks first, so that published ports have routes to their backends. A failure of one step does
+    /// not skip the other.
     async fn publish(&self, exposure: &Exposure) -> Result<(), RuntimeError> {
         let arranged = self.network.arrange(&exposure.directory).await;
         let published = self.network.publish(&self.passable(exposure).await).await;
@@ -380,7 +382,7 @@ impl Runtime for LinuxRuntime {
     }
 }
 
-/// On a thread that may block.
+/// Runs `work` on a blocking thread.
 async fn aside<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, OrderError> + Send + 'static,
 ) -> Result<T, OrderError> {
@@ -390,7 +392,7 @@ async fn aside<T: Send + 'static>(
 fn no_image(image: &str, error: &ImageError) -> RuntimeError {
     let mut reason = error.describe();
     match error {
-        // Or it has not got it from those that have it.
+        // Another node may have the image but have failed to send it.
         ImageError::Registry { .. } => {
             reason = format!("no other node has sent it (`rctl image load FILE` brings it), and {reason}");
         }
@@ -410,7 +412,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_image_that_nobody_has_comes_with_the_command_that_brings_it() {
+    fn an_unavailable_image_error_suggests_image_load() {
         let error = ImageError::Registry {
             registry: "r.example".into(),
             what: "no such image".into(),

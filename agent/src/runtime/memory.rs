@@ -1,9 +1,9 @@
-//! A runtime whose containers are entries in a map. For tests, and it behaves: what was not started cannot be stopped,
-//! what ended stays until it is removed, and everything outlives the agent that made it.
+//! An in-memory runtime for tests. It enforces realistic rules: a container that was not started cannot be stopped, an
+//! exited one stays until it is removed, and all outlive the agent that created them.
 //!
-//! A container's program is told by its command: `exit N` ends at once, `stubborn` ignores the stop signal, anything
-//! else runs until it is stopped. The image `absent` is not to be had. Tests play the rest of the world: they end
-//! containers, make probes fail, and let verbs fail or take time.
+//! A container's command selects its behavior: `exit N` exits at once, `stubborn` ignores the stop signal, and anything
+//! else runs until it is stopped. The image `absent` is unavailable. Tests control everything else: they make
+//! containers exit, probes fail, and operations fail or take time.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -78,24 +78,24 @@ impl MemoryRuntime {
         self.world().published.clone()
     }
 
-    /// The container ends by itself.
+    /// Makes the container exit on its own.
     pub fn end(&self, task: &TaskId, how: Exit) {
         self.world().end(task, how);
     }
 
-    /// Probes of the container fail with this output, or pass again.
+    /// Makes probes of the container fail with this output, or pass again if it is `None`.
     pub fn set_sick(&self, task: &TaskId, output: Option<&str>) {
         if let Some(container) = self.world().containers.get_mut(task) {
             container.sick = output.map(str::to_owned);
         }
     }
 
-    /// The container vanishes, as everything in /run does when the host restarts.
+    /// Makes the container vanish, as everything in /run does when the host reboots.
     pub fn lose(&self, task: &TaskId) {
         self.world().containers.remove(task);
     }
 
-    /// The next calls of the verb fail, one for each error.
+    /// Makes the next calls of the operation `verb` fail, one for each error.
     pub fn fail(&self, verb: &'static str, errors: impl IntoIterator<Item = RuntimeError>) {
         self.world().failures.entry(verb).or_default().extend(errors);
     }
@@ -104,12 +104,12 @@ impl MemoryRuntime {
         self.world().delays.insert(verb, delay);
     }
 
-    /// Until when singletons may run.
+    /// The time until which singletons may run.
     pub fn lease(&self) -> Option<BootTime> {
         self.world().lease
     }
 
-    /// What every image says of itself.
+    /// Sets what `prepare` returns for every image.
     pub fn set_image(&self, prepared: Prepared) {
         self.world().prepared = prepared;
     }
@@ -118,7 +118,7 @@ impl MemoryRuntime {
         self.world.lock().expect("nothing panics while it holds the lock")
     }
 
-    /// What every verb begins with: its delay, its scripted failure, its line in the book.
+    /// Starts every operation: applies its delay, records the call, and returns its scripted failure.
     async fn enter(&self, verb: &'static str, detail: &str) -> Result<(), RuntimeError> {
         let delay = self.world().delays.get(verb).copied();
         if let Some(delay) = delay {
@@ -300,7 +300,8 @@ impl Runtime for MemoryRuntime {
     }
 }
 
-/// Each task has written its own name; images are kept as the length of their archive.
+/// A mock of the agent's request handlers. Each task's log is its own id; an image is stored only as its archive's
+/// size.
 #[derive(Debug, Default)]
 pub struct MemoryServices {
     images: Mutex<Vec<ImageInfo>>,
@@ -370,7 +371,7 @@ impl Services for MemoryServices {
         wire::Figures::default()
     }
 
-    /// Says again what it is told.
+    /// Echoes the input.
     async fn live(&self, task: &TaskId, _: Work, mut input: LiveInput, output: LiveOutput) -> Result<(), Failure> {
         if task.as_str().starts_with("absent") {
             return Err(Failure::NotFound(format!("task {task} does not run here")));

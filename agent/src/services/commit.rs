@@ -1,6 +1,6 @@
-//! A container made into an image: what it wrote, as an archive for the nodes that are to have it.
+//! Commits a container to an image: sends its writable layer as an archive for the nodes that are to store it.
 //!
-//! Guarantees: a container that is paused for it goes on afterwards, also when whoever asked has gone away.
+//! Guarantees: a container that is paused for the commit is resumed afterwards, even if the caller has disconnected.
 
 use std::{io, sync::Arc};
 
@@ -32,7 +32,7 @@ pub(super) async fn commit(
         return Err(Failure::Precondition(text));
     }
     let layers = runtime.layers(&task).map_err(|error| Failure::NotFound(error.to_string()))?;
-    // The container's own is the first, and the last is that of Roster's mount points.
+    // The first layer is the container's own, and the last holds Roster's mount points.
     let below = layers.get(1..layers.len().saturating_sub(1)).unwrap_or_default();
     let base = images.under(&asked.base, below).await?;
     let wanted = Wanted {
@@ -44,7 +44,7 @@ pub(super) async fn commit(
     };
     let (runtime, images, name) = (runtime.clone(), images.clone(), asked.task);
     let running = asked.running;
-    // Goes on to its end without whoever waits for it.
+    // Spawn, so that this runs to completion even if the caller is cancelled.
     let staged = tokio::spawn(async move {
         let _permit = WALKS.acquire().await.map_err(|error| Failure::Unavailable(error.to_string()))?;
         let paused = !running && !runtime.is_frozen(&task);
@@ -61,7 +61,7 @@ pub(super) async fn commit(
     let outlet = io::BufWriter::with_capacity(PART, Outlet { task: name, answers });
     let sent = tokio::task::spawn_blocking(move || staged.send(outlet)).await;
     match sent.unwrap_or_else(|error| Err(io::Error::other(error))) {
-        // Whoever asked has gone.
+        // A broken pipe means that the caller has disconnected.
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
             Err(Failure::Unavailable(format!("cannot send the image: {error}")))
         }

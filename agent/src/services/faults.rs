@@ -1,5 +1,5 @@
-//! Faults that people begin on this node. The kernel and the shims carry them out and end them; here they are only asked
-//! to.
+//! Handles the faults that users inject on this node. The kernel and the shims apply them and make them expire; this
+//! module only requests that.
 
 use std::{
     collections::BTreeMap,
@@ -27,18 +27,18 @@ use crate::{
     session::Failure,
 };
 
-/// As the kernel has the name of roster-controller, cut off.
+/// The process name of roster-controller, as the kernel truncates it.
 const CONTROLLER: &str = "roster-controll";
 
 #[derive(Debug)]
 pub struct Faults {
     network: Arc<Network>,
     runtime: Arc<LinuxRuntime>,
-    /// Those that begin when their answer has got away.
+    /// Faults that will start once their response has been sent.
     coming: Arc<Mutex<BTreeMap<FaultId, AbortHandle>>>,
 }
 
-/// What is left to do once the answer is on its way.
+/// The action to take after the response has been sent.
 enum Later {
     Disturb(Disturbance),
     Kill(Identity),
@@ -85,7 +85,7 @@ impl Faults {
             self.network.try_fault(&id, what, lasts).await?;
         }
         let (network, coming, key) = (self.network.clone(), self.coming.clone(), id.clone());
-        // Held while the task is made, which can only then forget itself.
+        // Hold the lock while spawning, so that the task cannot remove its entry before it is inserted.
         let mut all = self.coming();
         let task = tokio::spawn(async move {
             tokio::time::sleep(after).await;
@@ -115,7 +115,7 @@ impl Faults {
     }
 }
 
-/// Nothing between two states of the map can panic.
+/// Ignores poisoning: nothing can panic during an update of the map.
 fn lock(coming: &Mutex<BTreeMap<FaultId, AbortHandle>>) -> MutexGuard<'_, BTreeMap<FaultId, AbortHandle>> {
     coming.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -132,7 +132,7 @@ fn unknown() -> Failure {
     Failure::Invalid("this agent does not know such a fault: update it".to_owned())
 }
 
-/// The one process of this host that is meant.
+/// Finds the daemon's single process on this host.
 fn find(daemon: Daemon) -> Result<Identity, Failure> {
     let unreadable = |error: io::Error| Failure::Unavailable(format!("cannot look for the {daemon}: {error}"));
     if daemon == Daemon::Agent {
@@ -142,7 +142,7 @@ fn find(daemon: Daemon) -> Result<Identity, Failure> {
     for entry in fs::read_dir("/proc").map_err(unreadable)?.flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
         let name = fs::read_to_string(entry.path().join("comm")).unwrap_or_default();
-        // One in a container is another cluster's.
+        // A controller in a container belongs to another cluster.
         let is_here = |kind: &str| {
             let of = |process: &str| fs::read_link(format!("/proc/{process}/ns/{kind}")).ok();
             of(&pid.to_string()).is_some_and(|its| Some(its) == of("self"))
@@ -158,7 +158,7 @@ fn find(daemon: Daemon) -> Result<Identity, Failure> {
     }
 }
 
-/// One that has ended already needs none.
+/// Kills the process. Succeeds if it has already exited.
 fn kill(process: Identity) -> io::Result<()> {
     process.pidfd()?.map_or(Ok(()), |process| sys::pidfd_send_signal(process, libc::SIGKILL))
 }

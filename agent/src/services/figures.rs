@@ -1,4 +1,4 @@
-//! What the host and some of its containers have used so far, for the controller to compare from second to second.
+//! Cumulative resource usage of the host and selected containers, which the controller compares from second to second.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +24,7 @@ pub(super) async fn tell(runtime: &LinuxRuntime, measure: &wire::Measure) -> wir
         asked.iter().filter(|(_, measure)| **measure == Measure::Requests).map(|(task, _)| task.clone()).collect();
     let requests = runtime.count_requests(&counted).await;
     let requests = requests.map_err(|error| format!("requests cannot be counted: {}", Chain(&error)));
-    // One that does not run has no figure, and that is no news.
+    // A task that is not running has no measurement, which is not an error.
     let seen = asked.into_iter().filter_map(|(task, measure)| Some((runtime.see(&task).ok()??, measure)));
     let seen: Vec<(Seen, Measure)> = seen.collect();
     let looked = tokio::task::spawn_blocking(move || {
@@ -58,7 +58,7 @@ fn used(seen: &Seen, measure: Measure) -> Figure {
     value.map_or_else(|| Figure::Missing(missing.to_owned()), Figure::Value)
 }
 
-/// Nanoseconds of all processors together, by proc_stat(5).
+/// Busy time of all CPUs in nanoseconds, from proc_stat(5).
 fn busy() -> Option<u64> {
     busy_in(&fs::read_to_string("/proc/stat").ok()?)
 }
@@ -66,13 +66,13 @@ fn busy() -> Option<u64> {
 fn busy_in(stat: &str) -> Option<u64> {
     let times = stat.lines().find_map(|line| line.strip_prefix("cpu "))?;
     let times: Vec<u64> = times.split_whitespace().map_while(|time| time.parse().ok()).collect();
-    // Guests' time is part of their users'; the fourth and the fifth are idle.
+    // Guest time is included in user time; the fourth and fifth fields (idle, iowait) are not busy.
     let [user, nice, system, _, _, interrupts, soft_interrupts, ..] = times[..] else { return None };
     let ticks = [user, nice, system, interrupts, soft_interrupts].into_iter().fold(0, u64::saturating_add);
     Some(Units::of_host().micros(ticks).saturating_mul(1000))
 }
 
-/// Bytes that nothing else could have, by proc_meminfo(5).
+/// Bytes of memory in use that cannot be reclaimed, from proc_meminfo(5).
 fn taken() -> Option<u64> {
     let text = fs::read_to_string("/proc/meminfo").ok()?;
     let number = |key: &str| -> Option<u64> {

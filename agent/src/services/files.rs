@@ -1,4 +1,4 @@
-//! What a container changed in its files, and all of them as a tar stream.
+//! `diff` and `export`: the changes to a container's files, and all of its files as a tar stream.
 
 use std::{
     io::{self, Write},
@@ -16,10 +16,11 @@ use crate::{
     session::Failure,
 };
 
-/// Containers that are walked through at a time; each may have directories of hundreds of megabytes of names.
+/// Limits concurrent walks of container file systems, each of which may hold hundreds of megabytes of directory
+/// entries.
 pub(super) static WALKS: Semaphore = Semaphore::const_new(4);
 
-/// Bytes of one part of an answer.
+/// Size in bytes of one part of a response.
 pub(super) const PART: usize = 64 << 10;
 
 type Answers = mpsc::Sender<wire::ContainerAnswer>;
@@ -37,7 +38,7 @@ pub(super) async fn export(runtime: &LinuxRuntime, task: String, answers: Answer
     walk(runtime, task, answers, |layers, out| layers.export(io::BufWriter::with_capacity(PART, out))).await
 }
 
-/// Off the async threads. It ends early when nobody listens any more.
+/// Runs `work` on a blocking thread. It stops early if the receiver is dropped.
 async fn walk(
     runtime: &LinuxRuntime,
     task: String,
@@ -53,14 +54,14 @@ async fn walk(
     });
     match done.await {
         Ok(Ok(())) => Ok(()),
-        // The asker has gone, and so has whoever would read this.
+        // The caller has disconnected, so there is no one to report the error to.
         Ok(Err(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         Ok(Err(error)) => Err(Failure::Unavailable(format!("cannot read the files of {id}: {error}"))),
         Err(error) => Err(Failure::Unavailable(format!("reading the files of {id} broke: {error}"))),
     }
 }
 
-/// To the asker, at the asker's pace.
+/// Sends output to the caller, with backpressure.
 pub(super) struct Outlet {
     pub(super) task: String,
     pub(super) answers: Answers,

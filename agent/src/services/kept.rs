@@ -1,4 +1,4 @@
-//! What is known of a failed container that is kept.
+//! Reports the times and resource usage of a failed container that is kept for inspection.
 
 use roster_model::id::TaskId;
 use roster_proto::wire::{self, container_answer::Answer, usage::Traffic};
@@ -31,7 +31,7 @@ pub(super) async fn tell(
         pids_peak: figures.pids_peak,
         block,
     };
-    // Nobody is left to tell when this fails.
+    // A failed send means that the caller has disconnected.
     _ = answers.send(wire::ContainerAnswer { task, answer: Some(Answer::Kept(told)) }).await;
     Ok(())
 }

@@ -1,8 +1,8 @@
-//! The processes of one container, as proc(5) has them.
+//! Reads the processes of one container from proc(5).
 //!
-//! They come and go while they are looked at, and what they say of themselves (names, arguments, the files of their
-//! root) is the container's and may be anything: every read is bounded, and a pid is believed only as long as the
-//! kernel says that it is in the container's group.
+//! Processes start and exit while they are being read, and their names, arguments and root file system are controlled
+//! by the container. So every read is bounded, and a PID is trusted only while the kernel shows it in the container's
+//! cgroup.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -21,21 +21,21 @@ use nix::{
 
 use crate::runtime::linux::Seen;
 
-/// Processes of one container that are looked at.
+/// Maximum number of processes read per container.
 pub(super) const MAX_PROCESSES: usize = 2_000;
-/// Bytes of a command line that are shown.
+/// Maximum number of bytes shown of a command line.
 const MAX_COMMAND: u64 = 1024;
-/// Bytes of a passwd file that are looked at.
+/// Maximum size of a passwd file that is read.
 const MAX_PASSWD: u64 = 1 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Process {
-    /// The host's.
+    /// The PID on the host.
     pub(super) pid: u32,
     pub(super) parent: u32,
-    /// As its own pid namespace has it.
+    /// The PID in the container's PID namespace.
     pub(super) inside: u32,
-    /// The host's.
+    /// The UID on the host.
     pub(super) uid: u32,
     pub(super) stat: Stat,
 }
@@ -46,33 +46,33 @@ pub(super) struct Stat {
     pub(super) name: Vec<u8>,
     pub(super) state: char,
     pub(super) own_time: u64,
-    /// Of children that have ended and were waited for.
+    /// CPU time of children that have exited and been reaped.
     pub(super) children_time: u64,
     pub(super) threads: u32,
     pub(super) start: u64,
     pub(super) resident_pages: u64,
 }
 
-/// Up to [`MAX_PROCESSES`], in the order of their pids, and how many there are.
+/// Returns up to [`MAX_PROCESSES`] processes, sorted by PID, and the total number.
 pub(super) fn all(seen: &Seen) -> io::Result<(Vec<Process>, usize)> {
     let pids = seen.cgroup.processes()?;
     let found = pids.iter().take(MAX_PROCESSES).filter_map(|pid| u32::try_from(*pid).ok());
     Ok((found.filter_map(|pid| one(seen, pid)).collect(), pids.len()))
 }
 
-/// `None` for one that has gone.
+/// Reads one process. `None` if it has exited.
 fn one(seen: &Seen, pid: u32) -> Option<Process> {
     let stat = Stat::parse(&fs::read(format!("/proc/{pid}/stat")).ok()?)?;
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let numbers = |key: &str| status.lines().find_map(|line| line.strip_prefix(key)).map(str::split_whitespace);
     let number = |key: &str, at: usize| numbers(key)?.nth(at)?.parse().ok();
-    // Of each namespace from ours to its own; of those it may have made below the container's, nothing is told.
+    // NSpid lists the PID in each namespace from ours inward. Namespaces nested below the container's are ignored.
     let inside = number("NSpid:", 1).or_else(|| number("NSpid:", 0))?;
     let process = Process { pid, parent: number("PPid:", 0)?, inside, uid: number("Uid:", 1)?, stat };
     is_of(seen, pid).then_some(process)
 }
 
-/// Whether the pid is still one of the container's, not another process's by now.
+/// Whether the PID still belongs to the container and has not been reused.
 pub(super) fn is_of(seen: &Seen, pid: u32) -> bool {
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
     groups.lines().any(|line| line.split('/').any(|name| name == seen.task.as_str()))
@@ -80,7 +80,7 @@ pub(super) fn is_of(seen: &Seen, pid: u32) -> bool {
 
 impl Stat {
     fn parse(text: &[u8]) -> Option<Self> {
-        // The name is the process's to choose and may hold anything, also parentheses.
+        // The process chooses its name, which may contain anything, including parentheses.
         let (open, close) = (text.iter().position(|b| *b == b'(')?, text.iter().rposition(|b| *b == b')')?);
         let rest = std::str::from_utf8(text.get(close + 1..)?).ok()?;
         let fields: Vec<&str> = rest.split_whitespace().collect();
@@ -98,7 +98,7 @@ impl Stat {
     }
 }
 
-/// The arguments with spaces between, or the name in brackets.
+/// The command line joined with spaces or, if there is none, the process name in brackets.
 pub(super) fn command(process: &Process) -> Vec<u8> {
     let mut line = Vec::new();
     let read = File::open(format!("/proc/{}/cmdline", process.pid))
@@ -113,7 +113,7 @@ pub(super) fn command(process: &Process) -> Vec<u8> {
     line
 }
 
-/// The host's id as the container has it: user_namespaces(7), uid_map.
+/// Maps a host UID to the container's UID: user_namespaces(7), uid_map.
 pub(super) fn uid_inside(map: &str, outside: u32) -> Option<u32> {
     map.lines().find_map(|line| {
         let mut numbers = line.split_whitespace().map(str::parse::<u32>);
@@ -123,14 +123,14 @@ pub(super) fn uid_inside(map: &str, outside: u32) -> Option<u32> {
     })
 }
 
-/// The container's passwd file, where it has a plain one.
+/// The contents of the container's passwd file, if it is a regular file.
 pub(super) fn passwd(seen: &Seen) -> io::Result<String> {
     let directory = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
     let root = nix::fcntl::open(Path::new(&format!("/proc/{}/root", seen.init.pid)), directory, Mode::empty())?;
     if !seen.init.is_running() {
         return Ok(String::new());
     }
-    // Looked at before it is opened: opening a device or a fifo does things.
+    // Check the type with O_PATH first: opening a device or a FIFO has side effects.
     let how = OpenHow::new()
         .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
         .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_told_as_the_container_has_them() {
+    fn uids_are_mapped_into_the_container() {
         assert_eq!(uid_inside("         0          0 4294967295\n", 33), Some(33));
         let mapped = "0 100000 1000\n1000 500 1\n";
         assert_eq!(

@@ -1,4 +1,4 @@
-//! Images on their way to a registry, as their owner sees it.
+//! Pushes an image to a registry and reports progress to the caller.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::{
     session::Failure,
 };
 
-/// Layers that are told of before whoever asked has read the first.
+/// Number of layer events buffered for the caller.
 const QUEUE: usize = 4;
 
 impl From<wire::RegistryLogin> for Credentials {

@@ -1,4 +1,4 @@
-//! An image as an archive, on its way to other nodes or to whoever asked.
+//! Streams an image as an archive to other nodes or to the caller.
 
 use std::{io, sync::Arc};
 
@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 
 use crate::{image::ImageStore, session::Failure};
 
-/// Sent at a time.
+/// Chunk size in bytes.
 const PIECE: usize = 256 << 10;
 
 pub(super) async fn send(
@@ -19,7 +19,7 @@ pub(super) async fn send(
     let saving = images.saving(&save.reference, &save.base, &save.present, save.to_node).await?;
     let sent = tokio::task::spawn_blocking(move || saving.write(io::BufWriter::with_capacity(PIECE, Outlet(pieces))));
     match sent.await.unwrap_or_else(|error| Err(io::Error::other(error))) {
-        // Whoever asked has gone.
+        // A broken pipe means that the caller has disconnected.
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
             Err(Failure::Unavailable(format!("cannot send the image: {error}")))
         }

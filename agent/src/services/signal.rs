@@ -1,4 +1,4 @@
-//! A signal to containers' first processes.
+//! Sends a signal to the init processes of containers.
 
 use roster_model::id::TaskId;
 use roster_proto::wire::{self, container_answer::Answer};

@@ -1,7 +1,7 @@
-//! What a container uses, by its cgroup and its network namespace.
+//! A container's resource usage, read from its cgroup and its network namespace.
 //!
-//! On v1 a container has no groups for processor time and disks where nothing limits them (see
-//! [`roster_runtime::cgroup`]): then its processes are counted one by one, each with its children that have ended.
+//! On cgroup v1, a container has no cgroups for CPU time and block I/O unless it has such limits (see
+//! [`roster_runtime::cgroup`]). Its processes are then summed individually, each including its exited children.
 
 use std::{fs, io, path::Path};
 
@@ -33,7 +33,7 @@ pub(super) async fn measure(
 fn look(seen: &Seen) -> io::Result<wire::Usage> {
     let stats = seen.cgroup.stats();
     let counts = (stats.cpu.usage.total, blocks(&stats));
-    // Asked for only where the groups do not know.
+    // Read the processes only if the cgroups lack a value.
     let processes = if counts.0.is_none() || counts.1.is_none() { all(seen)?.0 } else { Vec::new() };
     let limit = stats.memory.usage.limit.unwrap_or(u64::MAX);
     let pressure = |psi: &Option<roster_runtime::cgroup::Pressure>| {
@@ -55,7 +55,7 @@ fn look(seen: &Seen) -> io::Result<wire::Usage> {
     })
 }
 
-/// Nanoseconds.
+/// The container's CPU time in nanoseconds.
 pub(super) fn cpu_time(seen: &Seen) -> io::Result<u64> {
     match seen.cgroup.stats().cpu.usage.total {
         Some(time) => Ok(time),
@@ -63,7 +63,7 @@ pub(super) fn cpu_time(seen: &Seen) -> io::Result<u64> {
     }
 }
 
-/// Files that were not looked at for long are given back before anything is short of memory.
+/// Memory usage without inactive page cache, which the kernel reclaims before memory runs short.
 pub(super) fn used(stats: &Stats) -> Option<u64> {
     let usage = stats.memory.usage.usage?;
     let raw = stats.memory.raw.as_ref();
@@ -78,7 +78,7 @@ fn blocks(stats: &Stats) -> Option<usage::Traffic> {
     Some(usage::Traffic { r#in: sum("read"), out: sum("write") })
 }
 
-/// `None`: it is being removed.
+/// Usage of the container's own disk. `None`: it is being removed.
 fn space(disk: &Path) -> Option<usage::Space> {
     let stat = nix::sys::statvfs::statvfs(disk).ok()?;
     let (size, free) = (stat.blocks(), stat.blocks_free());
@@ -86,13 +86,13 @@ fn space(disk: &Path) -> Option<usage::Space> {
     Some(usage::Space { used: bytes(size.saturating_sub(free)), limit: bytes(size) })
 }
 
-/// Nanoseconds.
+/// The processes' total CPU time in nanoseconds.
 fn times(processes: &[Process]) -> u64 {
     let ticks = processes.iter().map(|process| process.stat.own_time + process.stat.children_time).sum();
     Units::of_host().micros(ticks).saturating_mul(1000)
 }
 
-/// proc_pid_io(5), which counts children that have ended too.
+/// Block I/O from proc_pid_io(5), which includes exited children.
 fn blocks_of(processes: &[Process]) -> Option<usage::Traffic> {
     let mut sum = None;
     for process in processes {
@@ -105,7 +105,7 @@ fn blocks_of(processes: &[Process]) -> Option<usage::Traffic> {
     sum
 }
 
-/// `None` in the host's network, whose traffic is not the container's.
+/// Network traffic. `None` on the host network, whose traffic is not the container's.
 fn network(seen: &Seen) -> Option<usage::Traffic> {
     let namespace = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/net")).ok();
     let pid = seen.init.pid.to_string();
@@ -113,7 +113,7 @@ fn network(seen: &Seen) -> Option<usage::Traffic> {
         return None;
     }
     let text = fs::read_to_string(format!("/proc/{pid}/net/dev")).ok()?;
-    // Else it was another process's by then.
+    // If init has exited, its PID may have been reused during the read.
     seen.init.is_running().then(|| traffic(&text))
 }
 

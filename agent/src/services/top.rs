@@ -1,4 +1,4 @@
-//! Who runs in a container.
+//! `top`: lists the processes in a container.
 
 use std::{collections::BTreeMap, fs, io};
 
@@ -26,7 +26,7 @@ pub(super) async fn list(
 
 fn look(seen: &Seen) -> io::Result<wire::Processes> {
     let (found, count) = all(seen)?;
-    // A container without a passwd file has users without names.
+    // Without a passwd file, the container's users have no names.
     let passwd = passwd(seen).unwrap_or_default();
     let ids = fs::read_to_string(format!("/proc/{}/uid_map", seen.init.pid)).unwrap_or_default();
     let inside: BTreeMap<u32, u32> = found.iter().map(|process| (process.pid, process.inside)).collect();
@@ -45,7 +45,7 @@ fn look(seen: &Seen) -> io::Result<wire::Processes> {
             threads: process.stat.threads,
             command: command(process).into(),
         };
-        // Its command line was read after it was found to be the container's.
+        // Check again, because the PID may have been reused before its command line was read.
         is_of(seen, process.pid).then_some(told)
     };
     let processes: Vec<wire::Process> = found.iter().filter_map(told).collect();
@@ -53,7 +53,7 @@ fn look(seen: &Seen) -> io::Result<wire::Processes> {
     Ok(wire::Processes { processes, more: if count > super::processes::MAX_PROCESSES { more } else { 0 } })
 }
 
-/// What the kernel counts in.
+/// The units of the kernel's counters.
 pub(super) struct Units {
     ticks: u64,
     page: u64,

@@ -1,4 +1,4 @@
-//! Volumes of this node for users, and which paths it has.
+//! Handles requests about this node's volumes, and checks which host paths exist.
 
 use std::{
     io::{self, BufWriter, Read, Write},
@@ -23,10 +23,11 @@ use crate::{
     session::{Archive, Failure},
 };
 
-/// Told in one part of an answer.
+/// Number of volumes per part of a response.
 const TOLD: usize = 1000;
 
-/// The leader asks about paths periodically. A file server that hangs must not take one thread after another.
+/// Limits concurrent path lookups. The leader checks paths periodically, and a hung file server must not consume one
+/// thread after another.
 static LOOKUPS: Semaphore = Semaphore::const_new(16);
 
 type Answers = mpsc::Sender<wire::VolumeAnswer>;
@@ -42,7 +43,7 @@ pub(super) async fn answer(
             let found = runtime.volumes(parsed(names)?, measure).await?;
             for volumes in found.chunks(TOLD) {
                 let volumes = volumes.iter().cloned().map(Into::into).collect();
-                // Whoever asked may have gone.
+                // The caller may have disconnected.
                 _ = answers.send(said(Answer::List(wire::NodeVolumes { volumes }))).await;
             }
             Ok(())
@@ -113,7 +114,7 @@ fn wanted(wire::VolumePlace { name, spec, identity }: wire::VolumePlace) -> Resu
     Ok(WantedVolume { name: parse(name)?, file_system, identity: identity.map(Into::into) })
 }
 
-/// To the asker, at the asker's pace.
+/// Sends output to the caller, with backpressure.
 struct Outlet(Answers);
 
 impl Write for Outlet {
@@ -128,7 +129,7 @@ impl Write for Outlet {
     }
 }
 
-/// What comes, on a thread that may block.
+/// Reads the uploaded archive, on a thread that may block.
 struct Incoming {
     archive: Archive,
     runtime: Handle,

@@ -11,9 +11,9 @@ use roster_model::remote::Hosts;
 use super::Sessions;
 use crate::capacity;
 
-/// Between two checks whether the host has gained or lost its address.
+/// Interval between checks whether the host has gained or lost its address.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// For the DNS name of one controller.
+/// Timeout for resolving one controller's DNS name.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl<S> Sessions<S> {
@@ -32,7 +32,7 @@ impl<S> Sessions<S> {
                 break;
             }
         }
-        // A controller's host may know itself by its loopback alone.
+        // On a controller's own host, the controller's name may resolve only to loopback.
         let uplink = || capacity::addresses(&self.bridge).ok()?.first()?.parse().ok();
         let mut source = self.source_address.lock().unwrap_or_else(PoisonError::into_inner);
         *source = found.or(*source).or_else(uplink);
@@ -69,7 +69,7 @@ impl<S> Sessions<S> {
         !self.membership.controllers().is_empty()
     }
 
-    /// What the controllers are told. `None` takes this host out of the other hosts' tunnels.
+    /// The tunnel address reported to the controllers. `None` removes this host from the other hosts' tunnels.
     pub(super) fn tunnel(&self) -> Option<Ipv4Addr> {
         self.tunnel_address().filter(|_| !*self.is_cut_off.borrow())
     }

@@ -1,10 +1,10 @@
-//! What goes back to whoever asked.
+//! Responses to users' requests.
 
 use roster_proto::wire::{self, answer_part};
 use tokio::sync::mpsc;
 
-/// Parts of an answer between the one who produces it and its stream. A part may be thousands of lines, and there are
-/// as many slow readers as requests.
+/// Number of response parts buffered between the producer and the stream. Small, because a part may be thousands of
+/// lines and every request may have a slow reader.
 pub(super) const ANSWER_PARTS: usize = 2;
 
 pub(super) type Answer = mpsc::Sender<wire::AnswerPart>;

@@ -1,4 +1,4 @@
-//! What is said in a session: sets, leases and requests come, heartbeats, statuses and what has been done go.
+//! A session's message stream: receives sets, leases and requests; sends heartbeats, statuses and progress reports.
 
 use std::{mem, sync::Arc};
 
@@ -27,20 +27,20 @@ pub(super) struct Conversation<'a, S> {
     outbox: mpsc::Sender<wire::AgentMessage>,
     requests: Requests<S>,
     pulse: Pulse,
-    /// What this session has said of other hosts; `Version(0)`: nothing yet.
+    /// The version of the remote state received in this session. `Version(0)`: none yet.
     remote: Version,
     set: Option<AssignmentSet>,
-    /// The same, as the reconciler was given it.
+    /// The same set, as it was passed to the reconciler.
     given: Option<Arc<AssignmentSet>>,
     settled: watch::Receiver<Settled>,
-    /// To be told: nothing runs that this generation does not want.
+    /// A pending Settled report: nothing is running that this generation does not want.
     settled_at: Option<Version>,
     applied: watch::Receiver<Version>,
     /// The controller waits for `Alive`.
     is_alive_due: bool,
-    /// As the controller knows it.
+    /// The changing parts of the description, as last reported to the controller.
     told: Changing,
-    /// What it wants to know of what is used here.
+    /// The usage metrics that the controller has requested.
     measure: watch::Sender<Option<wire::Measure>>,
 }
 
@@ -70,7 +70,7 @@ impl<'a, S: Services> Conversation<'a, S> {
         }
     }
 
-    /// Ends only with an error.
+    /// Runs the session. Returns only with an error.
     pub(super) async fn go_on(&mut self) -> Result<std::convert::Infallible, SessionError> {
         let outbox = self.outbox.clone();
         loop {
@@ -96,7 +96,7 @@ impl<'a, S: Services> Conversation<'a, S> {
                     }
                 }
                 Ok(()) = self.settled.changed() => self.settle(),
-                // Told with the next turn.
+                // Reported in the next iteration.
                 Ok(()) = self.applied.changed(), if self.remote > Version(0) && !errand => {
                     self.applied.mark_changed();
                 }
@@ -124,7 +124,7 @@ impl<'a, S: Services> Conversation<'a, S> {
                     if is_first {
                         *remote = Arc::default();
                     }
-                    // Whoever looked at it has let it go, as a rule: nothing is copied.
+                    // Readers have usually dropped their references by now, so this does not copy.
                     Arc::make_mut(remote).apply(diff);
                 });
             }
@@ -154,7 +154,7 @@ impl<'a, S: Services> Conversation<'a, S> {
     fn accept(&mut self, next: AssignmentSet) {
         let before = self.sessions.wanted.borrow().set.as_ref().map(|set| set.generation);
         if let Some(before) = before.filter(|before| *before > next.generation) {
-            // Within one session generations only grow, so this is a controller whose store begins anew.
+            // Generations only grow within a session, so this controller's store has been reset.
             warn!("the controller's set has generation {}, the ledger's {before}: taking it over", next.generation);
         }
         self.sessions.files.retain(&next);
@@ -164,7 +164,7 @@ impl<'a, S: Services> Conversation<'a, S> {
         self.sessions.wanted.send_replace(Wanted { set: Some(given), authoritative: true });
     }
 
-    /// The reconciler has settled on a set; it may be one that this session did not bring, or no longer the last.
+    /// Handles a set that the reconciler has settled on. It may be from an earlier session, or no longer the latest.
     fn settle(&mut self) {
         let settled = self.settled.borrow_and_update().0.clone();
         let (Some(settled), Some(given)) = (settled, &self.given) else { return };
@@ -173,8 +173,7 @@ impl<'a, S: Services> Conversation<'a, S> {
         }
     }
 
-    /// The node's description, if something stands in the containers' way that the controller does not know of, or no
-    /// longer does, or the host has other routes or devices.
+    /// The node's description, if its warnings, routes, devices or tunnel settings have changed since the last report.
     fn news(&mut self) -> Option<NodeDescription> {
         let now = self.sessions.changing();
         if now == self.told {
@@ -184,7 +183,7 @@ impl<'a, S: Services> Conversation<'a, S> {
         Some(self.sessions.description())
     }
 
-    /// The next small message that is due.
+    /// The next control message that is due.
     fn errand(&mut self) -> Option<agent_message::Message> {
         if mem::take(&mut self.is_alive_due) {
             return Some(agent_message::Message::Alive(wire::Alive {}));
@@ -200,14 +199,14 @@ impl<'a, S: Services> Conversation<'a, S> {
         Some(agent_message::Message::Applied(wire::Applied { version }))
     }
 
-    /// A controller that has said nothing of other hosts may be of a release that does not understand this.
+    /// Whether an Applied report is due. A controller that has sent no remote state may be too old to understand it.
     fn has_applied(&self) -> bool {
         // The sender lives as long as the agent.
         self.remote > Version(0) && self.applied.has_changed().unwrap_or(false)
     }
 }
 
-/// What was told in an earlier session is to be told again.
+/// Marks the value as changed, so that a new session reports it again.
 fn fresh(applied: &watch::Receiver<Version>) -> watch::Receiver<Version> {
     let mut applied = applied.clone();
     applied.mark_changed();
@@ -215,7 +214,7 @@ fn fresh(applied: &watch::Receiver<Version>) -> watch::Receiver<Version> {
 }
 
 impl<S> Sessions<S> {
-    /// Room in the stream, once there is something for it. The statuses themselves are taken as late as possible.
+    /// Waits for statuses, then reserves capacity in the stream. The statuses themselves are taken as late as possible.
     async fn statuses_ready<'a>(
         &self,
         outbox: &'a mpsc::Sender<wire::AgentMessage>,

@@ -1,4 +1,4 @@
-//! Tells the controller every second what is used here, for as long as it wants to know.
+//! Reports resource usage to the controller every second, once it has asked for it.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -12,7 +12,8 @@ use super::services::Services;
 
 const EVERY: Duration = Duration::from_secs(1);
 
-/// For as long as the session lasts. `None`: the controller has not asked, and may be of a release that never does.
+/// Runs for the duration of the session. `None` in `measure`: the controller has not asked, and may be of a release
+/// that never does.
 pub(super) async fn keep<S: Services>(
     services: Arc<S>,
     mut measure: watch::Receiver<Option<wire::Measure>>,
@@ -25,7 +26,7 @@ pub(super) async fn keep<S: Services>(
         let Ok(asked) = asked else { return std::future::pending().await };
         ticks.tick().await;
         let message = Some(agent_message::Message::Figures(services.figures(&asked).await));
-        // Whoever reads the stream notices as well that the session is over.
+        // The stream's reader also notices that the session has ended.
         if outbox.send(wire::AgentMessage { message }).await.is_err() {
             return std::future::pending().await;
         }

@@ -1,4 +1,4 @@
-//! Fetches what is in the secrets and configs of this node's tasks.
+//! Fetches the contents of the secrets and configs of this node's tasks.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -10,10 +10,10 @@ use tracing::warn;
 
 use crate::{files::Files, reconcile::Wanted};
 
-/// Between two attempts.
+/// Delay between attempts.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// For as long as the session lasts.
+/// Runs for the duration of the session.
 pub(super) async fn keep(
     node: NodeId,
     client: DispatchClient<Channel>,
@@ -45,7 +45,7 @@ pub(super) async fn keep(
     }
 }
 
-/// How many came.
+/// Fetches the requested contents and returns how many were received.
 async fn fetch(
     mut client: DispatchClient<Channel>,
     request: wire::FilesRequest,

@@ -1,4 +1,4 @@
-//! What users do in the containers of this node, through the controller.
+//! Users' interactive operations in this node's containers, such as exec and attach, relayed by the controller.
 
 use futures::StreamExt;
 use roster_model::id::TaskId;
@@ -11,7 +11,7 @@ use super::{
     services::{Failure, Services},
 };
 
-/// The caller's input comes with the request, as an archive does; it goes on for as long as the caller is there.
+/// The caller's input arrives as an upload, like an archive, and continues as long as the caller is connected.
 pub(super) async fn produce<S: Services>(
     services: &S,
     mut uploads: DispatchClient<Channel>,

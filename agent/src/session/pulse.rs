@@ -1,8 +1,8 @@
-//! Heartbeats: numbered, and each to be answered by a leader that a majority has confirmed since.
+//! Heartbeats. Each is numbered and must be acknowledged by a leader that a quorum has confirmed since it was sent.
 //!
-//! An answer that does not come says that this controller leads no longer, or cannot be reached, well before TCP would.
-//! One that comes extends the node's lease, from when the heartbeat was sent: what the clock of the controller, or of
-//! the network between, did meanwhile does not matter.
+//! A missing acknowledgement shows that the controller is no longer the leader or is unreachable, well before TCP
+//! would. An acknowledgement extends the node's lease from the time the heartbeat was sent, so neither the controller's
+//! clock nor network delay matters.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -11,19 +11,19 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 
 use crate::clock::BootTime;
 
-/// Bounds on what a controller may ask for as heartbeat period, and on what it may promise.
+/// Bounds on the heartbeat period that a controller may request, and on the lease that it may grant.
 const PERIOD_MIN: Duration = Duration::from_millis(20);
 const PERIOD_MAX: Duration = Duration::from_secs(60);
 const LEASE_MAX: Duration = Duration::from_secs(180);
-/// Heartbeats that may be unanswered at a time; silence ends the session before there are more.
+/// Maximum number of unacknowledged heartbeats. The timeout ends the session before there are more.
 const UNANSWERED: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct Pulse {
     interval: Interval,
-    /// Without an answer for longer than this the controller counts as lost.
+    /// The controller counts as lost if an acknowledgement takes longer than this.
     patience: Duration,
-    /// One is to be sent.
+    /// A heartbeat is due.
     due: bool,
     last: u64,
     unanswered: VecDeque<Sent>,
@@ -37,7 +37,7 @@ struct Sent {
 }
 
 impl Pulse {
-    /// The first heartbeat is due at once.
+    /// The first heartbeat is due immediately.
     pub(super) fn new(period: Duration) -> Self {
         let period = period.clamp(PERIOD_MIN, PERIOD_MAX);
         let mut interval = tokio::time::interval(period);
@@ -45,7 +45,7 @@ impl Pulse {
         Self { interval, patience: period * 3 / 2, due: false, last: 0, unanswered: VecDeque::new() }
     }
 
-    /// Resolves once in a period.
+    /// Resolves once per period.
     pub(super) async fn tick(&mut self) {
         self.interval.tick().await;
         self.due = true;
@@ -55,7 +55,7 @@ impl Pulse {
         self.due && self.unanswered.len() < UNANSWERED
     }
 
-    /// The next one, to be sent now.
+    /// Returns the next heartbeat, which must be sent now.
     pub(super) fn beat(&mut self) -> wire::Heartbeat {
         self.due = false;
         self.last += 1;
@@ -63,7 +63,7 @@ impl Pulse {
         wire::Heartbeat { number: self.last, description: None }
     }
 
-    /// Until when singletons may run by this answer, if it says so.
+    /// Handles an acknowledgement. Returns the expiry of the lease for singletons, if it grants one.
     pub(super) fn answered(&mut self, ack: wire::HeartbeatAck) -> Option<BootTime> {
         let sent = self.unanswered.iter().find(|sent| sent.number == ack.number).copied()?;
         self.unanswered.retain(|other| other.number > ack.number);
@@ -71,7 +71,7 @@ impl Pulse {
         (!lease.is_zero()).then(|| sent.by_boot.plus(lease))
     }
 
-    /// When the controller counts as lost unless it answers.
+    /// The time at which the controller counts as lost unless it acknowledges a heartbeat.
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.unanswered.front().map(|sent| sent.at + self.patience)
     }

@@ -1,7 +1,7 @@
-//! What users ask of this node through the controller: logs, images and what is done with containers.
+//! Dispatches users' requests, relayed by the controller: logs, images and container operations.
 //!
-//! Each request is answered in an Answer stream of its own, so that a slow reader slows nobody else down. At most
-//! [`REQUESTS`] are answered at a time. A request ends with the session it came with: its asker is gone then.
+//! Each response has its own Answer stream, so that a slow reader does not slow down the others. At most [`REQUESTS`]
+//! are handled concurrently. A request is cancelled when its session ends, because its caller is then gone.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -35,7 +35,7 @@ use crate::{
     reconcile::Wanted,
 };
 
-/// Followed logs and image transfers at a time.
+/// Maximum number of concurrent requests, such as followed logs and image transfers.
 const REQUESTS: usize = 256;
 pub(super) struct Requests<S> {
     client: DispatchClient<Channel>,
@@ -69,7 +69,7 @@ impl<S: Services> Requests<S> {
                     None => Err(unknown_request()),
                 };
                 if let Err(failure) = result {
-                    // Nobody is left to tell when this fails.
+                    // A failed send means that the caller has disconnected.
                     _ = answer.send(part(answer_part::Part::Failure(failure.into()))).await;
                 }
                 drop(answer);
@@ -77,7 +77,7 @@ impl<S: Services> Requests<S> {
             };
             let head = futures::stream::iter([part(answer_part::Part::RequestId(id.clone()))]);
             let mut sender = client.clone();
-            // The stream ends when all is said, or earlier when the asker went away.
+            // The stream ends when the response is complete, or earlier if the caller disconnects.
             let sent = tokio::select! {
                 sent = sender.answer(head.chain(ReceiverStream::new(parts))) => sent.map(|_| ()),
                 () = said => Ok(()),
@@ -94,7 +94,7 @@ impl<S: Services> Requests<S> {
         self.running.remove(id).inspect(AbortHandle::abort);
     }
 
-    /// Forgets answers that are complete. For a `select!`: never resolves while there is none.
+    /// Cleans up a completed request. For use in `select!`: never resolves while there is none.
     pub(super) async fn reap(&mut self) {
         match self.tasks.join_next().await {
             Some(Ok(id)) => _ = self.running.remove(&id),
@@ -165,7 +165,7 @@ async fn produce<S: Services>(
                 None => services.load(archive).await,
             };
             match lacks {
-                // Under another name it may be here all the same.
+                // The base may still be present under another name, so report it only if the load fails.
                 Some(lacks) => loaded.map_err(|_| lacks)?,
                 None => loaded?,
             }
@@ -194,7 +194,7 @@ async fn produce<S: Services>(
     Ok(())
 }
 
-/// What the archive leaves out must be here, and is pulled where it is not; else what to say of that.
+/// Pulls the base image that the archive omits, if it is missing. Returns the error to report if that fails.
 async fn lacks_base<S: Services>(services: &S, base: &str) -> Result<Option<Failure>, Failure> {
     let is_base = |image: &ImageInfo| image.id == base || image.names.iter().any(|name| is_same_reference(name, base));
     if base.is_empty() || services.images().await?.iter().any(is_base) {
@@ -236,7 +236,7 @@ async fn produce_logs<S: Services>(
     answer: &Answer,
 ) -> Result<(), Failure> {
     let task = TaskId::new(logs.task).map_err(|error| Failure::Invalid(error.to_string()))?;
-    // A task that has left the set has its log still, but no name any more.
+    // A task that has left the set still has its log, but no longer a name.
     let assignment = wanted.set.as_ref().and_then(|set| set.tasks.get(&task));
     let name = assignment.map_or_else(|| task.to_string(), Assignment::name);
     let (lines, mut produced) = mpsc::channel::<Vec<LogLine>>(ANSWER_PARTS);
@@ -361,7 +361,7 @@ fn unknown_request() -> Failure {
     Failure::Invalid("this agent does not know such a request: update it".to_owned())
 }
 
-/// The bytes the user sends. A stream that breaks off ends with an error, never as if it were complete.
+/// The bytes that the user uploads. An interrupted stream ends with an error, never as if it were complete.
 async fn archive(mut uploads: DispatchClient<Channel>, id: &str) -> Result<Archive, Failure> {
     let request = wire::UploadRequest { request_id: id.to_owned() };
     let chunks = uploads

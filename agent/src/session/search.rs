@@ -1,11 +1,11 @@
-//! Finds the controller that leads.
+//! Leader discovery.
 //!
-//! All of them are asked side by side, one a little after the other, and the first session that is welcomed wins. One
-//! that does not lead keeps the question until it knows who does and then says so, so that a new leader is found the
-//! moment it is elected, without asking again and again. It may still think of the leader that has just died: the
-//! question names the one that this agent has lost.
+//! All controllers are contacted concurrently, slightly staggered, and the first session that gets a Welcome wins. A
+//! follower holds the request until it knows the leader and then redirects to it, so a new leader is found as soon as
+//! it is elected, without polling. A follower may still believe in a leader that has just died, so the request names
+//! the leader that this agent has lost.
 //!
-//! Guarantees: nobody is asked more often than once in [`PAUSE`], whatever the others say of him.
+//! Guarantees: no controller is contacted more than once per [`PAUSE`], however often the others redirect to it.
 
 use std::{
     collections::BTreeMap,
@@ -34,28 +34,28 @@ use tonic::{
 use super::{OUTBOX, SessionError, client, next};
 use crate::reconcile::backoff::Backoff;
 
-/// One is asked so much after the one before: most answer at once, and then the rest need not be asked.
+/// Delay before the next controller is contacted. Most respond immediately, and then the rest are not needed.
 const STAGGER: Duration = Duration::from_millis(50);
-/// Between two questions to the same controller.
+/// Minimum interval between attempts to the same controller.
 const PAUSE: Duration = Duration::from_millis(50);
-/// The same, after failures in a row: a restarted one is found again soon.
+/// Backoff after consecutive failures. Short, so that a restarted controller is found again soon.
 const RETRY: Backoff = Backoff { base: Duration::from_millis(20), cap: Duration::from_secs(1) };
-/// The same, to one that will have nothing to do with this agent until somebody acts.
+/// Backoff for a controller that rejects this agent until an operator intervenes.
 const UNWELCOME: Backoff = Backoff { base: Duration::from_secs(1), cap: Duration::from_secs(10) };
-/// From the Hello to the Welcome: a controller may wait for an election, and writes to its disk.
+/// Timeout from Hello to Welcome. A controller may wait for an election, and writes to its disk.
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(15);
-/// Controllers asked at a time, those included that others named.
+/// Maximum number of controllers contacted concurrently, including those that others redirect to.
 const PURSUITS: usize = 16;
 
 /// How to reach controllers.
 #[derive(Clone, Debug)]
 pub(super) enum Way {
-    /// The one of this machine.
+    /// The controller on this machine.
     Plain(Box<Endpoint>),
     Tls(Arc<ClientConfig>),
 }
 
-/// A session that was welcomed.
+/// A session that the controller has accepted.
 #[derive(Debug)]
 pub(super) struct Opened {
     pub(super) controller: String,
@@ -73,7 +73,7 @@ pub(super) struct Search {
     lost: Option<AsciiMetadataValue>,
     named: watch::Sender<Option<String>>,
     troubles: Mutex<BTreeMap<String, String>>,
-    /// Each time all that are asked have failed, in the words of each.
+    /// The errors of all contacted controllers, published whenever all of them have failed.
     pub(super) hopeless: watch::Sender<String>,
     /// Notified when the leader refuses this agent because another host has the node's session.
     pub(super) duplicate: Notify,
@@ -92,7 +92,7 @@ impl Search {
         }
     }
 
-    /// The first of `addresses` is asked first. Goes on until there is a session.
+    /// Tries `addresses`, starting with the first, until a session is open.
     pub(super) async fn find(&self, addresses: &[String]) -> Opened {
         let mut named = self.named.subscribe();
         let mut asked: Vec<String> = addresses.iter().take(PURSUITS).cloned().collect();
@@ -114,7 +114,7 @@ impl Search {
         }
     }
 
-    /// Asks one controller, again and again.
+    /// Contacts one controller repeatedly.
     async fn pursue(&self, address: String, head_start: Duration, count: usize) -> Opened {
         let mut named = self.named.subscribe();
         let (mut channel, mut failures) = (None, 0);
@@ -141,7 +141,7 @@ impl Search {
         }
     }
 
-    /// For so long, or until somebody names this one as the leader.
+    /// Waits for `at_most`, or until another controller names this one as the leader.
     async fn wait(&self, named: &mut watch::Receiver<Option<String>>, address: &str, at_most: Duration) {
         let is_named = |named: &Option<String>| named.as_deref() == Some(address);
         let called = async {
@@ -164,7 +164,7 @@ impl Search {
             None => self.connect(address).await?,
         };
         let (outbox, outbound) = mpsc::channel(OUTBOX);
-        // The channel is new and has room for it.
+        // The channel is new, so this does not block.
         outbox.send(self.hello.clone()).await.map_err(|_| SessionError::Closed)?;
         let mut client = client(channel.clone());
         let mut request = Request::new(ReceiverStream::new(outbound));
@@ -184,7 +184,7 @@ impl Search {
                 Ok(Opened { controller, channel, client, inbound, outbox, period })
             }
             Ok(Err(error)) => {
-                // The connection is good when it is the controller that speaks.
+                // Reuse the connection if the error came from the controller, not from the transport.
                 *kept = error.is_answer().then_some(channel);
                 Err(error)
             }
@@ -219,7 +219,7 @@ impl Search {
 }
 
 impl SessionError {
-    /// Who leads, as far as this one knows.
+    /// The leader that the refusing controller named, if any.
     pub(super) fn leader(&self) -> Option<String> {
         let SessionError::Refused(status) = self else { return None };
         status.metadata().get(call::LEADER).and_then(|leader| leader.to_str().ok()).map(str::to_owned)

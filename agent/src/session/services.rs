@@ -1,4 +1,4 @@
-//! What a node does for users beside running tasks.
+//! The interface for users' requests to a node, apart from running tasks.
 
 use std::{collections::BTreeSet, io};
 
@@ -19,30 +19,30 @@ use crate::{
     runtime::linux::live::{LiveInput, LiveOutput},
 };
 
-/// What is sent with an image load: a docker-archive or OCI layout, as it comes.
+/// The upload stream of an image load: a docker-archive or an OCI layout.
 pub type Archive = BoxStream<'static, io::Result<Bytes>>;
 
-/// Why a request cannot be answered.
+/// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
     NotFound(String),
-    /// The archive, the reference or the name is wrong.
+    /// The archive, reference or name is invalid.
     Invalid(String),
-    /// In use, or otherwise not now.
+    /// The object is in use, or the request is otherwise not possible now.
     Precondition(String),
-    /// A registry or disk failed: may pass.
+    /// A registry or disk failed; the failure may be temporary.
     Unavailable(String),
-    /// A registry wants to be asked again, after this time at the earliest.
+    /// A registry asks for a retry, after this time at the earliest.
     Busy(String, std::time::Duration),
 }
 
-/// What a node can do for a user beside running tasks. Dropping a future gives the request up.
+/// The operations that a node offers users, apart from running tasks. Dropping a future cancels the request.
 pub trait Services: Send + Sync + 'static {
-    /// There is a session with the controller that leads; `None`: no longer.
+    /// Called when a session with the leader starts, and with `None` when it ends.
     fn connected(&self, controller: Option<DispatchClient<Channel>>);
 
-    /// Sends the lines the query asks for, in pieces, then, if it follows, what comes until the container ends. The
-    /// lines bear `name`.
+    /// Sends the log lines that match the query in batches and, with `follow`, new lines until the container exits. The
+    /// lines are labelled with `name`.
     fn logs(
         &self,
         task: &TaskId,
@@ -51,18 +51,18 @@ pub trait Services: Send + Sync + 'static {
         lines: mpsc::Sender<Vec<LogLine>>,
     ) -> impl Future<Output = Result<(), Failure>> + Send;
 
-    /// Sends what there is to say of each container that is asked about; one that cannot does not hold up the others.
+    /// Sends a response for each requested container. A failure for one does not block the others.
     fn containers(
         &self,
         request: container_request::Request,
         answers: mpsc::Sender<wire::ContainerAnswer>,
     ) -> impl Future<Output = Result<(), Failure>> + Send;
 
-    /// What was used until now, on the whole host and by those tasks that run.
+    /// Cumulative resource usage of the whole host and of the requested tasks that are running.
     fn figures(&self, measure: &wire::Measure) -> impl Future<Output = wire::Figures> + Send;
 
-    /// Does what a user wants in the task's container, up to its end, or until he detaches, which is the last that is
-    /// said. Dropping the future before that ends it there too.
+    /// Runs a user's operation in the task's container until it finishes or the user detaches, which the last output
+    /// message reports. Dropping the future earlier also stops the operation in the container.
     fn live(
         &self,
         task: &TaskId,
@@ -71,7 +71,7 @@ pub trait Services: Send + Sync + 'static {
         output: LiveOutput,
     ) -> impl Future<Output = Result<(), Failure>> + Send;
 
-    /// Says what there is to say of volumes. `archive` is what is sent along, and empty where nothing is.
+    /// Handles a volume request. `archive` is the uploaded data, and is empty if there is none.
     fn volumes(
         &self,
         request: volume_request::Request,
@@ -79,8 +79,8 @@ pub trait Services: Send + Sync + 'static {
         answers: mpsc::Sender<wire::VolumeAnswer>,
     ) -> impl Future<Output = Result<(), Failure>> + Send;
 
-    /// Builds an image, and tells how it goes; what is wrong with the Dockerfile or one of its steps is told too, and no
-    /// failure. `input`: what the caller sends when he is asked.
+    /// Builds an image and reports progress. Errors in the Dockerfile or its steps are reported as events, not as a
+    /// failure. `input`: the data that the caller sends on request.
     fn build(
         &self,
         order: wire::BuildOrder,
@@ -88,24 +88,24 @@ pub trait Services: Send + Sync + 'static {
         events: mpsc::Sender<wire::BuildEvent>,
     ) -> impl Future<Output = Result<(), Failure>> + Send;
 
-    /// Sends an image as an archive that `load` takes.
+    /// Sends an image as an archive that `load` accepts.
     fn save(
         &self,
         save: wire::ImageSave,
         pieces: mpsc::Sender<Bytes>,
     ) -> impl Future<Output = Result<(), Failure>> + Send;
 
-    /// Has an image ready for another node, and tells where that can come for it. Holds until the future is dropped.
+    /// Offers an image to another node and reports where to fetch it. The offer lasts until the future is dropped.
     fn offer(
         &self,
         offer: wire::ImageOffer,
         told: oneshot::Sender<wire::ImageOffered>,
     ) -> impl Future<Output = Result<(), Failure>> + Send;
 
-    /// Begins a fault or ends one, and says which are on after that. Neither needs this agent from then on.
+    /// Starts or stops a fault and returns the active faults. Neither depends on this agent afterwards.
     fn faults(&self, order: fault_order::Order) -> impl Future<Output = Result<wire::FaultAnswer, Failure>> + Send;
 
-    /// Whether a registry takes the credentials.
+    /// Checks whether a registry accepts the credentials.
     fn verify(
         &self,
         registry: &str,
@@ -117,41 +117,41 @@ pub trait Services: Send + Sync + 'static {
         search: wire::SearchImagesRequest,
     ) -> impl Future<Output = Result<wire::SearchImagesResponse, Failure>> + Send;
 
-    /// Sends an image to its registry, and tells what has arrived.
+    /// Pushes an image to its registry and reports progress.
     fn push(
         &self,
         push: wire::PushImageRequest,
         told: mpsc::Sender<wire::ImagePushed>,
     ) -> impl Future<Output = Result<(), Failure>> + Send;
 
-    /// Gives an image one more name.
+    /// Adds a tag to an image.
     fn tag(&self, reference: &str, name: &str) -> impl Future<Output = Result<Vec<ImageInfo>, Failure>> + Send;
 
-    /// The names mean this image from now on, or none where it is not. Returns it, if it is here.
+    /// Points the tags at this image, or removes them if the image is not on this node. Returns the image if it is.
     fn settle_names(
         &self,
         image: &str,
         names: &[String],
     ) -> impl Future<Output = Result<Vec<ImageInfo>, Failure>> + Send;
 
-    /// Where the images are from, of those that are here.
+    /// The origins of those images that are on this node.
     fn look(&self, references: &[String]) -> Vec<wire::ImageSeen>;
 
-    /// The digest to which a name leads at its registry now.
+    /// The digest that a reference currently resolves to at its registry.
     fn resolve(&self, asked: wire::ImageResolve) -> impl Future<Output = Result<String, Failure>> + Send;
 
     fn inspect(&self, reference: &str) -> impl Future<Output = Result<wire::ImageDetails, Failure>> + Send;
 
-    /// Removes the images without a tag, or `all`, but not those that tasks of this node may need: `in_use`, as for
-    /// `remove`.
+    /// Removes untagged images, or `all` images, except those that this node's tasks may need (`in_use`, as for
+    /// `remove`).
     fn prune(
         &self,
         all: bool,
         in_use: BTreeSet<String>,
     ) -> impl Future<Output = Result<wire::PrunedImages, Failure>> + Send;
 
-    /// Removes old images where the disk fills up, but neither those that are `in_use`, as for `remove`, nor the last copies.
-    /// Returns those that need not be in any registry.
+    /// Garbage-collects old images when the disk fills up, except those that are `in_use` (as for `remove`) and last
+    /// copies. Returns the images that may not exist in any registry.
     fn care(
         &self,
         in_use: BTreeSet<String>,
@@ -161,7 +161,7 @@ pub trait Services: Send + Sync + 'static {
     /// Stores every image of the archive and returns them.
     fn load(&self, archive: Archive) -> impl Future<Output = Result<Vec<ImageInfo>, Failure>> + Send;
 
-    /// Makes an image of an archive of files.
+    /// Creates an image from a file system archive.
     fn import(
         &self,
         import: wire::ImportImage,
@@ -172,10 +172,11 @@ pub trait Services: Send + Sync + 'static {
 
     fn images(&self) -> impl Future<Output = Result<Vec<ImageInfo>, Failure>> + Send;
 
-    /// Those of `needed` that this node has now, and would not have after [`Self::remove`].
+    /// The references in `needed` that this node has now but would lose through [`Self::remove`].
     fn lost_by_removal(&self, reference: &str, needed: BTreeSet<String>) -> Result<BTreeSet<String>, Failure>;
 
-    /// Returns what was removed. `in_use`: the images, as written in their specs, that tasks of this node may need.
+    /// Removes an image reference and returns what was removed. `in_use`: the images that this node's tasks may need,
+    /// as written in their specs.
     fn remove(
         &self,
         reference: &str,

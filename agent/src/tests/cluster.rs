@@ -1,4 +1,4 @@
-//! A cluster's authority, and controllers that a test plays behind real TLS.
+//! A cluster's CA, and mock controllers behind real TLS.
 
 use std::{
     pin::Pin,
@@ -27,7 +27,7 @@ pub(super) fn authority() -> Arc<Authority> {
     Arc::new(Authority::new(ID, SystemTime::now()).unwrap())
 }
 
-/// Signed `ago`, for an hour.
+/// An identity that was signed `ago` and is valid for an hour.
 pub(super) fn identity(authority: &Authority, role: Role, name: &str, ago: Duration) -> Identity {
     let key = KeyAndRequest::generate(name).unwrap();
     let certificate = sign(authority, &key.request_der, role, name, SystemTime::now() - ago);
@@ -73,7 +73,7 @@ impl Enroll for Renewals {
     }
 }
 
-/// What a listener takes in: connections whose client showed a certificate.
+/// Accepts TLS connections whose client presents a certificate.
 pub(super) fn connections(
     listener: TcpListener,
     identity: &Identity,
@@ -93,7 +93,7 @@ pub(super) fn connections(
     ReceiverStream::new(incoming)
 }
 
-/// For tonic to serve.
+/// A TLS stream that tonic can serve.
 pub(super) struct Tls(tokio_rustls::server::TlsStream<TcpStream>);
 
 impl Connected for Tls {

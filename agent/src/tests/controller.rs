@@ -1,4 +1,4 @@
-//! A controller played by a test, on a unix socket of its own or by TLS.
+//! A mock controller, on its own Unix socket or over TLS.
 
 use std::{
     collections::BTreeMap,
@@ -37,31 +37,31 @@ use super::cluster::{self, Renewals};
 const DEADLINE: Duration = Duration::from_secs(20);
 pub(crate) const HEARTBEAT: Duration = Duration::from_millis(500);
 
-/// What the controller has heard so far, and what it does about it.
+/// What the mock controller has received so far, and how it responds.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Heard {
     pub(crate) sessions: u32,
     pub(crate) heartbeats: u32,
     pub(crate) generations: Vec<u64>,
-    /// Of each description of the node that came.
+    /// The warnings of each node description received.
     pub(crate) warnings: Vec<Vec<String>>,
-    /// Of the last one that came with a heartbeat.
+    /// The key in the last description that came with a heartbeat.
     pub(crate) tunnel_key: Option<bytes::Bytes>,
-    /// The generations of which the agent said that it has settled on them.
+    /// The generations that the agent reported as settled.
     pub(crate) settled: Vec<u64>,
-    /// The versions of what runs elsewhere that it leads by.
+    /// The versions of the remote state that the agent reported as applied.
     pub(crate) applied: Vec<u64>,
-    /// How often it told what is used.
+    /// The number of usage reports.
     pub(crate) figures: u32,
     /// All reports in order of arrival.
     pub(crate) reports: Vec<TaskReport>,
     pub(crate) answers: BTreeMap<String, Vec<wire::answer_part::Part>>,
-    /// Requests whose answer ended, well or not.
+    /// Requests whose response has ended, successfully or not.
     pub(crate) answered: Vec<String>,
-    /// Whom those who asked for a session said they had lost.
+    /// For each session request, the leader that the agent reported as lost.
     pub(crate) lost: Vec<Option<String>>,
     pub(crate) renewals: u32,
-    /// What the cluster's controllers are by its word.
+    /// The controller addresses that this controller reports.
     pub(crate) controllers: Vec<String>,
     outbound: Option<mpsc::Sender<Result<wire::ControllerMessage, Status>>>,
     mute: bool,
@@ -71,7 +71,7 @@ pub(crate) struct Heard {
     set: Option<AssignmentSet>,
 }
 
-/// Who leads, as far as a controller knows.
+/// The leader, as far as a controller knows.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) enum Leader {
     #[default]
@@ -94,7 +94,7 @@ pub(crate) struct Controller {
 }
 
 impl Controller {
-    /// On a unix socket, for agents of this machine.
+    /// Listens on a Unix socket, for agents on this machine.
     pub(crate) fn listen(directory: &Path) -> Self {
         let path = directory.join("controller.sock");
         _ = std::fs::remove_file(&path);
@@ -105,7 +105,7 @@ impl Controller {
         new
     }
 
-    /// By TLS, for the agents of its cluster.
+    /// Listens with TLS, for the agents of its cluster.
     pub(crate) async fn of_cluster(authority: &Arc<Authority>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let new = Self::new(None, listener.local_addr().unwrap().to_string());
@@ -141,7 +141,7 @@ impl Controller {
         format!("unix://{}", directory.join("controller.sock").display())
     }
 
-    /// Sends the set to the session there is, or else to the next. A set before it becomes an increment.
+    /// Sends the set to the current session, or else to the next. After the first set, it is sent as a diff.
     pub(crate) fn want(&self, set: AssignmentSet) {
         self.heard.send_modify(|heard| {
             let message = match &heard.set {
@@ -166,22 +166,22 @@ impl Controller {
         self.heard.send_modify(|heard| heard.say(controller_message::Message::Cancel(id.to_owned())));
     }
 
-    /// From now on statuses are heard but not acknowledged, or are again.
+    /// Stops or resumes acknowledging statuses. They are still recorded.
     pub(crate) fn mute(&self, mute: bool) {
         self.heard.send_modify(|heard| heard.mute = mute);
     }
 
-    /// From now on heartbeats are heard but not answered, or are again.
+    /// Stops or resumes acknowledging heartbeats. They are still recorded.
     pub(crate) fn deafen(&self, deaf: bool) {
         self.heard.send_modify(|heard| heard.deaf = deaf);
     }
 
-    /// What heartbeats are answered with.
+    /// Sets the lease that heartbeat acknowledgements grant.
     pub(crate) fn promise(&self, lease: Duration) {
         self.heard.send_modify(|heard| heard.lease = lease);
     }
 
-    /// What runs on other hosts.
+    /// Sends the state of other hosts.
     pub(crate) fn tell(&self, remote: wire::Remote) {
         self.heard.send_modify(|heard| heard.say(controller_message::Message::Remote(remote)));
     }
@@ -190,12 +190,12 @@ impl Controller {
         self.heard.send_modify(|heard| heard.say(controller_message::Message::Measure(wire::Measure::default())));
     }
 
-    /// Sessions there are stay.
+    /// Sets the known leader. Existing sessions stay open.
     pub(crate) fn know_leader(&self, leader: Leader) {
         self.heard.send_modify(|heard| heard.leader = leader);
     }
 
-    /// Tells the agent, and those that renew later.
+    /// Sends the controllers and CAs to the agent. Later renewals also return these controllers.
     pub(crate) fn introduce(&self, addresses: &[&str], authorities: &[&[u8]]) {
         let addresses: Vec<String> = addresses.iter().map(|address| (*address).to_owned()).collect();
         let authorities = authorities.iter().map(|authority| authority.to_vec().into()).collect();
@@ -230,7 +230,7 @@ impl Controller {
         }
     }
 
-    /// Waits for the task's last report to be so.
+    /// Waits until the task's latest report satisfies `reached`.
     pub(crate) async fn until_task(&self, task: &TaskId, reached: impl Fn(&TaskStatus) -> bool) -> TaskStatus {
         let heard = self.until(&format!("status of {task}"), |heard| heard.last(task).is_some_and(&reached)).await;
         heard.last(task).expect("waited for").clone()
@@ -248,7 +248,7 @@ impl Drop for Controller {
     }
 }
 
-/// Waits for anything else, looking again and again.
+/// Polls until any other condition holds.
 pub(crate) async fn until<T: Debug>(what: &str, mut look: impl FnMut() -> Result<(), T>) {
     let deadline = tokio::time::Instant::now() + DEADLINE;
     loop {

@@ -1,9 +1,9 @@
-//! What the controller is told of the host.
+//! The host description that the controller receives.
 
 use super::*;
 
 #[tokio::test]
-async fn what_gets_in_the_containers_way_is_told_with_a_heartbeat_and_once() {
+async fn a_new_warning_is_reported_once_with_a_heartbeat() {
     let bench = Bench::new();
     let agent = bench.agent();
     bench.controller.until("heartbeats", |heard| heard.heartbeats > 1).await;
@@ -20,7 +20,7 @@ async fn what_gets_in_the_containers_way_is_told_with_a_heartbeat_and_once() {
 }
 
 #[tokio::test]
-async fn a_renewed_key_is_told_in_the_same_session() {
+async fn a_rotated_key_is_reported_in_the_same_session() {
     let bench = Bench::new();
     let agent = bench.agent();
     bench.controller.until("heartbeats", |heard| heard.heartbeats > 1).await;

@@ -1,4 +1,4 @@
-//! Several controllers, of which one leads.
+//! Following the leader among several controllers.
 
 use roster_model::task::TaskState;
 use roster_tls::{Authority, Identity, Role};
@@ -11,7 +11,7 @@ use super::{
 };
 use crate::membership;
 
-/// Three controllers, the first of which leads; the agent `vm1` has joined them.
+/// Three controllers, the first of which is the leader. The agent `vm1` has joined them.
 struct Cluster {
     bench: Bench,
     authority: Arc<Authority>,
@@ -36,7 +36,7 @@ impl Cluster {
         self.controllers.iter().map(Controller::address).collect()
     }
 
-    /// As `rctl cluster join --agent` does, so long ago.
+    /// Joins as `rctl cluster join --agent` does, with a certificate signed `ago`.
     fn join(&self, ago: Duration) {
         let controllers = self.addresses().into_iter().map(str::to_owned).collect();
         let identity = Identity { controllers, ..identity(&self.authority, Role::Agent, "vm1", ago) };
@@ -66,13 +66,13 @@ async fn a_new_leader_is_found_as_soon_as_it_leads() {
     let agent = cluster.bench.agent();
     cluster.controllers[0].until("a session", |heard| heard.sessions == 1).await;
     let dead = cluster.controllers[0].address().to_owned();
-    // It dies, and the others do not know yet who is next.
+    // The leader dies, and the others do not know its successor yet.
     for other in &cluster.controllers[1..] {
         other.know_leader(Leader::Unknown);
     }
     drop(cluster.controllers.remove(0));
     for other in &cluster.controllers {
-        // Who may have been asked before.
+        // It may also have received earlier session requests.
         other.until("to hear whom it has lost", |heard| heard.lost.contains(&Some(dead.clone()))).await;
     }
     let elected = Instant::now();
@@ -92,7 +92,7 @@ async fn a_deposed_leader_tells_where_to_go() {
     let next = cluster.controllers[2].address();
     cluster.controllers[2].know_leader(Leader::Me);
     cluster.controllers[0].know_leader(Leader::At(next.to_owned()));
-    // The other follower knows nobody, and would be waited for in vain.
+    // The other follower knows no leader, so waiting for it would not help.
     cluster.controllers[1].know_leader(Leader::Unknown);
     cluster.controllers[0].hang_up_with(elsewhere(next));
     cluster.controllers[2].until("a session", |heard| heard.sessions == 1).await;
@@ -120,7 +120,7 @@ async fn a_leader_that_does_not_answer_heartbeats_is_left() {
     let cluster = Cluster::new().await;
     let agent = cluster.bench.agent();
     cluster.controllers[0].until("heartbeats", |heard| heard.heartbeats > 1).await;
-    // Cut off from the others, which have elected another; its connections stand.
+    // The leader is partitioned from the others, which have elected a new one. Its connections stay open.
     cluster.controllers[2].know_leader(Leader::Me);
     cluster.controllers[1].know_leader(Leader::At(cluster.controllers[2].address().to_owned()));
     cluster.controllers[0].know_leader(Leader::Unknown);
@@ -155,7 +155,7 @@ async fn another_nodes_certificate_is_not_used() {
     let other = Identity { controllers, ..identity(&cluster.authority, Role::Agent, "vm2", Duration::ZERO) };
     membership::directory(&cluster.bench.path().join("data")).save(&other).unwrap();
     let agent = cluster.bench.agent();
-    // Not by the socket either, to which it belongs no longer. Time is the subject: long enough to have asked.
+    // The agent must not use the local socket either. Sleep long enough for it to have tried.
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert_eq!(cluster.bench.controller.heard().sessions, 0);
     cluster.join(Duration::ZERO);
@@ -194,11 +194,11 @@ async fn what_the_leader_says_of_the_cluster_is_kept() {
         if as_told { Ok(()) } else { Err(known.controllers) }
     })
     .await;
-    // Neither is a reason for a new session, nor for a new certificate.
+    // Neither change causes a new session or a new certificate.
     let heard = cluster.controllers[0].until("heartbeats", |heard| heard.heartbeats > 2).await;
     assert_eq!((heard.sessions, heard.renewals), (1, 0));
 
-    // A new authority signs: the certificate follows, and until then the old one stays trusted.
+    // When a new CA signs, the certificate is renewed. The old CA stays trusted until then.
     cluster.controllers[0].introduce(&addresses, &[next.certificate()]);
     cluster.controllers[0].until("a renewal", |heard| heard.renewals == 1).await;
     until("both are trusted", || {

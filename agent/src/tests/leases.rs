@@ -1,4 +1,5 @@
-//! Singletons, and what the leader is told: before a node counts as Ready, and before another one's replica is stopped.
+//! Singleton leases, and the reports that the leader waits for before it marks a node Ready or stops another node's
+//! replica.
 
 use roster_model::task::TaskState;
 
@@ -36,7 +37,7 @@ async fn without_singletons_no_lease_is_written() {
     bench.controller.until_task(&id("other"), |status| status.state == TaskState::Running).await;
     bench.controller.until("heartbeats", |heard| heard.heartbeats > 2).await;
     assert_eq!(bench.runtime.lease(), None);
-    // The one that comes finds what the last answer promised.
+    // A new singleton uses the lease from the last acknowledgement.
     bench.controller.want(set(2, [run_task("one", singleton())]));
     bench.controller.until_task(&id("one"), |status| status.state == TaskState::Running).await;
     agent.stop().await;
@@ -59,7 +60,7 @@ async fn a_host_is_settled_when_what_it_must_not_run_has_ended() {
     assert_eq!(heard.settled, [4]);
     assert!(heard.last(&id("old")).is_none_or(|status| status.state == TaskState::Shutdown), "{heard:?}");
 
-    // Each session is told anew, and each set.
+    // Settled is reported again for each session and each set.
     bench.controller.hang_up();
     bench.controller.until("settled again", |heard| heard.settled == [4, 4]).await;
     bench.controller.want(set(5, [run_task("new", spec())]));
@@ -68,7 +69,7 @@ async fn a_host_is_settled_when_what_it_must_not_run_has_ended() {
 }
 
 #[tokio::test]
-async fn the_leader_hears_by_which_version_a_host_leads_to_others() {
+async fn the_applied_remote_version_is_reported() {
     let bench = Bench::new();
     let agent = bench.agent();
     bench.controller.want(set(1, [run_task("a", spec())]));
@@ -82,7 +83,7 @@ async fn the_leader_hears_by_which_version_a_host_leads_to_others() {
 }
 
 #[tokio::test]
-async fn what_is_used_is_told_to_who_asks() {
+async fn usage_is_reported_only_on_request() {
     let bench = Bench::new();
     let agent = bench.agent();
     bench.controller.until("heartbeats", |heard| heard.heartbeats > 5).await;

@@ -1,4 +1,4 @@
-//! From assignment to removal.
+//! A task's lifecycle, from assignment to removal.
 
 use roster_model::{
     assignment::AssignmentSet,
@@ -42,7 +42,7 @@ async fn the_container_stays_until_its_end_is_acknowledged() {
     bench.controller.until_task(&id("a"), |status| status.state == TaskState::Failed).await;
     let reported = bench.controller.until("reports", |_| true).await.reports.len();
 
-    // A new session gets the same once more, because it was never acknowledged.
+    // A new session receives the report again, because it was never acknowledged.
     bench.controller.hang_up();
     let heard = bench.controller.until("the report again", |heard| heard.reports.len() > reported).await;
     assert_eq!(heard.sessions, 2);
@@ -163,7 +163,7 @@ async fn what_fails_is_tried_again_and_then_given_up() {
 }
 
 #[tokio::test]
-async fn a_slow_preparation_is_told_and_can_be_given_up() {
+async fn a_slow_preparation_is_reported_and_can_be_cancelled() {
     let bench = Bench::new();
     bench.runtime.slow_down("prepare", Duration::from_secs(3600));
     let agent = bench.agent();
@@ -177,7 +177,7 @@ async fn a_slow_preparation_is_told_and_can_be_given_up() {
 }
 
 #[tokio::test]
-async fn ports_lead_away_before_the_stop() {
+async fn a_container_is_unpublished_before_it_stops() {
     let bench = Bench::new();
     let agent = bench.agent();
     let web = |name| with_port(run_task(name, spec()));

@@ -1,4 +1,4 @@
-//! Tasks that stand still.
+//! Paused tasks.
 
 use roster_model::task::{Health, TaskState};
 
@@ -9,7 +9,7 @@ fn paused(assignment: Assignment, paused: bool) -> Assignment {
 }
 
 #[tokio::test]
-async fn ports_lead_away_from_a_task_before_it_stands_still_and_back_when_it_goes_on() {
+async fn a_task_is_unpublished_while_it_is_paused() {
     let bench = Bench::new();
     let agent = bench.agent();
     let task = || with_port(run_task("a", spec()));
@@ -52,7 +52,7 @@ async fn a_pause_outlives_the_agent_and_probes_rest_meanwhile() {
     assert_eq!(bench.calls("freeze"), ["freeze a"], "it stood still already");
     assert_eq!(bench.calls("start"), ["start a"]);
 
-    // It goes on, and what its probe says counts again.
+    // After the task resumes, its probe results count again.
     bench.controller.want(set(3, [paused(task(), false)]));
     bench.controller.until_task(&id("a"), |status| status.health == Health::Unhealthy).await;
     assert_eq!(bench.calls("thaw"), ["thaw a"]);
@@ -60,7 +60,7 @@ async fn a_pause_outlives_the_agent_and_probes_rest_meanwhile() {
 }
 
 #[tokio::test]
-async fn what_stands_still_can_be_stopped() {
+async fn a_paused_task_can_be_stopped() {
     let bench = Bench::new();
     let agent = bench.agent();
     bench.controller.want(set(1, [paused(run_task("a", spec()), true)]));

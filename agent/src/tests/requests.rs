@@ -1,4 +1,4 @@
-//! What users ask of a node.
+//! Users' requests to a node.
 
 use roster_proto::wire::{self, answer_part::Part, failure::Kind, request::Request};
 
@@ -31,7 +31,7 @@ fn failure(parts: &[Part]) -> Kind {
 }
 
 #[tokio::test]
-async fn logs_are_sent_and_failures_told() {
+async fn logs_are_sent_and_failures_reported() {
     let (bench, agent) = connected().await;
     let parts = answer(&bench, "r1", logs("a", false)).await;
     assert!(matches!(&parts[..], [Part::Lines(lines)] if lines.lines[0].line.as_ref() == b"a"), "{parts:?}");
@@ -89,14 +89,14 @@ async fn images_are_loaded_listed_and_removed() {
 }
 
 #[tokio::test]
-async fn live_calls_hear_their_caller_and_fail_in_words() {
+async fn live_calls_read_their_input_and_report_errors() {
     let (bench, agent) = connected().await;
     let live = |task: &str, work| Request::Live(wire::TaskLive { task: task.into(), work });
     let program = || {
         let work = wire::live_work::Work::Program(wire::Program::default());
         Some(wire::LiveWork { work: Some(work) })
     };
-    // What the bench's controller sends is an archive: no input.
+    // The mock controller uploads an archive, which is not valid input.
     assert_eq!(failure(&answer(&bench, "r1", live("a", program())).await), Kind::Unavailable);
     assert_eq!(failure(&answer(&bench, "r2", live("absent", program())).await), Kind::NotFound);
     assert_eq!(failure(&answer(&bench, "r3", live("../etc", program())).await), Kind::Invalid);

@@ -1,4 +1,4 @@
-//! Agents and controllers that come and go.
+//! Restarts of agents and controllers.
 
 use roster_model::{assignment::AssignmentDiff, cause::Cause, task::TaskState};
 
@@ -6,7 +6,7 @@ use super::{controller::until, *};
 use crate::runtime::{Exit, Phase, Runtime};
 
 #[tokio::test]
-async fn a_new_agent_takes_back_what_runs() {
+async fn a_new_agent_adopts_running_containers() {
     let bench = Bench::new();
     let agent = bench.agent();
     bench.controller.want(set(1, [with_port(run_task("a", with_healthcheck())), run_task("b", spec())]));
@@ -50,7 +50,7 @@ async fn ports_stay_published_over_a_restart() {
 }
 
 #[tokio::test]
-async fn the_next_agent_leads_to_what_ran_last_on_other_hosts() {
+async fn the_next_agent_has_the_latest_remote_state() {
     let bench = Bench::new();
     let agent = bench.agent();
     bench.controller.want(set(1, [run_task("a", spec())]));
@@ -76,7 +76,7 @@ async fn without_a_controller_the_ledger_is_followed_but_nothing_destroyed() {
     })
     .await;
     agent.crash().await;
-    // The controller is gone; what it had told last may be newer than the ledger.
+    // The controller is gone, and the last set that it sent may be newer than the ledger.
     bench.controller.hang_up();
     drop(std::mem::replace(&mut bench.controller, Controller::listen(tempfile::tempdir().unwrap().path())));
     bench.runtime.start(&run_task("newer", spec()), &[]).await.unwrap();

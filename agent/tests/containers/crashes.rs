@@ -1,4 +1,4 @@
-//! An agent that is killed at any moment while it starts containers leaves nothing that the next one cannot remove.
+//! An agent that is killed at any point while it starts containers leaves nothing that the next agent cannot remove.
 
 use std::{
     io::{BufRead, BufReader},
@@ -20,12 +20,12 @@ use roster_model::spec::TaskSpec;
 use crate::harness::{self, Host, eventually, sh};
 
 const ROUNDS: u32 = 30;
-/// Containers that one life of an agent starts at the same time.
+/// Number of containers that one agent process starts concurrently.
 const STARTS: usize = 12;
 const DIR: &str = "ROSTER_TEST_DIR";
 const CGROUP_PARENT: &str = "ROSTER_TEST_CGROUP_PARENT";
 
-/// The agent that the test below runs as a process of its own and kills.
+/// The agent that the test below runs as a separate process and kills.
 #[tokio::test]
 #[ignore = "is a part of the test beside it"]
 async fn life_of_an_agent() {
@@ -72,7 +72,7 @@ async fn remove_everything(host: &Host, when: &str) {
         let removed = host.containers.remove(&observed.task).await;
         removed.unwrap_or_else(|error| panic!("{when}: {error}"));
     }
-    // A shim that had only begun notices a moment later.
+    // A shim that had only just started notices the removal a moment later.
     eventually(&format!("nothing is left, {when}"), || {
         let left = (host.containers.list().expect("list"), shims(host), host.trash());
         (left.0.is_empty() && left.1.is_empty() && left.2.is_empty(), left)
@@ -86,7 +86,7 @@ async fn remove_everything(host: &Host, when: &str) {
     assert!(!mounts.contains(&*host.dir.path().to_string_lossy()), "{when}: {mounts}");
 }
 
-/// Kills after `life`, or once everything runs; says how long that took.
+/// Runs an agent and kills it after `life`, or once all containers run. Returns how long it ran.
 fn live_and_die(host: &Host, life: Option<Duration>) -> Duration {
     let mut agent = Command::new(std::env::current_exe().expect("own path"))
         .args(["--ignored", "--exact", "crashes::life_of_an_agent", "--nocapture"])

@@ -1,4 +1,4 @@
-//! The limit of a container's disk, as one meets it that writes until it cannot.
+//! A container's disk limit, tested by writing until the disk is full.
 
 use std::{fs, os::unix::fs::MetadataExt, path::PathBuf};
 
@@ -8,7 +8,7 @@ use roster_model::spec::TaskSpec;
 use crate::harness::{Host, eventually, sh, task};
 
 const MIB: u64 = 1 << 20;
-/// What the host's own file system needs to say where the blocks of a file are.
+/// Allowance for the host file system's own metadata about a file's blocks.
 const BOOKKEEPING: u64 = MIB;
 
 fn limited(script: &str, size: u64) -> TaskSpec {
@@ -17,13 +17,13 @@ fn limited(script: &str, size: u64) -> TaskSpec {
     spec
 }
 
-/// Bytes of the host's disk that hold a container's.
+/// Bytes that a container's disk image occupies on the host.
 fn taken(host: &Host, name: &str) -> u64 {
     let file = host.config.data_dir.join("disks").join(name);
     fs::metadata(file).expect("the file of its disk").blocks() * 512
 }
 
-/// Loop devices and mounts that show files of this host's.
+/// Loop devices and mounts that refer to files of this test host.
 pub(crate) fn held(host: &Host) -> Vec<String> {
     let ours = host.dir.path().to_string_lossy().into_owned();
     let mut held: Vec<String> =
@@ -54,7 +54,7 @@ async fn one_that_fills_its_disk_fills_no_other() {
     fs::write(format!("/proc/{}/root/go", modest.pid), "").expect("told to go on");
     assert_eq!(host.ended("modest").await.how, Exit::Code(0));
     assert!(host.log("modest").await.contains("written"));
-    // A new agent finds it as it is, and what is deleted inside is given back.
+    // A restarted agent finds the container unchanged, and space that is freed inside is returned to the host.
     host.restart();
     assert_eq!(host.phase("greedy"), Some(Phase::Running(greedy.clone())));
     fs::write(format!("/proc/{}/root/dev/shm/go", greedy.pid), "").expect("told to delete");
@@ -76,7 +76,7 @@ async fn empty_files_are_limited_too() {
 }
 
 #[tokio::test]
-async fn the_nodes_default_holds_for_those_that_say_nothing() {
+async fn the_nodes_default_limit_applies_when_the_spec_sets_none() {
     let mut host = Host::new();
     host.config.disk = Some(16 * MIB);
     host.restart();
@@ -89,7 +89,7 @@ async fn the_nodes_default_holds_for_those_that_say_nothing() {
 async fn a_disk_without_its_mount_is_listed_and_removed() {
     let mut host = Host::new();
     host.start("t1", limited("sleep 1000", 8 * MIB)).await.expect("runs");
-    // As after a loss of power: what was mounted and what ran is gone, the files are there.
+    // Simulate a power loss: the mounts and processes are gone, but the files remain.
     host.containers.kill(&task("t1")).await.expect("killed");
     let at = host.config.data_dir.join("containers/t1");
     nix::mount::umount2(&at, nix::mount::MntFlags::MNT_DETACH).expect("was mounted");

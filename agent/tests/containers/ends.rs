@@ -1,4 +1,4 @@
-//! How containers fail to start, and how they end.
+//! How containers fail to start, and how they exit.
 
 use roster_agent::runtime::{Exit, Phase};
 use roster_model::spec::{Limits, Mount, Propagation, TaskSpec};
@@ -68,7 +68,7 @@ async fn codes_and_signals_are_told_apart() {
     let ended = host.ended("s9").await;
     assert_eq!(ended.how, Exit::Signal(9));
     assert_eq!(host.phase("s9"), Some(Phase::Ended(ended)));
-    // Starting what already ended begins anew; starting what runs changes nothing.
+    // Starting a container that has exited starts it again. Starting a running one changes nothing.
     let first = host.start("s9", sh("sleep 1000")).await.expect("runs");
     assert_eq!(host.start("s9", sh("sleep 1000")).await.expect("runs"), first);
 }
@@ -102,7 +102,7 @@ async fn the_specs_stop_signal_is_sent() {
 #[tokio::test]
 async fn init_reaps_passes_signals_on_and_exits_as_its_child() {
     let host = Host::new();
-    // The orphan is a zombie from its end until it is reaped.
+    // The orphan is a zombie from its exit until it is reaped.
     let script = "trap 'exit 6' TERM; (sh -c 'echo >/tmp/gone' & exec true); \
                   until [ -e /tmp/gone ]; do :; done; \
                   n=0; while grep -q zombie /proc/[0-9]*/status && [ $n -lt 500 ]; do n=$((n + 1)); done; \
@@ -132,7 +132,7 @@ async fn codes_and_signals_are_told_apart_under_init_too() {
         spec.resources.limits = limits.clone();
         assert_eq!(host.script(&format!("t{number}"), spec).await.0, how, "{script}");
     }
-    // The init itself, from the host: its program dies with it.
+    // Killing the init from the host also kills its program.
     let started = host.start("init", TaskSpec { init: true, ..sh("sleep 1000") }).await.expect("runs");
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(started.pid as i32), nix::sys::signal::SIGKILL).expect("killed");
     assert_eq!(host.ended("init").await.how, Exit::Signal(9));

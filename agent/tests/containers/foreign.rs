@@ -1,4 +1,4 @@
-//! Containers made by another OCI runtime: Debian's runc, and `roster-runtime` by its command line.
+//! Containers created by an external OCI runtime: Debian's runc, and `roster-runtime` through its command line.
 
 use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf, time::Duration};
 
@@ -11,7 +11,7 @@ use roster_shim::foreign::ForeignRuntime;
 
 use crate::harness::{Host, eventually, sh, task};
 
-/// Those that this machine has, by their names.
+/// The runtimes that are installed on this machine, with their names.
 fn found() -> Vec<(&'static str, PathBuf)> {
     let built = PathBuf::from(env!("CARGO_BIN_EXE_roster-shim")).with_file_name("roster-runtime");
     let all = [("runc", PathBuf::from("/usr/sbin/runc")), ("roster-runtime", built)];
@@ -56,7 +56,7 @@ async fn another_runtime_makes_the_container_as_the_spec_says() {
         let (how, log) = host.script(runtime, spec).await;
         let expected = "uid=1000(app) gid=1000(app) groups=5,2000(extra)\nweb-2\n/tmp\n/home/app web.2\n77\n44\n\
                         CapEff:\t0000000000000000\nNoNewPrivs:\t1\nSeccomp:\t2\nwrong\n";
-        // Standard error is another pipe, of which nobody knows when it came.
+        // stderr is a separate pipe, so its order relative to stdout is undefined.
         let mut lines: Vec<&str> = log.lines().filter(|line| *line != "wrong").collect();
         lines.push("wrong");
         assert_eq!(lines.join("\n") + "\n", expected, "{runtime}");
@@ -66,7 +66,7 @@ async fn another_runtime_makes_the_container_as_the_spec_says() {
     }
 }
 
-/// runsc has no folder of the container's name, but files.
+/// runsc keeps its state in files, not in a directory named after the container.
 #[tokio::test]
 async fn one_with_another_kind_of_state_removes_its_container_too() {
     let (_, real) = found().remove(0);
@@ -158,7 +158,7 @@ async fn it_has_a_terminal_and_an_open_standard_input_too() {
 }
 
 #[tokio::test]
-async fn what_it_cannot_run_is_told_in_its_words_and_leaves_nothing() {
+async fn a_start_failure_is_reported_with_the_runtimes_message_and_leaves_nothing() {
     let runtimes = found();
     let host = host_with(&runtimes);
     for (runtime, _) in &runtimes {
@@ -175,9 +175,9 @@ async fn what_it_cannot_run_is_told_in_its_words_and_leaves_nothing() {
     }
 }
 
-/// Nothing is in its log: it did not come as far as to know of one.
+/// The runtime's log is empty, because it fails before it parses the log option.
 #[tokio::test]
-async fn one_that_does_not_understand_how_it_is_called_is_told_too() {
+async fn a_usage_error_of_the_runtime_is_reported() {
     let runtimes = found();
     let mut host = host_with(&runtimes);
     host.config.runtimes.values_mut().for_each(|runtime| runtime.args.push("--no-such-flag".to_owned()));

@@ -1,4 +1,4 @@
-//! A host of its own for each test: directories, a cgroup parent, and an image of one busybox layer.
+//! An isolated host for each test: directories, a cgroup parent, and an image with one busybox layer.
 
 use std::{
     fs,
@@ -55,7 +55,7 @@ impl Host {
         Self { containers, dir, config, image: image(), layers: vec![layer] }
     }
 
-    /// As a new agent on the same host would.
+    /// Reopens the runtime, as a restarted agent would.
     pub(crate) fn restart(&mut self) {
         self.containers = Arc::new(Containers::open(self.config.clone()).expect("runtime opens again"));
     }
@@ -71,7 +71,7 @@ impl Host {
         self.containers.start(&assignment(name, spec), image, network).await
     }
 
-    /// It shares the namespaces of another container, as its spec says.
+    /// Starts a container that shares the namespaces of `partner`, as set in its spec.
     pub(crate) async fn start_beside(
         &self,
         partner: &str,
@@ -88,7 +88,7 @@ impl Host {
         ended.unwrap_or_else(|_| panic!("{name} did not end: {:?}", self.containers.list())).expect("ended")
     }
 
-    /// Runs a shell script to its end; how it ended and what it said.
+    /// Runs a container until it exits. Returns its exit status and its output.
     pub(crate) async fn script(&self, name: &str, spec: TaskSpec) -> (Exit, String) {
         self.start(name, spec).await.unwrap_or_else(|error| panic!("{name}: {error}"));
         let ended = self.ended(name).await;
@@ -103,7 +103,7 @@ impl Host {
         lines.map(|line| String::from_utf8_lossy(&line.line).into_owned() + "\n").collect()
     }
 
-    /// Waits until the log holds `text`.
+    /// Waits until the log contains `text`.
     pub(crate) async fn said(&self, name: &str, text: &str) -> String {
         let deadline = Instant::now() + DEADLINE;
         loop {
@@ -125,7 +125,7 @@ impl Host {
     pub(crate) fn cgroups(&self) -> Vec<PathBuf> {
         let root = Path::new("/sys/fs/cgroup");
         let hierarchies = fs::read_dir(root).expect("cgroups").map(|entry| entry.expect("cgroups").path());
-        // Links, as of cpu to cpu,cpuacct, would be there twice.
+        // Skip symlinks such as cpu -> cpu,cpuacct, which would list a hierarchy twice.
         let hierarchies = hierarchies.filter(|path| path.is_dir() && !path.is_symlink());
         std::iter::once(root.to_owned())
             .chain(hierarchies)
@@ -134,14 +134,14 @@ impl Host {
             .collect()
     }
 
-    /// What is not deleted yet.
+    /// Entries in the trash that are not deleted yet.
     pub(crate) fn trash(&self) -> Vec<PathBuf> {
         let dirs = [self.config.data_dir.join("trash"), self.config.run_dir.join("trash")];
         let entries = dirs.iter().flat_map(|dir| fs::read_dir(dir).expect("trash"));
         entries.map(|entry| entry.expect("trash").path()).collect()
     }
 
-    /// Everything of a task's that is still there.
+    /// All remaining directories and cgroups of a task.
     pub(crate) fn leftovers(&self, name: &str) -> Vec<PathBuf> {
         let mut paths = self.cgroups();
         paths.push(self.config.run_dir.join("tasks"));
@@ -151,7 +151,7 @@ impl Host {
 }
 
 impl Drop for Host {
-    /// Also after a test has failed: processes, cgroups and directories go.
+    /// Removes processes, cgroups and directories, even if the test failed.
     fn drop(&mut self) {
         for cgroup in self.cgroups() {
             let groups: Vec<_> = fs::read_dir(&cgroup).into_iter().flatten().flatten().map(|e| e.path()).collect();
@@ -167,7 +167,7 @@ impl Drop for Host {
         }
         for parent in ["containers", "kept", "volumes"] {
             for container in fs::read_dir(self.config.data_dir.join(parent)).into_iter().flatten().flatten() {
-                // Most are no mount points.
+                // Most of these are not mount points, so errors are ignored.
                 for place in [container.path(), container.path().join("files"), container.path().join("data")] {
                     _ = nix::mount::umount2(&place, nix::mount::MntFlags::MNT_DETACH);
                 }
@@ -248,7 +248,7 @@ fn make_layer(dir: &Path) {
     fs::set_permissions(dir.join("tmp"), fs::Permissions::from_mode(0o1777)).expect("mode");
 }
 
-/// Waits until `look` says yes; tells what it last saw otherwise.
+/// Polls `look` until it returns true. On timeout, panics with the last value that it saw.
 pub(crate) async fn eventually<T: std::fmt::Debug>(what: &str, mut look: impl FnMut() -> (bool, T)) {
     let deadline = Instant::now() + DEADLINE;
     loop {

@@ -42,7 +42,7 @@ async fn names_environment_and_processes() {
     ");
 }
 
-/// What programs of the host find there, and Docker's containers do.
+/// A container sees its hostname and mount table as programs do on a host and in Docker.
 #[tokio::test]
 async fn a_container_knows_its_name_and_its_mounts() {
     let host = Host::new();
@@ -81,7 +81,7 @@ async fn users_come_from_the_containers_own_files() {
 #[tokio::test]
 async fn privileges_are_dockers_and_cannot_grow() {
     let host = Host::new();
-    // Without a shell, which ignores signals of its own.
+    // No shell, because a shell ignores some signals itself.
     let command = ["grep", "-E", "Cap|NoNewPrivs|SigIgn|SigBlk", "/proc/self/status"].map(str::to_owned).to_vec();
     let spec = TaskSpec { command: Some(command), ..sh("") };
     let (_, root) = host.script("root", spec.clone()).await;
@@ -134,8 +134,8 @@ async fn the_kernel_is_masked_and_devices_are_out_of_reach() {
 #[tokio::test]
 async fn nothing_of_the_hosts_can_be_changed_from_within() {
     let host = Host::new();
-    // Each way to the host's own /dev/null: the device, what covers a masked path, standard input. The modes are what
-    // they are already, so that a failure of this test does not harm the host.
+    // Every path to the host's own /dev/null: the device, the mount over a masked path, and stdin. The modes equal the
+    // current ones, so that a failure of this test does not harm the host.
     let script = "for f in /dev/null /dev/tty /proc/keys /proc/self/fd/0; do \
                       chmod 666 $f 2>/dev/null && echo $f; touch -c $f 2>/dev/null && echo touched $f; done; \
                   echo x >/dev/null && cat </dev/null && echo usable";
@@ -189,7 +189,7 @@ async fn process_1_shows_nothing_of_the_host() {
         let hidden = "no environ\nno exe\nno cwd\nno root\nno fd\nno maps\n";
         assert_eq!((how, log), (Exit::Code(0), format!("roster-init\nroster-init \n{hidden}")), "as {name}");
     }
-    // Without an init it is the program itself, with what the spec gave it.
+    // Without an init, PID 1 is the program itself, with only the environment from the spec.
     let script = "tr '\\0' '\\n' </proc/1/environ | grep -v -E '^(ROSTER_.*|FROM_IMAGE|PATH|HOME|HOSTNAME)='; \
                   readlink /proc/1/exe; readlink /proc/1/cwd; readlink /proc/1/root";
     assert_eq!(host.script("none", sh(script)).await, (Exit::Code(0), "/bin/busybox\n/\n/\n".to_owned()));
@@ -279,7 +279,7 @@ async fn a_probe_runs_inside_with_the_same_limits() {
     assert_eq!((probed.code, probed.output.as_str()), (None, "begun\n"));
     let probed = probe("ps | grep -c 'sleep 7[7]'", 5000).await.expect("probed");
     assert_eq!(probed.output.trim(), "0", "what the probe started is gone");
-    // Nor is it there as a zombie, though the main program reaps nobody.
+    // It is not left as a zombie either, although the main program reaps no children.
     let script = "cat /proc/[0-9]*/stat 2>/dev/null | grep -c ') Z '";
     let probed = probe(script, 5000).await.expect("probed");
     assert_eq!(probed.output.trim(), "0", "{}", probe("ps", 5000).await.expect("probed").output);

@@ -1,4 +1,4 @@
-//! Failed containers are kept whole, as many as are wanted, and leave nothing when they go.
+//! Failed containers are kept intact, up to the configured number, and leave nothing when they are removed.
 
 use std::{fs, path::PathBuf};
 
@@ -21,7 +21,7 @@ fn places(host: &Host, name: &str) -> Vec<PathBuf> {
 }
 
 #[tokio::test]
-async fn files_figures_and_log_stay_and_nothing_else() {
+async fn only_files_statistics_and_log_are_kept() {
     let mut host = Host::new();
     let spec =
         sh("echo of it; echo data > /left; dd if=/dev/zero of=/dev/shm/zeros bs=1M count=4 2> /dev/null; exit 3");
@@ -41,7 +41,7 @@ async fn files_figures_and_log_stay_and_nothing_else() {
     let used = layers_in_use(&host.config.data_dir, &host.config.run_dir).expect("read");
     assert!(used.contains(&host.layer().to_owned()), "no image is deleted from under it: {used:?}");
 
-    // To keep it again changes nothing, and the next agent finds it.
+    // Keeping it again changes nothing, and a restarted agent finds it.
     assert!(host.containers.keep(&task("t1")).await.expect("kept"));
     host.restart();
     assert_eq!(host.phase("t1"), Some(Phase::Kept));
@@ -77,7 +77,7 @@ async fn never_more_are_kept_than_are_wanted() {
     assert_eq!((places(&host, "t4"), host.phase("t4")), (NOTHING, None));
 }
 
-/// Each time as if the agent had died there.
+/// Each case simulates an agent crash at one point of the operation.
 #[tokio::test]
 async fn a_keeping_that_was_interrupted_is_completed_or_cleared() {
     let mut host = Host::new();
@@ -85,13 +85,13 @@ async fn a_keeping_that_was_interrupted_is_completed_or_cleared() {
     let kept = |host: &Host| host.config.data_dir.join("kept/t1");
     host.script("t1", sh("echo data > /left; exit 1")).await;
     assert!(host.containers.keep(&task("t1")).await.expect("kept"));
-    // All but the last rename.
+    // Crash just before the final rename.
     fs::rename(kept(&host), home(&host)).expect("moved back");
     host.restart();
     assert_eq!(host.phase("t1"), Some(Phase::Broken), "to be kept, or removed");
     assert!(host.containers.keep(&task("t1")).await.expect("kept after all"));
     assert_eq!((places(&host, "t1"), host.phase("t1")), (vec![kept(&host)], Some(Phase::Kept)));
-    // Before anything was written down: there is no record of what it was.
+    // Crash before the record was written: nothing describes the container.
     fs::rename(kept(&host), home(&host)).expect("moved back");
     fs::remove_file(home(&host).join("kept.json")).expect("forgotten");
     host.restart();
@@ -114,8 +114,8 @@ async fn one_that_filled_its_disk_is_kept_with_it() {
     };
     assert_eq!((host.phase("t1"), left(&host).as_deref()), (Some(Phase::Kept), Some("data\n")));
 
-    // As after a start of the host: the file is there, and mounted nowhere.
-    // Flushed, for a container that another test starts may have a copy of the mount a while longer.
+    // Simulate a host reboot: the disk image exists but is not mounted. Flush it first, because a container of another
+    // test may hold a copy of the mount a while longer.
     let unmount = || {
         let files = fs::File::open(kept.join("files")).expect("there");
         nix::unistd::syncfs(&files).expect("flushed");
@@ -126,7 +126,7 @@ async fn one_that_filled_its_disk_is_kept_with_it() {
     assert_eq!(left(&host), None);
     host.restart();
     assert_eq!((host.phase("t1"), left(&host).as_deref()), (Some(Phase::Kept), Some("data\n")));
-    // As where the agent died before the last rename, also with what was mounted.
+    // Simulate an agent crash before the final rename, with and without the disk mounted.
     for mounted in [true, false] {
         if !mounted {
             unmount();

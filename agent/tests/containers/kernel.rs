@@ -1,4 +1,4 @@
-//! How a spec has the kernel treat a container.
+//! A container's kernel and cgroup settings.
 
 use std::{fs, path::PathBuf};
 
@@ -74,7 +74,7 @@ async fn a_tmpfs_is_as_the_spec_says() {
     assert_eq!(lines[4..], ["/t runs"], "{log}");
 }
 
-/// Of the container's group, from the hierarchy that has the file.
+/// Path of the first of `files` that exists in the container's cgroup, in any hierarchy.
 fn group_path(host: &Host, name: &str, files: &[&str]) -> PathBuf {
     let mut paths = host
         .cgroups()
@@ -88,7 +88,7 @@ fn group_file(host: &Host, name: &str, files: &[&str]) -> String {
 }
 
 #[tokio::test]
-async fn control_groups_are_told_all_of_it() {
+async fn all_cgroup_settings_are_applied() {
     let host = Host::new();
     let v2 = std::path::Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
     let mut spec = sh("sleep 1000");
@@ -105,7 +105,7 @@ async fn control_groups_are_told_all_of_it() {
     host.start("t1", spec.clone()).await.expect("runs");
     let read = |files: &[&str]| group_file(&host, "t1", files);
     assert_eq!(read(&["memory.limit_in_bytes", "memory.max"]), (64 << 20).to_string());
-    // Recent kernels take a soft limit of cgroup v1 and forget it. It must read as it does when it is set by hand.
+    // Recent kernels accept a cgroup v1 soft limit but discard it. It must read the same as when it is set manually.
     let reservation = ["memory.soft_limit_in_bytes", "memory.low"];
     let ours = read(&reservation);
     fs::write(group_path(&host, "t1", &reservation), (16 << 20).to_string()).expect("written");

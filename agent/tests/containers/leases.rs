@@ -1,4 +1,4 @@
-//! A singleton ends by itself when its node's lease does, with or without an agent.
+//! A singleton is stopped automatically when its node's lease expires, with or without an agent.
 
 use std::{
     io::{BufRead, BufReader},
@@ -30,10 +30,10 @@ use roster_model::spec::TaskSpec;
 
 use crate::harness::{self, Host, sh, task};
 
-/// Longer than a busy machine keeps whoever extends it waiting.
+/// Longer than a busy machine can delay the thread that renews the lease.
 const LEASE: Duration = Duration::from_secs(2);
 const RENEWAL: Duration = Duration::from_millis(50);
-/// What this machine may be late by when others keep it busy; far below the deadlines of the harness.
+/// Tolerated delay on a busy machine. Far below the harness's deadlines.
 const LATE: Duration = Duration::from_secs(5);
 const DIR: &str = "ROSTER_TEST_DIR";
 const CGROUP_PARENT: &str = "ROSTER_TEST_CGROUP_PARENT";
@@ -42,14 +42,14 @@ fn singleton(script: &str) -> TaskSpec {
     TaskSpec { singleton: true, ..sh(script) }
 }
 
-/// Returns the earliest moment at which it can be over.
+/// Renews the lease and returns the earliest time at which it can expire.
 fn extend(containers: &Containers) -> Instant {
     let over = Instant::now() + LEASE;
     containers.extend_lease(BootTime::now().plus(LEASE)).expect("written");
     over
 }
 
-/// Keeps the lease alive however long this takes, and tells when it is over after that.
+/// Renews the lease while `work` runs. Also returns the earliest time at which the lease then expires.
 async fn with_lease<T>(containers: &Arc<Containers>, work: impl Future<Output = T>) -> (T, Instant) {
     let (working, done) = mpsc::channel::<()>();
     let (containers, mut over) = (containers.clone(), extend(containers));
@@ -74,7 +74,7 @@ async fn without_a_lease_no_singleton_starts() {
     let error = host.start("over", singleton("sleep 1000")).await.expect_err("it is over");
     assert_eq!(error.to_string(), words);
     assert_eq!(host.leftovers("over"), Vec::<PathBuf>::new());
-    // Others need none.
+    // Other containers need no lease.
     assert_eq!(host.script("other", sh("exit 3")).await.0, Exit::Code(3));
 }
 
@@ -110,13 +110,13 @@ async fn a_singleton_that_ignores_its_stop_signal_is_killed_after_its_grace() {
     })
     .await;
     host.said("one", "ignored").await;
-    // Too late: what has begun to end ends.
+    // The renewal comes too late: a shutdown that has started is completed.
     extend(&host.containers);
     assert_eq!(host.ended("one").await.how, Exit::LeaseLost);
     assert!(Instant::now() >= over + grace && Instant::now() < over + grace + LATE);
 }
 
-/// The agent that the test below runs as a process of its own.
+/// The agent that the test below runs as a separate process.
 #[tokio::test]
 #[ignore = "is a part of the test beside it"]
 async fn life_of_an_agent_with_a_singleton() {
@@ -163,7 +163,7 @@ async fn a_singleton_ends_also_when_its_agent_is_stopped_or_dead() {
     }
 }
 
-/// As on a host that slept: what counts is when the lease was over, not when the shim came to see it.
+/// As on a host that was suspended: the grace period counts from the lease's expiry, not from when the shim notices it.
 #[tokio::test]
 async fn a_shim_that_comes_late_kills_at_once() {
     let host = Host::new();

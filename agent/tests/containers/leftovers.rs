@@ -1,4 +1,4 @@
-//! After a restart everything is found again; after a removal nothing is left.
+//! A restarted agent finds all containers again, and a removed container leaves nothing behind.
 
 use std::{fs, path::PathBuf};
 
@@ -9,7 +9,7 @@ use crate::harness::{Host, eventually, sh, task};
 const NOTHING: Vec<PathBuf> = Vec::new();
 
 #[tokio::test]
-async fn a_new_agent_takes_back_what_runs() {
+async fn a_restarted_agent_adopts_running_containers() {
     let mut host = Host::new();
     let running = host.start("runs", sh("echo before; while [ ! -e /stop ]; do sleep 0.01; done; exit 4")).await;
     let running = running.expect("runs");

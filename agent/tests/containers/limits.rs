@@ -1,4 +1,4 @@
-//! Limits that bite.
+//! Resource limits are enforced.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ fn limited(script: &str, limits: Limits) -> TaskSpec {
 async fn a_memory_hog_is_killed_and_told_apart() {
     let host = Host::new();
     let limits = Limits { memory: Some(32 << 20), ..Limits::default() };
-    // As process 1, and as a child whose parent lives on to report it.
+    // The process that is killed is PID 1, or a child whose parent survives and reports it.
     for (name, script) in [("first", "exec tail /dev/zero"), ("child", "tail /dev/zero; exit $?")] {
         let (how, _) = host.script(name, limited(script, limits.clone())).await;
         assert_eq!(how, Exit::OutOfMemory { limit: Some(32 << 20) }, "{name}");
@@ -25,7 +25,7 @@ async fn a_memory_hog_is_killed_and_told_apart() {
     assert_eq!(host.script("modest", limited("exit 137", limits)).await.0, Exit::Code(137));
 }
 
-/// Where the JVM and others look for them, on either version.
+/// The limits are where the JVM and other programs look for them, on cgroup v1 and v2.
 #[tokio::test]
 async fn a_container_reads_its_own_limits_and_cannot_change_them() {
     let host = Host::new();

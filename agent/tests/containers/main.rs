@@ -1,6 +1,7 @@
-//! Containers on the real kernel: what they see, how they end, and that nothing of them stays.
+//! Containers on the real kernel: what they see, how they exit, and that they leave nothing behind.
 //!
-//! Needs root and busybox (Debian's busybox-static), no network. Each test has its own directories and cgroup parent.
+//! Needs root and busybox (Debian's busybox-static), but no network. Each test has its own directories and cgroup
+//! parent.
 
 mod crashes;
 mod disks;

@@ -1,5 +1,5 @@
-//! What a release's agent left on a host is taken up whole by today's: images, ledger, logs and what failed.
-//! `tests/released` says how it was made.
+//! The current agent loads everything that a released agent left on a host: images, ledger, logs and failed containers.
+//! `tests/released` explains how the data was recorded.
 
 #[path = "../../../tests/released/records.rs"]
 mod records;

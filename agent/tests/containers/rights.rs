@@ -1,4 +1,4 @@
-//! What a spec gives a container beyond the default, or takes from it.
+//! Privileges that a spec adds to a container's defaults, or drops from them.
 
 use std::{fs, path::Path};
 
@@ -16,7 +16,7 @@ fn with(script: &str, change: impl FnOnce(&mut Rights)) -> TaskSpec {
     spec
 }
 
-/// Runs it to its end and returns what it said.
+/// Runs the container until it exits and returns its output.
 async fn says(host: &Host, name: &str, spec: TaskSpec) -> String {
     let (how, log) = host.script(name, spec).await;
     assert_eq!(how, Exit::Code(0), "{name}: {log}");
@@ -27,7 +27,7 @@ fn device(source: &str, target: &str, access: &str) -> Device {
     Device { source: source.into(), target: target.into(), access: access.into() }
 }
 
-/// Of this process, which is root.
+/// Reads a field of this process's `/proc/self/status`. The process runs as root.
 fn own_status(field: &str) -> String {
     let status = fs::read_to_string("/proc/self/status").expect("status");
     let line = status.lines().find_map(|line| line.strip_prefix(field)).expect("the field");
@@ -69,7 +69,7 @@ async fn groups_are_added_by_name_and_number() {
 }
 
 #[tokio::test]
-async fn the_filter_of_system_calls_is_the_specs() {
+async fn the_seccomp_profile_comes_from_the_spec() {
     let host = Host::new();
     let script = "grep -E 'Seccomp:|NoNewPrivs' /proc/self/status; /bin/busybox chmod 700 /tmp 2>&1; \
                   unshare=$(/bin/busybox unshare -U true 2>&1) && echo unshared; true";
@@ -87,9 +87,9 @@ async fn the_filter_of_system_calls_is_the_specs() {
 }
 
 #[tokio::test]
-async fn rights_grow_by_a_program_only_where_the_spec_lets_them() {
+async fn setuid_programs_gain_privileges_only_if_the_spec_allows_it() {
     let host = Host::new();
-    // This applet of busybox's says so where it was not given root's rights.
+    // busybox's `su` prints "must be suid" if it did not get root privileges.
     fs::copy("/bin/busybox", host.layer().join("bin/su")).expect("busybox");
     let mode = std::os::unix::fs::PermissionsExt::from_mode(0o4755);
     fs::set_permissions(host.layer().join("bin/su"), mode).expect("set-user-id");
@@ -100,9 +100,9 @@ async fn rights_grow_by_a_program_only_where_the_spec_lets_them() {
     }
 }
 
-/// As do Docker in Docker and systemd: on cgroup v2 the container's own group may hold no process then.
+/// Docker in Docker and systemd create child cgroups. On cgroup v2 the container's own cgroup can then hold no process.
 #[tokio::test]
-async fn a_container_that_sorts_its_processes_into_groups_can_be_probed() {
+async fn a_container_that_creates_child_cgroups_can_be_probed() {
     if !Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
         return;
     }
@@ -148,7 +148,7 @@ async fn devices_are_those_named_with_the_access_given() {
                   (: </dev/messages) && echo readable; (: >/dev/messages) 2>/dev/null || echo not writable; \
                   mknod /dev/disk b 254 0 && (: </dev/disk) 2>/dev/null || echo no disk; \
                   mknod /vol/null c 1 3 && echo x >/vol/null && echo in the volume";
-    // Any node will do: what counts is its number, here that of the kernel's messages.
+    // Only the device number matters, not the node's path. 1:11 is `/dev/kmsg`.
     let kmsg = tempfile::tempdir().expect("tempdir");
     let node = kmsg.path().join("kmsg");
     let mode = nix::sys::stat::Mode::from_bits_truncate(0o644);
@@ -159,7 +159,7 @@ async fn devices_are_those_named_with_the_access_given() {
             vec![device("/dev/null", "/dev/mine", "rw"), device(node.to_str().expect("UTF-8"), "/dev/messages", "r")];
         rights.cap_add = ["SYSLOG".to_owned()].into();
     });
-    // What every container may use it may use under another name as well, but for what the spec says of it.
+    // A device that every container may use also works under another path, unless the spec restricts it.
     spec.mounts = vec![Mount::Bind {
         source: volume.path().to_owned(),
         target: "/vol".into(),

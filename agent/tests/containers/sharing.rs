@@ -1,4 +1,4 @@
-//! Containers that share another's ipc and pid namespaces.
+//! Containers that share another container's IPC and PID namespaces.
 
 use std::{fs, path::PathBuf};
 
@@ -44,7 +44,7 @@ async fn it_sees_the_others_processes_and_queues_and_ends_with_it() {
         }
         assert_eq!(log.contains("sleep 1000"), pid, "{name}: {log}");
         assert_eq!(log.contains("made"), ipc, "{name}: {log}");
-        // What is executed in it later is in the same.
+        // A process that is executed in the container later joins the same namespaces.
         let found = ["/bin/sh", "-c", "readlink /proc/self/ns/ipc; readlink /proc/self/ns/pid"].map(str::to_owned);
         let probed = host.containers.probe(&task(name), &found, std::time::Duration::from_secs(10)).await;
         let expected = format!("{}\n{}", namespace(app.pid, "ipc"), namespace(app.pid, "pid"));
@@ -56,7 +56,7 @@ async fn it_sees_the_others_processes_and_queues_and_ends_with_it() {
     for name in ["both", "pid"] {
         assert_eq!(host.ended(name).await.how, Exit::Severed, "{name}");
     }
-    // The kernel has no reason to end this one; what becomes of it is the agent's to say.
+    // The kernel does not kill a container that shares only IPC: stopping it is up to the agent.
     assert!(matches!(host.phase("ipc"), Some(Phase::Running(_))));
     for name in ["db", "both", "ipc", "pid"] {
         remove(&host, name).await;
@@ -64,7 +64,7 @@ async fn it_sees_the_others_processes_and_queues_and_ends_with_it() {
 }
 
 #[tokio::test]
-async fn its_own_end_is_its_own_and_takes_along_what_it_started() {
+async fn it_reports_its_own_exit_and_its_children_are_killed() {
     let host = Host::new();
     host.start("db", sh("exec sleep 1000")).await.expect("runs");
     for (name, init) in [("plain", false), ("init", true)] {
@@ -81,7 +81,7 @@ async fn its_own_end_is_its_own_and_takes_along_what_it_started() {
         .await;
         remove(&host, name).await;
     }
-    // The other one is not touched by it, and its removal ends what is still beside it.
+    // `db` is unaffected. Removing it kills the containers that still share its PID namespace.
     assert!(matches!(host.phase("db"), Some(Phase::Running(_))));
     host.start_beside("db", "last", beside("exec sleep 1000", false, true)).await.expect("runs");
     remove(&host, "db").await;
@@ -90,7 +90,7 @@ async fn its_own_end_is_its_own_and_takes_along_what_it_started() {
 }
 
 #[tokio::test]
-async fn with_one_that_does_not_run_it_does_not_begin_and_that_is_no_failure() {
+async fn it_does_not_start_if_its_partner_is_not_running_and_that_is_no_failure() {
     let host = Host::new();
     host.script("db", sh("exit 0")).await;
     for partner in ["db", "nobody"] {

@@ -1,4 +1,4 @@
-//! Containers that a fault holds down, up to its end and no longer.
+//! Containers that a fault throttles or freezes, until the fault expires and no longer.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use roster_runtime::cgroup::Quota;
 use crate::harness::{DEADLINE, Host, eventually, sh, task};
 
 const COUNTS: &str = "i=0; while :; do i=$((i + 1)); echo $i > /tmp/n; echo n$i; sleep 0.01; done";
-/// Ends once it has counted on.
+/// Exits once the counter has advanced.
 const ASKS: &str = "n=$(cat /tmp/n); while [ \"$n\" = \"$(cat /tmp/n)\" ]; do sleep 0.01; done";
 const SHORT: Duration = Duration::from_millis(500);
 const LONG: Duration = Duration::from_secs(3600);
@@ -19,7 +19,7 @@ fn quota(host: &Host, name: &str) -> Quota {
     seen.cgroup.quota().expect("a quota")
 }
 
-/// Whether it is paused, as the agent has it.
+/// Whether the agent considers the container paused.
 fn is_paused(host: &Host, name: &str) -> bool {
     let all = host.containers.list().expect("list");
     all.into_iter().find(|observed| observed.task == task(name)).expect("it is there").frozen
@@ -30,18 +30,18 @@ fn lines(log: &str) -> usize {
 }
 
 #[tokio::test]
-async fn a_container_gets_its_processors_back() {
+async fn a_throttled_container_gets_its_cpu_quota_back() {
     let mut host = Host::new();
     host.start("web", sh("sleep 1000")).await.expect("runs");
     let before = quota(&host, "web");
     host.containers.squeeze(&task("web"), "1a", FIFTH, SHORT).expect("begun");
     assert_eq!(quota(&host, "web"), Quota::of(200_000_000, before.period));
-    // Whoever looks after containers is another one by now.
+    // The fault must expire even though the agent was restarted.
     host.restart();
     eventually("its end", || (host.containers.squeezed().is_empty(), quota(&host, "web"))).await;
     assert_eq!(quota(&host, "web"), before);
 
-    // One takes the place of the other, and what was there first comes back.
+    // A second fault replaces the first, and the original quota is restored afterwards.
     host.containers.squeeze(&task("web"), "1a", FIFTH, LONG).expect("begun");
     host.containers.squeeze(&task("web"), "2b", Squeeze::Cpus(500_000_000), LONG).expect("begun");
     let on = host.containers.squeezed();
@@ -71,7 +71,7 @@ async fn a_limit_that_was_set_meanwhile_stays() {
 }
 
 #[tokio::test]
-async fn a_frozen_container_goes_on_by_itself_and_fails_its_healthcheck() {
+async fn a_frozen_container_fails_its_healthcheck_and_resumes_automatically() {
     let mut host = Host::new();
     host.start("web", sh(COUNTS)).await.expect("runs");
     host.said("web", "n1\n").await;
@@ -79,7 +79,7 @@ async fn a_frozen_container_goes_on_by_itself_and_fails_its_healthcheck() {
     host.restart();
     assert!(!is_paused(&host, "web"), "nobody has paused it, and nobody is to resume it");
     let ask = ["sh", "-c", ASKS].map(str::to_owned);
-    // By the first end, what it had written before is in the log.
+    // By the time the first probe times out, all earlier output is in the log.
     let mut said = [0; 2];
     for said in &mut said {
         let probed = host.containers.probe(&task("web"), &ask, SHORT).await;
@@ -89,7 +89,7 @@ async fn a_frozen_container_goes_on_by_itself_and_fails_its_healthcheck() {
     let [said, still] = said;
     assert_eq!(said, still, "it stood still all the time");
 
-    // The same again, for a moment.
+    // Replace the fault with a short one.
     host.containers.squeeze(&task("web"), "1a", Squeeze::Frozen, SHORT).expect("begun");
     host.said("web", &format!("n{}\n", said + 20)).await;
     let probed = host.containers.probe(&task("web"), &ask, DEADLINE).await;

@@ -13,7 +13,7 @@ async fn a_terminal_is_standard_input_and_output_and_is_logged() {
                   exit 7";
     for (name, init) in [("plain", false), ("init", true)] {
         let (how, log) = host.script(name, TaskSpec { tty: true, init, ..sh(script) }).await;
-        // A terminal ends its lines with both characters.
+        // A terminal ends its lines with CR LF.
         insta::allow_duplicates! {
             insta::assert_snapshot!(format!("{how:?}\n{}", log.replace("\r\n", "\n")), @"
             Code(7)
@@ -49,7 +49,7 @@ async fn standard_input_is_empty_unless_it_is_kept_open() {
         let name = if tty { "terminal" } else { "pipe" };
         let started = host.start(name, TaskSpec { stdin_open: true, tty, ..sh(script) }).await.expect("runs");
         host.said(name, "ready").await;
-        // It waits in read(2), which has the number 0, of descriptor 0.
+        // Blocked in read(2), which is syscall 0, on file descriptor 0.
         let call = || std::fs::read_to_string(format!("/proc/{}/task/{}/children", started.pid, started.pid));
         eventually("cat reads its standard input", || {
             let child = call().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! What containers keep: in folders of the node and on other file systems.
+//! Volumes: in directories of the node and on other file systems.
 
 use std::{
     fs,
@@ -27,7 +27,7 @@ fn with(mounts: Vec<Mount>, script: &str) -> TaskSpec {
     TaskSpec { mounts, ..sh(script) }
 }
 
-/// What of volumes is mounted on the host.
+/// Lists the volume mount points on the host.
 fn mounted(host: &Host) -> Vec<String> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").expect("mountinfo");
     let places = mounts.lines().filter_map(|line| line.split(' ').nth(4));
@@ -36,7 +36,7 @@ fn mounted(host: &Host) -> Vec<String> {
 }
 
 impl Host {
-    /// The volumes are mounted from elsewhere first.
+    /// Runs a container whose volumes are first mounted from the given file systems.
     async fn run_on(&self, name: &str, spec: TaskSpec, volumes: &[(&str, FileSystem)]) -> Result<String, String> {
         let volumes = volumes.iter().map(|(name, mounted)| (name.parse().expect("a name"), mounted.clone())).collect();
         let assignment = Assignment { volumes, ..assignment(name, spec) };
@@ -64,7 +64,7 @@ async fn a_volume_begins_with_the_image_s_files_and_outlives_containers() {
     assert_eq!((how, log.as_str()), (Exit::Code(0), "1750 1000:1000\n644 7:8\nfrom the image\n"));
     host.containers.remove(&task("t1")).await.expect("removed");
 
-    // What was changed stays, and the image is not asked again; elsewhere in a container it is the same volume.
+    // Changes persist and the image's files are not copied again, also when the volume is mounted at another path.
     let change = "rm -r /x/inner /x/link; cat /x/own; ls /x; touch /x/inner 2>/dev/null || echo read-only";
     let mount = |read_only| match volume(Some("shop_data"), "/x") {
         Mount::Volume { name, target, no_copy, subpath, .. } => {
@@ -78,7 +78,7 @@ async fn a_volume_begins_with_the_image_s_files_and_outlives_containers() {
     assert_eq!(log, "more\nkept\n");
     assert_eq!(mounted(&host), Vec::<String>::new());
 
-    // A replica's own, by its place: every task of the slot has it again.
+    // An anonymous volume is identified by its mount path: every task of the slot gets the same one.
     for (name, want) in [("t4", "first\n"), ("t5", "first\nagain\n")] {
         let script = "test -e /own/log && echo again >> /own/log || echo first > /own/log; cat /own/log";
         let (_, log) = host.script(name, with(vec![volume(None, "/own")], script)).await;
@@ -92,7 +92,7 @@ async fn what_an_image_declares_is_a_volume_of_the_replica() {
     let volumes = ["/data", "/other/", "/../x", "/"].map(str::to_owned).to_vec();
     host.image.set_config(ConfigBuilder::default().volumes(volumes).build().ok());
     let script = "for dir in data other; do echo $HOSTNAME >> /$dir/log; cat /$dir/log; done";
-    // Something else is mounted on the second place.
+    // A tmpfs is mounted over the image's second volume path.
     let tmpfs =
         Mount::Tmpfs { target: "/other".into(), size: None, mode: None, read_only: false, options: Default::default() };
     for (name, want) in [("t1", "web-1\nweb-1\n"), ("t2", "web-1\nweb-1\nweb-1\n")] {
@@ -108,7 +108,7 @@ async fn a_copy_that_a_crash_cut_off_is_completed() {
     fs::create_dir_all(host.layer().join("srv")).expect("made");
     fs::write(host.layer().join("srv/whole"), "whole\n").expect("written");
     let home = host.config.data_dir.join("volumes/shop_data");
-    // While the image's files were copied, and while they were moved into the volume.
+    // Crashes while the image's files were being copied, and while they were being moved into the volume.
     for left in ["begun", "whole"] {
         fs::create_dir_all(home.join("data")).expect("made");
         fs::create_dir_all(home.join(left)).expect("made");
@@ -123,7 +123,7 @@ async fn a_copy_that_a_crash_cut_off_is_completed() {
     }
 }
 
-/// There nothing can be moved into place at once.
+/// On another file system the copy cannot be renamed into place atomically.
 #[tokio::test]
 async fn a_volume_elsewhere_begins_with_all_of_the_image_s_files_or_none() {
     let host = Host::new();
@@ -168,13 +168,13 @@ async fn other_file_systems_are_mounted_for_containers_alone() {
     };
     let log = host.run_on("t2", with(vec![within("a/b")], "ls /f"), &[("f", bind.clone())]).await;
     assert_eq!(log.as_deref(), Ok("here\n"));
-    // A container's link leads nowhere else than for that container.
+    // A symlink created by a container cannot resolve outside the volume.
     let error =
         host.run_on("t3", with(vec![within("out")], "ls /f"), &[("f", bind)]).await.expect_err("no such folder");
     assert_eq!(error, "mounting out of volume f is impossible here: there is no such folder in it on node vm1");
     assert_eq!(mounted(&host), Vec::<String>::new());
 
-    // Memory is shared while the node runs, and has its size.
+    // A tmpfs volume is shared as long as the node is up, and its size is enforced.
     let memory = device("tmpfs", "size=64k", Path::new("tmpfs"));
     for (name, script, want) in [
         ("t4", "echo kept > /m/a; dd if=/dev/zero of=/m/b bs=1k count=128 2>/dev/null || echo full", "full\n"),

@@ -1,7 +1,7 @@
-//! Building images: one node builds, and what comes out is shared as any image that people bring.
+//! Image builds: one node builds, and the result is distributed like any image that a user loads.
 //!
-//! Guarantees: builds of one project go to the same node for as long as that is Ready, for there is what they can use
-//! again. A caller that goes away ends the build.
+//! Guarantees: builds of one project go to the same node while it is Ready, because that node has the build cache. The
+//! build is cancelled when the caller disconnects.
 
 use std::{cmp::Reverse, time::Duration};
 
@@ -28,9 +28,9 @@ use crate::{
     state::ClusterState,
 };
 
-/// In which a caller must say what it wants.
+/// Timeout for the caller's first message, which says what to build.
 const FIRST_MESSAGE: Duration = Duration::from_secs(5);
-/// Bytes of all secrets of a build.
+/// Maximum total size of a build's secrets, in bytes.
 const MAX_SECRETS: usize = 1 << 20;
 
 type Replies = mpsc::Sender<Result<wire::BuildResponse, Status>>;
@@ -68,7 +68,7 @@ impl Builds for Api {
             let sharing = Sharing { state: &state, broker: &broker, reach, base: &result.base, refused: Vec::new() };
             let kind = share::kind(&state, node.as_str());
             let Shared { images, problems } = sharing.one(&kind, &result.image, order.names, Vec::new()).await;
-            // Whoever asked may have gone by now.
+            // The caller may have disconnected by now.
             _ = replies.send(Ok(reply(Reply::Images(wire::BuildImages { images, problems })))).await;
             Ok(())
         }))
@@ -76,7 +76,7 @@ impl Builds for Api {
 }
 
 impl Api {
-    /// On the first of the nodes that takes the request. A node that has just failed is still Ready for some seconds.
+    /// Starts the build on the first node that accepts it. A node that has just failed stays Ready for a few seconds.
     async fn begin_build(&self, nodes: &[NodeId], order: &wire::BuildOrder) -> Result<(Answer, Upload), Status> {
         let mut unreachable = Vec::new();
         for node in nodes {
@@ -95,7 +95,8 @@ fn reply(part: Reply) -> wire::BuildResponse {
     wire::BuildResponse { part: Some(part) }
 }
 
-/// The Ready nodes that can build, in an order that depends on the project's name: when one comes or goes, few projects move.
+/// The Ready nodes that can build, in rendezvous hash order by project name, so that few projects move when a node
+/// joins or leaves.
 fn candidates(state: &ClusterState, node: &str, project: &str, platform: &str) -> Result<Vec<NodeId>, Status> {
     let named = if node.is_empty() { Vec::new() } else { vec![node.to_owned()] };
     let mut nodes = images::nodes(state, &named)?;
@@ -115,10 +116,10 @@ fn candidates(state: &ClusterState, node: &str, project: &str, platform: &str) -
     Ok(nodes)
 }
 
-/// `platform`: with or without the system's name, and a variant.
+/// Whether `architecture` matches `platform`, in which the OS and the variant are optional.
 fn is_for(architecture: &str, platform: &str) -> bool {
     let wanted = platform.split('/').nth(1).unwrap_or(platform).to_ascii_lowercase();
-    // As Docker and as Linux call them.
+    // Pairs of Docker's name and Linux's name.
     let same = [("amd64", "x86_64"), ("arm64", "aarch64"), ("386", "i686"), ("arm", "armv7l")];
     wanted == architecture || same.contains(&(&wanted, architecture))
 }
@@ -135,7 +136,7 @@ fn checked(order: wire::BuildOrder) -> Result<wire::BuildOrder, Status> {
     Ok(order)
 }
 
-/// What the node says, up to what came out; `None`: the build failed, which has been told.
+/// Forwards the node's build events until the result. `None`: the build failed, and the failure was already forwarded.
 async fn follow(
     mut answer: Answer,
     replies: &Replies,
@@ -143,7 +144,7 @@ async fn follow(
 ) -> Result<Option<wire::BuildResult>, Status> {
     while let Some(part) = answer.next().await {
         if has_other_nodes && let Err(AskError::Lost(node)) = &part {
-            // Only the caller can start again, because it has the files. It may have gone, too.
+            // Only the caller can restart the build, because it has the files. It may have disconnected too.
             _ = replies.send(Ok(reply(Reply::NodeLost(node.to_string())))).await;
         }
         let Part::Build(event) = part? else {
@@ -164,16 +165,16 @@ async fn follow(
     Err(Status::unavailable(format!("node {} did not say how the build ended", answer.node())))
 }
 
-/// What the node has asked the caller for. Ends only with an error.
+/// Forwards the data that the node requested from the caller. Returns only on error.
 async fn feed(mut input: Streaming<wire::BuildRequest>, upload: Upload) -> Result<std::convert::Infallible, Status> {
     while let Some(message) = input.message().await? {
         if matches!(message.part, None | Some(build_request::Part::Begin(_))) {
             return Err(Status::invalid_argument("after the first message only what the node asks for may follow"));
         }
-        // A node that takes no more says why in its answer.
+        // A node that stops accepting data gives the reason in its response.
         _ = upload.send_build(message).await;
     }
-    // The caller has nothing more to say, but still listens.
+    // The caller has finished sending but is still receiving.
     std::future::pending().await
 }
 

@@ -1,4 +1,4 @@
-//! What people ask of the cluster itself.
+//! The cluster administration API.
 
 mod backup;
 mod membership;
@@ -19,11 +19,11 @@ use crate::{cluster::Cluster, forward::Origin, peers::Peers, renewal::begin_rota
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterApi {
     pub(crate) cluster: Cluster,
-    /// `None`: this controller was never made a cluster.
+    /// `None`: no cluster was ever initialised on this controller.
     pub(crate) peers: Option<Peers>,
     pub(crate) shutdown: CancellationToken,
     pub(crate) vault: Vault,
-    /// One rotation begins at a time.
+    /// Serialises the start of CA rotations.
     pub(crate) rotation: Arc<Mutex<()>>,
 }
 
@@ -32,7 +32,7 @@ impl ClusterRpc for ClusterApi {
     type BackupStream = ReplyStream<wire::Piece>;
 
     async fn status(&self, request: Request<wire::ClusterStatusRequest>) -> Reply<wire::ClusterStatus> {
-        // Another controller wants to know about this one, and asks the rest itself.
+        // A forwarded call wants only this controller's view: the sender probes the others itself.
         let by_another = request.extensions().get::<Origin>().is_some_and(|origin| origin.forwarded);
         Ok(Response::new(if by_another { self.overview() } else { self.overview_with_answers().await }))
     }

@@ -1,4 +1,5 @@
-//! What people do with containers that run. What must last is proposed; what is of the moment is asked of the agents.
+//! Operations on running containers. Persistent changes are proposed through Raft; transient ones go directly to the
+//! agents.
 
 mod commit;
 mod files;

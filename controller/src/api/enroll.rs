@@ -1,8 +1,9 @@
-//! How a stranger gets a certificate, and a member a newer one. The leader does both: others pass the call on.
+//! Enrolment (a new member gets its first certificate) and certificate renewal. The leader handles both; other
+//! controllers forward the call.
 //!
-//! Guarantees: whoever is admitted has shown the secret of a token that is in force, and gets a certificate for the
-//! token's role under a name that nobody else holds. An enrolment whose answer was lost is answered again for the same
-//! signing request, and uses up nothing.
+//! Guarantees: an admitted caller has presented the secret of a valid token, and gets a certificate for the token's
+//! role under a name that no other member holds. If the response is lost, a retry with the same signing request
+//! succeeds and does not consume another use of the token.
 
 use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
@@ -26,7 +27,7 @@ use crate::{
     status::invalid_id,
 };
 
-/// Of a person's certificate, unless another was asked for.
+/// Default lifetime of a user's certificate.
 pub(crate) const USER_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The gRPC service.
@@ -34,14 +35,14 @@ pub(crate) const USER_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 pub(crate) struct EnrollApi {
     pub(crate) cluster: Cluster,
     pub(crate) sessions: Arc<Sessions>,
-    /// Of the controllers'.
+    /// Supported versions of the controller protocol.
     pub(crate) protocols: RangeInclusive<u32>,
 }
 
 #[tonic::async_trait]
 impl Enroll for EnrollApi {
     async fn enroll(&self, request: Request<wire::EnrollRequest>) -> Reply<wire::Credentials> {
-        // A call that another controller passed on comes from that one.
+        // For a forwarded call, the caller is the forwarding controller.
         let caller = request.extensions().get::<Caller>().map(ToString::to_string).unwrap_or_default();
         let by_root_here = request.extensions().get::<Origin>().is_some_and(is_root_here);
         let request = request.into_inner();
@@ -91,7 +92,7 @@ impl EnrollApi {
             .map_err(|error: roster_tls::InvalidToken| Status::unauthenticated(error.to_string()))?;
         let state = self.cluster.read();
         let known = state.security.tokens.get(&token.id).filter(|known| {
-            // Also for a token that is unknown nothing is told apart by the time it takes: its id is no secret.
+            // The early exit for an unknown token leaks nothing through timing: token ids are not secret.
             <[u8; 32]>::try_from(known.digest.expose()).is_ok_and(|digest| token.secret.has_digest(&digest))
         });
         let role = match known.ok_or(Refusal::UnknownToken)?.role {
@@ -121,7 +122,7 @@ impl EnrollApi {
         Ok(credentials(&self.cluster.read(), signed.certificate, peer))
     }
 
-    /// Before anything is thrown away for it: the new controller could not talk to the others.
+    /// Refuses a controller that could not talk to the others, before anything is discarded for the join.
     fn refuse_other_protocol(&self, state: &ClusterState, request: &wire::EnrollRequest) -> Result<(), Status> {
         let wire::EnrollRequest { release, protocol, oldest_protocol, .. } = request;
         let own = state.joinable_protocols(&self.protocols);
@@ -132,10 +133,12 @@ impl EnrollApi {
         Err(Status::failed_precondition(misfit(&own, &who, release, *protocol, *oldest_protocol)))
     }
 
-    /// Beside what the state refuses: a node or a controller that was there before it needed a certificate.
+    /// Adds to the state machine's checks: refuses the name of a node or controller that existed before it needed a
+    /// certificate.
     ///
-    /// Except when root on this host asks for the node whose agent is on this host: it is that agent which is to get
-    /// the certificate. A token shown from elsewhere, through another controller too, never gets an agent's name so.
+    /// Exception: local root may enrol the node whose agent runs on this host, because that agent is the one to get the
+    /// certificate. A token presented remotely, also through another controller, never takes over an agent's name this
+    /// way.
     fn refuse_taken(
         &self,
         state: &ClusterState,
@@ -157,7 +160,7 @@ impl EnrollApi {
 
     async fn add_controller(&self, candidate: Candidate) -> Result<PeerId, Status> {
         let Candidate { name, address, release, protocol, spare } = candidate;
-        // There already when the answer to the same request was lost.
+        // The controller already exists if the response to an earlier attempt was lost.
         let id =
             peer_named(&self.cluster.read(), name.as_str()).unwrap_or_else(|| PeerId(rand::random_range(1..=u64::MAX)));
         self.cluster.change(Command::PutController { id, name, address, release, protocol, spare }).await?;

@@ -1,5 +1,5 @@
-//! The events that are kept, and new ones as they come. From the state itself, by version: a reader that is too slow, or
-//! comes back too late, is told, and never misses one silently.
+//! Streams stored events, then new ones as they occur. They are read from the state by version, so a reader that is too
+//! slow or reconnects too late gets an error and never misses an event silently.
 
 use std::sync::Arc;
 
@@ -18,7 +18,8 @@ use crate::{
     status::retry_safe,
 };
 
-/// What the log's first words for it read like today. The state keeps those, for all controllers must keep the same.
+/// Maps the stored wording of events to the current one. The state keeps the original wording, because it must be
+/// identical on all controllers.
 const PLAINER: [(&str, &str); 12] = [
     (" is to stop: ", " is being stopped: "),
     (" is to be restarted", " is being restarted"),
@@ -54,12 +55,12 @@ pub(super) async fn asked(api: &Api, request: Request<wire::EventsRequest>) -> R
     Ok(events)
 }
 
-/// Which events a reader wants, beside what they are about.
+/// Where a reader's events start, independent of the filter on their subject.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct From {
-    /// Only those after this version, without a gap.
+    /// Only events after this version, without a gap.
     pub(super) after: Option<Version>,
-    /// Only those from this moment on.
+    /// Only events from this time on.
     pub(super) since: Option<Timestamp>,
 }
 
@@ -107,7 +108,7 @@ pub(super) async fn send(
         if !follow {
             return Ok(());
         }
-        // A controller may be behind what the caller has seen elsewhere.
+        // This controller may lag behind the version that the caller saw on another one.
         seen = seen.max(Some(state.version));
         drop(state);
         states.changed().await.map_err(|_| retry_safe("the controller's store stopped: try again"))?;
@@ -125,7 +126,7 @@ impl Numbers {
     }
 }
 
-/// False when the caller has gone.
+/// Sends one event. Returns false if the caller has disconnected.
 async fn say(replies: &mpsc::Sender<Result<wire::Event, Status>>, event: &Event, number: u32) -> bool {
     replies.send(Ok(wire::Event { number, ..told(event).into() })).await.is_ok()
 }
@@ -153,7 +154,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_comes_back_too_late_is_told() {
+    async fn reader_that_resumes_too_late_gets_an_error() {
         let mut state = ClusterState::default();
         let event = |version| Event {
             version: Version(version),

@@ -1,5 +1,5 @@
-//! Faults that people begin. What is to happen is written down first: one that is cut off can be asked no more, and may
-//! be this controller's own host. Then the node is told, with the end, and needs nobody from there on.
+//! Fault injection API. A fault is recorded in the state first, because a partitioned node cannot be queried and may be
+//! this controller's own host. The node then receives the fault with its duration, and ends it without further contact.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,9 +39,9 @@ use crate::{
     status::{invalid_id, malformed},
 };
 
-/// Before a fault that may cut off the way of its own answer.
+/// Delay before a fault starts, because it may cut the path of its own response.
 const HEAD_START: Duration = Duration::from_millis(500);
-/// Bytes of a fault's id, of which each is two letters.
+/// Bytes in a fault id; each is printed as two hex digits.
 const ID: usize = 4;
 
 #[tonic::async_trait]
@@ -54,7 +54,7 @@ impl Faults for Api {
         let fault = planned(&state, request.into_inner(), id.as_deref(), by, self.cluster.now())?;
         change(&self.cluster, id, Command::BeginFault { fault: Box::new(fault.clone()) }).await?;
         let state = self.cluster.read();
-        // Of a request that comes again, what was said first counts. Nothing is killed twice.
+        // For a retried request, the first attempt's fault applies. Nothing is killed twice.
         let known = state.faults.get(&fault.id).filter(|known| known.lasts());
         let is_due = !again || known.is_some();
         let fault = known.map_or(fault, |known| Fault::clone(known));
@@ -98,7 +98,8 @@ impl Faults for Api {
 }
 
 impl Api {
-    /// What its node refuses never began. Where no answer comes, it may have: the leader will look.
+    /// Sends the fault to its node. If the node refuses, the fault never started. If there is no response, it may have
+    /// started: the leader checks later.
     async fn carry_out(&self, state: &ClusterState, fault: &Fault) -> Result<(), Status> {
         let node = fault.what.node();
         let refused = match to_node(state, fault, self.cluster.now()) {
@@ -119,7 +120,7 @@ impl Api {
     }
 }
 
-/// Those that are on, the next to end first.
+/// The active faults, ordered by expiry.
 pub(super) fn told(state: &ClusterState) -> Vec<wire::Fault> {
     let mut faults: Vec<&Arc<Fault>> = state.faults.values().filter(|fault| fault.lasts()).collect();
     faults.sort_by_key(|fault| fault.until);
@@ -152,7 +153,7 @@ fn end(id: &FaultId) -> fault_order::Order {
     fault_order::Order::End(id.to_string())
 }
 
-/// By their ids or what these begin with; all that are on where none is named.
+/// Finds faults by id or id prefix. Without ids, returns all active faults.
 fn named(state: &ClusterState, ids: &[String]) -> Result<Vec<Arc<Fault>>, Status> {
     if ids.is_empty() {
         return Ok(state.faults.values().filter(|fault| fault.lasts()).cloned().collect());
@@ -174,7 +175,7 @@ fn named(state: &ClusterState, ids: &[String]) -> Result<Vec<Arc<Fault>>, Status
     Ok(found.into_values().collect())
 }
 
-/// What a request means in this state.
+/// Validates the request and resolves it to a fault.
 fn planned(
     state: &ClusterState,
     request: wire::BeginFaultRequest,
@@ -245,7 +246,7 @@ fn meant(state: &ClusterState, wanted: Wanted) -> Result<What, Status> {
     })
 }
 
-/// The same request gives the same again.
+/// Derives the fault id from the request id, so that a retry gets the same one.
 fn minted(request: Option<&str>) -> Result<FaultId, Status> {
     let digest: [u8; 32] = match request {
         Some(id) => Sha256::digest(id).into(),
@@ -255,7 +256,7 @@ fn minted(request: Option<&str>) -> Result<FaultId, Status> {
     FaultId::new(id).map_err(invalid_id)
 }
 
-/// By durations, for clocks differ.
+/// Builds the node's order. It uses durations instead of timestamps, because the hosts' clocks differ.
 fn to_node(state: &ClusterState, fault: &Fault, now: Timestamp) -> Result<wire::FaultToBegin, Status> {
     let micros = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
     let what = match &fault.what {
@@ -278,7 +279,8 @@ fn to_node(state: &ClusterState, fault: &Fault, now: Timestamp) -> Result<wire::
     })
 }
 
-/// The addresses of the other side. What both have leads to neither, as those of bridges of containers do.
+/// The addresses of `other`, except those that both nodes have, such as container bridge addresses: these do not lead
+/// to the other node.
 fn between(state: &ClusterState, node: &NodeId, other: &NodeId) -> Result<Vec<String>, Status> {
     let addresses = |node: &NodeId| {
         let description = state.nodes.get(node).map(|node| &node.description);

@@ -1,4 +1,4 @@
-//! Secrets and configs that people make by hand.
+//! Secrets and configs that users create manually.
 
 use roster_model::spec::{FileSource, MAX_FILE, StackSpec};
 use roster_proto::{
@@ -50,7 +50,8 @@ pub(super) fn is_viewer(extensions: &tonic::Extensions) -> bool {
     extensions.get::<Origin>().is_some_and(|origin| origin.caller.starts_with("viewer/"))
 }
 
-/// A plan tells whether a content is the present one: who may not know it must not be able to guess it so.
+/// A plan reveals whether a content equals the stored one. Viewers may not read contents, so they must not be able to
+/// guess them that way.
 pub(super) fn refuse_guesses<T>(request: &Request<T>, stack: &StackSpec) -> Result<(), Status> {
     if is_viewer(request.extensions()) && stack.files.values().any(|source| matches!(source, FileSource::Open(_))) {
         return Err(Status::permission_denied(

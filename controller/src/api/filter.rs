@@ -1,7 +1,7 @@
-//! What a caller named, found in the state. Pure.
+//! Resolves the names that a caller gives against the state. Pure.
 //!
-//! People write `web`, `hello/web`, `web.2` or the beginning of a task's id; what comes out names services, slots and
-//! tasks exactly. What fits several things is refused with the list of them, what fits nothing with the nearest name.
+//! Users write `web`, `hello/web`, `web.2` or a task id prefix; the result identifies services, slots and tasks
+//! exactly. An ambiguous name is refused with the list of matches, an unknown name with the closest existing one.
 
 mod gone;
 
@@ -18,7 +18,7 @@ use crate::state::{ClusterState, Service};
 /// Candidates listed in an error; more are counted.
 const LISTED: usize = 8;
 
-/// Of a stack, a service in it, and a slot that is a node, together.
+/// Maximum combined length of a stack name, a service name and a slot that is a node name.
 const LONGEST_NAME: usize = 256;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -33,7 +33,7 @@ pub enum FilterError {
     NotFound { what: &'static str, given: String, hint: String },
 }
 
-/// What a filter means in the state it was resolved against. What is `None` does not narrow.
+/// A filter resolved against a state. A field that is `None` matches everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selection {
     stack: Option<StackName>,
@@ -44,9 +44,9 @@ pub struct Selection {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum TaskSelection {
-    /// One task, whatever takes its place.
+    /// One specific task, even after it is replaced.
     Task(TaskId, ServiceId),
-    /// Whoever holds the slot.
+    /// Whichever task occupies the slot.
     Slot(ServiceId, Slot),
 }
 
@@ -69,8 +69,8 @@ impl Selection {
         Ok(selection)
     }
 
-    /// What people call a thing: a replica (`web.2`), which no other name looks like, a service, a stack, or a task's id;
-    /// the first that exists, in this order.
+    /// Resolves a name as a replica (`web.2`, which looks like no other kind of name), a service, a stack or a task id.
+    /// The first match in this order wins.
     pub fn named(state: &ClusterState, name: &str) -> Result<Self, FilterError> {
         let shown = || name.chars().take(LONGEST_NAME).collect();
         if name.len() > LONGEST_NAME {
@@ -122,7 +122,7 @@ impl Selection {
         self.node.as_ref().is_none_or(|node| node == id)
     }
 
-    /// Only this task, so that what comes after it does not belong.
+    /// The task id, if exactly one task is selected and its replacements are not.
     pub fn single_task(&self) -> Option<&TaskId> {
         match &self.task {
             Some(TaskSelection::Task(id, _)) => Some(id),
@@ -130,22 +130,22 @@ impl Selection {
         }
     }
 
-    /// Narrower than services.
+    /// Whether the selection is narrower than whole services.
     pub fn narrows_tasks(&self) -> bool {
         self.task.is_some() || self.node.is_some()
     }
 
-    /// Narrows by anything but the node.
+    /// Whether the selection filters by anything other than the node.
     pub fn names_services(&self) -> bool {
         self.stack.is_some() || self.service.is_some() || self.task.is_some()
     }
 
-    /// Of the stack as a whole, not of one service in it.
+    /// Whether the whole stack is selected, not just one of its services.
     pub fn has_stack(&self, name: &StackName) -> bool {
         self.stack.as_ref().is_none_or(|stack| stack == name) && self.service.is_none() && !self.narrows_tasks()
     }
 
-    /// Of a task the state no longer holds: where it ran is not known any more.
+    /// Whether a task that is no longer in the state is selected. Its node is unknown by then.
     pub fn has_forgotten_task(&self, task: &TaskId, service: &ServiceId, slot: &Slot) -> bool {
         self.has_service(service)
             && match &self.task {
@@ -157,7 +157,7 @@ impl Selection {
     }
 }
 
-/// The nodes named, each of which must exist.
+/// Resolves a node name. The node must exist.
 pub fn resolve_node(state: &ClusterState, name: &str) -> Result<NodeId, FilterError> {
     let id = NodeId::new(name)?;
     if state.nodes.contains_key(&id) {
@@ -209,7 +209,7 @@ fn resolve_service(state: &ClusterState, stack: Option<&StackName>, name: &str) 
     }
 }
 
-/// By its `container_name` or another name that it has on a network.
+/// Whether `name` is the service's `container_name` or another of its network aliases.
 fn is_called(service: &Service, name: &str) -> bool {
     service.task_spec().networks.iter().any(|connection| connection.aliases.contains(name))
 }
@@ -230,7 +230,7 @@ fn resolve_slot(
 ) -> Result<TaskSelection, FilterError> {
     let has = |id: &&ServiceId| state.slots_of(id).any(|candidate| candidate.to_string() == slot);
     let service = match resolve_service(state, within.stack.as_ref(), service) {
-        // Of several services of that name those count that have such a task.
+        // Of several services with that name, consider only those that have this slot.
         Err(FilterError::Ambiguous { .. }) => {
             let named = || state.services.keys().filter(|id| id.name.as_str() == service);
             let mut fitting = named().filter(has);
@@ -268,7 +268,7 @@ fn resolve_task_id(state: &ClusterState, within: &Selection, prefix: &str) -> Re
     };
     let mut found = fitting();
     match (found.next(), found.next()) {
-        // A whole id may begin another one.
+        // A complete id may be a prefix of another id.
         (Some((id, task)), _) if id.as_str() == prefix => Ok(TaskSelection::Task(id.clone(), task.service.clone())),
         (Some((id, task)), None) => Ok(TaskSelection::Task(id.clone(), task.service.clone())),
         (Some(_), Some(_)) => {
@@ -301,7 +301,7 @@ fn ambiguous(what: &'static str, given: &str, candidates: impl Iterator<Item = S
 
 fn not_found(what: &'static str, given: &str, candidates: impl Iterator<Item = String>) -> FilterError {
     let near = candidates.map(|candidate| (distance(given, &candidate), candidate)).min();
-    // Further away than this, the name is no help.
+    // A name at a greater edit distance is not a useful suggestion.
     let tolerance = (given.len() + 1) / 3;
     let hint = match near {
         Some((away, name)) if away <= tolerance => format!(": did you mean {name:?}?"),
@@ -319,7 +319,7 @@ fn listing(what: &str) -> &'static str {
     }
 }
 
-/// Levenshtein's: single-letter insertions, deletions and substitutions that turn the one into the other.
+/// Levenshtein distance: the number of single-character insertions, deletions and substitutions that turn `a` into `b`.
 fn distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();

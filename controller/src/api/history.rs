@@ -1,4 +1,4 @@
-//! What was applied before, and applying it again.
+//! Stack revision history, and re-applying an earlier revision.
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
@@ -17,7 +17,7 @@ use crate::{
     status::invalid_id,
 };
 
-/// What is to be remembered of an apply; nothing while controllers of earlier releases are members, which would not.
+/// The history record for an apply. `None` while any member runs an earlier release, which would not store it.
 pub(super) fn record(
     state: &ClusterState,
     stack: &StackSpec,
@@ -32,7 +32,7 @@ fn unreadable(error: io::Error) -> Status {
     Status::internal(format!("the stack's history cannot be read or written: {error}"))
 }
 
-/// The stack that is wanted again, and its number.
+/// The spec of the requested earlier revision, and its number.
 pub(super) fn earlier(state: &ClusterState, earlier: &wire::EarlierStack) -> Result<(StackSpec, u32), Status> {
     let name = StackName::new(earlier.stack.as_str()).map_err(invalid_id)?;
     let revisions = &history(state, &name)?.revisions;
@@ -58,7 +58,7 @@ fn numbered<'a>(stack: &StackName, all: &'a [Revision], number: u32) -> Result<&
     })
 }
 
-/// What an apply of the later one would change of the earlier one, whichever was first.
+/// The changes that applying revision `after` would make to revision `before`, whichever of them is older.
 pub(super) fn compare(
     state: &ClusterState,
     request: &wire::CompareRevisionsRequest,
@@ -79,7 +79,7 @@ pub(super) fn compare(
     Ok(wire::CompareRevisionsResponse { before: before.number, after: after.number, changes: Some(plan.into()) })
 }
 
-/// Whether they have the same content, never what it is.
+/// Reports whether the contents differ, never the contents themselves.
 fn file_differences(mut was: BTreeMap<FileId, FileSource>, is: &BTreeMap<FileId, FileSource>) -> Vec<FilePlan> {
     let mut plans = Vec::new();
     for (file, source) in is {
@@ -94,7 +94,7 @@ fn file_differences(mut was: BTreeMap<FileId, FileSource>, is: &BTreeMap<FileId,
     plans
 }
 
-/// Those that the stacks need to go back by one revision, and services by one update.
+/// The images needed to roll stacks back by one revision and services by one update.
 pub(super) fn previous_images(state: &ClusterState) -> Result<Vec<String>, Status> {
     let earlier = state.services.values().filter_map(|service| service.rollout.earlier.as_ref());
     let mut images: Vec<String> = earlier.map(|earlier| earlier.spec.task.image.clone()).collect();
@@ -113,13 +113,13 @@ fn history<'a>(state: &'a ClusterState, name: &StackName) -> Result<&'a History,
 }
 
 pub(super) async fn list(state: Arc<ClusterState>, stack: String) -> Reply<wire::RevisionsResponse> {
-    // Off the runtime's threads: many revisions of a large stack are much to unpack.
+    // Runs on a blocking thread: decompressing many revisions of a large stack is slow.
     let listed = tokio::task::spawn_blocking(move || revisions(&state, &stack)).await;
     let revisions = listed.map_err(|error| Status::internal(format!("listing the revisions broke: {error}")))??;
     Ok(Response::new(wire::RevisionsResponse { revisions }))
 }
 
-/// With what each has changed.
+/// Lists the revisions with the changes that each one made.
 fn revisions(state: &ClusterState, stack: &str) -> Result<Vec<wire::Revision>, Status> {
     let wanted = match stack {
         "" => state.history.values().map(AsRef::as_ref).collect(),

@@ -1,5 +1,5 @@
-//! Images: every call is carried out by each node named, by all that are Ready when none is; but for images that people
-//! bring or make, which a few nodes keep for all ([`share`]).
+//! Image operations. Each call runs on the named nodes, or on all Ready nodes if none is named. The exception is images
+//! that users load or build, which a few nodes store for the whole cluster ([`share`]).
 
 mod import;
 pub(super) mod remove;
@@ -31,14 +31,14 @@ use crate::{
     state::ClusterState,
 };
 
-/// An archive travels on in pieces of at most this size.
+/// Maximum chunk size when forwarding an archive.
 const CHUNK: usize = 256 * 1024;
 
 pub(crate) type Images = Vec<wire::ImageInfo>;
-/// What each node says, in their order.
+/// One response per node, in the order of the nodes.
 pub(crate) type Answers = Vec<Result<Images, AskError>>;
 
-/// The nodes that are meant.
+/// Resolves the node names. Without names, returns all Ready nodes.
 pub(super) fn nodes(state: &ClusterState, names: &[String]) -> Result<Vec<NodeId>, Status> {
     if !names.is_empty() {
         let mut nodes = Vec::with_capacity(names.len());
@@ -58,7 +58,7 @@ pub(super) fn nodes(state: &ClusterState, names: &[String]) -> Result<Vec<NodeId
     Ok(nodes)
 }
 
-/// One node of each kind first, from which the others get the layers.
+/// Pulls on one node per architecture first, so that the others can fetch the layers from it.
 pub(super) async fn pull(
     state: &ClusterState,
     broker: &Arc<Broker>,
@@ -95,7 +95,7 @@ pub(super) async fn list(broker: &Arc<Broker>, nodes: &[NodeId]) -> Result<Image
     whole(join_all(nodes.iter().map(|node| ask(broker, node, request.clone()))).await)
 }
 
-/// The error of a call that some nodes carried out and others did not. `done`: what the former did.
+/// The error for a call that succeeded on only some nodes. `done` describes what those nodes did.
 pub(super) fn partial_failure(errors: Vec<AskError>, done: &str, nodes: &[String]) -> Status {
     let status = Status::from(AskErrors(errors));
     match nodes {
@@ -104,7 +104,7 @@ pub(super) fn partial_failure(errors: Vec<AskError>, done: &str, nodes: &[String
     }
 }
 
-/// An image of the caller's.
+/// Loads an image archive that the caller uploads.
 pub(super) async fn load(
     state: &ClusterState,
     broker: &Arc<Broker>,
@@ -126,7 +126,7 @@ pub(super) async fn load(
     }
     let load = wire::ImageLoad { base: String::new(), import: header.import };
     let (images, errors) = told(hand_on(broker, &nodes, &load, data(archive)).await?);
-    // Where nobody chose the nodes, others do as well.
+    // If the user did not choose the nodes, other nodes can replace those that failed.
     if !errors.is_empty() && (reach != Reach::OnDemand || images.is_empty()) {
         return Err(AskErrors(errors).into());
     }
@@ -136,7 +136,7 @@ pub(super) async fn load(
     Ok(shared)
 }
 
-/// The pieces of an archive that a caller sends.
+/// The chunks of the archive that the caller uploads.
 fn data(archive: Streaming<wire::LoadImageRequest>) -> impl Stream<Item = Result<Bytes, Status>> {
     stream::try_unfold((archive, Bytes::new()), |(mut archive, mut rest)| async move {
         while rest.is_empty() {
@@ -154,7 +154,7 @@ fn data(archive: Streaming<wire::LoadImageRequest>) -> impl Stream<Item = Result
     })
 }
 
-/// Hands an archive on to the nodes as it arrives, at the pace of the slowest; no more than a few pieces are held.
+/// Forwards an archive to the nodes as it arrives, at the speed of the slowest node. Only a few chunks are buffered.
 pub(super) async fn hand_on(
     broker: &Arc<Broker>,
     nodes: &[NodeId],
@@ -163,7 +163,7 @@ pub(super) async fn hand_on(
 ) -> Result<Answers, Status> {
     let (mut answers, mut uploads) = (Vec::with_capacity(nodes.len()), Vec::with_capacity(nodes.len()));
     for node in nodes {
-        // One that has gone does not keep it from the others.
+        // An unreachable node does not block the transfer to the others.
         answers.push(match broker.ask_with_upload(node, Request::ImageLoad(load.clone())).await {
             Ok((answer, upload)) => {
                 uploads.push(upload);
@@ -181,17 +181,17 @@ pub(super) async fn hand_on(
             let mut taken = taken.iter();
             uploads.retain(|_| taken.next().is_some_and(Result::is_ok));
         }
-        // One that takes no more says why in its answer.
+        // A node that stops accepting data gives the reason in its response.
         let _refused = join_all(uploads.into_iter().map(Upload::finish)).await;
         Ok::<_, Status>(())
     };
     let said = answers.into_iter().map(|answer| async { answer?.images().await });
     let answered = async { Ok(join_all(said).await) };
-    // An archive that breaks off ends both: what is dropped tells the agents.
+    // A truncated archive cancels both futures; dropping them notifies the agents.
     Ok(futures::try_join!(sent, answered)?.1)
 }
 
-/// Those that services want or may go back to, as they write them.
+/// The images that services use or may roll back to, as written in their specs.
 pub(crate) fn in_use(state: &ClusterState) -> Result<BTreeSet<String>, Status> {
     let specs = state.services.values().flat_map(|service| service.specs.values());
     let mut in_use: BTreeSet<String> = specs.map(|spec| spec.image.clone()).collect();
@@ -199,7 +199,7 @@ pub(crate) fn in_use(state: &ClusterState) -> Result<BTreeSet<String>, Status> {
     Ok(in_use)
 }
 
-/// Brings an image from one node to others, without the layers of `base`.
+/// Copies an image from one node to others, without the layers of `base`.
 pub(crate) async fn copy(
     broker: &Arc<Broker>,
     from: &NodeId,
@@ -217,7 +217,7 @@ pub(crate) async fn copy(
             Some(_) => Err(otherwise(&archive)),
         }
     }));
-    // What cannot be sent is refused before anybody is asked to take it.
+    // If the image cannot be sent, fail before any node is asked to load it.
     let first = first(from, &mut pieces).await?;
     let load = wire::ImageLoad { base: base.to_owned(), import: None };
     hand_on(broker, to, &load, stream::once(ready(Ok(first))).chain(pieces)).await
@@ -239,7 +239,7 @@ async fn ask(broker: &Arc<Broker>, node: &NodeId, request: Request) -> Result<Im
     broker.ask(node, request).await?.images().await
 }
 
-/// All nodes' images, or all nodes' errors.
+/// The images of all nodes, or all errors if any node failed.
 fn whole(answers: Answers) -> Result<Images, Status> {
     let (images, errors) = told(answers);
     if errors.is_empty() { Ok(images) } else { Err(AskErrors(errors).into()) }

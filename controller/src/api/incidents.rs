@@ -1,4 +1,4 @@
-//! Failures: those that are over from the state, the others from the leader.
+//! Incidents: closed ones come from the state, open ones from the leader.
 
 use roster_model::{incident::Incident, time::Timestamp};
 use roster_proto::wire;
@@ -15,7 +15,7 @@ pub(super) fn listed(
     let over = state.incidents.iter().map(|incident| Incident::clone(incident));
     let is_asked_for = |incident: &Incident| incident.at >= since && selection.has_incident(incident);
     let mut incidents: Vec<Incident> = over.chain(open).filter(is_asked_for).collect();
-    // Those that took long come into the state late.
+    // Long incidents are added to the state late.
     incidents.sort_by_key(|incident| incident.at);
     let oldest = state.incidents.front().filter(|_| state.incidents.len() >= INCIDENTS_KEPT);
     wire::IncidentsResponse {

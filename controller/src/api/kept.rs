@@ -1,4 +1,4 @@
-//! Failed containers that are kept for inspection: which one is meant. Pure, but for asking its node.
+//! Finds failed containers that are kept for inspection. Pure, except for querying the container's node.
 
 use std::sync::Arc;
 
@@ -9,10 +9,10 @@ use tonic::Status;
 use super::filter::Selection;
 use crate::{dispatch::broker::Broker, state::ClusterState};
 
-/// Named in an error.
+/// Maximum names listed in an error.
 const LISTED: usize = 4;
 
-/// The one failed container that the name means: a replica's, a service's with one replica, or that of a task's id.
+/// The single failed container that the name refers to: a replica, a service with one replica, or a task id.
 pub(super) fn find(state: &ClusterState, name: &str) -> Result<Arc<Task>, Status> {
     let selection = Selection::named(state, name)?;
     let services = state.services.keys().filter(|id| selection.has_service(id));
@@ -33,7 +33,7 @@ pub(super) fn find(state: &ClusterState, name: &str) -> Result<Arc<Task>, Status
     }
 }
 
-/// The one that runs; where none does, the one that is kept; or that one if it is asked for.
+/// The running task, or the kept failed task if `failed` is set or no task is running.
 pub(super) fn running_or_kept(
     state: &ClusterState,
     name: &str,
@@ -49,7 +49,7 @@ pub(super) fn running_or_kept(
     }
 }
 
-/// How it ended, in words.
+/// A description of why the task failed.
 pub(super) fn failure(task: &Task) -> String {
     task.status.cause.as_ref().map_or_else(|| task.status.state.to_string(), ToString::to_string)
 }

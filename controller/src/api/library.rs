@@ -1,4 +1,4 @@
-//! Names, contents and archives of the nodes' images.
+//! Image library API: tag, inspect, save, push, search and prune the nodes' images.
 
 use futures::future::join_all;
 use roster_model::id::NodeId;
@@ -36,7 +36,7 @@ impl Library for Api {
                 Err(error) => errors.push(error),
             }
         }
-        // A node without it is an error only when all are.
+        // A missing image is an error only if no node has it.
         match (errors.is_empty(), images.is_empty()) {
             (false, _) => {
                 let tagged: Vec<String> = images.into_iter().map(|image| image.node).collect();
@@ -142,7 +142,7 @@ impl Library for Api {
 }
 
 impl Api {
-    /// The first node that has the image, and what it says of it.
+    /// The first node that has the image, and the details that it reports.
     async fn found(&self, reference: &str, node: &str) -> Result<(NodeId, wire::ImageDetails), Status> {
         let named: Vec<String> = Some(node.to_owned()).filter(|node| !node.is_empty()).into_iter().collect();
         let nodes = images::nodes(&self.cluster.read(), &named)?;

@@ -1,9 +1,9 @@
-//! Live in a container: one task is chosen, and what its caller and its agent say to each other is passed on.
+//! Interactive container sessions (exec, attach, copy): selects one task and relays messages between the caller and its
+//! agent.
 //!
-//! Guarantees: what arrives is checked before an agent is asked; a caller is never further ahead than
-//! [`INPUT_WINDOW`], so that its signals and the new sizes of its terminal always get through; a caller that goes away
-//! without detaching cancels the request, and so ends what it began. Absent: buffering beyond that window, and repeating
-//! anything.
+//! Guarantees: requests are validated before they reach an agent; a caller is never more than [`INPUT_WINDOW`] ahead,
+//! so its signals and terminal resizes always get through; a caller that disconnects without detaching cancels the
+//! request, which stops what it started. Deliberately absent: buffering beyond that window, and retries.
 
 mod target;
 
@@ -29,7 +29,7 @@ use crate::{
     state::ClusterState,
 };
 
-/// In which a caller must say what it wants.
+/// Timeout for the caller's first message, which says what to do.
 const FIRST_MESSAGE: Duration = Duration::from_secs(5);
 
 type Replies = mpsc::Sender<Result<wire::LiveResponse, Status>>;
@@ -54,7 +54,7 @@ impl Live for Api {
         let Some(node) = &task.node else {
             return Err(Status::internal(format!("task {} runs nowhere", task.id)));
         };
-        // Arguments may be secret; the program's name says enough.
+        // Arguments may be secret, so log only the program name.
         tracing::info!(%caller, task = %task.id, name = %task.name(), %node, what = what(&work), "live in a container");
         let live = wire::TaskLive { task: task.id.to_string(), work: Some(wire::LiveWork { work: Some(work) }) };
         let (answer, upload) = self.broker.ask_with_upload(node, AgentRequest::Live(live)).await?;
@@ -80,7 +80,7 @@ impl Live for Api {
     }
 }
 
-/// What runs; where that cannot be, and the work can be done in what has failed, that.
+/// The running task, or else the kept failed task if the operation works on failed containers.
 fn found(state: &ClusterState, name: &str, failed: bool, work: &Work) -> Result<Found, Status> {
     let suits = match work {
         Work::Program(program) => program.tools,
@@ -107,7 +107,7 @@ fn response(part: live_response::Part) -> wire::LiveResponse {
     wire::LiveResponse { part: Some(part) }
 }
 
-/// What the agent says, up to how it ended.
+/// Forwards the agent's output until it reports an exit or a detach.
 async fn pass_on(mut answer: Answer, replies: &Replies, taken: &AtomicU64) -> Result<(), Status> {
     let mut ended = false;
     while let Some(part) = answer.next().await {
@@ -131,7 +131,7 @@ async fn pass_on(mut answer: Answer, replies: &Replies, taken: &AtomicU64) -> Re
     Err(Status::unavailable(format!("node {} did not say how it ended", answer.node())))
 }
 
-/// What the caller says. Ends only with an error: when the caller has no more to say, the answer is waited for.
+/// Forwards the caller's input. Returns only on error: after the input ends, the response must still be awaited.
 async fn feed(
     mut input: Streaming<wire::LiveRequest>,
     upload: Upload,
@@ -153,7 +153,7 @@ async fn feed(
             return Err(Status::resource_exhausted(format!("more than {INPUT_WINDOW} bytes of input are under way")));
         }
         if upload.send_input(wire::LiveInput { input: Some(input) }).await.is_err() {
-            // The answer says why.
+            // The response gives the reason.
             break;
         }
     }
@@ -188,7 +188,7 @@ fn check_program(program: &wire::Program) -> Result<(), String> {
         if word.len() > MAX_WORD {
             return Err(format!("an argument or variable has {} bytes, the kernel takes {MAX_WORD}", word.len()));
         }
-        // As the kernel counts: each has a pointer too.
+        // Count as the kernel does: each string also takes a pointer.
         total += word.len() + 1 + size_of::<usize>();
     }
     if total > MAX_WORDS {

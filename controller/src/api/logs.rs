@@ -1,8 +1,8 @@
-//! The lines of many tasks as one stream.
+//! Merges the logs of several tasks into one stream.
 //!
-//! Without follow: the lines of every matching task that is kept, merged by time, then the end. With follow: each
-//! task's lines as they come; tasks that start later are joined, and an agent that was away for a while is asked again
-//! from the last line on. Absent: buffering. A slow caller slows the agents' reading down, nothing else.
+//! Without follow: sends the lines of every matching task still in the state, merged by time, then ends. With follow:
+//! sends each task's lines as they arrive, adds tasks that start later, and resumes after the last line when an agent
+//! reconnects. Deliberately absent: buffering. A slow caller only slows down the agents' reading.
 
 mod last;
 
@@ -31,19 +31,19 @@ use crate::{
     status::{invalid_id, retry_safe},
 };
 
-/// Tasks whose logs one caller reads at a time.
+/// Maximum number of tasks whose logs one caller reads at a time.
 const MAX_TASKS: usize = 2_000;
 
-/// Before an agent is asked again.
+/// Delay before retrying a request to an agent.
 const ASK_AGAIN: Duration = Duration::from_millis(50);
 
 type Lines = mpsc::Sender<Result<wire::LogLine, Status>>;
 
-/// The last line that a caller has of a task. A container writes many lines in one moment.
+/// The last line of a task that a caller has received. Many lines can share one timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Position {
     nanos: u64,
-    /// Of those of this moment.
+    /// Number of lines received with this timestamp.
     lines: u32,
 }
 
@@ -54,7 +54,7 @@ impl Position {
     }
 }
 
-/// What a caller has of each task, who goes on after a break.
+/// Parses the position in each task's log from a caller that resumes after an interruption.
 pub(super) fn seen(seen: BTreeMap<String, wire::LogPosition>) -> Result<BTreeMap<TaskId, Position>, Status> {
     if seen.len() > MAX_TASKS {
         return Err(Status::invalid_argument(format!("field seen: names more than {MAX_TASKS} tasks")));
@@ -83,7 +83,7 @@ impl Logs {
         mut query: wire::LogQuery,
         seen: BTreeMap<TaskId, Position>,
     ) -> Self {
-        // Who goes on has had the end of what was there; whatever else there is now is new.
+        // A resuming caller already has the tail; all further lines are new.
         if !seen.is_empty() {
             query.tail = None;
         }
@@ -94,7 +94,8 @@ impl Logs {
         if self.query.follow { self.follow(lines).await } else { self.merge(lines).await }
     }
 
-    /// What is missing because a node could not be asked is told at the end, after what there is.
+    /// Sends the lines merged by time. Nodes that could not be queried are reported at the end, after the available
+    /// lines.
     async fn merge(self, lines: Lines) -> Result<(), Status> {
         let tasks = self.started(&self.cluster.read())?;
         let mut errors = Vec::new();
@@ -118,7 +119,7 @@ impl Logs {
         }
         while let Some(Reverse(Head { line, index, .. })) = heads.pop() {
             let mut next = Some(Ok(line));
-            // Of a line that comes in parts nothing else is in between.
+            // Do not interleave other lines with the parts of a partial line.
             while let Some(Ok(line)) = next.take() {
                 let goes_on = line.partial;
                 if lines.send(Ok(line)).await.is_err() {
@@ -132,7 +133,7 @@ impl Logs {
             push_head(&mut heads, &mut errors, index, next);
         }
         let absent = |error: &AskError| matches!(error, AskError::Failed { kind: wire::failure::Kind::NotFound, .. });
-        // The log of an old task may have gone with its container.
+        // The log of an old task may have been removed with its container.
         if tasks.len() > 1 {
             errors.retain(|error| !absent(error));
         }
@@ -154,7 +155,7 @@ impl Logs {
                     let tail = match shares.get(&task.id) {
                         Some(tail) => *tail,
                         None if there.contains(&task.id) => continue,
-                        // Of a task that came later, every line is new.
+                        // For a task that started later, every line is new.
                         None => None,
                     };
                     let query = wire::LogQuery { tail, ..self.query };
@@ -178,14 +179,14 @@ impl Logs {
         }
     }
 
-    /// The moment has come after which no line is wanted.
+    /// Whether the query's `until` time has passed.
     fn is_over(&self) -> bool {
         self.query.until.is_some_and(|until| Timestamp(until) < self.cluster.now())
     }
 
     async fn until(&self) {
         match self.query.until {
-            // So that it has passed by then.
+            // Sleep slightly longer, so that the time has passed on waking.
             Some(until) => tokio::time::sleep(Timestamp(until).since(self.cluster.now()) + ASK_AGAIN).await,
             None => std::future::pending().await,
         }
@@ -202,14 +203,14 @@ impl Logs {
         position: Option<Position>,
     ) -> Result<Source, AskError> {
         if let Some(position) = position {
-            // The agent begins with the microsecond of the last line; what of it was seen is passed over.
+            // The agent starts at the microsecond of the last line; lines already received are skipped.
             query.since = Some(position.nanos / 1_000);
             query.tail = None;
         }
         Source::open(&self.broker, task, query, position).await
     }
 
-    /// Those that have, or had, a container, oldest first in each slot.
+    /// The selected tasks that have or had a container, oldest first in each slot.
     fn started(&self, state: &ClusterState) -> Result<Vec<Arc<Task>>, Status> {
         let has_log = |task: &Task| {
             task.node.is_some() && (task.status.started.is_some() || task.status.state == TaskState::Running)
@@ -234,12 +235,12 @@ impl Logs {
     }
 }
 
-/// One task's lines, a part at a time.
+/// One task's log lines, read in batches.
 struct Source {
     task: Arc<Task>,
     answer: Answer,
     lines: VecDeque<wire::LogLine>,
-    /// Up to here, lines are passed over.
+    /// Lines up to this position are skipped.
     skip: Option<Position>,
 }
 
@@ -262,7 +263,7 @@ impl Source {
                 if self.was_seen(line.nanos) {
                     continue;
                 }
-                // An agent tells of the task it was asked for, whatever it says.
+                // Attribute the line to the requested task, whatever the agent claims.
                 line.task = self.task.id.to_string();
                 line.name = self.task.name();
                 return Some(Ok(line));
@@ -300,19 +301,19 @@ impl Source {
     }
 }
 
-/// Follows one task until its container ends.
+/// Follows one task's log until its container exits.
 struct Follower {
     logs: Logs,
     task: Arc<Task>,
     query: wire::LogQuery,
-    /// Of the last line that was sent.
+    /// Position of the last line that was sent.
     position: Option<Position>,
     lines: Lines,
 }
 
 impl Follower {
     async fn run(mut self) -> Result<(), Status> {
-        // Subscribed before asking: a session that opens meanwhile is not missed.
+        // Subscribe before the request, so that a session that opens in between is not missed.
         let mut opened = self.logs.broker.sessions().opened();
         loop {
             opened.mark_unchanged();
@@ -348,7 +349,7 @@ impl Follower {
         Ok(())
     }
 
-    /// Waits for the node's next session; false once the task has ended, or all that is wanted was, without one.
+    /// Waits for the node's next session. Returns false if the task exits or the `until` time passes first.
     async fn agent_back(&self, opened: &mut tokio::sync::watch::Receiver<u64>) -> Result<bool, Status> {
         let node = self.task.node.as_ref().expect("a task that has started is bound to a node");
         let mut states = self.logs.cluster.watch();
@@ -357,7 +358,7 @@ impl Follower {
         };
         loop {
             if self.logs.broker.sessions().get(node).is_some() {
-                // Its session held and only the answer broke off, or it is back: not at once, lest this spins.
+                // Either only the response broke off, or the agent has reconnected. Wait briefly to avoid a busy loop.
                 tokio::time::sleep(ASK_AGAIN).await;
                 return Ok(true);
             }
@@ -373,7 +374,7 @@ impl Follower {
     }
 }
 
-/// The next line of one source, ordered by its moment, then by its source.
+/// The next line of one source, ordered by timestamp, then by source.
 struct Head {
     nanos: u64,
     index: usize,

@@ -1,4 +1,4 @@
-//! What people ask about networks.
+//! The network API.
 
 use roster_model::{id::NetworkName, spec::NetworkSpec};
 use roster_proto::wire::{self, networks_server::Networks};
@@ -29,7 +29,7 @@ impl Networks for Api {
         Ok(self.stream(async move |replies| {
             let version = state.version.0;
             let networks = state.networks.values().map(|network| state.network_info(network).into());
-            // With the first page alone: a list that comes in pieces is put together.
+            // Send `behind` only with the first page, because the client merges the pages.
             let answers = Pages::of(networks).map(|networks| {
                 let behind = std::mem::take(&mut behind);
                 wire::ListNetworksResponse { networks, version, behind }

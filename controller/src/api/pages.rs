@@ -1,19 +1,19 @@
-//! Long answers in several messages, so that no message grows with the cluster.
+//! Splits long responses into several messages, so that no message grows with the cluster.
 //!
-//! Guarantees: no more of an answer is in memory than its caller has room for, however slowly it reads; the items of one
-//! answer are of one version.
+//! Guarantees: however slowly the caller reads, only as much of a response is in memory as its stream can buffer; all
+//! items of a response come from one state version.
 
 use prost::Message;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-/// A message ends with the item that reaches this.
+/// A page ends with the item that reaches this size.
 pub(super) const PAGE_BYTES: usize = 256 << 10;
 
-/// Cuts what comes into pages.
+/// Splits an iterator's items into pages.
 pub(super) struct Pages<I> {
     items: I,
-    /// There is always one page, if only an empty one.
+    /// There is always at least one page, possibly empty.
     begun: bool,
 }
 
@@ -42,7 +42,7 @@ impl<T: Message, I: Iterator<Item = T>> Iterator for Pages<I> {
     }
 }
 
-/// Sends every page until the caller goes.
+/// Sends every page, stopping if the caller disconnects.
 pub(super) async fn send<P>(
     pages: impl Iterator<Item = P>,
     replies: mpsc::Sender<Result<P, Status>>,

@@ -1,4 +1,4 @@
-//! Where replicas are, and where they would be: spreading services evenly, and stacks on nodes that are made up.
+//! Placement API: rebalances services, and simulates stacks on hypothetical nodes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,11 +30,11 @@ use crate::{
     status::{invalid_id, retry_safe},
 };
 
-/// In one simulation. Larger ones would keep a controller busy for too long.
+/// Limits per simulation. Larger ones would keep a controller busy for too long.
 const MAX_NODES: usize = 1_000;
 const MAX_REPLICAS: u64 = 10_000;
 
-/// A simulation takes a processor for itself: one at a time.
+/// A simulation occupies a whole CPU core, so only one runs at a time.
 static FREE: Semaphore = Semaphore::const_new(1);
 
 #[tonic::async_trait]
@@ -51,7 +51,7 @@ impl Scheduler for Api {
         all_know(&state, FEATURES, "cannot spread services evenly")?;
         let services = services(&state, &request.into_inner().names)?;
         let plan = self.rebalancing(state, services).await?;
-        // The others are as even as they can be.
+        // The other services are already as balanced as possible.
         let services: BTreeSet<ServiceId> = plan.moves.iter().map(|it| it.service.clone()).collect();
         let changed = change(&self.cluster, id, Command::Rebalance { services }).await?;
         Ok(Response::new(wire::RebalanceResponse { version: changed.version.0, plan: Some(plan.into()) }))
@@ -77,7 +77,7 @@ impl Scheduler for Api {
 }
 
 impl Api {
-    /// Off the runtime's threads: it takes as many rounds of planning as there are batches.
+    /// Runs on a blocking thread: it takes one planning round per batch.
     async fn rebalancing(
         &self,
         state: Arc<ClusterState>,
@@ -89,7 +89,7 @@ impl Api {
     }
 }
 
-/// Those that the names mean, or all. What runs once stays where it is.
+/// The named services, or all if none is named. One-off services are never moved.
 fn services(state: &ClusterState, names: &[String]) -> Result<BTreeSet<ServiceId>, Status> {
     let lasts =
         |id: &&ServiceId| state.services.get(*id).is_some_and(|service| service.one_off.is_none() && !service.removing);
@@ -107,7 +107,7 @@ fn services(state: &ClusterState, names: &[String]) -> Result<BTreeSet<ServiceId
     Ok(services)
 }
 
-/// By node, from when on replicas move to it, where that is still to come.
+/// For each node, the future time from which replicas are rebalanced onto it.
 pub(super) fn settling(state: &ClusterState, clock: &Clock) -> BTreeMap<String, u64> {
     plan::settling(state, clock).into_iter().map(|(node, at)| (node.to_string(), at.0)).collect()
 }
@@ -180,7 +180,7 @@ fn simulated_node(state: &ClusterState, node: &NodeId) -> wire::SimulatedNode {
 
 fn unplaced((task, cause): (Arc<Task>, Cause)) -> wire::UnplacedReplica {
     let reason = match cause {
-        // Since when would be a moment of the simulation, which means nothing to people.
+        // The cause's timestamp would be simulated time, which means nothing to the user.
         Cause::NodeDown { volume: None, directory: None, .. } => {
             "its node is lost, and no other can take it".to_owned()
         }

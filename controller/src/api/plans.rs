@@ -1,4 +1,4 @@
-//! What an apply would do, and why tasks are where they are.
+//! Dry runs of an apply, and explanations of task placement.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,7 +16,7 @@ use crate::{
 };
 
 impl Api {
-    /// Off the runtime's threads: a large stack is planned for in many rounds.
+    /// Runs on a blocking thread: planning a large stack takes many rounds.
     pub(super) async fn plan_of(
         &self,
         state: Arc<ClusterState>,
@@ -37,7 +37,7 @@ impl Api {
     }
 }
 
-/// Off the runtime's threads: each task is weighed against every node.
+/// Runs on a blocking thread: each task is scored against every node.
 pub(super) async fn choices_of(
     state: Arc<ClusterState>,
     selection: Selection,

@@ -1,4 +1,4 @@
-//! What may be proposed while controllers of earlier releases are members.
+//! Version gates: restricts what may be proposed while any member runs an earlier release.
 
 use std::sync::Arc;
 
@@ -15,18 +15,18 @@ use crate::{
     state::{ClusterState, Service},
 };
 
-/// The controllers' protocol that knows what one does with containers: [`Command::Restart`], [`Command::RunOnce`].
+/// The controller protocol version that added the container operations [`Command::Restart`] and [`Command::RunOnce`].
 ///
 /// [`Command::Restart`]: crate::state::command::Command::Restart
 /// [`Command::RunOnce`]: crate::state::command::Command::RunOnce
 pub(super) const CONTAINERS: u32 = 2;
 
-/// Whether no member would stumble over a command of [`FEATURES`].
+/// Whether every member supports the commands of [`FEATURES`].
 pub(crate) fn all_know_features(state: &ClusterState) -> bool {
     state.controllers.values().all(|controller| controller.protocol >= FEATURES)
 }
 
-/// A controller that does not know a command could not go on when it finds it in the log.
+/// Fails unless every controller supports `protocol`. A controller cannot continue past an unknown command in the log.
 pub(super) fn all_know(state: &ClusterState, protocol: u32, what: &str) -> Result<(), Status> {
     match state.controllers.values().find(|controller| controller.protocol < protocol) {
         None => Ok(()),
@@ -37,7 +37,8 @@ pub(super) fn all_know(state: &ClusterState, protocol: u32, what: &str) -> Resul
     }
 }
 
-/// The stack as all controllers keep it: what an earlier one would drop must not be in the others' state either.
+/// Reduces the stack to what all controllers can store: a field that an older one would drop must not be in the others'
+/// state either.
 pub(super) fn known_to_all(state: &ClusterState, mut stack: StackSpec) -> Result<StackSpec, Status> {
     let older = !all_know_features(state) || is_unchanged_since_first_release(state, &stack);
     if older {
@@ -48,14 +49,14 @@ pub(super) fn known_to_all(state: &ClusterState, mut stack: StackSpec) -> Result
         all_know(state, FEATURES, &format!("does not know {}", feature.name()))?;
     }
     if older {
-        // Such a cluster does without, as the earlier release did.
+        // Such a cluster ignores unset variables, as the earlier release did.
         stack.services.values_mut().for_each(|service| service.task.environment_unset.clear());
     }
     for (name, spec) in &mut stack.services {
         if !spec.pins.is_empty() || spec.task.hostname.as_deref().is_some_and(placeholders::has_any) {
             all_know(state, DATA, "does not know `x-pin` and placeholders in `hostname`")?;
         }
-        // Earlier releases did not store that a service is a job. That alone is no change of its file.
+        // Earlier releases did not store that a service is a job. That alone does not count as a change.
         let stored = state.services.get(&ServiceId::new(stack.name.clone(), name.clone()));
         let is_same =
             |stored: &Arc<Service>| !stored.spec.job && ServiceSpec { job: true, ..stored.spec.clone() } == *spec;
@@ -64,8 +65,8 @@ pub(super) fn known_to_all(state: &ClusterState, mut stack: StackSpec) -> Result
     Ok(stack)
 }
 
-/// Whether the first release, which had neither history nor networks, created all these services, and they still run as
-/// the file says. Moving them to their stack's network would restart them, so that waits for the file's next change.
+/// Whether all these services were created by the first release, which had neither history nor networks, and still
+/// match the file. Moving them to their stack's network would restart them, so that waits until the file next changes.
 fn is_unchanged_since_first_release(state: &ClusterState, stack: &StackSpec) -> bool {
     let first_revision = state.history.get(&stack.name).and_then(|history| history.revisions.first());
     let stored = |name| {
@@ -86,7 +87,7 @@ fn is_unchanged_since_first_release(state: &ClusterState, stack: &StackSpec) -> 
     })
 }
 
-/// Services that are on their stack's network alone are on the one that all share, as they were before.
+/// Moves services that use only their stack's default network to the shared bridge, as in the first release.
 fn do_without_default(stack: &mut StackSpec) {
     let is_default = |name: &NetworkName| name.is_of_stack(&stack.name, DEFAULT_NETWORK);
     let is_plain = stack.networks.iter().any(|(name, network)| is_default(name) && *network == NetworkSpec::default());

@@ -1,4 +1,4 @@
-//! Rollouts that people pause, resume and take back, and those that wait for them.
+//! Pauses, resumes and rolls back rollouts, and lists those that wait for the user.
 
 use std::collections::BTreeSet;
 
@@ -41,7 +41,7 @@ pub(super) async fn change_rollout(
     Ok(Response::new(wire::ChangeRolloutResponse { version: changed.version.0, services: answer }))
 }
 
-/// Of a stack, those that can be updated.
+/// The named service, or for a stack, its services that can be updated.
 fn services(state: &ClusterState, target: &str) -> Result<BTreeSet<ServiceId>, Status> {
     let selection = Selection::named(state, target)?;
     if selection.narrows_tasks() {
@@ -63,7 +63,7 @@ fn services(state: &ClusterState, target: &str) -> Result<BTreeSet<ServiceId>, S
     }
 }
 
-/// Those that wait for people, of the services that were asked about.
+/// The held rollouts of the selected services, which wait for the user.
 pub(super) fn held(state: &ClusterState, selection: &Selection) -> Vec<wire::HeldRollout> {
     let held = state.services.values().filter(|service| selection.has_service(&service.id));
     held.filter_map(|service| {

@@ -1,7 +1,7 @@
-//! Whether a well-formed spec makes sense. Pure.
+//! Semantic validation of a well-formed spec. Pure.
 //!
-//! `rctl` reports most of this with line and column long before; but whoever speaks gRPC need not be `rctl`, and what
-//! gets past here is written to the log of every peer and carried out as root. All problems are told at once.
+//! `rctl` reports most of these problems earlier, with line and column. But a gRPC client need not be `rctl`, and
+//! whatever passes here is written to every peer's log and executed as root. All problems are reported at once.
 
 use std::{collections::BTreeSet, fmt, path::Path, time::Duration};
 
@@ -24,13 +24,13 @@ mod volumes;
 const LISTED: usize = 20;
 /// The kernel refuses a single argument or variable of 128 KiB and more: execve(2), MAX_ARG_STRLEN.
 const MAX_STRING: usize = 128 * 1024 - 1;
-/// Arguments, variables, labels, ports or mounts of one service.
+/// Maximum number of arguments, variables, labels, ports or mounts of one service.
 const MAX_ITEMS: usize = 4096;
 const MAX_IMAGE: usize = 1024;
 /// PATH_MAX, path_resolution(7).
 const MAX_PATH: usize = 4096;
 const MAX_DURATION: Duration = Duration::from_secs(366 * 24 * 3600);
-/// In thousand-millionths of a core.
+/// In billionths of a core.
 const MAX_NANO_CPUS: u64 = 4096 * 1_000_000_000;
 const LAST_SIGNAL: u32 = 64;
 
@@ -55,7 +55,7 @@ impl fmt::Display for InvalidSpec {
     }
 }
 
-/// The spec, when nothing is wrong with it.
+/// Returns the spec if it is valid.
 pub fn validated(stack: StackSpec) -> Result<StackSpec, InvalidSpec> {
     let mut problems = Problems::default();
     if stack.services.len() > MAX_SERVICES {
@@ -83,7 +83,7 @@ pub fn validated(stack: StackSpec) -> Result<StackSpec, InvalidSpec> {
 
 pub(super) use self::volumes::validated as validated_volume;
 
-/// The replicas somebody asked for.
+/// Checks a requested replica count.
 pub fn replicas_allowed(replicas: u32) -> Result<(), String> {
     if replicas <= MAX_REPLICAS {
         return Ok(());
@@ -91,7 +91,7 @@ pub fn replicas_allowed(replicas: u32) -> Result<(), String> {
     Err(format!("{replicas} replicas; {MAX_REPLICAS} are allowed for one service"))
 }
 
-/// A network that somebody wants by itself.
+/// Checks a network that is created outside a stack.
 pub fn network_allowed(network: &NetworkSpec) -> Result<(), String> {
     let mut problems = Problems::default();
     problems.network("spec", network);
@@ -101,7 +101,7 @@ pub fn network_allowed(network: &NetworkSpec) -> Result<(), String> {
     }
 }
 
-/// A name or id of an image, for a pull or a removal.
+/// Checks an image name or id, for a pull or a removal.
 pub fn image_reference_allowed(image: &str) -> Result<(), String> {
     if image.is_empty() {
         return Err("is missing: name an image".to_owned());
@@ -158,7 +158,7 @@ impl Problems {
         }
     }
 
-    /// Never two of it at once.
+    /// Checks that two tasks of a singleton can never run at once.
     fn singleton(&mut self, at: &str, service: &ServiceSpec) {
         let one = matches!(service.mode, Mode::Replicated { replicas: 0 | 1 });
         self.require(one, at, || "cannot be with more than one replica, nor in global mode".to_owned());
@@ -263,7 +263,7 @@ impl Problems {
                 }
             };
             self.check(&at, absolute(target));
-            // Compared by components: `/a/` and `/a` are one place.
+            // Compare by components: `/a/` and `/a` are the same mount point.
             let place: Vec<_> = target.components().collect();
             self.require(place.len() > 1, &at, || "nothing can be mounted over / itself".to_owned());
             self.require(seen.insert(place), &at, || format!("{target:?} is mounted twice"));
@@ -377,7 +377,7 @@ fn absolute(path: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// RFC 1123 labels, and with underscores, within what sethostname(2) takes.
+/// Accepts RFC 1123 labels, plus underscores, within the length limit of sethostname(2).
 fn is_hostname(name: &str) -> bool {
     let label = |label: &str| {
         !label.is_empty()
@@ -388,7 +388,7 @@ fn is_hostname(name: &str) -> bool {
     name.len() <= 63 && name.split('.').all(label)
 }
 
-/// A number of signal(7), or a name with or without SIG; real-time signals as SIGRTMIN+n and SIGRTMAX-n.
+/// Accepts a signal(7) number, a name with or without SIG, or a real-time signal as SIGRTMIN+n or SIGRTMAX-n.
 fn is_signal(text: &str) -> bool {
     if let Ok(number) = text.parse::<u32>() {
         return (1..=LAST_SIGNAL).contains(&number);
@@ -407,7 +407,7 @@ fn is_signal(text: &str) -> bool {
     format!("SIG{name}").parse::<nix::sys::signal::Signal>().is_ok()
 }
 
-/// The beginning of what somebody sent, fit for a message.
+/// Truncates the caller's input for use in a message.
 fn brief(text: &str) -> String {
     text.chars().take(60).collect()
 }

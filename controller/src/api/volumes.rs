@@ -1,4 +1,4 @@
-//! Volumes: their records are the state's, their files the agents'.
+//! The volume API. Volume records are in the state; the data is on the agents.
 
 mod files;
 mod view;
@@ -82,7 +82,7 @@ impl Volumes for Api {
             false => change(&self.cluster, None, doomed).await?.version,
         };
         let state = self.cluster.read();
-        // Those that are used were only given up where they are lost.
+        // Volumes that are still in use were given up only on the nodes where they are lost.
         let gone: BTreeSet<VolumeName> =
             named.into_iter().filter(|name| state.volumes.get(name).is_some_and(|volume| volume.removing)).collect();
         let mut of_nodes: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
@@ -144,7 +144,7 @@ fn parsed(names: Vec<String>) -> Result<Vec<VolumeName>, Status> {
     names.into_iter().map(|name| VolumeName::new(name).map_err(invalid_id)).collect()
 }
 
-/// What the nodes that answer have of these volumes, or of all.
+/// The copies of these volumes, or of all if `names` is empty, on the nodes that respond.
 async fn on_nodes(broker: &Arc<Broker>, state: &ClusterState, names: &[VolumeName], measure: bool) -> Vec<NodeVolume> {
     let asked = survey::listing(names, measure);
     let of_node = async |node: NodeId| Some(survey::listed(&node, ask(broker, &node, asked.clone()).await.ok()?));

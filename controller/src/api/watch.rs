@@ -1,4 +1,4 @@
-//! Services and tasks as they are, and again whenever they change.
+//! Streams the current services and tasks, and again whenever they change.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -18,12 +18,12 @@ use crate::{
     status::retry_safe,
 };
 
-/// Between two messages of one caller: nobody reads faster, and a busy cluster changes thousands of times a second.
-/// The first change after a quiet time goes out at once.
+/// Minimum interval between messages to one caller: no user reads faster, and a busy cluster changes thousands of times
+/// per second. The first change after an idle period is sent immediately.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// Whole versions; those that come while the caller reads are skipped, the last one never is. Nothing up to `after`:
-/// a controller that is behind what the caller has seen elsewhere says nothing until it has caught up.
+/// Sends complete versions. Versions that appear while the caller is reading are skipped, but never the latest. Nothing
+/// is sent up to `after`: a controller that lags behind what the caller saw elsewhere waits until it has caught up.
 pub(super) async fn follow(
     cluster: Cluster,
     selection: Selection,
@@ -33,7 +33,7 @@ pub(super) async fn follow(
     let mut states = cluster.watch();
     let mut last = None;
     loop {
-        // Room first: what is sent is then as new as can be.
+        // Reserve channel capacity first, so that the state that is sent is as fresh as possible.
         let Ok(room) = replies.reserve().await else { return Ok(()) };
         let state = states.borrow_and_update().clone();
         if state.version <= after {
@@ -59,7 +59,7 @@ pub(super) async fn follow(
     }
 }
 
-/// One version, in as many messages as it takes.
+/// Splits one version into as many messages as needed.
 fn parts(version: Version, services: Vec<wire::ServiceView>, tasks: Vec<wire::Task>) -> Vec<wire::WatchResponse> {
     let part = |services, tasks| wire::WatchResponse { version: version.0, services, tasks, more: true };
     let (services, mut tasks) = (Pages::of(services), Pages::of(tasks));
@@ -74,7 +74,7 @@ fn parts(version: Version, services: Vec<wire::ServiceView>, tasks: Vec<wire::Ta
     parts
 }
 
-/// When the jobs among them run next.
+/// The next run time of each selected scheduled job.
 pub(super) fn next_runs(state: &ClusterState, selection: &Selection, clock: &Clock) -> BTreeMap<String, u64> {
     let jobs = state.services.values().filter(|service| service.runs.is_some() && selection.has_service(&service.id));
     let next = |service: &Arc<Service>| {
@@ -88,7 +88,7 @@ fn store_stopped() -> Status {
     retry_safe("the controller's store stopped: try again")
 }
 
-/// Answers are made of these while they are sent.
+/// A lazy iterator: responses are built from it while they are sent.
 type Items<'a, T> = Box<dyn Iterator<Item = T> + Send + 'a>;
 
 pub(super) fn services<'a>(
@@ -100,8 +100,8 @@ pub(super) fn services<'a>(
     Box::new(selected.filter_map(move |id| service_view(state, id, clock)).map(Into::into))
 }
 
-/// The task that stands for each slot, and whatever else still runs there: while a rollout is under way, or held, a slot
-/// has two. A task that was named by its id, even when another took its slot.
+/// The current task of each slot, plus any other task still running there: a slot has two while a rollout is in
+/// progress or held. A task selected by id is returned even if it has been replaced.
 pub(super) fn current_tasks<'a>(state: &'a ClusterState, selection: &'a Selection) -> Items<'a, wire::Task> {
     if selection.single_task().is_some() {
         return all_tasks(state, selection);
@@ -116,7 +116,7 @@ pub(super) fn current_tasks<'a>(state: &'a ClusterState, selection: &'a Selectio
     Box::new(tasks.filter(|task| selection.has_task(task)).map(|task| task.as_ref().clone().into()))
 }
 
-/// Also those that ended and are kept.
+/// All selected tasks, including terminated ones that are still in the state.
 pub(super) fn all_tasks<'a>(state: &'a ClusterState, selection: &'a Selection) -> Items<'a, wire::Task> {
     let services = state.services.keys().filter(|id| selection.has_service(id));
     let tasks = services.flat_map(|id| state.tasks_of(id));

@@ -1,11 +1,11 @@
 //! Requests to agents on behalf of callers: logs, images, containers.
 //!
-//! The request travels in the node's session and names an id; the agent answers in an Answer stream of its own and
-//! fetches what comes with it through Upload. Whoever knows the id may answer, so it is 128 random bits.
+//! A request is sent in the node's session with an id; the agent responds in a separate Answer stream and fetches any
+//! attached data through Upload. Any client that knows the id may respond, so it is 128 random bits.
 //!
-//! Guarantees: every queue is bounded, so a slow caller slows the agent down and a slow agent the caller; a caller that
-//! goes away cancels the request; a session that ends, an answer that breaks off and an upload that breaks off are
-//! errors, never a clean end. Absent: retries, deadlines; the caller has them or waits for its user.
+//! Guarantees: every queue is bounded, so backpressure works in both directions; a caller that disconnects cancels the
+//! request; a closed session, a truncated response and a truncated upload are errors, never a clean end. Deliberately
+//! absent: retries and deadlines; the caller applies its own or waits for its user.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -21,13 +21,13 @@ use tokio::sync::{mpsc, watch};
 use super::sessions::{CALLED_FOR, Session, Sessions};
 use crate::{raft::Leadership, state::ClusterState};
 
-/// Answer parts between the agent's stream and the caller's.
+/// Response parts buffered between the agent's stream and the caller's.
 const ANSWER_QUEUE: usize = 4;
-/// Chunks between the caller's stream and the agent's.
+/// Chunks buffered between the caller's stream and the agent's.
 const UPLOAD_QUEUE: usize = 2;
-/// Over all nodes and callers.
+/// Maximum open requests across all nodes and callers.
 const MAX_OPEN: usize = 16_384;
-/// An agent that does not take a request from its session in this time counts as gone.
+/// An agent that does not read a request from its session within this time counts as stalled.
 const HAND_OVER: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
@@ -48,12 +48,13 @@ pub enum AskError {
     RegistryBusy { node: NodeId, seconds: u64, message: String },
 }
 
-/// Several nodes' errors as one. Every message once: a node may have been asked for many tasks.
+/// The errors of several nodes combined. Messages are deduplicated, because a node may have been queried for many
+/// tasks.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", .0.iter().map(ToString::to_string).collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join("; "))]
 pub struct AskErrors(pub Vec<AskError>);
 
-/// What an agent said in one part of its answer.
+/// One part of an agent's response.
 #[derive(Debug)]
 pub enum Part {
     Lines(Vec<wire::LogLine>),
@@ -62,7 +63,7 @@ pub enum Part {
     Live(wire::LiveOutput),
     Volume(wire::VolumeAnswer),
     Build(wire::BuildEvent),
-    /// A piece of an image's.
+    /// A chunk of an image archive.
     Archive(Bytes),
     ImagesSeen(Vec<wire::ImageSeen>),
     ImageDetails(wire::ImageDetails),
@@ -81,7 +82,7 @@ pub(super) enum Said {
     End,
 }
 
-/// A piece of what a caller sends along.
+/// One item of a caller's upload.
 #[derive(Debug)]
 pub(super) enum Piece {
     Data(Bytes),
@@ -90,17 +91,17 @@ pub(super) enum Piece {
     End,
 }
 
-/// The caller's side of what is sent along. Dropped without [`Upload::finish`] it tells the agent that the rest is
-/// missing.
+/// The caller's side of an upload. Dropping it without [`Upload::finish`] signals to the agent that the upload is
+/// truncated.
 #[derive(Debug)]
 pub struct Upload(mpsc::Sender<Piece>);
 
-/// The agent takes no more: its answer says why.
+/// The agent has stopped accepting data; its response gives the reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Refused;
 
 impl Upload {
-    /// Waits until the agent has room.
+    /// Waits until the queue to the agent has capacity.
     pub async fn send(&self, data: Bytes) -> Result<(), Refused> {
         self.0.send(Piece::Data(data)).await.map_err(|_| Refused)
     }
@@ -126,12 +127,12 @@ struct Open {
     upload: Option<mpsc::Receiver<Piece>>,
 }
 
-/// The images that a node may get from others for a request.
+/// The images that a node may fetch from other nodes for a request.
 #[derive(Debug)]
 enum Needs {
     Nothing,
     Image(String),
-    /// A build: which are its bases comes out while it runs.
+    /// A build: its base images become known only while it runs.
     AnyImage,
 }
 
@@ -145,7 +146,7 @@ impl Needs {
     }
 }
 
-/// The requests that are open.
+/// Tracks the open requests.
 #[derive(Debug)]
 pub struct Broker {
     sessions: Arc<Sessions>,
@@ -208,8 +209,8 @@ impl Broker {
         }
     }
 
-    /// The agent of a node that is Ready comes back in a moment: it or this controller has just been started anew.
-    /// Without a leader it may wait here for one, or be about to: it is called for.
+    /// The node's session. Waits briefly for a Ready node's agent, because it or this controller may have just
+    /// restarted. Without a leader, the agent may be waiting here for one, or about to, so waiting agents are admitted.
     async fn reach(&self, node: &NodeId) -> Option<Arc<Session>> {
         let mut opened = self.sessions.opened();
         if let Some(session) = self.sessions.get(node) {
@@ -218,7 +219,8 @@ impl Broker {
         let mut state = self.state.clone();
         let given_up = async {
             if self.leadership.borrow().leader.is_some() {
-                // The broker keeps a receiver, the store the sender: an error means that the controller ends.
+                // The broker holds a receiver and the store the sender, so an error means that the controller is
+                // stopping.
                 let _down = state.wait_for(|state| !state.node_is_ready(node)).await;
             } else {
                 self.sessions.call();
@@ -227,7 +229,7 @@ impl Broker {
         };
         tokio::select! {
             biased;
-            // The sessions hold the sender.
+            // Cannot fail: `sessions` holds the sender.
             _opened = opened.wait_for(|_| self.sessions.get(node).is_some()) => {}
             () = given_up => {}
             () = tokio::time::sleep(CALLED_FOR) => {}
@@ -240,7 +242,7 @@ impl Broker {
         self.lock().values().any(|open| open.node == *node)
     }
 
-    /// Whether something that the node is asked for right now takes this image.
+    /// Whether an open request to the node needs this image.
     pub(super) fn needs_image(&self, node: &NodeId, reference: &str) -> bool {
         self.lock().values().filter(|open| open.node == *node).any(|open| match &open.needs {
             Needs::Nothing => false,
@@ -249,12 +251,12 @@ impl Broker {
         })
     }
 
-    /// For the agent's Answer stream: once per request.
+    /// Hands the response channel to the agent's Answer stream, once per request.
     pub(super) fn claim_answer(&self, id: &str) -> Option<mpsc::Sender<Said>> {
         self.lock().get_mut(id)?.said.take()
     }
 
-    /// For the agent's Upload call: once per request.
+    /// Hands the upload channel to the agent's Upload call, once per request.
     pub(super) fn claim_upload(&self, id: &str) -> Option<mpsc::Receiver<Piece>> {
         self.lock().get_mut(id)?.upload.take()
     }
@@ -265,7 +267,7 @@ impl Broker {
     }
 }
 
-/// An answer as it arrives. Dropped early, it cancels the request.
+/// A streamed response. Dropping it early cancels the request.
 #[derive(Debug)]
 pub struct Answer {
     broker: Arc<Broker>,
@@ -280,7 +282,7 @@ impl Answer {
         &self.session.node
     }
 
-    /// The next part; `None` once the agent said all. Safe to cancel.
+    /// The next part; `None` once the response is complete. Cancellation safe.
     pub async fn next(&mut self) -> Option<Result<Part, AskError>> {
         if self.complete {
             return None;
@@ -288,7 +290,7 @@ impl Answer {
         let said = tokio::select! {
             biased;
             said = self.parts.recv() => said,
-            // The answer that is still being sent belongs to an agent that has forgotten it.
+            // The session has closed, so the agent has abandoned the response in progress.
             () = self.session.closed().cancelled() => None,
         };
         match said {
@@ -312,7 +314,7 @@ impl Answer {
         }
     }
 
-    /// The next part of what was asked of containers.
+    /// The next part of the response to a container request.
     pub async fn next_container(&mut self) -> Option<Result<wire::ContainerAnswer, AskError>> {
         Some(match self.next().await? {
             Ok(Part::Container(answer)) => Ok(answer),
@@ -326,7 +328,7 @@ impl Answer {
         AskError::Failed { node: self.node().clone(), kind: wire::failure::Kind::Invalid, message }
     }
 
-    /// The faults that are on there.
+    /// The ids of the faults that are active on the node.
     pub async fn faults(mut self) -> Result<Vec<String>, AskError> {
         let mut faults = Vec::new();
         while let Some(part) = self.next().await {
@@ -338,7 +340,7 @@ impl Answer {
         Ok(faults)
     }
 
-    /// The images of the whole answer.
+    /// Collects the images of the whole response.
     pub async fn images(mut self) -> Result<Vec<wire::ImageInfo>, AskError> {
         let mut images = Vec::new();
         while let Some(part) = self.next().await {
@@ -347,7 +349,7 @@ impl Answer {
                 _ => return Err(self.answered_otherwise("images")),
             }
         }
-        // The agent may leave its name out; the session knows it.
+        // The agent may omit its node name; the session has it.
         for image in &mut images {
             image.node = self.node().to_string();
         }
@@ -365,7 +367,7 @@ impl Drop for Answer {
         let cancel = wire::ControllerMessage { message: Some(cancel) };
         match self.session.outbound().try_send(Ok(cancel)) {
             Err(mpsc::error::TrySendError::Full(cancel)) => {
-                // A drop cannot wait. There are never more of these than open requests.
+                // `drop` cannot await. There are never more of these tasks than open requests.
                 let (session, runtime) = (self.session.clone(), tokio::runtime::Handle::try_current());
                 if let Ok(runtime) = runtime {
                     runtime.spawn(async move {
@@ -376,7 +378,7 @@ impl Drop for Answer {
                     });
                 }
             }
-            // Sent, or nobody is left to tell.
+            // Sent, or the session has closed.
             Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => {}
         }
     }

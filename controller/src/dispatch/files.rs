@@ -1,5 +1,5 @@
-//! What is in the secrets and configs of a node's tasks: sent to that node's agent when it asks for it. Its session, whose
-//! heartbeats must not wait, has no part in it.
+//! Sends the contents of a node's secrets and configs to its agent on request. This uses a separate stream, so that it
+//! does not delay the session's heartbeats.
 
 use std::{pin::Pin, sync::Arc};
 
@@ -16,7 +16,7 @@ use crate::{forward::Origin, status::invalid_id};
 
 pub(super) type Contents = Pin<Box<dyn Stream<Item = Result<wire::FileContent, Status>> + Send>>;
 
-/// Those of the revisions that the node's tasks need; of others it hears nothing.
+/// The contents of the requested revisions that the node's tasks need. Other revisions are silently omitted.
 pub(super) fn contents(
     dispatcher: &Dispatcher,
     origin: Option<&Origin>,

@@ -1,7 +1,8 @@
-//! How far the nodes are with what they were told of each other: a replica gets its stop signal once nobody leads to it any
-//! more.
+//! Tracks which routing updates each node has applied: a replica gets its stop signal only once no node routes to it
+//! any more.
 //!
-//! Only nodes with a session count: who is not heard from cannot be waited for, and whoever comes back begins anew.
+//! Only nodes with a session count: an unreachable node cannot be waited for, and one that reconnects starts from
+//! scratch.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -11,7 +12,7 @@ use std::{
 use roster_model::id::{NodeId, Version};
 use tokio::sync::watch;
 
-/// The cluster's state that every node leads by.
+/// Tracks the state version that every node's routing has reached.
 #[derive(Debug)]
 pub(crate) struct Followers {
     all: Mutex<All>,
@@ -20,18 +21,18 @@ pub(crate) struct Followers {
 
 #[derive(Debug, Default)]
 struct All {
-    /// By the session's number.
+    /// Keyed by session number.
     progress: HashMap<u64, Progress>,
-    /// How many are at each version.
+    /// Number of sessions at each version.
     count: BTreeMap<Version, usize>,
 }
 
 #[derive(Clone, Debug)]
 struct Progress {
     node: NodeId,
-    /// The latest that was looked at for it, whether or not there was anything to say.
+    /// The latest version examined for this node, whether or not it produced an update.
     seen: Version,
-    /// Of the last message to it.
+    /// The version of the last update sent to the node.
     sent: Version,
     reached: Version,
 }
@@ -42,10 +43,10 @@ impl Default for Followers {
     }
 }
 
-/// Where there is no node, nobody is waited for.
+/// The version used when there are no nodes, so that nothing is waited for.
 const NOBODY: Version = Version(u64::MAX);
 
-/// One session's place among them, for as long as it lives.
+/// One session's registration, removed on drop.
 #[derive(Debug)]
 pub(super) struct Follower<'a> {
     followers: &'a Followers,
@@ -60,7 +61,7 @@ impl Followers {
         Follower { followers: self, session }
     }
 
-    /// Those that do not do yet what they were told.
+    /// The nodes that have not yet applied the updates they were sent.
     pub(crate) fn behind(&self) -> Vec<NodeId> {
         let all = self.lock();
         let mut behind: Vec<NodeId> =
@@ -73,7 +74,7 @@ impl Followers {
         self.everywhere.subscribe()
     }
 
-    /// The node does what it was told by this version.
+    /// Records that the node has applied the updates up to this version.
     pub(super) fn confirm(&self, session: u64, version: Version) {
         self.change(|all| {
             let Some(mut progress) = all.progress.get(&session).cloned() else { return };
@@ -97,7 +98,7 @@ impl Followers {
 }
 
 impl Follower<'_> {
-    /// The state of this version was looked at, and the node was sent what is new in it, if anything is.
+    /// Records that this state version was examined, and whether an update was sent to the node for it.
     pub(super) fn saw(&self, version: Version, sends: bool) {
         self.followers.change(|all| {
             let Some(mut progress) = all.progress.get(&self.session).cloned() else { return };
@@ -143,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everywhere_is_where_the_slowest_is() {
+    fn cluster_version_is_that_of_the_slowest_node() {
         let followers = Followers::default();
         let everywhere = || *followers.everywhere().borrow();
         assert_eq!(everywhere(), NOBODY);
@@ -153,7 +154,7 @@ mod tests {
         a.saw(Version(5), true);
         b.saw(Version(5), false);
         assert_eq!((everywhere(), followers.behind()), (Version(0), vec![name("a")]));
-        // What does not concern it is behind it as soon as it has done the rest.
+        // Versions that do not affect a node count as reached once it has applied the earlier ones.
         a.saw(Version(6), false);
         followers.confirm(1, Version(5));
         assert_eq!(everywhere(), Version(5), "the other has not looked further");

@@ -1,9 +1,9 @@
-//! Images for nodes that lack one which a task needs. They fetch it from a node that has it or is getting it ([`direct`]), or
-//! have it by way of this controller; what no node has, one of them pulls from its registry.
+//! Provides images to nodes whose tasks need them. A node fetches an image from another node that has it or is fetching
+//! it ([`direct`]), or has it relayed by this controller. If no node has it, one node pulls it from its registry.
 //!
-//! Guarantees: a node gets no other image than its tasks, builds and pulls need, and none for another kind of processor.
-//! Whoever cannot be helped is told to pull, as if there were no other nodes. Absent: lasting memory of who has what, which
-//! nodes are asked for.
+//! Guarantees: a node gets only the images that its tasks, builds and pulls need, and none for another architecture. If
+//! no source is found, the node is told to pull, as if there were no other nodes. Deliberately absent: a persistent
+//! record of which node has which image; the nodes are queried instead.
 
 mod direct;
 mod sources;
@@ -31,30 +31,31 @@ use super::{
 };
 use crate::{forward::Origin, state::ClusterState, status::invalid_id};
 
-/// Pieces between the node that sends and the one that receives.
+/// Chunks buffered between the sending and the receiving node.
 const PIECES: usize = 4;
-/// Sent at the same time, over this controller's network.
+/// Maximum concurrent transfers relayed through this controller.
 const TRANSFERS: usize = 8;
-/// A node that lets so much time pass before a piece is given up, and another one asked.
+/// Timeout per chunk. A node that exceeds it is abandoned, and another one is tried.
 const PIECE_WITHIN: Duration = Duration::from_secs(30);
-/// For all nodes to say whether they have an image, which they know from memory.
+/// Timeout for the nodes to report whether they have an image, which they know from memory.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// Nodes that are tried before the image is pulled.
+/// Number of nodes to try before the image is pulled.
 const TRIES: usize = 3;
 
 type Replies = mpsc::Sender<Result<wire::ImageAnswer, Status>>;
-/// What those before have found out: the nodes that have the image, or the one that was told to pull it last.
+/// Search lock, guarding the result of earlier searches: the nodes that have the image, or the one last told to pull
+/// it.
 type Turn = Arc<tokio::sync::Mutex<Vec<NodeId>>>;
 
-/// Whose turn it is to look for an image. The next one looks when the one before has found it, or has given up.
+/// Serialises searches for the same image. The next one starts when the previous one has found it or given up.
 #[derive(Debug)]
 pub(crate) struct Turns {
-    /// By reference and processor.
+    /// Keyed by image reference and architecture.
     waiting: Mutex<HashMap<(String, String), Arc<Place>>>,
     transfers: Semaphore,
 }
 
-/// Where those meet who look for the same.
+/// State shared by the searches for one image.
 #[derive(Debug, Default)]
 struct Place {
     turn: Turn,
@@ -68,7 +69,7 @@ impl Default for Turns {
 }
 
 impl Turns {
-    /// Forgotten with the last one who holds it.
+    /// The shared state for this image. It is discarded once no search holds it.
     fn place(&self, reference: &str, architecture: &str) -> Arc<Place> {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         waiting.retain(|_, place| Arc::strong_count(place) > 1);
@@ -118,10 +119,10 @@ impl Search {
         } else {
             place.turn.clone().lock_owned().await
         };
-        // Held until the image has been handed on.
+        // Held until the image has been relayed.
         let transfer = self.dispatcher.turns.transfers.acquire().await;
         if let Some((first, rest)) = self.found(&mut turn).await {
-            // Others can have it at the same time.
+            // Other nodes can fetch it concurrently.
             drop(turn);
             return hand_on(first, rest, replies).await;
         }
@@ -133,23 +134,23 @@ impl Search {
         if replies.send(Ok(answer(pull))).await.is_ok() {
             tracing::debug!(node = %self.node, image = self.request.reference, "no node has the image: it is pulled");
             *turn = vec![self.node.clone()];
-            // Until it is done with it, or gone.
+            // Wait until the node finishes or disconnects.
             replies.closed().await;
         }
     }
 
-    /// The first piece, and whoever sends the rest.
+    /// The first chunk of the image, and the response that carries the rest.
     async fn found(&self, known: &mut Vec<NodeId>) -> Option<(Bytes, Answer)> {
         let likely = self.likely(known);
         if let Some(found) = self.sent_by(likely).await {
             return Some(found);
         }
-        // What those run may be an older image of that name.
+        // The likely nodes may be running an older image with that name.
         *known = self.holders().await;
         self.sent_by(known.clone()).await
     }
 
-    /// In no order, so that they share the work.
+    /// Tries the nodes in random order, to spread the load.
     async fn sent_by(&self, mut holders: Vec<NodeId>) -> Option<(Bytes, Answer)> {
         holders.shuffle(&mut rand::rng());
         for holder in holders.iter().take(TRIES) {
@@ -171,7 +172,7 @@ impl Search {
         None
     }
 
-    /// Nodes that probably have it, without asking them.
+    /// Nodes that probably have the image, determined without querying them.
     fn likely(&self, known: &[NodeId]) -> Vec<NodeId> {
         let state = self.dispatcher.cluster.read();
         let reference = &self.request.reference;
@@ -185,7 +186,7 @@ impl Search {
         likely.into_iter().filter(|node| self.is_able(&state, node)).cloned().collect()
     }
 
-    /// Nodes that say that they have it.
+    /// Nodes that report having the image.
     async fn holders(&self) -> Vec<NodeId> {
         let state = self.dispatcher.cluster.read();
         let asked = state.nodes.keys().filter(|node| self.is_able(&state, node)).map(|node| self.has_it(node));
@@ -209,8 +210,8 @@ impl Search {
     }
 }
 
-/// A node that was away may still have an older image of that name: what most have counts, and among equals the one that
-/// was made last.
+/// A node that was offline may still have an older image with that name. The image that most nodes have wins; on a tie,
+/// the newest.
 fn agreed(found: Vec<(NodeId, wire::ImageInfo)>) -> Vec<NodeId> {
     let mut alike: BTreeMap<String, (Option<String>, Vec<NodeId>)> = BTreeMap::new();
     for (node, image) in found {
@@ -227,7 +228,7 @@ fn architecture(state: &ClusterState, node: &NodeId) -> Option<String> {
     state.nodes.get(node).map(|node| node.description.architecture.clone())
 }
 
-/// An archive that ends too early is noticed by who reads it; why is for the log.
+/// Relays the archive. The receiver detects truncation itself; the reason is sent only for the log.
 async fn hand_on(first: Bytes, mut rest: Answer, replies: &Replies) {
     let mut next = first;
     loop {
@@ -238,7 +239,7 @@ async fn hand_on(first: Bytes, mut rest: Answer, replies: &Replies) {
             Ok(Some(piece)) => piece,
             Ok(None) => return,
             Err(reason) => {
-                // Its reader may have gone: then nobody is left to tell.
+                // The receiver may have disconnected already.
                 _ = replies.send(Err(Status::unavailable(reason))).await;
                 return;
             }

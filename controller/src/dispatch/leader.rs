@@ -1,11 +1,12 @@
-//! Agents belong to the leader: what a controller that does not lead tells them, and what one that does may promise.
+//! Agents connect to the leader: how a non-leader redirects them, and when the leader may grant leases.
 //!
-//! A controller that does not lead keeps a session waiting until it knows who does, so that a thousand agents that have
-//! lost their leader need not ask again and again: each learns of the next one as soon as it is elected.
+//! A non-leader holds a session until it knows the leader, so that a thousand agents that lost their leader need not
+//! poll: each learns of the next one as soon as it is elected.
 //!
-//! A lease is given only by a leader that a majority has confirmed after the heartbeat had come, and only to a node that
-//! is Ready in the state confirmed. So a node that others have called Down, or that a newer leader counts anew, gets
-//! none before it is Ready again, which is after all that it must no longer run has ended.
+//! A lease is granted only by a leader that a quorum confirmed after the heartbeat arrived, and only to a node that is
+//! Ready in the confirmed state. So a node that others have marked Down, or whose deadline a newer leader has
+//! restarted, gets no lease until it is Ready again, which happens only after everything that it must no longer run has
+//! stopped.
 
 use std::time::Duration;
 
@@ -17,12 +18,12 @@ use tonic::{Status, metadata::AsciiMetadataValue};
 use super::Dispatcher;
 use crate::{raft::Leadership, status::retry_safe};
 
-/// How long an agent's session waits for somebody to lead.
+/// How long an agent's session waits for a leader.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Heartbeats that come within this part of a period share one round of confirmation.
+/// Heartbeats that arrive within the same 1/N of a period share one round of leadership confirmation.
 const ROUNDS_PER_PERIOD: u32 = 20;
 
-/// The moments at which leadership is confirmed, the same for all sessions.
+/// The times at which leadership is confirmed, shared by all sessions.
 #[derive(Clone, Debug)]
 pub(crate) struct Rounds {
     origin: Instant,
@@ -34,7 +35,7 @@ impl Rounds {
         Self { origin: Instant::now(), every: (heartbeat_period / ROUNDS_PER_PERIOD).max(Duration::from_millis(1)) }
     }
 
-    /// Waits for the next one.
+    /// Waits for the next round.
     pub(super) async fn next(&self) {
         let passed = self.origin.elapsed().as_micros() / self.every.as_micros();
         let next = u32::try_from(passed + 1).map_or(self.every, |rounds| self.every * rounds);
@@ -43,8 +44,9 @@ impl Rounds {
 }
 
 impl Dispatcher {
-    /// Returns true once this controller leads, and false when nobody does and agents are called for; refuses once it
-    /// knows another that leads. `lost` is where the agent has just found that nobody leads any more.
+    /// Returns true once this controller is the leader, and false if there is no leader and agents are being admitted
+    /// anyway. Fails with a redirect once another leader is known. `lost` is the address of the leader that the agent
+    /// just lost.
     pub(super) async fn lead(&self, lost: Option<&str>) -> Result<bool, Status> {
         let mut leadership = self.cluster.leadership();
         let asked_in = leadership.borrow().term;
@@ -55,7 +57,7 @@ impl Dispatcher {
         let mut vacancy = self.cluster.leadership();
         let called = async {
             self.sessions.called().await;
-            // A closed store is the end of this controller, which the others notice.
+            // A closed store means that this controller is stopping, which the other branches notice.
             let _vacant = vacancy.wait_for(|now| now.leader.is_none()).await;
         };
         let waited = tokio::select! {
@@ -71,19 +73,19 @@ impl Dispatcher {
         }
     }
 
-    /// Returns once this controller leads no longer, with what its agents are to be told.
+    /// Returns once this controller loses leadership, with the status to send to its agents.
     pub(super) async fn deposed(&self) -> Status {
         let deposed = self.cluster.leadership().wait_for(|now| !now.is_self).await.is_ok();
         if deposed { self.elsewhere() } else { stopping() }
     }
 
-    /// Returns once somebody leads, with what the agents that were let in meanwhile are told.
+    /// Returns once there is a leader, with the status to send to the agents that were admitted without one.
     pub(super) async fn led(&self) -> Status {
         let led = self.cluster.leadership().wait_for(|now| now.leader.is_some()).await.is_ok();
         if led { self.elsewhere() } else { stopping() }
     }
 
-    /// What a controller that does not lead says.
+    /// The status with which a non-leader redirects an agent.
     fn elsewhere(&self) -> Status {
         let Some(leader) = self.address(&self.cluster.leadership().borrow()) else {
             return retry_safe("no controller leads now: try again");
@@ -95,15 +97,15 @@ impl Dispatcher {
         status
     }
 
-    /// Where the leader can be reached, as far as this controller knows of one.
+    /// The leader's address, if this controller knows it.
     fn address(&self, leadership: &Leadership) -> Option<String> {
         let leader = leadership.leader?;
         let state = self.cluster.read();
         state.controllers.get(&leader).map(|leader| leader.address.clone()).filter(|address| !address.is_empty())
     }
 
-    /// For how long a heartbeat that has come before this was called lets the node's singletons run on; zero for a node
-    /// that is not Ready. `None`: there is no telling, for the majority did not answer.
+    /// How long the node's singletons may keep running after a heartbeat that arrived before this call; zero if the
+    /// node is not Ready. `None`: unknown, because no quorum responded.
     pub(super) async fn lease(&self, node: &NodeId) -> Option<Duration> {
         let leads = || {
             let leadership = self.cluster.leadership();
@@ -112,7 +114,7 @@ impl Dispatcher {
         };
         let term = leads()?;
         let state = self.cluster.read_linearizable().await.ok()?;
-        // Another leader may have answered through this one; it does not know of the heartbeat.
+        // The read may have been served by another leader, which has not seen the heartbeat.
         if leads() != Some(term) {
             return None;
         }

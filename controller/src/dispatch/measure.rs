@@ -1,4 +1,4 @@
-//! What a node's agent is to measure: its tasks of services whose number of replicas follows their load.
+//! Tells a node's agent what to measure: its tasks of autoscaled services.
 
 use roster_model::id::NodeId;
 use roster_proto::wire;
@@ -7,7 +7,7 @@ use tonic::Status;
 use super::{Dispatcher, session::send, sessions::Session};
 use crate::state::ClusterState;
 
-/// At once, and again whenever it is something else.
+/// Sends the list immediately, and again whenever it changes.
 pub(super) async fn tell(dispatcher: &Dispatcher, session: &Session) -> Result<(), Status> {
     let mut states = dispatcher.cluster.watch();
     let (mut seen, mut told) = (None, None);

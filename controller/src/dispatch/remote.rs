@@ -1,9 +1,9 @@
-//! What a node is told of the others: who takes part in the tunnel, and which of their replicas its containers and its
-//! published ports lead to.
+//! Sends each node its view of the other nodes: the tunnel's participants, and the remote replicas that its containers
+//! and published ports route to.
 //!
-//! The view of the whole cluster is made once for each state and shared by all sessions. Making the next one, and finding
-//! what is new for a node, costs as much as has changed, however many replicas there are: unchanged parts of the maps are
-//! the same memory, and are passed over.
+//! The cluster-wide view is computed once per state and shared by all sessions. Updating it, and diffing it for a node,
+//! costs time proportional to the change, not to the number of replicas: unchanged parts of the maps share memory and
+//! are skipped.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,31 +27,31 @@ use tonic::Status;
 use super::{Dispatcher, session::send, sessions::Session};
 use crate::state::{ClusterState, Network};
 
-/// Changes that come so soon after another one are sent together.
+/// Changes within this time after an update are batched into the next one.
 const GATHERING: Duration = Duration::from_millis(50);
 
-/// Everything that nodes may be told of each other.
+/// The cluster-wide view from which each node's updates are derived.
 #[derive(Clone, Debug, Default)]
 struct Overview {
     version: Version,
-    /// All of them, as if one were told of that takes no part.
+    /// All hosts, from the viewpoint of a node that is not one of them.
     hosts: Arc<Hosts>,
     networks: OrdMap<NetworkName, Arc<Network>>,
     replicas: OrdMap<TaskId, Arc<RemoteReplica>>,
-    /// From which `replicas` were made.
+    /// The tasks from which `replicas` was derived.
     tasks: OrdMap<TaskId, Arc<Task>>,
     ready: Arc<BTreeSet<NodeId>>,
-    /// Services whose clients are always led to the same replica.
+    /// Services with session affinity: a client is always routed to the same replica.
     affine: Arc<BTreeSet<ServiceId>>,
 }
 
-/// The latest, for all sessions.
+/// The latest overview, shared by all sessions.
 #[derive(Debug, Default)]
 pub(crate) struct Overviews(Mutex<Overview>);
 
 impl Overviews {
     fn of(&self, state: &ClusterState) -> Overview {
-        // Whatever it was interrupted in is made again from the state.
+        // A poisoned lock is harmless: an interrupted update is recomputed from the state.
         let mut latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if latest.version < state.version {
             latest.follow(state);
@@ -67,13 +67,13 @@ impl Overview {
         let affine: BTreeSet<ServiceId> =
             state.services.values().filter(|service| service.spec.affinity).map(|service| service.id.clone()).collect();
         if (&*self.ready, &*self.affine) != (&ready, &affine) {
-            // Which replicas can be counted on, and how, is another question now.
+            // This changes which replicas are usable, and how, so recompute them all.
             self.replicas.clear();
             self.tasks.clear();
             (self.ready, self.affine) = (Arc::new(ready), Arc::new(affine));
         }
         let hosts = state.nodes.values().filter_map(|node| {
-            // Hosts ask each other by IPv6.
+            // Hosts probe each other over IPv6.
             let answers = node.description.features.iter().any(|feature| feature == Feature::Ipv6.name());
             let silent = node.state == NodeState::Down || !answers;
             let (address, key) = (node.description.tunnel?, node.description.tunnel_key);
@@ -104,8 +104,8 @@ impl Overview {
     }
 }
 
-/// One that has an address, from when it is bound to its node until it has ended: hosts know the way before it sends its
-/// first packet, and after it was told to stop.
+/// The routing entry of a task with an address, from its assignment to a node until it exits. So hosts have the route
+/// before the task sends its first packet, and still after it was told to stop.
 fn replica(state: &ClusterState, task: &Task, ready: &BTreeSet<NodeId>) -> Option<RemoteReplica> {
     let node = task.node.clone()?;
     if task.addresses.is_empty() || task.status.state.is_terminal() {
@@ -132,7 +132,7 @@ fn replica(state: &ClusterState, task: &Task, ready: &BTreeSet<NodeId>) -> Optio
     })
 }
 
-/// What one node has been told.
+/// The view that has been sent to one node.
 #[derive(Debug, Default)]
 struct Told {
     overview: Overview,
@@ -140,13 +140,13 @@ struct Told {
     own: BTreeSet<NetworkName>,
     networks: BTreeMap<NetworkName, NetworkSettings>,
     replicas: BTreeMap<TaskId, Arc<RemoteReplica>>,
-    /// Its own that others are to lead to no more, by the state that said so.
+    /// The node's own replicas that others must stop routing to, with the state version that decided it.
     leaving: BTreeMap<TaskId, Version>,
     forgotten: BTreeSet<TaskId>,
 }
 
 impl Told {
-    /// What there is to say now, when every node leads as the state of the version `everywhere` says.
+    /// The next update for the node, given that every node's routing has reached the version `everywhere`.
     fn next(&mut self, node: &NodeId, now: Overview, own: BTreeSet<NetworkName>, everywhere: Version) -> RemoteDiff {
         let mut diff = RemoteDiff { version: now.version, ..RemoteDiff::default() };
         if !Arc::ptr_eq(&self.overview.hosts, &now.hosts) {
@@ -158,7 +158,7 @@ impl Told {
         self.follow_own(node, &now, &mut diff);
         self.forget(everywhere, &mut diff);
         if own != self.own {
-            // Others than before are of interest, among those that have not changed too.
+            // The set of relevant replicas has changed, including among the unchanged ones.
             self.own = own;
             self.overview.replicas.clear();
             diff.gone = self.replicas.keys().filter(|task| !now.replicas.contains_key(*task)).cloned().collect();
@@ -183,7 +183,7 @@ impl Told {
         diff
     }
 
-    /// Notes which of the node's own replicas are taken out of the rotation, and which are in it again or gone.
+    /// Tracks which of the node's own replicas leave the load balancing rotation, and which rejoin it or are gone.
     fn follow_own(&mut self, node: &NodeId, now: &Overview, diff: &mut RemoteDiff) {
         let leads = |replica: &RemoteReplica| replica.standing != Standing::Hidden;
         for change in self.overview.replicas.diff(&now.replicas) {
@@ -217,7 +217,7 @@ impl Told {
         replica.node != *node && (publishes || replica.addresses.keys().any(|network| self.own.contains(network)))
     }
 
-    /// A network is told of with the first replica on it, and forgotten when there is no such network any more.
+    /// A network is announced with the first replica on it, and withdrawn when the network is removed.
     fn describe_networks(&mut self, now: &Overview, diff: &mut RemoteDiff) {
         let mut next = |name: &NetworkName| {
             let settings = now.networks.get(name).map(|network| network.settings());
@@ -238,7 +238,7 @@ impl Told {
     }
 }
 
-/// Tells the node of the others, and again whenever something is new.
+/// Sends the node its view of the other nodes, then an update whenever it changes.
 pub(super) async fn tell(
     dispatcher: &Dispatcher,
     session: &Session,

@@ -1,9 +1,9 @@
 //! One agent's session, from Hello to its end.
 //!
-//! Four things go on side by side: messages are read, statuses are made durable and acknowledged, heartbeats are
-//! answered once a majority has confirmed that this controller still leads, and what the node must know (its assignment
-//! set, the cluster's controllers and authorities) is sent whenever it changed. The session ends with the first of them
-//! that cannot go on, and when this controller leads no longer; the agent then opens a new one.
+//! Four things run concurrently: reading messages; persisting and acknowledging statuses; acknowledging heartbeats once
+//! a quorum has confirmed that this controller is still the leader; and sending the node's assignment set and the
+//! cluster's controllers and CAs whenever they change. The session ends when any of them fails or this controller loses
+//! leadership; the agent then opens a new one.
 
 use std::{sync::Arc, time::Duration};
 
@@ -30,11 +30,11 @@ use crate::{
     status::malformed,
 };
 
-/// Batches read and not yet proposed; an agent that sends more waits.
+/// Status batches that were read but not yet proposed. An agent that sends more is blocked.
 const BATCH_QUEUE: usize = 64;
-/// Longer than it takes to tell a node of the others.
+/// Timeout for sending a node its routing update; longer than that normally takes.
 const TOLD_WITHIN: Duration = Duration::from_millis(200);
-/// Batches proposed as one command while the one before is on its way to the disk.
+/// Maximum batches merged into one command while the previous command is being persisted.
 const MERGED_BATCHES: usize = 16;
 
 pub(super) struct SessionTask {
@@ -93,7 +93,7 @@ impl SessionTask {
     fn end(&self, end: Result<(), Status>) {
         if let Err(status) = end {
             tracing::info!(code = ?status.code(), reason = status.message(), "a session ends");
-            // An agent that does not read gets no reason; the stream ends for it all the same.
+            // An agent that is not reading does not get the reason, but its stream still ends.
             let _full_or_gone = self.outbound.try_send(Err(status));
         }
     }
@@ -112,7 +112,7 @@ impl SessionTask {
         tracing::info!(node = %session.node, "an agent's session begins");
         let welcome = wire::Welcome { heartbeat_period: micros(self.dispatcher.liveness.period()) };
         send(&session, wire::controller_message::Message::Welcome(welcome)).await?;
-        // After the Welcome, which must be the first message.
+        // Set after the Welcome, which must be the first message.
         if !instance.is_empty() {
             session.instance.get_or_init(|| instance);
         }
@@ -148,14 +148,14 @@ impl SessionTask {
         let dispatcher = &self.dispatcher;
         let (batches, proposals) = mpsc::channel(BATCH_QUEUE);
         let (beats, beats_here) = watch::channel(0);
-        // Of the other nodes' replicas, by the state's version; those that hear nothing of them need not wait.
+        // The state version of the last routing update. Agents that get no routing updates need not wait for one.
         let (told, told_here) = watch::channel(if overlays { Version(0) } else { Version(u64::MAX) });
         tokio::select! {
             end = receive(dispatcher, session, &mut self.inbound, batches, beats) => end,
             end = confirm(dispatcher, session, beats_here) => end,
             end = report(dispatcher, session, proposals) => end,
             end = assign(dispatcher, session, protocol, told_here) => end,
-            // An earlier agent would end the session over what it does not know.
+            // An older agent would close the session on an unknown message.
             end = remote::tell(dispatcher, session, &told), if overlays => end,
             end = measure::tell(dispatcher, session), if measures => end,
             () = session.closed().cancelled() => {
@@ -165,7 +165,7 @@ impl SessionTask {
     }
 }
 
-/// A node's certificate speaks for that node alone.
+/// A node's certificate is valid only for that node.
 pub(super) fn check_origin(origin: Option<&Origin>, node: &NodeId) -> Result<(), Status> {
     let caller = origin.map_or("", |origin| &origin.caller);
     match caller.strip_prefix("agent/") {
@@ -178,7 +178,7 @@ pub(super) fn check_origin(origin: Option<&Origin>, node: &NodeId) -> Result<(),
     }
 }
 
-/// Says which of the two is to be upgraded.
+/// The error for a protocol mismatch. It says which side to upgrade.
 fn misfit(node: &NodeId, description: &NodeDescription, protocol: u32) -> Status {
     let (oldest, newest) = AGENT_PROTOCOLS.into_inner();
     let what = if protocol > newest { "upgrade the controllers before the agents" } else { "upgrade the agent" };
@@ -239,7 +239,7 @@ async fn receive(
     }
 }
 
-/// A node that was Down, or is new, has ended what it must no longer run.
+/// Records that a new or previously Down node has stopped everything that it must no longer run.
 async fn settle(dispatcher: &Dispatcher, node: &NodeId, generation: Version) -> Result<(), Status> {
     if !dispatcher.cluster.read().node_is_ready(node) {
         dispatcher.cluster.change(Command::SettleNode { node: node.clone(), generation }).await?;
@@ -247,7 +247,7 @@ async fn settle(dispatcher: &Dispatcher, node: &NodeId, generation: Version) -> 
     Ok(())
 }
 
-/// Answers heartbeats, and with them gives leases. Those that come while a round is under way share the next.
+/// Acknowledges heartbeats and grants leases with them. Heartbeats that arrive during a round share the next one.
 async fn confirm(dispatcher: &Dispatcher, session: &Session, mut beats: watch::Receiver<u64>) -> Result<(), Status> {
     while beats.changed().await.is_ok() {
         dispatcher.rounds.next().await;
@@ -281,8 +281,8 @@ async fn report(
     Ok(())
 }
 
-/// Sends the node's set, then an increment for every generation it is seen at; and what it must know of the cluster,
-/// again whenever that changes. A slow agent skips generations.
+/// Sends the node's assignment set, then a diff for every generation observed; also the cluster's controllers and CAs
+/// whenever they change. A slow agent skips generations.
 async fn assign(
     dispatcher: &Dispatcher,
     session: &Session,
@@ -299,14 +299,14 @@ async fn assign(
         };
         let now = (node.state, node.since);
         if node.state == NodeState::Down && seen.is_some_and(|seen| seen != now) {
-            // Settled is said once for each set: only a new session says it again.
+            // The agent sends Settled once per set, so only a new session sends it again.
             return Err(Status::aborted("this node was not heard for too long and counts as Down: connect again"));
         }
         seen = Some(now);
         if sent.as_ref().is_none_or(|sent| sent.generation != node.generation) {
             let next = in_words_of(protocol, state.assignment_set(&session.node));
             if sent.as_ref().is_some_and(|sent| stops_more(sent, &next)) {
-                // Its ports and names lead to those that take over, before the node takes its own out.
+                // The node must route its ports and DNS names to the replacements before it stops its own tasks.
                 let has_heard = others_told.wait_for(|told| *told >= state.version);
                 let _one_way_or_the_other = tokio::time::timeout(TOLD_WITHIN, has_heard).await;
             }
@@ -333,7 +333,7 @@ fn stops_more(sent: &AssignmentSet, next: &AssignmentSet) -> bool {
     next.tasks.iter().any(|(task, assignment)| assignment.desired != Desired::Run && ran(task))
 }
 
-/// An agent of protocol 1 knows no restart: to it a task that goes for one is outdated.
+/// Protocol 1 has no stop reason for restarts, so such an agent is told that the task was updated.
 fn in_words_of(protocol: u32, mut set: AssignmentSet) -> AssignmentSet {
     if protocol < 2 {
         for assignment in set.tasks.values_mut().filter(|task| task.desired == Desired::Stop(StopReason::Restarted)) {
@@ -345,7 +345,7 @@ fn in_words_of(protocol: u32, mut set: AssignmentSet) -> AssignmentSet {
 
 type Told = (OrdMap<PeerId, Arc<ControllerInfo>>, Arc<Security>);
 
-/// By what holds it, not by its content: for each agent, with each change of the state.
+/// Compares pointers instead of contents, because this runs for each agent at every state change.
 fn is_same_cluster((controllers, security): &Told, state: &ClusterState) -> bool {
     controllers.ptr_eq(&state.controllers) && Arc::ptr_eq(security, &state.security)
 }

@@ -1,8 +1,8 @@
-//! Which agents are connected now.
+//! The registry of connected agents.
 //!
-//! Guarantees: at most one session per node; a newer one ends the older, unless [`super::duplicate`] refuses it. Absent:
-//! anything about a node's health, which is [`crate::leader::liveness`]'s: a session that ends says nothing about the node
-//! before its deadline.
+//! Guarantees: at most one session per node; a newer one closes the older, unless [`super::duplicate`] refuses it. Not
+//! here: node health, which is in [`crate::leader::liveness`]; a closed session says nothing about the node before its
+//! deadline.
 
 use std::{
     collections::BTreeMap,
@@ -25,7 +25,7 @@ use tonic::Status;
 
 pub(crate) type Outbound = mpsc::Sender<Result<wire::ControllerMessage, Status>>;
 
-/// For so long after somebody asked for a node, agents that wait for a leader are let in without one.
+/// For this long after a request for a node, agents that are waiting for a leader are admitted without one.
 pub(super) const CALLED_FOR: Duration = Duration::from_secs(3);
 
 /// The open sessions by node.
@@ -37,11 +37,11 @@ pub struct Sessions {
     called_until: watch::Sender<Option<Instant>>,
 }
 
-/// One agent's connection, as others see it.
+/// One agent's connection, as seen by the rest of the controller.
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) node: NodeId,
-    /// It came by this controller's own socket: the agent is of this host, and root's.
+    /// The session came through this controller's unix socket, so the agent runs on this host as root.
     pub(crate) by_root_here: bool,
     /// As in the agent's Hello. Not set if the agent does not respond to `Duplicate`.
     pub(super) instance: OnceLock<String>,
@@ -52,7 +52,7 @@ pub(crate) struct Session {
     closed: CancellationToken,
 }
 
-/// A session is open for as long as this is kept: whoever attends to it may be broken off at any moment.
+/// Keeps a session open until dropped. A guard, because the task that serves the session may be cancelled at any time.
 #[derive(Debug)]
 pub(crate) struct OpenSession {
     sessions: Arc<Sessions>,
@@ -110,7 +110,7 @@ impl Sessions {
         self.lock().get(node).cloned()
     }
 
-    /// Lets agents in although nobody leads.
+    /// Admits waiting agents for a while although there is no leader.
     pub(super) fn call(&self) {
         self.called_until.send_replace(Some(Instant::now() + CALLED_FOR));
     }
@@ -119,10 +119,10 @@ impl Sessions {
         is_ahead(&self.called_until.borrow())
     }
 
-    /// Returns while agents are called.
+    /// Returns as soon as agents are being admitted without a leader.
     pub(super) async fn called(&self) {
         let mut until = self.called_until.subscribe();
-        // The sender is here.
+        // Cannot fail: `self` holds the sender.
         let _called = until.wait_for(is_ahead).await;
     }
 

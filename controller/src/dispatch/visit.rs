@@ -1,12 +1,11 @@
-//! Agents while nobody leads.
+//! Agent sessions while there is no leader.
 //!
-//! They belong to the leader and wait here until there is one. But people want to look into containers above all when
-//! something is wrong: when somebody asks this controller for a node, the agents that wait are let in to answer, and for
-//! nothing else.
+//! Agents normally wait here until there is a leader. But users need to inspect containers most of all during an
+//! outage: when a caller asks this controller for a node, the waiting agents are admitted, only to answer requests.
 //!
-//! Guarantees: no assignments, no leases, and no status is acknowledged, for nothing can be decided. Such a session ends
-//! as soon as this controller knows of a leader, and otherwise once nobody asks the node for anything, for another one
-//! may know of a leader first.
+//! Guarantees: no assignments, no leases and no status acknowledgements, because nothing can be decided. Such a session
+//! ends as soon as this controller knows of a leader. It also ends once there are no requests for the node, because
+//! another controller may learn of a leader first.
 
 use std::time::Duration;
 
@@ -20,7 +19,7 @@ use super::{
 };
 use crate::{doors::is_root_here, status::retry_safe};
 
-/// Between two looks whether anybody still asks.
+/// Interval for checking whether there are still requests.
 const LOOK: Duration = Duration::from_millis(200);
 
 impl SessionTask {
@@ -40,7 +39,7 @@ impl SessionTask {
         }
     }
 
-    /// Heartbeats are answered without any promise; the agent keeps its statuses for the next leader.
+    /// Acknowledges heartbeats without granting a lease. The agent keeps its statuses for the next leader.
     async fn listen(&mut self, session: &Session) -> Result<(), Status> {
         let liveness = &self.dispatcher.liveness;
         send(session, Message::Welcome(wire::Welcome { heartbeat_period: micros(liveness.period()) })).await?;

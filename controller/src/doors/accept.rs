@@ -1,4 +1,4 @@
-//! Connections as they come in, by socket and by TCP.
+//! Accepts connections on the unix socket and on TCP.
 
 use std::{
     io,
@@ -23,20 +23,21 @@ use crate::{
     status::chain,
 };
 
-/// For TLS's handshake.
+/// Timeout for the TLS handshake.
 const SHAKING_WITHIN: Duration = Duration::from_secs(5);
-/// Of a connection without a certificate, which has nothing to do here but to enrol or to ask after our health.
+/// Maximum lifetime of a connection without a certificate, which can only enrol or run a health check.
 const STRANGERS_STAY: Duration = Duration::from_secs(30);
-/// Accepted and not yet taken up by the server.
+/// Connections accepted but not yet picked up by the server.
 const ACCEPTED_QUEUE: usize = 16;
 
-/// Of root and the controller's own user. Never ends.
+/// Connections from root and the controller's own user. The stream never ends.
 pub(crate) fn local_connections(socket: &UnixSocket) -> impl Stream<Item = io::Result<Door>> {
     let caller = Caller { who: Who::Local, address: None };
     socket.connections().map(move |stream| stream.map(|stream| Door::unix(stream, caller.clone())))
 }
 
-/// On loopback, at a controller that has no identity: whoever can connect has the power of an admin. Never ends.
+/// Plaintext loopback connections to a controller without an identity: any process that can connect has admin
+/// privileges. The stream never ends.
 pub(crate) fn plain_connections(listener: &TcpListener) -> impl Stream<Item = io::Result<Door>> {
     futures::stream::unfold(listener, |listener| async move {
         let (stream, address) = accept(listener).await;
@@ -45,7 +46,8 @@ pub(crate) fn plain_connections(listener: &TcpListener) -> impl Stream<Item = io
     })
 }
 
-/// At a controller that has no identity yet and listens for others: they are sent away at once. Never ends.
+/// Closes every connection immediately, for a controller that listens for others but has no identity yet. Never
+/// returns.
 pub(crate) async fn closed_door(listener: &TcpListener) {
     loop {
         let (_, address) = accept(listener).await;
@@ -53,7 +55,7 @@ pub(crate) async fn closed_door(listener: &TcpListener) {
     }
 }
 
-/// By TLS, with the identity of the moment. Ends with the receiver.
+/// TLS connections, each using the identity that is current when it is accepted. Stops when the receiver is dropped.
 pub(crate) fn tls_connections(
     listener: Arc<TcpListener>,
     own: OwnIdentity,
@@ -68,7 +70,7 @@ pub(crate) fn tls_connections(
                     let (own, place, doors) = (own.clone(), connections.begin(), doors.clone());
                     shaking.spawn(async move {
                         if let Some(door) = let_in(stream, address, &own, place).await {
-                            // Nobody takes it up when the server is stopping.
+                            // The send fails if the server is stopping.
                             let _stopping = doors.send(Ok(door)).await;
                         }
                     });
@@ -123,7 +125,8 @@ async fn let_in(stream: TcpStream, address: SocketAddr, own: &OwnIdentity, place
     Some(Door::tls(stream, caller, place, tokio::time::sleep(stays)))
 }
 
-/// One that showed a certificate was refused by us: that is said aloud. Others may be port scanners.
+/// Logs a failed handshake: as a warning if the peer presented a certificate, otherwise at debug level, because it may
+/// be a port scanner.
 fn tell_refused(address: SocketAddr, error: &AcceptError) {
     let reason = chain(error);
     match &error.shown {
@@ -132,14 +135,15 @@ fn tell_refused(address: SocketAddr, error: &AcceptError) {
     }
 }
 
-/// The next connection, tuned. Never fails: what cannot be accepted is logged.
+/// The next connection, with its socket options set. Never fails: accept errors are logged.
 async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
         let (stream, address) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
-                // Without descriptors this would be a busy loop. Who hangs up early holds up nobody.
+                // Without free file descriptors this would be a busy loop. A client that aborts early must not delay
+                // others.
                 if error.kind() != io::ErrorKind::ConnectionAborted {
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }

@@ -1,8 +1,8 @@
-//! How many may stand at the TCP door at once, and who of them has to go.
+//! Limits on TCP connections, and which to evict.
 //!
-//! Guarantees: those who have not proven anything take no room from those who have: beyond their bound the oldest of
-//! them makes way for the newest, so that a flood of idle connections keeps nobody out for longer than a handshake
-//! takes. A member's connections are bounded for each and for all together; beyond that new ones are refused.
+//! Guarantees: unauthenticated connections take no capacity from authenticated ones. At their limit the oldest is
+//! evicted for the newest, so a flood of idle connections blocks no client for longer than a handshake takes. Members'
+//! connections are limited per subject and in total; beyond that, new ones are refused.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -12,16 +12,16 @@ use std::{
 use roster_tls::{Certificate, Subject};
 use tokio_util::sync::CancellationToken;
 
-/// Between TCP's handshake and the end of TLS's.
+/// Maximum connections that have completed the TCP handshake but not the TLS handshake.
 pub(crate) const MAX_SHAKING: usize = 512;
-/// Without a certificate.
+/// Maximum connections without a client certificate.
 pub(crate) const MAX_STRANGERS: usize = 256;
-/// With one: agents, controllers, people.
+/// Maximum connections with a client certificate: agents, controllers and users.
 pub(crate) const MAX_MEMBERS: usize = 8_192;
-/// Of one subject.
+/// Maximum connections per certificate subject.
 pub(crate) const MAX_PER_SUBJECT: usize = 1_024;
 
-/// Clones share it.
+/// The open connections. Clones share the same set.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Connections {
     open: Arc<Mutex<Open>>,
@@ -30,7 +30,7 @@ pub(crate) struct Connections {
 #[derive(Debug, Default)]
 struct Open {
     next: u64,
-    /// By age.
+    /// Ordered by age.
     shaking: BTreeMap<u64, CancellationToken>,
     strangers: BTreeMap<u64, CancellationToken>,
     members: BTreeMap<u64, Member>,
@@ -40,7 +40,7 @@ struct Open {
 #[derive(Debug)]
 struct Member {
     certificate: Arc<Certificate>,
-    /// The authority's SHA-256. `None` when it came by way of one that vouches for it and was not known here yet.
+    /// SHA-256 of the signing CA. `None` if that CA was only cross-signed and not yet known here.
     signer: Option<[u8; 32]>,
     ended: CancellationToken,
 }
@@ -54,12 +54,12 @@ impl Member {
     }
 }
 
-/// A connection's place among the others, free again once it is dropped.
+/// A connection's slot within the limits, released on drop.
 #[derive(Debug)]
 pub(crate) struct Place {
     open: Arc<Mutex<Open>>,
     number: u64,
-    /// Somebody else needs the place, or its holder has lost the right to it.
+    /// Cancelled when the connection is evicted or its certificate is no longer accepted.
     pub(super) ended: CancellationToken,
 }
 
@@ -76,7 +76,7 @@ impl Connections {
         lock(&self.open)
     }
 
-    /// For one that begins its handshake.
+    /// Allocates a slot for a connection that starts its handshake.
     pub(super) fn begin(&self) -> Place {
         let mut open = self.lock();
         open.next += 1;
@@ -86,7 +86,7 @@ impl Connections {
         Place { open: self.open.clone(), number, ended }
     }
 
-    /// Ends the connections of those whose certificate is refused.
+    /// Closes the connections whose certificate is refused.
     pub(crate) fn end_refused(&self, refused: impl Fn(&Certificate) -> Result<(), String>) {
         for member in self.lock().members.values() {
             if let Err(reason) = refused(&member.certificate) {
@@ -95,8 +95,8 @@ impl Connections {
         }
     }
 
-    /// Ends those that none of the authorities has signed for: whoever is still of the cluster comes back with what is
-    /// in force now.
+    /// Closes the connections whose certificate was not signed by one of these CAs. Members of the cluster reconnect
+    /// with their current certificate.
     pub(crate) fn end_others_than(&self, authorities: &[[u8; 32]]) {
         for member in self.lock().members.values() {
             if member.signer.is_none_or(|signer| !authorities.contains(&signer)) {
@@ -113,7 +113,7 @@ impl Connections {
 }
 
 impl Place {
-    /// The handshake is over.
+    /// Moves the slot to the anonymous or member pool once the handshake is complete.
     pub(super) fn settle(&self, certificate: Option<&Arc<Certificate>>, signer: Option<[u8; 32]>) -> Result<(), Full> {
         let mut open = lock(&self.open);
         let Some(certificate) = certificate else {
@@ -153,7 +153,7 @@ impl Drop for Place {
     }
 }
 
-/// The oldest go until one more has room.
+/// Evicts the oldest connections until there is room for one more.
 fn make_way(places: &mut BTreeMap<u64, CancellationToken>, bound: usize) {
     while places.len() >= bound {
         if let Some((_, oldest)) = places.pop_first() {

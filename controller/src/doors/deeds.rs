@@ -1,6 +1,6 @@
-//! What a method does, in the words of a refusal: "vic is a viewer and may not ...".
+//! Describes what each method does, for permission errors: "vic is a viewer and may not ...".
 
-/// Of a method's path. What nobody would think of calling by hand is called by its name.
+/// The description for a method's path. Methods that no user would call directly are identified by name.
 pub(super) fn deed(path: &str) -> String {
     let method = path.strip_prefix("/roster.v1.").and_then(|name| name.split_once('/'));
     let known = method.and_then(|(service, method)| match service {

@@ -1,4 +1,4 @@
-//! A connection that knows whose it is, and ends when it must.
+//! A connection that carries its caller's identity and closes when it is evicted or expires.
 
 use std::{
     io,
@@ -17,7 +17,7 @@ use tonic::transport::server::Connected;
 
 use super::{Caller, connections::Place};
 
-/// One that is let in.
+/// An admitted connection.
 pub(crate) struct Door {
     inner: Inner,
     caller: Caller,
@@ -30,11 +30,11 @@ enum Inner {
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-/// Of a connection from afar.
+/// Limits on a remote connection.
 struct Limits {
     _place: Place,
     ended: Pin<Box<WaitForCancellationFutureOwned>>,
-    /// When the certificate runs out, or a stranger's time.
+    /// Fires when the certificate expires, or at an anonymous connection's time limit.
     until: Pin<Box<Sleep>>,
 }
 
@@ -62,7 +62,7 @@ impl Door {
         Pin::new(stream)
     }
 
-    /// A server always reads: reading is where the end is noticed.
+    /// Checked on reads only, because a server is always reading.
     fn poll_over(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
         let Some(limits) = &mut self.limits else { return Poll::Pending };
         if limits.ended.as_mut().poll(context).is_ready() {

@@ -1,15 +1,15 @@
-//! Who may call what: the one table.
+//! The access policy: the single table of which roles may call which method.
 
 use roster_tls::Role;
 
-/// Whom a method is open to.
+/// The callers that may use a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Access {
-    /// Also to strangers.
+    /// Everyone, including anonymous callers.
     Everybody,
-    /// To those roles; and to root on the controller's own host, who may call everything.
+    /// These roles, and root on the controller's own host, which may call everything.
     Roles(&'static [Role]),
-    /// To root on the controller's own host alone.
+    /// Only root on the controller's own host.
     Local,
 }
 
@@ -20,7 +20,8 @@ const VIEWERS: Access = Access::Roles(&[Role::Viewer, Role::Operator, Role::Admi
 const OPERATORS: Access = Access::Roles(&[Role::Operator, Role::Admin]);
 const ADMINS: Access = Access::Roles(&[Role::Admin]);
 
-/// Of a method's path, as in `/roster.v1.Control/Apply`. What is not in the table is root's.
+/// The policy for a method's path, such as `/roster.v1.Control/Apply`. Methods that are not listed are for local root
+/// only.
 pub(super) fn access(path: &str) -> Access {
     let Some((service, method)) = path.strip_prefix('/').and_then(|path| path.split_once('/')) else {
         return Access::Local;
@@ -30,7 +31,7 @@ pub(super) fn access(path: &str) -> Access {
         "roster.v1.Containers" => containers(method),
         "roster.v1.Volumes" => volumes(method),
         "roster.v1.Cluster" => cluster(method),
-        // Whoever may apply can read them in a container, anyway.
+        // A user who may apply can read them inside a container anyway.
         "roster.v1.Networks" | "roster.v1.Files" => match method {
             "List" => VIEWERS,
             "Create" | "Remove" => OPERATORS,
@@ -79,7 +80,7 @@ fn control(method: &str) -> Access {
         "Apply" | "RemoveStack" | "RemoveService" | "Scale" | "ChangeRollout" | "SetAvailability"
         | "BeginMaintenance" | "FenceNode" | "SetNodeLabels" | "LoadImage" | "ImportImage" | "PullImage"
         | "RemoveImage" => OPERATORS,
-        // Its certificate is refused from then on.
+        // Removing a node revokes its certificate.
         "RemoveNode" => ADMINS,
         _ => Access::Local,
     }
@@ -115,7 +116,7 @@ fn cluster(method: &str) -> Access {
 }
 
 impl Access {
-    /// Whom it takes, for a refusal.
+    /// Describes the callers that are allowed, for a permission error.
     pub(super) fn words(self) -> String {
         match self {
             Access::Everybody => "anybody".to_owned(),
@@ -145,7 +146,7 @@ mod tests {
 
     use super::{super::deeds::deed, *};
 
-    /// A method that is added to the contract is thought about here.
+    /// Forces a policy decision for every method that is added to the API.
     #[test]
     fn every_method_has_its_place() {
         let files = prost_types::FileDescriptorSet::decode(roster_proto::wire::DESCRIPTORS).expect("our own");
@@ -166,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unknown_is_roots() {
+    fn unknown_methods_are_root_only() {
         for path in [
             "",
             "/",

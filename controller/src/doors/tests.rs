@@ -1,4 +1,4 @@
-//! The doors without a network: who is admitted, and who makes way.
+//! Tests of authorisation and connection eviction, without a network.
 
 use std::time::Duration;
 
@@ -59,7 +59,7 @@ const ENROLL: &str = "/roster.v1.Enroll/Enroll";
 const INIT: &str = "/roster.v1.Local/Init";
 
 #[test]
-fn each_role_gets_where_it_belongs_and_nowhere_else() {
+fn each_role_may_call_only_its_methods() {
     let doors = doors(vec![]);
     let open = |caller: &Caller| {
         let all = [APPLY, LIST, TOKEN, SESSION, RAFT, ENROLL, INIT];
@@ -102,7 +102,7 @@ fn only_controllers_speak_for_others() {
 }
 
 #[test]
-fn a_certificate_that_was_taken_back_or_outlived_counts_no_more() {
+fn revoked_or_expired_certificates_are_rejected() {
     let grant = |serial: &str| crate::state::Grant {
         serial: serial.to_owned(),
         request: [0; 32],
@@ -129,7 +129,7 @@ fn a_certificate_that_was_taken_back_or_outlived_counts_no_more() {
 }
 
 #[test]
-fn a_flood_of_the_unproven_pushes_out_its_own() {
+fn unauthenticated_flood_evicts_only_unauthenticated_connections() {
     let connections = Connections::default();
     let ann = connections.begin();
     ann.settle(Some(&certificate(Role::Admin, "ann")), Some([1; 32])).expect("there is room");
@@ -151,7 +151,7 @@ fn a_flood_of_the_unproven_pushes_out_its_own() {
 }
 
 #[test]
-fn nobody_takes_all_the_room_of_the_proven() {
+fn member_connections_are_limited_per_subject() {
     let connections = Connections::default();
     let eve = certificate(Role::Viewer, "eve");
     let place = || connections.begin();
@@ -166,7 +166,7 @@ fn nobody_takes_all_the_room_of_the_proven() {
 }
 
 #[test]
-fn an_authority_that_goes_takes_its_connections_along() {
+fn removing_a_ca_closes_its_connections() {
     let connections = Connections::default();
     let open = |name, signer| {
         let place = connections.begin();
@@ -210,7 +210,7 @@ fn a_removal_that_the_other_controller_has_not_heard_of_counts() {
 }
 
 #[test]
-fn each_caller_has_so_many_turns() {
+fn concurrent_calls_are_limited_per_caller() {
     let doors = doors(vec![]);
     let turn = |caller: &Caller| {
         let origin = doors.admit(caller, "/grpc.health.v1.Health/Check", &HeaderMap::new()).expect("everybody's");

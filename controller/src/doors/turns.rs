@@ -1,8 +1,8 @@
-//! How many calls one caller may have under way: each can hold memory for as long as its caller likes, be it a request
-//! that stops half-way or an answer that is not read.
+//! Limits the concurrent calls per caller. Each call can hold memory for as long as the caller likes, through an
+//! unfinished request or an unread response.
 //!
-//! Guarantees: a caller's calls count until the last byte of their answer is sent, over whichever connections they came.
-//! Absent: bounds for agents and controllers, which each have one session with known streams in it.
+//! Guarantees: a caller's calls count across all its connections until the last byte of the response is sent.
+//! Deliberately absent: limits for agents and controllers, which each have one session with a known set of streams.
 
 use std::{
     collections::HashMap,
@@ -15,18 +15,18 @@ use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use tonic::{Status, body::Body};
 
-/// Of a connection without a certificate: it enrols or asks after our health.
+/// Limit per connection without a certificate, which can only enrol or run a health check.
 pub(super) const MAX_CALLS_OF_STRANGER: usize = 4;
-/// Of one user, whether for themselves or for a program: many more than anybody follows at once.
+/// Limit per user, whether a person or a program: far more streams than anyone follows at once.
 pub(super) const MAX_CALLS_OF_PERSON: usize = 256;
 
-/// Clones share it.
+/// Counts the calls in progress per caller. Clones share the counts.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Turns {
     held: Arc<Mutex<HashMap<String, usize>>>,
 }
 
-/// One call's, until it is dropped.
+/// The permit for one call, released on drop.
 #[derive(Debug)]
 pub(super) struct Turn {
     held: Arc<Mutex<HashMap<String, usize>>>,
@@ -34,7 +34,7 @@ pub(super) struct Turn {
 }
 
 impl Turns {
-    /// `None` when the caller has `bound` of them.
+    /// Returns `None` if the caller already holds `bound` permits.
     pub(super) fn take(&self, caller: String, bound: usize) -> Option<Turn> {
         let mut held = lock(&self.held);
         let count = held.entry(caller.clone()).or_default();
@@ -64,7 +64,7 @@ fn lock(held: &Mutex<HashMap<String, usize>>) -> MutexGuard<'_, HashMap<String, 
     held.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The answer, which holds the turn until it is sent.
+/// Wraps the response body so that it holds the permit until it is sent.
 pub(super) fn until_sent(body: Body, turn: Turn) -> Body {
     Body::new(Held { body, _turn: turn })
 }

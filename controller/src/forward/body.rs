@@ -1,5 +1,5 @@
-//! What comes back from the leader. It ends as a call should, with a status, also when the leader goes away in its
-//! middle.
+//! The response body of a forwarded call. It always ends with a gRPC status, even if the leader is lost partway
+//! through.
 
 use std::{
     pin::Pin,
@@ -14,13 +14,13 @@ use tonic::{Status, body::Body};
 
 use crate::status::retry_same_id;
 
-/// The leader's answer until `moved`: what an old leader still says may be cut off from the cluster.
+/// Relays the leader's response until `moved` completes: a former leader may be partitioned from the cluster.
 pub(super) fn passed_on(body: Body, moved: impl Future<Output = ()> + Send + 'static) -> Body {
     Body::new(PassedOn { body: Some(body), moved: Box::pin(moved) })
 }
 
 struct PassedOn {
-    /// Until it has ended.
+    /// `None` once the body has ended.
     body: Option<Body>,
     moved: BoxFuture<'static, ()>,
 }

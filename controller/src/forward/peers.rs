@@ -1,4 +1,4 @@
-//! The way to the other controllers.
+//! The forwarding layer's interface to the other controllers.
 
 use std::time::SystemTime;
 
@@ -7,19 +7,19 @@ use tonic::{Status, transport::Channel};
 
 /// Connections to the other controllers.
 pub trait Peers: std::fmt::Debug + Send + Sync + 'static {
-    /// The present connection, or a new one.
+    /// The current connection, or a new one.
     fn connect(&self, peer: u64) -> BoxFuture<'static, Result<Channel, Unreachable>>;
 
-    /// A call on it failed: the next ones get a new connection.
+    /// Reports a failed call, so that later calls use a new connection.
     fn failed(&self, peer: u64);
 
-    /// What another controller refused a call with: it may be that this one was removed.
+    /// Reports the status with which another controller refused a call. It may say that this one was removed.
     fn refused(&self, answer: &Status);
 
-    /// Since when this controller knows of no leader; `None` while there is one.
+    /// The time since which this controller has known no leader; `None` while there is one.
     fn leaderless_since(&self) -> Option<SystemTime>;
 
-    /// This controller belongs to the cluster no longer.
+    /// Whether this controller has been removed from the cluster.
     fn is_removed(&self) -> bool;
 }
 

@@ -1,4 +1,4 @@
-//! Signing: with the authority that the replicated state holds, so any controller that leads can.
+//! Signs certificates with the CA in the replicated state, so that any leader can do it.
 
 use std::time::{Duration, SystemTime};
 
@@ -20,14 +20,14 @@ pub enum IssueError {
     Certificate(#[from] CertificateError),
 }
 
-/// A certificate, with what the state is to remember of it.
+/// A certificate, with the record of it that the state stores.
 #[derive(Debug)]
 pub(crate) struct Signed {
     pub(crate) grant: Grant,
     pub(crate) certificate: roster_tls::Der,
 }
 
-/// Whom a certificate with this subject belongs to.
+/// The holder of a certificate with this subject.
 pub(crate) fn holder(role: Role, name: &str) -> Holder {
     match role {
         Role::Controller => Holder::Controller(name.to_owned()),
@@ -36,7 +36,7 @@ pub(crate) fn holder(role: Role, name: &str) -> Holder {
     }
 }
 
-/// Signs `request` for the holder, with the authority that signs now.
+/// Signs `request` for the holder with the current signing CA.
 pub(crate) fn sign(
     state: &ClusterState,
     request: &[u8],
@@ -66,7 +66,7 @@ pub(crate) fn authority_of(record: &AuthorityRecord) -> Result<Authority, IssueE
     Ok(Authority::from_parts(record.certificate.clone(), key.to_owned())?)
 }
 
-/// A fresh authority, which the one that signs now vouches for.
+/// Creates a CA, cross-signed by the current signing CA.
 pub(crate) fn new_authority(state: &ClusterState) -> Result<AuthorityRecord, IssueError> {
     let cluster = state.security.cluster.as_ref().ok_or(IssueError::NotInitialised)?;
     let present = authority_of(state.security.signing().ok_or(IssueError::NotInitialised)?)?;
@@ -80,7 +80,7 @@ pub(crate) fn new_authority(state: &ClusterState) -> Result<AuthorityRecord, Iss
     })
 }
 
-/// All that a holder needs beside its key.
+/// Everything that a holder needs besides its private key.
 pub(crate) fn credentials(state: &ClusterState, certificate: roster_tls::Der, peer: u64) -> wire::Credentials {
     let security = &state.security;
     let cross = security.signing().and_then(|authority| authority.cross.clone());

@@ -1,8 +1,8 @@
-//! The loop that has the number of replicas follow the load, for services that ask for it (`x-autoscale`).
+//! The autoscaler loop: adjusts the replica count to the load, for services with `x-autoscale`.
 //!
-//! It looks at the agents' figures every second and proposes what [`decide`] says. Whoever leads next begins with nothing:
-//! until there are figures again, the number stays. What cannot be measured is written down with its reason, and nothing
-//! is guessed in its place.
+//! It samples the agents' metrics every second and proposes the result of [`decide`]. A new leader starts without
+//! samples, so the count stays until there are metrics again. A load that cannot be measured is recorded with the
+//! reason and never guessed.
 
 mod decide;
 
@@ -29,7 +29,7 @@ use crate::{
     status::chain,
 };
 
-/// Looks in a row that must find the same, before people are told that a load cannot be measured, or can again.
+/// Consecutive samples that must agree before users are told that a load cannot be measured, or can be again.
 const LASTING: u32 = 5;
 
 #[derive(Debug)]
@@ -38,13 +38,13 @@ pub struct Autoscaler {
     figures: Arc<Figures>,
 }
 
-/// What one leader has seen of a service.
+/// The current leader's observations of a service.
 #[derive(Debug)]
 struct Watched {
-    /// For which it was looked at.
+    /// The policy under which the samples were taken.
     autoscale: Autoscale,
     looks: Looks,
-    /// Why its load cannot be told, as it was found the last so many times.
+    /// Why the load cannot be measured, and for how many consecutive samples that has been the result.
     trouble: (Option<String>, u32),
 }
 
@@ -53,7 +53,7 @@ impl Autoscaler {
         Self { cluster, figures }
     }
 
-    /// For as long as the store runs, whenever this controller leads.
+    /// Runs whenever this controller is the leader, until the store stops.
     pub async fn run(self) {
         whenever_leading(&self.cluster, || self.lead()).await;
     }
@@ -87,7 +87,7 @@ impl Autoscaler {
         }
     }
 
-    /// What is known of the service's load, and what cannot be.
+    /// The service's measured load, and the reason if part of it cannot be measured.
     fn measure(
         &self,
         state: &ClusterState,
@@ -144,18 +144,18 @@ impl Watched {
     }
 }
 
-/// What a replica bears, in thousandths as the target.
+/// One replica's load, in thousandths like the target.
 fn borne(service: &Service, measure: Measure, used: Use) -> u64 {
     let percent =
         |thousandths: u128, whole: u64| u64::try_from(thousandths * 100 / u128::from(whole.max(1))).unwrap_or(u64::MAX);
     match measure {
-        // Nanoseconds a second are thousand-millionths of a processor.
+        // CPU nanoseconds per second are billionths of a core.
         Measure::Cpu => percent(used.rate.into(), service.spec.cpu_share()),
         Measure::Memory => {
             let bytes = u128::from(used.last) * u128::from(MILLI);
             service.spec.memory_share().map_or(0, |share| percent(bytes, share))
         }
-        // Microseconds of each second.
+        // Microseconds per second.
         Measure::Pressure => percent(used.rate.into(), 1_000_000),
         Measure::Requests => used.rate,
     }

@@ -1,7 +1,7 @@
-//! How much there really is to do on each node, which has a say in where tasks go.
+//! Tracks each node's actual load, which influences task placement.
 //!
-//! Only a coarse number of it is in the state, and only when it changes for good: a plan rests on the state alone, so the
-//! nodes that people are told of are those that are taken, whichever controller told them.
+//! The state holds only a coarse level, updated only on a lasting change. Plans depend on the state alone, so the nodes
+//! that a plan shows to the user are the ones chosen, whichever controller computed it.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -12,7 +12,7 @@ use super::{Stopped, figures::Figures, whenever_leading};
 use crate::{api::releases, cluster::Cluster, state::command::Command, status::chain};
 
 const LOOK_EVERY: Duration = Duration::from_secs(10);
-/// In percent: so far beyond a quarter's end its figure must be to count as in the next.
+/// Hysteresis, in percent: how far past a quarter's boundary the load must be to change the level.
 const MARGIN: u64 = 5;
 
 #[derive(Debug)]
@@ -26,7 +26,7 @@ impl Busy {
         Self { cluster, figures }
     }
 
-    /// For as long as the store runs, whenever this controller leads.
+    /// Runs whenever this controller is the leader, until the store stops.
     pub async fn run(self) {
         whenever_leading(&self.cluster, || self.lead()).await;
     }
@@ -43,7 +43,7 @@ impl Busy {
             let changed = |node: &Arc<Node>| {
                 let busy = match self.used(node, now) {
                     Some(percent) => quarters(node.busy, percent),
-                    // Before, a new leader has not heard enough of anybody.
+                    // Before that, a new leader has too few samples from any node.
                     None if now > begun + 2 * super::figures::HOST_WINDOW => 0,
                     None => node.busy,
                 };
@@ -59,7 +59,7 @@ impl Busy {
         }
     }
 
-    /// Percent of its processors or of its memory, whichever is scarcer.
+    /// The node's CPU or memory utilisation in percent, whichever is higher.
     fn used(&self, node: &Node, now: Instant) -> Option<u64> {
         let (cpu, memory) = self.figures.of_host(&node.id, now)?;
         let capacity = &node.description.capacity;

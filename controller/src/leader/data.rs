@@ -1,7 +1,8 @@
 //! Compares the records of users' data with the nodes' disks.
 //!
-//! Nodes are told the identities of their volumes, and asked about the sources of pinned bind mounts and about anonymous
-//! volumes. The planner never waits for an answer: a replica stays on its node until another is known to have its data.
+//! Nodes are sent the identities of their volumes, and queried about the sources of pinned bind mounts and about
+//! anonymous volumes. The planner never waits for a response: a replica stays on its node until another is known to
+//! have its data.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,7 +32,7 @@ use crate::{
     survey::{self, Sources},
 };
 
-/// Changes of the state come in bursts, for which one round is enough.
+/// State changes come in bursts, and one round per burst is enough.
 const MIN_INTERVAL: Duration = Duration::from_millis(200);
 /// Files appear in directories without any change of the state.
 const MAX_INTERVAL: Duration = Duration::from_secs(30);
@@ -44,16 +45,16 @@ pub struct Data {
     broker: Arc<Broker>,
 }
 
-/// What this leader need not ask again.
+/// Results that this leader need not query again.
 #[derive(Debug, Default)]
 struct Known {
     identities: BTreeMap<NodeId, BTreeMap<VolumeName, VolumeIdentity>>,
     sources: Option<(Question, Instant)>,
-    /// Spec versions of which a replica was seen without anonymous volumes.
+    /// Spec versions for which a replica was seen without anonymous volumes.
     specs: BTreeMap<ServiceId, Version>,
 }
 
-/// Whatever may change the answers about sources, or make them matter.
+/// The inputs that can change the results for bind mount sources, or make them relevant.
 #[derive(Debug, PartialEq, Eq)]
 struct Question {
     sources: Sources,
@@ -65,7 +66,7 @@ impl Data {
         Self { cluster, broker }
     }
 
-    /// For as long as the store runs, whenever this controller leads.
+    /// Runs whenever this controller is the leader, until the store stops.
     pub async fn run(self) {
         whenever_leading(&self.cluster, || self.lead()).await;
     }
@@ -106,7 +107,7 @@ impl Data {
         }
     }
 
-    /// Returns the abandoned data that is out of the way now.
+    /// Sends the nodes their volume identities. Returns the abandoned data that has now been moved out of the way.
     async fn identify(
         &self,
         state: &ClusterState,
@@ -122,7 +123,8 @@ impl Data {
         let (able, older): (Vec<_>, Vec<_>) =
             changed.partition(|(node, _)| state.node_knows(node, Feature::VolumeIdentity));
         let told: Vec<_> = join_all(able.into_iter().map(tell)).await.into_iter().flatten().collect();
-        // An older agent writes no marks. After its upgrade, a new volume of the name would look like the abandoned one.
+        // An older agent writes no identity markers. After its upgrade, a new volume with that name would look like the
+        // abandoned one.
         let renamed = told.iter().chain(&older).flat_map(|(node, volumes)| {
             volumes.iter().filter_map(|(name, it)| Some((node.clone(), name.clone(), it.abandoned_before?)))
         });

@@ -1,7 +1,7 @@
-//! Tells of the end of faults, which end by themselves: when their time is over, or when their node has them no longer,
-//! as after a reboot.
+//! Records the end of injected faults. They expire automatically when their time is up, or disappear from their node,
+//! for example after a reboot.
 //!
-//! Absent: ending them. That is up to the kernel and the shims, so that it needs no controller.
+//! Not here: ending them. The kernel and the shims do that, so that it needs no controller.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -24,9 +24,9 @@ use crate::{
     status::chain,
 };
 
-/// How long a node may take to begin a fault or to end one.
+/// Timeout for a node to start or stop a fault.
 pub(crate) const ANSWER: Duration = Duration::from_secs(5);
-/// While any is on, and how long a node may take to say which it has.
+/// Poll interval while any fault is active, and the timeout for a node to list its faults.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -40,7 +40,7 @@ impl Faults {
         Self { cluster, broker }
     }
 
-    /// For as long as the store runs, whenever this controller leads.
+    /// Runs whenever this controller is the leader, until the store stops.
     pub async fn run(self) {
         whenever_leading(&self.cluster, || self.keep()).await;
     }
@@ -65,17 +65,17 @@ impl Faults {
         }
     }
 
-    /// Those that their nodes have no longer, of the nodes that answer.
+    /// The faults that their nodes no longer have. Only nodes that respond are considered.
     async fn gone(&self, state: &ClusterState) -> BTreeSet<FaultId> {
         let now = self.cluster.now();
-        // Of a younger one its node may not have heard yet.
+        // A more recent fault may not have reached its node yet.
         let known = |fault: &&Arc<Fault>| now.since(fault.since) > ANSWER && fault.until > now;
         let faults: Vec<&Arc<Fault>> = state.faults.values().filter(known).collect();
         let nodes: BTreeSet<&NodeId> = faults.iter().map(|fault| fault.what.node()).collect();
         let asked = nodes.into_iter().map(async |node| {
             let list = Request::Fault(wire::FaultOrder { order: Some(Order::List(wire::FaultsHere {})) });
             let answer = async { self.broker.ask(node, list).await?.faults().await };
-            // Who does not answer may well have them.
+            // A node that does not respond may still have them.
             let there = tokio::time::timeout(LOOK_EVERY, answer).await.ok()?.ok()?;
             Some((node, there))
         });

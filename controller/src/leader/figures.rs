@@ -1,7 +1,7 @@
-//! What agents tell of the use of their hosts and of some tasks: the last of it, in memory alone.
+//! Recent resource usage that agents report for their hosts and for some tasks. Kept in memory only.
 //!
-//! A controller that begins to lead knows nothing yet, and what is old is nothing: whoever asks gets a figure only where
-//! there are fresh ones of a whole while.
+//! A new leader starts without data, and stale data is ignored: a metric is available only if fresh samples cover its
+//! whole window.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -16,18 +16,18 @@ use roster_model::{
 use roster_proto::wire::{self, task_figure};
 use tokio::time::Instant;
 
-/// A figure of a task is one of so long.
+/// Averaging window for a task's metric.
 pub(super) const TASK_WINDOW: Duration = Duration::from_secs(2);
 pub(super) const HOST_WINDOW: Duration = Duration::from_secs(30);
-/// Agents tell them every second, and not to the millisecond.
+/// Tolerance for jitter: agents report every second, but not to the millisecond.
 const SLACK: Duration = Duration::from_millis(600);
-/// Without a word for so long, what was heard before is old.
+/// A node's samples are stale after this long without a report.
 const STALE: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub struct Figures(Mutex<BTreeMap<NodeId, Told>>);
 
-/// By one node.
+/// The samples from one node.
 #[derive(Debug)]
 struct Told {
     heard: Instant,
@@ -36,26 +36,26 @@ struct Told {
     tasks: BTreeMap<TaskId, Result<Course, String>>,
 }
 
-/// Of one figure: moments since the host's boot, with what was used up to then.
+/// Time series of one metric: the time since the host's boot, with the usage up to then.
 #[derive(Clone, Debug, Default)]
 struct Course(VecDeque<(Duration, u64)>);
 
-/// What is known of one task's use.
+/// What is known about one task's usage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Figure {
     Known(Use),
-    /// Not yet, or no longer.
+    /// No samples yet, or no fresh ones.
     Unknown,
-    /// It cannot be had, and this is why.
+    /// The metric is unavailable, for this reason.
     Missing(String),
 }
 
-/// Over a while.
+/// Usage over a window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Use {
-    /// By how much it grew each second, in thousandths.
+    /// Increase per second, in thousandths.
     pub(super) rate: u64,
-    /// What it was in the end.
+    /// The latest value.
     pub(super) last: u64,
 }
 
@@ -106,7 +106,7 @@ impl Figures {
         }
     }
 
-    /// Of a host's processors, in nanoseconds, and of its memory.
+    /// A host's CPU usage, in nanoseconds, and its memory usage.
     pub(super) fn of_host(&self, node: &NodeId, now: Instant) -> Option<(Use, Use)> {
         let all = self.lock();
         let told = all.get(node).filter(|told| told.heard + STALE > now)?;
@@ -121,7 +121,7 @@ impl Figures {
 
 impl Course {
     fn note(&mut self, at: Duration, value: u64, window: Duration) {
-        // The host has booted, or somebody else speaks for the node.
+        // The host has rebooted, or another host reports for the node.
         if self.0.back().is_some_and(|(last, _)| *last >= at) {
             self.0.clear();
         }
@@ -131,12 +131,12 @@ impl Course {
         }
     }
 
-    /// `None`: it is not known for so long.
+    /// Usage over the last `window`; `None` if the samples do not cover it.
     fn over(&self, window: Duration) -> Option<Use> {
         let (end, last) = *self.0.back()?;
         let (begin, before) = self.0.iter().rev().find(|(at, _)| *at + window <= end + SLACK).copied()?;
         let micros = Some((end - begin).as_micros()).filter(|micros| *micros > 0)?;
-        // A count that fell began anew: what came before is not known.
+        // A counter that decreased was reset, so the earlier growth is unknown.
         let grown = u128::from(last.saturating_sub(before));
         Some(Use { rate: u64::try_from(grown * 1_000_000 * u128::from(MILLI) / micros).unwrap_or(u64::MAX), last })
     }
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_is_one_of_the_last_while_and_of_nothing_old() {
+    fn rates_use_only_fresh_samples_of_the_window() {
         let (figures, begun) = (Figures::default(), Instant::now());
         let (node, task) = ("vm1".parse().expect("a name"), "t".parse().expect("an id"));
         let look = |seconds| figures.of_task(&node, &task, begun + Duration::from_secs(seconds));
@@ -169,7 +169,7 @@ mod tests {
         }
         assert_eq!(look(7), Figure::Unknown, "the node is silent");
         assert_eq!(figures.of_host(&node, begun + Duration::from_secs(4)), None, "not for long enough");
-        // It has booted.
+        // The host has rebooted.
         figures.heard_at(&node, told(3, 5), begun + Duration::from_secs(8));
         assert_eq!(look(8), Figure::Unknown);
         for second in 4..40 {

@@ -1,9 +1,9 @@
-//! Looks after the images that people brought or made, which need not be in any registry: where only one node has one for a
-//! while, another one gets it too. And has nodes remove old images where their disks fill up.
+//! Maintains the images that users loaded or built, which may not be in any registry: an image that stays on only one
+//! node for a while is copied to another. Also has nodes garbage-collect old images when their disks fill up.
 //!
-//! Guarantees: one image is copied at a time, and only after two looks in a row found it on one node, so that a node which
-//! comes and goes causes nothing; a node is never told to remove one of the last two copies. Absent: lasting memory of who
-//! has what, which nodes are asked for.
+//! Guarantees: one image is copied at a time, and only after two consecutive checks found it on one node, so that a
+//! flapping node triggers nothing; a node is never told to remove one of the last two copies. Deliberately absent: a
+//! persistent record of which node has which image; the nodes are queried instead.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +23,7 @@ use crate::{
     state::ClusterState,
 };
 
-/// For a node to say what it has, or to remove what is old.
+/// Timeout for a node to list its images and remove old ones.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -33,10 +33,10 @@ pub struct Images {
     every: Duration,
 }
 
-/// By processor and id.
+/// Architecture and image id.
 type Key = (String, String);
 
-/// Images that need not be in a registry, as their nodes told.
+/// The images that may not be in a registry, as reported by the nodes.
 #[derive(Debug, Default)]
 struct Copies(BTreeMap<Key, Copy>);
 
@@ -51,7 +51,7 @@ impl Images {
         Self { cluster, broker, every }
     }
 
-    /// For as long as the store runs, whenever this controller leads.
+    /// Runs whenever this controller is the leader, until the store stops.
     pub async fn run(self) {
         whenever_leading(&self.cluster, || self.keep()).await;
     }
@@ -69,7 +69,7 @@ impl Images {
         }
     }
 
-    /// Has every node say what it has, and remove what it need not keep.
+    /// Has every node list its images and remove those it need not keep.
     async fn look(&self, before: &Copies) -> Copies {
         let state = self.cluster.read();
         let in_use: Vec<String> = match images::in_use(&state) {
@@ -109,7 +109,7 @@ impl Images {
         let state = self.cluster.read();
         let Some(from) = copy.nodes.iter().find(|node| state.node_is_ready(node)) else { return };
         let there = [wire::ImageInfo { node: from.to_string(), ..Default::default() }];
-        // Another one each time, for this one's disk may be full.
+        // Choose a different node each time, because the previous one's disk may be full.
         let lot = format!("{:x}", rand::random::<u64>());
         let to = share::lacking(&state, kind, &there, share::Reach::OnDemand, &lot);
         let to: Vec<NodeId> = to.into_iter().filter(|node| state.node_knows(node, Feature::DirectImages)).collect();
@@ -146,8 +146,8 @@ impl Copies {
         }
     }
 
-    /// Those that one node has. An image without a name is nobody's any more, and one whose name means another image
-    /// elsewhere is an older one: its node was away when the name was given.
+    /// The images that only one node has. Excludes unnamed images, which are no longer used, and images whose name
+    /// refers to another image elsewhere: those are outdated, because their node was offline when the name moved.
     fn alone(&self) -> BTreeSet<Key> {
         let mut meant: BTreeMap<(&str, &str), usize> = BTreeMap::new();
         for ((kind, _), copy) in &self.0 {
@@ -160,11 +160,11 @@ impl Copies {
         self.0.iter().filter(is_alone).map(|(key, _)| key.clone()).collect()
     }
 
-    /// What this node has and two others keep.
+    /// The images on this node that two other nodes store.
     fn surplus(&self, state: &ClusterState, node: &NodeId) -> Vec<String> {
         let is_surplus = |((_, id), copy): &(&Key, &Copy)| {
             let mut keepers: Vec<&NodeId> = copy.nodes.iter().filter(|node| state.node_is_ready(node)).collect();
-            // The same ones every time.
+            // Always choose the same nodes.
             keepers.sort_by_key(|keeper| share::weight(keeper, id));
             copy.nodes.contains(node) && keepers.len() > share::COPIES && !keepers[..share::COPIES].contains(&node)
         };
@@ -206,7 +206,7 @@ mod tests {
             nodes.iter().filter(|node| !copies.surplus(&world.state, &node_id(node)).is_empty()).count()
         };
         assert_eq!([1, 2, 3, 4].map(|many| surplus(&world, &["a", "b", "c", "d"][..many])), [0, 0, 1, 2]);
-        // One that has gone since does not count.
+        // A node that has gone down since does not count.
         world.set_node("a", NodeState::Down);
         assert!(surplus(&world, &["a", "b", "c"]) <= 1);
         let left = copies(&world, &["a", "b", "c"], &image);
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_one_node_has_and_nothing_else_is_called_is_copied() {
+    fn only_single_copies_with_unambiguous_names_are_replicated() {
         let world = world();
         assert_eq!(copies(&world, &["a"], &kept("1", &["shop:1"])).alone().len(), 1);
         assert!(copies(&world, &["a", "b"], &kept("1", &["shop:1"])).alone().is_empty());

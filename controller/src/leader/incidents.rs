@@ -1,8 +1,8 @@
-//! Times failures: from when a replica failed until it was up again.
+//! Measures recovery times: from a replica's failure until it is up again.
 //!
-//! Hosts' clocks differ, so their moments are never compared. Agents say how long ago something was and how long it took;
-//! all else this controller sees itself, by a time that nobody sets. What is over goes through the log. What is not over
-//! is known to the leader alone: one that takes the lead in the middle leaves out the steps that it did not see.
+//! Hosts' clocks differ, so their timestamps are never compared. Agents report ages and durations; this controller
+//! measures everything else itself with a monotonic clock. Closed incidents go through the log. Open ones are known
+//! only to the leader: a leader elected partway through omits the steps that it did not observe.
 
 mod notes;
 mod watch;
@@ -30,7 +30,7 @@ use crate::{
     status::chain,
 };
 
-/// Before trying again to write down what could not be written.
+/// Delay before retrying a failed write.
 const RETRY: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl Incidents {
         Self { cluster, liveness, inner: Mutex::default() }
     }
 
-    /// What an agent said with its reports, which have just come.
+    /// Records the timings that an agent sent with the reports that just arrived.
     pub fn note(&self, reports: &[TaskReport], timings: &BTreeMap<String, wire::Timing>) {
         let (now, state) = (Instant::now(), self.cluster.read());
         let notes = &mut self.lock().notes;
@@ -64,12 +64,12 @@ impl Incidents {
         }
     }
 
-    /// Those that are not over, as far as this controller leads.
+    /// The open incidents. Empty unless this controller is the leader.
     pub fn open(&self) -> Vec<Incident> {
         self.lock().watch.open()
     }
 
-    /// For as long as the store runs, whenever this controller leads.
+    /// Runs whenever this controller is the leader, until the store stops.
     pub async fn run(&self) {
         let mut leadership = self.cluster.leadership();
         while one_term(&mut leadership, self.keep()).await.is_ok() {
@@ -77,7 +77,7 @@ impl Incidents {
         }
     }
 
-    /// Looks at every state as soon as it is there, also while something is written down.
+    /// Examines every state as soon as it appears, even while a write is in progress.
     async fn keep(&self) -> Result<(), Stopped> {
         let mut states = self.cluster.watch();
         states.mark_changed();
@@ -90,7 +90,7 @@ impl Incidents {
                     let state = states.borrow_and_update().clone();
                     over.extend(self.look(&state));
                     if state.controllers.values().any(|controller| controller.protocol < FEATURES) {
-                        // They could not keep them.
+                        // Older controllers could not store incidents.
                         over.clear();
                     }
                 }

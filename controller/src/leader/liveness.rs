@@ -1,10 +1,11 @@
-//! Who was heard of when, and the loop that calls silent nodes Down, and fenced once nothing can hold a lease there.
+//! Failure detector: tracks each node's last message, marks silent nodes Down, and marks them fenced once nothing there
+//! can hold a lease.
 //!
-//! Guarantees: a node is called Down only after it was silent for [`MISSED_HEARTBEATS`] whole periods in a row while
-//! this controller led and was itself running; a fresh leader, and one that was itself stopped for a while, gives every
-//! node that time anew, and the time until it is fenced as well. When most nodes fall silent at about the same time,
-//! they are called Down together, so that the brake engages before anything is moved. Absent: who is Ready, which a node
-//! becomes by settling; and sessions: that one ended means nothing here.
+//! Guarantees: a node is marked Down only after [`MISSED_HEARTBEATS`] full consecutive periods of silence while this
+//! controller was the leader and was running. A new leader, or one that was itself suspended for a while, restarts
+//! every node's deadline, including the one for fencing. If most nodes go silent at about the same time, they are
+//! marked Down together, so that the brake (the rescheduling pause) engages before anything is moved. Not here:
+//! becoming Ready, which a node does by settling; and sessions, whose closing means nothing here.
 
 use std::{
     collections::BTreeMap,
@@ -31,11 +32,11 @@ use crate::{
     status::chain,
 };
 
-/// Before trying again to write down what could not be written.
+/// Delay before retrying a failed write.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// Beyond a node's last lease and the longest time that a singleton may take to stop: for the clocks' different pace,
-/// and for the last processes to die.
+/// Margin on top of a node's last lease and the longest stop time of a singleton. It covers clock drift and the time
+/// for the last processes to exit.
 const FENCE_MARGIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -44,10 +45,10 @@ pub struct Liveness {
     heard: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
-/// A node as it is to be watched.
+/// A node, with the data needed to monitor it.
 struct Watched<'a> {
     node: &'a Node,
-    /// The longest time that one of its singletons may take to stop once its lease is over.
+    /// The longest time that one of its singletons may take to stop after its lease expires.
     longest_stop: Duration,
 }
 
@@ -56,12 +57,12 @@ impl Liveness {
         Self { period, heard: Mutex::default() }
     }
 
-    /// How often agents must let themselves be heard.
+    /// The heartbeat interval for agents.
     pub fn period(&self) -> Duration {
         self.period
     }
 
-    /// How long a node may stay silent; also how long the lease is that each of its heartbeats is answered with.
+    /// How long a node may stay silent; also the duration of the lease granted for each heartbeat.
     pub fn grace(&self) -> Duration {
         self.period * MISSED_HEARTBEATS
     }
@@ -77,12 +78,12 @@ impl Liveness {
         }
     }
 
-    /// Its last sign of life, if this controller knows of any.
+    /// The time of the node's last message, if this controller has received any.
     pub fn last_heard(&self, node: &NodeId) -> Option<Instant> {
         self.lock().get(node).copied()
     }
 
-    /// For as long as the store runs, whenever this controller leads.
+    /// Runs whenever this controller is the leader, until the store stops.
     pub async fn watch_over(&self, cluster: &Cluster) {
         whenever_leading(cluster, || self.watch_as_leader(cluster)).await;
     }
@@ -101,7 +102,7 @@ impl Liveness {
                 // A node that joined may have the nearest deadline.
                 turned = nodes_turned(&mut states, &state.nodes) => turned?,
             }
-            // Woken long after the alarm: this process, not the nodes, was away.
+            // Woken long after the timer: this process was suspended, so the silence is not the nodes' fault.
             if next.is_some_and(|next| Instant::now() > next + self.period) {
                 tracing::warn!("the controller was stopped for a while: every node gets its time anew");
                 since = Instant::now();
@@ -109,8 +110,8 @@ impl Liveness {
         }
     }
 
-    /// What is no longer true of the nodes (all, in order of their names) at `now`, and when to look again. A node not heard of since `since` counts as
-    /// heard then.
+    /// Determines which nodes are Down or fenced at `now`, and when to check again. `nodes` must be all nodes, sorted
+    /// by name. A node with no message after `since` counts as last seen at `since`.
     fn judge<'a>(&self, nodes: impl Iterator<Item = Watched<'a>>, since: Instant, now: Instant) -> Judgement {
         let nodes: Vec<Watched<'_>> = nodes.collect();
         let mut heard = self.lock();
@@ -137,14 +138,14 @@ impl Liveness {
         judgement
     }
 
-    /// The deadlines are in order.
+    /// `deadlines` must be sorted.
     fn judge_ready(&self, deadlines: &[(Instant, NodeId)], now: Instant, judgement: &mut Judgement) {
         let expired = deadlines.partition_point(|(deadline, _)| *deadline <= now);
         if let Some((deadline, _)) = deadlines.get(expired) {
             judgement.wake_at(*deadline);
         }
         let Some((first, _)) = deadlines.first().filter(|_| expired > 0) else { return };
-        // Silent for more than a heartbeat, and soon to be given up as well.
+        // Nodes that have been silent for more than a heartbeat and will soon be marked Down too.
         let suspects = deadlines.partition_point(|(deadline, _)| *deadline <= now + self.period);
         let together = suspects > expired && too_many(suspects, deadlines.len() - suspects);
         if together && now < *first + self.period {
@@ -183,13 +184,13 @@ impl<'a> Watched<'a> {
     fn of(state: &ClusterState, node: &'a Node) -> Self {
         let specs = state.tasks_on(&node.id).filter_map(|task| state.task_spec(task));
         let watched = || specs.filter(|spec| spec.is_leased()).map(|spec| spec.stop_grace_period).max();
-        // Asked only where it matters: a healthy node may have many tasks.
+        // Computed only where it matters, because a healthy node may have many tasks.
         let unfenced = node.state == NodeState::Down && !node.fenced;
         Self { node, longest_stop: unfenced.then(watched).flatten().unwrap_or_default() }
     }
 }
 
-/// True when something could not be written and must be tried again.
+/// Returns true if a write failed and must be retried.
 async fn write_down(cluster: &Cluster, judgement: &Judgement) -> bool {
     let mut failed = false;
     for command in judgement.commands() {
@@ -205,7 +206,7 @@ async fn write_down(cluster: &Cluster, judgement: &Judgement) -> bool {
     failed
 }
 
-/// Returns once a node was added or removed, or one is Ready, Down or fenced that was not so `before`.
+/// Returns once a node was added or removed, or its Ready, Down or fenced state differs from `before`.
 async fn nodes_turned(
     states: &mut watch::Receiver<Arc<ClusterState>>,
     before: &OrdMap<NodeId, Arc<Node>>,

@@ -1,10 +1,10 @@
-//! Who is to be a member, made so: the leader brings raft's configuration in line with the controllers in the state.
+//! Membership reconciliation: the leader brings Raft's configuration in line with the controllers in the state.
 //!
-//! Level-triggered, like everything the leader does: the wish is in the state, so whoever leads next carries on. One
-//! change at a time; what fails is tried again. Besides, it writes down where controllers say they are and what they
-//! run, and who fell silent; and it gives the vote of a voter that was not heard for long to a spare.
+//! Level-triggered, like all leader loops: the desired membership is in the state, so the next leader continues. One
+//! change at a time; failures are retried. It also records the addresses and releases that controllers announce and
+//! which of them went silent, and it replaces a long-silent voter with a spare (a standby non-voter).
 //!
-//! Absent: any decision, which is [`decide`]'s, and what a change must not do, which is raft's own to refuse.
+//! Not here: the decisions, which are in [`decide`], and the safety checks on a change, which Raft makes itself.
 
 mod decide;
 #[cfg(test)]
@@ -27,11 +27,11 @@ use crate::{
     status::chain,
 };
 
-/// How often to look, where there is anybody else: the others come and go without a word.
+/// Poll interval if there are other controllers, which appear and disappear without notification.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// After a change that failed.
+/// Delay after a failed change.
 const RETRY: Duration = Duration::from_millis(500);
-/// What was committed so long ago a member that keeps up has: several round trips, and flushes.
+/// A member that keeps up has every entry committed this long ago: several round trips and flushes.
 const SETTLES: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
@@ -40,13 +40,13 @@ pub struct Membership {
     peers: Peers,
 }
 
-/// What one term of leading remembers.
+/// State kept for one term of leadership.
 struct Term {
-    /// When each member was first seen as one: until then it was not missed.
+    /// When each member was first seen in the configuration. Silence counts only from then.
     members: BTreeMap<PeerId, Instant>,
-    /// What was committed when, oldest first, for [`SETTLES`].
+    /// Recent commit indexes with their times, oldest first, covering [`SETTLES`].
     commits: VecDeque<(Instant, u64)>,
-    /// Why the last change failed: told once.
+    /// Why the last change failed, so that it is logged only once.
     trouble: Option<String>,
 }
 
@@ -55,7 +55,7 @@ impl Membership {
         Self { cluster, peers }
     }
 
-    /// For as long as the store runs, whenever this controller leads.
+    /// Runs whenever this controller is the leader, until the store stops.
     pub async fn run(self) {
         whenever_leading(&self.cluster, || self.keep()).await;
     }
@@ -83,7 +83,7 @@ impl Membership {
         }
     }
 
-    /// One move, if there is one to make.
+    /// Makes the next change, if there is one.
     async fn step(&self, term: &mut Term) -> Result<bool, String> {
         let (state, raft) = (self.cluster.read(), self.cluster.raft_status());
         let me = self.peers.me();
@@ -119,7 +119,8 @@ impl Membership {
         Ok(true)
     }
 
-    /// How long each other member was not heard, while this controller led and it was one. Absent: not yet known.
+    /// How long each other member has been silent, counting only while it was a member and this controller was the
+    /// leader. A missing entry means not yet known.
     fn silences(&self, term: &mut Term, raft: &RaftStatus, now: Instant) -> BTreeMap<PeerId, Duration> {
         let others = raft.voters.iter().chain(&raft.learners).copied().filter(|peer| *peer != raft.id);
         let before = std::mem::take(&mut term.members);

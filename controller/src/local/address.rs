@@ -11,14 +11,14 @@ use super::{Local, LocalError};
 
 /// Reserved for documentation (RFC 5737), so only the default route leads there.
 const BEYOND_DEFAULT_ROUTE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
-/// For the DNS name of one controller.
+/// Timeout for resolving one controller's DNS name.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Name prefixes of the bridges of containers and virtual machines, whose addresses other hosts do not reach.
 const LOCAL_BRIDGES: [&str; 6] = ["roster", "docker", "br-", "podman", "cni", "virbr"];
 
 impl Local {
-    /// The address that was asked for or configured. Without one, the source address of the route to `controllers`, or else
-    /// of the default route.
+    /// The requested or configured address. Without one, the source address of the route to `controllers`, or else of
+    /// the default route.
     pub(super) async fn address(&self, asked: &str, controllers: &[String]) -> Result<String, LocalError> {
         let address = match (asked, self.config.advertised()) {
             ("", Some(configured)) => configured,
@@ -34,7 +34,7 @@ impl Local {
         }
     }
 
-    /// Only for a controller that listens on all addresses.
+    /// Detects the address, but only if the controller listens on all addresses.
     async fn detect_address(&self, controllers: &[String]) -> Option<SocketAddr> {
         let port = self.config.listen.filter(|listen| listen.ip().is_unspecified() && listen.port() != 0)?.port();
         for controller in controllers {

@@ -1,10 +1,10 @@
-//! What a backup looks like: a header that says what it is, and the state of one version, encoded.
+//! The backup file format: a descriptive header, followed by the encoded state at one version.
 //!
 //! ```text
 //! "roster-backup\n"  format (1 byte)  length of the header (4 bytes)  header (JSON)  state  CRC-32 of all that (4 bytes)
 //! ```
 //!
-//! Numbers are big-endian. Everything is checked before anything is done with it.
+//! Numbers are big-endian. The whole file is validated before it is used.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use roster_model::{
@@ -21,7 +21,7 @@ use crate::{
 const MAGIC: &[u8] = b"roster-backup\n";
 const FORMAT: u8 = 1;
 const MAX_HEADER: usize = 64 * 1024;
-/// The largest that is taken: far more than the limits of a cluster's state add up to.
+/// Maximum accepted backup size: far more than the limits on a cluster's state add up to.
 pub(crate) const MAX_BACKUP: usize = 1 << 30;
 
 #[derive(Debug, thiserror::Error)]
@@ -49,11 +49,11 @@ pub enum BackupError {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Header {
     pub(crate) release: String,
-    /// `None`: of a controller that was never made a cluster.
+    /// `None` for a controller that was never part of a cluster.
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) version: Version,
     pub(crate) at: Timestamp,
-    /// What its secrets and configs are sealed with, where there are any.
+    /// The encryption key for the secrets and configs, if there are any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     files_key: Option<Vec<u8>>,
     length: u64,

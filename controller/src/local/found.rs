@@ -1,4 +1,4 @@
-//! How a cluster begins: its authority, its first member, and the tokens by which others join.
+//! Bootstraps a cluster: its CA, its first member, and the join tokens for the others.
 
 use std::time::{Duration, SystemTime};
 
@@ -12,7 +12,7 @@ use crate::{
     state::{AuthorityRecord, ClusterState, Secret, TokenRole, command::Command, controllers::ControllerInfo},
 };
 
-/// Of the tokens that `init` hands out.
+/// Lifetime of the tokens that `init` issues.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 const CONTROLLER_USES: u32 = 8;
 const AGENT_USES: u32 = 1_000;
@@ -37,7 +37,7 @@ pub(crate) struct Founded {
     pub(crate) agent_token: Token,
 }
 
-/// The controller that a cluster begins with.
+/// The first controller of a cluster.
 pub(super) struct First {
     pub(super) home: Home,
     pub(super) name: ControllerName,
@@ -46,14 +46,14 @@ pub(super) struct First {
 }
 
 impl First {
-    /// Makes the cluster that `cluster`'s only controller then is the first member of.
+    /// Initialises a cluster whose first member is `cluster`'s only controller.
     pub(super) async fn found(&self, cluster: &Cluster) -> Result<Founded, LocalError> {
         let me = cluster.me();
-        // Of an attempt that was cut off.
+        // Left over from an interrupted attempt.
         if cluster.read().controllers.get(&me).is_some_and(|before| before.name != self.name) {
             cluster.change(Command::RemoveController { id: me }).await?;
         }
-        // First: a cluster without its controller could not be served.
+        // Record the controller first, because a cluster without one could not be served.
         let command = Command::PutController {
             id: me,
             name: self.name.clone(),
@@ -77,7 +77,7 @@ impl First {
         self.invite(cluster, id, authority.digest()).await
     }
 
-    /// For one who asks again because the answer was lost: the tokens are shown once, so others are made.
+    /// Handles a retry after a lost response. Tokens are shown only once, so new ones are created.
     pub(super) async fn found_again(&self, cluster: &Cluster) -> Result<Founded, LocalError> {
         let state = cluster.read();
         let is_me = |known: &ControllerInfo| known.name == self.name && known.address == self.address;
@@ -112,8 +112,8 @@ fn random_id() -> String {
     rand::random::<[u8; 16]>().iter().map(|byte| char::from(ALPHABET[usize::from(byte % 32)])).collect()
 }
 
-/// The identity of a controller that holds the authority itself: the first one's, and that of one which was restored or
-/// whose certificate ran out while it was off.
+/// Signs an identity for a controller that holds the CA key itself: the first controller, a restored one, or one whose
+/// certificate expired while it was off.
 pub(crate) fn own_identity(state: &ClusterState, me: PeerId) -> Result<Option<Identity>, FoundError> {
     let (Some(cluster), Some(record)) = (&state.security.cluster, state.security.signing()) else { return Ok(None) };
     let Some(key) = &record.key else { return Ok(None) };
@@ -134,7 +134,7 @@ pub(crate) fn own_identity(state: &ClusterState, me: PeerId) -> Result<Option<Id
     Ok(Some(Identity::assemble(own, credentials)?))
 }
 
-/// Of every controller, HOST:PORT.
+/// The HOST:PORT of every controller.
 pub(crate) fn addresses(state: &ClusterState) -> Vec<String> {
     let addresses = state.controllers.values().map(|controller| controller.address.clone());
     addresses.filter(|address| !address.is_empty()).collect()

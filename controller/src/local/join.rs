@@ -1,8 +1,8 @@
-//! Joining a cluster by a token.
+//! Joins a cluster with a token.
 //!
-//! The key is kept before the cluster is asked to sign it, so that a call that was cut off can be made again: the cluster
-//! knows the request, and answers as before. Once it has admitted this controller, that is written down before anything
-//! is thrown away; from then on the join is finished whenever the controller starts.
+//! The key is persisted before the cluster is asked to sign it, so that an interrupted call can be retried: the cluster
+//! recognises the request and responds as before. Admission is recorded before anything is discarded; from then on the
+//! join is completed whenever the controller starts.
 
 use roster_proto::wire;
 use roster_tls::{Role, Token};

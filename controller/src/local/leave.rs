@@ -1,5 +1,5 @@
-//! Leaving a cluster: the others are asked to remove this controller, then it is emptied. One that they have removed
-//! before finds that out and is emptied all the same.
+//! Leaves a cluster: asks the others to remove this controller, then wipes its data. A controller that was already
+//! removed detects that and is wiped too.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tonic::{Code, metadata::MetadataValue};
 use super::{CALL, Here, Local, LocalError};
 use crate::{cluster::Cluster, forward::ROOT, home::Step, peers::Peers, status::chain};
 
-/// While the leadership moves.
+/// Attempts, to ride out leader changes.
 const TRIES: usize = 20;
 const BETWEEN: Duration = Duration::from_millis(250);
 
@@ -23,7 +23,7 @@ impl Local {
             Ok(()) => false,
             Err(error) if force => {
                 tracing::warn!(error = chain(&error), "leaves although the cluster still counts it");
-                // Nobody is left to remove the last one.
+                // No controller remains to remove the last voter.
                 !matches!(error, LocalError::LastVoter)
             }
             Err(error) => return Err(error),
@@ -32,7 +32,7 @@ impl Local {
         self.close_store().await;
         let home = self.home.clone();
         let emptied = tokio::task::spawn_blocking(move || home.empty()).await;
-        // Also when it failed: the store is closed.
+        // Restart even after a failure, because the store is closed.
         self.life.begin_anew();
         emptied??;
         tracing::info!("left the cluster");
@@ -40,7 +40,7 @@ impl Local {
     }
 }
 
-/// Has the others take this controller out of the cluster.
+/// Asks the others to remove this controller from the cluster.
 async fn tell(cluster: &Cluster, peers: &Peers) -> Result<(), LocalError> {
     let me = peers.me().id;
     let status = cluster.raft_status();
@@ -50,15 +50,15 @@ async fn tell(cluster: &Cluster, peers: &Peers) -> Result<(), LocalError> {
     let mut why = "no leader is known".to_owned();
     for _ in 0..TRIES {
         let status = cluster.raft_status();
-        // By a call that was cut off, or by the others. These may have gone on without all whom this one still hears,
-        // and even follows.
+        // It may already have been removed, by an interrupted call or by the others. They may also have continued
+        // without every controller that this one still reaches, or even follows.
         let is_member = status.voters.is_empty() || status.voters.contains(&me) || status.learners.contains(&me);
         if !is_member || peers.is_removed() {
             return Ok(());
         }
         match status.leader {
             Some(leader) if leader == me => {
-                // Another one has to lead that.
+                // The removal must be done under another leader.
                 if let Some(next) = status.successor()
                     && let Err(error) = cluster.transfer_leadership(next).await
                 {
@@ -69,7 +69,7 @@ async fn tell(cluster: &Cluster, peers: &Peers) -> Result<(), LocalError> {
                 Ok(()) => return Ok(()),
                 Err(words) => why = words,
             },
-            // One that was removed is told so by any of them.
+            // Any of the others tells a removed controller that it was removed.
             None => {
                 let state = cluster.read();
                 for other in state.controllers.keys().filter(|other| **other != me) {

@@ -1,18 +1,18 @@
-//! The life of the controller that a call to `Local` may end.
+//! Lets a call to `Local` close the store and restart the controller in the same process.
 
 use tokio_util::sync::CancellationToken;
 
-/// Clones share it.
+/// The restart and store shutdown signals of one run. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Life {
-    /// What this controller is has changed: it is to begin anew.
+    /// Cancelled when the controller's role has changed and it must restart.
     again: CancellationToken,
     close_store: CancellationToken,
     store_closed: CancellationToken,
 }
 
 impl Life {
-    /// Ends this life once the calls under way are answered.
+    /// Requests a restart, which happens once the calls in progress have completed.
     pub(crate) fn begin_anew(&self) {
         self.again.cancel();
     }
@@ -21,7 +21,7 @@ impl Life {
         self.again.cancelled().await;
     }
 
-    /// For the store: when it is to close.
+    /// The token that tells the store to close.
     pub(crate) fn store_shutdown(&self) -> CancellationToken {
         self.close_store.clone()
     }
@@ -34,7 +34,8 @@ impl Life {
         self.store_closed.cancel();
     }
 
-    /// Returns once the data directory is free. What is called meanwhile is told that the controller is shutting down.
+    /// Returns once the data directory is released. Calls in the meantime are told that the controller is shutting
+    /// down.
     pub(crate) async fn close_store(&self) {
         self.close_store.cancel();
         self.store_closed.cancelled().await;

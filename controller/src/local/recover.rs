@@ -1,9 +1,9 @@
-//! Going on after the majority is lost for good, with what this controller holds.
+//! Recovers from a permanent loss of quorum, using this controller's data.
 //!
-//! Whatever a majority acknowledged and this controller was sent is in its log and stays. The lost ones are forgotten and
-//! their certificates refused: they must not come back with what they hold. Others that are well need not be given up:
-//! they are sent what this controller has, and keep their part. All of that happens in one step of the log, so that a
-//! crash leaves the controller as it was, or recovered.
+//! Every entry that a quorum acknowledged and this controller received is in its log and is kept. The lost controllers
+//! are removed and their certificates revoked, so that they cannot return with their data. Healthy controllers need not
+//! be given up: they receive this controller's data and keep their role. All of this is one step in the log, so a crash
+//! leaves the controller either unchanged or recovered.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +24,7 @@ use crate::{
     state::{ClusterState, Holder, controllers::ControllerInfo},
 };
 
-/// What becomes of the others, by id and name.
+/// Which of the other controllers are given up and which are kept, by id and name.
 struct Plan {
     lost: BTreeMap<PeerId, String>,
     kept: BTreeMap<PeerId, String>,
@@ -42,7 +42,7 @@ impl Local {
     pub(super) async fn recover_cluster(self, lost: Vec<String>) -> Result<wire::RecoverResponse, LocalError> {
         let Here::Member(cluster, peers) = &self.here else { return Err(LocalError::NoMember) };
         let state = cluster.read();
-        // Asked again because the answer was lost.
+        // This may be a retry after a lost response.
         let was_given_up = |lost: &String| state.security.is_removed(&Holder::Controller(lost.clone()));
         let is_done = state.controllers.len() == 1 || lost.iter().all(was_given_up);
         if is_done && cluster.leadership().borrow().is_self {
@@ -53,7 +53,7 @@ impl Local {
         self.close_store().await;
         let home = self.home.clone();
         let recovered = tokio::task::spawn_blocking(move || go_on(home.dir(), lost.into_keys().collect())).await;
-        // Also when it failed: the store is closed.
+        // Restart even after a failure, because the store is closed.
         self.life.begin_anew();
         let version = recovered??;
         self.home.pass(Step::Recovered)?;

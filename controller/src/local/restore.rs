@@ -1,5 +1,5 @@
-//! A cluster from its backup: this controller becomes its only member, under the cluster's old id and authority, so that
-//! agents and people find it trustworthy.
+//! Restores a cluster from a backup. This controller becomes its only member, under the cluster's old id and CA, so
+//! that agents and users trust it.
 
 use std::time::SystemTime;
 
@@ -66,7 +66,7 @@ impl Local {
             Ok::<_, LocalError>(home.pass(Step::RestoreWritten)?)
         });
         let made = made.await.map_err(LocalError::from).and_then(|made| made);
-        // Also when it failed: the store is closed.
+        // Restart even after a failure, because the store is closed.
         self.life.begin_anew();
         made?;
         tracing::info!(%cluster, backed_up_at = %header.at, by = header.release, %version, "restored a cluster");
@@ -83,8 +83,7 @@ impl Local {
         })
     }
 
-    /// What would be lost must be given up in as many words; and a cluster that goes on elsewhere must not go on here as
-    /// well.
+    /// Data may be discarded only with `force`, and a cluster that continues elsewhere must not also continue here.
     async fn refuse_unless_free(&self, force: bool) -> Result<(), LocalError> {
         let Here::Member(cluster, _) = &self.here else {
             return if force { Ok(()) } else { self.refuse_unless_blank("restore").await };

@@ -1,4 +1,4 @@
-//! What another controller knows, asked of it directly: for when there is no leader to tell.
+//! Direct queries to another controller, for when there is no leader to ask.
 
 use std::time::Duration;
 
@@ -13,11 +13,11 @@ use tonic::metadata::MetadataValue;
 use super::Peers;
 use crate::forward::ROOT;
 
-/// One that is well answers at once.
+/// A healthy controller responds immediately.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 impl Peers {
-    /// `None` when it does not answer.
+    /// The peer's view of the cluster status; `None` if it does not respond.
     pub(crate) async fn ask(&self, peer: PeerId) -> Option<wire::ClusterStatus> {
         let answer = async {
             let channel = self.connect(peer).await.ok()?;
@@ -30,8 +30,8 @@ impl Peers {
         tokio::time::timeout(ANSWER_WITHIN, answer).await.ok().flatten()
     }
 
-    /// Its copy of the key that secrets and configs are sealed with, after it took what is brought. `None` when it has none
-    /// or does not answer.
+    /// Sends the peer the key in `brought`, if any, and returns its copy of the encryption key for secrets and configs.
+    /// `None` if it has none or does not respond.
     pub(crate) async fn files_key(&self, peer: PeerId, id: &str, brought: Option<&[u8]>) -> Option<Bytes> {
         let answer = async {
             let channel = self.connect(peer).await.ok()?;

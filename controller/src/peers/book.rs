@@ -1,7 +1,7 @@
-//! Where the peers are, and when they were last heard of.
+//! The address book: the peers' addresses, and when each last sent a message.
 //!
-//! What a peer says of itself goes before what others say of it. Both are needed: two controllers that moved while
-//! neither could reach the other are each known to a third.
+//! A peer's own announcement takes precedence over what others report about it. Both are needed: two controllers that
+//! moved while they could not reach each other can find each other through a third.
 
 use std::{
     collections::BTreeMap,
@@ -14,18 +14,18 @@ use tokio::sync::Notify;
 
 use super::Me;
 
-/// What a peer said of itself when it called.
+/// What a peer announced about itself when it connected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Announced {
-    /// HOST:PORT; empty when it did not say.
+    /// HOST:PORT; empty if it announced none.
     pub address: String,
     pub release: String,
-    /// The newest version of the controllers' protocol that it speaks.
+    /// The newest version of the controller protocol that it supports.
     pub protocol: u32,
 }
 
 impl Announced {
-    /// What this controller says of itself.
+    /// This controller's own announcement.
     pub fn of(me: &Me) -> Self {
         let (address, protocol) = (me.address.clone().unwrap_or_default(), *me.protocols.end());
         Self { address, release: env!("CARGO_PKG_VERSION").to_owned(), protocol }
@@ -35,16 +35,16 @@ impl Announced {
 #[derive(Debug, Default)]
 pub(super) struct Book {
     pages: Mutex<Pages>,
-    /// Somebody called: who tries to reach it may try at once.
+    /// Notified when a peer connects, so that tasks trying to reach it can retry immediately.
     called: Notify,
 }
 
 #[derive(Debug, Default)]
 struct Pages {
     entries: BTreeMap<PeerId, Entry>,
-    /// By who told it last: where others are.
+    /// The addresses of other peers, as last reported by each peer.
     hearsay: BTreeMap<PeerId, Vec<(PeerId, String)>>,
-    /// Counts the changes of addresses that peers gave of themselves.
+    /// Incremented whenever a peer announces a different address.
     edition: u64,
 }
 
@@ -77,7 +77,7 @@ impl Book {
         }
     }
 
-    /// A peer says where others are, all that it knows of.
+    /// Records the addresses of all other peers that `from` knows.
     pub(super) fn hear(&self, from: PeerId, others: Vec<(PeerId, String)>) {
         self.pages().hearsay.insert(from, others);
         self.called.notify_waiters();
@@ -91,7 +91,7 @@ impl Book {
         self.pages().entries.iter().map(|(peer, entry)| (*peer, entry.announced.clone())).collect()
     }
 
-    /// Where the peers said they are, if that is news to who has seen the edition, which is brought up to date.
+    /// The peers' announced addresses, if they changed since the edition `seen`. Updates `seen`.
     pub(super) fn news(&self, seen: &mut u64) -> Vec<(PeerId, String)> {
         let pages = self.pages();
         if std::mem::replace(seen, pages.edition) == pages.edition {
@@ -101,7 +101,8 @@ impl Book {
         said.filter(|(_, address)| !address.is_empty()).collect()
     }
 
-    /// Where the peer said it is, then where others say it is, then where the cluster has it.
+    /// The peer's candidate addresses: the announced one, then those that others report, then the one in the cluster
+    /// state.
     pub(super) fn addresses(&self, peer: PeerId, known: Option<&str>) -> Vec<String> {
         let pages = self.pages();
         let said = pages.entries.get(&peer).map(|entry| entry.announced.address.as_str());

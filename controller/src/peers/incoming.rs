@@ -1,8 +1,7 @@
-//! A snapshot that is being received: a file that grows, and is there after the connection, or this controller, was cut
-//! off.
+//! A snapshot being received: a growing file that survives a broken connection or a crash of this controller.
 //!
-//! It is named after what it is to become, checksum included, so that another leader's transfer of the same bytes
-//! goes on with it. There is one: the beginning of another removes it.
+//! The file is named after the complete snapshot, checksum included, so that another leader's transfer of the same
+//! bytes can resume it. There is only one: starting another removes it.
 
 use std::{
     fs::{self, OpenOptions},
@@ -14,7 +13,7 @@ use std::{
 use bytes::Bytes;
 use roster_proto::wire;
 
-/// The largest snapshot that is received: far more than the limits of a cluster's state add up to.
+/// Maximum accepted snapshot size: far more than the limits on a cluster's state add up to.
 pub(super) const MAX_SNAPSHOT: u64 = 1 << 30;
 
 #[derive(Debug, thiserror::Error)]
@@ -31,7 +30,7 @@ pub(crate) enum IncomingError {
     Damaged,
 }
 
-/// One transfer at a time.
+/// Receives one snapshot at a time.
 #[derive(Debug)]
 pub(super) struct Incoming {
     dir: PathBuf,
@@ -47,7 +46,7 @@ impl Incoming {
         self.dir.join(format!("snapshot-{}-{}-{}-{:08x}", id.index, id.term, id.length, id.crc))
     }
 
-    /// How much of it is there.
+    /// The number of bytes received so far.
     pub(super) fn progress(&self, id: &wire::SnapshotId) -> Result<u64, IncomingError> {
         let path = self.path(id);
         match fs::metadata(&path) {
@@ -57,7 +56,7 @@ impl Incoming {
         }
     }
 
-    /// Goes on with what is there, and removes what is of other snapshots.
+    /// Opens the partial file to resume it, and removes those of other snapshots.
     pub(super) fn open(&self, id: &wire::SnapshotId) -> Result<Partial, IncomingError> {
         if id.length > MAX_SNAPSHOT {
             return Err(IncomingError::TooLarge { length: id.length });
@@ -102,12 +101,12 @@ impl Partial {
         self.have == self.length
     }
 
-    /// All of it, when it is what its sender meant.
+    /// Returns the complete snapshot, if its length and checksum match.
     pub(super) fn finish(self) -> Result<Bytes, IncomingError> {
         let mut bytes = Vec::with_capacity(usize::try_from(self.length).unwrap_or_default());
         let mut file = fs::File::open(&self.path).map_err(failed_to("open", &self.path))?;
         file.read_to_end(&mut bytes).map_err(failed_to("read", &self.path))?;
-        // From here on it is in memory, or worthless.
+        // The file is no longer needed: the data is either in memory or damaged.
         fs::remove_file(&self.path).map_err(failed_to("remove", &self.path))?;
         if bytes.len() as u64 != self.length || crc32fast::hash(&bytes) != self.crc {
             return Err(IncomingError::Damaged);
@@ -138,7 +137,7 @@ mod tests {
         assert_eq!(incoming.progress(&id).expect("nothing yet"), 0);
         incoming.open(&id).expect("open").append(0, b"abc").expect("appended");
 
-        // Another leader, after this controller began anew.
+        // Another leader resumes after this controller restarted.
         let id = wire::SnapshotId { from: 9, ..id };
         let incoming = Incoming::new(dir.path().join("incoming"));
         assert_eq!(incoming.progress(&id).expect("some"), 3);
@@ -153,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_damaged_is_received_anew() {
+    fn a_damaged_snapshot_is_received_again() {
         let dir = tempfile::tempdir().expect("a directory");
         let incoming = Incoming::new(dir.path().to_owned());
         let mut partial = incoming.open(&id(b"abc")).expect("open");

@@ -1,8 +1,8 @@
-//! The way to one peer: a bounded queue, and the task that empties it into a stream.
+//! The outbound link to one peer: a bounded queue, and the task that drains it into a stream.
 //!
-//! The task connects while there is something to send, and no longer: a peer that has left the cluster is not called
-//! any more. Without an answer it tries anew every [`ATTEMPT_EVERY`] while the earlier attempts go on, for a packet lost
-//! on the way to a host that was just unplugged is sent again only after a second.
+//! The task connects only while there is something to send, so a peer that has left the cluster is no longer dialled.
+//! Without a response it starts another attempt every [`ATTEMPT_EVERY`] while the earlier ones continue, because a
+//! packet lost on the way to a host that was just unplugged is retransmitted only after a second.
 
 use std::{
     collections::BTreeSet,
@@ -26,25 +26,25 @@ use tonic::{Code, Status, transport::Channel};
 use super::Shared;
 use crate::status::chain;
 
-/// Messages that wait for the stream.
+/// Maximum messages queued for the stream.
 const QUEUED_MESSAGES: usize = 4096;
-/// The bytes of all of them. More is dropped; raft sends it again.
+/// Maximum total size of the queued messages. Further ones are dropped; Raft resends them.
 pub(super) const QUEUED_BYTES: usize = 32 << 20;
-/// What is sent in one piece holds messages of so many bytes, or a single larger one.
+/// A frame holds messages up to this many bytes, or a single larger message.
 const FRAME_BYTES: usize = 1 << 20;
-/// Frames that wait for the network.
+/// Frames buffered for the network.
 const FRAMES_AHEAD: usize = 2;
-/// How often to try a peer that does not answer; as long after a stream has ended.
+/// Interval between connection attempts to an unresponsive peer; also the delay after a stream ends.
 pub(super) const ATTEMPT_EVERY: Duration = Duration::from_millis(100);
-/// After a peer refused what this controller is.
+/// Delay after a peer has rejected this controller.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
-/// Attempts under way at once.
+/// Maximum concurrent connection attempts.
 const ATTEMPTS: usize = 8;
-/// Attempts before asking again whether there is anything to send.
+/// Attempts before checking again whether there is anything to send.
 const ATTEMPTS_IN_A_ROW: usize = 50;
-/// A stream that went on for so long was well: what ends it is news again.
+/// A stream that lasted this long was healthy, so the error that ends it is logged even if it is a repeat.
 const WELL: Duration = Duration::from_secs(5);
-/// Different troubles that are told before it is well again.
+/// Maximum distinct errors logged until the link is healthy again.
 const TOLD: usize = 16;
 
 pub(super) struct Link {
@@ -52,15 +52,15 @@ pub(super) struct Link {
     flow: Arc<Flow>,
 }
 
-/// What both ends of the queue know.
+/// State shared by both ends of the queue.
 #[derive(Default)]
 struct Flow {
     bytes: AtomicUsize,
-    /// A stream takes what is offered.
+    /// A stream is open and accepts messages.
     open: AtomicBool,
-    /// Something was dropped since the peer was last said to be unreachable.
+    /// A message was dropped since the peer was last reported unreachable.
     dropped: AtomicBool,
-    /// Something is to be sent although no stream is open.
+    /// Notified when there is a message to send but no open stream.
     wanted: Notify,
 }
 
@@ -98,7 +98,7 @@ struct Task {
     messages: mpsc::Receiver<Bytes>,
     /// Taken from the queue for the next frame.
     carried: Option<Bytes>,
-    /// What was said of why there is no stream, so that it is said once.
+    /// The connection errors already logged, so that each is logged once.
     told: BTreeSet<String>,
     attempt: usize,
 }
@@ -124,7 +124,7 @@ impl Task {
         }
     }
 
-    /// A connection to one of the places where the peer may be; `None` when there is none such for now.
+    /// Connects to one of the peer's candidate addresses; `None` if that is not possible for now.
     async fn connect(&mut self) -> Option<Channel> {
         let mut attempts = JoinSet::new();
         for _ in 0..ATTEMPTS_IN_A_ROW {
@@ -159,7 +159,7 @@ impl Task {
         }
     }
 
-    /// Sends until the stream ends, and says why it did.
+    /// Sends until the stream ends, and returns the reason.
     async fn talk(&mut self, channel: Channel) -> Status {
         let (frames, body) = mpsc::channel(FRAMES_AHEAD);
         let hello = wire::RaftMessages { hello: Some(self.hello()), ..Default::default() };
@@ -200,13 +200,13 @@ impl Task {
         }
     }
 
-    /// What the peer was not told yet of where the others are.
+    /// The other controllers' addresses that the peer has not been sent yet.
     fn news(&self, told: &mut u64) -> Vec<wire::Whereabouts> {
         let news = self.shared.book.news(told).into_iter().filter(|(controller, _)| *controller != self.peer);
         news.map(|(controller, address)| wire::Whereabouts { controller: controller.0, address }).collect()
     }
 
-    /// Raft would only wonder about what is sent so late.
+    /// Drops the queued messages, which would be too stale to be useful to Raft.
     fn forget_queued(&mut self) {
         let carried = self.carried.take();
         for message in carried.into_iter().chain(std::iter::from_fn(|| self.messages.try_recv().ok())) {
@@ -220,7 +220,7 @@ impl Task {
         }
     }
 
-    /// The same trouble once.
+    /// Logs a connection error, once per distinct message.
     fn say(&mut self, why: &str) {
         if self.told.len() < TOLD && self.told.insert(why.to_owned()) {
             tracing::warn!(peer = %self.peer, why, "a controller cannot be reached");
@@ -240,7 +240,7 @@ async fn next_frame(
 ) -> wire::RaftMessages {
     let first = match carried.take() {
         Some(message) => message,
-        // The link, which outlives the task, holds the other end.
+        // Never closed: the link holds the sender and outlives the task.
         None => match messages.recv().await {
             Some(message) => message,
             None => std::future::pending().await,

@@ -1,4 +1,4 @@
-//! What the other controllers call: the receiving end of their streams.
+//! The service that other controllers call: the receiving end of their streams.
 
 use std::sync::Arc;
 
@@ -38,14 +38,14 @@ impl RaftService {
         self.shared().store.get().ok_or_else(|| Status::unavailable("the controller is starting: try again"))
     }
 
-    /// By its name, where that is known.
+    /// The peer's name if it is known, otherwise its id.
     fn named(&self, peer: PeerId) -> String {
         let state = self.shared().store.get().map(Store::read);
         let known = state.as_ref().and_then(|state| state.controllers.get(&peer));
         known.map_or_else(|| peer.to_string(), |known| known.name.to_string())
     }
 
-    /// Whether this is the right caller at the right place, in the right words.
+    /// Checks the hello's protocol version, cluster, recipient and sender.
     fn admit(&self, hello: &wire::RaftHello) -> Result<PeerId, Status> {
         let me = &self.shared().me;
         let refuse = |why: String| Err(Status::failed_precondition(why));
@@ -150,7 +150,7 @@ async fn append(mut partial: Partial, offset: u64, data: Bytes) -> Result<Partia
     blocking(move || partial.append(offset, &data).map(|()| partial)).await
 }
 
-/// Off the runtime's threads: it waits for the disk.
+/// Runs `work` on a blocking thread, because it waits for the disk.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, IncomingError> + Send + 'static,
 ) -> Result<T, Status> {

@@ -1,4 +1,4 @@
-//! Sends a snapshot: in pieces, by a connection of its own, from where the peer has it.
+//! Sends a snapshot in chunks over a separate connection, resuming at the offset that the peer already has.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,13 +16,13 @@ use crate::{
 };
 
 const PIECE_BYTES: usize = 256 << 10;
-/// Pieces that wait for the network.
+/// Chunks buffered for the network.
 const PIECES_AHEAD: usize = 2;
-/// A peer that takes no piece for so long is given up.
+/// The transfer is abandoned if the peer accepts no chunk for this long.
 const STALLED: Duration = Duration::from_secs(10);
-/// To check it, decode it and put it on the disk.
+/// Timeout that allows the peer to verify, decode and persist the snapshot.
 const INSTALLED_WITHIN: Duration = Duration::from_secs(120);
-/// Attempts, each from where the one before was cut off, before raft is told that it failed.
+/// Attempts, each resuming the previous one, before the failure is reported to Raft.
 const ATTEMPTS: usize = 20;
 const BETWEEN: Duration = Duration::from_millis(200);
 
@@ -36,7 +36,7 @@ enum SendError {
     Stalled,
 }
 
-/// Sends it until it is there or hopeless, and tells raft which.
+/// Sends the snapshot, with retries, and reports the outcome to Raft.
 pub(super) async fn send(shared: Arc<Shared>, message: Message, machine: Arc<EncodedMachine>) {
     let peer = PeerId(message.to);
     let stopping = shared.stopping.clone();
@@ -103,7 +103,7 @@ async fn attempt(
             match pieces.send_timeout(piece, STALLED).await {
                 Ok(()) => {}
                 Err(mpsc::error::SendTimeoutError::Timeout(_)) => return Err(SendError::Stalled),
-                // The call has ended, and says why.
+                // The call has ended and returns the reason.
                 Err(mpsc::error::SendTimeoutError::Closed(_)) => return Ok(()),
             }
             if end == bytes.len() {

@@ -1,4 +1,4 @@
-//! The invariants, as a function: what is wrong with a state, and what a plan would make wrong.
+//! The planner's invariants as functions: the violations in a state, and those that a plan would introduce.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -11,10 +11,10 @@ use roster_model::{
 use super::{Plan, clock::Clock, placement};
 use crate::state::{ClusterState, command::Change, overlap};
 
-/// Something that must never be.
+/// A broken invariant.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Violation {
-    /// More than one task of the slot is meant to run, and it is not a hand-over from one spec to the next.
+    /// More than one task of the slot is meant to run, outside a start-first update or move.
     SlotTakenTwice {
         service: ServiceId,
         slot: Slot,
@@ -29,7 +29,7 @@ pub enum Violation {
         node: NodeId,
         port: u16,
     },
-    /// Pending or ended badly, and nothing says why.
+    /// The task is pending or terminated unsuccessfully, and has no cause.
     NoCause {
         task: TaskId,
     },
@@ -38,27 +38,27 @@ pub enum Violation {
         service: ServiceId,
         slot: Slot,
     },
-    /// The plan gives up a singleton that may still run.
+    /// The plan orphans a singleton that may still be running.
     SingletonNotFenced {
         task: TaskId,
     },
-    /// The plan gives up a task that the brake holds where it is.
+    /// The plan orphans a task that the brake (the rescheduling pause) or node maintenance keeps on its node.
     Braked {
         task: TaskId,
     },
-    /// Bound but Pending, or free but further.
+    /// The task has a node but is still Pending, or has no node but is past Pending.
     HalfBound {
         task: TaskId,
     },
-    /// The plan binds it to a node that has not the data of its volumes.
+    /// The plan assigns the task to a node that does not have the data of its volumes.
     ApartFromVolume {
         task: TaskId,
     },
-    /// It shares the namespaces of a container on another node.
+    /// The task shares the namespaces of a container on another node.
     ApartFromPartner {
         task: TaskId,
     },
-    /// The plan binds it to a node that its service does not want it on.
+    /// The plan assigns the task to a node that its service's placement rules exclude.
     AgainstPlacement {
         task: TaskId,
     },
@@ -68,7 +68,7 @@ pub enum Violation {
     UnknownNode {
         task: TaskId,
     },
-    /// One plan binds a task twice, or one that was bound before.
+    /// One plan assigns a task twice, or assigns a task that already has a node.
     AssignedTwice {
         task: TaskId,
     },
@@ -105,7 +105,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Everything that is wrong with the state.
+/// Returns all invariant violations in the state.
 pub fn check(state: &ClusterState) -> Vec<Violation> {
     let mut violations = Vec::new();
     state.tasks.values().for_each(|task| check_task(state, task, &mut violations));
@@ -114,7 +114,7 @@ pub fn check(state: &ClusterState) -> Vec<Violation> {
     violations
 }
 
-/// What applying the plan would make wrong that was not so before.
+/// Returns the new violations that applying the plan would introduce.
 pub fn check_plan(state: &ClusterState, plan: &Plan, clock: &Clock) -> Vec<Violation> {
     let mut violations = Vec::new();
     let mut after = state.clone();
@@ -188,7 +188,7 @@ fn check_task(state: &ClusterState, task: &Task, violations: &mut Vec<Violation>
     if state.task_spec(task).is_none() {
         violations.push(Violation::UnknownSpec { task: id() });
     }
-    // A node that was removed lives on in the history of its tasks.
+    // Terminated tasks may still name a node that was removed.
     if !ended && task.node.as_ref().is_some_and(|node| !state.nodes.contains_key(node)) {
         violations.push(Violation::UnknownNode { task: id() });
     }
@@ -205,7 +205,7 @@ fn check_slots(state: &ClusterState, service: &ServiceId, violations: &mut Vec<V
         }
         let wanted = |task: &&std::sync::Arc<Task>| !task.status.state.is_terminal() && task.desired == Desired::Run;
         let running: Vec<_> = state.tasks_in(service, slot).filter(wanted).collect();
-        // To another spec, or off a node that is or was being drained.
+        // A handover: to another spec, or from one node to another.
         let handed_over = matches!(running.as_slice(), [old, new] if old.spec_version != new.spec_version
             || new.replaces.is_some() && old.node.is_some() && old.node != new.node);
         if running.len() > 1 && !handed_over {

@@ -1,4 +1,4 @@
-//! Why tasks are on their nodes, for people.
+//! Explains to the user why tasks are on their nodes.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,12 +11,13 @@ use roster_model::{
 use super::schedule::{Ask, Hosts};
 use crate::state::ClusterState;
 
-/// Nodes that are asked about tasks for one answer: about as many as take a tenth of a second.
+/// Maximum number of node evaluations (tasks times nodes) per response: about a tenth of a second of work.
 const MAX_ASKED: usize = 200_000;
-/// Tasks in one answer.
+/// Maximum number of tasks per response.
 const MAX_CHOICES: usize = 1_000;
 
-/// Of each that is to run and has a node; of very many, the first.
+/// Explains the placement of each task that is meant to run and has a node. With very many, only the first are
+/// explained.
 pub fn choices<'a>(state: &ClusterState, tasks: impl Iterator<Item = &'a Arc<Task>>) -> BTreeMap<TaskId, Choice> {
     let mut hosts = Hosts::of(state);
     let most = (MAX_ASKED / hosts.len().max(1)).clamp(1, MAX_CHOICES);
@@ -31,7 +32,8 @@ pub fn choices<'a>(state: &ClusterState, tasks: impl Iterator<Item = &'a Arc<Tas
     tasks.filter(placed).take(most).filter_map(choice).collect()
 }
 
-/// The same of a whole stack, by STACK/SERVICE.SLOT: in a state that was foreseen nobody knows the tasks' ids.
+/// Explains the placements of a whole stack, keyed by `STACK/SERVICE.SLOT` because task ids from a dry run mean nothing
+/// to the caller.
 pub fn choice_of_slots(state: &ClusterState, stack: &StackName) -> BTreeMap<String, Choice> {
     let services = state.services.keys().filter(|id| id.stack == *stack);
     let choices = choices(state, services.flat_map(|id| state.tasks_of(id)));

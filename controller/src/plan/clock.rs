@@ -1,9 +1,9 @@
-//! What time is it, and how long ago did a task turn?
+//! The current time, and how long ago a task last changed state.
 //!
-//! Moments in the state are of many clocks: a task's states are dated by its host, all else by the controller that led
-//! then. These clocks differ, and people and NTP set them. So nothing that waits is measured with them: each controller
-//! notes when it saw a task turn, by a time that nobody sets, and delays count from there. Stored moments are for
-//! people to read, and for what a controller did not see itself.
+//! Timestamps in the state come from many clocks: a task's status is dated by its host, everything else by the leader
+//! at the time. These clocks differ, and users and NTP adjust them, so no delay is measured with them. Instead each
+//! controller records on a monotonic clock when it saw a task change, and delays count from there. Stored timestamps
+//! are for display, and a fallback for changes that the controller did not observe.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,33 +18,33 @@ use roster_model::{
 use super::rest::is_fit;
 use crate::state::{Brake, ClusterState};
 
-/// One moment, as a controller sees it. Clones are cheap.
+/// A point in time, as one controller sees it. Clones are cheap.
 #[derive(Clone, Debug, Default)]
 pub struct Clock {
-    /// By the wall clock: what is written down and shown.
+    /// Wall-clock time, used for what is stored and displayed.
     pub now: Timestamp,
-    /// The wall clock when the controller began, with all the time that has passed since: nobody sets it.
+    /// Monotonic time: the wall clock at controller start plus the time elapsed since.
     steady: Timestamp,
     seen: Sightings,
 }
 
-/// When one controller saw what it knows of, by its steady time.
+/// When this controller observed each change, in monotonic time.
 #[derive(Clone, Debug, Default)]
 struct Sightings {
     version: Version,
-    /// As they were looked at last.
+    /// The tasks at the last observation.
     tasks: OrdMap<TaskId, Arc<Task>>,
     turns: OrdMap<TaskId, Turn>,
-    /// The brake by its moment, and when it was seen to engage.
+    /// The brake's `since` timestamp, and when this controller saw it engage.
     brake: Option<(Timestamp, Timestamp)>,
-    /// As they were looked at last.
+    /// The nodes at the last observation.
     nodes: OrdMap<NodeId, Arc<Node>>,
-    /// Since when each has taken tasks.
+    /// Since when each node has been schedulable.
     open: OrdMap<NodeId, Timestamp>,
     maintenance: OrdMap<NodeId, Maintained>,
 }
 
-/// When a node's maintenance ends: as people were told, and by the steady time.
+/// When a node's maintenance ends: in wall-clock time as reported to the user, and in monotonic time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Maintained {
     until: Timestamp,
@@ -56,11 +56,11 @@ struct Turn {
     state: TaskState,
     up: bool,
     at: Timestamp,
-    /// When it was seen to get its node.
+    /// When the task was seen to be assigned to its node.
     bound: Option<Timestamp>,
 }
 
-/// Without sightings: every stored moment is taken at its word.
+/// A clock without observations, which trusts every stored timestamp.
 impl From<Timestamp> for Clock {
     fn from(now: Timestamp) -> Self {
         Self { now, steady: now, seen: Sightings::default() }
@@ -68,13 +68,13 @@ impl From<Timestamp> for Clock {
 }
 
 impl Clock {
-    /// It is later, and the state may have changed. One that is older than the last tells nothing new.
+    /// Advances the time and records what changed in the state. A state that is not newer than the last one is ignored.
     pub fn look_at(&mut self, state: &ClusterState, now: Timestamp, steady: Timestamp) {
         (self.now, self.steady) = (now, steady);
         self.seen.look_at(state, now, steady);
     }
 
-    /// How long the task has been as it is: in its state, and up or not.
+    /// How long ago the task last changed its state or whether it is up.
     pub(crate) fn since_turn(&self, task: &Task) -> Duration {
         match self.seen.turn(task) {
             Some(turn) => self.steady.since(turn.at),
@@ -82,7 +82,7 @@ impl Clock {
         }
     }
 
-    /// How long the node has taken tasks: it joined, returned or was activated then.
+    /// How long the node has been schedulable: since it joined, came back or was activated.
     pub(super) fn has_taken_tasks_for(&self, node: &Node) -> Duration {
         match self.seen.open.get(&node.id) {
             Some(since) => self.steady.since(*since),
@@ -90,7 +90,7 @@ impl Clock {
         }
     }
 
-    /// How long a task that has ended ran. Its host's clock may have been set meanwhile.
+    /// How long a terminated task ran. Allows for its host's clock having been adjusted meanwhile.
     pub(super) fn ran_for(&self, task: &Task) -> Option<Duration> {
         let (started, finished) = (task.status.started?, task.status.finished?);
         let told = finished.since(started);
@@ -102,7 +102,7 @@ impl Clock {
         })
     }
 
-    /// Until the brake releases itself; `None` when it never does.
+    /// Time until the brake is released automatically; `None` if it never is.
     pub(super) fn left_of_brake(&self, brake: &Brake) -> Option<Duration> {
         let until = brake.until?;
         Some(match self.seen.brake {
@@ -111,7 +111,7 @@ impl Clock {
         })
     }
 
-    /// Until the node's maintenance ends; `None` when there is none.
+    /// Time until the node's maintenance ends; `None` if it is not under maintenance.
     pub(super) fn left_of_maintenance(&self, node: &Node) -> Option<Duration> {
         let Maintenance { until, .. } = node.maintenance?;
         Some(match self.seen.maintenance.get(&node.id) {
@@ -120,7 +120,7 @@ impl Clock {
         })
     }
 
-    /// The brake, when nothing may be moved off the node because of it.
+    /// Returns the brake if it currently prevents moving tasks off the node.
     pub(super) fn brake_of<'a>(&self, state: &'a ClusterState, node: &NodeId) -> Option<&'a Brake> {
         let holds = |brake: &&Brake| brake.nodes.contains(node) && self.left_of_brake(brake) != Some(Duration::ZERO);
         state.brake.as_ref().filter(holds)
@@ -132,7 +132,7 @@ impl Sightings {
         self.turns.get(&task.id).filter(|turn| turn.is_of(task))
     }
 
-    /// `told` is the moment by the wall clock.
+    /// `told` is the wall-clock time, `now` the monotonic time.
     fn look_at(&mut self, state: &ClusterState, told: Timestamp, now: Timestamp) {
         if state.version <= self.version {
             return;
@@ -184,7 +184,7 @@ impl Sightings {
 }
 
 impl Turn {
-    /// It was so before this controller began: since when is what it is told, if that is not ahead.
+    /// For a change from before this controller started: uses the stored timestamp, unless that is in the future.
     fn before(task: &Task, now: Timestamp) -> Self {
         Self { state: task.status.state, up: task.is_up(), at: task.status.since.min(now), bound: None }
     }
@@ -207,7 +207,7 @@ mod tests {
     use super::*;
     use crate::plan::tests::world::World;
 
-    /// How long the one task has been running to a controller that begins ten seconds later.
+    /// How long the only task has been running, as seen by a controller that starts ten seconds later.
     fn age_to_a_newcomer(host_ahead: i64) -> Duration {
         let mut world = World::default();
         world.advance(Duration::from_secs(7_200));
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_controller_did_not_see_is_as_old_as_it_is_said_to_be() {
+    fn unobserved_changes_use_the_stored_timestamp() {
         assert_eq!(age_to_a_newcomer(0), Duration::from_secs(10));
         assert_eq!(age_to_a_newcomer(3_600), Duration::ZERO);
     }

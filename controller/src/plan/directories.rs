@@ -1,8 +1,9 @@
 //! Which nodes a bind mount allows.
 //!
-//! A replica that is pinned to a source ([`ServiceSpec::pinned_sources`]) only goes to nodes that have its data. Until the
-//! nodes have said which do, that is the one on which it ran last. Other services of its stack that mount the source, or a
-//! path inside it, go there too, unless their constraints forbid it: the same path may mean separate data on each node.
+//! A replica that is pinned to a source ([`ServiceSpec::pinned_sources`]) is only placed on nodes that have its data.
+//! Until the nodes have reported which do, that is the node on which it last ran. Other services of its stack that
+//! mount the source, or a path inside it, are placed there too, unless their constraints forbid it: the same path may
+//! mean separate data on each node.
 //!
 //! [`ServiceSpec::pinned_sources`]: roster_model::spec::ServiceSpec::pinned_sources
 
@@ -16,7 +17,7 @@ use roster_model::{
 use super::placement;
 use crate::state::{ClusterState, Directory, Presence, Service};
 
-/// Empty: any.
+/// The nodes on which the slot may mount `source`. An empty set means any node.
 pub(super) fn nodes<'a>(
     state: &'a ClusterState,
     service: &'a Service,
@@ -34,13 +35,14 @@ pub(super) fn nodes<'a>(
         .unwrap_or_default()
 }
 
-/// What is known about the holder's data, unless the user has pinned the replica to its node whatever the others have.
+/// The record of which nodes have the holder's data. `None` if the user pinned the replica to its node regardless of
+/// what other nodes have.
 fn record<'a>(service: &'a Service, source: &Path, holder: &NodeId) -> Option<&'a Directory> {
     let known = service.directories.get(source).filter(|record| record.nodes.contains(holder));
     known.filter(|_| !service.spec.pins.contains_key(source))
 }
 
-/// Where a replica should go to share the owner's directory, best first.
+/// Candidate node sets for a replica that shares the owner's directory, best first.
 fn of_owner<'a>(state: &'a ClusterState, owner: &'a Service, root: &'a Path) -> Vec<Vec<&'a NodeId>> {
     if let Some(holder) = state.holder_of(owner, None, root) {
         let shared = record(owner, root, holder).filter(|record| record.is_shared());
@@ -64,7 +66,7 @@ fn owners<'a>(
     source: &Path,
 ) -> impl Iterator<Item = (&'a Service, &'a Path)> {
     let shares = shared_sources(service).any(|shared| shared == source);
-    // Pinned replicas of one service each have a directory of their own.
+    // Only single-replica services are owners: with several replicas, each has its own directory.
     let owners = of_stack(state, service).filter(move |owner| shares && owner.spec.is_single());
     let roots = owners.flat_map(|owner| owner.spec.pinned_sources().map(move |root| (&**owner, root)));
     roots.filter(move |(_, root)| source.starts_with(root))

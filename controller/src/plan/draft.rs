@@ -1,4 +1,4 @@
-//! A plan in the making: the changes so far, and the state and the nodes' free room as they will be after them.
+//! A plan under construction: the changes so far, and the state and free node capacity after them.
 
 use std::{cell::OnceCell, collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -21,11 +21,11 @@ use super::{
 };
 use crate::state::{ClusterState, Service, command::Change};
 
-/// Letters of a cause that weigh as much as a change.
+/// This many characters of a cause count as one change toward `MAX_CHANGES`.
 const CAUSE_UNIT: usize = 64;
 
 pub(super) struct Draft {
-    /// After the changes so far.
+    /// The state after the changes so far.
     pub(super) state: ClusterState,
     pub(super) room: Room,
     pub(super) clock: Clock,
@@ -36,17 +36,18 @@ pub(super) struct Draft {
     wake: Option<Timestamp>,
     ids: Ids,
     unplaced: Vec<Unplaced>,
-    /// No node could take a task like this one; room only shrinks, so none will.
+    /// The service and spec version for which no node was found. Free capacity only shrinks during a pass, so retrying
+    /// is pointless.
     refused: Option<(ServiceId, Version)>,
-    /// Why no task of a service may be bound in this pass, of those that were asked about.
+    /// Cache, per service, of the unmet dependencies that block its tasks from being assigned in this pass.
     waiting: BTreeMap<ServiceId, Option<Cause>>,
 }
 
-/// What the nodes have left after the assignments so far. Only shrinks during a pass.
+/// The nodes' free capacity after the assignments so far. Only shrinks during a pass.
 ///
-/// Reckoned up when a task needs a node: most passes place none.
+/// Computed lazily, when a task first needs a node, because most passes place no task.
 pub(super) struct Room {
-    /// As the pass found it.
+    /// The state at the start of the pass.
     state: ClusterState,
     hosts: OnceCell<Hosts>,
 }
@@ -67,17 +68,17 @@ impl Room {
     }
 }
 
-/// A task to be made for a slot.
+/// A task to create for a slot.
 pub(super) struct Creation {
     pub(super) service: Arc<Service>,
     pub(super) slot: Slot,
-    /// Of its spec.
+    /// The task's spec version.
     pub(super) version: Version,
     pub(super) attempt: u32,
     pub(super) replaces: Option<TaskId>,
 }
 
-/// Waits for a node. Why is said at the end of the pass, when the room that is left is known.
+/// A task that found no node. Its cause is determined at the end of the pass, when the remaining capacity is known.
 enum Unplaced {
     New(Creation),
     Existing(Arc<Task>),
@@ -101,7 +102,7 @@ impl Draft {
         }
     }
 
-    /// Nothing is to be done about the service, but perhaps to spread it more evenly.
+    /// Whether the service is steady: it needs no change, except perhaps rebalancing.
     pub(super) fn rests(&self, service: &ServiceId) -> bool {
         self.memory.rests(&self.state, service)
     }
@@ -120,7 +121,7 @@ impl Draft {
         self.changes.push(change);
     }
 
-    /// The plan is as large as it may be: the rest is for the next one.
+    /// Whether the plan has reached its size limit. If so, requests another pass at once for the remaining work.
     pub(super) fn full(&mut self) -> bool {
         let full = self.weight >= MAX_CHANGES;
         if full {
@@ -134,7 +135,7 @@ impl Draft {
         self.wake = Some(self.wake.map_or(moment, |wake| wake.min(moment)));
     }
 
-    /// Makes a task and binds it at once where a node can take it.
+    /// Creates a task and assigns it at once if a node can take it.
     pub(super) fn create(&mut self, creation: Creation) {
         match self.find_node(&creation.service, &creation.slot, creation.version) {
             Some(node) => self.create_on(creation, node),
@@ -168,7 +169,7 @@ impl Draft {
         task
     }
 
-    /// Binds a task that waited.
+    /// Assigns a pending task to a node.
     pub(super) fn place(&mut self, service: &Arc<Service>, task: &Arc<Task>) {
         match self.find_node(service, &task.slot, task.spec_version) {
             Some(node) => self.assign(task.id.clone(), service, &task.slot, task.spec_version, node),
@@ -184,12 +185,12 @@ impl Draft {
         self.push(Change::AssignTask { task, node, shares_with });
     }
 
-    /// Its node does, if it is bound to one.
+    /// Whether the task's node is reachable. True for an unassigned task.
     pub(super) fn answers(&self, task: &Task) -> bool {
         matches!(whereabouts(&self.state, &self.clock, task), Whereabouts::Known)
     }
 
-    /// For the services that this one depends on.
+    /// The cause to report if the service is waiting for its dependencies.
     pub(super) fn waits_for_others(&mut self, service: &Service) -> Option<Cause> {
         if service.spec.depends_on.is_empty() {
             return None;
@@ -201,12 +202,12 @@ impl Draft {
         self.waiting.entry(service.id.clone()).or_insert_with(cause).clone()
     }
 
-    /// The best node for a task of the service, its room taken; `None` where no node can take it.
+    /// Picks the best node for a task of the service and reserves capacity on it; `None` if no node fits.
     pub(super) fn find_node(&mut self, service: &Arc<Service>, slot: &Slot, version: Version) -> Option<NodeId> {
         self.find_node_instead(service, slot, version, None)
     }
 
-    /// The same for a task that is to take the place of one that counts as lost.
+    /// Picks a node for a task that may replace a `lost` one, whose addresses then count as free.
     pub(super) fn find_node_instead(
         &mut self,
         service: &Arc<Service>,
@@ -223,7 +224,7 @@ impl Draft {
             Partner::Runs { node, .. } => Some(node),
             Partner::Missing(_) => return None,
         };
-        // Each may go elsewhere than its siblings.
+        // These tasks may fit where another replica of the same service did not.
         let pinned = matches!(slot, Slot::Node(_))
             || beside.is_some()
             || service.spec.placement.max_replicas_per_node > 0
@@ -246,7 +247,8 @@ impl Draft {
         node.or_else(|| restarts.then(|| self.room.take_previous_node(&self.state, &ask)).flatten())
     }
 
-    /// Starts another task of the slot on this node, beside the one that it has; false where that cannot be.
+    /// Starts a second task of the slot on this node while the current one keeps running; false if that is not
+    /// possible.
     pub(super) fn start_beside(&mut self, service: &Arc<Service>, slot: &Slot, node: &NodeId) -> bool {
         let version = service.spec_version;
         let replaces = self.state.current_task(&service.id, slot).map(|task| task.id.clone());
@@ -260,7 +262,7 @@ impl Draft {
         true
     }
 
-    /// Says of everything that found no node why, now that nothing more will be placed.
+    /// Records the cause for every task that found no node. Runs after all placements of the pass.
     pub(super) fn create_unplaced(&mut self) {
         let mut explained: Option<((ServiceId, Version), Cause)> = None;
         for unplaced in std::mem::take(&mut self.unplaced) {
@@ -276,7 +278,7 @@ impl Draft {
             };
             let kind = (service.id.clone(), version);
             let cause = match &explained {
-                // Others are bound to a node of their own.
+                // Global, namespace-sharing and pinned tasks each need a specific node, so their causes differ.
                 Some((known, cause))
                     if *known == kind
                         && matches!(slot, Slot::Replica(_))
@@ -318,10 +320,10 @@ impl Draft {
         Cause::NoNode { rejections }
     }
 
-    /// Why no other task of the service can have an address on each of its networks, if so.
+    /// The cause if another task of the service cannot get an address on each of its networks.
     fn lacks_address(&self, service: &Service, version: Version, lost: Option<&Task>) -> Option<Cause> {
         let spec = service.specs.get(&version)?;
-        // Whichever task it is: there is one or there is none.
+        // The task id does not affect whether an address is free.
         let any = TaskId::new("any").expect("letters are a name");
         self.state.addresses_for(&service.id, spec, &any, lost).err()
     }
@@ -331,7 +333,7 @@ impl Draft {
     }
 }
 
-/// A plan is one entry of the log, whose size is bounded: long causes count for more.
+/// A plan is one log entry, whose size is limited, so changes with long causes weigh more.
 fn weight(change: &Change) -> usize {
     let cause = match change {
         Change::CreateTask { cause, .. } => cause.as_ref(),
@@ -354,7 +356,7 @@ fn weight(change: &Change) -> usize {
     1 + cause.map_or(0, |cause| cause.to_string().len() / CAUSE_UNIT)
 }
 
-/// Ten letters and digits from a seed.
+/// Generates task ids of ten letters and digits from a seed.
 struct Ids(Random);
 
 impl Ids {

@@ -1,8 +1,10 @@
-//! Moving tasks off nodes that are being drained, or that their service does not want them on ([`placement`]), in the
-//! order and as many at once as their service is updated: either each is stopped once another node has room for it, and its slot is refilled there when it has ended; or another is
-//! started first, and takes over when it is up.
+//! Moves tasks off nodes that are being drained or that violate their service's [`placement`] rules, with the order and
+//! parallelism of the service's update policy. With stop-first, a task is stopped once another node has capacity for
+//! it, and its slot is refilled there after it has exited. With start-first, a replacement starts first and takes over
+//! when it is up.
 //!
-//! A task that fits nowhere else stays, and says why. What runs once stays to its end, for it would not begin anew.
+//! A task that fits nowhere else stays, and its cause says why. A task that runs only once stays until it exits,
+//! because it would not be restarted.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -23,10 +25,10 @@ use super::{
 };
 use crate::state::{ClusterState, Service, command::Change};
 
-/// A task that must stay, with its service.
+/// A task that cannot be moved, with its service.
 pub(super) type Stuck = (Arc<Service>, Arc<Task>);
 
-/// Those that fit nowhere else: why is said by [`explain`], once nothing more is placed.
+/// Starts the moves. Returns the tasks that fit nowhere else; [`explain`] records why, after all placements.
 pub(super) fn tend(draft: &mut Draft) -> Vec<Stuck> {
     let mut staying: BTreeMap<ServiceId, Vec<Arc<Task>>> = BTreeMap::new();
     for task in unwelcome(draft).filter(|task| stays(&draft.state, task)) {
@@ -51,7 +53,7 @@ pub(super) fn tend(draft: &mut Draft) -> Vec<Stuck> {
                 return Vec::new();
             }
             if let Some(cause) = draft.waits_for_others(&service) {
-                // It would not be started elsewhere yet.
+                // Its replacement could not start yet.
                 slot::explain(draft, task, cause);
             } else if has_failed_elsewhere(&draft.state, task) {
                 slot::refill(draft, &service, &task.slot);
@@ -66,7 +68,8 @@ pub(super) fn tend(draft: &mut Draft) -> Vec<Stuck> {
     stuck
 }
 
-/// With the room that is left after all that this pass sent on its way, as the next pass will find it.
+/// Records why the tasks cannot move. Uses the capacity left after this pass's moves, so that the next pass finds the
+/// same causes.
 pub(super) fn explain(draft: &mut Draft, stuck: &[Stuck]) {
     if stuck.is_empty() {
         return;
@@ -76,7 +79,7 @@ pub(super) fn explain(draft: &mut Draft, stuck: &[Stuck]) {
         if draft.full() {
             return;
         }
-        // That it waits for its data is more important, and `volume rm --force` goes by it.
+        // A missing volume is the more important cause, and `volume rm --force` depends on it.
         if matches!(task.status.cause, Some(Cause::VolumeMissing { .. })) {
             continue;
         }
@@ -88,8 +91,8 @@ pub(super) fn explain(draft: &mut Draft, stuck: &[Stuck]) {
     }
 }
 
-/// Tasks that are stopped first take no room before they have ended: it is set aside, without taking it from what this
-/// pass placed for good.
+/// Capacity set aside for moves. A stop-first task reserves nothing on its new node until it has exited, so this is a
+/// separate copy that does not affect the actual placements of this pass.
 struct Leaving(Hosts);
 
 impl Leaving {
@@ -104,7 +107,7 @@ impl Leaving {
         leaving
     }
 
-    /// True when the task is on its way.
+    /// Starts moving the task; false if that is not possible.
     fn send(&mut self, draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>) -> bool {
         // `start-first` is the user's choice for updates. A move never runs two writers on the same data.
         let writes = draft.state.task_spec(task).is_some_and(|spec| rollout::writes_shared_data(spec));
@@ -137,7 +140,7 @@ impl Leaving {
         true
     }
 
-    /// `None` when there is room for it after all.
+    /// Why no node can take the task; `None` if one can after all.
     fn why_not(&self, state: &ClusterState, service: &Service, task: &Task) -> Option<Cause> {
         let ask = Ask::of(state, service, &task.slot, hold::next_version(state, service, Some(task)))?;
         let rejections = self.0.explain(&ask);
@@ -151,7 +154,7 @@ impl Leaving {
     }
 }
 
-/// The tasks that are to be elsewhere.
+/// The tasks that must leave their node.
 fn unwelcome(draft: &Draft) -> impl Iterator<Item = &Arc<Task>> {
     let state = &draft.state;
     let drained = |node: &&Arc<Node>| node.current_availability() == Availability::Drain;
@@ -166,25 +169,25 @@ fn unwelcome(draft: &Draft) -> impl Iterator<Item = &Arc<Task>> {
     off_drained.chain(misplaced.filter(elsewhere))
 }
 
-/// Runs on a node that answers, and not in the middle of a hand-over.
+/// Whether the task is a candidate for a move: it runs on a Ready node and is not in the middle of a handover.
 fn stays(state: &ClusterState, task: &Task) -> bool {
     let node = task.node.as_ref().and_then(|node| state.nodes.get(node));
     let once = state.services.get(&task.service).is_some_and(|service| restart::runs_once(service, task));
     task.desired == Desired::Run
         && !once
-        // It goes when the one it shares with does.
+        // A task that shares namespaces moves when its partner does.
         && task.shares_with.is_none()
         && node.is_some_and(|node| node.state == NodeState::Ready)
         && state.tasks_in(&task.service, &task.slot).filter(|other| !other.status.state.is_terminal()).count() == 1
 }
 
-/// Another was started beside it, and ended. That one's restart policy says when the next one is.
+/// Whether a start-first replacement of the task has terminated. The restart policy then decides when to retry.
 fn has_failed_elsewhere(state: &ClusterState, task: &Task) -> bool {
     state.newest_task(&task.service, &task.slot).is_some_and(|newest| newest.id != task.id)
 }
 
-/// Slots of the service that are being moved or updated and are not up again. One whose task failed counts no more: it
-/// must not keep its siblings on a node that people want empty.
+/// Counts the service's slots that are being moved or updated and are not up again yet. A slot whose task failed no
+/// longer counts, so that it does not keep the other replicas on a node that is being drained.
 fn in_motion(state: &ClusterState, service: &Service, wanted: &Wanted) -> usize {
     let moves = |task: &Task| {
         let replaced =

@@ -1,6 +1,6 @@
-//! A spec as a flat list of fields with the paths of a Compose file, so that two specs can be compared line by line.
+//! Flattens a spec into fields named by their Compose file paths, so that two specs can be compared line by line.
 //!
-//! What a file leaves out is left out here, so that a default written down by hand still shows as a change.
+//! Fields that the file omits are omitted here too, so that an explicitly written default still shows as a change.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -22,7 +22,7 @@ pub(super) use self::{files::files, networks::networks};
 
 type Fields = BTreeMap<String, String>;
 
-/// The fields that differ, in order of their paths.
+/// The fields that differ, sorted by path.
 pub fn difference(before: Option<&ServiceSpec>, after: Option<&ServiceSpec>) -> Vec<FieldChange> {
     changes(before.map(of_service).unwrap_or_default(), after.map(of_service).unwrap_or_default())
 }
@@ -243,7 +243,7 @@ fn list<T>(items: &[T], text: impl Fn(&T) -> String) -> String {
     format!("[{}]", items.iter().map(text).collect::<Vec<_>>().join(", "))
 }
 
-/// Exact, unlike what is printed elsewhere: two sizes that differ must not look alike.
+/// Formats a size without rounding, unlike other output, because two different sizes must not look alike.
 fn bytes(bytes: u64) -> String {
     let exact = [("GiB", 30), ("MiB", 20), ("KiB", 10)]
         .into_iter()

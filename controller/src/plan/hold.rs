@@ -1,5 +1,5 @@
-//! Rollouts that wait for people: those that were paused, and those that go no further than their first replicas
-//! (`x-canary`). Meanwhile every slot keeps the spec that it has, whatever becomes of its tasks and their nodes.
+//! Rollouts that wait for the user: paused ones, and those that stop after their canary replicas (`x-canary`).
+//! Meanwhile every slot keeps its current spec, even if its tasks or their nodes fail.
 
 use std::sync::Arc;
 
@@ -14,10 +14,10 @@ use super::{
 };
 use crate::state::{ClusterState, Service, command::Change};
 
-/// Which spec the slot whose last task this is, or that never had one, is to run next.
+/// The spec version for a slot's next task. `last` is the slot's last task, if it ever had one.
 pub(super) fn next_version(state: &ClusterState, service: &Service, last: Option<&Task>) -> Version {
     match last {
-        // A run of a job begins with the spec that it has then.
+        // A job's run always starts with the spec that is current at that time.
         _ if !service.rollout.is_held() || service.runs.is_some() => service.spec_version,
         None => of_new_slot(state, service),
         Some(last) if is_begun(state, service, last) => service.spec_version,
@@ -25,14 +25,14 @@ pub(super) fn next_version(state: &ClusterState, service: &Service, last: Option
     }
 }
 
-/// Whether the slot of this task, its last, has the latest spec, or is about to.
+/// Whether the slot, whose last task is `last`, has the latest spec or is being updated to it.
 pub(super) fn is_begun(state: &ClusterState, service: &Service, last: &Task) -> bool {
-    // The same spec under another version is a restart, which is no risk.
+    // The same spec under another version is only a restart, which carries no risk.
     let same = || state.task_spec(last).is_none_or(|spec| **spec == service.spec.task);
     last.desired == Desired::Stop(StopReason::Updated) || same()
 }
 
-/// One more replica is no reason to trust the new spec more.
+/// The spec version for a new slot. Scaling up must not spread the unconfirmed spec, so this prefers the earlier one.
 fn of_new_slot(state: &ClusterState, service: &Service) -> Version {
     let earlier = service.rollout.earlier.as_ref().map(|earlier| earlier.version);
     let runs = |version: &Version| {
@@ -55,7 +55,7 @@ pub(super) fn room(state: &ClusterState, service: &Service, wanted: &Wanted) -> 
     usize::try_from(service.spec.canary).unwrap_or(usize::MAX).saturating_sub(begun)
 }
 
-/// Slots where nothing runs are the first to get the new spec: they lose nothing by it.
+/// Chooses slots with no running task as the first canaries, because updating them interrupts nothing.
 pub(super) fn tend(draft: &mut Draft, service: &Arc<Service>, wanted: &Wanted) {
     if !service.rollout.canary || service.runs.is_some() {
         return;
@@ -77,7 +77,7 @@ pub(super) fn tend(draft: &mut Draft, service: &Arc<Service>, wanted: &Wanted) {
         }
         let (service, version) = (Arc::clone(service), service.spec_version);
         let replaces = last.map(|last| last.id.clone());
-        // Its slot is looked at next, and it gets a node there.
+        // The slot is reconciled next, which assigns the task to a node.
         draft.create_pending(Creation { service, slot, version, attempt: 0, replaces }, None, None);
         room -= 1;
     }

@@ -1,4 +1,4 @@
-//! What may be done about a task whose node no longer answers.
+//! What may be done about a task whose node is unreachable.
 
 use roster_model::{
     cause::Cause,
@@ -10,14 +10,14 @@ use roster_model::{
 use super::clock::Clock;
 use crate::state::ClusterState;
 
-/// Where a task stands, as its node is concerned.
+/// The status of a task with respect to its node.
 pub(super) enum Whereabouts {
-    /// Its node answers, or it has none yet.
+    /// The node is reachable, or the task has no node yet.
     Known,
-    /// It will not be heard of again: another may take its place. When its node comes back, the task is not in the
-    /// node's set, and goes.
+    /// The task is considered lost and may be replaced. If its node comes back, the task is no longer in the node's
+    /// assignment set and is removed.
     Lost(NodeId),
-    /// Nothing may be done for now, because of this.
+    /// The task must be left alone for now, for this cause.
     Held(Cause),
 }
 
@@ -27,13 +27,13 @@ pub(super) fn whereabouts(state: &ClusterState, clock: &Clock, task: &Task) -> W
     if node.state == NodeState::Ready {
         return Whereabouts::Known;
     }
-    // What people want stopped is given up under the brake as well: nothing new starts for it.
+    // The brake does not hold tasks that are meant to stop, because orphaning them starts no replacement.
     if let Some(brake) = clock.brake_of(state, id).filter(|_| task.desired == Desired::Run) {
         return Whereabouts::Held(Cause::Braked { node: id.clone(), since: brake.since, until: brake.until });
     }
     let spec = state.task_spec(task);
     let leased = spec.is_some_and(|spec| spec.is_leased());
-    // What ended with its lease is nothing to keep.
+    // A leased task stops when its lease expires, so maintenance does not keep it.
     if let Some(maintenance) = node.maintenance.filter(|_| !leased && task.desired == Desired::Run) {
         return Whereabouts::Held(Cause::InMaintenance { node: id.clone(), until: maintenance.until });
     }

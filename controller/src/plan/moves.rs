@@ -1,4 +1,4 @@
-//! Which replicas change their nodes: between two states, and when services are spread evenly.
+//! Which replicas change nodes: between two states, or if services were rebalanced.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +20,7 @@ use crate::state::{
     command::{Command, Outcome, Refusal},
 };
 
-/// More moves than any service has.
+/// More rounds than any service needs for its moves.
 const MAX_ROUNDS: usize = 4_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,15 +31,15 @@ pub struct ReplicaMove {
     pub to: NodeId,
 }
 
-/// What spreading services evenly would do.
+/// The result of a rebalancing dry run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rebalancing {
     pub moves: Vec<ReplicaMove>,
-    /// Those of which no replica moves, each with why, in words that follow its name.
+    /// The services of which no replica moves, each with the reason, phrased to follow the service's name.
     pub at_rest: BTreeMap<ServiceId, &'static str>,
 }
 
-/// The slots that have another node after than before.
+/// The slots whose node differs between the two states.
 pub fn moves(before: &ClusterState, after: &ClusterState) -> Vec<ReplicaMove> {
     let mut moves = Vec::new();
     for service in before.services.keys() {
@@ -53,7 +53,7 @@ pub fn moves(before: &ClusterState, after: &ClusterState) -> Vec<ReplicaMove> {
     moves
 }
 
-/// What becomes of the services when people want them spread evenly now, if nothing else happens meanwhile.
+/// Simulates rebalancing the services now, assuming that nothing else happens meanwhile.
 pub fn rebalanced(
     state: &ClusterState,
     services: &BTreeSet<ServiceId>,
@@ -84,7 +84,8 @@ pub fn rebalanced(
     Ok(Rebalancing { moves, at_rest })
 }
 
-/// Every agent does at once what it is told, and each replica has all the time that it needs to prove itself.
+/// Simulates the moves: every agent carries out its assignments at once, and each round advances the time past the
+/// monitor period and the update delay.
 fn level_out(state: &mut ClusterState, services: &BTreeSet<ServiceId>, mut now: Timestamp) {
     let times = services.iter().filter_map(|id| state.services.get(id)).map(|service| service.update_policy());
     let proof = times.map(|policy| policy.monitor.max(policy.delay)).max().unwrap_or_default() + Duration::from_secs(1);

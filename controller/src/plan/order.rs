@@ -1,9 +1,9 @@
-//! Which services wait for which others (`depends_on`), and what they wait for now.
+//! Service dependencies (`depends_on`): the start order, and which conditions are currently unmet.
 //!
-//! Only a task that is still to be bound to a node waits: what runs goes on, whatever becomes of the others. Before a
-//! service begins with its latest spec, every replica of the others must be as it asks; one that keeps failing does
-//! not count where another one serves. From then on one that serves is enough, and what has once completed is not
-//! asked for again: a task that fails must have its next one, whatever else is being changed.
+//! Only unassigned tasks wait; running tasks continue whatever happens to their dependencies. Before a service first
+//! starts with its latest spec, every replica of each dependency must meet the condition, except that a replica that
+//! keeps failing is ignored if another one meets it. After that, one such replica is enough, and `completed` conditions
+//! are not checked again: a failed task must be restarted even while other services are being changed.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -22,20 +22,20 @@ use super::{
 };
 use crate::state::{ClusterState, Service};
 
-/// From this restart in a row on a task was certainly started since it last ran well.
+/// From this consecutive restart attempt on, a task has certainly been started since its last healthy run.
 const STARTED_SINCE: u32 = 2;
 
-/// How a service, or one of its slots, stands to what another service waits for.
+/// Whether a service, or one of its slots, meets a dependency condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Standing {
     Met,
-    /// It is on its way.
+    /// Not yet, but it is starting.
     Coming,
-    /// It failed, or cannot be had; `Some` when that is for good.
+    /// It failed or is unavailable; `Some` if that is permanent.
     Lacking(Option<Never>),
 }
 
-/// Every service after those that it waits for, otherwise by name.
+/// All services in dependency order, and by name within a level.
 pub(super) fn sorted(state: &ClusterState) -> Vec<Arc<Service>> {
     let mut levels: BTreeMap<&ServiceId, usize> = BTreeMap::new();
     let mut followers: BTreeMap<ServiceId, Vec<&Arc<Service>>> = BTreeMap::new();
@@ -62,7 +62,7 @@ pub(super) fn sorted(state: &ClusterState) -> Vec<Arc<Service>> {
     services
 }
 
-/// By its latest spec, or by one that some of its tasks still run.
+/// The services that this one must follow: its `depends_on`, and those whose namespaces any of its specs shares.
 fn comes_after(service: &Service) -> impl Iterator<Item = ServiceId> {
     let shared = service.specs.values().filter_map(|spec| spec.shares_with());
     service.spec.depends_on.keys().chain(shared).map(|name| sibling(service, name))
@@ -72,7 +72,7 @@ fn sibling(service: &Service, name: &ServiceName) -> ServiceId {
     ServiceId::new(service.id.stack.clone(), name.clone())
 }
 
-/// Those that others wait for to complete: they are run to their end, and not begun again.
+/// The services that others wait for to complete. They run to completion and are not restarted.
 pub(super) fn run_to_their_end(state: &ClusterState) -> impl Iterator<Item = ServiceId> {
     let waiting = state.services.values().filter(|service| !service.removing);
     waiting.flat_map(|service| {
@@ -81,12 +81,12 @@ pub(super) fn run_to_their_end(state: &ClusterState) -> impl Iterator<Item = Ser
     })
 }
 
-/// What its tasks wait for before they are bound to nodes.
+/// The dependencies that block the service's tasks from being assigned to nodes.
 pub(super) fn unmet(state: &ClusterState, service: &Service, clock: &Clock) -> Vec<Unmet> {
     let again = service.begun == Some(service.spec_version);
     let mut unmet = Vec::new();
     for (name, dependency) in &service.spec.depends_on {
-        // Nobody wants it, or it has its own times: there is nothing to wait for.
+        // Do not wait for a service that is being removed, is a one-off or runs on a schedule.
         let wanted = |other: &&Arc<Service>| !other.removing && other.one_off.is_none() && other.runs.is_none();
         let Some(other) = state.services.get(&sibling(service, name)).filter(wanted) else { continue };
         let condition = dependency.condition;
@@ -123,7 +123,7 @@ fn standing(state: &ClusterState, other: &Service, condition: Condition, again: 
         Condition::Completed if !lacking.is_empty() => Standing::Lacking(lacking.into_iter().flatten().next()),
         _ if coming && !(again && met) => Standing::Coming,
         _ if met => Standing::Met,
-        // As long as one is tried again there is hope.
+        // The failure is not permanent while any slot is still being retried.
         _ if lacking.iter().any(Option::is_none) => Standing::Lacking(None),
         _ => Standing::Lacking(lacking.into_iter().flatten().next()),
     }
@@ -141,7 +141,7 @@ fn started(state: &ClusterState, other: &Service, slot: &Slot, again: bool, cloc
     let since = || state.newest_task(&other.id, slot).is_some_and(|newest| newest.attempt >= STARTED_SINCE);
     match successor(state, other, slot, clock) {
         standing if !last.is_some_and(ran) => standing,
-        // It was started, and has ended since.
+        // The task started, and has exited since.
         Standing::Lacking(Some(_)) => Standing::Met,
         _ if !again || since() => Standing::Met,
         standing => standing,
@@ -160,7 +160,7 @@ fn healthy(state: &ClusterState, other: &Service, slot: &Slot, again: bool, cloc
     }
 }
 
-/// Else it may be its image's, or there is none.
+/// Whether the spec defines a healthcheck. Otherwise the task uses its image's, or has none.
 fn has_own_test(state: &ClusterState, task: &Task) -> bool {
     let check = state.task_spec(task).and_then(|spec| spec.healthcheck.as_ref());
     check.is_some_and(|check| matches!(check.test, HealthTest::Command(_) | HealthTest::Shell(_)))
@@ -178,10 +178,10 @@ fn completed(state: &ClusterState, other: &Service, slot: &Slot, clock: &Clock) 
     }
 }
 
-/// Of a slot that has a task that does what is asked. One that is to be replaced by a newer spec does not count before
-/// a service begins.
+/// The status of a slot that has a task meeting the condition, else `None`. Before the dependent service first starts,
+/// a task that a newer spec will replace does not count.
 ///
-/// Whether it is told to stop is no matter: later parts of the same plan may tell it so.
+/// The task's desired state is ignored, because later steps of the same plan may still stop it.
 fn serving(
     state: &ClusterState,
     other: &Service,
@@ -195,10 +195,11 @@ fn serving(
     Some(if stays { Standing::Met } else { Standing::Coming })
 }
 
-/// Of a slot none of whose tasks does what is asked: whether one will. The same before the next task is made and after.
+/// The status of a slot with no task meeting the condition: whether one will. The result is the same before and after
+/// the next task is created.
 fn successor(state: &ClusterState, other: &Service, slot: &Slot, clock: &Clock) -> Standing {
     let lost = |node| !state.node_is_ready(node);
-    // Another may have been started beside it.
+    // The newest task may be a terminated start-first replacement, so look for a live one.
     let live = state.tasks_in(&other.id, slot).find(|task| !task.status.state.is_terminal());
     let first = match (live, state.newest_task(&other.id, slot)) {
         (None, None) => true,

@@ -1,4 +1,4 @@
-//! Where a service's tasks may be, by its `deploy.placement`, and which are elsewhere since that or a node has changed.
+//! Which nodes a service's `deploy.placement` allows, and which tasks are misplaced after the rules or a node changed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +24,7 @@ pub(super) fn allows(state: &ClusterState, service: &Service, node: &Node) -> bo
     placement.constraints.is_empty() || unmet(placement, node, state.has_controller(node)).is_none()
 }
 
-/// Those of the nodes that exist and meet the service's constraints.
+/// Filters the nodes to those that exist and meet the service's constraints.
 pub(super) fn allowed<'a>(
     state: &ClusterState,
     service: &Service,
@@ -33,7 +33,7 @@ pub(super) fn allowed<'a>(
     nodes.into_iter().filter(|node| state.nodes.get(*node).is_some_and(|node| allows(state, service, node))).collect()
 }
 
-/// Whether the task may be bound to the node, with all that is there.
+/// Whether the task may be assigned to the node, given the tasks already there.
 pub(super) fn admits(state: &ClusterState, task: &Task, node: &NodeId) -> bool {
     let (Some(service), Some(node)) = (state.services.get(&task.service), state.nodes.get(node)) else { return true };
     let of_others = |other: &&Arc<Task>| other.service == task.service && other.slot != task.slot;
@@ -42,20 +42,20 @@ pub(super) fn admits(state: &ClusterState, task: &Task, node: &NodeId) -> bool {
     allows(state, service, node) && (most == 0 || slots.len() < most as usize)
 }
 
-/// Whether it matters to the service on which nodes its tasks are.
+/// Whether the service has constraints or a per-node replica limit.
 pub(super) fn is_limited(service: &Service) -> bool {
     let placement = &service.spec.placement;
     !placement.constraints.is_empty() || placement.max_replicas_per_node > 0
 }
 
-/// What a node is to a service.
+/// Whether a node is allowed for a service, and which of the service's slots it runs.
 struct Place<'a> {
     allowed: bool,
     slots: BTreeSet<&'a Slot>,
 }
 
-/// Tasks on nodes that their service does not want them on, or that have more of its replicas than it wants there: of
-/// those, the last ones. Also those that are on their way from there.
+/// Tasks on nodes that violate the service's constraints, and the last tasks beyond its per-node replica limit.
+/// Includes tasks that are already being moved.
 pub(super) fn misplaced<'a>(state: &'a ClusterState, service: &Service) -> Vec<&'a Arc<Task>> {
     let most = match service.spec.placement.max_replicas_per_node {
         0 => usize::MAX,

@@ -1,8 +1,6 @@
-//! What an apply would do, shown before it is done: the stack is put into a copy, the copy is planned for until it
-//! settles, and the two are compared.
+//! Dry run of an apply: puts the stack into a copy of the state, plans until the copy converges, and compares the two.
 //!
-//! Placements are those the planner would choose if every task came up at once; what happens meanwhile may change
-//! them.
+//! Placements are those the planner would choose if every task came up at once; a real apply may differ.
 
 mod data;
 
@@ -23,16 +21,16 @@ use crate::state::{
     command::{Command, Entry, Findings, Outcome, Refusal},
 };
 
-/// Rounds of planning in which the copy must settle: a batch is stopped, replaced, up; and as many more as the bound
-/// on one plan makes of the largest cluster.
+/// Planning rounds in which the copy must converge: enough to stop, replace and start a batch, plus the extra rounds
+/// that the plan size limit causes in the largest cluster.
 const MAX_ROUNDS: usize = 8 + 4 * (MAX_WANTED as usize / MAX_CHANGES);
 
-/// What `PutStack` with these arguments would do now. Refused as it would be.
+/// What `PutStack` with these arguments would do now. Returns the same refusal as the real command.
 pub fn preview(state: &ClusterState, stack: &StackSpec, prune: bool, now: Timestamp) -> Result<StackPlan, Refusal> {
     foresee(state, stack, prune, Findings::default(), now).map(|(plan, _)| plan)
 }
 
-/// The same, with the state that the cluster would come to.
+/// Runs the dry run and also returns the resulting cluster state.
 pub fn foresee(
     state: &ClusterState,
     stack: &StackSpec,
@@ -63,9 +61,9 @@ pub fn foresee(
 
 struct Comparison<'a> {
     before: &'a ClusterState,
-    /// With the stack put, and nothing done about it.
+    /// The state after `PutStack`, before any planning.
     asked: &'a ClusterState,
-    /// Settled.
+    /// The converged state.
     after: &'a ClusterState,
     stack: &'a StackSpec,
     now: Timestamp,
@@ -105,7 +103,7 @@ impl Comparison<'_> {
 
     fn slots(&self, id: &ServiceId) -> Vec<SlotPlan> {
         let service = self.asked.services.get(id);
-        // A job runs at its times, and what runs of it goes on.
+        // A scheduled job starts only when it is due, and its running tasks continue.
         if service.is_some_and(|service| service.runs.is_some() && !service.removing) {
             let live = self.before.slots_of(id).filter(|slot| self.lives(id, slot));
             let node = |slot: &Slot| self.before.current_task(id, slot).and_then(|task| task.node.clone());
@@ -152,7 +150,7 @@ impl Comparison<'_> {
         }
     }
 
-    /// It will be placed, but not before others are as it waits for.
+    /// The cause for a task that will be placed only after its dependencies are met.
     fn waits(&self, service: Option<&Arc<Service>>, action: SlotAction) -> Option<Cause> {
         let service = service.filter(|_| matches!(action, SlotAction::Start | SlotAction::Replace))?;
         let unmet = order::unmet(self.asked, service, &self.now.into());
@@ -160,7 +158,7 @@ impl Comparison<'_> {
     }
 }
 
-/// What decides how many replicas it has, where that is not its file alone.
+/// Describes what decides the replica count, if the Compose file alone does not.
 fn scaling(service: &Service) -> Option<String> {
     let autoscale = service.spec.autoscale.as_ref()?;
     Some(match &service.scaled {
@@ -169,10 +167,10 @@ fn scaling(service: &Service) -> Option<String> {
     })
 }
 
-/// Plans for the copy until nothing is left to do, as if every agent did at once what it is told.
+/// Plans on the copy until nothing is left to do, as if every agent carried out its assignments at once.
 pub(super) fn settle(state: &mut ClusterState, stack: Option<&StackName>, now: Timestamp) {
     all_at_once(state, stack);
-    // What moves for an even spread does so anyway.
+    // Rebalancing would happen without this apply too, so leave it out.
     state.settings.rebalance = false;
     let mut memory = Memory::default();
     for round in 0..MAX_ROUNDS {
@@ -186,8 +184,8 @@ pub(super) fn settle(state: &mut ClusterState, stack: Option<&StackName>, now: T
     }
 }
 
-/// The end of a rollout does not depend on the size of its batches, nor on how long it is on trial, or waits for people.
-/// Those of other stacks go on waiting.
+/// Makes rollouts run in one batch, because their result does not depend on batch size, the trial period or holds.
+/// Paused and canary rollouts of other stacks keep waiting.
 pub(super) fn all_at_once(state: &mut ClusterState, stack: Option<&StackName>) {
     let batches = |service: &&Arc<Service>| {
         service.spec.update.parallelism != 0 || service.rollout.on_trial || service.rollout.is_held()
@@ -204,8 +202,8 @@ pub(super) fn all_at_once(state: &mut ClusterState, stack: Option<&StackName>) {
     }
 }
 
-/// Every agent that answers reports its tasks as running, stopped, or run to their end where others wait for that;
-/// true when that was news.
+/// Simulates the agents: every Ready node reports its tasks as running, stopped, or completed if other services wait
+/// for that. Returns true if the state changed.
 pub(super) fn obey(state: &mut ClusterState, now: Timestamp) -> bool {
     let nodes: Vec<_> = state.nodes.keys().filter(|node| state.node_is_ready(node)).cloned().collect();
     let end: BTreeSet<ServiceId> = order::run_to_their_end(state).collect();

@@ -1,5 +1,5 @@
-//! Forgetting what has ended: old attempts beyond a bounded history, slots that no longer exist, removed services, and
-//! what ran once and was to be forgotten then.
+//! Garbage collection of the state: terminated tasks beyond the history limit, slots that no longer exist, removed
+//! services, and finished one-offs that are marked for removal.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,10 +11,10 @@ use roster_model::{
 use super::{draft::Draft, wanted::Wanted};
 use crate::state::{ClusterState, Service, command::Change};
 
-/// Ended tasks kept in each slot beside its current one, and beside the last that failed, whose container is there.
+/// Terminated tasks kept per slot, in addition to its current task and its last failed one, whose container is kept.
 pub const HISTORY: usize = 4;
 
-/// What is to be forgotten at its end stays so long, for those who watch it to see how that was.
+/// How long a finished one-off stays before its automatic removal, so that watchers can see how it exited.
 pub const LINGER: Duration = Duration::from_secs(5);
 
 pub(super) fn tend(draft: &mut Draft) {
@@ -40,7 +40,7 @@ pub(super) fn tend(draft: &mut Draft) {
     }
 }
 
-/// Takes down what ran once, has ended, and is not to be kept.
+/// Removes one-offs that have finished and are marked for automatic removal.
 fn retire(draft: &mut Draft) {
     let ends = |service: &&Arc<Service>| {
         !service.removing && service.one_off.as_ref().is_some_and(|one_off| one_off.remove_when_ended)

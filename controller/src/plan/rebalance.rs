@@ -1,9 +1,9 @@
-//! Moving replicas to nodes that have joined, returned or were activated, until every service is spread evenly again.
+//! Moves replicas to nodes that have joined, come back or been activated, until every service is spread evenly again.
 //!
-//! Nothing of it is stored: an uneven service is levelled out, whatever made it so, and an even one is left alone. Its
-//! replicas move batch by batch, as many at once as its updates may replace. Each is started at its goal first, and its
-//! old task stops when the new one has proved itself ([`super::slot`]). Whatever else is due comes first: a service that
-//! does not run as it is wanted is left alone, and so is every service while nodes are drained or the brake holds.
+//! No progress is stored: an uneven service is rebalanced, whatever the reason, and an even one is left alone. Replicas
+//! move in batches, with the parallelism of the update policy. Each starts on its target node first, and the old task
+//! stops when the new one has proved to work ([`super::slot`]). Rebalancing has the lowest priority: it skips a service
+//! that is not in its desired state, and all services while nodes are being drained or the brake is engaged.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,25 +30,26 @@ use super::{
 };
 use crate::state::{ClusterState, Service, command::Change};
 
-/// A node must have taken tasks for so long before replicas move to it: one that comes and goes gets none.
+/// A node must be schedulable for this long before replicas move to it, so that a flapping node gets none.
 const SETTLED: Duration = Duration::from_secs(30);
 
-/// After a replica failed where it was to go, its service is left alone for so long.
+/// Backoff for a service after one of its replicas failed on the target node.
 const RETRY: Duration = Duration::from_secs(600);
 
-/// So many replicas of the whole cluster move at once, for their nodes may have images to fetch.
+/// Cluster-wide limit on concurrent moves, because the target nodes may have to pull images.
 const AT_ONCE: usize = 10;
 
 enum Progress {
-    /// So many replicas are on their way now.
+    /// This many moves were started.
     Moves(usize),
-    /// For time to pass, or for something else to happen.
+    /// Waiting for a delay or for a dependency.
     Waits,
     /// No node can take a replica that would make the service more even.
     Stuck,
 }
 
-/// The services that could not be helped, which it makes no sense to try again until something changes.
+/// Starts rebalancing moves. Returns the services that cannot be rebalanced, which need no retry until something
+/// changes.
 pub(super) fn tend(draft: &mut Draft) -> BTreeSet<ServiceId> {
     let mut stuck = BTreeSet::new();
     let uneven = draft.uneven();
@@ -117,11 +118,12 @@ fn level(draft: &mut Draft, service: &Arc<Service>, free: usize) -> Progress {
     if moves == 0 { Progress::Stuck } else { Progress::Moves(moves) }
 }
 
-/// The nodes that replicas do not move to yet, with the moment from which they do; none where no other node has any.
+/// The nodes that are too new to receive replicas, each with the time from which it can. A node is omitted if no other
+/// node has tasks.
 pub fn settling(state: &ClusterState, clock: &Clock) -> BTreeMap<NodeId, Timestamp> {
     let left = |node: &Node| SETTLED.saturating_sub(clock.has_taken_tasks_for(node));
     let busy = state.nodes.keys().filter(|node| state.tasks_on(node).next().is_some());
-    // One of two is another one than any given.
+    // Two are enough: at least one of them differs from any given node.
     let busy: Vec<&NodeId> = busy.take(2).collect();
     let has_givers = |node: &Node| busy.iter().any(|giver| **giver != node.id);
     let nodes = state.nodes.values().filter(|node| state.settings.rebalance && is_fit(node) && has_givers(node));
@@ -129,14 +131,14 @@ pub fn settling(state: &ClusterState, clock: &Clock) -> BTreeMap<NodeId, Timesta
     settling.map(|(node, left)| (node.id.clone(), clock.now.plus(left))).collect()
 }
 
-/// Whether moving replicas of the service would make its spread more even, if they may move and there is room for them.
+/// Whether moving replicas would spread the service more evenly, assuming that they may move and that they fit.
 pub(super) fn is_uneven(state: &ClusterState, service: &Service) -> bool {
     let takes = |node: &Node| is_fit(node) && placement::allows(state, service, node);
     let several = service.replicas().is_some_and(|replicas| replicas > 1);
     several && Spread::of(state, service, |node| takes(node).then_some(())).next().is_some()
 }
 
-/// Why replicas of the service are never moved unless they must be, in words that follow its name.
+/// Why the service is never rebalanced, phrased to follow the service's name.
 pub(super) fn fixed(state: &ClusterState, service: &Service) -> Option<&'static str> {
     let spec = service.task_spec();
     let shares = |other: &&Arc<Service>| {
@@ -173,14 +175,14 @@ pub(super) fn fixed(state: &ClusterState, service: &Service) -> Option<&'static 
     }
 }
 
-/// How long it takes until every replica of the service has shown that it works, and has been left in peace for as long
-/// as an update would leave it.
+/// Time until every replica of the service has run for the monitor period and the update delay, or until the backoff
+/// after a failed move expires.
 fn unproven(state: &ClusterState, service: &Service, clock: &Clock) -> Option<Duration> {
     let policy = service.update_policy();
     let left = |task: &Arc<Task>| {
         let peace = match task.status.state {
             TaskState::Running => policy.monitor.max(policy.delay),
-            // It failed where it was to go, since people asked for that.
+            // A failed move. Failures from before the user requested rebalancing do not count.
             TaskState::Failed | TaskState::Rejected | TaskState::Complete
                 if task.desired == Desired::Run && service.rebalance.is_none_or(|asked| asked < task.created) =>
             {
@@ -195,7 +197,7 @@ fn unproven(state: &ClusterState, service: &Service, clock: &Clock) -> Option<Du
     newest.flatten().map(left).max().filter(|left| !left.is_zero())
 }
 
-/// People want nodes empty, and that is under way.
+/// Whether tasks are being moved off a drained node.
 fn is_draining(state: &ClusterState) -> bool {
     let drained =
         |node: &&Arc<Node>| node.state == NodeState::Ready && node.current_availability() == Availability::Drain;
@@ -206,7 +208,7 @@ fn is_draining(state: &ClusterState) -> bool {
     state.nodes.values().filter(drained).flat_map(|node| state.tasks_on(&node.id)).any(leaves)
 }
 
-/// Replicas that are being moved.
+/// Counts the replicas that are being moved.
 fn on_their_way(draft: &Draft) -> usize {
     let state = &draft.state;
     let takes_over = |task: &Task| {
@@ -221,7 +223,7 @@ fn on_their_way(draft: &Draft) -> usize {
     busy.filter(|task| !task.status.state.is_terminal()).filter(moves).count()
 }
 
-/// Whether nothing but the spread of its service is against the task's staying where it runs.
+/// Whether the task could stay on its node, so that only rebalancing would move it.
 pub(super) fn could_stay(state: &ClusterState, task: &Task) -> bool {
     let Some(service) = state.services.get(&task.service) else { return false };
     let node = task.node.as_ref().and_then(|node| state.nodes.get(node));
@@ -235,8 +237,8 @@ pub(super) fn could_stay(state: &ClusterState, task: &Task) -> bool {
         && !is_misplaced()
 }
 
-/// Whether a replica that need not have moved works where it is now. `Err` holds how long that will take, if only time is
-/// missing.
+/// Whether a rebalanced replica has proved to work on its new node. `Err` holds the remaining time if it only has to
+/// keep running.
 pub(super) fn proven(service: &Service, task: &Task, clock: &Clock) -> Result<(), Option<Duration>> {
     let left = service.update_policy().monitor.saturating_sub(clock.since_turn(task));
     match task.status.health {

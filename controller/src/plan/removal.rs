@@ -1,4 +1,4 @@
-//! Services that are removed together stop in the reverse of the order in which they start.
+//! Services that are removed together stop in reverse start order.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -9,7 +9,7 @@ use roster_model::{
 
 use crate::state::{ClusterState, Service};
 
-/// A task that must stop before those of the service, which is being removed, are told to.
+/// A dependent's task that must exit before the tasks of this service, which is being removed, are stopped.
 pub(super) fn waits_for<'a>(state: &'a ClusterState, service: &Service) -> Option<&'a Arc<Task>> {
     if !service.stops_last {
         return None;
@@ -17,14 +17,14 @@ pub(super) fn waits_for<'a>(state: &'a ClusterState, service: &Service) -> Optio
     let needs_it = |other: &&Arc<Service>| {
         other.removing && other.id.stack == service.id.stack && other.stops_before().any(|it| *it == service.id.name)
     };
-    // Specs from before and after a change may depend on each other, and must not wait forever.
+    // Specs from before and after a change may form a dependency cycle, which must not deadlock.
     let needed = dependencies(state, service);
     let dependents = state.services.values().filter(needs_it).filter(|other| !needed.contains(&other.id.name));
     let answers = |task: &&Arc<Task>| task.node.as_ref().is_some_and(|node| state.node_is_ready(node));
     dependents.flat_map(|other| state.tasks_of(&other.id)).filter(answers).find(|task| !task.status.state.is_terminal())
 }
 
-/// Direct and indirect ones.
+/// The service's direct and transitive dependencies.
 fn dependencies<'a>(state: &'a ClusterState, service: &'a Service) -> BTreeSet<&'a ServiceName> {
     let (mut found, mut next) = (BTreeSet::new(), Vec::from_iter(service.stops_before()));
     while let Some(name) = next.pop() {

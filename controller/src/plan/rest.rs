@@ -1,8 +1,8 @@
-//! Services at rest: those whose tasks all run as they are wanted, where they are wanted. A pass leaves them out.
+//! Cache of steady services: those whose tasks all run in the desired state on allowed nodes. A pass skips them.
 //!
-//! Which these are is remembered from pass to pass, until something changes that it depends on: the service, its tasks,
-//! or what the nodes are to them. So a pass costs what has changed, not what there is. It decides the same as one that
-//! looks at everything: the tests make both each time.
+//! An entry lasts from pass to pass, until the service, its tasks or the relevant node properties change. So the cost
+//! of a pass depends on what changed, not on the size of the cluster. The result equals that of an uncached pass: the
+//! tests compute both each time.
 
 use std::{cell::LazyCell, collections::BTreeSet, sync::Arc};
 
@@ -17,20 +17,20 @@ use roster_model::{
 use super::{placement, reap::HISTORY, rebalance, sharing};
 use crate::state::{ClusterState, Service, Tasks, controllers::ControllerInfo};
 
-/// What earlier passes found out. Clones are cheap.
+/// Results cached from earlier passes. Clones are cheap.
 #[derive(Clone, Debug, Default)]
 pub struct Memory {
     nodes: OrdMap<NodeId, Arc<Node>>,
-    /// Constraints ask which nodes have one.
+    /// Tracked because constraints can test whether a node has a controller.
     controllers: OrdMap<PeerId, Arc<ControllerInfo>>,
     services: OrdMap<ServiceId, Rest>,
     helpless: Helpless,
-    /// Leaves nothing out, to be compared with what does.
+    /// Disables skipping, so that tests can compare cached and uncached plans.
     #[cfg(test)]
     pub(super) is_thorough: bool,
 }
 
-/// A service at rest.
+/// A cached steady service.
 #[derive(Clone, Debug)]
 struct Rest {
     service: Arc<Service>,
@@ -38,7 +38,7 @@ struct Rest {
     is_uneven: bool,
 }
 
-/// Uneven services that could not be helped, until something changes that may have made room for them.
+/// Uneven services that could not be rebalanced. Cleared by any change that may have freed capacity.
 #[derive(Clone, Debug, Default)]
 struct Helpless {
     base: Version,
@@ -47,13 +47,13 @@ struct Helpless {
 }
 
 impl Memory {
-    /// Looks again at what has changed since the last time.
+    /// Updates the cache with what changed since the last call.
     pub(super) fn look_at(&mut self, state: &ClusterState) {
         if !self.controllers.ptr_eq(&state.controllers) || !are_alike(&self.nodes, &state.nodes) {
             self.services.clear();
         }
         (self.nodes, self.controllers) = (state.nodes.clone(), state.controllers.clone());
-        // The record of a node changes with its tasks.
+        // A node's record changes whenever its assignments do.
         if self.helpless.base != state.plan_base || !self.helpless.nodes.ptr_eq(&state.nodes) {
             self.helpless = Helpless { base: state.plan_base, nodes: state.nodes.clone(), services: BTreeSet::new() };
         }
@@ -75,14 +75,14 @@ impl Memory {
         }
     }
 
-    /// What was found out about the service, if it is still the same.
+    /// The cache entry for the service, if it is still valid.
     fn known(&self, state: &ClusterState, service: &Arc<Service>) -> Option<&Rest> {
         let rest = self.services.get(&service.id)?;
         let is_same = Arc::ptr_eq(&rest.service, service) && rest.tasks.is_same(&state.tasks_now(&service.id));
         is_same.then_some(rest)
     }
 
-    /// Nothing is to be done about the service, but perhaps to spread it more evenly.
+    /// Whether the service is steady: it needs no change, except perhaps rebalancing.
     pub(super) fn rests(&self, state: &ClusterState, id: &ServiceId) -> bool {
         #[cfg(test)]
         if self.is_thorough {
@@ -95,7 +95,7 @@ impl Memory {
         self.known(state, service).is_some() || runs_as_wanted(state, service, &unfit(state))
     }
 
-    /// Those of which replicas may have to move: they run as they are wanted, but unevenly.
+    /// Candidates for rebalancing: services that are in their desired state but unevenly spread.
     pub(super) fn uneven(&self, state: &ClusterState) -> Vec<Arc<Service>> {
         let unfit = LazyCell::new(|| unfit(state));
         let is_uneven = |service: &&Arc<Service>| match self.known(state, service) {
@@ -107,13 +107,13 @@ impl Memory {
         state.services.values().filter(wished).filter(is_uneven).filter(movable).cloned().collect()
     }
 
-    /// Of the state that was looked at last.
+    /// Records the services that cannot be rebalanced in the most recently observed state.
     pub(super) fn remember_helpless(&mut self, services: BTreeSet<ServiceId>) {
         self.helpless.services.extend(services);
     }
 }
 
-/// Whether tasks that are at rest on the one stay so on the other.
+/// Whether services that were steady with the nodes `before` are still steady with the nodes `after`.
 fn are_alike(before: &OrdMap<NodeId, Arc<Node>>, after: &OrdMap<NodeId, Arc<Node>>) -> bool {
     before.ptr_eq(after)
         || before.diff(after).all(|change| match change {
@@ -126,7 +126,7 @@ fn are_alike(before: &OrdMap<NodeId, Arc<Node>>, after: &OrdMap<NodeId, Arc<Node
         })
 }
 
-/// Whether the node takes tasks.
+/// Whether the node is schedulable: Ready and active.
 pub(super) fn is_fit(node: &Node) -> bool {
     node.state == NodeState::Ready && node.current_availability() == Availability::Active
 }
@@ -135,7 +135,7 @@ fn unfit(state: &ClusterState) -> BTreeSet<&NodeId> {
     state.nodes.values().filter(|node| !is_fit(node)).map(|node| &node.id).collect()
 }
 
-/// Each slot that is wanted, and no other, has one task, which runs by the latest spec on a node that takes tasks.
+/// Whether exactly the desired slots have one live task each, which is up with the latest spec on a schedulable node.
 fn runs_as_wanted(state: &ClusterState, service: &Service, unfit: &BTreeSet<&NodeId>) -> bool {
     let is_updated = service.rollout.on_trial || service.rollout.is_held();
     if service.removing || service.one_off.is_some() || service.runs.is_some() || is_updated || sharing::shares(service)
@@ -150,7 +150,7 @@ fn runs_as_wanted(state: &ClusterState, service: &Service, unfit: &BTreeSet<&Nod
         }
     };
     let tasks = state.tasks_now(&service.id);
-    // Where there are as many others, a slot whose tasks have ended is not wanted, and only forgotten.
+    // If enough other slots are live, a slot with only terminated tasks is surplus and just needs garbage collection.
     let mut running = tasks.slots().filter(|(_, tasks)| tasks.iter().any(lives));
     let is_calm = |(slot, tasks): (&Slot, &[Arc<Task>])| is_calm(service, slot, tasks, unfit);
     running.clone().count() == wanted
@@ -172,7 +172,7 @@ fn is_calm(service: &Service, slot: &Slot, tasks: &[Arc<Task>], unfit: &BTreeSet
         && task.node.as_ref().is_some_and(|node| unfit.is_empty() || !unfit.contains(node))
 }
 
-/// No slot and no earlier task is to be forgotten. Beside the usual number, the last that failed is kept.
+/// Whether no slot or old task needs garbage collection. The last failed task is kept beyond the history limit.
 fn has_short_history(state: &ClusterState, service: &Service) -> bool {
     state.tasks_now(&service.id).slots().all(|(slot, tasks)| {
         let is_kept = |first: &Arc<Task>| state.kept_task(&service.id, slot).is_some_and(|kept| kept.id == first.id);

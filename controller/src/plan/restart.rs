@@ -1,4 +1,4 @@
-//! When a slot whose task ended gets its next one.
+//! Restart policy and backoff: when a slot whose task terminated gets its next task.
 
 use std::time::Duration;
 
@@ -11,19 +11,19 @@ use roster_model::{
 use super::{clock::Clock, hold, order};
 use crate::state::{ClusterState, Service};
 
-/// A task that ran this long was healthy, where its policy does not say.
+/// A task that ran this long counts as healthy, unless its restart policy sets a window.
 pub const DEFAULT_WINDOW: Duration = Duration::from_secs(10);
 
-/// The longest backoff of a policy without a delay.
+/// The maximum backoff of a policy without a delay.
 pub const LONGEST_DEFAULT_DELAY: Duration = Duration::from_secs(60);
 
-/// The longest backoff of a policy with a delay, unless that delay is itself longer.
+/// The maximum backoff of a policy with a delay, unless that delay is itself longer.
 pub const LONGEST_SET_DELAY: Duration = Duration::from_secs(300);
 
-/// The base of a policy without a delay.
+/// The backoff base of a policy without a delay.
 const DEFAULT_DELAY: Duration = Duration::from_secs(1);
 
-/// What could not be made will hardly be possible an instant later.
+/// Minimum delay after a rejected task, because creating its container is unlikely to succeed an instant later.
 const SHORTEST_AFTER_REJECTION: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,14 +36,14 @@ pub(super) enum Restart {
         attempt: u32,
         cause: Cause,
     },
-    /// The slot has done what it was for, or its policy forbids another try.
+    /// The slot has completed, or its policy forbids another attempt.
     Finished,
     GiveUp {
         cause: Cause,
     },
 }
 
-/// Decides for a wanted slot whose newest task is `last`, which has ended.
+/// Decides whether and when to restart a desired slot whose newest task, `last`, has terminated.
 pub(super) fn decide(state: &ClusterState, service: &Service, last: &Task, clock: &Clock) -> Restart {
     if service.one_off.is_some() {
         return Restart::Finished;
@@ -60,7 +60,7 @@ pub(super) fn decide(state: &ClusterState, service: &Service, last: &Task, clock
     if other_spec || (stopped && last.status.state != TaskState::Orphaned) {
         return Restart::Now { attempt: 0 };
     }
-    // Neither was its own fault.
+    // Losing a node or a lease is not the task's fault, so it does not count as a failure.
     if last.status.state == TaskState::Orphaned || last.status.cause == Some(Cause::LeaseLost) {
         return Restart::Now { attempt: last.attempt };
     }
@@ -83,13 +83,13 @@ pub(super) fn decide(state: &ClusterState, service: &Service, last: &Task, clock
     Restart::After { left, attempt: failures, cause: Cause::Backoff { until, failures, last: Box::new(why) } }
 }
 
-/// Whether no other task may take this one's place: it is a one-off, a job's run whose spec is gone, or has `restart: "no"`.
+/// Whether the task must not be replaced: it is a one-off, a job's run with a superseded spec, or has `restart: "no"`.
 pub(super) fn runs_once(service: &Service, task: &Task) -> bool {
     let never = service.spec.restart.condition == RestartCondition::Never;
     service.one_off.is_some() || service.awaits_run() || never && task.spec_version == service.spec_version
 }
 
-/// A task with `restart: "no"` was interrupted, and may have begun its work.
+/// Whether a task with `restart: "no"` was interrupted after it may have started its work.
 pub(super) fn was_interrupted(service: &Service, task: &Task) -> bool {
     let is_lost = task.status.state == TaskState::Orphaned && task.desired == Desired::Stop(StopReason::Moved);
     let is_severed = task.status.cause == Some(Cause::Stopped { reason: StopReason::Severed });
@@ -97,15 +97,15 @@ pub(super) fn was_interrupted(service: &Service, task: &Task) -> bool {
     service.spec.restart.condition == RestartCondition::Never && (is_lost || interrupted)
 }
 
-/// How long a task that was made for a later moment still has to wait.
+/// The remaining backoff of a task that was created with `not_before`.
 pub(super) fn left_to_wait(service: &Service, task: &Task, clock: &Clock) -> Duration {
-    // Both are of the clock that the leader had when it made the task, unless that was set in between.
+    // Both timestamps come from the leader's clock at task creation. The limit below covers an adjustment between them.
     let wait = task.not_before.map_or(Duration::ZERO, |moment| moment.since(task.status.since));
     let longest = delay(&service.spec.restart, task.attempt, TaskState::Rejected);
     wait.min(longest).saturating_sub(clock.since_turn(task))
 }
 
-/// Whether a slot stays as it ended.
+/// Whether the restart policy leaves a slot alone after its task terminated in the state `ended`.
 pub(super) fn finished(state: &ClusterState, service: &Service, ended: TaskState) -> bool {
     match service.spec.restart.condition {
         RestartCondition::Never => true,
@@ -116,7 +116,8 @@ pub(super) fn finished(state: &ClusterState, service: &Service, ended: TaskState
     }
 }
 
-/// From the end of the task to its replacement. `failures` counts from 1: ends in a row without a healthy window.
+/// The delay between a task's exit and its replacement. `failures` counts, from 1, consecutive exits without a healthy
+/// run.
 fn delay(policy: &RestartPolicy, failures: u32, state: TaskState) -> Duration {
     let delay = match policy.delay {
         None if failures <= 1 => Duration::ZERO,
@@ -134,12 +135,12 @@ fn ran_well(policy: &RestartPolicy, task: &Task, clock: &Clock) -> bool {
     clock.ran_for(task).is_some_and(|time| time >= window(policy))
 }
 
-/// A slot whose task has run so long has recovered from whatever it failed of before.
+/// How long a task must run to reset its slot's failure count.
 pub(super) fn window(policy: &RestartPolicy) -> Duration {
     policy.window.unwrap_or(DEFAULT_WINDOW)
 }
 
-/// Why the task itself ended, before anyone gave it up.
+/// The task's own termination cause, without any `GaveUp` wrapper.
 pub(super) fn original(task: &Task) -> Cause {
     match &task.status.cause {
         Some(Cause::GaveUp { last, .. }) => Cause::clone(last),

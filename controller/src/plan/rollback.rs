@@ -1,8 +1,8 @@
-//! Updates that are taken back when they fail (`failure_action: rollback`).
+//! Automatic rollback of failed updates (`failure_action: rollback`).
 //!
-//! Such an update is on trial until each of its slots has run through the monitored time. It has failed as soon as more
-//! slots fail than its policy tolerates; then the service has its earlier spec again, and what was replaced already is
-//! replaced again by that.
+//! Such an update is on trial until each of its slots has run for the monitor period. It fails as soon as more slots
+//! fail than its policy tolerates. The service then reverts to its earlier spec, and the tasks that were already
+//! updated are replaced again.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,11 +19,11 @@ use crate::state::{ClusterState, Service, command::Change};
 enum Verdict {
     Failed(Arc<Task>),
     Works,
-    /// For this long, if only time is missing.
+    /// Undecided. Holds the remaining time if the tasks only have to keep running.
     Open(Option<Duration>),
 }
 
-/// The service as it is then.
+/// Rolls back or confirms an update that is on trial. Returns the service after that change.
 pub(super) fn tend(draft: &mut Draft, service: &Arc<Service>) -> Arc<Service> {
     if !service.rollout.on_trial || service.removing || draft.full() {
         return Arc::clone(service);
@@ -66,7 +66,7 @@ fn judge(state: &ClusterState, service: &Service, clock: &Clock) -> Verdict {
     }
 }
 
-/// The slot's last task of the latest spec that failed, unless another one has proved itself since.
+/// The slot's last failed task of the latest spec, unless a newer task has since run for the monitor period.
 pub(super) fn failure(
     state: &ClusterState,
     service: &Service,
@@ -79,7 +79,7 @@ pub(super) fn failure(
             || task.status.state == TaskState::Complete && !restart::finished(state, service, TaskState::Complete);
         ended && task.desired == Desired::Run
     };
-    // The same spec may have run there before another one.
+    // Consider only the newest tasks: the same spec may have run in this slot before another one.
     let since = || state.tasks_in(&service.id, slot).rev().take_while(latest);
     let newest = since().next()?;
     let recovered = state.is_up(newest) && clock.since_turn(newest) >= service.spec.update.monitor;

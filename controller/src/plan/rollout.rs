@@ -1,7 +1,7 @@
-//! Replacing the tasks of an outdated spec, batch by batch.
+//! Rolling updates: replaces the tasks of an outdated spec, batch by batch.
 //!
-//! Nothing of a rollout is stored. A batch is under way as long as some slot of the latest spec is not proven; the
-//! next one begins when all are, and the delay has passed since the last of them came up.
+//! No progress is stored. A batch is in progress while any slot with the latest spec has not proved to work. The next
+//! batch starts when all have, and the delay has passed since the last of them came up.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -22,9 +22,9 @@ use super::{
 };
 use crate::state::{ClusterState, Service, command::Change};
 
-/// How far a rollout is.
+/// The progress of a rollout.
 pub(super) struct Survey {
-    /// Slots to be replaced whose task can be told to stop, in the order to take them.
+    /// Outdated tasks that can be stopped now, in replacement order.
     candidates: Vec<Arc<Task>>,
     /// Slots still on an outdated spec, whatever their state.
     outdated: usize,
@@ -36,18 +36,18 @@ pub(super) struct Survey {
 /// What the next batch waits for.
 struct Hold {
     what: String,
-    /// `None` when it is not for time alone.
+    /// The remaining time; `None` if the wait is for more than time.
     left: Option<Duration>,
 }
 
 pub(super) fn tend(draft: &mut Draft, service: &Arc<Service>, wanted: &Wanted) {
-    // What runs of a job has its own spec to the end.
+    // A job's running tasks keep their spec until they exit.
     if service.awaits_run() {
         return;
     }
     let survey = Survey::of(&draft.state, service, wanted, &draft.clock);
     let room = hold::room(&draft.state, service, wanted);
-    // What runs is not stopped for one that would have to wait.
+    // Do not stop a running task if its replacement would have to wait for dependencies.
     if survey.candidates.is_empty() || room == 0 || draft.full() || draft.waits_for_others(service).is_some() {
         return;
     }
@@ -80,14 +80,15 @@ pub(super) fn tend(draft: &mut Draft, service: &Arc<Service>, wanted: &Wanted) {
     }
 }
 
-/// Why a task of another spec version goes: for a newer spec, or to begin anew with the same.
+/// The stop reason for a task of another spec version: an update, or a restart with the same spec.
 pub(super) fn outdated(state: &ClusterState, service: &Service, task: &Task) -> StopReason {
     let same = state.task_spec(task).is_some_and(|spec| **spec == service.spec.task)
         && state.task_ports(task) == service.ports.as_slice();
     if same { StopReason::Restarted } else { StopReason::Updated }
 }
 
-/// How this task is replaced. No singleton ever has another beside it, and what shares another's namespaces need not.
+/// The update order for this task. Singletons and tasks with shared namespaces or a static address are always
+/// stop-first.
 pub(super) fn order(state: &ClusterState, service: &Service, task: &Task) -> UpdateOrder {
     if is_alone(&service.spec.task) || state.task_spec(task).is_some_and(|spec| is_alone(spec)) {
         UpdateOrder::StopFirst
@@ -96,7 +97,7 @@ pub(super) fn order(state: &ClusterState, service: &Service, task: &Task) -> Upd
     }
 }
 
-/// Whether a slot of such tasks can never have two at once.
+/// Whether a slot with this spec must never have two tasks at once.
 pub(super) fn is_alone(spec: &TaskSpec) -> bool {
     let has_own_address = || spec.networks.iter().any(|connection| connection.address.is_some());
     spec.singleton || spec.shares_with().is_some() || has_own_address()
@@ -107,10 +108,10 @@ pub(super) fn writes_shared_data(spec: &TaskSpec) -> bool {
     spec.writable_volumes().next().is_some() || spec.writable_sources().next().is_some()
 }
 
-/// Whether an updated task has shown that it works. `Err` holds how long that will take, if only time is missing.
+/// Whether an updated task has proved to work. `Err` holds the remaining time if it only has to keep running.
 ///
-/// A slot that failed before must run through the monitored time; one that did not is believed at once, unless the update
-/// is to be taken back when it fails and nothing else tells whether it works.
+/// A slot that failed before must run for the monitor period. Any other is accepted as soon as it is up, unless the
+/// update has automatic rollback and no healthcheck confirms it.
 pub(super) fn proven(
     state: &ClusterState,
     service: &Service,
@@ -125,21 +126,20 @@ pub(super) fn proven(
     if believed || left.is_zero() { Ok(()) } else { Err(Some(left)) }
 }
 
-/// A task that is told to stop must be able to have a successor: one that is bound to its node has none on a node that
-/// takes no new tasks.
+/// Whether the task could get a successor if it were stopped. A global task cannot, on a node that takes no new tasks.
 pub(super) fn can_be_replaced(state: &ClusterState, task: &Task) -> bool {
     let Some(node) = task.node.as_ref().and_then(|node| state.nodes.get(node)) else { return false };
     node.state == NodeState::Ready
         && (matches!(task.slot, Slot::Replica(_)) || node.current_availability() == Availability::Active)
 }
 
-/// Nothing runs in the slot of this task, its last, and the new spec is not for it yet.
+/// Whether the slot, whose last task is `last`, runs nothing and a held rollout has not reached it yet.
 fn stays_as_it_is(state: &ClusterState, service: &Service, last: &Task) -> bool {
     let vacant = last.node.is_none() || last.status.state.is_terminal();
     vacant && service.rollout.is_held() && !hold::is_begun(state, service, last)
 }
 
-/// What the service's rollout waits for, in words; `None` when none is under way.
+/// Describes what the service's rollout is waiting for; `None` if no rollout is in progress.
 pub(super) fn waits(state: &ClusterState, service: &Service, wanted: &Wanted, clock: &Clock) -> Option<String> {
     if let Some(schedule) = &service.spec.schedule
         && let Err(unfit) = schedule.times()
@@ -185,7 +185,7 @@ impl Survey {
                 survey.look_at(state, service, slot, clock);
             }
         }
-        // Last those that would stay if the update were taken back.
+        // Replace tasks that are down first, and last those that would stay if the update were rolled back.
         let earlier = service.rollout.earlier.as_ref().map(|earlier| earlier.version);
         survey.candidates.sort_by_key(|task| (state.is_up(task), Some(task.spec_version) == earlier));
         survey
@@ -202,12 +202,12 @@ impl Survey {
         }
         self.outdated += 1;
         if newest.spec_version == service.spec_version {
-            // Started beside the current one, and ended.
+            // A start-first replacement was started and has terminated.
             self.hold(format!("{}, whose new task failed", newest.name()), None);
         } else if sharing::is_surplus(state, current, clock) {
-            // Its successor has nobody to share with either.
+            // Its successor would have no partner to share namespaces with either.
         } else if stays_as_it_is(state, service, newest) {
-            // It is not in the way of others.
+            // This slot does not block the others.
         } else if current.status.state.is_terminal() || current.desired != Desired::Run {
             self.hold(format!("{} to end", current.name()), None);
         } else if others_live {
@@ -232,7 +232,7 @@ impl Survey {
             }
             return;
         }
-        // A slot that is new altogether and has no room anywhere, or nobody to share with, proves nothing about the new spec.
+        // A new slot that fits on no node, or a task without a namespace partner, proves nothing about the new spec.
         if task.node.is_none() && task.replaces.is_none() || sharing::is_surplus(state, task, clock) {
             return;
         }
@@ -259,7 +259,7 @@ impl Survey {
         }
     }
 
-    /// While a batch is under way, a canary waits for that.
+    /// Describes the user action that the rollout waits for. A canary rollout first waits for its current batch.
     fn waits_for_people(&self, service: &Service) -> Option<String> {
         let id = &service.id;
         match service.hold()? {

@@ -1,7 +1,8 @@
-//! Jobs on a schedule: begins a run when it is due, and says which do not take place.
+//! Scheduled (cron) jobs: starts a run when it is due, and records the runs that are skipped.
 //!
-//! Unlike delays, runs go by the wall clock, for that is what people mean by three o'clock. What was due while nobody led,
-//! or while the last run went on, is reckoned with once: the last of it counts, as for a CronJob of Kubernetes.
+//! Unlike delays, runs follow the wall clock, because that is what a user means by three o'clock. Of the runs that
+//! became due while there was no leader or the previous run was active, only the last counts, as with a Kubernetes
+//! CronJob.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -19,17 +20,17 @@ use crate::state::{
     command::{Change, LeftOut},
 };
 
-/// Nobody tells when the clock is set, so it is looked at this often.
+/// Clock adjustments cause no notification, so the schedule is checked at this interval.
 const LOOK: Duration = Duration::from_secs(60);
 
-/// What was reckoned with further ahead than this was so by a wrong clock; cron draws the same line.
+/// If the schedule was processed further than this into the future, the clock was wrong. cron uses the same threshold.
 const CORRECTION: Duration = Duration::from_secs(3 * 3600);
 
-/// The service as it is then.
+/// Starts or skips a run that is due. Returns the service after that change.
 pub(super) fn tend(draft: &mut Draft, service: &Arc<Service>) -> Arc<Service> {
     let known = service.spec.schedule.as_ref().zip(service.runs).filter(|_| !service.removing && !draft.full());
     let Some((schedule, runs)) = known else { return Arc::clone(service) };
-    // One that this controller cannot read is told of in the service's view.
+    // A schedule that this controller cannot parse is reported in the service's view.
     let Ok(times) = schedule.times() else { return Arc::clone(service) };
     let now = draft.clock.now;
     let left_out = |due, count, reason| Change::LeaveOutRuns { service: service.id.clone(), due, count, reason };
@@ -46,7 +47,8 @@ pub(super) fn tend(draft: &mut Draft, service: &Arc<Service>) -> Arc<Service> {
             for task in going.iter().filter(|task| task.desired == Desired::Run) {
                 draft.push(Change::StopTask { task: task.id.clone(), reason: StopReason::Restarted });
             }
-            // The first run of a spec takes the version that this has; no later one can have that of the state.
+            // The first run of a spec uses that spec's version. Later runs use the state's version, which no earlier
+            // run can have.
             let spec_version = if service.awaits_run() { service.spec_version } else { draft.state.version };
             draft.push(Change::BeginRun { service: service.id.clone(), due, missed, spec_version });
         }
@@ -59,7 +61,7 @@ fn goes_on(task: &Task) -> bool {
     !task.status.state.is_terminal()
 }
 
-/// How many runs lie between the two, up to [`MAX_MISSED`].
+/// Counts the runs due strictly between the two times, up to [`MAX_MISSED`].
 fn between(times: &Times, after: Timestamp, before: Timestamp) -> u32 {
     let mut last = after;
     let mut count = 0;
@@ -69,7 +71,7 @@ fn between(times: &Times, after: Timestamp, before: Timestamp) -> u32 {
     count
 }
 
-/// For people: the last run, and the next one.
+/// The job's last and next run, for display.
 pub(super) fn view(state: &ClusterState, service: &Service, clock: &Clock) -> Option<report::Runs> {
     let (schedule, runs) = service.spec.schedule.as_ref().zip(service.runs)?;
     let next = schedule.times().ok().and_then(|times| times.next(clock.now.max(runs.reckoned)));
@@ -95,7 +97,7 @@ fn outcome(state: &ClusterState, service: &Service, task: &Task) -> report::RunS
     match task.status.state {
         TaskState::Complete => report::RunState::Succeeded,
         ended if !ended.is_terminal() => report::RunState::Running,
-        // Its next task is about to be made.
+        // The task is about to be retried.
         ended if tried_again() && !restart::finished(state, service, ended) => report::RunState::Running,
         _ => report::RunState::Failed,
     }

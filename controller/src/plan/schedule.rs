@@ -1,5 +1,5 @@
-//! Where a task goes: [`filter`] says which nodes can take it, [`score`] which of them is best, [`explain`] why none
-//! can, [`balance`] which replicas of a service would better be elsewhere, and [`choice`] why one is where it is.
+//! The scheduler. [`filter`] finds the nodes that can take a task, [`score`] ranks them, [`explain`] reports why none
+//! can, [`balance`] finds replicas to move for an even spread, and [`choice`] explains an existing placement.
 
 mod balance;
 mod choice;
@@ -28,31 +28,31 @@ use self::{home::home, ranking::Ranking, score::Rank};
 use super::volumes::{self, Pin};
 use crate::state::{ClusterState, Service};
 
-/// What a task needs of a node.
+/// What a task requires of a node.
 pub(super) struct Ask<'a> {
     service: &'a ServiceId,
     version: Version,
-    /// In global mode, or when another's namespaces are to be shared.
+    /// The only allowed node: set in global mode, or when sharing another task's namespaces.
     only: Option<&'a NodeId>,
     slot: &'a Slot,
     placement: &'a Placement,
     resources: &'a Resources,
     ports: &'a [PublishedPort],
-    /// Another OCI runtime than Roster's own.
+    /// An OCI runtime other than Roster's own.
     runtime: Option<&'a str>,
-    /// By their names in CDI files.
+    /// CDI device names.
     devices: &'a [String],
     features: Vec<Feature>,
-    /// Its data that is on some nodes only.
+    /// The task's data that exists only on some nodes.
     pins: Vec<Pin<'a>>,
-    /// It leaves data behind when it moves, so it does not move for an even spread.
+    /// A move would leave this data behind, so the task is never moved for an even spread.
     has_anonymous_volumes: bool,
 }
 
-/// The nodes with what is promised on each.
+/// The nodes, with the resources reserved on each.
 #[derive(Clone, Debug)]
 pub(super) struct Hosts {
-    /// In order of their names.
+    /// Sorted by node name.
     hosts: Vec<Host>,
     ranking: Option<Ranking>,
 }
@@ -65,11 +65,11 @@ struct Host {
     memory: u64,
     tasks: u32,
     ports: BTreeMap<(Protocol, u16), Vec<Binding>>,
-    /// Of services that allow only so many replicas on one node.
+    /// The slots on this node, tracked only for services with `max_replicas_per_node`.
     replicas: BTreeMap<ServiceId, BTreeSet<Slot>>,
 }
 
-/// Who publishes a host port; replicas of one service share it.
+/// The service that publishes a host port; its replicas share the port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Binding {
     host_ip: Option<IpAddr>,
@@ -89,7 +89,8 @@ impl<'a> Ask<'a> {
         Some(Self { features, pins, has_anonymous_volumes, ..Self::of_placed(service, slot, version)? })
     }
 
-    /// What a task takes on the node that it has, whatever it needed to come there.
+    /// The resources that an assigned task occupies on its node, without the requirements that only matter for placing
+    /// it.
     fn of_placed(service: &'a Service, slot: &'a Slot, version: Version) -> Option<Self> {
         let spec = service.specs.get(&version)?;
         let only = match slot {
@@ -113,12 +114,12 @@ impl<'a> Ask<'a> {
         })
     }
 
-    /// On no other node than this one, if there is one.
+    /// Restricts the task to `node`, if one is given.
     pub(super) fn beside(self, node: Option<&'a NodeId>) -> Self {
         Self { only: self.only.or(node), ..self }
     }
 
-    /// The one node that it can go to, whatever room the others have.
+    /// The only node that the task can run on, regardless of capacity elsewhere.
     fn goal(&self) -> Option<&'a NodeId> {
         self.only.or_else(|| self.pins.iter().find(|pin| pin.nodes.len() == 1)?.nodes.first().copied())
     }
@@ -143,8 +144,8 @@ impl Hosts {
         self.hosts.len()
     }
 
-    /// The best node that can take the task, which is promised its room. A replica stays where it was unless that
-    /// leaves its service uneven: then it makes no difference how many are replaced at once.
+    /// Picks the best node for the task and reserves its resources there. A replica stays on its previous node unless
+    /// that leaves its service uneven, so the result does not depend on how many replicas are replaced at once.
     pub(super) fn take(&mut self, state: &ClusterState, ask: &Ask<'_>) -> Option<NodeId> {
         if let Some(only) = ask.goal() {
             let host = self.get_mut(only).filter(|host| filter::rejection(host, ask).is_none())?;
@@ -175,8 +176,8 @@ impl Hosts {
         taken.and_then(|place| self.hosts.get(place)).map(|host| host.node.id.clone())
     }
 
-    /// For a task that no node takes: the node of its predecessor, even if that takes no new tasks. Otherwise one crash
-    /// on a paused node would stop a database until an operator acts.
+    /// Fallback for a task that no node takes: its predecessor's node, even if that takes no new tasks. Otherwise one
+    /// crash on a paused node would stop a database until an operator acts.
     pub(super) fn take_previous_node(&mut self, state: &ClusterState, ask: &Ask<'_>) -> Option<NodeId> {
         let home = home(state, ask.service, ask.slot).filter(|home| ask.only.is_none_or(|only| only == *home))?;
         self.get_mut(home).filter(|host| filter::can_restart(host, ask))?.promise(ask);
@@ -184,8 +185,9 @@ impl Hosts {
         Some(home.clone())
     }
 
-    /// The node for services that must run together, each with its number of replicas that are still to be placed. The
-    /// first is placed now. A node that is full or silent is chosen if no other suits them: that is temporary; data on two nodes is not.
+    /// Picks the node for services that must run together, each given with its number of unplaced replicas. The first
+    /// is being placed now. A full or unreachable node is chosen if no other suits them all, because that is temporary,
+    /// whereas data split across two nodes is permanent.
     pub(super) fn best_for_all(&self, asks: &[(Ask<'_>, u64)]) -> Option<NodeId> {
         let (first, _) = asks.first()?;
         let total = |of: fn(&Reservations) -> Option<u64>| {
@@ -203,13 +205,13 @@ impl Hosts {
         suited.min_by_key(order).map(|host| host.node.id.clone())
     }
 
-    /// How good the node is for another replica, beside others with as many; `None` when it can take none.
+    /// The node's rank for one more replica, among nodes with equal replica counts; `None` if it can take none.
     pub(super) fn rank(&self, ask: &Ask<'_>, node: &NodeId) -> Option<Rank> {
         let host = self.place(node).and_then(|place| self.hosts.get(place))?;
         (filter::rejection(host, ask).is_none() && !filter::is_full(host, ask)).then(|| score::rank(host, 0))
     }
 
-    /// How many of the service's replicas each host is the home of.
+    /// For each host, how many of the service's slots have it as their sticky node.
     fn homes(&self, state: &ClusterState, ask: &Ask<'_>) -> Vec<u32> {
         let mut replicas = vec![0; self.hosts.len()];
         for slot in state.slots_of(ask.service) {
@@ -267,7 +269,7 @@ impl Host {
         }
     }
 
-    /// What was promised to the slot is free again. Ports are not: they never keep out the service that has them.
+    /// Releases the slot's reservations. Ports stay, because they never conflict with the service that holds them.
     fn release(&mut self, ask: &Ask<'_>) {
         let reserved = &ask.resources.reservations;
         self.nano_cpus = self.nano_cpus.saturating_sub(reserved.nano_cpus.unwrap_or(0));

@@ -1,8 +1,9 @@
-//! Containers that share another service's namespaces (`ipc: service:NAME`, `pid: service:NAME`): where they go, and when
-//! they must be replaced.
+//! Containers that share another service's namespaces (`ipc: service:NAME`, `pid: service:NAME`): where they are
+//! placed, and when they must be replaced.
 //!
-//! A replica goes with the same replica of the named service, a global task with that of the same node: onto its node,
-//! once it runs. Who shares with whom is fixed when the task is bound; it is replaced when the other one ends.
+//! A replica's partner is the replica with the same number in the named service; a global task's is the task on the
+//! same node. The task is assigned to its partner's node once the partner runs. The pairing is fixed at assignment, and
+//! the task is replaced when its partner exits.
 
 use std::sync::Arc;
 
@@ -15,9 +16,9 @@ use roster_model::{
 use super::{clock::Clock, draft::Draft, wanted::Wanted};
 use crate::state::{ClusterState, Service, command::Change};
 
-/// Whom a task of a slot is to share with.
+/// The task whose namespaces a slot's task will share.
 pub(super) enum Partner {
-    /// Nobody: its spec does not ask for it.
+    /// The spec shares no namespaces.
     None,
     Runs {
         task: Arc<Task>,
@@ -32,7 +33,7 @@ impl Partner {
             return Partner::None;
         };
         let id = ServiceId { stack: service.id.stack.clone(), name: name.clone() };
-        // One whose end was noticed here first, and is still to be told.
+        // The sharing task may report its partner's exit before the partner's own report arrives.
         let ends = |partner: &Task| state.tasks_in(&service.id, slot).any(|task| was_severed_from(task, partner));
         let task = state.current_task(&id, slot);
         match task.filter(|task| can_be_joined(task) && !ends(task)).and_then(|task| Some((task, task.node.clone()?))) {
@@ -47,7 +48,7 @@ pub(super) fn shares(service: &Service) -> bool {
     service.specs.values().any(|spec| spec.shares_with().is_some())
 }
 
-/// It waits for one that nobody wants: the other service has fewer replicas.
+/// Whether the task waits for a partner that will never exist, because the other service has fewer replicas.
 pub(super) fn is_surplus(state: &ClusterState, task: &Task, clock: &Clock) -> bool {
     let partner = state.task_spec(task).and_then(|spec| spec.shares_with());
     let Some(name) = partner.filter(|_| task.node.is_none()) else { return false };
@@ -55,7 +56,7 @@ pub(super) fn is_surplus(state: &ClusterState, task: &Task, clock: &Clock) -> bo
     !state.services.get(&id).is_some_and(|partner| Wanted::of(state, partner, clock).contains(&task.slot))
 }
 
-/// Its namespaces are to go, or gone.
+/// Whether the partner whose namespaces the task shares is stopping or gone.
 pub(super) fn is_severed(state: &ClusterState, task: &Task) -> bool {
     let Some(partner) = &task.shares_with else { return false };
     !state.tasks.get(partner).is_some_and(|partner| can_be_joined(partner))
@@ -70,7 +71,7 @@ fn can_be_joined(task: &Task) -> bool {
     task.desired == Desired::Run && task.status.state == TaskState::Running
 }
 
-/// What was stopped after those that share with it had been looked at takes them along.
+/// Stops tasks whose partner was stopped later in the pass, after their own service was reconciled.
 pub(super) fn tend(draft: &mut Draft) {
     let sharing: Vec<Arc<Service>> = draft.state.services.values().filter(|service| shares(service)).cloned().collect();
     for service in sharing {

@@ -1,4 +1,4 @@
-//! The planner on nodes that are made up: where a stack's replicas would go, and what the loss of nodes would cost.
+//! Runs the planner on simulated nodes: where a stack's replicas would be placed, and what losing nodes would cause.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +26,7 @@ use crate::state::{
     controllers::ControllerInfo,
 };
 
-/// A node that is not there.
+/// A simulated node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pretended {
     pub name: NodeId,
@@ -37,22 +37,22 @@ pub struct Pretended {
     pub manager: bool,
 }
 
-/// Nodes that have vanished.
+/// The nodes lost in a simulation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Loss {
     pub nodes: BTreeSet<NodeId>,
-    /// So many that the brake engaged; it was released then.
+    /// So many were lost that the brake engaged; the simulation then released it.
     pub braked: bool,
 }
 
-/// All happens at one moment, and it is no matter at which.
+/// The whole simulation runs at one arbitrary timestamp.
 const NOW: Timestamp = Timestamp(1_000_000_000_000);
 
-/// A cluster that has nothing but these nodes and this stack, when it has come to rest.
+/// The converged state of a cluster with only these nodes and this stack.
 pub fn simulate(nodes: Vec<Pretended>, stack: StackSpec) -> Result<ClusterState, Refusal> {
     let stack = by_itself(stack);
     let specs = || stack.services.values().map(|service| &service.task);
-    // Whatever else a node needs for them, it has.
+    // Every simulated node has all runtimes and devices that the stack needs.
     let runtimes: BTreeSet<String> = specs().filter_map(|spec| spec.runtime.clone()).collect();
     let devices: BTreeSet<String> = specs().flat_map(|spec| spec.rights.cdi.iter().cloned()).collect();
     let mut state = ClusterState::default();
@@ -83,7 +83,7 @@ pub fn simulate(nodes: Vec<Pretended>, stack: StackSpec) -> Result<ClusterState,
     Ok(state)
 }
 
-/// So many nodes vanish at once, which the seed chooses, and the cluster comes to rest again.
+/// Marks `count` nodes, chosen by the seed, as down at once, and lets the cluster converge again.
 pub fn lose(state: &mut ClusterState, count: usize, seed: u64) -> Result<Loss, Refusal> {
     let mut random = Random(seed);
     let mut left: Vec<NodeId> = state.nodes.keys().cloned().collect();
@@ -104,7 +104,7 @@ pub fn lose(state: &mut ClusterState, count: usize, seed: u64) -> Result<Loss, R
     Ok(Loss { nodes, braked })
 }
 
-/// The replicas that run nowhere, each with why.
+/// The replicas that are not running on any node, each with its cause.
 pub fn unplaced(state: &ClusterState) -> Vec<(Arc<Task>, Cause)> {
     let mut unplaced = Vec::new();
     for service in state.services.values() {
@@ -128,7 +128,8 @@ fn carry_out(state: &mut ClusterState, command: Command) -> Result<(), Refusal> 
     }
 }
 
-/// Without what its services share with the rest of a cluster, none of which says where they go.
+/// Removes the stack's networks, secrets and configs and makes its external volumes its own: none of that affects
+/// placement.
 fn by_itself(mut stack: StackSpec) -> StackSpec {
     stack.networks.clear();
     stack.files.clear();

@@ -1,4 +1,4 @@
-//! One service's slots: stop what is surplus, refill what is empty, find a node for what waits.
+//! Reconciles one service's slots: stops surplus tasks, refills empty slots and assigns pending tasks.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,12 +21,12 @@ use super::{
 };
 use crate::state::{Service, command::Change};
 
-/// How often a slot is looked at again in one pass. Stopping a task that was never bound ends it at once, and what
-/// follows belongs to the same plan, as does what a hand-over that is called off leaves behind; twice is the longest
-/// chain there is.
+/// How often a slot is reconciled in one pass at most. Stopping an unassigned task terminates it at once, and the
+/// follow-up belongs in the same plan, as does the follow-up to a cancelled handover. The longest chain needs two
+/// repeats.
 const LOOKS: usize = 3;
 
-/// So far a moment that people were told may be off.
+/// How far a reported backoff deadline may be off before it is corrected.
 const NOTICEABLE: Duration = Duration::from_secs(1);
 
 pub(super) fn tend_service(draft: &mut Draft, service: &Arc<Service>) {
@@ -82,7 +82,7 @@ fn stop_surplus(draft: &mut Draft, service: &Service, slot: &Slot) {
     }
 }
 
-/// Looks at one slot; true when it should be looked at again.
+/// Reconciles one slot; true if it must be reconciled again.
 fn tend(draft: &mut Draft, service: &Arc<Service>, slot: &Slot) -> bool {
     let tasks = live(draft, service, slot);
     let mut lost = false;
@@ -105,7 +105,7 @@ fn tend(draft: &mut Draft, service: &Arc<Service>, slot: &Slot) -> bool {
     }
 }
 
-/// The task that stands for the slot alone.
+/// Reconciles a slot's only task that is meant to run.
 fn keep(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>) -> bool {
     if task.node.is_none() {
         return wait(draft, service, task);
@@ -122,20 +122,20 @@ fn keep(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>) -> bool {
     false
 }
 
-/// A task of the latest spec was started beside this one, and ended.
+/// Whether a start-first replacement with the latest spec was started for this task and has terminated.
 fn hand_over_failed(draft: &Draft, service: &Service, task: &Task) -> bool {
     let newest = draft.state.newest_task(&service.id, &task.slot);
     newest.is_some_and(|newest| newest.id != task.id && newest.spec_version == service.spec_version)
 }
 
-/// A start-first rollout, or a move to another node: the older task goes when the newest has proved itself.
+/// A start-first update or move: stops the older task once the newest has proved to work.
 fn hand_over(draft: &mut Draft, service: &Arc<Service>, older: &[&Arc<Task>], newest: &Arc<Task>) -> bool {
     if newest.spec_version != hold::next_version(&draft.state, service, Some(newest)) {
         stop(draft, newest, rollout::outdated(&draft.state, service, newest));
-        // The older one stands for the slot alone again.
+        // The older task is the slot's only one again.
         return true;
     }
-    // The older one is given up only for one that does as well where it is.
+    // When rebalancing, the older task is stopped only if the newest is equally well placed.
     let by_choice = older.iter().any(|older| rebalance::could_stay(&draft.state, older));
     if newest.node.is_none() && !by_choice {
         return wait(draft, service, newest);
@@ -179,9 +179,9 @@ fn hand_over(draft: &mut Draft, service: &Arc<Service>, older: &[&Arc<Task>], ne
     false
 }
 
-/// A task that has no node yet.
+/// Reconciles a task that has no node yet.
 fn wait(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>) -> bool {
-    // A job's run is not of the spec that the next one will have.
+    // A job's pending run keeps its spec, even if the next run will have another.
     if task.spec_version != hold::next_version(&draft.state, service, Some(task)) && !service.awaits_run() {
         stop(draft, task, rollout::outdated(&draft.state, service, task));
         return true;
@@ -196,8 +196,8 @@ fn wait(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>) -> bool {
     false
 }
 
-/// People are told until when a task waits by the clock that the leader had then. It may have been set since, or
-/// another leader's may differ.
+/// Corrects the backoff deadline shown to the user. It came from the leader's clock at the time, which may have been
+/// adjusted since or may differ from the current leader's.
 fn correct_backoff(draft: &mut Draft, task: &Task, left: Duration) {
     let Some(Cause::Backoff { until, failures, last }) = &task.status.cause else { return };
     let right = draft.clock.now.plus(left);
@@ -207,7 +207,8 @@ fn correct_backoff(draft: &mut Draft, task: &Task, left: Duration) {
     }
 }
 
-/// Nothing of the slot is left that could run, or only one whose replacement ended before it was any good.
+/// Creates the next task, as the restart policy allows, for a slot with no live task or whose start-first replacement
+/// terminated before taking over.
 pub(super) fn refill(draft: &mut Draft, service: &Arc<Service>, slot: &Slot) {
     if service.awaits_run() {
         return;
@@ -234,10 +235,10 @@ pub(super) fn refill(draft: &mut Draft, service: &Arc<Service>, slot: &Slot) {
     }
 }
 
-/// A task on a node that no longer answers is replaced only where another node can take the slot: what still runs
-/// there is worth more than nothing.
+/// Replaces a task on an unreachable node, but only if another node can take the slot: a task that may still be running
+/// is better than none.
 ///
-/// What runs once has no other: it is lost with its node.
+/// A task that runs only once is not replaced: it is orphaned with its node.
 fn move_away(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>, node: NodeId) {
     if restart::runs_once(service, task) {
         draft.push(Change::OrphanTask { task: task.id.clone(), cause: Cause::NodeLost { node } });
@@ -275,7 +276,7 @@ pub(super) fn explain(draft: &mut Draft, task: &Task, cause: Cause) {
     }
 }
 
-/// Tells the task to stop. By that alone it has ended when its node is lost.
+/// Sets the task's desired state to stopped. If its node is lost, orphans it at once.
 fn stop(draft: &mut Draft, task: &Task, reason: StopReason) {
     if task.desired == Desired::Run {
         draft.push(Change::StopTask { task: task.id.clone(), reason });
@@ -283,7 +284,7 @@ fn stop(draft: &mut Draft, task: &Task, reason: StopReason) {
     orphan_if_lost(draft, &task.id);
 }
 
-/// A task that is to stop on a node that no longer answers will not be heard of: true when that was its end.
+/// Orphans a stopping task on a lost node, which will never report the exit. Returns true if it did.
 fn orphan_if_lost(draft: &mut Draft, id: &TaskId) -> bool {
     let Some(task) = draft.state.tasks.get(id).cloned() else { return false };
     if task.status.state.is_terminal() || task.desired == Desired::Run {

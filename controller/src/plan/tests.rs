@@ -1,4 +1,4 @@
-//! The planner against a model of the world: scenarios as text with golden output, and properties.
+//! Tests of the planner against a model cluster: text scenarios with golden output, and property tests.
 
 mod properties;
 mod scenario;

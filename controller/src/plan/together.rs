@@ -1,4 +1,4 @@
-//! Services that are connected by data must run on one node, so the first of them goes to a node that suits them all.
+//! Co-location: services that share data must run on one node, so the first of them goes to a node that suits them all.
 
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
@@ -20,8 +20,8 @@ enum Link<'a> {
     Directory(&'a Path),
 }
 
-/// The node for a task that decides where some data will be. `None` if it decides nothing for other services, or if no
-/// node suits them all: then it is placed as if it were alone.
+/// The node for a task whose placement decides where some data will be. `None` if it affects no other service, or if no
+/// node suits them all; the task is then placed on its own.
 pub(super) fn node(state: &ClusterState, hosts: &Hosts, service: &Service, slot: &Slot) -> Option<NodeId> {
     if matches!(slot, Slot::Node(_)) || !decides(state, service, slot) {
         return None;
@@ -48,7 +48,7 @@ fn decides(state: &ClusterState, service: &Service, slot: &Slot) -> bool {
         && volumes::pins(state, service, spec, slot).iter().all(|pin| pin.nodes.len() > 1)
 }
 
-/// Directly, or through others.
+/// The services that share data with this one, directly or transitively.
 fn connected<'a>(state: &'a ClusterState, service: &'a Service) -> Vec<&'a Service> {
     let roots = directories::roots(state, service);
     let links = |member: &'a Service| -> BTreeSet<Link<'a>> {

@@ -1,4 +1,4 @@
-//! Services as people see them: the spec with the count of its tasks, computed afresh from the state.
+//! Services as shown to the user: the spec and task counts, computed from the state on each call.
 
 use std::sync::Arc;
 
@@ -14,8 +14,8 @@ use crate::state::{ClusterState, Service};
 
 /// `None` when there is no such service.
 ///
-/// `converged` depends on the state alone, not on the clock, so that whoever watches the state never misses it. A slot
-/// that failed for good counts as finished, but keeps the service from converging.
+/// `converged` depends on the state alone, not on the clock, so that a watcher of the state never misses it. A slot
+/// that failed permanently counts as finished, but keeps the service from converging.
 pub fn service_view(state: &ClusterState, id: &ServiceId, clock: &Clock) -> Option<ServiceView> {
     let service = state.services.get(id)?;
     let wanted = Wanted::of(state, service, clock);
@@ -57,7 +57,7 @@ pub fn service_view(state: &ClusterState, id: &ServiceId, clock: &Clock) -> Opti
 
 fn count_slot(state: &ClusterState, service: &Service, slot: &Slot, view: &mut ServiceView) {
     if service.awaits_run() {
-        // Nothing is to be done before its time; what goes on of the last run is no matter.
+        // Nothing has to run before the job is due, and tasks left from the last run do not affect convergence.
         view.up += u32::from(state.tasks_in(&service.id, slot).any(|task| state.is_up(task)));
         return;
     }
@@ -75,12 +75,12 @@ fn count_slot(state: &ClusterState, service: &Service, slot: &Slot, view: &mut S
     view.updated += u32::from(updated);
     view.finished += u32::from(finished);
     let done = finished && task.status.state == TaskState::Complete;
-    // What is to stop in a slot that is wanted has a successor to come.
+    // A stopping task in a desired slot will be replaced, so the slot has not converged.
     let stays = task.desired == Desired::Run;
     view.converged &= alone && updated && stays && (up || done);
 }
 
-/// The slot stays as its task ended.
+/// Whether the task has terminated and will not be restarted.
 fn is_finished(cluster: &ClusterState, service: &Service, task: &Task) -> bool {
     let state = task.status.state;
     if service.one_off.is_some() {
@@ -92,7 +92,7 @@ fn is_finished(cluster: &ClusterState, service: &Service, task: &Task) -> bool {
         || task.desired == Desired::Run && (gave_up || (by_itself && restart::finished(cluster, service, state)))
 }
 
-/// The task that stands for each slot of the service, in order of the slots.
+/// The current task of each slot of the service, in slot order.
 pub fn current_tasks<'a>(state: &'a ClusterState, service: &ServiceId) -> Vec<&'a Arc<Task>> {
     state.slots_of(service).filter_map(|slot| state.current_task(service, slot)).collect()
 }

@@ -1,8 +1,8 @@
-//! Data that is on some nodes only: tasks that use it go there.
+//! Data locality: tasks that use node-local data are placed on the nodes that have it.
 //!
-//! A volume's first task goes to a node that suits all who need it ([`super::together`]), and every other task that uses
-//! it follows, also those of the same service. In global mode each node has data of its own. [`super::directories`] does
-//! the same for bind mounts.
+//! A volume's first task goes to a node that suits all of its users ([`super::together`]), and every other task that
+//! uses it follows, including those of the same service. In global mode each node has its own data.
+//! [`super::directories`] does the same for bind mounts.
 
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
@@ -15,7 +15,7 @@ use roster_model::{
 use super::{directories, placement};
 use crate::state::{ClusterState, Service, Volume};
 
-/// The nodes that have some data of a task; never none.
+/// A volume or directory that a task uses, and the nodes that have it (at least one).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Pin<'a> {
     pub(super) data: Data<'a>,

@@ -1,7 +1,7 @@
-//! Which slots a service should have now.
+//! The slots that a service should have now.
 //!
-//! New replicas get the lowest free numbers. Where there are more than are wanted, those that do not run go first, then
-//! the highest numbers: what stays keeps its name, so there may be gaps.
+//! New replicas get the lowest free numbers. When scaling down, replicas that are not running go first, then the
+//! highest numbers. The remaining replicas keep their names, so there may be gaps.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -16,19 +16,19 @@ use crate::state::{ClusterState, Service};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Wanted {
-    /// From 1 to this.
+    /// Replicas 1 to N.
     First(u32),
     Replicas(BTreeSet<u32>),
     /// Global mode.
     Nodes(BTreeSet<NodeId>),
 }
 
-/// How well a slot does; the worst are given up first.
+/// The health of a slot; the worst are removed first when scaling down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Standing {
     Runs,
     Starts,
-    /// It fails again and again, waits, has ended, or its node does not answer.
+    /// The task is crash-looping, pending or terminated, or its node is unreachable.
     Lacks,
 }
 
@@ -39,7 +39,8 @@ impl Wanted {
         }
         match service.replicas() {
             Some(replicas) => {
-                // A replica shares with the one of the same number, and nobody with one that shares itself.
+                // A replica shares namespaces with the partner's replica of the same number. A partner never has a
+                // partner itself.
                 let partner = service.spec.task.shares_with();
                 let partner = partner.map(|name| ServiceId::new(service.id.stack.clone(), name.clone()));
                 let partner = partner.and_then(|id| state.services.get(&id)).filter(|partner| !partner.removing);
@@ -87,7 +88,7 @@ fn number(slot: &Slot) -> Option<u32> {
     }
 }
 
-/// The slots that there are, and as many more as are missing; first those that the partner has.
+/// Chooses `count` slots: existing ones first, then new ones, preferring the numbers that the partner service has.
 fn chosen(state: &ClusterState, service: &Service, count: u32, partner: Option<&Wanted>, clock: &Clock) -> Wanted {
     let highest = state.slots_of(&service.id).filter_map(number).last();
     let of_partner = match partner {
@@ -114,7 +115,7 @@ fn chosen(state: &ClusterState, service: &Service, count: u32, partner: Option<&
 }
 
 impl Standing {
-    /// `None` for a slot that was given up before.
+    /// `None` for a slot that was already scaled down or removed.
     fn of(state: &ClusterState, service: &Service, slot: &Slot, clock: &Clock) -> Option<Self> {
         let task = state.current_task(&service.id, slot)?;
         if matches!(task.desired, Desired::Stop(StopReason::ScaledDown | StopReason::Removed)) {
@@ -136,8 +137,9 @@ impl Standing {
     }
 }
 
-/// A node that takes new tasks; one that is paused or does not answer keeps what it has. A slot that has run with
-/// `restart: "no"` stays in any case: if it were forgotten, it would run again.
+/// Whether a global service should have a slot on the node. A node that takes new tasks gets one; a paused or
+/// unreachable node keeps the one it has. A slot that has run with `restart: "no"` always stays, because it would run
+/// again if it were forgotten.
 fn wants_global(state: &ClusterState, service: &Service, id: &NodeId) -> bool {
     let Some(node) = state.nodes.get(id) else { return false };
     let slot = Slot::Node(id.clone());

@@ -1,12 +1,13 @@
-//! What is left to chance, all of it from a seed.
+//! Randomized election timeouts, derived deterministically from a seed.
 
 use ::raft::eraftpb::ConfState;
 
 use super::driver::ELECTION_TICKS;
 
-/// When the peer stands for election, in ticks since it heard of a leader. The voters take turns, in another order in
-/// each term, so that two rarely stand at once and no leader is found; the seed's bit is for when they do, on a slow
-/// network. None stands before all the others are ready to give up on the leader, a tick after the shortest timeout.
+/// The peer's election timeout, in ticks since the last message from a leader. Voters get staggered timeouts, in an
+/// order that rotates with the term, so that split votes are rare; one bit from the seed breaks ties on a slow network.
+/// The minimum is one tick above the shortest timeout, so that no voter campaigns before all others are ready to give
+/// up on the leader.
 pub(super) fn election_timeout(conf: &ConfState, id: u64, term: u64, seed: u64) -> usize {
     let rank = conf.voters.iter().filter(|voter| **voter < id).count() as u64;
     let turn = rank.wrapping_add(term) % conf.voters.len().max(1) as u64;
@@ -14,7 +15,7 @@ pub(super) fn election_timeout(conf: &ConfState, id: u64, term: u64, seed: u64) 
     ELECTION_TICKS + 1 + (2 * turn + bit) as usize % (ELECTION_TICKS - 1)
 }
 
-/// splitmix64: the same bits for the same seed, and no likeness between those of two seeds.
+/// splitmix64: deterministic, with uncorrelated outputs for different seeds.
 pub(super) fn mix(seed: u64) -> u64 {
     let mut bits = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -27,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_two_voters_of_a_small_cluster_stand_at_once() {
+    fn voters_of_a_small_cluster_have_distinct_election_timeouts() {
         for voters in 1..=4 {
             let conf = ConfState { voters: (1..=voters).collect(), ..ConfState::default() };
             for term in 0..50 {

@@ -1,12 +1,14 @@
-//! Takes what the journal holds over into sled, behind the driver's back: many batches in one, flushed, then attested.
+//! Checkpoints the journal (the write-ahead log) into sled in the background: merges many batches into one, flushes it,
+//! then updates the witness file.
 //!
-//! Most of what is logged is removed again soon, when a snapshot has it. Therefore sled is given nothing before it has
-//! to be: when the journal's current file is half full, what is left of its other file, which is to be written over
-//! next; when nothing has come for a while, everything. Under load nearly all of it is gone by then.
+//! Most records are deleted soon after they are logged, once a snapshot covers them, so sled is written as late as
+//! possible. When the current journal segment is half full, sled gets the live records of the other segment, which is
+//! overwritten next. After an idle period it gets everything. Under load, nearly all records are deleted before then.
 //!
-//! Guarantees: sled and the journal together hold every batch, in order and whole; the witness never says more than
-//! sled has; after a failure nothing more is written and the next who asks is told. What waits is bounded by the
-//! journal, which waits for [`Checkpointer::wait_for`] before it writes over what sled does not have.
+//! Guarantees: sled and the journal together hold every batch, complete and in order; the witness never claims more
+//! than sled has; after a failure nothing more is written and the next caller gets the error. Pending writes are
+//! bounded by the journal's size, because it calls [`Checkpointer::wait_for`] before overwriting anything that sled
+//! lacks.
 
 use std::{
     collections::BTreeMap,
@@ -25,17 +27,17 @@ use super::{
     witness::Witness,
 };
 
-/// By key, the last that is to be done with it: to put a record, or to remove it.
+/// The latest pending operation per key: `Some` to put a record, `None` to remove it.
 pub(super) type Writes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
-/// Where the checkpoints go.
+/// The files that checkpoints are written to.
 #[derive(Debug)]
 pub(super) struct Target {
     pub(super) db: sled::Db,
-    /// sled's file, opened once more to flush it.
+    /// A second handle to sled's file, used to flush it.
     pub(super) db_file: File,
     pub(super) db_path: PathBuf,
-    /// Whether sled's every write is on the disk when it returns.
+    /// Whether each of sled's writes is durable when it returns.
     pub(super) synchronous: bool,
     pub(super) witness_file: File,
     pub(super) witness_path: PathBuf,
@@ -53,32 +55,32 @@ struct Shared {
     changed: Condvar,
 }
 
-/// What one of the journal's files holds, as far as nothing later undid it.
+/// The writes in one journal segment that no later write has superseded.
 #[derive(Debug, Default)]
 struct Generation {
     writes: Writes,
-    /// Of its last batch.
+    /// The witness of the segment's last batch.
     witness: Witness,
 }
 
 #[derive(Debug, Default)]
 struct Progress {
-    /// Of the file that is to be written over next, until sled has it.
+    /// The segment that is overwritten next, until sled has its writes.
     sealed: Generation,
-    /// Of the file that is being written.
+    /// The segment that is being written.
     current: Generation,
     pushed_at: Option<Instant>,
     /// The sequence up to which sled has everything.
     done: u64,
-    /// The sequence that somebody waits for.
+    /// The highest sequence that a caller is waiting for.
     wanted: u64,
-    /// The file that is being written will be full before long.
+    /// The current segment will be full soon, so the sealed one must be checkpointed.
     hand_over: bool,
-    /// What was taken out of the generations is on its way to sled.
+    /// Writes taken out of the generations are being written to sled.
     writing: bool,
     closing: bool,
     failed: bool,
-    /// Until somebody was told.
+    /// The failure, until a caller has received it.
     error: Option<DiskError>,
 }
 
@@ -99,7 +101,7 @@ impl Progress {
         Generation { witness: self.current.witness.clone(), ..all }
     }
 
-    /// What is due now; otherwise when to look again, if ever.
+    /// Takes the writes that are due now. `Err` holds the time until the next check, if one is needed.
     fn due(&mut self, idle: Duration) -> Result<Generation, Option<Duration>> {
         let sealed = self.sealed.witness.sequence;
         if self.last() == self.done {
@@ -120,7 +122,8 @@ impl Progress {
 }
 
 impl Checkpointer {
-    /// Everything is written once nothing was pushed for as long as `idle`. `done` is sled's sequence.
+    /// Starts the thread. It writes everything once nothing has been pushed for `idle`. `done` is sled's current
+    /// sequence.
     pub(super) fn start(target: Target, idle: Duration, done: u64) -> Result<Self, OpenError> {
         let shared = Arc::new(Shared::default());
         let generation =
@@ -133,11 +136,11 @@ impl Checkpointer {
         Ok(Self { shared, thread: Some(thread) })
     }
 
-    /// The journal begins to write over the file that [`Self::wait_for`] was asked for.
+    /// Called when the journal switches to the segment that [`Self::wait_for`] has freed.
     pub(super) fn seal(&self) {
         let mut progress = self.shared.lock();
         let progress = &mut *progress;
-        // sled has what was sealed before. Unless it had everything, which leaves nothing to seal.
+        // sled already has the previously sealed writes. If it has everything, there is nothing to seal.
         if progress.last() > progress.done {
             let witness = progress.current.witness.clone();
             progress.sealed = Generation { writes: std::mem::take(&mut progress.current.writes), witness };
@@ -145,13 +148,13 @@ impl Checkpointer {
         progress.hand_over = false;
     }
 
-    /// The batch is in the journal. With `hand_over` it is time to give sled what is sealed.
+    /// Records a batch that was written to the journal. `hand_over` requests a checkpoint of the sealed segment.
     pub(super) fn push(&self, batch: Batch, witness: Witness, hand_over: bool) {
         let mut progress = self.shared.lock();
         let was_idle = progress.last() == progress.done;
         let Progress { sealed, current, .. } = &mut *progress;
         if !sealed.writes.is_empty() {
-            // The head says of what time the rest is: each generation has one.
+            // Keep the sealed head: each generation needs its own, to identify the sequence of its other records.
             let head = Key::Head.to_bytes();
             let keys = batch.removals.iter().chain(batch.puts.iter().map(|(key, _)| key));
             keys.filter(|key| **key != head).for_each(|key| drop(sealed.writes.remove(key)));
@@ -162,13 +165,13 @@ impl Checkpointer {
         let is_due = hand_over && !progress.hand_over;
         progress.hand_over = hand_over;
         drop(progress);
-        // Otherwise it looks by itself.
+        // In other cases the thread wakes up on its own timer.
         if was_idle || is_due {
             self.shared.changed.notify_all();
         }
     }
 
-    /// What sled does not have yet of the key: the record, or that it is removed.
+    /// The write to the key that sled does not have yet, if any: `Some(None)` is a removal.
     pub(super) fn pending(&self, key: &[u8]) -> Result<Option<Option<Vec<u8>>>, DiskError> {
         let mut progress = self.shared.lock();
         loop {
@@ -198,7 +201,7 @@ impl Checkpointer {
         self.wait_for(last)
     }
 
-    /// Returns once nothing is on its way to sled, nor about to be: up to which sequence sled has everything.
+    /// Waits until no checkpoint is running or due, and returns the sequence up to which sled has everything.
     #[cfg(test)]
     pub(super) fn rest(&self) -> u64 {
         let mut progress = self.shared.lock();
@@ -208,7 +211,7 @@ impl Checkpointer {
         progress.done
     }
 
-    /// Whether it still works.
+    /// Returns an error if a checkpoint has failed.
     pub(super) fn check(&self) -> Result<(), DiskError> {
         Self::verdict(&mut self.shared.lock())
     }
@@ -227,7 +230,7 @@ impl Checkpointer {
 }
 
 impl Drop for Checkpointer {
-    /// What the journal holds is in sled afterwards, and the directory free.
+    /// Checkpoints the rest of the journal into sled and releases the directory.
     fn drop(&mut self) {
         self.shared.lock().closing = true;
         self.shared.changed.notify_all();
@@ -258,14 +261,14 @@ impl Shared {
             drop(progress);
             self.changed.notify_all();
             if failed {
-                // Its own drop flushes once more and panics when that fails.
+                // Leak the handle: sled's `drop` flushes again and panics if that fails.
                 std::mem::forget(target.db.clone());
                 return;
             }
         }
     }
 
-    /// What is to be written next; `None` when all is written and the disk is being closed.
+    /// Waits for the next writes that are due; `None` when all are written and the disk is being closed.
     fn next(&self, idle: Duration) -> Option<Generation> {
         let mut progress = self.lock();
         loop {
@@ -282,13 +285,13 @@ impl Shared {
     }
 }
 
-/// Adds what comes after it.
+/// Applies a later batch on top of `writes`.
 pub(super) fn overlay(writes: &mut Writes, batch: Batch) {
     writes.extend(batch.removals.into_iter().map(|key| (key, None)));
     writes.extend(batch.puts.into_iter().map(|(key, record)| (key, Some(record))));
 }
 
-/// All of it in one piece.
+/// Converts the writes into one atomic sled batch.
 pub(super) fn batch(writes: Writes) -> sled::Batch {
     let mut batch = sled::Batch::default();
     for (key, record) in writes {
@@ -309,7 +312,7 @@ impl Target {
             .map_err(DiskError::failed_to("write", &self.witness_path))
     }
 
-    /// Flushed when it returns.
+    /// Writes the batch to sled and flushes it.
     pub(super) fn write_db(&self, batch: sled::Batch) -> Result<(), DiskError> {
         self.db.apply_batch(batch).map_err(DiskError::failed_to("write to", &self.db_path))?;
         self.db.flush().map_err(DiskError::failed_to("flush", &self.db_path))?;

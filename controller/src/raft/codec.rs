@@ -1,19 +1,18 @@
-//! Raft's messages as bytes: the one place that speaks to rust-protobuf, the codec that they derive.
+//! Encoding and decoding of Raft messages. The only module that uses rust-protobuf, the codec of the raft crate.
 //!
-//! What is decoded comes from other controllers and from the disk. Release 2 of the codec, the only one that raft is made
-//! for, has few bounds of its own, and only a later one is free of RUSTSEC-2024-0437: so the bytes are walked before it
-//! sees them. To have raft use another codec would not be rid of it, for raft needs the crate all the same.
+//! The input comes from other controllers and from disk. rust-protobuf 2, the only version that raft supports, enforces
+//! few limits, and RUSTSEC-2024-0437 is fixed only in a later version, so the bytes are validated before it parses
+//! them. Switching raft to another codec would not remove the dependency, because raft needs the crate either way.
 //!
-//! Guarantees: nothing reaches the codec that is nested deeper than raft's messages are, that ends before it says it does,
-//! or that has more fields than any of raft's. Whatever raft has ever written passes, and so do fields that a later
-//! release adds.
+//! Guarantees: the codec never sees input that is nested deeper than Raft's messages, is truncated, or has more fields
+//! than any Raft message. Everything that raft writes is accepted, as are fields that a later release adds.
 
 use ::raft::eraftpb::{ConfChangeV2, Entry, Message, SnapshotMetadata};
 
-/// Raft sends a mebibyte of entries at a time, or a single larger one, and no field takes less than two bytes.
+/// Raft sends 1 MiB of entries at a time, or a single larger entry, and every field takes at least two bytes.
 const MAX_FIELDS: usize = 1 << 20;
 
-/// The fields of a message that are messages themselves, by number.
+/// The fields of a message that are nested messages, by field number.
 #[derive(Clone, Copy, Debug)]
 pub struct Shape(&'static [(u64, Shape)]);
 
@@ -21,7 +20,7 @@ const FLAT: Shape = Shape(&[]);
 const METADATA: Shape = Shape(&[(1, FLAT)]);
 const SNAPSHOT: Shape = Shape(&[(2, METADATA)]);
 
-/// A message of raft's that is stored or sent.
+/// A Raft message that is stored or sent.
 pub trait Coded: protobuf::Message {
     const SHAPE: Shape;
 }
@@ -42,7 +41,7 @@ impl Coded for ConfChangeV2 {
     const SHAPE: Shape = Shape(&[(2, FLAT)]);
 }
 
-/// Why bytes are no message of raft's.
+/// Why the bytes are not a valid Raft message.
 #[derive(Debug, thiserror::Error)]
 pub enum Malformed {
     #[error("it is cut off")]
@@ -67,7 +66,7 @@ pub fn decode<T: Coded>(bytes: &[u8]) -> Result<T, Malformed> {
     Ok(T::parse_from_bytes(bytes)?)
 }
 
-/// As deep as `shape` is, which is of our making and not of the sender's.
+/// Validates the wire format. Recursion is bounded by `shape`, which the sender does not control.
 fn walk(mut rest: &[u8], shape: Shape, fields: &mut usize) -> Result<(), Malformed> {
     while !rest.is_empty() {
         *fields = fields.checked_sub(1).ok_or(Malformed::TooMany)?;
@@ -84,7 +83,7 @@ fn walk(mut rest: &[u8], shape: Shape, fields: &mut usize) -> Result<(), Malform
                 }
             }
             5 => _ = take(&mut rest, 4)?,
-            // Groups among them: they nest as deep as their sender likes.
+            // This includes protobuf groups, which the sender could nest to any depth.
             kind => return Err(Malformed::Kind { field, kind }),
         }
     }
@@ -164,7 +163,8 @@ mod tests {
         let bytes = encode(message);
         let read = decode::<T>(&bytes).map_err(|error| TestCaseError::fail(error.to_string()))?;
         prop_assert_eq!(&read, message);
-        // Cut between two fields it means less. Cut within one it is refused, which the codec alone does not always do.
+        // Truncation between fields gives a shorter message. Truncation within a field is refused, which the codec
+        // alone does not always do.
         for cut in 0..bytes.len() {
             if let Ok(less) = decode::<T>(&bytes[..cut]) {
                 prop_assert!(bytes.starts_with(&encode(&less)), "cut at {}", cut);
@@ -201,9 +201,9 @@ mod tests {
     }
 
     #[test]
-    fn what_nests_by_its_senders_will_is_refused() {
+    fn deeply_nested_groups_are_refused() {
         const DEEP: usize = 1 << 20;
-        // A group that begins in a group that begins in a group.
+        // Groups nested within groups.
         let groups = vec![0x0b; DEEP];
         assert!(matches!(decode::<Message>(&groups), Err(Malformed::Kind { field: 1, kind: 3 })));
         let mut entry = vec![0x3a, 0x80, 0x80, 0x40];
@@ -213,7 +213,7 @@ mod tests {
 
     #[test]
     fn a_message_has_no_more_fields_than_raft_gives_one() {
-        // Entries without anything in them take two bytes here, and far more in memory.
+        // Empty entries take two bytes on the wire, but far more in memory.
         let many = [0x3a, 0].repeat(MAX_FIELDS + 1);
         assert!(matches!(decode::<Message>(&many), Err(Malformed::TooMany)));
         let most = decode::<Message>(&many[2..]).expect("so many are taken");
@@ -224,7 +224,7 @@ mod tests {
     fn a_later_releases_fields_are_passed_over() {
         let message = Message { to: 7, ..Message::default() };
         let mut bytes = encode(&message);
-        // Field 100: a number, four bytes, eight bytes, and some bytes.
+        // Field 100 as a varint, a fixed32, a fixed64 and a length-delimited value.
         bytes.extend([0xa0, 0x06, 1, 0xa5, 0x06, 1, 2, 3, 4, 0xa1, 0x06, 1, 2, 3, 4, 5, 6, 7, 8, 0xa2, 0x06, 2, 9, 9]);
         assert_eq!(decode::<Message>(&bytes).expect("it is whole").to, 7);
     }

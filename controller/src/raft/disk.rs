@@ -1,4 +1,5 @@
-//! What the log needs of a disk. sled's is in [`super::sled_disk`]; the tests have one that crashes and lies.
+//! The storage interface of the log. [`super::sled_disk`] implements it; the tests have an implementation that
+//! simulates crashes and corruption.
 
 use super::{
     error::{Damage, DiskError},
@@ -7,22 +8,22 @@ use super::{
 };
 
 pub(super) trait Disk: Send + 'static {
-    /// A record as it was written, seal and all.
+    /// Returns a record as it was written, including its checksum.
     fn get(&self, key: Key) -> Result<Option<Vec<u8>>, DiskError>;
 
     /// Every key, in order.
     fn keys(&self) -> Result<Vec<Vec<u8>>, DiskError>;
 
-    /// Writes the batch: all of it or nothing, and on the disk for good once this is done. `witness` attests it; that
-    /// may reach the disk later, but never before the batch.
-    /// After an error, or when the future is dropped, nothing more may be written: what became of the batch is unknown.
+    /// Writes the batch atomically; it is durable when the future completes. `witness` records that the batch was
+    /// written; it may reach the disk later, but never before the batch. After an error, or if the future is dropped,
+    /// nothing more may be written, because the outcome of the batch is unknown.
     fn write(&mut self, batch: Batch, witness: Witness) -> impl Future<Output = Result<(), DiskError>> + Send;
 
-    /// As it was when the disk was opened.
+    /// The witness as it was when the disk was opened.
     fn witness(&self) -> &Witness;
 }
 
-/// Records to remove and then to put (sealed), in one piece.
+/// An atomic write: the removals, then the puts (records with their checksums).
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Batch {
     pub(super) puts: Vec<(Vec<u8>, Vec<u8>)>,
@@ -52,7 +53,7 @@ pub(super) enum ReadError {
     Format { found: u32 },
 }
 
-/// The payload of the record, when there is one; its seal is checked.
+/// The payload of the record, if it exists. Verifies its checksum.
 pub(super) fn read_if_any(disk: &impl Disk, key: Key) -> Result<Option<Vec<u8>>, ReadError> {
     let Some(record) = disk.get(key)? else { return Ok(None) };
     match unseal(&key.to_bytes(), &record) {
@@ -61,7 +62,7 @@ pub(super) fn read_if_any(disk: &impl Disk, key: Key) -> Result<Option<Vec<u8>>,
     }
 }
 
-/// The payload of a record that must be there.
+/// The payload of a record that must exist.
 pub(super) fn read(disk: &impl Disk, key: Key) -> Result<Vec<u8>, ReadError> {
     read_if_any(disk, key)?.ok_or_else(|| Damage::Missing { record: key.to_string() }.into())
 }

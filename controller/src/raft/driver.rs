@@ -1,13 +1,13 @@
-//! The driver: raft's `RawNode`, the machine it drives, and who waits for what. It waits for nothing but the disk, and
-//! has no clock: [`super::serve`] gives it a task and ticks, the simulation gives it what it likes. All its randomness
-//! comes from a seed.
+//! The driver: owns raft's `RawNode`, the state machine and the pending requests. It waits only for the disk and has no
+//! clock: [`super::serve`] gives it a task and ticks, and the simulation drives it directly. All its randomness comes
+//! from a seed.
 //!
-//! Its futures must not be dropped halfway: no later call may follow.
+//! Its futures are not cancellation-safe: after one is dropped halfway, the driver must not be called again.
 //!
-//! Guarantees: within one `Ready`, a leader's messages may leave first (raft's thesis, 10.2.1: the followers flush
-//! while the leader does), everybody else's after the disk; then the machine, then the readers, then the answers. A
-//! proposal is known by the random-based id in its entry's context, so that an entry of another peer or of an earlier
-//! run answers nobody.
+//! Guarantees: within one `Ready`, a leader's messages may be sent first (Raft thesis, 10.2.1: the followers flush in
+//! parallel with the leader), and all other messages only after the disk write. Then entries are applied, the state is
+//! published to readers, and responses are sent. A proposal is identified by the randomly seeded id in its entry's
+//! context, so an entry from another peer or an earlier run never completes a local proposal.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -40,11 +40,11 @@ use super::{
 pub(super) const HEARTBEAT_TICKS: usize = 2;
 /// The shortest election timeout; the longest is just under twice as long.
 pub(super) const ELECTION_TICKS: usize = 10;
-/// An append carries at least one entry and otherwise no more bytes than this ...
+/// Maximum size of an append message, which always carries at least one entry.
 const MESSAGE_BYTES: u64 = 1 << 20;
-/// ... and so many appends may be on their way to a peer.
+/// Maximum number of append messages in flight to one peer.
 const INFLIGHT_MESSAGES: usize = 64;
-/// What may be logged and not yet committed; proposing is bounded well below, but callers may give up waiting.
+/// Limit on logged but uncommitted bytes. The limit on pending proposals is far lower, but callers may stop waiting.
 const UNCOMMITTED_BYTES: u64 = 64 << 20;
 
 pub(super) type Answer<M> = oneshot::Sender<Result<(Version, <M as Machine>::Output), ProposeError>>;
@@ -56,23 +56,23 @@ pub(super) struct Driver<M: Machine, D: Disk> {
     pub(super) applied: u64,
     /// The members as of `applied`.
     pub(super) conf: ConfState,
-    /// For raft, with the next `Ready`.
+    /// Proposals to pass to raft before the next `Ready`.
     proposed: Vec<Entry>,
-    /// By id: the proposals of this leadership.
+    /// The pending proposals of the current leadership, by id.
     waiting: BTreeMap<u64, Answer<M>>,
     /// The term of that leadership.
     leading_term: u64,
-    /// In ticks.
+    /// The tick at which that leadership began.
     pub(super) leading_since: u64,
     pub(super) reads: Reads<M>,
     pub(super) reconfiguration: Reconfiguration,
     next_id: u64,
     seed: u64,
-    /// In ticks.
+    /// The current time, in ticks.
     pub(super) now: u64,
-    /// When each member was last heard.
+    /// The tick of the last message from each member.
     pub(super) heard: HashMap<u64, u64>,
-    /// The commit index that the followers were told at the last tick.
+    /// The commit index sent to the followers at the last tick.
     pub(super) told: u64,
     pub(super) published: watch::Sender<Arc<M>>,
     leadership: watch::Sender<Leadership>,
@@ -81,9 +81,9 @@ pub(super) struct Driver<M: Machine, D: Disk> {
     pub(super) policy: SnapshotPolicy,
     /// The members as of the snapshot that is being encoded.
     pub(super) encoding: Option<ConfState>,
-    /// The last snapshots that peers were sent, by index.
+    /// The most recent snapshots sent to peers, by index.
     pub(super) offers: Vec<(u64, Arc<EncodedMachine>)>,
-    /// The data of the snapshot that raft was given last.
+    /// The data of the last snapshot passed to raft.
     pub(super) received: Option<Received<M>>,
 }
 
@@ -107,7 +107,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
             max_uncommitted_size: UNCOMMITTED_BYTES,
             pre_vote: true,
             check_quorum: true,
-            // Followers hear it with the next entries, or with the next tick.
+            // Followers learn the commit index with the next entries, or at the next tick.
             skip_bcast_commit: true,
             ..Config::default()
         };
@@ -159,8 +159,8 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         self.status.subscribe()
     }
 
-    /// Applies what the log is known to be committed to. A sole voter then stands for election, which it wins at once,
-    /// and applies the whole log: all that was ever acknowledged lies before the entry with which the new term begins.
+    /// Applies the entries known to be committed. A sole voter then campaigns, wins at once, and applies the whole log,
+    /// because everything that was ever acknowledged precedes the first entry of the new term.
     pub(super) async fn start(&mut self) -> Result<(), Fault> {
         self.settle().await?;
         if self.conf.voters == [self.id()] && self.conf.voters_outgoing.is_empty() {
@@ -171,15 +171,15 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         Ok(())
     }
 
-    /// A message of another peer; [`Self::settle`] is to follow. One that makes no sense here is dropped. A MsgSnapshot
-    /// has its data in it, or comes by [`Self::receive_snapshot`].
+    /// Handles a message from another peer; call [`Self::settle`] afterwards. Invalid messages are dropped. A
+    /// MsgSnapshot either contains its data or arrives through [`Self::receive_snapshot`].
     pub(super) async fn step(&mut self, mut message: Message) -> Result<(), Fault> {
         let (kind, from) = (message.get_msg_type(), message.from);
         if message.to != self.id() || from == self.id() || from == ::raft::INVALID_ID {
             return Ok(());
         }
         match kind {
-            // Nobody forwards these.
+            // Peers never forward these.
             MessageType::MsgPropose | MessageType::MsgTransferLeader => return Ok(()),
             MessageType::MsgSnapshot => {
                 return match Received::decode(message.mut_snapshot().take_data()) {
@@ -190,14 +190,14 @@ impl<M: Machine, D: Disk> Driver<M, D> {
                     }
                 };
             }
-            // Raft drops what is of an earlier term, but who refuses also says what is committed, which is true in any
-            // term. It may be all that is missing to do without that peer's vote.
+            // Raft drops messages from an earlier term, but a rejection also carries the commit index, which is valid
+            // in any term. That index may be all this peer needs to win without the sender's vote.
             MessageType::MsgRequestPreVoteResponse | MessageType::MsgRequestVoteResponse
                 if message.reject && message.term < self.node.raft.term =>
             {
                 message.term = self.node.raft.term;
             }
-            // It must not refuse to stand because it has not yet applied what came just before.
+            // Apply pending entries first, or raft could refuse to campaign because they are unapplied.
             MessageType::MsgTimeoutNow => self.settle().await?,
             MessageType::MsgHeartbeat => {
                 let last = self.node.raft.raft_log.last_index();
@@ -218,20 +218,20 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         match self.node.step(message) {
             Ok(()) => {}
             Err(::raft::Error::Store(error)) => return Err(::raft::Error::Store(error).into()),
-            // From somebody who is no member, or late.
+            // The sender is not a member, or the message is late.
             Err(error) => tracing::debug!(from, %error, "a peer's message is dropped"),
         }
         self.after_input();
         Ok(())
     }
 
-    /// The peer may have missed some messages.
+    /// Tells raft that the peer may have missed some messages.
     pub(super) fn report_unreachable(&mut self, peer: u64) {
         self.node.report_unreachable(peer);
         self.after_input();
     }
 
-    /// What became of a snapshot given to [`Transport::send_snapshot`].
+    /// Reports the result of a snapshot passed to [`Transport::send_snapshot`].
     pub(super) fn report_snapshot(&mut self, peer: u64, ok: bool) {
         let status = if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         self.node.report_snapshot(peer, status);
@@ -249,8 +249,8 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         self.waiting.insert(id, answer);
     }
 
-    /// Deals with everything raft has ready; a snapshot that is being stored goes along. When nothing is ready, that
-    /// gets a batch of its own.
+    /// Processes every pending `Ready`. Parts of a snapshot that is being stored are written with those batches, or in
+    /// a batch of their own if nothing is ready.
     pub(super) async fn settle(&mut self) -> Result<(), Fault> {
         self.log_proposed()?;
         self.ask_reads();
@@ -266,12 +266,12 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         Ok(())
     }
 
-    /// Whether [`Self::settle`] has more to do although nothing new arrives.
+    /// Whether [`Self::settle`] has work to do even without new input.
     pub(super) fn has_work(&self) -> bool {
         self.node.store().is_writing_snapshot()
     }
 
-    /// In one message, so that each follower is sent one.
+    /// Passes all queued proposals to raft in one message, so that each follower is sent one append.
     fn log_proposed(&mut self) -> Result<(), Fault> {
         if self.proposed.is_empty() {
             return Ok(());
@@ -282,7 +282,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         message.set_msg_type(MessageType::MsgPropose);
         match self.node.raft.step(message) {
             Ok(()) => Ok(()),
-            // While the leadership is being handed over, or far too much is not yet committed.
+            // A leadership transfer is in progress, or too much is uncommitted.
             Err(::raft::Error::ProposalDropped) => {
                 let leader = self.node.raft.lead_transferee.map(PeerId);
                 for answer in ids.iter().filter_map(|id| self.waiting.remove(id)) {
@@ -294,12 +294,12 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         }
     }
 
-    /// One `Ready`, in the order of raft's contract.
+    /// Processes one `Ready`, in the order that raft requires.
     async fn take_ready(&mut self) -> Result<(), Fault> {
         let mut ready = self.node.ready();
         let hard_state = ready.hs().cloned();
         let head = self.node.store().head();
-        // One that became leader by its own vote alone must not be heard before that vote is on disk.
+        // A peer that became leader by its own vote alone must not send messages before that vote is on disk.
         let votes = hard_state.as_ref().is_some_and(|hs| (hs.term, hs.vote) != (head.term, head.vote));
         let (early, late) =
             if votes { (Vec::new(), ready.take_messages()) } else { (ready.take_messages(), Vec::new()) };
@@ -326,7 +326,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         self.apply(committed)?;
         let last = self.node.raft.raft_log.last_index();
         self.node.advance_apply_to(self.applied);
-        // The entry that leaves a joint configuration, which raft itself would send with the next heartbeat only.
+        // Broadcast the entry that leaves a joint configuration now; raft would wait for the next heartbeat.
         if self.is_leader() && self.node.raft.raft_log.last_index() > last {
             self.node.raft.bcast_append();
         }
@@ -349,19 +349,19 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         let log = self.node.mut_store();
         match hard_state {
             hard_state if must_sync || !entries.is_empty() => log.write(entries, hard_state.as_ref()).await?,
-            // Only the commit index moved, which raft finds again by itself among the same members.
+            // Only the commit index changed. That needs no flush: raft recovers it as long as the members are the same.
             Some(hard_state) => log.set_commit(hard_state.commit),
             None => {}
         }
         Ok(())
     }
 
-    /// Applies a batch, publishes the state once, and answers whoever proposed its commands.
+    /// Applies a batch, publishes the state once, and responds to the proposers of its commands.
     fn apply(&mut self, entries: Vec<Entry>) -> Result<(), Fault> {
         if entries.is_empty() {
             return Ok(());
         }
-        // The machine is between two of raft's indices meanwhile.
+        // While entries are applied, the machine does not match raft's applied index, so it cannot be a snapshot.
         self.node.mut_store().offers.current = None;
         let mut answers = Vec::new();
         for entry in entries {
@@ -386,7 +386,8 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         if answers.is_empty() {
             return Ok(());
         }
-        // Whoever is answered must find it. Those who only watch are woken after, for they would be served first.
+        // Publish before responding, so that a proposer can read its write. Notify watchers afterwards, or they would
+        // run before the proposers.
         let mut machine = Arc::new(self.machine.clone());
         self.published.send_if_modified(|published| {
             std::mem::swap(published, &mut machine);
@@ -401,10 +402,10 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         Ok(())
     }
 
-    /// What follows from whatever raft was just given.
+    /// Updates timeouts and pending requests after any input to raft.
     pub(super) fn after_input(&mut self) {
         let raft = &mut self.node.raft;
-        // Raft draws a new one at each change of role.
+        // Raft picks a new random timeout at each role change, so override it again.
         let timeout = election_timeout(&self.conf, raft.id, raft.term, self.seed);
         raft.set_randomized_election_timeout(timeout);
         if !self.is_leader() || self.node.raft.term != self.leading_term {
@@ -436,7 +437,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         self.next_id
     }
 
-    /// One that leads says so only once it has applied everything that was acknowledged before it did.
+    /// A leader announces itself only after it has applied everything that was acknowledged before its term.
     fn publish_leadership(&mut self) {
         let raft = &self.node.raft;
         let is_self = raft.state == StateRole::Leader && raft.apply_to_current_term();
@@ -455,7 +456,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         }
     }
 
-    /// Answers everybody who is still waiting.
+    /// Fails all pending requests.
     pub(super) fn end(&mut self, end: &End) {
         self.fail_waiting(&end.clone().into());
         self.reads.fail(&end.clone().into());
@@ -478,18 +479,18 @@ impl<M: Machine, D: Disk> Driver<M, D> {
     }
 }
 
-/// Whoever knows that such an entry is committed must know it for good: the members before it, who could tell, may be
-/// gone for good right after.
+/// Whether the entries include a membership change. Its commit must be flushed to disk, because the former members, who
+/// could confirm it again, may be destroyed right afterwards.
 fn changes_members(committed: &[Entry]) -> bool {
     committed.iter().any(|entry| entry.get_entry_type() != EntryType::EntryNormal)
 }
 
-/// A proposal's.
+/// The proposal id in the entry's context.
 fn id_of(entry: &Entry) -> Option<u64> {
     <[u8; 8]>::try_from(&entry.context[..]).ok().map(u64::from_be_bytes)
 }
 
-/// Whoever asked may have gone.
+/// Sends a response, ignoring that the receiver may have been dropped.
 pub(super) fn send<T>(answer: oneshot::Sender<T>, value: T) {
     drop(answer.send(value));
 }

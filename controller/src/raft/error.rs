@@ -1,4 +1,4 @@
-//! What can go wrong, each with what, where and what to do.
+//! Errors of the Raft store. Each message says what failed, where, and what to do.
 
 use std::{
     fmt,
@@ -21,7 +21,7 @@ impl Undecodable {
     }
 }
 
-/// An operation of the file system or of sled that failed.
+/// A failed file system or sled operation.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action} {}", path.display())]
 pub struct DiskError {
@@ -41,7 +41,7 @@ impl DiskError {
     }
 }
 
-/// What is wrong with a store whose bytes are not those that were acknowledged.
+/// The kind of corruption in a store whose contents differ from what was acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Damage {
     #[error("there is a log but the file `witness`, which says how far it was acknowledged, is missing")]
@@ -78,7 +78,7 @@ pub enum Damage {
     Sled(String),
 }
 
-/// Why a store could not be opened. Nothing of it is being served.
+/// Why a store could not be opened. None of its data is served.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error(
@@ -127,7 +127,7 @@ pub enum OpenError {
     },
 }
 
-/// Why the driver ended by itself. Everything that was pending has been answered with it.
+/// A fatal error that stopped the driver. All pending requests have been failed with it.
 #[derive(Debug, thiserror::Error)]
 pub enum Fault {
     #[error("the log could not be written; start the controller again once the disk is well")]
@@ -152,7 +152,7 @@ pub enum Fault {
     Ended,
 }
 
-/// Why a proposal was not answered with an outcome.
+/// Why a proposal returned no outcome.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ProposeError {
     /// Nothing was logged.
@@ -161,23 +161,23 @@ pub enum ProposeError {
     /// Nothing was logged.
     #[error("this controller does not lead the cluster; {}", Leader(.leader))]
     NotLeader { leader: Option<PeerId> },
-    /// It may yet be applied, by the new leader.
+    /// The new leader may still apply the command.
     #[error("this controller lost the leadership before the command was decided; {}", Leader(.leader))]
     LeadershipLost { leader: Option<PeerId> },
-    /// What was not answered before may or may not be in the log.
+    /// The command may or may not be in the log.
     #[error("the controller is shutting down: try again once it is back")]
     ShuttingDown,
-    /// It may or may not be in the log.
+    /// The command may or may not be in the log.
     #[error("the controller's store has failed")]
     Failed(#[source] Arc<Fault>),
 }
 
-/// An election takes a moment; what lasts longer needs a person.
+/// The message for a cluster without a leader. Elections are quick, so a longer outage needs an operator.
 pub const NO_LEADER: &str = "no controller leads, so nothing can be decided: more than half of them must be up and reach \
      each other. `rctl cluster status` shows which do; if the others are lost for good, `rctl cluster recover` goes on \
      without them; --stale reads what one controller has";
 
-/// Why a linearizable read was not answered.
+/// Why a linearizable read failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ReadError {
     #[error("{NO_LEADER}")]
@@ -188,7 +188,7 @@ pub enum ReadError {
     Failed(#[source] Arc<Fault>),
 }
 
-/// Why the members were not changed, or the leadership not handed over.
+/// Why a membership change or a leadership transfer failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum MembersError {
     #[error("this controller does not lead the cluster; {}", Leader(.leader))]
@@ -211,7 +211,7 @@ pub enum MembersError {
     Unreachable { peer: PeerId },
     #[error("controller {peer} did not take the leadership over in time: try again")]
     NotTaken { peer: PeerId },
-    /// It may yet come into force, by the new leader.
+    /// The new leader may still complete the change.
     #[error("this controller lost the leadership before the change was in force; {}", Leader(.leader))]
     Lost { leader: Option<PeerId> },
     #[error("the controller is shutting down: try again once it is back")]
@@ -220,7 +220,7 @@ pub enum MembersError {
     Failed(#[source] Arc<Fault>),
 }
 
-/// Why a message of another peer was not taken.
+/// Why a message from another peer was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum StepError {
     #[error("the message cannot be decoded")]
@@ -233,7 +233,7 @@ pub enum StepError {
     Ended,
 }
 
-/// Why whoever waits is not answered any more.
+/// Why the driver stopped; pending requests fail with this.
 #[derive(Debug, Clone)]
 pub(super) enum End {
     ShuttingDown,

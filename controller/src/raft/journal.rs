@@ -1,19 +1,21 @@
-//! The journal in front of sled: every batch, in order, each made durable by one write and one fdatasync(2).
+//! The journal, a write-ahead log in front of sled: every batch, in order, each made durable by one write and one
+//! fdatasync(2).
 //!
-//! sled needs several synchronous writes for a batch, one after the other. The journal needs one, and sled gets what is
-//! left of many batches at once from it ([`super::checkpoint`]). Two files are written in turn, over in place, so that a
-//! flush has data to write and nothing else; one may be written over once sled has all that is in it.
+//! sled needs several consecutive synchronous writes per batch. The journal needs one, and sled later gets the live
+//! records of many batches at once ([`super::checkpoint`]). Two segment files are used alternately and overwritten in
+//! place, so that a flush writes only data and no metadata. A segment may be overwritten once sled has all of its
+//! contents.
 //!
 //! ```text
 //! record: length of the payload (4), CRC-32 of store, sequence and payload (4), sequence (8), payload,
 //!         zeros up to the next multiple of 512 bytes
 //! ```
 //!
-//! The store's random identity keeps what somebody put into a payload from being taken for a record.
+//! The CRC is salted with the store's random id, so that bytes inside a payload cannot be mistaken for a record.
 //!
-//! Guarantees: [`Journal::open`] returns the batches that follow one another up to the last whole one. A record that
-//! does not fit ends them; what whole ones there are behind it is told, for a record is only written once the one
-//! before it was flushed.
+//! Guarantees: [`Journal::open`] returns the consecutive batches up to the last intact one. An invalid record ends the
+//! sequence. Intact records after it are reported, because they indicate corruption: a record is written only after the
+//! previous one was flushed.
 
 use std::{
     fs::{DirBuilder, File, OpenOptions},
@@ -29,7 +31,7 @@ use super::{
 };
 
 const HEADER: usize = 16;
-/// Where records begin, so that those behind a damaged one are found.
+/// Records start at multiples of this, so that those after a damaged one can be found.
 const ALIGNMENT: u64 = 512;
 const NAMES: [&str; 2] = ["0", "1"];
 
@@ -37,13 +39,13 @@ const NAMES: [&str; 2] = ["0", "1"];
 pub(super) struct Journal {
     segments: [Segment; 2],
     current: usize,
-    /// After so many bytes the other segment's turn comes.
+    /// The segment size, in bytes, at which writing switches to the other segment.
     limit: u64,
     salt: Salt,
     buffer: Vec<u8>,
 }
 
-/// Of the store's identity.
+/// The CRC salt, derived from the store's id.
 #[derive(Clone, Copy, Debug)]
 struct Salt(u32);
 
@@ -52,7 +54,7 @@ struct Salt(u32);
 pub(super) struct Found {
     /// Oldest first.
     pub(super) entries: Vec<Entry>,
-    /// The highest sequence of a whole record behind one that does not fit; 0 when there is none.
+    /// The highest sequence of an intact record after an invalid one; 0 if there is none.
     pub(super) beyond: u64,
 }
 
@@ -62,7 +64,7 @@ struct Segment {
     path: PathBuf,
     /// Where the next record goes.
     end: u64,
-    /// The sequence of its last record; 0 without one.
+    /// The sequence of the segment's last record; 0 if it is empty.
     last: u64,
 }
 
@@ -73,7 +75,7 @@ pub(super) struct Entry {
 }
 
 impl Journal {
-    /// The files of an empty journal, written out once so that later writes need no new blocks.
+    /// Creates an empty journal. The files are filled with zeros so that later writes allocate no blocks.
     pub(super) fn create(dir: &Path, limit: u64) -> Result<(), DiskError> {
         let made = DirBuilder::new().mode(0o700).create(dir);
         made.map_err(DiskError::failed_to("create", dir))?;
@@ -99,7 +101,7 @@ impl Journal {
         let newest = std::mem::take(&mut found[current]);
         let mut entries = std::mem::take(&mut found[1 - current]);
         match (entries.last(), newest.first()) {
-            // What an older turn left; sled has all of it.
+            // Stale records from an earlier use of the segment; sled has all of them.
             (Some(before), Some(after)) if before.sequence + 1 != after.sequence => {
                 entries.clear();
                 segments[1 - current].last = 0;
@@ -110,7 +112,8 @@ impl Journal {
         Ok((Self { segments, current, limit, salt, buffer: Vec::new() }, Found { entries, beyond }))
     }
 
-    /// sled has everything: nothing that was found needs to be kept, and what comes need not follow it.
+    /// Starts over once sled has everything. Existing records may be overwritten, and new sequences need not follow
+    /// them.
     pub(super) fn restart(&mut self) {
         self.current = 0;
         for segment in &mut self.segments {
@@ -124,12 +127,13 @@ impl Journal {
         is_full.then_some(self.segments[1 - self.current].last)
     }
 
-    /// Bytes in the file that is being written.
+    /// Bytes used in the current segment.
     pub(super) fn used(&self) -> u64 {
         self.segments[self.current].end
     }
 
-    /// On the disk for good once this returns. What [`Self::needs_checkpoint`] said must be so.
+    /// Appends a batch, which is durable on return. The checkpoint that [`Self::needs_checkpoint`] asked for must be
+    /// done.
     pub(super) fn append(&mut self, sequence: u64, batch: &Batch) -> Result<(), DiskError> {
         if self.segments[self.current].end >= self.limit {
             self.current = 1 - self.current;
@@ -168,7 +172,7 @@ impl Segment {
     }
 }
 
-/// The highest sequence after `last` that a whole record from there on has, or 0.
+/// The highest sequence above `last` among the intact records from offset `from` on, or 0.
 fn beyond(file: &File, from: u64, last: u64, salt: Salt) -> io::Result<u64> {
     const AT_ONCE: u64 = 128;
     let length = file.metadata()?.len();
@@ -178,7 +182,7 @@ fn beyond(file: &File, from: u64, last: u64, salt: Salt) -> io::Result<u64> {
         let bytes = block.len().min((length - start) as usize);
         file.read_exact_at(&mut block[..bytes], start)?;
         for (number, head) in block[..bytes].chunks(ALIGNMENT as usize).enumerate() {
-            // Most of what older turns left is told by its sequence alone.
+            // The sequence alone rules out most stale records, without computing a checksum.
             let sequence = head.get(8..HEADER).and_then(|bytes| Fields(bytes).u64()).unwrap_or(0);
             if sequence > last.max(highest) && read(file, start + number as u64 * ALIGNMENT, salt)?.is_some() {
                 highest = sequence;
@@ -188,7 +192,7 @@ fn beyond(file: &File, from: u64, last: u64, salt: Salt) -> io::Result<u64> {
     Ok(highest)
 }
 
-/// The record that begins there, and how long it is. Only that much of the file is read.
+/// The record at offset `at`, and its padded length. Reads only that part of the file.
 fn read(file: &File, at: u64, salt: Salt) -> io::Result<Option<(Entry, u64)>> {
     let Some(length) = length_at(file, at)? else { return Ok(None) };
     if length > file.metadata()?.len().saturating_sub(at) {
@@ -199,7 +203,7 @@ fn read(file: &File, at: u64, salt: Salt) -> io::Result<Option<(Entry, u64)>> {
     Ok(decode(salt, &bytes).map(|entry| (entry, length.next_multiple_of(ALIGNMENT))))
 }
 
-/// How long the record that begins there is, if it is one.
+/// The length that the header at offset `at` declares; `None` at the end of the file.
 fn length_at(file: &File, at: u64) -> io::Result<Option<u64>> {
     let mut length = [0; 4];
     match file.read_exact_at(&mut length, at) {
@@ -220,7 +224,7 @@ fn encode(salt: Salt, sequence: u64, batch: &Batch, buffer: &mut Vec<u8>) {
         part(key);
         part(record);
     }
-    // No key is empty: from here on there are removals.
+    // An empty key, which is otherwise invalid, separates the puts from the removals.
     part(&[]);
     batch.removals.iter().for_each(|key| part(key));
     let length = u32::try_from(buffer.len() - HEADER).expect("a batch is far smaller than 4 GiB");
@@ -231,7 +235,7 @@ fn encode(salt: Salt, sequence: u64, batch: &Batch, buffer: &mut Vec<u8>) {
     buffer.resize(buffer.len().next_multiple_of(ALIGNMENT as usize), 0);
 }
 
-/// The record that begins here.
+/// Decodes the record at the start of `bytes`.
 fn decode(salt: Salt, bytes: &[u8]) -> Option<Entry> {
     let mut fields = Fields(bytes);
     let (length, crc) = (fields.u32()?, fields.u32()?);
@@ -292,7 +296,7 @@ mod tests {
         found.entries.into_iter().map(|entry| entry.sequence).collect()
     }
 
-    /// Appends and says from which sequence on everything must be there.
+    /// Appends the batches, and returns the first sequence that the journal must still contain.
     fn append(path: &Path, from: u64, until: u64) -> u64 {
         let (mut journal, _) = Journal::open(path, LIMIT, STORE).unwrap();
         let mut checkpoint = 0;
@@ -304,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_appended_is_there_across_turns_and_openings() {
+    fn appended_batches_survive_segment_switches_and_reopening() {
         let (_dir, path) = journal();
         assert!(sequences(&path).is_empty());
         let mut next = 1;
@@ -319,7 +323,7 @@ mod tests {
         }
     }
 
-    /// Of a record, and of its place.
+    /// The length of a record, without and with padding.
     fn length(path: &Path) -> (usize, usize) {
         let bytes = fs::read(path.join(NAMES[0])).unwrap();
         let length = HEADER + Fields(&bytes).u32().unwrap() as usize;
@@ -342,13 +346,13 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_damage_is_told() {
+    fn intact_records_after_damage_are_reported() {
         let (_dir, path) = journal();
         append(&path, 1, 6);
         let file = path.join(NAMES[0]);
         let whole = fs::read(&file).unwrap();
         let (_, place) = length(&path);
-        // A bit, a length, and more than one record.
+        // Corrupt a payload byte, a length field, and whole records.
         for (at, bytes) in [(place + HEADER + 9, 1), (place, 4), (place, 3 * place), (0, place)] {
             let mut damaged = whole.clone();
             damaged[at..at + bytes].fill(0xa5);
@@ -356,7 +360,7 @@ mod tests {
             let (_, found) = Journal::open(&path, LIMIT, STORE).unwrap();
             assert_eq!((found.entries.len(), found.beyond), (at / place, 6), "{bytes} bytes at {at}");
         }
-        // Of another store it is nothing at all.
+        // With another store's id, no record is valid.
         let (_, found) = Journal::open(&path, LIMIT, STORE + 1).unwrap();
         assert!(found.entries.is_empty() && found.beyond == 0);
         fs::remove_file(&file).unwrap();
@@ -371,7 +375,7 @@ mod tests {
         let (mut journal, found) = Journal::open(&path, LIMIT, STORE).unwrap();
         assert_eq!(found.entries.last().unwrap().sequence, 12);
         journal.restart();
-        // The one before it was never found: sled alone has it.
+        // Sequence 13 is skipped: only sled has it.
         journal.append(14, &batch(14)).unwrap();
         journal.append(15, &batch(15)).unwrap();
         assert_eq!(sequences(&path), [14, 15]);

@@ -1,11 +1,10 @@
-//! The log: entries since the last snapshot, that snapshot, and raft's hard state, as raft reads them and as the disk
-//! holds them.
+//! The Raft log, in memory and on disk: the last snapshot, the entries since then, and raft's hard state.
 //!
-//! Guarantees: [`Log::write`] is one atomic, flushed and attested batch; [`Log::open`] returns what such writes add up
-//! to, or what does not.
+//! Guarantees: [`Log::write`] is one atomic, flushed batch, recorded by the witness. [`Log::open`] returns the result
+//! of all such writes, or reports the inconsistency.
 //!
-//! The entries since the last snapshot are also in memory, bounded by what makes the driver take the next one, and some
-//! before it ([`super::tail`]); the snapshot is not. What raft reads of all this is in [`super::storage`].
+//! The entries since the last snapshot are also kept in memory, bounded by the snapshot policy, as are some entries
+//! before it ([`super::tail`]). The snapshot itself is not. raft's view of the log is in [`super::storage`].
 
 use std::collections::VecDeque;
 
@@ -21,19 +20,19 @@ use super::{
     witness::Witness,
 };
 
-/// A log begins with a snapshot of the empty machine here, not with nothing at 0: a peer that joins later then has to
-/// be sent it, and so learns who the voters are.
+/// A log begins with a snapshot of the empty machine at this index, instead of being empty at 0. A peer that joins
+/// later must then be sent a snapshot, from which it learns the voters.
 const FIRST_INDEX: u64 = 1;
 const FIRST_TERM: u64 = 1;
 
-/// How much of a snapshot, in parts of [`record::PART_BYTES`], goes into one batch: few enough that a proposal which
-/// waits for the batch hardly notices.
+/// How many snapshot parts of [`record::PART_BYTES`] go into one batch: few enough to barely delay a proposal that
+/// shares the batch.
 const PARTS_PER_BATCH: u32 = 32;
 
-/// The same for a snapshot that another peer sent: nobody waits for anything else meanwhile.
+/// Parts per batch for a snapshot received from another peer. Larger, because nothing else is waiting meanwhile.
 const RECEIVED_PARTS_PER_BATCH: u32 = 512;
 
-/// How many outdated records a batch removes, and never fewer than it adds.
+/// How many outdated records a batch removes. A batch that adds more records than this removes as many as it adds.
 const REMOVALS_PER_BATCH: usize = 128;
 
 #[derive(Debug)]
@@ -41,28 +40,28 @@ pub(super) struct Log<D> {
     disk: D,
     head: Head,
     snapshot: Snapshot,
-    /// Those before the snapshot that are still in memory.
+    /// The entries before the snapshot that are still in memory.
     pub(super) tail: Tail,
-    /// How many bytes of those are kept.
+    /// The size limit of `tail`, in bytes.
     pub(super) tail_bytes: usize,
-    /// Those after the snapshot, contiguous.
+    /// The entries after the snapshot, contiguous.
     links: VecDeque<Link>,
-    /// In bytes, of all links.
+    /// The total size of `links`, in bytes.
     size: usize,
-    /// A newer snapshot, some of whose parts are written.
+    /// A newer snapshot that is partly written.
     unfinished: Option<Unfinished>,
-    /// Records that count no more, to be removed as batches go by.
+    /// Obsolete records, removed gradually with later batches.
     outdated: VecDeque<Key>,
-    /// What a peer that needs a snapshot may be sent.
+    /// The snapshots available to send to a peer that needs one.
     pub(super) offers: Offers,
 }
 
-/// Snapshots that are in no log: machines that the driver has, to be encoded when they are sent.
+/// Snapshots that are not stored in the log: machines held by the driver and encoded when they are sent.
 #[derive(Debug, Default)]
 pub(super) struct Offers {
-    /// The machine as it is; none while entries are being applied.
+    /// The current machine; `None` while entries are being applied.
     pub(super) current: Option<SnapshotMetadata>,
-    /// One that was sent and may be needed again.
+    /// A snapshot that was sent and may have to be sent again.
     pub(super) sent: Option<SnapshotMetadata>,
 }
 
@@ -71,22 +70,22 @@ struct Unfinished {
     snapshot: Snapshot,
     bytes: Bytes,
     next_part: u32,
-    /// It replaces the whole log rather than its beginning.
+    /// The snapshot came from another peer, and replaces the whole log rather than a prefix.
     received: bool,
 }
 
 /// How a new log begins.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Beginning {
-    /// Its only voter is the peer itself; `index` is that of the last command in the machine it begins with.
+    /// The peer is the only voter; `index` is that of the last command in the initial machine.
     Alone { index: u64 },
-    /// With nothing, until a leader sends what there is.
+    /// Empty, until a leader sends a snapshot.
     Joining,
 }
 
-/// What a disk holds.
+/// The contents of a disk.
 pub(super) enum Found<D> {
-    /// It has never been written.
+    /// The disk has never been written.
     Nothing(D),
     Log {
         log: Box<Log<D>>,
@@ -96,7 +95,7 @@ pub(super) enum Found<D> {
 }
 
 impl<D: Disk> Log<D> {
-    /// What the disk holds, verified.
+    /// Reads and verifies the disk's contents.
     pub(super) fn open(disk: D) -> Result<Found<D>, ReadError> {
         let head = read_head(&disk)?;
         disk.witness().check(head.as_ref())?;
@@ -110,7 +109,7 @@ impl<D: Disk> Log<D> {
         Ok(Found::Log { log: Box::new(log), machine })
     }
 
-    /// The log of a new store; `machine` is encoded.
+    /// Creates the log of a new store; `machine` is the encoded initial state.
     pub(super) async fn create(disk: D, peer: u64, beginning: Beginning, machine: Vec<u8>) -> Result<Self, DiskError> {
         let (index, term, voters) = match beginning {
             Beginning::Alone { index } => (index.max(FIRST_INDEX), FIRST_TERM, vec![peer]),
@@ -121,7 +120,7 @@ impl<D: Disk> Log<D> {
         metadata.set_conf_state(ConfState { voters, ..ConfState::default() });
         let mut log = Self::of(disk, head, Snapshot { metadata: metadata.clone(), ..Snapshot::default() });
         log.begin_snapshot(metadata, 0, machine.into(), false);
-        // In one batch, however large: a log without a snapshot is none.
+        // One batch regardless of size, because a log without a snapshot is invalid.
         log.write_batch(Vec::new(), None, u32::MAX).await?;
         Ok(log)
     }
@@ -146,7 +145,7 @@ impl<D: Disk> Log<D> {
         self.snapshot.metadata.get_conf_state()
     }
 
-    /// In bytes, of the machine in the snapshot.
+    /// The size of the snapshot's encoded machine, in bytes.
     pub(super) fn snapshot_size(&self) -> usize {
         self.snapshot.length as usize
     }
@@ -156,7 +155,7 @@ impl<D: Disk> Log<D> {
         self.links.iter().map(|link| &link.entry)
     }
 
-    /// The entry, when it is in memory.
+    /// The entry at `index`, if it is in memory.
     pub(super) fn link(&self, index: u64) -> Option<&Link> {
         match index.checked_sub(self.snapshot_index() + 1) {
             Some(at) => self.links.get(usize::try_from(at).ok()?),
@@ -164,23 +163,23 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// In bytes, of the entries since the snapshot.
+    /// The size of the entries since the snapshot, in bytes.
     pub(super) fn size(&self) -> usize {
         self.size
     }
 
-    /// Notes how far the log is committed; it goes to the disk with the next batch. Raft finds it out again otherwise.
+    /// Sets the commit index, which is persisted with the next batch. If it is lost in a crash, raft recovers it.
     pub(super) fn set_commit(&mut self, commit: u64) {
         self.head.commit = commit;
     }
 
-    /// Whether the next writes carry on with a snapshot.
+    /// Whether a snapshot is partly written; the next writes continue it.
     pub(super) fn is_writing_snapshot(&self) -> bool {
         self.unfinished.is_some()
     }
 
-    /// Begins to store the machine, encoded, as it was after entry `index`; the next writes carry it. One that a
-    /// received snapshot has overtaken is dropped.
+    /// Starts storing the encoded machine as of entry `index`; the next writes carry its parts. Does nothing if a
+    /// received snapshot has superseded it.
     pub(super) fn take_snapshot(&mut self, index: u64, conf_state: ConfState, machine: Vec<u8>) {
         if index <= self.snapshot_index() {
             return;
@@ -191,7 +190,7 @@ impl<D: Disk> Log<D> {
         self.begin_snapshot(metadata, link.chain, machine.into(), false);
     }
 
-    /// Replaces the whole log by a snapshot, all at once however large. `term` and `vote` go with it.
+    /// Replaces the whole log with a snapshot, atomically regardless of size. `term` and `vote` are stored with it.
     pub(super) async fn install(
         &mut self,
         metadata: SnapshotMetadata,
@@ -204,10 +203,10 @@ impl<D: Disk> Log<D> {
             self.outdated.extend((0..next_part).map(|part| Key::SnapshotPart { index, part }));
         }
         let commit = metadata.index;
-        // The chain begins anew: what was before is unknown here.
+        // The checksum chain restarts, because the earlier entries are unknown here.
         let chain = record::checksum(0, &machine);
         self.begin_snapshot(metadata, chain, machine, true);
-        // Parts that nothing names yet count for nothing.
+        // The parts have no effect until the last batch writes the snapshot record.
         while self.parts_left() > RECEIVED_PARTS_PER_BATCH {
             self.write_batch(Vec::new(), None, RECEIVED_PARTS_PER_BATCH).await?;
         }
@@ -220,7 +219,7 @@ impl<D: Disk> Log<D> {
     }
 
     fn begin_snapshot(&mut self, metadata: SnapshotMetadata, chain: u32, bytes: Bytes, received: bool) {
-        // Parts that an earlier attempt at the same index left are written over.
+        // Parts left by an earlier attempt at the same index are overwritten, so they must not be removed later.
         let (index, parts) = (metadata.index, record::parts(bytes.len()));
         self.outdated
             .retain(|key| !matches!(key, Key::SnapshotPart { index: old, part } if *old == index && *part < parts));
@@ -228,8 +227,8 @@ impl<D: Disk> Log<D> {
         self.unfinished = Some(Unfinished { snapshot, bytes, next_part: 0, received });
     }
 
-    /// Appends the entries, which may replace some, with the hard state and what else is due: one batch, flushed and
-    /// attested. After an error the log is not to be used again.
+    /// Appends the entries, which may replace existing ones, together with the hard state and any pending snapshot
+    /// parts and removals, in one flushed batch. After an error the log must not be used again.
     pub(super) async fn write(&mut self, entries: Vec<Entry>, hard_state: Option<&HardState>) -> Result<(), DiskError> {
         self.write_batch(entries, hard_state, PARTS_PER_BATCH).await
     }
@@ -270,7 +269,7 @@ impl<D: Disk> Log<D> {
         self.disk.write(batch, Witness::of(&self.head)).await
     }
 
-    /// Drops entries another leader has overruled.
+    /// Truncates the log from `index` on, dropping entries that another leader has overwritten.
     fn cut_from(&mut self, index: u64, batch: &mut Batch) {
         let keep = self.links.partition_point(|link| link.entry.index < index);
         for link in self.links.drain(keep..) {
@@ -291,7 +290,7 @@ impl<D: Disk> Log<D> {
         self.links.push_back(link);
     }
 
-    /// The next parts of the snapshot under way; returns it with its last.
+    /// Adds the next parts of the unfinished snapshot to the batch. Returns the snapshot once its last part is added.
     fn write_snapshot_parts(&mut self, batch: &mut Batch, limit: u32) -> Option<Unfinished> {
         let unfinished = self.unfinished.as_mut()?;
         let index = unfinished.snapshot.metadata.index;
@@ -307,7 +306,7 @@ impl<D: Disk> Log<D> {
         self.unfinished.take()
     }
 
-    /// Replaces the snapshot; it and the entries the new one covers are outdated.
+    /// Switches to the new snapshot, and marks the old one and the entries that the new one covers as outdated.
     fn compact(&mut self, snapshot: Snapshot, received: bool) {
         let old = std::mem::replace(&mut self.snapshot, snapshot);
         let (index, covered) = (old.metadata.index, self.snapshot.metadata.index);
@@ -327,7 +326,7 @@ impl<D: Disk> Log<D> {
         self.tail.trim(self.tail_bytes, self.offers.sent.is_some());
     }
 
-    /// Index, term and chain of the last entry.
+    /// The index, term and chain checksum of the last entry.
     pub(super) fn end(&self) -> (u64, u64, u32) {
         match self.links.back() {
             Some(link) => (link.entry.index, link.entry.term, link.chain),
@@ -357,7 +356,8 @@ impl<D: Disk> Log<D> {
         if fits { Ok(()) } else { Err(Damage::Stray { record: Key::Head.to_string() }) }
     }
 
-    /// What a snapshot has outdated and what one that was never finished has left. Nothing else may be there.
+    /// Finds records that a snapshot superseded or an unfinished snapshot left behind. Any other unexpected record is
+    /// corruption.
     fn find_outdated(&mut self) -> Result<(), ReadError> {
         let current = self.snapshot_index();
         let parts = record::parts(self.snapshot.length as usize);
@@ -371,7 +371,7 @@ impl<D: Disk> Log<D> {
                     link.filter(|link| part < record::parts(link.length)).ok_or_else(|| stray(key.to_string()))?;
                 }
                 Key::SnapshotPart { index, .. } if index != current => self.outdated.push_back(key),
-                // Of an earlier attempt at the same index.
+                // Left by an earlier attempt at the same index.
                 Key::SnapshotPart { part, .. } if part >= parts => self.outdated.push_back(key),
                 Key::Head | Key::Snapshot | Key::SnapshotPart { .. } => {}
             }
@@ -383,7 +383,7 @@ impl<D: Disk> Log<D> {
 fn read_head(disk: &impl Disk) -> Result<Option<Head>, ReadError> {
     let Some(payload) = read_if_any(disk, Key::Head)? else { return Ok(None) };
     let malformed = || Damage::Malformed { record: Key::Head.to_string(), reason: "wrong length".to_owned() };
-    // Whatever the format, it comes first; the rest may mean anything.
+    // In every format the format number comes first; the layout of the rest depends on it.
     match Fields(&payload).u32() {
         Some(FORMAT) | None => Ok(Some(Head::from_bytes(&payload).ok_or_else(malformed)?)),
         Some(found) => Err(ReadError::Format { found }),

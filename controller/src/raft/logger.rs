@@ -1,6 +1,6 @@
-//! raft's own words, which it gives to `slog`, passed on to `tracing`.
+//! Forwards the raft crate's `slog` output to `tracing`.
 //!
-//! One level lower than raft gives them: what is news to a raft is detail to whoever runs a cluster.
+//! Info and debug messages are lowered by one level, because they are only detail to a cluster operator.
 
 use std::fmt::Write as _;
 
@@ -17,12 +17,12 @@ impl Drain for ToTracing {
     type Err = Never;
 
     fn log(&self, record: &Record<'_>, context: &OwnedKVList) -> Result<(), Never> {
-        // Raft says a lot to nobody; putting it into words takes longer than the rest of what raft does.
+        // Most of raft's messages are filtered out, and formatting them would cost more than the rest of raft's work.
         if !is_heard(record.level()) {
             return Ok(());
         }
         let mut fields = Fields(String::new());
-        // Neither can fail: `Fields` takes whatever it is given.
+        // Neither call can fail: `Fields` accepts any value.
         let _ = record.kv().serialize(record, &mut fields);
         let _ = context.serialize(record, &mut fields);
         let (message, fields) = (record.msg(), fields.0);

@@ -1,6 +1,6 @@
-//! Who belongs to the cluster: the changes that may be asked for, and which of them are refused.
+//! Cluster membership: the changes that can be requested, and their validation.
 //!
-//! Pure; the driver proposes what is found well and says when it is in force.
+//! Pure: the driver proposes the changes that pass, and reports when they take effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,20 +9,20 @@ use roster_model::id::PeerId;
 
 use super::{error::MembersError, status::PeerProgress};
 
-/// How many entries a learner may lack when it is promoted: as a voter it would hold up every command until it had
-/// caught up. One that keeps up with a busy log lacks what is under way.
+/// How many entries a learner may lag behind when it is promoted. A voter further behind would delay every command
+/// until it caught up. The limit is not zero, because on a busy log a learner always lacks the entries in flight.
 const PROMOTION_LAG: u64 = 8192;
 
-/// One peer's part in a change.
+/// A membership change for one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberChange {
-    /// A peer that receives the log and has no vote.
+    /// Adds a peer that receives the log and has no vote.
     AddLearner(PeerId),
     /// A learner becomes a voter.
     Promote(PeerId),
     /// A voter becomes a learner.
     Demote(PeerId),
-    /// Also of a peer that is dead, and of the leader, which then hands over.
+    /// Removes a peer, which may be dead. A leader that removes itself transfers the leadership.
     Remove(PeerId),
 }
 
@@ -45,14 +45,14 @@ impl MemberChange {
 /// The members as their leader sees them.
 pub(super) struct Members<'a> {
     pub(super) leader: PeerId,
-    /// Not joint.
+    /// Never a joint configuration.
     pub(super) conf: &'a ConfState,
     pub(super) progress: &'a BTreeMap<PeerId, PeerProgress>,
     pub(super) commit: u64,
 }
 
 impl Members<'_> {
-    /// The change as raft takes it, or why it must not be made. Several at once go by way of a joint configuration.
+    /// Validates the changes and converts them for raft. Several changes at once go through a joint configuration.
     pub(super) fn check(&self, changes: &[MemberChange]) -> Result<ConfChangeV2, MembersError> {
         let mut voters: BTreeSet<_> = self.conf.voters.iter().copied().map(PeerId).collect();
         let before = voters.clone();
@@ -73,7 +73,7 @@ impl Members<'_> {
             single.set_change_type(change.kind());
             singles.push(single);
         }
-        // The present ones have to agree to it, and those after it have to be able to agree on anything.
+        // The old voters need a quorum to commit the change, and the new ones to commit anything afterwards.
         for voters in [&before, &voters] {
             self.check_quorum(voters)?;
         }
@@ -97,7 +97,7 @@ impl Members<'_> {
             (MemberChange::Promote(_), Some(_)) => {
                 let progress = self.progress.get(&peer);
                 let behind = self.commit.saturating_sub(progress.map_or(0, |progress| progress.matched));
-                // One that has nothing yet is behind however short the log is.
+                // A learner with no entries yet has not caught up, however short the log is.
                 let ready = progress.is_some_and(|pr| pr.active && !pr.snapshotting && pr.matched > 0);
                 if ready && behind <= PROMOTION_LAG { Ok(()) } else { Err(MembersError::NotCaughtUp { peer, behind }) }
             }

@@ -1,5 +1,5 @@
-//! Opening a store, and what is done to one that nobody has open: restoring a backup into an empty directory, and going
-//! on alone after the majority is lost for good. All of it blocks.
+//! Opening a store, and offline operations on one: restoring a backup into an empty directory, and recovering as a
+//! single voter after the quorum is permanently lost. All functions block.
 
 use std::{
     path::{Path, PathBuf},
@@ -23,26 +23,26 @@ use super::{
     transport::Transport,
 };
 
-/// What an empty directory becomes.
+/// How an empty directory is initialised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Begin {
-    /// The store of a new cluster, whose only voter this peer is.
+    /// As the store of a new cluster, with this peer as the only voter.
     Alone,
-    /// The empty store of a peer that waits until the leader of a cluster contacts it.
+    /// As the empty store of a peer that waits until a cluster's leader contacts it.
     Joining,
 }
 
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
-    /// The store's own directory; made when it is missing.
+    /// The store's own directory; created if it is missing.
     pub dir: PathBuf,
-    /// This peer. A store remembers the one it was made with; by itself a new one draws it.
+    /// This peer's id. With `None`, an existing store uses the id it was created with, and a new one picks a random id.
     pub peer: Option<PeerId>,
     pub begin: Begin,
-    /// A snapshot is taken, and the entries it covers go, after so many entries ...
+    /// A snapshot is taken, and the entries it covers are deleted, after this many entries.
     pub snapshot_entries: u64,
-    /// ... or after so many bytes of them, and no fewer than the last snapshot has. As many bytes of those before it
-    /// stay in memory for peers that lag behind.
+    /// A snapshot is also taken after this many bytes of entries, or the size of the last snapshot if that is larger.
+    /// This many bytes of entries before the snapshot stay in memory for lagging peers.
     pub snapshot_bytes: usize,
 }
 
@@ -50,7 +50,7 @@ impl StoreConfig {
     pub const SNAPSHOT_ENTRIES: u64 = 16384;
     pub const SNAPSHOT_BYTES: usize = 8 << 20;
 
-    /// Of a peer that begins alone.
+    /// The default configuration, for a peer that starts a new cluster.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self {
             dir: dir.into(),
@@ -69,7 +69,7 @@ pub(super) fn open_driver<M: Machine>(
     start_driver(config, SledDisk::open(&config.dir, rand::random(), Pace::default())?, transport, rand::random())
 }
 
-/// A driver that has applied what the disk knows to be committed; a sole voter's leads.
+/// Returns a driver that has applied the entries known to be committed. A sole voter is the leader on return.
 pub(super) fn start_driver<M: Machine, D: Disk>(
     config: &StoreConfig,
     disk: D,
@@ -103,7 +103,7 @@ pub(super) fn start_driver<M: Machine, D: Disk>(
     Ok(driver)
 }
 
-/// Makes a store, of a sole voter, that begins with `machine`, whose last command had `version`. Returns its peer.
+/// Creates a single-voter store that starts from `machine`, whose last command had `version`. Returns its peer id.
 pub fn restore<M: Machine>(
     dir: &Path,
     peer: Option<PeerId>,
@@ -128,14 +128,14 @@ pub(super) fn restore_to<M: Machine, D: Disk>(
     Ok(peer)
 }
 
-/// What [`recover`] does to the machine besides: given the peer and the version of the last command, it says which version
-/// the machine then has, no lower one; or why nothing is to be done at all.
+/// An edit that [`recover`] makes to the machine. It receives the peer id and the version of the last command, and
+/// returns the machine's new version, which must not be lower. An error cancels the recovery.
 pub type Edit<'a, M> = Box<dyn FnOnce(&mut M, PeerId, Version) -> Result<Version, EditError> + Send + 'a>;
 pub type EditError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Makes the store's own peer the sole voter of its log, and all that is in the log committed: what a majority has
-/// acknowledged and this peer was told is in there. Only for when the others are gone for good: they must never meet
-/// this log again. All of it, `edit` included, is done in one step or, after a crash, not at all.
+/// Makes the store's peer the sole voter and commits every entry in its log, which includes all acknowledged entries
+/// that reached this peer. Use it only when the other peers are permanently lost: they must never contact this log
+/// again. The whole operation, including `edit`, is atomic across a crash.
 pub fn recover<M: Machine>(dir: &Path, edit: Edit<M>) -> Result<(PeerId, Version), OpenError> {
     recover_on(dir, SledDisk::open(dir, rand::random(), Pace::default())?, edit)
 }
@@ -195,7 +195,7 @@ fn failed_in(dir: &Path) -> impl Fn(DiskError) -> OpenError + use<'_> {
     |source| OpenError::Disk { dir: dir.to_owned(), source }
 }
 
-/// A new peer's id.
+/// Derives a new peer's id from the seed.
 fn draw(seed: u64) -> PeerId {
     PeerId(seed.max(1))
 }

@@ -1,11 +1,11 @@
-//! Linearizable reads: who waits for which round of ReadIndex.
+//! Linearizable reads, batched into ReadIndex rounds.
 //!
-//! A round proves that its leader still led after it began, and says how far the log was committed then; whoever has
-//! applied that much may read. Readers that come while a round is under way share the next. A round whose answer is
-//! overdue is followed by another, for any message may be lost; its answer, if it still comes, counts.
+//! A round proves that its leader was still the leader after the round began, and returns the commit index at that
+//! time. A peer that has applied up to that index may serve the read. Readers that arrive during a round share the next
+//! one. Because any message may be lost, an overdue round is followed by another; a late response still counts.
 //!
-//! [`Reads`] is pure but for the answers: the driver, whose part in this is here too, asks raft and gives the time, in
-//! ticks.
+//! [`Reads`] is pure except for sending responses. The driver, whose part is in this file too, calls raft and supplies
+//! the time in ticks.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -21,9 +21,9 @@ use super::{
 
 pub(super) type ReadAnswer<M> = oneshot::Sender<Result<Arc<M>, ReadError>>;
 
-/// How long a reader waits for a leader and its answer: longer than an election takes.
+/// How long a reader waits for a leader and its response: longer than an election takes.
 pub(super) const READ_TICKS: u64 = 40;
-/// After so many ticks a round is overdue.
+/// A round is overdue after this many ticks.
 const OVERDUE_TICKS: u64 = 2;
 
 struct Reader<M> {
@@ -37,12 +37,12 @@ struct Round<M> {
 }
 
 pub(super) struct Reads<M> {
-    /// For the next round.
+    /// Readers waiting for the next round.
     queued: Vec<Reader<M>>,
-    /// Those asked for, oldest first.
+    /// Rounds in progress, oldest first.
     rounds: VecDeque<Round<M>>,
     asked_at: u64,
-    /// Those answered, with the index that must be applied.
+    /// Readers whose round is confirmed, with the index that must be applied first.
     confirmed: Vec<(u64, Vec<Reader<M>>)>,
 }
 
@@ -57,17 +57,17 @@ impl<M> Reads<M> {
         self.queued.push(Reader { answer, until: now + READ_TICKS });
     }
 
-    /// Whether anybody waits; with time, each is answered.
+    /// Whether any reader is waiting. Ticks are needed meanwhile, so that each eventually gets a response.
     pub(super) fn are_awaited(&self) -> bool {
         !(self.queued.is_empty() && self.rounds.is_empty() && self.confirmed.is_empty())
     }
 
-    /// Whether it is time to ask for a round.
+    /// Whether it is time to start a round.
     pub(super) fn wants_round(&self, now: u64) -> bool {
         if self.rounds.is_empty() { !self.queued.is_empty() } else { now >= self.asked_at + OVERDUE_TICKS }
     }
 
-    /// The rounds under way may have gone with their leader.
+    /// Makes the rounds in progress overdue, because they may have been lost with the old leader.
     pub(super) fn leader_changed(&mut self) {
         self.asked_at = 0;
     }
@@ -78,24 +78,24 @@ impl<M> Reads<M> {
         self.asked_at = now;
     }
 
-    /// Round `id` was answered; with it all before it, which began earlier.
+    /// Confirms round `id`, and with it all rounds that began earlier.
     pub(super) fn confirm(&mut self, id: u64, index: u64) {
         let Some(at) = self.rounds.iter().position(|round| round.id == id) else { return };
         let readers = self.rounds.drain(..=at).flat_map(|round| round.readers).collect();
         self.confirmed.push((index, readers));
     }
 
-    /// Answers everybody whose index is applied.
+    /// Responds to all readers whose index has been applied.
     pub(super) fn answer(&mut self, applied: u64, machine: impl Fn() -> Arc<M>) {
         for (_, readers) in self.confirmed.extract_if(.., |(index, _)| *index <= applied) {
             for Reader { answer, .. } in readers {
-                // Whoever asked may have gone.
+                // The receiver may have been dropped.
                 drop(answer.send(Ok(machine())));
             }
         }
     }
 
-    /// Gives up on those that have waited for too long.
+    /// Fails the readers that have timed out.
     pub(super) fn expire(&mut self, now: u64) {
         let rounds = self.rounds.iter_mut().map(|round| &mut round.readers);
         let confirmed = self.confirmed.iter_mut().map(|(_, readers)| readers);
@@ -121,7 +121,7 @@ impl<M> Reads<M> {
 }
 
 impl<M: Machine, D: Disk> Driver<M, D> {
-    /// Answers with a machine that holds everything that was acknowledged, by any peer, before now.
+    /// Responds with a machine that includes everything that any peer acknowledged before now.
     pub(super) fn read_index(&mut self, answer: ReadAnswer<M>) {
         if !self.needs_ticks() && !self.is_leader() {
             return send(answer, Err(ReadError::NoLeader));

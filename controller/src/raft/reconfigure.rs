@@ -1,10 +1,10 @@
-//! The driver's part in changes of the members and in handing the leadership over.
+//! The driver's handling of membership changes and leadership transfers.
 //!
-//! Guarantees: one change at a time; it is answered well once it is in force, which for several at once is when the
-//! joint configuration has been left, and once most of the voters know so for good: those who were removed may then be
-//! destroyed, for nobody asks for their vote any more. A leader that takes its own vote cannot wait for that: it hands
-//! over to the voter that has most of the log, steps down at once, and answers that it lost the leadership. Whoever
-//! wants to know hands over first and asks the next one.
+//! Guarantees: one change at a time. A change is acknowledged once it is in effect (for several at once, when the joint
+//! configuration has been left) and a quorum of voters has persisted its commit. Removed peers may then be destroyed,
+//! because their votes are no longer needed. A leader that removes its own vote cannot wait for that: it transfers the
+//! leadership to the most up-to-date voter, steps down at once, and responds that it lost the leadership. A caller that
+//! needs confirmation transfers the leadership first and sends the change to the new leader.
 
 use std::collections::BTreeMap;
 
@@ -26,24 +26,24 @@ use super::{
 
 pub(super) type MembersAnswer = oneshot::Sender<Result<(), MembersError>>;
 
-/// Raft gives a transfer up after one election timeout; the new leader may need a while to be heard.
+/// Raft aborts a transfer after one election timeout; a message from the new leader may take longer to arrive.
 const TRANSFER_TICKS: u64 = 3 * ELECTION_TICKS as u64;
 
-/// After this time a new leader has heard everybody who can be heard.
+/// After this time a new leader has received a message from every reachable peer.
 const NEW_TICKS: u64 = 2 * ELECTION_TICKS as u64;
 
 #[derive(Default)]
 pub(super) struct Reconfiguration {
     change: Option<Change>,
-    /// The entry that put the present members in force, until most of them are known to know.
+    /// The index of the entry that set the current members, until a quorum is known to have committed it.
     settling: Option<u64>,
     transfer: Option<Transfer>,
 }
 
 struct Change {
-    /// In its entry's context.
+    /// The id stored in the context of the change's entry.
     id: u64,
-    /// Its entry is applied; what is left is to leave the joint configuration.
+    /// The entry is applied; only leaving the joint configuration remains.
     is_entered: bool,
     answer: MembersAnswer,
 }
@@ -55,7 +55,7 @@ struct Transfer {
 }
 
 impl Reconfiguration {
-    /// Ends the change under way.
+    /// Fails the change in progress.
     pub(super) fn fail(&mut self, error: &MembersError) {
         if let Some(change) = self.change.take() {
             send(change.answer, Err(error.clone()));
@@ -71,7 +71,7 @@ impl Reconfiguration {
 }
 
 impl<M: Machine, D: Disk> Driver<M, D> {
-    /// Proposes the change, which is refused when it must not be made.
+    /// Validates the change and proposes it.
     pub(super) fn change_members(&mut self, changes: &[MemberChange], answer: MembersAnswer) -> Result<(), Fault> {
         let change = match self.check_change(changes) {
             Ok(change) => change,
@@ -83,7 +83,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         let id = self.mint_id();
         match self.node.propose_conf_change(id.to_be_bytes().to_vec(), change) {
             Ok(()) => self.reconfiguration.change = Some(Change { id, is_entered: false, answer }),
-            // While the leadership is being handed over.
+            // A leadership transfer is in progress.
             Err(::raft::Error::ProposalDropped) => send(answer, Err(MembersError::UnderWay)),
             Err(error) => return Err(error.into()),
         }
@@ -121,17 +121,17 @@ impl<M: Machine, D: Disk> Driver<M, D> {
                 self.abdicate();
             } else {
                 self.reconfiguration.settling = Some(entry.index);
-                // The others hear of it at once.
+                // Send the new commit index to the followers at once.
                 self.node.ping();
             }
         }
         Ok(())
     }
 
-    /// Ends a change that is in force and that most of the voters will not forget.
+    /// Acknowledges the change once it is in effect and a quorum of voters has persisted its commit.
     pub(super) fn watch_change(&mut self) {
         let Some(index) = self.reconfiguration.settling.filter(|_| self.is_leader()) else { return };
-        // This one applied the entry, and what the others say they know is on their disks.
+        // This peer has applied the entry, and the commit index that the others report is on their disks.
         let progress = self.node.raft.prs();
         let knows = |peer: &&u64| {
             **peer == self.id() || progress.get(**peer).is_some_and(|progress| progress.committed_index >= index)
@@ -144,10 +144,11 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         }
     }
 
-    /// Leaves the leadership to the voter that has most of the log: raft would go on leading, and could not.
+    /// Steps down in favour of the most up-to-date voter. raft would keep this peer as leader although it is no longer
+    /// a voter.
     fn abdicate(&mut self) {
         let raft = &mut self.node.raft;
-        // The others have to know that the change is committed before they may stand.
+        // The others must know that the change is committed before they may campaign.
         raft.bcast_append();
         let voters = self.conf.voters.iter();
         let matched = |peer: &&u64| raft.prs().get(**peer).map_or(0, |progress| progress.matched);
@@ -158,7 +159,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         raft.become_follower(term, INVALID_ID);
     }
 
-    /// Hands the leadership to another voter; answers once that one leads.
+    /// Transfers the leadership to another voter; responds once that voter is the leader.
     pub(super) fn transfer_leadership(&mut self, to: PeerId, answer: MembersAnswer) {
         if self.leader() == Some(to) {
             return send(answer, Ok(()));
@@ -184,7 +185,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         if self.is_active(to.0) { Ok(()) } else { Err(MembersError::Unreachable { peer: to }) }
     }
 
-    /// Answers a transfer that has come to its end.
+    /// Responds to a transfer that has succeeded or failed.
     pub(super) fn watch_transfer(&mut self) {
         let Some(Transfer { to, until, .. }) = &self.reconfiguration.transfer else { return };
         let (to, leader) = (*to, self.leader());
@@ -205,7 +206,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         self.heard.get(&peer).is_some_and(|heard| self.now - heard < ELECTION_TICKS as u64)
     }
 
-    /// The other members', where this peer leads.
+    /// The replication progress of the other members; empty unless this peer is the leader.
     fn progress(&self) -> BTreeMap<PeerId, PeerProgress> {
         if !self.is_leader() {
             return BTreeMap::new();
@@ -230,7 +231,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         }
     }
 
-    /// At once what changed the roles or members, the rest with the ticks.
+    /// Publishes the status: at once after a change of roles or members, otherwise on each tick.
     pub(super) fn publish_status(&mut self) {
         if !std::mem::take(&mut self.status_due) && self.needs_ticks() {
             return;

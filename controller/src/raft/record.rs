@@ -1,10 +1,10 @@
-//! The records the log is stored as, and their bytes.
+//! The records that the log is stored as, and their binary format.
 //!
-//! Every record is sealed: the CRC-32 of its key and payload, then the payload. What may be large (an entry, a
-//! snapshot) is cut into parts of at most [`PART_BYTES`].
+//! Every record is sealed with a checksum: the CRC-32 of its key and payload, then the payload. Values that may be
+//! large (entries and snapshots) are split into parts of at most [`PART_BYTES`].
 //!
-//! An entry also carries the chain: the CRC-32 of itself continued from that of the entry before it. The head carries
-//! the last one, so that a record of another time, valid by itself, still does not fit.
+//! Each entry also carries a chain checksum: its CRC-32, continued from that of the previous entry. The head stores the
+//! last one, which detects a stale record even if its own checksum is valid.
 
 use std::fmt;
 
@@ -15,11 +15,11 @@ use super::{
     error::Damage,
 };
 
-/// Rises when these bytes change their meaning.
+/// The format version. Increment it when the meaning of the bytes changes.
 pub(super) const FORMAT: u32 = 2;
 
-/// sled moves a page that outgrows a quarter of a segment (128 KiB) to a file of its own, which it never flushes. A
-/// page holds up to 17 records before it is split.
+/// The maximum size of a part. sled moves a page larger than a quarter of a segment (128 KiB) to a separate file, which
+/// it never flushes, and a page holds up to 17 records before it is split.
 pub(super) const PART_BYTES: usize = 6 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,7 +31,7 @@ pub(super) enum Key {
 }
 
 impl Key {
-    /// Ordered as the keys are: parts and entries follow one another.
+    /// Encodes the key so that consecutive parts and entries sort next to each other.
     pub(super) fn to_bytes(self) -> Vec<u8> {
         let (kind, index, part) = match self {
             Key::Head => return vec![b'h'],
@@ -76,20 +76,20 @@ impl fmt::Display for Key {
     }
 }
 
-/// One record per store, rewritten by every batch: what the rest must add up to.
+/// One record per store, rewritten by every batch. All other records are verified against it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) format: u32,
-    /// Random, the same in the witness.
+    /// The store's random id, which the witness has too.
     pub(super) store: u64,
     /// Raft's id of this peer.
     pub(super) peer: u64,
-    /// Of the batch that wrote it: one more than the last.
+    /// The sequence number of the batch that wrote this head; it increases by one per batch.
     pub(super) sequence: u64,
     pub(super) term: u64,
     pub(super) vote: u64,
     pub(super) commit: u64,
-    /// Of the last entry, or of the snapshot when no entry follows it.
+    /// The index of the last entry, or of the snapshot if no entry follows it.
     pub(super) last_index: u64,
     pub(super) last_term: u64,
     pub(super) chain: u32,
@@ -126,14 +126,14 @@ impl Head {
     }
 }
 
-/// What the latest complete snapshot is, and how to tell that its parts are whole.
+/// The metadata of the latest complete snapshot, with the length and checksum that verify its parts.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Snapshot {
     /// Index and term of the last entry it covers, and the voters then.
     pub(super) metadata: SnapshotMetadata,
     pub(super) length: u64,
     pub(super) crc: u32,
-    /// Of the last entry it covers.
+    /// The chain checksum of the last entry that the snapshot covers.
     pub(super) chain: u32,
 }
 
@@ -158,17 +158,17 @@ impl Snapshot {
     }
 }
 
-/// An entry with its place in the chain.
+/// An entry with its chain checksum.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Link {
     pub(super) entry: Entry,
     pub(super) chain: u32,
-    /// As stored: the chain, then the entry.
+    /// The stored size in bytes: the chain checksum, then the entry.
     pub(super) length: usize,
 }
 
 impl Link {
-    /// The entry's link after `before`, and its bytes.
+    /// Creates the link that follows the chain checksum `before`, and its encoded bytes.
     pub(super) fn forge(before: u32, entry: Entry) -> (Self, Vec<u8>) {
         let message = encode(&entry);
         let chain = checksum(before, &message);
@@ -178,7 +178,7 @@ impl Link {
         (Self { entry, chain, length: bytes.len() }, bytes)
     }
 
-    /// The reverse, checked against the link before.
+    /// Decodes a link, and verifies it against the previous chain checksum.
     pub(super) fn check(before: u32, index: u64, bytes: &[u8]) -> Result<Self, Damage> {
         let record = || Key::Entry { index, part: 0 }.to_string();
         let malformed = |reason: &str| Damage::Malformed { record: record(), reason: reason.to_owned() };
@@ -205,7 +205,7 @@ pub(super) fn parts(length: usize) -> u32 {
     u32::try_from(length.div_ceil(PART_BYTES).max(1)).expect("what is stored is bounded far below 2^32 parts")
 }
 
-/// A part's payload says how many bytes the whole has.
+/// The payload of one part: the total length in bytes, then that part's slice.
 pub(super) fn cut(whole: &[u8], part: u32) -> Vec<u8> {
     let from = part as usize * PART_BYTES;
     let piece = &whole[from..whole.len().min(from + PART_BYTES)];
@@ -215,7 +215,7 @@ pub(super) fn cut(whole: &[u8], part: u32) -> Vec<u8> {
     payload
 }
 
-/// Puts the parts together that `read` returns for each part's key.
+/// Reassembles a value from the parts that `read` returns for each part's key.
 pub(super) fn join<E: From<Damage>>(
     key: impl Fn(u32) -> Key,
     mut read: impl FnMut(Key) -> Result<Vec<u8>, E>,
@@ -246,7 +246,7 @@ pub(super) fn seal(key: &[u8], payload: &[u8]) -> Vec<u8> {
     record
 }
 
-/// The payload, when the seal is whole.
+/// The payload, if the checksum matches.
 pub(super) fn unseal<'a>(key: &[u8], record: &'a [u8]) -> Option<&'a [u8]> {
     let mut fields = Fields(record);
     let crc = fields.u32()?;
@@ -260,7 +260,7 @@ pub(super) fn checksum(before: u32, bytes: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Big-endian numbers from the front of some bytes.
+/// Reads big-endian integers from the front of a byte slice.
 pub(super) struct Fields<'a>(pub(super) &'a [u8]);
 
 impl Fields<'_> {

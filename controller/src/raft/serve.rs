@@ -1,4 +1,4 @@
-//! The driver's task: gives it what arrives and ticks, and nobody is left without an answer when it ends.
+//! The driver's task: feeds it requests, messages and ticks, and fails all pending requests when it stops.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -24,14 +24,14 @@ use super::{
     snapshots::{Received, SnapshotWork},
 };
 
-/// How many requests wait for the driver before asking waits; also the most that share a flush.
+/// Capacity of the request queue, beyond which callers wait. Also the maximum number of requests per flush.
 pub(super) const QUEUED_REQUESTS: usize = 1024;
-/// How many messages of other peers wait for the driver before their stream waits.
+/// Capacity of the queue for messages from other peers, beyond which their streams wait.
 pub(super) const QUEUED_MESSAGES: usize = 256;
-/// Raft's unit of time. A peer that is alone has none.
+/// Raft's unit of time. A single peer does not tick.
 pub(super) const TICK: Duration = Duration::from_millis(50);
 
-/// What this peer's own users ask.
+/// A request from a local user of the store.
 pub(super) enum Request<M: Machine> {
     Propose { command: Vec<u8>, answer: Answer<M> },
     Read { answer: ReadAnswer<M> },
@@ -39,7 +39,7 @@ pub(super) enum Request<M: Machine> {
     TransferLeadership { to: PeerId, answer: MembersAnswer },
 }
 
-/// What comes from other peers, or is known of them.
+/// A message from another peer, or the transport's report about one.
 pub(super) enum Arrival<M: Machine> {
     Message(Message),
     Snapshot { message: Message, received: Box<Received<M>>, done: oneshot::Sender<()> },
@@ -47,14 +47,14 @@ pub(super) enum Arrival<M: Machine> {
     SnapshotSent { peer: u64, ok: bool },
 }
 
-/// The driver's ends of the queues.
+/// The receiving ends of the driver's queues.
 pub(super) struct Queues<M: Machine> {
     pub(super) requests: mpsc::Receiver<Request<M>>,
     pub(super) arrivals: mpsc::Receiver<Arrival<M>>,
     pub(super) vacancy: Vacancy,
 }
 
-/// Since when nobody leads: the driver has no clock to tell.
+/// Since when there has been no leader. Tracked here because the driver has no clock.
 #[derive(Default)]
 pub(super) struct Vacancy(pub(super) watch::Sender<Option<SystemTime>>);
 
@@ -70,7 +70,7 @@ impl Vacancy {
     }
 }
 
-/// The task: runs the driver until the end and leaves nobody without an answer. The directory is free on return.
+/// The task body: runs the driver until it stops, then fails all pending requests. The directory is unlocked on return.
 pub(super) async fn run<M: Machine, D: Disk>(
     mut driver: Driver<M, D>,
     mut queues: Queues<M>,
@@ -88,7 +88,7 @@ pub(super) async fn run<M: Machine, D: Disk>(
     while let Ok(request) = queues.requests.try_recv() {
         refuse(request, &end);
     }
-    // What the journal holds goes to sled.
+    // Dropping the driver checkpoints the journal into sled, which blocks.
     if let Err(panicked) = tokio::task::spawn_blocking(move || drop(driver)).await {
         std::panic::resume_unwind(panicked.into_panic());
     }
@@ -96,7 +96,7 @@ pub(super) async fn run<M: Machine, D: Disk>(
 }
 
 fn refuse<M: Machine>(request: Request<M>, end: &End) {
-    // Whoever asked may have gone.
+    // The receiver may have been dropped.
     match request {
         Request::Propose { answer, .. } => drop(answer.send(Err(end.clone().into()))),
         Request::Read { answer } => drop(answer.send(Err(end.clone().into()))),
@@ -134,7 +134,7 @@ async fn serve<M: Machine, D: Disk>(
             received = queues.requests.recv_many(&mut requests, QUEUED_REQUESTS) => if received == 0 { return Ok(()) },
             () = std::future::ready(()), if driver.has_work() => {}
         }
-        // Whatever else is there by now shares the flush.
+        // Everything else that is queued by now shares the same flush.
         take_waiting(&mut queues.arrivals, &mut arrivals, QUEUED_MESSAGES);
         take_waiting(&mut queues.requests, &mut requests, QUEUED_REQUESTS);
         for arrival in arrivals.drain(..) {
@@ -171,7 +171,7 @@ async fn take<M: Machine, D: Disk>(driver: &mut Driver<M, D>, arrival: Arrival<M
         Arrival::Message(message) => driver.step(message).await?,
         Arrival::Snapshot { message, received, done } => {
             driver.receive_snapshot(message, *received).await?;
-            // Whoever brought it may have gone.
+            // The receiver may have been dropped.
             let _ = done.send(());
         }
         Arrival::Unreachable { peer } => driver.report_unreachable(peer),
@@ -180,7 +180,7 @@ async fn take<M: Machine, D: Disk>(driver: &mut Driver<M, D>, arrival: Arrival<M
     Ok(())
 }
 
-/// Ticks while there is anybody to hear from.
+/// A tick source that runs only while the driver needs ticks.
 struct Clock(Option<Interval>);
 
 impl Clock {
@@ -188,14 +188,15 @@ impl Clock {
         if running != self.0.is_some() {
             self.0 = running.then(|| {
                 let mut interval = tokio::time::interval_at(Instant::now() + TICK, TICK);
-                // After a slow flush the others are not to be thought silent for the time nobody listened.
+                // No burst of ticks after a slow flush: peers must not time out for a period in which this one was not
+                // receiving.
                 interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
                 interval
             });
         }
     }
 
-    /// Never, while it stands still.
+    /// Never completes while the clock is stopped.
     async fn tick(&mut self) {
         match &mut self.0 {
             Some(interval) => drop(interval.tick().await),
@@ -206,16 +207,16 @@ impl Clock {
 
 type Encoding = oneshot::Receiver<(u64, Vec<u8>)>;
 
-/// Encodes the machine on a thread of its own: a large one would hold up the proposals.
+/// Encodes the machine on a separate thread, because a large one would delay proposals.
 fn encode<M: Machine>(SnapshotWork { index, machine }: SnapshotWork<M>) -> Result<Encoding, Fault> {
     let (done, encoding) = oneshot::channel();
-    // The driver may have ended meanwhile.
+    // The driver may have stopped meanwhile.
     let body = move || drop(done.send((index, machine.encode())));
     thread::Builder::new().name("raft-snapshot".to_owned()).spawn(body).map_err(Fault::Thread)?;
     Ok(encoding)
 }
 
-/// Never, while nothing is being encoded.
+/// Waits for the encoded snapshot. Never completes while nothing is being encoded.
 async fn encoded(encoding: &mut Option<Encoding>) -> Result<(u64, Vec<u8>), Fault> {
     let Some(receiver) = encoding else { return std::future::pending().await };
     let result = receiver.await.map_err(|_| Fault::Ended);

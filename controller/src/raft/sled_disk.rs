@@ -1,4 +1,4 @@
-//! The log's records in sled, with the journal in front of it and the witness beside it:
+//! Stores the log's records in sled, with a write-ahead journal and a witness file that detects lost writes:
 //!
 //! ```text
 //! lock      held while a controller uses the directory
@@ -7,17 +7,17 @@
 //! witness   see `witness`
 //! ```
 //!
-//! A batch is durable once it is in the journal; sled has what is left of it a while later (`checkpoint`), and at the
-//! latest when the journal needs the room. Opening takes what sled does not have yet over from the journal.
+//! A batch is durable once it is in the journal. Its live records reach sled later (`checkpoint`), at the latest when
+//! the journal needs the space. Opening replays the part of the journal that sled does not have yet.
 //!
-//! sled must not flush by itself. On Linux sled 0.34 flushes with sync_file_range(2), which neither empties the disk's
-//! own cache nor records a file's new length, and it reuses a segment once what replaces it is flushed like that: a
-//! power cut may then keep the new use and lose the replacement, and with it everything. What it moves to files of
-//! their own (`blobs`) it does not flush at all. Therefore
-//! - its directory has the attribute S of chattr(1), which the files in it inherit: each of sled's writes is on the
-//!   disk before the next begins, which is the order it was designed for;
-//! - on file systems without that attribute each batch ends with fdatasync(2), the best there is;
-//! - records are too small for sled to ever move them.
+//! sled's own flushing is not safe. On Linux, sled 0.34 flushes with sync_file_range(2), which neither flushes the
+//! disk's write cache nor persists a file's new length, and it reuses a segment once its replacement is flushed that
+//! way. A power failure may then keep the reuse but lose the replacement, and with it the whole database. Values that
+//! sled moves to separate files (`blobs`) are not flushed at all. Therefore:
+//! - its directory has the attribute S of chattr(1), which its files inherit, so each of sled's writes is on disk
+//!   before the next begins, the order that it was designed for;
+//! - on file systems without that attribute, each batch ends with fdatasync(2), the best available substitute;
+//! - records are kept small enough that sled never moves them.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
@@ -44,20 +44,20 @@ use super::{
     writer::{Desk, Writer},
 };
 
-/// The log is read once, when it is opened; later it is only written.
+/// sled's cache size. Small, because the log is read only once, when it is opened.
 const CACHE_BYTES: u64 = 2 << 20;
-/// How long sled may take to let go of a file whose handle was dropped.
+/// How long to wait for sled to release its file lock after its handle was dropped.
 const LET_GO: Duration = Duration::from_secs(5);
 const LOOK_AGAIN: Duration = Duration::from_millis(2);
 
-/// How the journal is written.
+/// Journal size and checkpoint thresholds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pace {
-    /// sled is given everything when nothing was written for so long.
+    /// Everything is checkpointed into sled after this long without a write.
     pub(super) idle: Duration,
-    /// Of each of the journal's two files: enough for what is logged between two snapshots, and half as much again.
+    /// The size of each of the journal's two segments: 1.5 times what is logged between two snapshots.
     pub(super) segment_bytes: u64,
-    /// sled is given what is left of one when so much of the other is used.
+    /// The previous segment is checkpointed when this many bytes of the current one are used.
     pub(super) hand_over_at: u64,
 }
 
@@ -69,7 +69,7 @@ impl Default for Pace {
 
 #[derive(Debug)]
 pub(super) struct SledDisk {
-    // Dropped in this order: the directory is free only once the last checkpoint is written.
+    // Dropped in this order, so that the directory is unlocked only after the last checkpoint is written.
     writer: Writer,
     checkpointer: Arc<Checkpointer>,
     db: sled::Db,
@@ -79,7 +79,7 @@ pub(super) struct SledDisk {
 }
 
 impl SledDisk {
-    /// Opens the store in `dir`, or makes an empty one; `store` is the identity of a new one.
+    /// Opens the store in `dir`, or creates an empty one; `store` is the id for a new one.
     pub(super) fn open(dir: &Path, store: u64, pace: Pace) -> Result<Self, OpenError> {
         let disk_error = |source| OpenError::Disk { dir: dir.to_owned(), source };
         let damaged = |damage| OpenError::Damaged { dir: dir.to_owned(), damage };
@@ -88,13 +88,13 @@ impl SledDisk {
             ReadError::Damage(damage) => damaged(damage),
             ReadError::Format { found } => OpenError::Format { dir: dir.to_owned(), found, known: FORMAT },
         };
-        // Specs may hold what is not for everyone's eyes.
+        // Owner only, because specs may contain sensitive data.
         let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
         made.map_err(DiskError::failed_to("create", dir)).map_err(disk_error)?;
         let lock = lock(dir)?;
         let (log, journal) = (dir.join("log"), dir.join("journal"));
         let witness_path = dir.join("witness");
-        // Before the log: a log without a witness has lost it.
+        // The witness is created before the log, so a log without a witness has lost it.
         if !witness_path.exists() {
             if log.exists() {
                 return Err(damaged(Damage::WitnessMissing));
@@ -143,7 +143,7 @@ impl SledDisk {
     }
 }
 
-/// Gives sled what the journal has and it does not; returns sled's sequence.
+/// Replays into sled the journal batches that it lacks; returns sled's sequence.
 fn take_over(target: &Target, Found { mut entries, beyond }: Found) -> Result<u64, ReadError> {
     let key = Key::Head.to_bytes();
     let record = target.db.get(&key).map_err(DiskError::failed_to("read", &target.db_path))?;
@@ -151,7 +151,7 @@ fn take_over(target: &Target, Found { mut entries, beyond }: Found) -> Result<u6
     let done = match (record, head) {
         (None, _) => 0,
         (Some(_), Some(head)) => head.sequence,
-        // Whoever reads the log next says what is wrong with it.
+        // The head is corrupt; reading the log afterwards reports that.
         (Some(_), None) => return Ok(0),
     };
     let last = entries.last().map_or(done, |entry| entry.sequence.max(done));
@@ -212,7 +212,7 @@ fn lock(dir: &Path) -> Result<Flock<File>, OpenError> {
     })
 }
 
-/// The journal appears whole or not at all; without a witness none was ever used.
+/// Creates the journal atomically. An existing one is replaced: without a witness, it was never used.
 fn create_journal(dir: &Path, journal: &Path, segment_bytes: u64) -> Result<(), DiskError> {
     let new = dir.join("journal.new");
     for old in [&new, journal] {
@@ -225,7 +225,7 @@ fn create_journal(dir: &Path, journal: &Path, segment_bytes: u64) -> Result<(), 
     flush_path(dir)
 }
 
-/// The file appears whole or not at all.
+/// Creates the witness file atomically.
 fn create_witness(dir: &Path, path: &Path, store: u64) -> Result<(), DiskError> {
     let new = dir.join("witness.new");
     let first = Witness { store, ..Witness::default() };
@@ -241,7 +241,7 @@ fn create_witness(dir: &Path, path: &Path, store: u64) -> Result<(), DiskError> 
     flush_path(dir)
 }
 
-/// sled's empty files, which appear whole or not at all: half of them it would take for damage.
+/// Creates sled's empty files atomically, because sled would treat a partial set as corruption.
 fn create_log(dir: &Path, log: &Path) -> Result<(), OpenError> {
     let disk_error = |source| OpenError::Disk { dir: dir.to_owned(), source };
     let new = dir.join("log.new");
@@ -266,12 +266,12 @@ fn read_witness(path: &Path) -> Result<(File, Vec<u8>), DiskError> {
     read().map_err(DiskError::failed_to("read", path))
 }
 
-/// A file's or directory's bytes and names.
+/// Calls fsync(2) on a file or directory.
 fn flush_path(path: &Path) -> Result<(), DiskError> {
     File::open(path).and_then(|file| file.sync_all()).map_err(DiskError::failed_to("flush", path))
 }
 
-// Numbered as if they took a long, they take an int: ioctl_iflags(2).
+// The request codes are defined with the size of a long, but the argument is an int: ioctl_iflags(2).
 nix::ioctl_read_bad!(
     read_attributes,
     nix::request_code_read!(b'f', 1, size_of::<nix::libc::c_long>()),
@@ -283,7 +283,8 @@ nix::ioctl_write_ptr_bad!(
     nix::libc::c_int
 );
 
-/// Gives sled's directory and what is in it the attribute S: ioctl_iflags(2). Says whether the file system has it.
+/// Sets the attribute S on sled's directory and its files: ioctl_iflags(2). Returns whether the file system supports
+/// it.
 fn make_synchronous(log: &Path) -> Result<bool, DiskError> {
     let mut paths = vec![log.to_owned()];
     for entry in fs::read_dir(log).map_err(DiskError::failed_to("read", log))? {
@@ -315,13 +316,13 @@ fn add_attribute(file: &File, attribute: nix::libc::c_int) -> nix::Result<()> {
 
 pub(super) fn attributes(file: &File) -> nix::Result<nix::libc::c_int> {
     let mut attributes = 0;
-    // SAFETY: the descriptor is open, and the kernel writes one int to the place it is given, which is one.
+    // SAFETY: the descriptor is open, and the kernel writes one int through the pointer, which points to an int.
     unsafe { read_attributes(file.as_raw_fd(), &mut attributes) }?;
     Ok(attributes)
 }
 
-/// Where sled could not finish one of its snapshots, because the disk was full or it was killed, it takes what there is
-/// of it for one that is damaged, and refuses. The one before is still there, or everything is read from the log.
+/// Removes sled snapshots left unfinished by a full disk or a kill, which sled would treat as corruption and refuse to
+/// open. It then uses its previous snapshot, or reads everything from its log.
 fn remove_unfinished_snapshots(log: &Path) -> Result<(), DiskError> {
     if !log.exists() {
         return Ok(());
@@ -341,7 +342,7 @@ fn open_sled(log: &Path, dir: &Path) -> Result<sled::Db, OpenError> {
     let config = sled::Config::new().path(log).cache_capacity(CACHE_BYTES).flush_every_ms(None);
     let damaged = |reason| OpenError::Damaged { dir: dir.to_owned(), damage: Damage::Sled(reason) };
     let deadline = Instant::now() + LET_GO;
-    // sled asserts what a damaged file breaks.
+    // A corrupt file can trigger sled's assertions.
     match catch_unwind(AssertUnwindSafe(|| open_once_free(&config, deadline))) {
         Ok(Ok(db)) => Ok(db),
         Ok(Err(sled::Error::Io(error))) => {
@@ -352,8 +353,8 @@ fn open_sled(log: &Path, dir: &Path) -> Result<sled::Db, OpenError> {
     }
 }
 
-/// A handle that was dropped may keep the file for a moment, on a thread of sled's; nobody else can have it, for the
-/// directory is locked.
+/// Retries while sled's file is locked. A dropped handle may hold the lock briefly on one of sled's threads; no other
+/// process can hold it, because the directory is locked.
 fn open_once_free(config: &sled::Config, deadline: Instant) -> sled::Result<sled::Db> {
     loop {
         match config.open() {
@@ -365,7 +366,7 @@ fn open_once_free(config: &sled::Config, deadline: Instant) -> sled::Result<sled
     }
 }
 
-/// sled tells of its lock in words only.
+/// sled reports a held lock only in the error's text.
 fn is_still_held(error: &io::Error) -> bool {
     error.to_string().contains("could not acquire lock")
 }

@@ -1,9 +1,9 @@
-//! The driver's part in snapshots: taking them for the log, giving them to peers that lack what is gone from it, and
-//! installing those of a leader.
+//! The driver's handling of snapshots: taking them to compact the log, sending them to peers that need compacted
+//! entries, and installing those from a leader.
 //!
-//! Guarantees: a snapshot is the machine between two entries with the members as of then; one that is installed replaces
-//! log and machine as a whole; a peer that needs one is sent the machine as it is, or what it was sent before while the
-//! log still goes on from that.
+//! Guarantees: a snapshot is the machine between two entries, with the members at that point. Installing one replaces
+//! both log and machine completely. A peer that needs one is sent the current machine, or the previously sent snapshot
+//! as long as the log still continues from it.
 
 use std::sync::Arc;
 
@@ -18,26 +18,26 @@ use super::{
     transport::EncodedMachine,
 };
 
-/// How long a snapshot that a peer was sent is kept for it while nothing is heard of that peer.
+/// How long a sent snapshot is kept for a peer from which no message arrives.
 const OFFER_TICKS: u64 = 200;
 
-/// Kept for peers: the one that is sent now, and the one before.
+/// How many sent snapshots are kept: the current one and the previous one.
 const OFFERS: usize = 2;
 
-/// When to take a snapshot: whichever comes first since the last.
+/// When to take a snapshot: at whichever limit is reached first since the last one.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SnapshotPolicy {
     pub(super) entries: u64,
     pub(super) bytes: usize,
 }
 
-/// A machine to be encoded, on a thread of its own, and given back by [`Driver::store_snapshot`].
+/// A machine to encode on a separate thread and pass back to [`Driver::store_snapshot`].
 pub(super) struct SnapshotWork<M> {
     pub(super) index: u64,
     pub(super) machine: M,
 }
 
-/// A snapshot of another peer.
+/// A snapshot received from another peer.
 pub(super) struct Received<M> {
     pub(super) bytes: Bytes,
     pub(super) machine: M,
@@ -50,12 +50,12 @@ impl<M: Machine> Received<M> {
 }
 
 impl<M: Machine, D: Disk> Driver<M, D> {
-    /// A MsgSnapshot whose machine is decoded already. On return it is in force, unless raft had no use for it.
+    /// Handles a MsgSnapshot whose machine is already decoded. On return it is installed, unless raft ignored it.
     pub(super) async fn receive_snapshot(&mut self, message: Message, received: Received<M>) -> Result<(), Fault> {
         if message.get_msg_type() != MessageType::MsgSnapshot || message.to != self.id() {
             return Ok(());
         }
-        // One given before is dealt with before its data goes.
+        // Finish any earlier snapshot before its data is replaced.
         self.settle().await?;
         self.received = Some(received);
         self.give(message)?;
@@ -64,7 +64,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         Ok(())
     }
 
-    /// Replaces log and machine by the snapshot that raft has just been given.
+    /// Replaces the log and the machine with the snapshot that was just passed to raft.
     pub(super) async fn install(
         &mut self,
         metadata: SnapshotMetadata,
@@ -89,7 +89,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         Ok(())
     }
 
-    /// The machine to encode, when it is time for a snapshot. One at a time. A large machine is encoded less often.
+    /// The machine to encode, if a snapshot is due. One at a time. A large machine is encoded less often.
     pub(super) fn snapshot_due(&mut self) -> Option<SnapshotWork<M>> {
         let log = self.node.store();
         let entries = self.applied - log.snapshot_index();
@@ -102,13 +102,13 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         Some(SnapshotWork { index: self.applied, machine: self.machine.clone() })
     }
 
-    /// Takes the encoded machine back; the next writes store it.
+    /// Accepts the encoded machine; the next writes store it.
     pub(super) fn store_snapshot(&mut self, index: u64, machine: Vec<u8>) {
         let conf = self.encoding.take().expect("only what was due is given back");
         self.node.mut_store().take_snapshot(index, conf, machine);
     }
 
-    /// Lets raft send the machine as it is now.
+    /// Makes the current machine available for raft to send as a snapshot.
     pub(super) fn offer_current(&mut self) {
         let (applied, conf) = (self.applied, self.conf.clone());
         let log = self.node.mut_store();
@@ -118,7 +118,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         log.offers.current = Some(metadata);
     }
 
-    /// The machine of a snapshot that raft sends: one that was sent before, or the present one.
+    /// The machine for a snapshot that raft sends: a previously sent one, or the current one.
     pub(super) fn offered(&mut self, metadata: &SnapshotMetadata) -> Arc<EncodedMachine> {
         if let Some((_, machine)) = self.offers.iter().find(|(index, _)| *index == metadata.index) {
             return machine.clone();
@@ -126,7 +126,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         assert_eq!(metadata.index, self.applied, "raft is offered the machine as it is");
         let machine = self.machine.clone();
         let machine = Arc::new(EncodedMachine::new(move || machine.encode()));
-        // Among the messages of one moment there may be others with the one sent before, to peers that it fits.
+        // Keep the previous snapshot too: other messages of the same batch may still refer to it.
         if self.offers.len() == OFFERS {
             self.offers.remove(0);
         }
@@ -135,7 +135,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         machine
     }
 
-    /// Nobody needs the snapshot any more whom the log itself serves.
+    /// Drops the sent snapshots once every responsive peer can be served from the log.
     pub(super) fn drop_offer_when_idle(&mut self) {
         if self.offers.is_empty() {
             return;

@@ -1,11 +1,11 @@
-//! What a peer knows about its cluster, for those who watch over it.
+//! A peer's view of its Raft cluster, for monitoring and membership management.
 
 use std::collections::BTreeMap;
 
 use ::raft::ProgressState;
 use roster_model::id::PeerId;
 
-/// As of the last change of roles or members; positions and progress are at most a tick old.
+/// Current as of the last change of roles or members; indexes and progress are at most one tick old.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaftStatus {
     /// This peer.
@@ -14,25 +14,25 @@ pub struct RaftStatus {
     pub leader: Option<PeerId>,
     pub commit: u64,
     pub applied: u64,
-    /// In order, as are the others. Empty: this peer waits to be contacted.
+    /// Sorted, like the other lists. Empty while this peer waits to be contacted by a leader.
     pub voters: Vec<PeerId>,
-    /// The voters before the change under way, whose majority is needed too. Empty: there is none.
+    /// The old voters of a joint configuration, whose quorum is needed too. Empty if no change is in progress.
     pub outgoing: Vec<PeerId>,
     pub learners: Vec<PeerId>,
-    /// It leads for less than a second or so: that it has not heard somebody says nothing yet.
+    /// This peer has been the leader for less than about a second, so a peer's silence means nothing yet.
     pub new_to_lead: bool,
-    /// The other peers as their leader sees them; empty where another one leads.
+    /// The replication progress of the other peers; empty unless this peer is the leader.
     pub progress: BTreeMap<PeerId, PeerProgress>,
 }
 
 impl RaftStatus {
-    /// The other voter to hand over to: one that is heard, and has most of the log. Of use where this peer leads.
+    /// The best voter to transfer the leadership to: active and most up to date. Meaningful only on the leader.
     pub fn successor(&self) -> Option<PeerId> {
         let others = self.voters.iter().filter(|voter| **voter != self.id);
         others.max_by_key(|peer| self.progress.get(peer).map(|peer| (peer.active, peer.matched))).copied()
     }
 
-    /// Before anything is known.
+    /// The initial status, before anything is known.
     pub(super) fn unknown(id: PeerId) -> Self {
         let (voters, outgoing, learners) = (Vec::new(), Vec::new(), Vec::new());
         let progress = BTreeMap::new();
@@ -43,11 +43,11 @@ impl RaftStatus {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerProgress {
-    /// The last entry it is known to have on disk.
+    /// The last entry that the peer is known to have on disk.
     pub matched: u64,
-    /// It was heard within the shortest election timeout.
+    /// A message from the peer arrived within the shortest election timeout.
     pub active: bool,
-    /// It is being sent a snapshot.
+    /// The peer is being sent a snapshot.
     pub snapshotting: bool,
 }
 
@@ -58,7 +58,7 @@ impl PeerProgress {
     }
 }
 
-/// In order.
+/// Converts the ids, sorted.
 pub(super) fn peers(ids: &[u64]) -> Vec<PeerId> {
     let mut peers: Vec<_> = ids.iter().copied().map(PeerId).collect();
     peers.sort();

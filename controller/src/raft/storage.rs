@@ -1,6 +1,6 @@
-//! The log as raft reads it.
+//! The implementation of raft's `Storage` trait for the log.
 //!
-//! A snapshot that raft is given to send is metadata only: the driver adds the machine.
+//! The snapshots that raft gets for sending contain only metadata; the driver adds the machine.
 
 use ::raft::{
     GetEntriesContext, RaftState, Storage, StorageError,
@@ -16,7 +16,7 @@ impl<D: Disk> Storage for Log<D> {
         Ok(RaftState { hard_state, conf_state: self.conf_state().clone() })
     }
 
-    /// At least one, and then as many as `max_size` bytes allow.
+    /// Returns at least one entry, and then as many as fit in `max_size` bytes.
     fn entries(
         &self,
         low: u64,
@@ -63,7 +63,8 @@ impl<D: Disk> Storage for Log<D> {
 
     fn snapshot(&self, request_index: u64, to: u64) -> ::raft::Result<Snapshot> {
         let reach = self.tail.before().0;
-        // One whose index the log no longer reaches, or that does not know the peer, would be of no use to it.
+        // A snapshot is useless to the peer if the log no longer continues from it, or if the peer is not a member in
+        // it.
         let fits = |metadata: &&SnapshotMetadata| {
             metadata.index >= reach.max(request_index) && contains(metadata.get_conf_state(), to)
         };

@@ -1,4 +1,4 @@
-//! The handle to the log: what the rest of the controller asks of it.
+//! The handle to the log, used by the rest of the controller.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -26,19 +26,19 @@ use super::{
     transport::Transport,
 };
 
-/// How many bytes of commands may be waiting or under way before proposing waits.
+/// How many bytes of commands may be queued or in flight before proposers wait.
 const QUEUED_BYTES: usize = 4 * MAX_COMMAND_BYTES;
-/// What a command counts at least, so that there cannot be too many small ones either.
+/// The minimum size that a command is charged, which also limits the number of small ones.
 const LEAST_BYTES: usize = 4 << 10;
-/// How many readers may wait for their round before reading waits.
+/// How many reads may be pending before further readers wait.
 const QUEUED_READS: usize = 4096;
 
-/// Who leads, as far as this peer knows. One that leads names itself only once it is ready to.
+/// The current leader, as far as this peer knows. A leader names itself only once it is ready to serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leadership {
     pub leader: Option<PeerId>,
     pub term: u64,
-    /// This peer leads, and has applied everything that was acknowledged before it did.
+    /// This peer is the leader, and has applied everything that was acknowledged before its term.
     pub is_self: bool,
 }
 
@@ -82,17 +82,17 @@ impl<M: Machine> std::fmt::Debug for Store<M> {
 pub struct StoreTask(JoinHandle<Result<(), Arc<Fault>>>);
 
 impl StoreTask {
-    /// Waits until the driver has ended: well after `shutdown` or once every [`Store`] is gone, otherwise with what
-    /// made it stop. The directory is free again then.
+    /// Waits until the driver has stopped. Returns `Ok` after `shutdown` or once every [`Store`] is dropped, and
+    /// otherwise the fault that stopped it. The directory is then unlocked.
     pub async fn ended(self) -> Result<(), Arc<Fault>> {
-        // It ends without a word only by a panic.
+        // Joining fails only if the task panicked.
         self.0.await.unwrap_or_else(|_| Err(Arc::new(Fault::Ended)))
     }
 }
 
 impl<M: Machine> Store<M> {
-    /// Opens the store, or makes an empty one. A sole voter leads on return and has applied everything that was ever
-    /// acknowledged; another peer has applied what it knows to be committed. Runs until `shutdown`.
+    /// Opens the store, or creates an empty one. On return, a sole voter is the leader and has applied everything that
+    /// was ever acknowledged; any other peer has applied what it knows to be committed. Runs until `shutdown`.
     pub async fn open(
         config: StoreConfig,
         transport: impl Transport,
@@ -106,41 +106,42 @@ impl<M: Machine> Store<M> {
         Ok((store, StoreTask(task)))
     }
 
-    /// Logs the command and applies it. Returns once it is committed (flushed to disk by a majority of the voters) and
-    /// applied here, with its version and what applying it returned; [`Self::read`] shows it from then on.
+    /// Logs the command and applies it. Returns once it is committed (flushed to disk by a quorum of voters) and
+    /// applied here, with its version and the result of applying it; [`Self::read`] shows it from then on.
     ///
-    /// Only the leader does this. Waits while too much is under way. When the returned future is dropped the command
-    /// may still be applied.
+    /// Works only on the leader. Waits while too many commands are in flight. If the returned future is dropped, the
+    /// command may still be applied.
     pub async fn propose(&self, command: M::Command) -> Result<(Version, M::Output), ProposeError> {
         let command = M::encode_command(&command);
         if command.len() > MAX_COMMAND_BYTES {
             return Err(ProposeError::TooLarge { bytes: command.len(), limit: MAX_COMMAND_BYTES });
         }
         let size = u32::try_from(command.len().max(LEAST_BYTES)).expect("a command is far smaller than 4 GiB");
-        // Given back when the answer is there.
+        // The permit is released when the response arrives.
         let Ok(_budget) = self.budget.acquire_many(size).await else { return Err(self.why_ended().into()) };
         self.ask(|answer| Request::Propose { command, answer }).await
     }
 
-    /// The machine as of the last applied batch of commands. On the leader that is everything it has answered.
+    /// The machine as of the last applied batch of commands. On the leader, that includes everything it has
+    /// acknowledged.
     pub fn read(&self) -> Arc<M> {
         self.published.borrow().clone()
     }
 
-    /// A machine that holds everything any peer has acknowledged before this call: a round of ReadIndex, which those
-    /// who ask at the same time share. On any peer.
+    /// A linearizable read: the machine includes everything that any peer acknowledged before this call. Concurrent
+    /// callers share one ReadIndex round. Works on any peer.
     pub async fn read_index(&self) -> Result<Arc<M>, ReadError> {
         let Ok(_place) = self.readers.acquire().await else { return Err(self.why_ended().into()) };
         self.ask(|answer| Request::Read { answer }).await
     }
 
-    /// Changes who belongs to the cluster; returns once that is in force. Several changes at once happen together, by
-    /// way of a joint configuration. Only the leader does this.
+    /// Changes the cluster's members; returns once the change is in effect. Several changes take effect together,
+    /// through a joint configuration. Works only on the leader.
     pub async fn change_members(&self, changes: Vec<MemberChange>) -> Result<(), MembersError> {
         self.ask(|answer| Request::ChangeMembers { changes, answer }).await
     }
 
-    /// Hands the leadership to another voter; returns once that one leads.
+    /// Transfers the leadership to another voter; returns once that voter is the leader.
     pub async fn transfer_leadership(&self, to: PeerId) -> Result<(), MembersError> {
         self.ask(|answer| Request::TransferLeadership { to, answer }).await
     }
@@ -158,24 +159,24 @@ impl<M: Machine> Store<M> {
         self.status.clone()
     }
 
-    /// Since when this peer knows of no leader, or since it was opened; `None` while there is one. What it holds is no
-    /// newer than that.
+    /// Since when this peer has known no leader (at the earliest, since it was opened); `None` while there is one. Its
+    /// state is no newer than that.
     pub fn vacant_since(&self) -> Option<SystemTime> {
         *self.vacant_since.borrow()
     }
 
-    /// Takes a message that another peer's [`Transport::send`] was given. Waits while too many are queued, which is to
-    /// hold up the stream it came by.
+    /// Delivers a message that another peer passed to [`Transport::send`]. Waits while the queue is full, which applies
+    /// backpressure to the sender's stream.
     pub async fn step(&self, message: &[u8]) -> Result<(), StepError> {
         let message = self.decode(message)?;
         self.arrive(Arrival::Message(message)).await
     }
 
-    /// Takes what another peer's [`Transport::send_snapshot`] was given, `data` being the machine's bytes. Returns once
-    /// it is on disk and in force, or was found to be of no use.
+    /// Delivers a snapshot that another peer passed to [`Transport::send_snapshot`]; `data` is the encoded machine.
+    /// Returns once it is on disk and installed, or raft has ignored it.
     pub async fn receive_snapshot(&self, message: &[u8], data: Bytes) -> Result<(), StepError> {
         let message = self.decode(message)?;
-        // As long as the machine is large.
+        // Decoding takes time proportional to the machine's size.
         let received = tokio::task::spawn_blocking(move || Received::decode(data).map(Box::new));
         let received = received.await.map_err(|panic| StepError::Undecodable(Undecodable::new(panic)))??;
         let (done, installed) = oneshot::channel();
@@ -183,14 +184,15 @@ impl<M: Machine> Store<M> {
         installed.await.map_err(|_| StepError::Ended)
     }
 
-    /// The transport could not reach the peer. Not to be waited for: it will fail again.
+    /// Reports that the transport could not reach the peer. Dropped if the queue is full: the next failure reports it
+    /// again.
     pub fn report_unreachable(&self, peer: PeerId) {
         drop(self.arrivals.try_send(Arrival::Unreachable { peer: peer.0 }));
     }
 
-    /// What became of a snapshot that [`Transport::send_snapshot`] was given.
+    /// Reports the result of a snapshot passed to [`Transport::send_snapshot`].
     pub async fn report_snapshot(&self, peer: PeerId, ok: bool) {
-        // Once the driver has ended nothing waits for it.
+        // A stopped driver does not need the report.
         drop(self.arrive(Arrival::SnapshotSent { peer: peer.0, ok }).await);
     }
 

@@ -1,13 +1,14 @@
-//! The entries just before the log's snapshot, in memory only, for followers that lag behind a little: without them
-//! each snapshot would send everybody who misses one message a snapshot too.
+//! The entries just before the log's snapshot, kept in memory only, for followers that lag slightly. Without them,
+//! every compaction would force a snapshot transfer to any follower that missed one message.
 
 use std::collections::VecDeque;
 
 use super::record::Link;
 
-/// While a snapshot is being sent, which is worth nothing without the entries after it, so many times more are kept.
+/// The size limit is multiplied by this while a snapshot is being sent, because it is useless without the entries after
+/// it.
 const WHILE_SENDING: usize = 8;
-/// What an entry costs beside its bytes.
+/// The memory that an entry takes in addition to its encoded bytes.
 const ENTRY_OVERHEAD: usize = 192;
 
 #[derive(Debug, Default)]
@@ -19,7 +20,7 @@ pub(super) struct Tail {
 }
 
 impl Tail {
-    /// Of a log whose first entry follows that of index and term `before`.
+    /// An empty tail. `before` is the index and term of the entry that precedes its first one.
     pub(super) fn new(before: (u64, u64)) -> Self {
         Self { before, ..Self::default() }
     }
@@ -32,13 +33,13 @@ impl Tail {
         self.links.get(usize::try_from(index.checked_sub(self.before.0 + 1)?).ok()?)
     }
 
-    /// `link` follows the last.
+    /// Appends `link`, which must follow the last entry.
     pub(super) fn push(&mut self, link: Link) {
         self.size += link.length + ENTRY_OVERHEAD;
         self.links.push_back(link);
     }
 
-    /// Lets go of the oldest that are more than `bytes`.
+    /// Drops the oldest entries until the rest fits in `bytes`.
     pub(super) fn trim(&mut self, bytes: usize, sending: bool) {
         let limit = if sending { WHILE_SENDING * bytes } else { bytes };
         while let Some(Link { entry, length, .. }) = self.links.front() {

@@ -1,4 +1,4 @@
-//! The log driven by a toy machine: on sled, and on a disk that crashes and lies.
+//! Tests of the log with a toy state machine: on sled, and on a simulated disk that crashes and corrupts data.
 
 mod cluster;
 mod crash;
@@ -14,7 +14,7 @@ use roster_model::id::Version;
 
 use super::{Machine, Undecodable};
 
-/// For tests that do one thing after the other.
+/// Blocks on a future, for sequential tests.
 trait Now: Future + Sized {
     fn now(self) -> Self::Output {
         futures::executor::block_on(self)
@@ -23,7 +23,7 @@ trait Now: Future + Sized {
 
 impl<F: Future> Now for F {}
 
-/// Remembers every word it was given, with its version.
+/// A state machine that stores every word it is given, with its version.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Words(imbl::Vector<(u64, String)>);
 

@@ -1,4 +1,4 @@
-//! What the driver does as time passes.
+//! The driver's handling of ticks.
 
 use ::raft::{INVALID_ID, StateRole, eraftpb::ConfState};
 
@@ -8,11 +8,12 @@ use super::{
     driver::{Driver, ELECTION_TICKS},
 };
 
-/// Between two attempts to find out whether the others would vote.
+/// Ticks between two pre-vote attempts.
 const ASK_AGAIN_TICKS: usize = 2;
 
 impl<M: Machine, D: Disk> Driver<M, D> {
-    /// A learner takes no part in elections, by which the others notice that their leader has gone. By then they have.
+    /// Makes a learner forget a silent leader. Voters notice that through elections, in which a learner takes no part;
+    /// after two election timeouts they have.
     fn forget_silent_leader(&mut self) {
         let raft = &mut self.node.raft;
         let is_learner = raft.state == StateRole::Follower && !raft.promotable();
@@ -21,7 +22,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         }
     }
 
-    /// One step of raft's clock; [`Self::settle`] is to follow.
+    /// Advances raft's clock by one tick; call [`Self::settle`] afterwards.
     pub(super) fn tick(&mut self) {
         self.now += 1;
         self.node.tick();
@@ -38,24 +39,24 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         self.after_input();
     }
 
-    /// Another voter whose clock is a little behind still holds to the leader that is gone, and says nothing. To ask
-    /// whether it would vote binds nobody: it is asked again soon, not after a whole election timeout.
+    /// Retries a pre-vote. A voter whose clock is slightly behind still trusts the dead leader and ignores the request.
+    /// A pre-vote commits no peer to anything, so it is retried soon instead of after a whole election timeout.
     fn ask_again_for_votes(&mut self) {
         let raft = &mut self.node.raft;
         if raft.state == StateRole::PreCandidate && raft.election_elapsed >= ASK_AGAIN_TICKS {
             raft.election_elapsed = 0;
-            // What fails here fails again at the next message, where it is told; raft's own tick does the same.
+            // An error here recurs with the next message and is reported then; raft's own tick ignores it too.
             let _ = self.node.campaign();
         }
     }
 
-    /// Whether the clock matters: there is anybody to hear from, or this one, left alone, has yet to stand for election,
-    /// or somebody waits to read.
+    /// Whether the driver needs ticks: there are other members, or this peer is alone and has yet to campaign, or a
+    /// read is pending.
     pub(super) fn needs_ticks(&self) -> bool {
         let ConfState { voters, learners, voters_outgoing, .. } = &self.conf;
         let is_other = |peer: &u64| *peer != self.id();
         let knows_others = voters.iter().chain(learners).chain(voters_outgoing).any(is_other);
-        // One that joins knows of nobody but its leader, and votes for another only once that one is silent.
+        // A joining peer knows only its leader, and votes for another candidate only after that leader has timed out.
         let may_stand = !self.is_leader() && (!voters.is_empty() || self.leader().is_some());
         knows_others || may_stand || self.reads.are_awaited()
     }

@@ -1,4 +1,4 @@
-//! The seam to the network: what carries raft's messages, and what carries a snapshot beside them.
+//! The interface to the network, which carries Raft messages and, separately, snapshots.
 
 use std::{
     fmt,
@@ -8,20 +8,20 @@ use std::{
 use ::raft::eraftpb::Message;
 use bytes::Bytes;
 
-/// Takes the driver's messages to the peers they name in `to`. Raft copes with what is lost, doubled or late.
+/// Delivers the driver's messages to the peers named in `to`. Raft tolerates lost, duplicated and late messages.
 pub trait Transport: Send + 'static {
-    /// Never blocks: what cannot be queued is dropped. Never holds a MsgSnapshot.
+    /// Never blocks: messages that cannot be queued are dropped. `messages` never contains a MsgSnapshot.
     fn send(&mut self, messages: Vec<Message>);
 
-    /// A MsgSnapshot without its data, which `machine` has. Never blocks. Whatever becomes of it is to be reported
-    /// ([`super::Store::report_snapshot`]): raft sends that peer nothing else meanwhile.
+    /// Sends a MsgSnapshot, whose data is in `machine` instead of the message. Never blocks. The result must be
+    /// reported ([`super::Store::report_snapshot`]), because raft sends that peer nothing else until then.
     ///
-    /// After a failure the same snapshot is sent again as long as the log goes on from it, so that a transfer can be
-    /// resumed: the same index and the same bytes.
+    /// After a failure the same snapshot (same index, same bytes) is sent again as long as the log continues from it,
+    /// so that a transfer can be resumed.
     fn send_snapshot(&mut self, message: Message, machine: Arc<EncodedMachine>);
 }
 
-/// For a peer that is alone: there is nobody to send to.
+/// The transport of a single peer, which has no other peers to send to.
 #[derive(Clone, Copy, Debug)]
 pub struct Alone;
 
@@ -44,7 +44,8 @@ impl EncodedMachine {
         Self { encode: Mutex::new(Some(Box::new(encode))), bytes: OnceLock::new() }
     }
 
-    /// The first call encodes, which takes as long as the machine is large: not for a runtime's thread.
+    /// The first call encodes the machine, which takes time proportional to its size: do not call it on an async
+    /// runtime thread.
     pub fn bytes(&self) -> Bytes {
         let encode = || {
             let encode = self.encode.lock().unwrap_or_else(PoisonError::into_inner).take();

@@ -1,25 +1,26 @@
-//! The witness: a small file beside the log that says up to which write sled is known to have everything.
+//! The witness: a small file next to the log that records the last write that sled is known to have. It detects lost
+//! writes.
 //!
-//! sled recovers what it can: a log whose tail is gone opens as a shorter, consistent one, and nothing inside it can
-//! tell an acknowledged tail from one that was still being written. The witness can. It is flushed after sled is, so at
-//! any crash the log, with what the journal holds after it, is at the witness's write or a later one.
+//! sled recovers what it can: a log whose tail is missing opens as a shorter, consistent one, and sled cannot
+//! distinguish a lost acknowledged tail from one that was still being written. The witness can. It is flushed after
+//! sled, so after any crash the log plus the journal must be at the witness's write or a later one.
 //!
-//! Two slots are written in turn, each in a block of its own, so that a torn write leaves the one before. The blocks
-//! are written over in place: nothing but data is flushed.
+//! Two slots are written alternately, each in its own block, so that a torn write leaves the previous one intact. The
+//! blocks are overwritten in place, so a flush writes no metadata.
 
 use super::{
     error::Damage,
     record::{Fields, Head, seal, unseal},
 };
 
-/// The distance of the slots: no write to one touches the other's block.
+/// The distance between the slots, so that a write to one never touches the other's block.
 pub(super) const SLOT_BYTES: usize = 4096;
 pub(super) const FILE_BYTES: usize = 2 * SLOT_BYTES;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Witness {
     pub(super) store: u64,
-    /// Of the last batch that sled had flushed; 0 before the first.
+    /// The sequence of the last batch that sled had flushed; 0 before the first.
     pub(super) sequence: u64,
     pub(super) last_index: u64,
     /// CRC-32 of that batch's head.
@@ -36,7 +37,7 @@ impl Witness {
         }
     }
 
-    /// Where in the file its slot begins.
+    /// The file offset of this witness's slot.
     pub(super) fn offset(&self) -> u64 {
         (self.sequence % 2) * SLOT_BYTES as u64
     }
@@ -50,7 +51,7 @@ impl Witness {
         seal(b"witness", &payload)
     }
 
-    /// The later of a file's slots that are whole.
+    /// The newer of the file's intact slots.
     pub(super) fn from_file(file: &[u8]) -> Result<Self, Damage> {
         let slot = |at: usize| Self::from_slot(file.get(at..)?);
         [slot(0), slot(SLOT_BYTES)]
@@ -65,7 +66,7 @@ impl Witness {
         Some(Self { store: fields.u64()?, sequence: fields.u64()?, last_index: fields.u64()?, head: fields.u32()? })
     }
 
-    /// Whether the log's head is one that may follow this witness: the attested one, or a later one.
+    /// Checks that the log's head is the one that this witness records, or a later one.
     pub(super) fn check(&self, head: Option<&Head>) -> Result<(), Damage> {
         let Some(head) = head else {
             return match self.sequence {

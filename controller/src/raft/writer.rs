@@ -1,6 +1,6 @@
-//! The thread that writes the journal: a flush takes a while, in which whoever waits for it does other things.
+//! The thread that writes the journal, so that the caller's thread can do other work during a flush.
 //!
-//! Guarantees: batches are written one by one, in the order they came; after a failure nothing more is written.
+//! Guarantees: batches are written one at a time, in arrival order; after a failure nothing more is written.
 
 use std::{
     path::PathBuf,
@@ -20,7 +20,7 @@ use super::{
 
 #[derive(Debug)]
 pub(super) struct Writer {
-    /// Until it is dropped.
+    /// `None` only during drop.
     jobs: Option<mpsc::SyncSender<Job>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -32,12 +32,12 @@ struct Job {
     done: oneshot::Sender<Result<(), DiskError>>,
 }
 
-/// What the thread has.
+/// State owned by the journal's writer thread.
 #[derive(Debug)]
 pub(super) struct Desk {
     pub(super) journal: Journal,
     pub(super) checkpointer: Arc<Checkpointer>,
-    /// sled is given what is left of one of the journal's files when so much of the other is used.
+    /// The previous journal segment is checkpointed into sled when this many bytes of the current one are used.
     pub(super) hand_over_at: u64,
 }
 
@@ -48,7 +48,7 @@ impl Writer {
             while let Ok(Job { batch, witness, done }) = inbox.recv() {
                 let written = desk.write(batch, witness);
                 let failed = written.is_err();
-                // Whoever asked may have gone.
+                // The receiver may have been dropped.
                 drop(done.send(written));
                 if failed {
                     return;
@@ -59,7 +59,7 @@ impl Writer {
         Ok(Self { jobs: Some(jobs), thread: Some(thread) })
     }
 
-    /// The batch is on its way on return, and on the disk for good once the future is done.
+    /// Submits the batch before returning. It is durable once the future completes.
     pub(super) fn write(
         &mut self,
         batch: Batch,
@@ -67,7 +67,7 @@ impl Writer {
     ) -> impl Future<Output = Result<(), DiskError>> + Send + use<> {
         let (done, written) = oneshot::channel();
         let jobs = self.jobs.as_ref().expect("it is there until it is dropped");
-        // A thread that has ended drops what it is to tell.
+        // If the thread has exited, `done` is dropped, and the future below reports the failure.
         drop(jobs.send(Job { batch, witness, done }));
         async move {
             written.await.unwrap_or_else(|_| {

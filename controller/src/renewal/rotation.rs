@@ -1,4 +1,5 @@
-//! Replaces the authority: the new one signs at once, vouched for by the old one, which goes when everybody has renewed.
+//! CA rotation: the new CA signs immediately, cross-signed by the old one, which is removed once all holders have
+//! renewed.
 
 use std::time::Duration;
 
@@ -11,9 +12,10 @@ use crate::{
     status::chain,
 };
 
-/// After the last renewal: its answer may have been lost, and the holder asks again with what the old one signed.
+/// Grace period after the last renewal: its response may have been lost, and the holder then retries with its old
+/// certificate.
 const GRACE: Duration = Duration::from_secs(10);
-/// Named in a refusal; the others are counted.
+/// Maximum holders named in an error; the rest are counted.
 const NAMED: usize = 5;
 
 #[derive(Debug, thiserror::Error)]
@@ -31,7 +33,7 @@ pub(crate) enum RotateError {
     Change(#[from] ChangeError),
 }
 
-/// For the leader, one at a time: two would lose each other's.
+/// Call on the leader only, and not concurrently: two rotations would overwrite each other's CA.
 pub(crate) async fn begin_rotation(cluster: &Cluster) -> Result<(), RotateError> {
     let state = cluster.read();
     if state.security.authorities.len() > 1 {
@@ -48,7 +50,7 @@ pub(crate) async fn begin_rotation(cluster: &Cluster) -> Result<(), RotateError>
     Ok(())
 }
 
-/// Drops the old authority once nobody needs it. Whoever leads does this; nothing happens elsewhere.
+/// Removes the old CA once no holder needs it. Does nothing except on the leader.
 pub(super) async fn end_rotation(cluster: &Cluster) {
     let state = cluster.read();
     let [signs, _, ..] = &state.security.authorities[..] else { return };
@@ -61,7 +63,7 @@ pub(super) async fn end_rotation(cluster: &Cluster) {
     {
         return;
     }
-    // What the old one said of its successor proves nothing any more.
+    // The old CA's cross-signature no longer proves anything.
     let mut last = signs.clone();
     last.cross = None;
     match cluster.change(Command::SetAuthorities { authorities: vec![last] }).await {
@@ -70,7 +72,7 @@ pub(super) async fn end_rotation(cluster: &Cluster) {
     }
 }
 
-/// While the authority is being replaced: who holds only a certificate of the old one.
+/// During a rotation, the holders that have only a certificate from the old CA.
 pub(crate) fn yet_to_renew(state: &ClusterState, now: Timestamp) -> impl Iterator<Item = &Holder> {
     let signs = state.security.signing().filter(|_| state.security.authorities.len() > 1);
     let signer = signs.map(|signs| roster_tls::fingerprint(&signs.certificate));

@@ -1,7 +1,10 @@
-//! One command turns one state into the next.
+//! Applies one command to the state.
 //!
-//! Every command works on a copy (which is cheap), so that a refusal in its middle leaves nothing behind. All writes
-//! go through [`Edit`], which keeps the indexes and the nodes' generations in step.
+//! Every command works on a copy (which is cheap), so that a refusal halfway leaves no trace. All writes go through
+//! [`Edit`], which keeps the indexes and the nodes' generations consistent.
+//!
+//! Event messages and the strings inside a refusal are part of the replicated state, which controllers of different
+//! releases must compute identically. Do not reword them here: `api::events` rewords events for display.
 
 mod autoscale;
 mod brake;
@@ -47,13 +50,13 @@ use super::{
     requests::Answered,
 };
 
-/// What became of a command.
+/// The result of applying a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
-    /// Of the command; of the first one, when its request had come before.
+    /// The command's version. For a repeated request, the version of its first occurrence.
     pub version: Version,
     pub outcome: Outcome,
-    /// What to tell those who watch; the state keeps them too.
+    /// The events to send to watchers; the state stores them too.
     pub events: Vec<Event>,
 }
 
@@ -102,7 +105,7 @@ impl ClusterState {
         Applied { version, outcome, events: Vec::new() }
     }
 
-    /// What one change of a plan would make of this state, without its events.
+    /// Applies one change of a plan to this state without recording events, for planning.
     pub(crate) fn rehearse(&mut self, at: Timestamp, change: &Change) {
         let version = self.version;
         let mut edit = Edit::new(self, version, at);
@@ -112,7 +115,7 @@ impl ClusterState {
 
     fn raise_bases(&mut self, version: Version, command: &Command) {
         match command {
-            // Neither specs nor nodes.
+            // These change neither specs nor nodes.
             Command::Report { .. }
             | Command::InitCluster { .. }
             | Command::PutController { .. }
@@ -133,9 +136,9 @@ impl ClusterState {
             | Command::EndFaults { .. }
             | Command::KeepIncidents { .. }
             | Command::UseFilesKey { .. } => {}
-            // People's plans hold: it says how many, not what or where.
+            // Users' plans stay valid: these change how many tasks run, not specs or nodes.
             Command::ApplyPlan { .. } | Command::Autoscale { .. } => self.plan_base = version,
-            // Users' plans hold too: each apply asks the nodes again.
+            // Users' plans stay valid here too, because each apply queries the nodes again.
             Command::NoteFindings { .. } => self.plan_base = version,
             Command::PutStack { .. }
             | Command::RemoveStack { .. }
@@ -180,7 +183,7 @@ struct Edit<'a> {
     events: Vec<Event>,
     changed: bool,
     silent: bool,
-    /// Networks of which the nodes on them are to be told something new.
+    /// Networks whose members or settings changed, so that the nodes on them need new assignments.
     renamed: BTreeSet<NetworkName>,
 }
 
@@ -315,7 +318,7 @@ impl<'a> Edit<'a> {
         self.state.nodes.insert(node.id.clone(), Arc::new(node));
     }
 
-    /// Writes a task that is there already, or the newest of its slot.
+    /// Updates an existing task, or adds one as the newest of its slot.
     fn put_task(&mut self, task: Task) {
         self.changed = true;
         let before = self.state.tasks.get(&task.id).cloned();
@@ -342,7 +345,7 @@ impl<'a> Edit<'a> {
         self.note_volumes(&task);
     }
 
-    /// Forgets a task that has ended.
+    /// Removes a terminated task.
     fn drop_task(&mut self, id: &TaskId) {
         let Some(task) = self.state.tasks.remove(id) else { return };
         self.changed = true;
@@ -356,7 +359,7 @@ impl<'a> Edit<'a> {
         }
     }
 
-    /// Forgets the task specs that neither a task nor the next task of the service needs.
+    /// Removes the task specs that no existing task, new task or rollback of the service needs.
     fn drop_unused_specs(&mut self, id: &ServiceId) {
         let Some(service) = self.state.services.get(id) else { return };
         if service.specs.len() <= 1 {

@@ -1,4 +1,4 @@
-//! What a node is told about its tasks.
+//! The assignment set: the tasks and networks that are sent to a node.
 
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
@@ -16,7 +16,7 @@ use roster_model::{
 use super::{ClusterState, Service, Volume};
 
 impl ClusterState {
-    /// Everything the node should run or is still to stop. Empty, of generation 0, for a node that never registered.
+    /// Everything the node should run or still has to stop. Empty, with generation 0, for a node that never registered.
     pub fn assignment_set(&self, id: &NodeId) -> AssignmentSet {
         let node = self.nodes.get(id);
         let generation = node.map_or(Version(0), |node| node.generation);
@@ -60,7 +60,8 @@ impl ClusterState {
     }
 }
 
-/// Sources in which the service has data on the node are not created if they are absent.
+/// Disables `create_source` for bind mounts in which the service has data on the node, so that it does not start
+/// without that data.
 fn requiring_data(service: &Service, node: &NodeId, mut spec: Arc<TaskSpec>) -> Arc<TaskSpec> {
     // Hosts empty these when they boot.
     let is_temporary = |source: &Path| ["/tmp", "/run", "/var/run"].iter().any(|top| source.starts_with(top));
@@ -78,7 +79,7 @@ fn requiring_data(service: &Service, node: &NodeId, mut spec: Arc<TaskSpec>) -> 
 }
 
 impl Service {
-    /// The services of its stack that it needs until it has stopped.
+    /// The services of the same stack that this one needs until it has stopped.
     pub fn stops_before(&self) -> impl Iterator<Item = &ServiceName> {
         self.spec.depends_on.keys().chain(self.spec.task.shares_with())
     }

@@ -1,4 +1,4 @@
-//! The bytes of snapshots and log entries: MessagePack with field names behind a small header.
+//! The encoding of snapshots and log entries: a small header, then MessagePack with field names.
 //!
 //! Equal values have equal bytes (every map is ordered), so peers may compare states by digest. A field may be added
 //! with a serde default without a new format number; anything else needs one.
@@ -31,7 +31,7 @@ const SNAPSHOT_MAGIC: &[u8] = b"roster-state";
 const SNAPSHOT_FORMAT: u8 = 1;
 const ENTRY_FORMAT: u8 = 1;
 
-/// Stored bytes that are not what they should be.
+/// Why a snapshot or log entry cannot be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
     #[error("these {length} bytes are not a snapshot of a cluster's state")]
@@ -194,7 +194,7 @@ impl ClusterState {
                 let missing = format!("task {} runs a spec of service {} that is missing", task.id, task.service);
                 return Err(CodecError::Inconsistent(missing));
             }
-            // A node that was removed lives on in the history of its tasks.
+            // Terminated tasks may still name a node that was removed.
             let ended = task.status.state.is_terminal();
             if let Some(node) = task.node.as_ref().filter(|node| !ended && !self.nodes.contains_key(*node)) {
                 let missing = format!("task {} is bound to node {node}, which is missing", task.id);

@@ -1,4 +1,4 @@
-//! What the log holds. Moments, ids and randomness are part of a command: minted before it is proposed.
+//! The commands in the log. Timestamps, ids and random values are part of a command, generated before it is proposed.
 
 mod refusal;
 
@@ -27,11 +27,11 @@ use super::{
     AuthorityRecord, Directory, Grant, Holder, OneOff, Record, Secret, TokenRole, UserRole, controllers::Settings,
 };
 
-/// A command with the moment it was proposed.
+/// A command with the time at which it was proposed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     pub at: Timestamp,
-    /// The id that the client gave its request: the same one again does nothing and is answered as before.
+    /// The client's idempotency key: a repeated request has no effect and gets the original outcome.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<String>,
     pub command: Command,
@@ -47,14 +47,14 @@ impl Entry {
 pub enum Command {
     PutStack {
         stack: StackSpec,
-        /// Also take down the stack's services that are not in it.
+        /// Also remove the stack's services that are not in `stack`.
         prune: bool,
         /// Refuse when specs or nodes changed since this version.
         base: Option<Version>,
-        /// For the stack's history.
+        /// The revision to add to the stack's history.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         record: Option<Record>,
-        /// What the nodes already have of the stack's data.
+        /// The stack's data that the nodes already have.
         #[serde(default, skip_serializing_if = "Findings::is_empty")]
         found: Box<Findings>,
     },
@@ -64,39 +64,39 @@ pub enum Command {
     RemoveService {
         service: ServiceId,
     },
-    /// All or none.
+    /// Scales all of the services, or none.
     Scale {
         replicas: BTreeMap<ServiceId, u32>,
     },
-    /// The number of replicas that a service's load asks for (`x-autoscale`), in words why. Nothing happens where it no
-    /// longer has as many as it was measured with.
+    /// Sets the replica count that a service's load calls for (`x-autoscale`); `why` is the explanation for the user.
+    /// Ignored if the service no longer has `from` replicas, the count that was measured.
     Autoscale {
         service: ServiceId,
         from: u32,
         to: u32,
         why: String,
     },
-    /// Why a service's load cannot be told; `None`: it can again.
+    /// Records why a service's load cannot be measured; `None` when it can again.
     SetUnmeasured {
         service: ServiceId,
         why: Option<String>,
     },
-    /// Replaces every task of the services, as an update does, and these single tasks at once. All or none.
+    /// Replaces every task of `services` as an update does, and the individual `tasks` at once. All or none.
     Restart {
         services: BTreeSet<ServiceId>,
         tasks: BTreeSet<TaskId>,
     },
-    /// All or none.
+    /// Pauses, resumes or undoes the rollouts of all of the services, or none.
     ChangeRollout {
         services: BTreeSet<ServiceId>,
         action: RolloutAction,
         by: String,
     },
-    /// Spreads the services evenly, also where that is not done by itself. All or none.
+    /// Spreads the services evenly, even if automatic rebalancing is off. All or none.
     Rebalance {
         services: BTreeSet<ServiceId>,
     },
-    /// One of no stack.
+    /// Creates a network that belongs to no stack.
     CreateNetwork {
         name: NetworkName,
         spec: Box<NetworkSpec>,
@@ -104,34 +104,33 @@ pub enum Command {
     RemoveNetwork {
         name: NetworkName,
     },
-    /// A task that runs once, in the record of a service of its own.
+    /// Runs a one-off task, stored as a separate service record.
     RunOnce {
         service: ServiceId,
         one_off: OneOff,
         spec: Box<ServiceSpec>,
     },
-    /// Tasks that run stand still from now on, or go on. All or none; those that have ended are passed over.
+    /// Pauses or unpauses running tasks. All or none; terminated tasks are skipped.
     SetPaused {
         tasks: BTreeSet<TaskId>,
         paused: bool,
     },
-    /// A node that is Down, or new, is not Ready by that: it must settle first.
+    /// Registers a node. This does not make a new or Down node Ready: it must settle first.
     RegisterNode {
         node: NodeId,
         description: Box<NodeDescription>,
     },
-    /// All at once: together they may engage the brake before anything is moved off one of them. Those that are
-    /// unknown or Down already are passed over.
+    /// Marks nodes as Down in one command, so that they can engage the brake before any task is rescheduled. Nodes that
+    /// are unknown or already Down are skipped.
     SetNodesDown {
         nodes: Vec<NodeId>,
     },
-    /// How much there really is to do on nodes, as [`roster_model::node::Node::busy`] has it. Unknown ones are passed
-    /// over.
+    /// Records the measured load of nodes, as in [`roster_proto::node::Node::busy`]. Unknown nodes are skipped.
     SetNodesBusy {
         nodes: BTreeMap<NodeId, u8>,
     },
-    /// What the node must no longer run by its set of this generation has ended: it is Ready, unless the set has
-    /// changed since.
+    /// The node has stopped everything that its assignment set of this generation excludes. It becomes Ready, unless
+    /// the set has changed since.
     SettleNode {
         node: NodeId,
         generation: Version,
@@ -144,12 +143,12 @@ pub enum Command {
         node: NodeId,
         availability: Availability,
     },
-    /// Nothing is moved off the node until then, although it may not answer.
+    /// No task is moved off the node before `until`, even if it is unreachable.
     BeginMaintenance {
         node: NodeId,
         until: Timestamp,
     },
-    /// People say that the host is off. Refused while the node answers.
+    /// The user confirms that the host is powered off. Refused while the node is Ready.
     FenceNode {
         node: NodeId,
     },
@@ -159,33 +158,33 @@ pub enum Command {
         put: BTreeMap<String, String>,
         remove: Vec<String>,
     },
-    /// Forgets the node, gives up its tasks, and refuses its certificates.
+    /// Removes the node, orphans its tasks, and revokes its certificates.
     RemoveNode {
         node: NodeId,
-        /// Although tasks may still run there.
+        /// Remove it even if tasks may still run there.
         force: bool,
     },
-    /// Nothing happens to a node that is Ready again.
+    /// Records that the node's leases have expired. Ignored if it is Ready again.
     SetNodeFenced {
         node: NodeId,
     },
-    /// By hand. Nothing happens when it is not engaged.
+    /// Releases the brake (the rescheduling pause) manually. Ignored if it is not engaged.
     ReleaseBrake,
-    /// By hand. Nothing happens when it is there already.
+    /// Creates a volume that belongs to no stack. Ignored if the same volume already exists.
     CreateVolume {
         volume: VolumeName,
         spec: VolumeSpec,
     },
-    /// Their data is to be removed, by whoever proposes it: nobody may begin to use them. All or none.
+    /// Blocks new uses of the volumes; the proposer then deletes their data. All or none.
     BeginRemovingVolumes {
         volumes: BTreeSet<VolumeName>,
         force: bool,
     },
-    /// Their data is gone.
+    /// Removes the records of volumes whose data has been deleted.
     ForgetVolumes {
         volumes: BTreeSet<VolumeName>,
     },
-    /// The node got data of the volume by hand.
+    /// Records that data was imported into the volume on the node.
     FillVolume {
         volume: VolumeName,
         node: NodeId,
@@ -194,43 +193,43 @@ pub enum Command {
         found: Findings,
     },
 
-    /// Its node is about to be told. Nothing happens when it is there already.
+    /// Records a fault before it is sent to its node. Ignored if it already exists.
     BeginFault {
         fault: Box<Fault>,
     },
-    /// Those that are gone already are passed over.
+    /// Ends faults; those that have already ended are skipped.
     EndFaults {
         faults: BTreeSet<FaultId>,
         end: FaultEnd,
     },
 
-    /// Failures that are over.
+    /// Stores resolved failures.
     KeepIncidents {
         incidents: Vec<Incident>,
     },
 
-    /// A secret or config of no stack.
+    /// Creates a secret or config that belongs to no stack.
     CreateFile {
         file: FileId,
         sealed: Sealed,
-        /// Where there is one, it gets this content.
+        /// Replace the content if the file already exists.
         replace: bool,
     },
-    /// All or none.
+    /// Removes all of the secrets and configs, or none.
     RemoveFiles {
         files: Vec<FileId>,
     },
-    /// What contents are sealed with. Nothing happens when there is a key already.
+    /// Sets the key that secrets and configs are encrypted with. Ignored if there is a key already.
     UseFilesKey {
         id: String,
     },
 
-    /// Once in a cluster's life.
+    /// Initialises the cluster; allowed only once.
     InitCluster {
         cluster: ClusterId,
         authority: AuthorityRecord,
     },
-    /// A controller joins, or is somewhere else or runs another release than before.
+    /// A controller joins, or its address or release has changed.
     PutController {
         id: PeerId,
         name: ControllerName,
@@ -238,30 +237,30 @@ pub enum Command {
         release: String,
         #[serde(default)]
         protocol: u32,
-        /// Of one that joins.
+        /// Used only when the controller joins.
         spare: bool,
     },
-    /// A controller does not answer the leader, or answers again.
+    /// A controller has become unreachable from the leader, or reachable again.
     SetControllerSilent {
         id: PeerId,
         silent: bool,
     },
-    /// Who is to be a spare from now on, and who no longer. All or none.
+    /// Sets which controllers are spares (non-voting standbys) and which are voters. All or none.
     SetSpares {
         spares: BTreeMap<PeerId, bool>,
     },
-    /// The controller is to be taken out of raft's configuration.
+    /// Marks the controller for removal from Raft's configuration.
     DismissController {
         id: PeerId,
     },
-    /// It is out of it, or never was in it.
+    /// Removes the record of a controller that is not in Raft's configuration.
     RemoveController {
         id: PeerId,
     },
     Configure {
         settings: Settings,
     },
-    /// All that are to be trusted; the first signs.
+    /// Sets all trusted CAs; the first one signs.
     SetAuthorities {
         authorities: Vec<AuthorityRecord>,
     },
@@ -279,11 +278,11 @@ pub enum Command {
     UseToken {
         id: String,
         digest: Secret,
-        /// Of whoever is admitted.
+        /// The name of the new member.
         name: String,
         grant: Grant,
     },
-    /// A member has a newer certificate. Refused for one who was removed meanwhile.
+    /// Records a member's renewed certificate. Refused if the member was removed meanwhile.
     PutGrant {
         holder: Holder,
         grant: Grant,
@@ -304,14 +303,14 @@ pub enum Command {
     },
 }
 
-/// What the nodes said about the data on their disks. Whatever no longer exists is ignored.
+/// What the nodes reported about the data on their disks. Entries for objects that no longer exist are ignored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Findings {
     /// For each volume without a node: the nodes that have a directory of that name, with the epoch of its mark.
     pub volumes: BTreeMap<VolumeName, BTreeMap<NodeId, Option<Version>>>,
     pub directories: BTreeMap<ServiceId, BTreeMap<PathBuf, Directory>>,
-    /// Services of which a replica has an anonymous volume.
+    /// Services with a replica that has an anonymous volume.
     pub anonymous: BTreeSet<ServiceId>,
     /// Entries of [`super::Abandoned`] whose directories have been renamed.
     pub renamed: BTreeSet<(NodeId, VolumeName, Version)>,
@@ -323,24 +322,24 @@ impl Findings {
     }
 }
 
-/// What people do with the rollouts of services.
+/// A user's action on a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RolloutAction {
-    /// The batch that is under way ends, and no other begins.
+    /// The current batch finishes, and no further batch starts.
     Pause,
     Resume,
-    /// Goes back to the spec before the last update. Of several services, those that were updated last.
+    /// Rolls back to the spec before the last update. With several services, only the most recently updated ones.
     Undo,
 }
 
 /// How a fault ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FaultEnd {
-    /// Its time was over.
+    /// The fault expired.
     Time,
-    /// Somebody ended it.
+    /// This user ended it.
     By(String),
-    /// Its node has it no longer.
+    /// Its node no longer has it.
     Gone,
     /// It never began, for this reason.
     Refused(String),
@@ -357,17 +356,17 @@ pub enum Change {
         not_before: Option<Timestamp>,
         attempt: u32,
         replaces: Option<TaskId>,
-        /// What it waits for, when it is not assigned by the same plan.
+        /// Why the task is pending, if the same plan does not assign it.
         cause: Option<Cause>,
     },
     AssignTask {
         task: TaskId,
         node: NodeId,
-        /// Whose namespaces it is to share there.
+        /// The task whose namespaces it shares on that node.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         shares_with: Option<TaskId>,
     },
-    /// Say what a pending task waits for.
+    /// Sets the cause that a task is waiting for.
     Explain {
         task: TaskId,
         cause: Cause,
@@ -376,75 +375,75 @@ pub enum Change {
         task: TaskId,
         reason: StopReason,
     },
-    /// Its node is lost for it: it will not be heard of again.
+    /// Declares the task lost with its node; no further report is expected.
     OrphanTask {
         task: TaskId,
         cause: Cause,
     },
-    /// A slot's restart policy is used up: say so on its last task.
+    /// Records on a slot's last task that its restart attempts are exhausted.
     GiveUp {
         task: TaskId,
         cause: Cause,
     },
-    /// Forget a finished task that nothing needs any more.
+    /// Removes a terminated task that nothing needs any more.
     RemoveTask {
         task: TaskId,
     },
-    /// Forget a service whose removal is complete.
+    /// Removes the record of a service whose removal is complete.
     ForgetService {
         service: ServiceId,
     },
-    /// The brake's time has run out.
+    /// The brake's timer has expired.
     EndBrake,
-    /// So has that of the node's maintenance.
+    /// The node's maintenance period has expired.
     EndMaintenance {
         node: NodeId,
     },
-    /// A job begins to run, as its schedule says.
+    /// Starts a scheduled run of a job.
     BeginRun {
         service: ServiceId,
-        /// When it was to.
+        /// When the run was due.
         due: Timestamp,
-        /// Others that were due since the last one.
+        /// How many other runs were due since the last one.
         missed: u32,
-        /// Of the run's tasks.
+        /// The spec version of the run's tasks.
         spec_version: Version,
     },
-    /// The runs of a job up to this one do not take place.
+    /// Skips the runs of a job up to the one at `due`.
     LeaveOutRuns {
         service: ServiceId,
         due: Timestamp,
         count: u32,
         reason: LeftOut,
     },
-    /// Take down what ran once and was to be forgotten then.
+    /// Removes a finished one-off that is marked for automatic removal.
     Retire {
         service: ServiceId,
     },
-    /// Take back the service's update, in which this task failed.
+    /// Rolls back the service's update, in which this task failed.
     RollBack {
         service: ServiceId,
         task: TaskId,
         cause: Cause,
     },
-    /// Its update has shown that it works.
+    /// Ends the trial of the service's update, which has proved to work.
     Settle {
         service: ServiceId,
     },
-    /// It is spread as evenly as it can be, which people asked for.
+    /// Completes a requested rebalancing: the service is spread as evenly as possible.
     Balanced {
         service: ServiceId,
     },
 }
 
-/// Why a run did not take place.
+/// Why a run was skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeftOut {
-    /// The last one went on.
+    /// The previous run was still active.
     Overlap,
-    /// Nobody could begin it for longer than it may be late.
+    /// The run could not start within its `starting_deadline`.
     TooLate,
-    /// The clock had been far ahead: what was reckoned with then says nothing.
+    /// The clock had been far ahead, so the schedule position recorded then is invalid.
     Clock,
 }
 
@@ -453,7 +452,7 @@ pub enum LeftOut {
 pub enum Outcome {
     /// Something changed.
     Applied,
-    /// The state was so already.
+    /// The state already matched the command.
     Unchanged,
     Refused(Refusal),
 }

@@ -8,7 +8,7 @@ use super::{ClusterState, Rollout, Service};
 use crate::protocol::{DATA, FEATURES};
 
 impl ClusterState {
-    /// The versions in `own` that a new controller may join with.
+    /// The protocol versions in `own` that a new controller may join with.
     pub(crate) fn joinable_protocols(&self, own: &RangeInclusive<u32>) -> RangeInclusive<u32> {
         let is_new = |spec: &ServiceSpec| !spec.features().is_empty() || !spec.task.environment_unset.is_empty();
         let needs_features = !self.volumes.is_empty()
@@ -26,7 +26,7 @@ impl ClusterState {
         oldest.fold(*own.start(), u32::max)..=*own.end()
     }
 
-    /// The versions in `own` that a member may speak: a member that was downgraded below them is refused.
+    /// The protocol versions in `own` that an existing member may use; a member downgraded below them is refused.
     pub(crate) fn member_protocols(&self, own: &RangeInclusive<u32>) -> RangeInclusive<u32> {
         let oldest_member = self.controllers.values().map(|controller| controller.protocol).min().unwrap_or_default();
         oldest_member.min(*self.joinable_protocols(own).start()).max(*own.start())..=*own.end()

@@ -1,8 +1,8 @@
-//! The controllers of the cluster, and what is set for it as a whole.
+//! The cluster's controllers, and the cluster-wide settings.
 //!
-//! What is here is what is wanted: who belongs, and who is to vote. Who votes at this moment is raft's configuration,
-//! which the leader brings in line with this ([`crate::leader::membership`]); so every change of members that was
-//! begun is carried on by whoever leads next.
+//! This is the desired membership: which controllers belong, and which should vote. The actual voters are in Raft's
+//! configuration, which the leader reconciles with this ([`crate::leader::membership`]). So the next leader continues
+//! any membership change that was started.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -21,48 +21,48 @@ use super::{
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControllerInfo {
-    /// Minted when it joined; never used again.
+    /// Generated when the controller joined; never reused.
     pub id: PeerId,
     pub name: ControllerName,
-    /// HOST:PORT at which the others reach it; empty while the only controller listens nowhere.
+    /// The `HOST:PORT` at which the other controllers reach it; empty while a single controller has no TCP listener.
     pub address: String,
-    /// What it runs.
+    /// The Roster release that it runs.
     pub release: String,
-    /// The newest version of the controllers' protocol that it speaks.
+    /// The newest controller protocol version that it supports.
     #[serde(default)]
     pub protocol: u32,
-    /// Keeps up without a vote, and stands in for a voter that dies.
+    /// A standby: replicates the log without a vote, and replaces a voter that dies.
     pub spare: bool,
-    /// Is to be taken out of raft's configuration and then forgotten.
+    /// Marked for removal from Raft's configuration, after which this record is deleted.
     pub leaving: bool,
-    /// It does not answer the leader, which wrote that down then.
+    /// When the leader recorded that the controller is unreachable.
     #[serde(default)]
     pub silent_since: Option<Timestamp>,
     pub joined: Timestamp,
 }
 
 impl ControllerInfo {
-    /// Is to have a vote.
+    /// Whether the controller should be a voter.
     pub fn votes(&self) -> bool {
         !self.spare && !self.leaving
     }
 }
 
-/// Microseconds throughout, so that the log needs no type of its own for them.
+/// Cluster-wide settings. Durations are in microseconds, so that the log needs no separate type for them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Settings {
     /// A voter that was unreachable this long is replaced by a spare; 0: never.
     pub replace_controller_after: u64,
-    /// How long the brake holds by itself; 0: until it is released.
+    /// How long the brake (the rescheduling pause) lasts; 0: until it is released manually.
     pub brake_for: u64,
-    /// Of new certificates.
+    /// The lifetime of new certificates.
     pub certificate_lifetime: u64,
-    /// Where hosts take each other's packets for containers.
+    /// The port on which hosts receive overlay network traffic.
     pub overlay_port: u16,
-    /// Encrypt that, where all nodes can.
+    /// Encrypt overlay traffic, if all nodes support it.
     pub overlay_encryption: bool,
-    /// Replicas move by themselves where that makes their service's spread more even.
+    /// Move replicas automatically when that spreads their service more evenly.
     #[serde(skip_serializing_if = "is_on")]
     pub rebalance: bool,
 }
@@ -74,13 +74,13 @@ fn is_on(setting: &bool) -> bool {
 const SECOND: u64 = 1_000_000;
 const DAY: u64 = 24 * 60 * 60 * SECOND;
 
-/// Of those settings that may be 0.
+/// The minimum nonzero value of the durations that may be 0.
 pub const SHORTEST_DELAY: u64 = SECOND;
 
-/// Renewal must have a chance.
+/// The minimum certificate lifetime, which leaves time for renewal.
 pub const SHORTEST_CERTIFICATE: u64 = 60 * SECOND;
 
-/// Beyond it a mistake is likelier than a wish.
+/// The maximum certificate lifetime; a longer one is most likely a mistake.
 pub const LONGEST_CERTIFICATE: u64 = 3_650 * DAY;
 
 impl Default for Settings {
@@ -97,13 +97,13 @@ impl Default for Settings {
 }
 
 impl ClusterState {
-    /// Nodes that take part in the network between hosts and cannot encrypt.
+    /// Nodes that take part in the overlay network and cannot encrypt.
     pub fn without_encryption(&self) -> impl Iterator<Item = &NodeId> {
         let lacks = |node: &&Arc<Node>| node.description.tunnel.is_some() && node.description.tunnel_key.is_none();
         self.nodes.values().filter(lacks).map(|node| &node.id)
     }
 
-    /// Whether hosts encrypt what their containers send each other: all of them, or none.
+    /// Whether overlay traffic is encrypted. Either all hosts encrypt or none does.
     pub fn overlay_is_encrypted(&self) -> bool {
         let takes_part = |node: &Arc<Node>| node.description.tunnel.is_some();
         self.settings.overlay_encryption
@@ -111,7 +111,7 @@ impl ClusterState {
             && self.without_encryption().next().is_none()
     }
 
-    /// Whether one of them runs on the node's host: it has the same name, or one of the node's addresses.
+    /// Whether a controller runs on the node's host: it has the node's name, or one of its addresses.
     pub fn has_controller(&self, node: &Node) -> bool {
         let is_of = |host: &str| {
             node.description.hostname == host || node.description.addresses.iter().any(|address| address == host)
@@ -126,13 +126,13 @@ impl ClusterState {
         self.controllers.values().map(AsRef::as_ref).find(|controller| controller.name == *name)
     }
 
-    /// The cluster as it goes on from a backup: `me` is its only controller, and the others are not believed any more.
+    /// The state after restoring a backup: `me` is the only controller, and the certificates of the others are revoked.
     pub fn restored(mut self, me: ControllerInfo, at: Timestamp) -> Self {
         self.outrun(at);
         let security = Arc::make_mut(&mut self.security);
         for gone in self.controllers.values().filter(|gone| gone.name != me.name) {
             let holder = Holder::Controller(gone.name.to_string());
-            // The name is free for one that joins anew.
+            // Free the name for a controller that joins again.
             security.grants.remove(&holder);
             security.revoked.insert(holder, at);
         }
@@ -141,8 +141,8 @@ impl ClusterState {
         self
     }
 
-    /// The cluster as it goes on with what one controller has after its majority was lost: `me` has a vote, the lost are
-    /// forgotten and not believed any more. `Err`: what must be done about it before.
+    /// The state after recovering from quorum loss with one controller's data: `me` is a voter, and the `lost`
+    /// controllers are removed and their certificates revoked. `Err` says what must be done first.
     pub fn recovered(&self, me: PeerId, lost: &BTreeSet<PeerId>, at: Timestamp) -> Result<Self, Refusal> {
         let mut next = self.clone();
         next.outrun(at);
@@ -161,10 +161,10 @@ impl ClusterState {
         Ok(next)
     }
 
-    /// Every version that was given out and is not known of here lies behind from now on, so that agents take what they
-    /// are sent.
+    /// Advances the version past any that was issued but is unknown to this state, so that agents accept new
+    /// assignments.
     fn outrun(&mut self, at: Timestamp) {
-        // Beyond what a million commands in each second could have reached by now.
+        // Higher than a million commands per second could have reached by now.
         let by_the_clock = (at.0 / SECOND) << 20;
         let version = Version(by_the_clock.max(self.version.0 + 1));
         (self.version, self.plan_base, self.intent_base) = (version, version, version);

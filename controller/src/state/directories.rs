@@ -14,21 +14,21 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Service};
 
-/// What the nodes said about a source that a service is pinned to.
+/// What the nodes reported about a source that a service is pinned to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Directory {
-    /// Where the service ran with it last. `None`: it has not run yet.
+    /// The node on which the service last ran with this source; `None` if it has not run yet.
     pub holder: Option<NodeId>,
-    /// What the holder has there; without a holder, what `nodes` have.
+    /// What the holder has at the path; without a holder, what `nodes` have.
     pub presence: Presence,
-    /// The nodes that have the same data, as far as can be told.
+    /// The nodes that appear to have the same data.
     pub nodes: BTreeSet<NodeId>,
 }
 
 /// What one node has at a path, ordered by how likely it is to be the service's data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Presence {
-    /// Also an empty directory that Roster created.
+    /// Nothing, or an empty directory that Roster created.
     #[default]
     Nothing,
     /// An empty directory that a user created.
@@ -40,10 +40,10 @@ pub enum Presence {
 }
 
 impl Directory {
-    /// After these nodes have answered. What was known of the others still holds.
+    /// The record after these nodes have responded. Information about the other nodes is kept.
     pub fn updated(&self, holder: Option<&NodeId>, answers: &BTreeMap<NodeId, Presence>) -> Self {
         let presence = match holder {
-            // Data that has vanished is still where the service belongs: its disk may only be unmounted.
+            // The service still belongs where its data has vanished, because the disk may only be unmounted.
             Some(holder) => answers.get(holder).copied().max(self.nodes.contains(holder).then_some(self.presence)),
             None => answers.values().copied().max(),
         };
@@ -59,24 +59,26 @@ impl Directory {
         Self { holder: holder.cloned(), presence, nodes: answered.chain(silent).chain(holder).cloned().collect() }
     }
 
-    /// An absent source is not created on such a node, or the service would start without its data.
+    /// Whether the node should have the data. A missing source is then not created, or the service would start without
+    /// it.
     pub fn is_expected_on(&self, node: &NodeId) -> bool {
         self.holder.is_some() && self.presence >= Presence::Files && self.nodes.contains(node)
     }
 
-    /// Several nodes have its files.
+    /// Whether several nodes have the files.
     pub fn is_shared(&self) -> bool {
         self.presence == Presence::Files && self.nodes.len() > 1
     }
 }
 
 impl ClusterState {
-    /// The node on which the slot has used the source last, or is about to. Without a slot: the service's first.
+    /// The node on which the slot last used the source, or is about to. Without a slot, that of the first slot that has
+    /// one.
     pub fn holder_of<'a>(&'a self, service: &'a Service, slot: Option<&Slot>, source: &Path) -> Option<&'a NodeId> {
         self.node_with(service, slot, source, |task| task.status.started.is_some() || !task.status.state.is_terminal())
     }
 
-    /// The same of a service with one replica, without a task that may yet fail to start.
+    /// The node on which a single-replica service last used the source, ignoring tasks that have not started yet.
     pub fn last_user_of<'a>(&'a self, service: &'a Service, source: &Path) -> Option<&'a NodeId> {
         self.node_with(service, None, source, |task| task.status.started.is_some())
     }
@@ -95,14 +97,14 @@ impl ClusterState {
             Some(slot) => of_slot(slot),
             None => self.slots_of(&service.id).find_map(of_slot),
         };
-        // The tasks of a service that is scaled to zero are forgotten.
+        // Fall back to the record, because the tasks of a service scaled to zero are removed.
         by_tasks.or_else(|| service.directories.get(source).filter(|_| service.spec.is_single())?.holder.as_ref())
     }
 
-    /// What a replica of the service does not take to another node, in words.
+    /// Describes the data that a replica leaves behind when it moves. Used in events, so the wording must not change.
     pub fn local_data(&self, service: &Service) -> Vec<String> {
         let anonymous = service.has_image_volumes || service.spec.task.has_anonymous_volumes();
-        // Files on another node may be a share, or a stale copy.
+        // Files on another node may be a network share, or a stale copy.
         let is_pinned = |source: &Path| service.spec.pinned_sources().any(|pinned| pinned == source);
         let stays = |source: &&Path| {
             let may_move = service.directories.get(*source).is_some_and(|record| record.nodes.len() > 1);

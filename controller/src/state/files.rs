@@ -1,4 +1,4 @@
-//! Secrets and configs: sealed, and who uses them.
+//! Secrets and configs: their encrypted (sealed) contents, and the services that use them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,11 +19,11 @@ use super::{ClusterState, Service};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredFile {
     pub id: FileId,
-    /// Whose file declares it: it goes when no service uses it any more. `None`: people made it, and remove it.
+    /// The stack that declares it; it is then removed once no service uses it. `None`: created and removed manually.
     pub stack: Option<StackName>,
-    /// What those who are to have it from now on get.
+    /// The current revision, which new specs use.
     pub revision: String,
-    /// That, and what running tasks still have.
+    /// The contents by revision: the current one, and those that running tasks still use.
     pub contents: BTreeMap<String, Arc<Sealed>>,
     pub created: Timestamp,
     /// When its content last changed.
@@ -45,11 +45,11 @@ impl ClusterState {
         self.services.values().filter(in_force).map(|service| &service.id)
     }
 
-    /// By file, the revisions that some service needs.
+    /// The revisions that some service needs, by file.
     pub(super) fn files_in_use(&self) -> BTreeMap<&FileId, BTreeSet<&str>> {
         let mut used: BTreeMap<&FileId, BTreeSet<&str>> = BTreeMap::new();
         let specs = self.services.values().flat_map(|service| self.specs_in_force(service));
-        // Of what a service may go back to, the configs: an old password is not to come back.
+        // For rollback targets, keep only the configs: a rollback must not restore an old password.
         let earlier = self.services.values().filter_map(|service| service.rollout.earlier.as_ref());
         let configs = earlier.flat_map(|earlier| &earlier.spec.task.files);
         let configs = configs.filter(|mount| mount.file.kind == FileKind::Config);
@@ -59,10 +59,10 @@ impl ClusterState {
         used
     }
 
-    /// Of a state whose key is lost: what is in them must be said again.
+    /// Drops all secrets and configs of a state whose key is lost. Their contents must be supplied again.
     pub fn forget_files(&mut self) {
         self.files = OrdMap::new();
-        // Their configs cannot be read either.
+        // The configs in the history cannot be decrypted either.
         self.history = OrdMap::new();
         Arc::make_mut(&mut self.security).files_key = None;
     }

@@ -1,4 +1,4 @@
-//! What was applied, stack by stack: to be looked at, and to go back to.
+//! The revision history of each stack, for inspection and rollback.
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
 
-/// Specs are small and much alike inside.
+/// The zstd level. Specs are small and repetitive.
 const LEVEL: i32 = 3;
 
-/// What an apply leaves in the history. Whoever proposes it packs it, so that all keep the same bytes.
+/// The history record of an apply. The proposer compresses it, so that all controllers store the same bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     pub by: String,
@@ -37,16 +37,16 @@ pub struct Revision {
     pub number: u32,
     pub at: Timestamp,
     pub record: Record,
-    /// A service could not be updated to it, and went back by itself.
+    /// A service failed to update to this revision, and was rolled back automatically.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rolled_back: bool,
-    /// The contents of its own configs. Secrets are not kept: an old password is not to come back.
+    /// The contents of the stack's own configs. Secrets are not kept: a rollback must not restore an old password.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub configs: BTreeMap<FileId, Arc<Sealed>>,
 }
 
 impl Record {
-    /// Of a stack whose files are sealed.
+    /// Creates the record of a stack whose secrets and configs are already encrypted.
     pub fn new(stack: &StackSpec, by: String, again: Option<u32>) -> io::Result<Self> {
         let mut stack = stack.clone();
         for source in stack.files.values_mut() {
@@ -69,14 +69,15 @@ impl Revision {
         !self.rolled_back && self.record.spec == record.spec && self.configs == *configs
     }
 
-    /// Bytes that it takes.
+    /// The size in bytes.
     pub(super) fn size(&self) -> usize {
         self.record.spec.len() + self.configs.values().map(|sealed| sealed.bytes.len()).sum::<usize>()
     }
 }
 
 impl ClusterState {
-    /// The stack as it was then, to be applied again; its secrets as they are now. `Err`: one that there is no more.
+    /// The revision's stack, ready to apply again, with its secrets as they are now. `Err` is a file that no longer
+    /// exists.
     pub fn again(&self, revision: &Revision, mut stack: StackSpec) -> Result<StackSpec, FileId> {
         for (id, source) in &mut stack.files {
             if let FileSource::Kept { revision: then } = source {

@@ -1,4 +1,4 @@
-//! Which tasks a slot has and which a node runs. Derived from the tasks alone: never stored, rebuilt on load.
+//! Indexes of the tasks by slot and by node. Derived from the tasks alone: never stored, rebuilt on load.
 
 use std::sync::Arc;
 
@@ -11,41 +11,41 @@ use roster_model::{
 /// The tasks of one slot.
 type Attempts = Arc<Vec<Arc<Task>>>;
 
-/// All tasks of one service, as they were at some moment. Clones are cheap.
+/// A snapshot of all tasks of one service. Clones are cheap.
 #[derive(Clone, Debug, Default)]
 pub struct Tasks(OrdMap<Slot, Attempts>);
 
 impl Tasks {
-    /// Nothing has happened to any of them between the two moments. It may say no without need.
+    /// Whether no task changed between the two snapshots. Compares pointers, so false negatives are possible.
     pub fn is_same(&self, other: &Self) -> bool {
         self.0.ptr_eq(&other.0) || self.0.is_empty() && other.0.is_empty()
     }
 
-    /// Those of each slot, oldest first.
+    /// The tasks of each slot, oldest first.
     pub fn slots(&self) -> impl Iterator<Item = (&Slot, &[Arc<Task>])> + Clone {
         self.0.iter().map(|(slot, tasks)| (slot, tasks.as_slice()))
     }
 }
 
-/// Holds the tasks themselves: a plan looks at every one of them several times, and finding one by its id is most of
-/// what that costs.
+/// Holds the tasks themselves instead of ids: a plan visits every task several times, and lookups by id would dominate
+/// its cost.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Index {
     /// Oldest first. `created` is strictly increasing within a slot, so that a rebuilt index has the same order.
     slots: OrdMap<ServiceId, OrdMap<Slot, Attempts>>,
-    /// Bound and not ended.
+    /// The assigned tasks that have not terminated, by node.
     nodes: OrdMap<NodeId, OrdMap<TaskId, Arc<Task>>>,
-    /// Of each slot the last that failed, by the node that keeps its container.
+    /// The last failed task of each slot, by the node that keeps its container for inspection.
     kept: OrdMap<NodeId, OrdSet<TaskId>>,
 }
 
-/// A task's part in the assignment set of its node.
+/// The fields of a task that affect its node's assignment set; `None` if it is in no set.
 pub(super) fn offer(task: &Task) -> Option<(&NodeId, &Desired, bool)> {
     let node = task.node.as_ref().filter(|_| !task.status.state.is_terminal())?;
     Some((node, &task.desired, task.paused))
 }
 
-/// Ran, and failed: there is a container to look at.
+/// Whether the task started and then failed, so that there is a container to inspect.
 fn failed(task: &Task) -> bool {
     task.status.state == TaskState::Failed && task.node.is_some() && task.status.started.is_some()
 }
@@ -80,7 +80,7 @@ impl Index {
         self.nodes.get(node).into_iter().flat_map(OrdMap::values)
     }
 
-    /// Of the slot's tasks, the last that failed.
+    /// The slot's last failed task.
     pub(super) fn kept(&self, service: &ServiceId, slot: &Slot) -> Option<&Arc<Task>> {
         self.slot(service, slot).iter().rfind(|task| failed(task))
     }
@@ -89,8 +89,8 @@ impl Index {
         self.kept.get(node).into_iter().flatten()
     }
 
-    /// A task that is newer than every other of its slot, or one that is there already. The nodes that keep other
-    /// containers for it.
+    /// Updates an existing task, or adds one as the newest of its slot. Returns the nodes whose kept containers
+    /// changed.
     pub(super) fn put(&mut self, task: &Arc<Task>) -> Vec<NodeId> {
         let before = self.kept(&task.service, &task.slot).cloned();
         self.put_in_place(task);
@@ -128,7 +128,7 @@ impl Index {
         }
     }
 
-    /// The nodes that keep other containers for it.
+    /// Removes the task. Returns the nodes whose kept containers changed.
     pub(super) fn remove(&mut self, task: &Task) -> Vec<NodeId> {
         let before = self.kept(&task.service, &task.slot).cloned();
         self.remove_from_slot(task);

@@ -1,9 +1,9 @@
-//! Networks, and who has which of their addresses.
+//! Networks and IP address management (IPAM).
 //!
-//! An address belongs to one replica or one service of the cluster: to a replica from when it is bound to a node until it
-//! has ended, to a service for as long as it is on the network. Which one is free is looked for from a place that follows
-//! from the holder's name, so that a service keeps its own when it is removed and comes back, and a replica seldom gets
-//! one that others still remember as somebody else's.
+//! An address belongs to one replica or one service of the cluster: to a replica from its assignment to a node until it
+//! terminates, and to a service as long as it is on the network. The search for a free address starts at a hash of the
+//! holder's name, so that a service gets the same address after being removed and created again, and a replica rarely
+//! gets one that other containers still have cached for a previous holder.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Service};
 
-/// Subnets that the controller picks are pieces of this one: 1,024 of 4,094 addresses each.
+/// The pool from which the controller allocates subnets: 1,024 subnets of 4,094 addresses each.
 const POOL: (Ipv4Addr, u8) = (Ipv4Addr::new(10, 192, 0, 0), 10);
 const PIECE: u8 = 20;
 
@@ -34,18 +34,19 @@ const PIECE: u8 = 20;
 pub struct Network {
     pub name: NetworkName,
     pub spec: NetworkSpec,
-    /// Whose it is: it goes when nothing uses it any more. `None`: people made it, and remove it.
+    /// The owning stack; the network is then removed once nothing uses it. `None`: created and removed manually.
     pub stack: Option<StackName>,
-    /// The spec's, or the one that was picked.
+    /// The subnet from the spec, or the one that was allocated.
     pub subnet: Subnet,
     pub created: Timestamp,
 }
 
-/// Which addresses are spoken for. Derived from the tasks and services alone: never stored, rebuilt on load.
+/// The addresses that are allocated or reserved. Derived from the tasks and services alone: never stored, rebuilt on
+/// load.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Addresses {
     given: OrdMap<NetworkName, OrdSet<Ipv4Addr>>,
-    /// Those that specs ask for.
+    /// Static addresses that specs request.
     fixed: OrdMap<(NetworkName, Ipv4Addr), ServiceId>,
 }
 
@@ -54,7 +55,7 @@ impl Network {
         self.spec.gateway.unwrap_or_else(|| self.subnet.gateway())
     }
 
-    /// As nodes are told of it.
+    /// The network's settings as sent to nodes.
     pub(crate) fn settings(&self) -> NetworkSettings {
         NetworkSettings {
             subnets: vec![self.subnet],
@@ -65,7 +66,7 @@ impl Network {
         }
     }
 
-    /// The first and the last address that may be picked, as numbers.
+    /// The first and last allocatable address, as integers.
     fn range(&self) -> (u32, u32) {
         let whole = (u32::from(self.subnet.network()) + 1, u32::from(self.subnet.last()));
         let Some(range) = self.spec.ip_range else { return whole };
@@ -77,7 +78,7 @@ impl Network {
         address == self.gateway() || self.spec.reserved.values().any(|reserved| *reserved == address)
     }
 
-    /// How many there are to give.
+    /// The number of allocatable addresses.
     fn capacity(&self) -> u32 {
         let (first, last) = self.range();
         let within = |address: &Ipv4Addr| (first..=last).contains(&u32::from(*address));
@@ -86,7 +87,7 @@ impl Network {
         (last + 1).saturating_sub(first).saturating_sub(kept)
     }
 
-    /// The first free one from a place that follows from `holder`.
+    /// The first free address, searching from a position derived from the hash of `holder`.
     fn pick(&self, holder: &str, is_taken: impl Fn(Ipv4Addr) -> bool) -> Option<Ipv4Addr> {
         let (first, last) = self.range();
         let size = (last + 1).checked_sub(first).filter(|size| *size > 0)?;
@@ -96,7 +97,7 @@ impl Network {
     }
 }
 
-/// FNV-1a, whose results never change.
+/// FNV-1a, whose results are stable across releases.
 fn hash(text: &str) -> u32 {
     text.bytes().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }
@@ -133,7 +134,8 @@ impl Addresses {
         }
     }
 
-    /// Sets aside what the service's spec asks for. The one that another service asks for, too.
+    /// Reserves the static addresses in the service's spec. On a conflict, returns the address and the service that
+    /// holds it.
     pub(super) fn fix(&mut self, service: &Service) -> Option<(Ipv4Addr, ServiceId)> {
         for connection in &service.task_spec().networks {
             let Some(address) = connection.address else { continue };
@@ -156,7 +158,7 @@ impl Addresses {
         self.given.get(network).is_some_and(|given| given.contains(&address))
     }
 
-    /// Not to be picked for anybody.
+    /// Whether the address is allocated or statically reserved.
     fn is_spoken_for(&self, network: &NetworkName, address: Ipv4Addr) -> bool {
         self.is_given(network, address) || self.fixed.contains_key(&(network.clone(), address))
     }
@@ -166,8 +168,8 @@ impl Addresses {
     }
 }
 
-/// A subnet that neither another network nor a host uses; one that hides part of a wide route only where there is no
-/// other.
+/// A subnet that neither another network nor a host uses. One that shadows part of a wider host route is chosen only as
+/// a last resort.
 pub(super) fn free_subnet(state: &ClusterState) -> Option<Subnet> {
     let piece = |n: u32| Subnet::new(Ipv4Addr::from(u32::from(POOL.0) + (n << (32 - PIECE))), PIECE).ok();
     let claims = || state.nodes.values().flat_map(|node| &node.description.claims);
@@ -180,7 +182,7 @@ pub(super) fn free_subnet(state: &ClusterState) -> Option<Subnet> {
     pieces().find(untouched).or_else(|| pieces().find(usable))
 }
 
-/// The service's part in the networks of its latest spec: what others are told of it.
+/// The service's endpoint on each network of its latest spec, as announced to the network's other members.
 pub(super) fn endpoints(service: &Service) -> BTreeMap<&NetworkName, Endpoint> {
     if service.removing && !service.stops_last || service.one_off.is_some() {
         return BTreeMap::new();
@@ -194,8 +196,8 @@ pub(super) fn endpoints(service: &Service) -> BTreeMap<&NetworkName, Endpoint> {
 }
 
 impl ClusterState {
-    /// What a task of the service would have as its addresses, or why it cannot have them. Those of the task that it takes
-    /// the place of count as free.
+    /// The addresses that a task of the service would get, or why it cannot get them. Those of the task `instead_of`,
+    /// which it replaces, count as free.
     pub(crate) fn addresses_for(
         &self,
         service: &ServiceId,
@@ -224,7 +226,7 @@ impl ClusterState {
         spec.networks.iter().map(|connection| Ok((connection.network.clone(), address(connection)?))).collect()
     }
 
-    /// A free address of the network for whoever is called so.
+    /// Picks a free address of the network for the holder with this name.
     pub(super) fn pick(&self, network: &Network, holder: &str) -> Result<Ipv4Addr, Cause> {
         let is_taken = |address| self.addresses.is_spoken_for(&network.name, address);
         network.pick(holder, is_taken).ok_or_else(|| self.full(network))
@@ -259,8 +261,8 @@ impl ClusterState {
         Cause::AddressTaken { network: network.name.clone(), address, holder }
     }
 
-    /// It is only on its stack's `default`, which nobody has changed, and asks for no names: what an earlier release's
-    /// agent makes of it, a container without names, is what users of that release have.
+    /// Whether the spec uses only its stack's unmodified `default` network and sets no name options. An agent of an
+    /// earlier release may then run it: the container gets no name resolution, as users of that release expect.
     pub(crate) fn is_on_default_alone(&self, service: &ServiceId, spec: &TaskSpec) -> bool {
         let is_plain = |it: &Connection| {
             self.networks.get(&it.network).is_some_and(|network| network.spec == NetworkSpec::default())
@@ -268,7 +270,7 @@ impl ClusterState {
         spec.is_on_default_alone(&service.stack) && spec.names == Names::default() && spec.networks.iter().all(is_plain)
     }
 
-    /// The networks that the node's tasks are on, or guests of.
+    /// The networks that the node's tasks are attached to, or that its host-network tasks use for DNS.
     pub(crate) fn networks_on(&self, node: &NodeId) -> BTreeSet<&NetworkName> {
         let as_guest = |task: &Task| {
             let name = self.task_spec(task)?.guest_of(&task.service.stack)?;
@@ -277,7 +279,7 @@ impl ClusterState {
         self.tasks_on(node).flat_map(|task| task.addresses.keys().chain(as_guest(task))).collect()
     }
 
-    /// These networks, with everybody who is on them.
+    /// The networks that the node needs, each with all services on it.
     pub(super) fn views_of(&self, node: &NodeId) -> BTreeMap<NetworkName, Arc<NetworkView>> {
         let mut views: BTreeMap<NetworkName, NetworkView> = self
             .networks_on(node)
@@ -300,7 +302,8 @@ impl ClusterState {
         views.into_iter().map(|(name, view)| (name, Arc::new(view))).collect()
     }
 
-    /// Every service that is on the network, or has tasks that are. Guests count: its gateway is their name server.
+    /// Every service that is on the network, or has tasks that are. Host-network services count, because its gateway is
+    /// their DNS server.
     pub(crate) fn services_on<'a>(&'a self, network: &'a NetworkName) -> impl Iterator<Item = &'a Arc<Service>> {
         self.services.values().filter(move |service| {
             self.specs_in_force(service).any(|spec| {

@@ -1,7 +1,7 @@
-//! Which host ports a service publishes: those its spec names, and free ones for those it leaves open.
+//! Host port allocation: the ports that a spec names explicitly, and automatic ones where it names none.
 //!
-//! A host port belongs to one service of the cluster; its replicas on a node share it. Services in host or no network
-//! publish nothing: what they listen on is theirs to know.
+//! A host port belongs to one service of the cluster; its replicas on a node share it. Services with host networking or
+//! no network publish nothing, and the ports they listen on are not tracked.
 
 use std::{collections::BTreeMap, net::IpAddr, ops::RangeInclusive};
 
@@ -13,22 +13,22 @@ use roster_model::{
 
 use super::command::Refusal;
 
-/// Where host ports are taken from that a spec leaves open.
+/// The range from which automatic host ports are allocated.
 pub const AUTOMATIC_PORTS: RangeInclusive<u16> = 30_000..=32_767;
 
-/// The host ports that are spoken for, each with its holders (several when bound to different addresses).
+/// The allocated host ports, each with its holders (several if they bind different addresses).
 #[derive(Debug, Default)]
 pub(super) struct Taken(BTreeMap<(Protocol, u16), Vec<Holder>>);
 
 type Holder = (Option<IpAddr>, ServiceId);
 
-/// Two bindings of one port exclude each other unless they name different addresses.
+/// Whether two bindings of one port conflict: they do unless they name different specific addresses.
 pub(crate) fn overlap(a: Option<IpAddr>, b: Option<IpAddr>) -> bool {
     let all = |ip: Option<IpAddr>| ip.is_none_or(|ip| ip.is_unspecified());
     all(a) || all(b) || a == b
 }
 
-/// The ports of a spec that the host knows of.
+/// The ports that a spec publishes on the host.
 pub(super) fn published(spec: &TaskSpec) -> &[Port] {
     match spec.network {
         NetworkMode::Bridge => &spec.ports,
@@ -55,14 +55,14 @@ impl Taken {
         Ok(())
     }
 
-    /// Takes the ports that the spec names.
+    /// Reserves the host ports that the spec names explicitly.
     pub(super) fn hold_named(&mut self, service: &ServiceId, spec: &TaskSpec) -> Result<(), Refusal> {
         let mut named = published(spec).iter().filter_map(|port| Some(decided(port, port.published?)));
         named.try_for_each(|port| self.hold(service, &port))
     }
 
-    /// Decides every port of the spec, whose named ones are held already. A port left open keeps the number it had
-    /// among `before`, else takes the lowest free one.
+    /// Allocates every port of the spec, whose explicit ports must already be reserved. An automatic port keeps its
+    /// number from `before` if that is free, and otherwise takes the lowest free one.
     pub(super) fn decide(
         &mut self,
         service: &ServiceId,

@@ -1,4 +1,4 @@
-//! What became of the latest requests that named themselves, so that one that is sent again is not done again.
+//! Request deduplication: the outcomes of recent requests with an id, so that a retry is not applied twice.
 
 use std::{borrow::Borrow, cmp::Ordering, sync::Arc};
 
@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use super::command::Outcome;
 
-/// Older ones are forgotten; a client gives up long before.
+/// Older requests are discarded; a client stops retrying long before that.
 pub const REQUESTS_KEPT: usize = 4_096;
 
-/// The longest id of a request; a longer one is not remembered.
+/// The maximum length of a request id; a request with a longer one is not deduplicated.
 pub const MAX_REQUEST_ID: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,14 +21,14 @@ pub(super) struct Answered {
     pub(super) outcome: Outcome,
 }
 
-/// In the order in which they came.
+/// The recent requests, in arrival order.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Requests {
     kept: Vector<Arc<Answered>>,
     by_id: OrdSet<ById>,
 }
 
-/// An index that is copied with the state: the ids themselves are not.
+/// An index entry that shares the record, so that copying the state does not copy the ids.
 #[derive(Clone, Debug)]
 struct ById(Arc<Answered>);
 
@@ -63,7 +63,7 @@ impl Requests {
         self.by_id.get(id).map(|ById(answered)| answered.as_ref())
     }
 
-    /// The id must be a new one.
+    /// Stores the outcome of a request whose id is new.
     pub(super) fn remember(&mut self, answered: Answered) {
         if answered.id.len() > MAX_REQUEST_ID {
             return;

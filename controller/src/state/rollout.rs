@@ -1,4 +1,4 @@
-//! What is kept of a service's last update: what it may go back to, and what holds it.
+//! The stored state of a service's last update: its rollback target, and whether it is on hold.
 
 use std::sync::Arc;
 
@@ -15,49 +15,51 @@ use super::Service;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Rollout {
-    /// Before the last update, of which there may have been several at once.
+    /// The rollback target: the spec before the last update, or before several that overlapped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub earlier: Option<Earlier>,
-    /// The update is taken back if it fails.
+    /// The update is rolled back automatically if it fails.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub on_trial: bool,
-    /// After its first replicas (`x-canary`) the update waits for people, who have not resumed it yet.
+    /// The update stops after its canary replicas (`x-canary`), and the user has not resumed it yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub canary: bool,
-    /// Also of updates that are still to come.
+    /// Set while updates are paused, including future ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub paused: Option<Paused>,
-    /// The last update failed, and was taken back.
+    /// The last update failed, and was rolled back automatically.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rolled_back: Option<RolledBack>,
-    /// People took the last update back.
+    /// The user undid the last update.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub undone: Option<Undone>,
 }
 
-/// What a service goes back to.
+/// A service's rollback target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Earlier {
     pub spec: Arc<ServiceSpec>,
-    /// Of its task spec, which is kept for that long.
+    /// The version of its task spec, which is kept as long as it is the rollback target.
     pub version: Version,
     /// When the last update began.
     pub until: Timestamp,
 }
 
 impl Rollout {
-    /// Replicas that fail or move meanwhile begin anew with the spec that they had.
+    /// Whether the rollout waits for the user. Replicas that fail or move meanwhile restart with the spec that they
+    /// had.
     pub fn is_held(&self) -> bool {
         self.canary || self.paused.is_some()
     }
 
-    /// The version of the earlier task spec as long as tasks may be made of it: what it names must stay.
+    /// The earlier spec version while tasks may still be created from it, so the resources that it references must be
+    /// kept.
     pub fn needed(&self) -> Option<Version> {
         let earlier = self.earlier.as_ref().filter(|_| self.on_trial || self.is_held());
         earlier.map(|earlier| earlier.version)
     }
 
-    /// A way back, on its own or by hand, is not an update.
+    /// Whether the last change was a rollback, automatic or manual, rather than an update.
     pub fn goes_back(&self) -> bool {
         self.rolled_back.is_some() || self.undone.is_some()
     }

@@ -1,13 +1,13 @@
-//! Whom the cluster trusts: its authorities, the tokens to join by, the people, and whose certificates are refused.
+//! The cluster's trust state: CAs, join tokens, users, and revoked certificates.
 //!
-//! Absent: cryptography. Certificates and digests are bytes here; whoever makes and checks them lives outside.
+//! Absent: cryptography. Certificates and digests are opaque bytes here; other modules create and verify them.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 use roster_model::{id::ClusterId, time::Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// Bytes that no log line, error or debug output may show. The snapshot and the log hold them.
+/// Bytes that no log line, error or debug output may show. The snapshot and the Raft log contain them.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Secret(Vec<u8>);
@@ -30,41 +30,41 @@ impl fmt::Debug for Secret {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Security {
-    /// `None` until the cluster was initialised: it has no identity then, and one controller.
+    /// `None` until the cluster is initialised; until then it has no identity and only one controller.
     pub cluster: Option<ClusterId>,
-    /// All are trusted; the first signs.
+    /// The trusted CAs; the first one signs.
     pub authorities: Vec<AuthorityRecord>,
     pub tokens: BTreeMap<String, TokenRecord>,
     pub users: BTreeMap<String, UserRecord>,
     pub revoked: BTreeMap<Holder, Timestamp>,
     #[serde(default)]
     pub grants: BTreeMap<Holder, Grant>,
-    /// Which key secrets and configs are sealed with: each controller has a copy beside its certificate. `None`: there
-    /// were none yet.
+    /// The id of the key that encrypts secrets and configs; each controller stores a copy of the key next to its
+    /// certificate. `None` until the first secret or config.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files_key: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthorityRecord {
-    /// DER.
+    /// The CA certificate, in DER.
     pub certificate: Vec<u8>,
-    /// Only the one that signs needs it.
+    /// The private key; only the signing CA needs it.
     pub key: Option<Secret>,
     pub since: Timestamp,
-    /// The same key signed by the authority before it, DER: proves this one to those who know only that one.
+    /// The cross-certificate, in DER: this CA's key signed by the previous CA, for clients that trust only that one.
     #[serde(default)]
     pub cross: Option<Vec<u8>>,
 }
 
-/// The newest certificate that a holder was given. Nobody needs one here to be believed: it is for the end of a
-/// rotation, and so that nobody joins under the name of another.
+/// The newest certificate issued to a holder. Authentication does not require this record. It shows when a CA rotation
+/// is complete, and prevents joining under a name that is in use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     pub serial: String,
-    /// SHA-256 of the signing request: the same one again is no second holder.
+    /// SHA-256 of the certificate signing request, so that a retry is not taken for a second holder.
     pub request: [u8; 32],
-    /// The signer's certificate; SHA-256.
+    /// SHA-256 of the signing CA's certificate.
     pub authority: [u8; 32],
     pub issued: Timestamp,
     pub expires: Timestamp,
@@ -73,7 +73,7 @@ pub struct Grant {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenRecord {
     pub role: TokenRole,
-    /// Of the secret in the token.
+    /// The digest of the token's secret.
     pub digest: Secret,
     pub created: Timestamp,
     pub expires: Timestamp,
@@ -90,7 +90,7 @@ pub enum TokenRole {
 pub struct UserRecord {
     pub role: UserRole,
     pub created: Timestamp,
-    /// When the latest certificate runs out.
+    /// When the latest certificate expires.
     pub expires: Timestamp,
 }
 
@@ -101,7 +101,7 @@ pub enum UserRole {
     Admin,
 }
 
-/// Whose certificates: two of different kinds may have one name.
+/// The subject of a certificate. Holders of different kinds may have the same name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Holder {
     Controller(String),
@@ -110,37 +110,39 @@ pub enum Holder {
 }
 
 impl Security {
-    /// Whether a certificate of the holder, issued at this moment, is refused although its signature is good. Only one
-    /// issued after the removal is valid again.
+    /// Whether a certificate issued to the holder at this time is revoked, despite a valid signature. Only one issued
+    /// after the removal is valid again.
     pub fn is_revoked(&self, holder: &Holder, issued: Timestamp) -> bool {
         self.revoked.get(holder).is_some_and(|removed| issued <= *removed)
     }
 
-    /// As [`Security::is_revoked`], for a certificate whose serial is known. Certificates count whole seconds: what
-    /// tells one that was issued in the very second of the removal, but after it, is that it is the holder's newest.
+    /// Like [`Security::is_revoked`], for a certificate whose serial is known. Certificate times have a resolution of
+    /// one second, so one issued just after the removal, in the same second, is recognised by being the holder's
+    /// newest.
     pub fn refuses(&self, holder: &Holder, issued: Timestamp, serial: &str) -> bool {
         let newest = self.grants.get(holder).is_some_and(|grant| grant.serial == serial);
         self.is_removed(holder) || !newest && self.is_revoked(holder, issued)
     }
 
-    /// A removal takes the grant along; one that came after it is from a new admission. A removed controller has known
-    /// the authority's key and could sign for itself: that counts no more than what it was given.
+    /// Whether the holder was removed and not admitted again. Removal deletes the grant, so an existing grant is from a
+    /// new admission. A removed controller knew the CA key and could sign its own certificate, which is refused like
+    /// those it was issued.
     pub fn is_removed(&self, holder: &Holder) -> bool {
         self.revoked.contains_key(holder) && !self.grants.contains_key(holder)
     }
 
-    /// Those who hold only a certificate that `signer` has not signed.
+    /// The holders whose newest certificate is unexpired and was not signed by `signer`.
     pub fn behind(&self, signer: [u8; 32], now: Timestamp) -> impl Iterator<Item = &Holder> {
         let late = move |grant: &Grant| grant.expires > now && grant.authority != signer;
         self.grants.iter().filter(move |(_, grant)| late(grant)).map(|(holder, _)| holder)
     }
 
-    /// The authority that signs.
+    /// The signing CA.
     pub fn signing(&self) -> Option<&AuthorityRecord> {
         self.authorities.first()
     }
 
-    /// Tokens go a while after they ended: whoever comes late is told that it expired, not that there is none.
+    /// Removes tokens a day after they expire, so that a late client gets an "expired" error rather than "unknown".
     pub(super) fn forget_old_tokens(&mut self, now: Timestamp) {
         const KEPT: Duration = Duration::from_secs(24 * 3600);
         self.tokens.retain(|_, token| now.since(token.expires) < KEPT);
@@ -150,7 +152,7 @@ impl Security {
         self.grants.retain(|_, grant| grant.expires > now);
     }
 
-    /// What no remaining authority has signed needs no refusal of its own.
+    /// Removes revocations that predate all trusted CAs, because those certificates no longer verify anyway.
     pub(super) fn forget_old_revocations(&mut self) {
         let oldest = self.authorities.iter().map(|authority| authority.since).min();
         self.revoked.retain(|_, removed| oldest.is_none_or(|oldest| *removed >= oldest));

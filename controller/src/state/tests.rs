@@ -1,4 +1,4 @@
-//! What the scenarios of the planner do not reach: the codec against damage, bases, bounds, all-or-none.
+//! Cases that the planner's scenarios do not cover: corrupt encodings, stale bases, limits and atomicity.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -94,7 +94,7 @@ fn report_all(state: &mut ClusterState, task_state: TaskState) -> Outcome {
 }
 
 #[test]
-fn every_truncation_of_a_snapshot_is_told() {
+fn every_truncation_of_a_snapshot_is_detected() {
     let bytes = running().encode();
     for length in 0..bytes.len() {
         assert!(ClusterState::decode(&bytes[..length]).is_err(), "{length} of {} bytes", bytes.len());
@@ -225,7 +225,7 @@ fn one_port_on_two_addresses_is_two_ports() {
 }
 
 #[test]
-fn an_open_port_gives_way_to_a_named_one_and_stays_otherwise() {
+fn an_automatic_port_yields_to_an_explicit_one_and_is_stable_otherwise() {
     let mut state = ClusterState::default();
     apply(&mut state, put(&[("a", publishing(None, None)), ("b", publishing(Some(30_000), None))]));
     assert_eq!(state.services[&id("a")].ports[0].published, 30_001);

@@ -1,5 +1,5 @@
-//! The events that are kept. The last lie in memory one by one; older ones are packed, many at a time, which takes a
-//! tenth of the room. So they are in every snapshot, and each controller tells the same.
+//! The stored events. The most recent are kept uncompressed; older ones are compressed in batches (packs), to a tenth
+//! of the size. All are part of every snapshot, so each controller reports the same events.
 
 use std::{io, sync::Arc};
 
@@ -10,28 +10,28 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, EVENT_PACKS_KEPT, EVENTS_KEPT};
 
-/// Events are much alike.
+/// The zstd level. Events are very repetitive.
 const LEVEL: i32 = 3;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Timeline {
     pub(super) packs: Vector<Arc<Pack>>,
-    /// Oldest first, and all of a version or none.
+    /// Oldest first. Contains either all events of a version or none.
     pub(super) recent: Vector<Arc<Event>>,
     pub(super) forgotten: Forgotten,
 }
 
-/// About [`EVENTS_KEPT`] events, of whole versions.
+/// About [`EVENTS_KEPT`] compressed events. A version's events are never split across packs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pack {
-    /// Of the last event.
+    /// The version of the last event.
     pub version: Version,
-    /// No event in it is of a later moment.
+    /// The latest timestamp of any event in the pack.
     pub until: Timestamp,
     bytes: Bytes,
 }
 
-/// The last event that is kept no longer; zero: all are.
+/// The last event that was discarded; zero if none was.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Forgotten {
     pub version: Version,
@@ -55,7 +55,8 @@ impl Pack {
 }
 
 impl Timeline {
-    /// As a snapshot has it. Earlier releases kept no more than the recent ones, and did not say what they forgot.
+    /// Restores the timeline from a snapshot. Earlier releases kept only the recent events, and did not record what
+    /// they discarded.
     pub(super) fn restored(packs: Vec<Arc<Pack>>, recent: Vec<Arc<Event>>, forgotten: Option<Forgotten>) -> Self {
         let untold = || {
             let oldest = recent.first().filter(|_| packs.is_empty() && recent.len() >= EVENTS_KEPT)?;
@@ -79,7 +80,7 @@ impl Timeline {
         }
     }
 
-    /// Where the next pack ends, if enough events are left behind it.
+    /// The index at which the next pack ends, if enough uncompressed events remain after it.
     fn end_of_pack(&self) -> Option<usize> {
         if self.recent.len() < 2 * EVENTS_KEPT {
             return None;
@@ -97,12 +98,12 @@ impl ClusterState {
         recent.iter().skip(recent.len().saturating_sub(EVENTS_KEPT))
     }
 
-    /// All that are not packed; they begin with a version's first.
+    /// All uncompressed events, starting with the first event of a version.
     pub fn recent_events(&self) -> impl DoubleEndedIterator<Item = &Arc<Event>> + ExactSizeIterator {
         self.timeline.recent.iter()
     }
 
-    /// What came before [`Self::recent_events`], oldest first.
+    /// The compressed events before [`Self::recent_events`], oldest first.
     pub fn packed_events(&self) -> impl DoubleEndedIterator<Item = &Arc<Pack>> {
         self.timeline.packs.iter()
     }
@@ -114,7 +115,7 @@ impl ClusterState {
 
 #[cfg(test)]
 impl ClusterState {
-    /// As if one command had told of them.
+    /// Records the events as if one command had produced them.
     pub(crate) fn tell(&mut self, events: &[Event]) {
         self.timeline.push(events);
         self.version = events.last().map_or(self.version, |event| event.version);
@@ -127,7 +128,7 @@ mod tests {
 
     use super::*;
 
-    /// As a task's is, of a version that has three.
+    /// A typical task event, three per version.
     fn event(number: u64) -> Event {
         let id = format!("{:010}", number * 7_919_731 % 9_999_999_967);
         Event {
@@ -161,7 +162,7 @@ mod tests {
         let last_gone = &all[all.len() - kept.len() - 1];
         assert_eq!(state.forgotten_events(), Forgotten { version: last_gone.version, at: last_gone.at });
         assert!(state.recent_events().len() < 2 * EVENTS_KEPT + 3);
-        // What many of them cost in a snapshot and in memory.
+        // The average size of a compressed event, in a snapshot and in memory.
         let each = state.packed_events().map(|pack| pack.bytes.len()).sum::<usize>() / (EVENT_PACKS_KEPT * EVENTS_KEPT);
         assert!(each < 40, "{each} bytes");
 
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn what_earlier_releases_forgot_is_not_held_to_be_whole() {
+    fn a_full_timeline_of_an_earlier_release_counts_as_truncated() {
         let recent: Vec<Arc<Event>> = (600..1_600).map(event).map(Arc::new).collect();
         let forgotten = Timeline::restored(Vec::new(), recent.clone(), None).forgotten;
         assert_eq!(forgotten, Forgotten { version: recent[0].version, at: recent[0].at });

@@ -1,4 +1,4 @@
-//! Volumes: what they are, who uses them, and which nodes have their data.
+//! Volumes: their specs, the services that use them, and the nodes that have their data.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,17 +19,18 @@ use super::{ClusterState, Service};
 pub struct Volume {
     pub name: VolumeName,
     pub spec: VolumeSpec,
-    /// Whose file declares it; `None`: made by hand.
+    /// The stack that declares it; `None` if it was created manually.
     pub stack: Option<StackName>,
-    /// Where its data is. Of a volume that every node can reach there are none.
+    /// The nodes that have its data. Empty for a volume that every node can reach.
     pub nodes: BTreeMap<NodeId, Hold>,
     pub created: Timestamp,
-    /// Its data is being removed: nobody may begin to use it.
+    /// Its data is being removed, so no service may start using it.
     pub removing: bool,
-    /// Its identity, which nodes store beside its data. `None` until all controllers know [`crate::protocol::DATA`].
+    /// Its identity, which nodes store as a mark next to its data. `None` until all controllers support
+    /// [`crate::protocol::DATA`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch: Option<Version>,
-    /// Nodes with separate data under its name, as global services make it. No replica waits for these.
+    /// Nodes with separate data under this name, as global services create it. No replica waits for these nodes.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub per_node: BTreeSet<NodeId>,
     /// Stacks that prevent its removal with its own stack: they declare it external, or no longer declare it.
@@ -37,16 +38,16 @@ pub struct Volume {
     pub kept_for: BTreeSet<StackName>,
 }
 
-/// Data that was given up while its node could not remove it, with the first epoch that is not affected. An entry stays
-/// until the node has renamed the directory.
+/// Data that was abandoned while its node could not remove it, with the first epoch that is not affected. An entry
+/// stays until the node has renamed the directory.
 pub type Abandoned = imbl::OrdMap<(NodeId, VolumeName), Version>;
 
-/// How sure it is that a node has a volume's data.
+/// How certain it is that a node has a volume's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Hold {
-    /// A task that uses it is to begin there: the others that do follow it.
+    /// A task that uses the volume is about to start there, and its other users follow.
     Promised,
-    /// One has run there.
+    /// A task has run there with the volume.
     Filled,
 }
 
@@ -67,7 +68,7 @@ impl Volume {
 }
 
 impl ClusterState {
-    /// What the node must find of the volume. Another file system has no mark.
+    /// The identity that the node must find on disk for the volume. A volume that mounts another file system has none.
     pub fn identity(&self, volume: &Volume, node: &NodeId) -> Option<VolumeIdentity> {
         Some(VolumeIdentity {
             epoch: volume.epoch.filter(|_| volume.spec.file_system.is_none())?,
@@ -81,7 +82,7 @@ impl ClusterState {
         spec.volumes().filter_map(|name| self.volumes.get(name))
     }
 
-    /// The services that use the volume, by their latest spec or in a task that has not ended.
+    /// The services that use the volume, in their latest spec or in a task that has not terminated.
     pub fn users_of<'a>(&'a self, volume: &'a VolumeName) -> impl Iterator<Item = &'a ServiceId> {
         let uses = move |spec: &TaskSpec| spec.volumes().any(|name| name == volume);
         let wants = move |service: &Service| !service.removing && service.one_off.is_none() && uses(&service.spec.task);

@@ -1,4 +1,5 @@
-//! The key itself: what it seals only it opens, and nobody without it can tell what a revision stands for.
+//! The encryption key for secrets and configs. Only it decrypts what it encrypted, and without it a revision reveals
+//! nothing about the content.
 
 use std::fmt::{self, Write as _};
 
@@ -11,7 +12,7 @@ use roster_model::spec::{Content, FileId, Sealed};
 use zeroize::Zeroizing;
 
 const LENGTH: usize = 32;
-/// Of revisions and of keys' names, in bytes.
+/// Length of revisions and key ids, in bytes.
 const NAME: usize = 8;
 
 #[derive(Clone, PartialEq, Eq)]
@@ -36,12 +37,12 @@ impl Key {
         &*self.0
     }
 
-    /// Its name, which tells nothing of it.
+    /// The key's id, which reveals nothing about the key.
     pub(crate) fn id(&self) -> String {
         self.name("key", &[])
     }
 
-    /// The same for the same content of the same file.
+    /// A keyed hash: equal for the same content of the same file.
     pub(crate) fn revision(&self, file: &FileId, content: &Content) -> String {
         self.name("revision", &[file.to_string().as_bytes(), &[0], &content.0])
     }
@@ -54,7 +55,7 @@ impl Key {
         Ok(Sealed { revision, size: content.0.len() as u64, bytes: bytes.into() })
     }
 
-    /// Fails for what another key has sealed, or what was sealed for another file.
+    /// Fails if the data was encrypted with another key or for another file.
     pub(crate) fn open(&self, file: &FileId, sealed: &Sealed) -> Result<Content, Unspecified> {
         let mut bytes = sealed.bytes.to_vec();
         let nonce = bytes.split_off(bytes.len().checked_sub(NONCE_LEN).ok_or(Unspecified)?);
@@ -77,7 +78,7 @@ impl Key {
         name
     }
 
-    /// One key for each purpose.
+    /// Derives a separate key for each purpose.
     fn derive(&self, purpose: &str, parts: &[&[u8]]) -> hmac::Tag {
         let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, self.bytes()));
         context.update(purpose.as_bytes());
@@ -87,12 +88,12 @@ impl Key {
     }
 }
 
-/// What the seal is bound to.
+/// The associated data (AAD) that the ciphertext is bound to.
 fn place(file: &FileId, revision: &str) -> Vec<u8> {
     format!("{file} {revision}").into_bytes()
 }
 
-/// Whether it may be the name of a key, which is a file's too.
+/// Whether `id` is a well-formed key id. It is also used as a file name.
 pub(super) fn is_id(id: &str) -> bool {
     id.len() == 2 * NAME && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }

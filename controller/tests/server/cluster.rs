@@ -1,4 +1,4 @@
-//! From an apply to containers that run, and what happens when nodes come and go.
+//! From an apply to running containers, and what happens when nodes join and leave.
 
 use std::time::Duration;
 
@@ -109,14 +109,14 @@ async fn a_silent_node_goes_down_and_comes_back() {
     let controller = Controller::start_with(&["--heartbeat", "300ms"]).await;
     let mut agent = Agent::join(&controller, "vm1").await;
     assert_eq!(agent.heartbeat_period.as_millis(), 300);
-    // Not one heartbeat comes.
+    // The agent sends no heartbeat.
     controller.node_becomes("vm1", wire::node::State::Down).await;
     let ended = loop {
         if let Err(status) = agent.step().await {
             break status;
         }
     };
-    // Whichever was first: the node's turning Down, or the session's own deadline.
+    // Either the node going Down or the session's own deadline may come first.
     assert!(ended.message().ends_with("connect again"), "{ended}");
     Agent::join(&controller, "vm1").await;
     controller.stop().await;
@@ -192,7 +192,7 @@ async fn events_and_watches_go_on_without_a_gap() {
     let status = all(Some(u64::MAX)).await.expect_err("nothing has that version");
     assert_eq!(status.code(), Code::OutOfRange, "{status}");
 
-    // What was seen is not said again; the next thing that happens is.
+    // Versions already seen are not sent again; the next change is.
     let request = wire::WatchRequest { filter: None, after: seen.version };
     let mut watch = controller.control().watch(request).await.expect("watched").into_inner();
     let applied = controller.apply(stack("more", &[("db", 1)])).await.expect("applied");
@@ -233,10 +233,10 @@ async fn no_message_of_a_listing_grows_with_the_cluster() {
 }
 
 #[tokio::test]
-async fn events_before_the_last_thousand_are_told_when_they_are_asked_for() {
+async fn events_before_the_last_thousand_are_returned_on_request() {
     let controller = Controller::start().await;
     let _agent = Agent::join(&controller, "vm1").await;
-    // Of each task it is told where it goes.
+    // Each task's assignment produces an event.
     controller.apply(stack("hello", &[("web", 2_500)])).await.expect("applied");
     let assigned = |seen: &wire::WatchResponse| seen.tasks.iter().filter(|task| task.node.is_some()).count() == 2_500;
     controller.watch("the assignments", assigned).await;

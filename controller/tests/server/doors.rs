@@ -1,4 +1,4 @@
-//! What stands at the doors: sizes, names, reflection, health, metrics.
+//! The listeners and request validation: message sizes, names, reflection, health, metrics.
 
 use roster_controller::{Listeners, run};
 use roster_model::spec::ServiceSpec;
@@ -43,7 +43,7 @@ async fn specs_are_checked_whoever_sends_them() {
 }
 
 #[tokio::test]
-async fn what_is_not_there_is_said_with_its_code() {
+async fn missing_objects_are_reported_with_their_code() {
     let controller = Controller::start().await;
     let filter = wire::Filter { service: Some("web".to_owned()), ..Default::default() };
     let request = wire::ListTasksRequest { filter: Some(filter), all: false };
@@ -83,7 +83,7 @@ async fn health_and_reflection_answer() {
 }
 
 #[tokio::test]
-async fn metrics_are_scraped_and_the_tcp_door_serves() {
+async fn metrics_are_scraped_and_the_tcp_listener_serves() {
     let dir = tempfile::tempdir().expect("a directory");
     let config = config(dir.path(), &["--metrics", "127.0.0.1:0", "--listen", "127.0.0.1:0"]);
     let listeners = Listeners::bind(&config).await.expect("the ports are free");
@@ -124,7 +124,7 @@ async fn a_second_controller_is_refused() {
 }
 
 #[tokio::test]
-async fn what_is_kept_is_private() {
+async fn data_directory_and_socket_are_private() {
     use std::os::unix::fs::MetadataExt;
 
     let controller = Controller::start().await;

@@ -1,4 +1,4 @@
-//! A controller to start and stop, and an agent that does what its session says.
+//! Test harness: a controller to start and stop, and a mock agent that follows its session.
 
 use std::{collections::BTreeMap, future::Future, path::Path, time::Duration};
 
@@ -26,7 +26,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-/// Nothing here takes long; what does is broken.
+/// Nothing here should take long; reaching this deadline means a bug.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 
 pub(crate) struct Controller {
@@ -67,7 +67,7 @@ impl Controller {
         connect(&self.dir.path().join("c.sock")).await
     }
 
-    /// Stops it in order; the directory is left for the next.
+    /// Stops the controller gracefully and returns its directory for reuse.
     pub(crate) async fn stop(self) -> TempDir {
         self.shutdown.cancel();
         let ended = within("the controller's end", self.ended).await.expect("it does not panic");
@@ -80,7 +80,7 @@ impl Controller {
         self.control().apply(request).await.map(tonic::Response::into_inner)
     }
 
-    /// Watches until `wanted` holds; the last thing seen is in the failure.
+    /// Watches until `wanted` holds. The failure message includes the last response.
     pub(crate) async fn watch(
         &self,
         what: &str,
@@ -127,7 +127,7 @@ async fn node_becomes(control: ControlClient<Channel>, name: &str, state: wire::
 pub(crate) fn config(dir: &Path, flags: &[&str]) -> Config {
     let (data, socket) = (dir.join("data"), dir.join("c.sock"));
     let paths = ["--data-dir".as_ref(), data.as_os_str(), "--socket".as_ref(), socket.as_os_str()];
-    // Agents here send no heartbeats, and a busy machine is no reason to lose one.
+    // Mock agents send no heartbeats, and must not go Down because the machine is busy.
     let defaults = [["--metrics", "none"], ["--heartbeat", "60s"]];
     let defaults = defaults.into_iter().filter(|[flag, _]| !flags.contains(flag)).flatten();
     let flags = defaults.chain(flags.iter().copied()).map(std::ffi::OsStr::new);
@@ -151,7 +151,7 @@ pub(crate) async fn within<T>(what: &str, future: impl Future<Output = T>) -> T 
     }
 }
 
-/// The same request, to be made again.
+/// Copies a signing request, to retry it.
 pub(crate) fn again(key: &KeyAndRequest) -> KeyAndRequest {
     KeyAndRequest { key_pem: key.key_pem.clone(), request_der: key.request_der.clone() }
 }
@@ -181,7 +181,7 @@ pub(crate) struct Agent {
 }
 
 impl Agent {
-    /// Connects and waits for its whole set, and until its node is Ready. Sends no heartbeats of its own.
+    /// Connects, then waits for the full assignment set and for the node to be Ready. Sends no heartbeats.
     pub(crate) async fn join(controller: &Controller, node: &str) -> Self {
         Self::join_by(controller.connect().await, node).await
     }
@@ -217,7 +217,7 @@ impl Agent {
         agent
     }
 
-    /// Says that it runs nothing that its set does not want.
+    /// Sends Settled: the agent runs nothing that is not in its set.
     pub(crate) async fn settle(&mut self) {
         self.settled = self.set.generation;
         let settled = wire::Settled { generation: self.set.generation.0 };
@@ -229,7 +229,7 @@ impl Agent {
         message.ok_or_else(|| Status::cancelled("the session ended"))
     }
 
-    /// Takes in one message.
+    /// Processes one message.
     pub(crate) async fn step(&mut self) -> Result<(), Status> {
         match self.receive().await?.message.expect("never empty") {
             Message::Diff(diff) => {
@@ -246,7 +246,7 @@ impl Agent {
         Ok(())
     }
 
-    /// Takes in messages until `wanted` holds.
+    /// Processes messages until `wanted` holds.
     pub(crate) async fn until(&mut self, what: &str, wanted: impl Fn(&Self) -> bool) {
         while !wanted(self) {
             if let Err(status) = self.step().await {
@@ -260,7 +260,7 @@ impl Agent {
         self.requests.remove(0)
     }
 
-    /// Tells the tasks' state, and waits until it is durable.
+    /// Reports task statuses and waits until they are durable.
     pub(crate) async fn report(&mut self, reports: Vec<TaskReport>) {
         let number = self.next_batch;
         self.next_batch += 1;
@@ -273,7 +273,7 @@ impl Agent {
         self.until("the acknowledgement", |agent| agent.acknowledged >= number).await;
     }
 
-    /// As if every task in the set had been carried out at once.
+    /// Reports every task in the set as having reached its desired state immediately.
     pub(crate) async fn carry_out(&mut self) {
         let now = Timestamp::from(std::time::SystemTime::now());
         let mut reports = Vec::new();
@@ -299,7 +299,7 @@ impl Agent {
         }
     }
 
-    /// Carries out everything the session says until `done`.
+    /// Carries out every assignment until `done` completes.
     pub(crate) async fn work_until<T>(&mut self, done: impl Future<Output = T>) -> T {
         tokio::pin!(done);
         loop {
@@ -323,7 +323,7 @@ impl Agent {
         within("the answer", self.dispatch.answer(tokio_stream::iter(parts))).await.map(|_| ())
     }
 
-    /// An answer that goes on until the sender is dropped.
+    /// A response that stays open until the sender is dropped.
     pub(crate) async fn answer_slowly(
         &self,
         request: &wire::Request,

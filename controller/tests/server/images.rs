@@ -1,4 +1,4 @@
-//! Images through the controller to the nodes.
+//! Image operations, through the controller to the nodes.
 
 use bytes::Bytes;
 use roster_proto::wire::{self, answer_part::Part, failure::Kind, load_image_request, request::Request};
@@ -16,7 +16,7 @@ fn header(nodes: &[&str]) -> wire::LoadImageRequest {
     wire::LoadImageRequest { part: Some(load_image_request::Part::Header(header)) }
 }
 
-/// The piece's number, over and over.
+/// A chunk filled with its own number.
 fn piece(number: usize) -> wire::LoadImageRequest {
     let data = Bytes::from(vec![u8::try_from(number % 251).expect("it fits"); PIECE]);
     wire::LoadImageRequest { part: Some(load_image_request::Part::Data(data)) }
@@ -67,7 +67,7 @@ async fn an_archive_reaches_every_node_at_the_pace_of_the_slowest() {
             counter.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         }
     });
-    // Only as much moves as the windows and queues on the slow one's way hold.
+    // Only as much is sent as the windows and queues on the path to the slow node can hold.
     let mut last = usize::MAX;
     loop {
         let now = sent.load(std::sync::atomic::Ordering::Relaxed);
@@ -76,7 +76,7 @@ async fn an_archive_reaches_every_node_at_the_pace_of_the_slowest() {
             break;
         }
         last = now;
-        // Paced by the controller: after a whole call it had the time to move more.
+        // Use the controller as a clock: after a complete call, it has had time to forward more.
         for _ in 0..50 {
             controller.control().version(wire::VersionRequest {}).await.expect("it answers");
         }
@@ -125,7 +125,7 @@ async fn a_node_that_refuses_the_archive_says_why() {
     let kind = Kind::Invalid.into();
     let failure = wire::Failure { kind, message: "the archive is no tar".to_owned(), busy_seconds: None };
     agent.answer(&request, vec![Part::Failure(failure)]).await.expect("answered");
-    // It goes on sending until it is told.
+    // The caller keeps sending until the call fails.
     while pieces.send(piece(0)).await.is_ok() {}
     let status = within("the answer", loaded).await.expect("it ends").expect_err("refused");
     assert_eq!((status.code(), status.message()), (Code::InvalidArgument, "node vm1: the archive is no tar"));
@@ -144,7 +144,7 @@ async fn nodes_that_cannot_be_asked() {
     let status = controller.control().list_images(list(&["vm7"])).await.expect_err("no such node");
     assert_eq!((status.code(), status.message()), (Code::NotFound, "there is no node \"vm7\": did you mean \"vm1\"?"));
 
-    // It goes away with the question open.
+    // The agent disconnects while the request is open.
     let mut control = controller.control();
     let asked = tokio::spawn(async move { control.list_images(list(&["vm1"])).await });
     agent.next_request().await;
@@ -167,7 +167,7 @@ async fn an_answer_that_breaks_off_never_looks_complete() {
     let request = agent.next_request().await;
     let (parts, answer) = agent.answer_slowly(&request).await;
     parts.send(wire::AnswerPart { part: Some(image("sha256:1")) }).await.expect("there is room");
-    // Only once the first part was taken is there room for another, and then the call is under way.
+    // There is room for another part only after the first was read, so the call is then in progress.
     parts.send(wire::AnswerPart { part: Some(image("sha256:2")) }).await.expect("there is room");
     parts.send(wire::AnswerPart { part: Some(image("sha256:3")) }).await.expect("there is room");
     answer.abort();
@@ -192,7 +192,7 @@ async fn pull_and_remove() {
     two.answer(&request, vec![image("sha256:2")]).await.expect("answered");
     assert_eq!(pulled.await.expect("it ends").expect("pulled").into_inner().images[0].node, "vm2");
 
-    // Only one has it.
+    // Only one node has the image.
     let removed = remove(&controller);
     let of_one = checked(&mut one, failure(Kind::NotFound)).await;
     checked(&mut two, nothing_lost()).await;
@@ -220,7 +220,7 @@ fn nothing_lost() -> Part {
     Part::ImagesSeen(wire::ImagesSeen::default())
 }
 
-/// The agent's next request must be the check of a removal.
+/// Expects a removal check as the agent's next request, and answers it.
 async fn checked(agent: &mut Agent, verdict: Part) -> wire::Request {
     let request = agent.next_request().await;
     assert!(matches!(request.request, Some(Request::ImageRemoveCheck(_))), "{request:?}");

@@ -1,4 +1,4 @@
-//! Live calls: what their callers and agents may say, and who hears of whose end.
+//! Live calls: what callers and agents may send, and how each learns that the other has disconnected.
 
 use bytes::Bytes;
 use roster_model::live::INPUT_WINDOW;
@@ -61,7 +61,7 @@ impl Call {
         }
     }
 
-    /// The end, passing over what comes before it.
+    /// The final status, skipping the replies before it.
     async fn end(mut self) -> Status {
         loop {
             match self.next().await {
@@ -82,7 +82,7 @@ async fn with_one_task() -> (Controller, Agent) {
 }
 
 #[tokio::test]
-async fn what_both_say_is_passed_on_up_to_the_end() {
+async fn messages_are_relayed_both_ways_until_the_exit() {
     let (controller, mut agent) = with_one_task().await;
     let mut call = open(&controller, begin(program(&["cat"]))).await;
     let request = agent.next_request().await;
@@ -117,7 +117,7 @@ async fn what_both_say_is_passed_on_up_to_the_end() {
 }
 
 #[tokio::test]
-async fn what_makes_no_sense_is_refused_before_an_agent_hears_of_it() {
+async fn invalid_requests_are_refused_before_they_reach_an_agent() {
     let (controller, agent) = with_one_task().await;
     let long = "x".repeat(roster_model::live::MAX_WORD + 1);
     let many = vec!["x".repeat(roster_model::live::MAX_WORD); 9];
@@ -160,7 +160,7 @@ async fn what_makes_no_sense_is_refused_before_an_agent_hears_of_it() {
 }
 
 #[tokio::test]
-async fn what_was_taken_makes_room_for_more() {
+async fn acknowledged_input_frees_the_window() {
     let (controller, mut agent) = with_one_task().await;
     let mut call = open(&controller, begin(program(&["cat"]))).await;
     let request = agent.next_request().await;
@@ -180,7 +180,7 @@ async fn what_was_taken_makes_room_for_more() {
 }
 
 #[tokio::test]
-async fn each_hears_of_the_others_end() {
+async fn each_side_learns_when_the_other_disconnects() {
     let (controller, mut agent) = with_one_task().await;
     let mut call = open(&controller, begin(program(&["cat"]))).await;
     let request = agent.next_request().await;
@@ -188,7 +188,7 @@ async fn each_hears_of_the_others_end() {
     drop(call);
     agent.until("the cancellation", |agent| agent.cancelled.contains(&request.id)).await;
 
-    // An agent that ends without a word, or answers with something else.
+    // An agent that ends without an exit status, or sends an unexpected response.
     for (parts, words) in [
         (vec![], "did not say how it ended"),
         (vec![Part::Images(wire::Images::default())], "answered with something else"),
@@ -196,7 +196,7 @@ async fn each_hears_of_the_others_end() {
         let mut call = open(&controller, begin(program(&["cat"]))).await;
         let request = agent.next_request().await;
         call.target().await;
-        // An answer that is given up may be refused.
+        // The controller may refuse a response that it has abandoned.
         let _ = agent.answer(&request, parts).await;
         let status = call.end().await;
         assert!(status.code() != Code::Ok && status.message().contains(words), "{status}");

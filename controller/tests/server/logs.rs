@@ -1,4 +1,4 @@
-//! Many tasks' lines as one stream.
+//! The logs of several tasks merged into one stream.
 
 use std::collections::BTreeMap;
 
@@ -138,7 +138,7 @@ async fn following_goes_on_when_the_agent_is_back() {
         asked.query.expect("a query"),
         wire::LogQuery { since: Some(5_000), follow: true, ..Default::default() }
     );
-    // From the same microsecond on: what was sent before is not sent twice.
+    // The agent resumes at the same microsecond; lines already sent are not repeated.
     agent.answer(&again, vec![lines(&[5_000_001, 5_000_002])]).await.expect("answered");
     assert_eq!(line(&mut stream).await.1, 5_000_002);
     controller.stop().await;
@@ -151,7 +151,7 @@ async fn a_caller_that_comes_back_goes_on_behind_its_last_line() {
     controller.apply(stack("hello", &[("web", 2)])).await.expect("applied");
     let now = agent.work_until(controller.watch("convergence", converged)).await;
     let (first, second) = (now.tasks[0].id.clone(), now.tasks[1].id.clone());
-    // Three lines were written at once, and the connection broke after two of them.
+    // Three lines share a timestamp, and the connection broke after two of them.
     let seen = [(first.clone(), wire::LogPosition { nanos: 7_000_500, lines: 2 })].into();
     let mut stream = logs_after(&controller, None, follow(), seen).await;
     let mut parts = Vec::new();

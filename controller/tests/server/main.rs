@@ -1,5 +1,5 @@
-//! The whole controller in this process, on a unix socket in a directory of its own, with agents that speak the wire
-//! protocol and make no containers.
+//! Runs the whole controller in this process, on a unix socket in its own directory, with mock agents that speak the
+//! wire protocol and create no containers.
 
 mod cluster;
 mod doors;

@@ -1,4 +1,4 @@
-//! Several controllers in one process: how they become a cluster, and what becomes of it when they go.
+//! Several controllers in one process: forming a cluster, and losing members.
 
 mod changes;
 mod crashes;
@@ -36,7 +36,7 @@ struct Member {
     channel: Channel,
 }
 
-/// What is left of one that was stopped.
+/// The data of a stopped controller.
 struct Stopped {
     dir: TempDir,
     name: String,
@@ -44,7 +44,7 @@ struct Stopped {
 }
 
 impl Stopped {
-    /// Where it was before.
+    /// Starts it at its previous address.
     async fn start(self) -> Member {
         let address = self.address.to_string();
         self.start_at(&address, |_| {}).await
@@ -81,20 +81,20 @@ impl Member {
         stopped
     }
 
-    /// However it ends.
+    /// Stops it and returns its result, successful or not.
     async fn end(self) -> (Stopped, Result<(), RunError>) {
         self.shutdown.cancel();
         let ended = within("the controller's end", self.ended).await.expect("it does not panic");
         (Stopped { dir: self.dir, name: self.name, address: self.address }, ended)
     }
 
-    /// It ends by itself, and not well.
+    /// Waits until it exits on its own, with an error.
     async fn broken(self) -> (Stopped, Result<(), RunError>) {
         let ended = within("the controller's end", self.ended).await.expect("it does not panic");
         (Stopped { dir: self.dir, name: self.name, address: self.address }, ended)
     }
 
-    /// Itself, once it leads a cluster.
+    /// Returns it once it is the leader of a cluster.
     async fn until_leading(self) -> Self {
         self.until("a leader", |status| !status.cluster.is_empty() && leader(status) == Some(&self.name)).await;
         self
@@ -149,13 +149,13 @@ impl Member {
         panic!("{what} did not come about on {}; last seen: {last:#?}", self.name);
     }
 
-    /// It is told what to be, and nothing else is asked of it.
+    /// Waits until it is blank and accepts only `init`, `join` and `restore`.
     async fn until_it_waits(&self) {
         let begun = Instant::now();
         let mut last = None;
         while begun.elapsed() < DEADLINE {
             match self.status().await {
-                // Until then it says why it does nothing more, in other words.
+                // Until then, it refuses calls with a different message.
                 Err(status)
                     if status.code() == Code::FailedPrecondition
                         && status.message().contains("rctl cluster join TOKEN --controller") =>
@@ -169,7 +169,7 @@ impl Member {
         panic!("{} does not wait to be told what to be: {last:#?}", self.name);
     }
 
-    /// Once nobody takes a dead leader for alive any more: a spare does so for longest.
+    /// Retries until no controller still believes in a dead leader; a spare does so the longest.
     async fn plan_recovery(&self, lost: &[&str]) -> Result<wire::RecoveryPlan, Status> {
         let begun = Instant::now();
         loop {
@@ -210,7 +210,7 @@ impl Member {
         events
     }
 
-    /// Of an event that begins so.
+    /// Waits for an event that starts with `wanted`.
     async fn until_event(&self, wanted: &str) {
         let begun = Instant::now();
         let mut events = Vec::new();
@@ -224,7 +224,7 @@ impl Member {
         panic!("{wanted:?} did not happen: {events:#?}");
     }
 
-    /// With the addresses of every controller inside.
+    /// Creates a token, which contains every controller's address.
     async fn token(&self, role: &str) -> String {
         let request = wire::CreateTokenRequest { role: role.to_owned(), lifetime: 0, uses: 8 };
         self.cluster().create_token(request).await.expect("a token").into_inner().token
@@ -238,7 +238,7 @@ impl Member {
     }
 }
 
-/// The one of that name.
+/// The controller with that name.
 fn of<'a>(status: &'a wire::ClusterStatus, name: &str) -> Option<&'a wire::Controller> {
     status.controllers.iter().find(|controller| controller.name == name)
 }
@@ -247,13 +247,13 @@ fn role(status: &wire::ClusterStatus, name: &str) -> Option<Role> {
     of(status, name).map(wire::Controller::role)
 }
 
-/// By its name.
+/// The leader's name.
 fn leader(status: &wire::ClusterStatus) -> Option<&str> {
     let leads = |controller: &&wire::Controller| controller.id == status.leader;
     status.controllers.iter().find(leads).map(|controller| controller.name.as_str())
 }
 
-/// Where nobody listens.
+/// An address with no listener.
 fn free_address() -> String {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     listener.local_addr().expect("its address").to_string()
@@ -278,7 +278,7 @@ fn voters(status: &wire::ClusterStatus) -> usize {
     status.controllers.iter().filter(|controller| controller.role() == Role::Voter).count()
 }
 
-/// Three voters, of which the first leads.
+/// Three voters, with the first as the leader.
 async fn three() -> ([Member; 3], wire::InitResponse) {
     let members = [Member::start("c1").await, Member::start("c2").await, Member::start("c3").await];
     let founded = members[0].init().await.expect("founded");

@@ -1,4 +1,4 @@
-//! What people do with nodes, over the whole way.
+//! End-to-end tests of node operations.
 
 use roster_proto::wire::{self, node::Availability, node::State};
 use tonic::{Code, Status};

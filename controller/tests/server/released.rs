@@ -1,4 +1,4 @@
-//! What a release stored opens whole today: its log, and a backup of it. `tests/released` says how they were made.
+//! Each release's log and backup still load without loss. `tests/released` explains how they were created.
 
 #[path = "../../../tests/released/records.rs"]
 mod records;
@@ -19,10 +19,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::harness::Controller;
 
-/// What one release's controller left.
+/// The data that one release's controller left.
 struct Recorded {
     release: String,
-    /// Has the data directory, as `controller`.
+    /// Contains the data directory, as `controller`.
     dir: TempDir,
     backup: Vec<u8>,
 }
@@ -43,7 +43,7 @@ fn state_in(backup: &[u8]) -> &[u8] {
     &rest[u32::from_be_bytes(*length) as usize..rest.len() - 4]
 }
 
-/// What is stored, as it is there, whatever today's types make of it.
+/// A stored value in generic form, independent of the current types.
 #[derive(Clone, Debug, PartialEq)]
 enum Stored {
     Nothing,
@@ -130,7 +130,7 @@ impl Stored {
         }
     }
 
-    /// What of this is missing from `now`, or is something else there. More may be there.
+    /// Collects the parts of this value that are missing or different in `now`. Additions are allowed.
     fn lost(&self, now: &Self, path: &str, lost: &mut Vec<String>) {
         match (self, now) {
             (Self::Map(map), Self::Map(others)) => {
@@ -162,7 +162,7 @@ fn compare(release: &str, then: &Stored, now: &Stored, parts: &BTreeSet<&str>) {
     assert!(lost.is_empty(), "of {release}:\n{}", lost.join("\n"));
 }
 
-/// What every release stores.
+/// The parts that every release stores.
 const PARTS: [&str; 13] = [
     "events",
     "version",
@@ -179,7 +179,7 @@ const PARTS: [&str; 13] = [
     "requests",
 ];
 
-/// What the releases after fbd0efa store as well.
+/// The additional parts that releases after fbd0efa store.
 const LATER_PARTS: [&str; 7] = ["volumes", "networks", "files", "history", "faults", "incidents", "forgotten_events"];
 
 #[test]
@@ -198,7 +198,7 @@ fn a_released_snapshot_is_read_and_written_whole() {
     }
 }
 
-/// Every command of then is applied again. What is said of it in events may be put better today.
+/// Replays every recorded command. Events are not compared, because their wording may have improved.
 #[tokio::test]
 async fn a_released_log_is_read_whole() {
     for Recorded { release, dir, backup } in recorded() {

@@ -1,4 +1,4 @@
-//! A controller with an identity, seen from its TCP door: who is let in, what for, and what the others do not do to it.
+//! A controller with an identity, tested through its TCP port: authentication, authorisation and resistance to abuse.
 
 mod crowds;
 mod floods;
@@ -43,7 +43,7 @@ pub(crate) struct Secured {
     running: Running,
 }
 
-/// One life of the controller.
+/// One run of the controller.
 struct Running {
     address: String,
     unix: Channel,
@@ -89,7 +89,7 @@ impl Secured {
         self.running.stop().await;
     }
 
-    /// The cluster's authority, as one has it who has read a controller's disk: to sign what no cluster would.
+    /// Also returns the cluster's CA, as read from a controller's disk, to sign certificates that no cluster would.
     pub(crate) async fn with_authority() -> (Self, Authority) {
         let mut cluster = Self::start().await;
         cluster.running.stop().await;
@@ -99,12 +99,12 @@ impl Secured {
         (cluster, authority)
     }
 
-    /// Root, by the socket.
+    /// A client for root, through the unix socket.
     pub(crate) fn root(&self) -> ClusterClient<Channel> {
         ClusterClient::new(self.running.unix.clone())
     }
 
-    /// A stranger gets an answer, within the usual time, over a connection of its own.
+    /// Checks that an anonymous client gets a timely response on a new connection.
     pub(crate) async fn answers(&self) {
         let asked = async {
             loop {
@@ -157,7 +157,7 @@ impl Secured {
     }
 }
 
-/// Before what is waited for is looked at again: a busy loop would keep it from coming.
+/// Pauses between polls, because a busy loop would starve the awaited event.
 pub(crate) async fn look_again() {
     tokio::time::sleep(Duration::from_millis(5)).await;
 }
@@ -167,12 +167,12 @@ pub(crate) fn enrolment(name: &str) -> wire::EnrollRequest {
     wire::EnrollRequest { name: name.to_owned(), release: "0.0.0".to_owned(), protocol, ..Default::default() }
 }
 
-/// Who is refused before the first call may learn it from the connection instead.
+/// Lists the nodes. A client that is refused before its first call may see a connection error instead.
 pub(crate) async fn list(channel: Channel) -> Result<(), Status> {
     nodes(&ControlClient::new(channel)).await.map(|_| ())
 }
 
-/// From the store of a controller that is not running.
+/// Reads the CA from the store of a stopped controller.
 pub(crate) async fn read_authority(data: PathBuf) -> Authority {
     let shutdown = CancellationToken::new();
     let (store, task) =
@@ -186,7 +186,7 @@ pub(crate) async fn read_authority(data: PathBuf) -> Authority {
     authority
 }
 
-/// Whether the door lets a member of whatever role in: it may always ask for a certificate, and asks for it badly.
+/// Checks that a member of any role is admitted, by sending an invalid renewal, which every role may call.
 pub(crate) async fn admitted(channel: Channel) -> Result<(), Status> {
     match EnrollClient::new(channel).renew(wire::RenewRequest::default()).await {
         Err(status) if status.code() == Code::InvalidArgument => Ok(()),

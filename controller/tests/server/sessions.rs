@@ -45,7 +45,7 @@ async fn a_newer_session_replaces_the_older() {
 
 type Session = (mpsc::Sender<wire::AgentMessage>, Streaming<wire::ControllerMessage>);
 
-/// Asks for the session of vm1, and reads the Welcome.
+/// Requests the session of vm1 and reads the Welcome.
 async fn open(controller: &Controller, instance: &str, was_refused: bool) -> Result<Session, Status> {
     let hello = wire::Hello { instance: instance.to_owned(), was_refused, ..hello("vm1") };
     let (outbound, messages) = mpsc::channel(4);
@@ -138,7 +138,7 @@ async fn a_heartbeat_may_bring_a_new_description() {
         wire::NodeDescription { warnings, ..before }
     });
     let beat = wire::Heartbeat { number: 1, description };
-    // The second Hello ends the session, after the heartbeat has been taken in.
+    // The second Hello ends the session after the heartbeat has been processed.
     let messages = vec![Message::Hello(hello("vm1")), Message::Heartbeat(beat), Message::Hello(hello("vm1"))];
     assert_eq!(first_error(&controller, messages).await.code(), Code::InvalidArgument);
     let listed = nodes(&controller.control()).await.expect("a list").nodes;
@@ -148,7 +148,7 @@ async fn a_heartbeat_may_bring_a_new_description() {
 }
 
 #[tokio::test]
-async fn an_agent_of_another_age_is_refused_with_words() {
+async fn an_agent_with_an_incompatible_protocol_is_refused_with_advice() {
     let controller = Controller::start().await;
     let newest = *roster_proto::AGENT_PROTOCOLS.end();
     for (protocol, advice) in [(0, "upgrade the agent"), (newest + 1, "upgrade the controllers before the agents")] {

@@ -1,4 +1,5 @@
-//! Writes reports of made-up results, to look at: `cargo run -p roster-experiment --example reports -- FOLDER`.
+//! Writes sample reports from synthetic results, for visual inspection: `cargo run -p roster-experiment --example
+//! reports -- DIR`.
 
 use std::{error::Error, fs, path::PathBuf};
 
@@ -24,7 +25,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The usual experiment, with faults.
+/// A typical experiment that varies the replica count, including fault runs.
 fn replicas(sample: &mut Sample, better: f64) -> (Experiment, Vec<Run>) {
     let experiment = experiment(&[("web", &["1", "2", "4", "8"])]);
     let mut runs = Vec::new();
@@ -42,7 +43,7 @@ fn replicas(sample: &mut Sample, better: f64) -> (Experiment, Vec<Run>) {
     (experiment, runs)
 }
 
-/// Two things vary, and a quick run is not finished.
+/// An unfinished quick experiment with two varied parameters.
 fn images() -> (Experiment, Vec<Run>) {
     let mut experiment = experiment(&[("web", &["1", "2", "4"]), ("IMAGE", &["shop:1", "shop:2"])]);
     experiment.quick = true;

@@ -1,4 +1,4 @@
-//! What was asked, and the answer, in sentences.
+//! The experiment's question and its answer, as sentences for the report.
 
 use crate::{
     Experiment, Kind, Limit,
@@ -40,7 +40,7 @@ pub(crate) fn question(experiment: &Experiment, runs: &[Figures]) -> String {
     if varied.is_empty() { asked } else { format!("{asked} What varied: {}.", varied.join("; ")) }
 }
 
-/// One or two sentences.
+/// The result in one to three sentences.
 pub(crate) fn answer(experiment: &Experiment, runs: &[Figures]) -> Vec<String> {
     if runs.is_empty() {
         return vec!["Nothing was measured yet.".to_owned()];
@@ -57,7 +57,7 @@ pub(crate) fn answer(experiment: &Experiment, runs: &[Figures]) -> Vec<String> {
     }
 }
 
-/// How much is missing, in words; None: nothing.
+/// A sentence on how many runs are missing, or `None` if the experiment is complete.
 pub(crate) fn missing(experiment: &Experiment, runs: &[Figures]) -> Option<String> {
     let cells: usize = experiment.vary.iter().map(|varied| varied.values.len()).product();
     let wanted = cells * experiment.repetitions as usize;
@@ -72,7 +72,7 @@ pub(crate) fn missing(experiment: &Experiment, runs: &[Figures]) -> Option<Strin
     })
 }
 
-/// ` (2,250 to 2,380)`, or nothing.
+/// The median's confidence interval as ` (2,250 to 2,380)`, or an empty string.
 pub(crate) fn between(median: &Median) -> String {
     median.interval.map(|within| format!(" ({} to {})", rate(within.low), rate(within.high))).unwrap_or_default()
 }
@@ -92,7 +92,8 @@ fn capacity(experiment: &Experiment, grid: &Grid) -> Vec<String> {
     if let (Some(replicas), Some(_)) = (best.replicas, more.next()) {
         sentences.push(format!("More than {replicas} carried no more."));
     }
-    // With several others, one would always seem best by chance: the table has them all.
+    // Compare only if there are exactly two series: among more, one would always look best by chance. The table lists
+    // them all.
     if let ([first, second], true) = (&grid.series[..], grid.service.is_some()) {
         let other = if std::ptr::eq(first, series) { second } else { first };
         if let Some(alike) = other.places.iter().find(|place| place.replicas == best.replicas)
@@ -107,7 +108,7 @@ fn capacity(experiment: &Experiment, grid: &Grid) -> Vec<String> {
     sentences
 }
 
-/// `4 replicas of web carry`, `With shop:2, the stack carries`
+/// `4 replicas of web sustain`, `With shop:2, the stack sustains`
 fn subject(grid: &Grid, series: &Series, place: &Place) -> String {
     let with = if series.name.is_empty() { String::new() } else { format!("With {}, ", series.name) };
     match (grid.service, place.replicas) {
@@ -118,7 +119,7 @@ fn subject(grid: &Grid, series: &Series, place: &Place) -> String {
     }
 }
 
-/// What the best compares with: fewest replicas, or the other value.
+/// A clause that compares the best cell with the lowest replica count, or with the only other series.
 fn than_least(grid: &Grid, series: &Series, best: &Place) -> String {
     let other = match grid.service {
         Some(_) => series.places.first().filter(|first| first.replicas != best.replicas).map(|first| {
@@ -138,18 +139,18 @@ fn than_least(grid: &Grid, series: &Series, best: &Place) -> String {
     let times = times(ratio.value);
     match (ratio.verdict(), ratio.interval) {
         (Verdict::CannotTell, Some(_)) => format!("; the runs cannot tell whether that is more than {name}"),
-        // Too few runs to say it more surely.
+        // Too few runs for a confidence interval.
         (Verdict::CannotTell, None) => format!(", about {times} times as much as {name}"),
         _ => format!(", {times} times as much as {name}"),
     }
 }
 
-/// ` (1.1 to 1.3)`
+/// The ratio's confidence interval as ` (1.1 to 1.3)`, or an empty string.
 pub(crate) fn within(ratio: &Ratio) -> String {
     ratio.interval.map(|within| format!(" ({} to {})", times(within.low), times(within.high))).unwrap_or_default()
 }
 
-/// A step of a run that can be trusted, and of which cell.
+/// A step of a valid run, with the series and cell that it belongs to.
 type Whose<'a> = (&'a Series<'a>, &'a Place<'a>, &'a StepFigures);
 
 fn rates(experiment: &Experiment, grid: &Grid) -> Vec<String> {
@@ -180,7 +181,7 @@ fn held(limit: &str, grid: &Grid, steps: &[Whose]) -> String {
     }
 }
 
-/// At the highest rate, which tells most.
+/// Describes the p99 latency at the highest rate, which is the most informative one.
 fn slowest(experiment: &Experiment, grid: &Grid, steps: &[Whose]) -> String {
     let highest = steps.iter().map(|(_, _, step)| step.rate).fold(0.0, f64::max);
     let told = percentiles(experiment).iter().position(|percentile| *percentile == 99.0);

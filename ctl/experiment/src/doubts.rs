@@ -1,4 +1,4 @@
-//! Why a run's figures may be wrong, as far as the figures themselves tell.
+//! Reasons to exclude a run that follow from its own measurements.
 
 use crate::{
     Kind,
@@ -7,7 +7,8 @@ use crate::{
     statistics::halves,
 };
 
-/// In words, where latency had not settled while it was measured. With faults, it is not expected to.
+/// Returns a message if latency was not in a steady state during the measurement. Fault runs are not expected to be
+/// steady.
 pub(crate) fn unsteady(run: &Figures, percentiles: &[f64]) -> Option<String> {
     let typical = percentiles.iter().position(|percentile| *percentile == 50.0)?;
     let told = |step: &&StepFigures| match run.kind {

@@ -1,4 +1,5 @@
-//! What tables and reports tell of runs. Without histograms, those of the longest experiment take a few megabytes.
+//! Per-run statistics for the tables and reports. They omit the histograms, so even the longest experiment takes only a
+//! few megabytes.
 
 use std::collections::BTreeMap;
 
@@ -37,12 +38,12 @@ pub(crate) struct StepFigures {
 pub(crate) struct Requests {
     pub(crate) sent: u64,
     pub(crate) errors: BTreeMap<String, u64>,
-    /// Microseconds, one for each of [`percentiles`]; None: too few requests to tell.
+    /// Latency in microseconds for each of [`percentiles`]; `None` if there were too few requests to estimate it.
     pub(crate) latency: Vec<Option<u64>>,
     pub(crate) slowest: Option<u64>,
 }
 
-/// Those that are told: the usual ones, and those that the limit names.
+/// The percentiles to report: the standard ones plus those named in the limit.
 pub(crate) fn percentiles(experiment: &Experiment) -> Vec<f64> {
     let limited = experiment.limit.iter().flat_map(|limit| &limit.latency).map(|bound| bound.percentile);
     let mut all: Vec<f64> = [50.0, 90.0, 99.0, 99.9].into_iter().chain(limited).collect();

@@ -1,7 +1,7 @@
-//! An experiment's folder, the only memory there is.
+//! An experiment's results directory, which is its only persistent state.
 //!
-//! All that was measured is in `results.jsonl`, which only grows. The other files are made from it, for people and for
-//! other tools; what is changed in them is lost when they are written again.
+//! All measurements are in the append-only `results.jsonl`. The other files are derived from it, for users and other
+//! tools; edits to them are lost when they are regenerated.
 
 use std::{
     fs::{self, File},
@@ -30,14 +30,15 @@ pub struct Folder {
     results: Results,
     experiment: Experiment,
     figures: Vec<Figures>,
-    /// For each time it went on in another environment: how many runs there were before.
+    /// For each time the experiment was resumed in a different environment, the number of runs before that point.
     moved: Vec<usize>,
 }
 
 impl Folder {
-    /// Makes it, or opens one of the same experiment to go on where it stopped. Nobody else can write to it meanwhile.
+    /// Creates the directory, or opens an existing one of the same experiment to resume it. Holds an exclusive write
+    /// lock.
     ///
-    /// The command and the environment may differ from those before; what is given here is kept.
+    /// The command and the environment may differ from the stored ones; the values given here replace them.
     pub fn open(dir: &Path, experiment: &Experiment) -> Result<(Self, Vec<Run>), FolderError> {
         let (mut results, Kept { experiment: before, runs, mut moved }) = Results::open(dir)?;
         if let Some(before) = &before {
@@ -59,19 +60,19 @@ impl Folder {
         Ok((folder, runs))
     }
 
-    /// Only reads, also while another process writes.
+    /// Reads the results without locking, so it works while another process is writing.
     pub fn read(dir: &Path) -> Result<(Experiment, Vec<Run>), FolderError> {
         results::read(dir)
     }
 
-    /// On disk when it returns; a crash in the midst loses only this run.
+    /// Appends a run and syncs it to disk. A crash during the write loses only this run.
     pub fn add(&mut self, run: &Run) -> Result<(), FolderError> {
         self.results.add(run)?;
         self.figures.push(Figures::new(run, &percentiles(&self.experiment)));
         Ok(())
     }
 
-    /// Writes what people open, anew from all runs, and returns the path of the report.
+    /// Regenerates the report and the tables from all runs, and returns the report's path.
     pub fn publish(&self) -> Result<PathBuf, FolderError> {
         self.write("runs.csv", |to| tables::runs(to, &self.experiment, &self.figures))?;
         self.write("steps.csv", |to| tables::steps(to, &self.experiment, &self.figures))?;
@@ -93,7 +94,7 @@ impl Folder {
         self.moved.iter().filter_map(note).collect()
     }
 
-    /// What was measured, and where.
+    /// Writes the experiment file, the Compose file and the environment.
     fn describe(&self) -> Result<(), FolderError> {
         self.write("experiment.yaml", |to| to.write_all(self.experiment.file.as_bytes()))?;
         self.write("spec.yaml", |to| to.write_all(self.experiment.spec.as_bytes()))?;
@@ -103,7 +104,7 @@ impl Folder {
         })
     }
 
-    /// Whole or not at all. Unsynced: what a crash takes can be made again.
+    /// Replaces a file atomically. No fsync: a file lost in a crash can be regenerated.
     fn write(&self, name: &str, fill: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> Result<(), FolderError> {
         let path = self.dir.join(name);
         let unfinished = self.dir.join(format!(".{name}.unfinished"));
@@ -114,14 +115,14 @@ impl Folder {
             fs::rename(&unfinished, &path)
         });
         written.map_err(|source| {
-            // What it failed with says more than that this fails as well.
+            // Ignore a failed cleanup: the original error is more useful.
             let _ = fs::remove_file(&unfinished);
             FolderError::io("write", &path, source)
         })
     }
 }
 
-/// What makes them two experiments, in words.
+/// Names the settings in which the two experiments differ.
 fn differences(before: &Experiment, now: &Experiment) -> Vec<&'static str> {
     let all = [
         ("the name", before.name == now.name),

@@ -1,4 +1,4 @@
-//! Runs in the order in which people compare them: by replicas, and apart for each combination of all else.
+//! Groups runs for comparison: one series per combination of the other varied parameters, ordered by replica count.
 
 use std::collections::BTreeMap;
 
@@ -10,17 +10,17 @@ use crate::{
 
 #[derive(Debug)]
 pub(crate) struct Grid<'a> {
-    /// Whose replicas vary; None: no service's do.
+    /// The service whose replica count varies, if any.
     pub(crate) service: Option<&'a str>,
     pub(crate) series: Vec<Series<'a>>,
 }
 
-/// One combination of what varies beside the replicas.
+/// One combination of the varied parameters other than the replica count.
 #[derive(Debug)]
 pub(crate) struct Series<'a> {
-    /// The places of its values among those of the experiment.
+    /// For each of those parameters, the index of its value in the experiment's list.
     key: Vec<usize>,
-    /// Empty where there is only one.
+    /// Empty if there is only one series.
     pub(crate) name: String,
     pub(crate) places: Vec<Place<'a>>,
 }
@@ -28,7 +28,7 @@ pub(crate) struct Series<'a> {
 /// All runs of one cell.
 #[derive(Debug)]
 pub(crate) struct Place<'a> {
-    /// None: no service's replicas vary.
+    /// `None` if no replica count varies.
     pub(crate) replicas: Option<u32>,
     pub(crate) runs: Vec<&'a Figures>,
 }
@@ -41,7 +41,7 @@ impl<'a> Grid<'a> {
         let mut sorted: BTreeMap<Vec<usize>, BTreeMap<Option<u32>, Vec<&Figures>>> = BTreeMap::new();
         for run in runs {
             let place = |at: &usize| vary[*at].values.iter().position(|value| *value == run.cell[*at]);
-            // Those of an unknown value come last.
+            // Runs with an unknown value sort last.
             let key = others.iter().map(|at| place(at).unwrap_or(usize::MAX)).collect();
             let replicas = axis.and_then(|at| run.cell[at].parse().ok());
             sorted.entry(key).or_default().entry(replicas).or_default().push(run);
@@ -67,13 +67,14 @@ impl<'a> Grid<'a> {
         if parts.is_empty() { "the stack".to_owned() } else { parts.join(", ") }
     }
 
-    /// ` with web × 4, shop:2`, or nothing where nothing varies.
+    /// ` with web × 4, shop:2`, or an empty string if nothing varies.
     pub(crate) fn with(&self, series: &Series, place: &Place) -> String {
         let nothing = place.replicas.is_none() && series.name.is_empty();
         if nothing { String::new() } else { format!(" with {}", self.name(series, place)) }
     }
 
-    /// Pairs that differ in one thing, which comes first, and of which the second has the first value.
+    /// Pairs of series that differ in exactly one parameter, as (parameter index, series, baseline). The baseline has
+    /// the parameter's first value.
     pub(crate) fn pairs(&self) -> impl Iterator<Item = (usize, &Series<'a>, &Series<'a>)> {
         self.series.iter().flat_map(move |series| {
             (0..series.key.len()).filter(|at| series.key[*at] > 0).filter_map(move |at| {
@@ -86,12 +87,12 @@ impl<'a> Grid<'a> {
 }
 
 impl Place<'_> {
-    /// Of the runs that can be trusted. One that did not keep the limit at any rate carried nothing.
+    /// The capacities of the valid runs. A run that met the limit at no rate counts as 0.
     pub(crate) fn capacities(&self) -> Vec<f64> {
         self.trusted().map(|run| run.capacity.unwrap_or(0.0)).collect()
     }
 
-    /// The next rates above, which missed the limit: each run's true capacity lies between.
+    /// For each valid run, the next higher rate, which missed the limit. The true capacity lies between the two.
     fn missed(&self) -> Vec<f64> {
         let next = |run: &Figures| {
             let capacity = run.capacity.unwrap_or(0.0);
@@ -112,7 +113,7 @@ impl Place<'_> {
         Some(Median { interval: interval.map(|(held, missed)| Interval { low: held.low, high: missed.high }), ..held })
     }
 
-    /// How many times as much it carries as the other.
+    /// The ratio of this cell's capacity to `other`'s.
     pub(crate) fn ratio(&self, other: &Place) -> Option<Ratio> {
         let held = ratio(&self.capacities(), &other.capacities())?;
         let least = ratio(&self.capacities(), &other.missed())?.interval;
@@ -122,7 +123,7 @@ impl Place<'_> {
     }
 }
 
-/// `shop:2`, or `IMAGE shop:2, db × 3` where several things vary.
+/// `shop:2`, or `IMAGE shop:2, db × 3` if several parameters vary.
 fn name(vary: &[Varied], others: &[usize], cell: &[String]) -> String {
     let of = |at: &usize| match (&vary[*at], others.len()) {
         (Varied { is_replicas: true, name, .. }, _) => format!("{name} × {}", cell[*at]),

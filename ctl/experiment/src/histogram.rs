@@ -1,4 +1,4 @@
-//! Histograms in JSON: HdrHistogram's compressed form in base64, which other tools read.
+//! Serializes histograms in JSON as base64 of HdrHistogram's compressed format, which other tools can read.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use hdrhistogram::{

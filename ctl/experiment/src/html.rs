@@ -1,8 +1,8 @@
-//! Text in HTML and SVG.
+//! Escaping for HTML and SVG.
 
 use std::fmt::{Display, Formatter, Result, Write};
 
-/// Stays text wherever it is written, also in an attribute.
+/// Escapes its content when displayed. Safe in both elements and attributes.
 pub(crate) struct Text<T>(pub(crate) T);
 
 impl<T: Display> Display for Text<T> {
@@ -22,7 +22,7 @@ impl Write for Escaping<'_, '_> {
                 '>' => self.0.write_str("&gt;")?,
                 '"' => self.0.write_str("&quot;")?,
                 '\'' => self.0.write_str("&#39;")?,
-                // HTML has no form for others, and browsers show a mark for each.
+                // HTML cannot represent other control characters, and browsers show a placeholder for each.
                 c if c.is_control() && !matches!(c, '\n' | '\t') => self.0.write_char(' ')?,
                 c => self.0.write_char(c)?,
             }

@@ -1,13 +1,14 @@
-//! Histograms at rest.
+//! Latency histograms in compressed form.
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 
 use crate::histogram::{pack, unpack};
 
-/// A histogram as it is in JSON, of 1 or 2 KB.
+/// A histogram in its JSON representation, 1 to 2 KB in size.
 ///
-/// Unpacked, each has room for every latency that could come: 136 KiB for each second of an experiment that takes hours.
+/// Decompressed, a histogram has a bucket for every possible latency: 136 KiB for each second of an experiment that
+/// runs for hours.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct Latency(Box<str>);

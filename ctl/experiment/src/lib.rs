@@ -1,4 +1,4 @@
-//! Scaling experiments: what was measured, and what it says.
+//! Scaling experiments: result records, statistics and reports.
 
 mod answer;
 mod doubts;

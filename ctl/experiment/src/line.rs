@@ -1,15 +1,15 @@
-//! What `roster-load --json` writes and rctl reads: JSON, a line at a time.
+//! The JSON Lines format that `roster-load --json` writes and rctl reads.
 
 use serde::{Deserialize, Serialize};
 
 use super::Second;
 
-/// One for each second in which requests were due, in order, then one that ends them.
+/// One line for each second in which requests were due, in order, followed by a final line.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Line {
     Second {
-        /// Since the beginning, from 0.
+        /// 0-based offset from the start.
         second: u64,
         #[serde(flatten)]
         figures: Second,
@@ -17,18 +17,18 @@ pub enum Line {
     End(End),
 }
 
-/// How far the generator itself can be trusted.
+/// The final line: the generator's own metrics, which show how reliable the measurement is.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct End {
-    /// Always true: it tells this line from the others.
+    /// Always true. Distinguishes this line from the others.
     pub end: bool,
-    /// Microseconds by which 99 % of the requests were sent late at the most.
+    /// p99 of the delay between a request's due time and its sending, in microseconds.
     pub late: u64,
-    /// Share of a processor that the sending thread used.
+    /// Fraction of one CPU that the sending thread used.
     pub busy: f64,
-    /// The most that were open at once.
+    /// Peak number of open connections.
     pub connections: u64,
-    /// Why the generator, not the service, may have been the limit, in words.
+    /// Why the generator, rather than the service, may have been the bottleneck.
     pub limited: Option<String>,
 }
 
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_come_back() {
+    fn lines_round_trip() {
         let mut latency = Histogram::new_with_bounds(1, 60_000_000, 3).unwrap();
         latency.record(1234).unwrap();
         let errors = [("timeout".to_owned(), 1), ("status 503".to_owned(), 3)].into();

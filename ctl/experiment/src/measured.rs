@@ -1,4 +1,4 @@
-//! What several generators measured together, and whether it keeps a limit.
+//! Merges the measurements of several generators and checks them against a limit.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use hdrhistogram::Histogram;
 
 use crate::{Limit, Second, statistics::percentile};
 
-/// Adds up what each generator told of the same seconds. Histograms are merged, for percentiles cannot be.
+/// Sums the generators' results second by second. Merges histograms, because percentiles cannot be combined.
 pub fn merged(generators: &[Vec<Second>]) -> Vec<Second> {
     let longest = generators.iter().map(Vec::len).max().unwrap_or_default();
     let of = |at: usize| generators.iter().filter_map(move |seconds| seconds.get(at));
@@ -30,7 +30,7 @@ fn empty() -> Histogram<u64> {
 }
 
 impl Limit {
-    /// Whether all the requests of these seconds together keep it.
+    /// Whether the requests of these seconds, taken together, meet the limit.
     pub fn is_kept(&self, seconds: &[Second]) -> bool {
         let whole = sum(seconds.iter());
         let failed: u64 = whole.errors.values().sum();
@@ -41,7 +41,7 @@ impl Limit {
             && self.latency.iter().all(|bound| latency.value_at_percentile(bound.percentile) <= bound.micros)
     }
 
-    /// Requests without which it cannot be told.
+    /// The minimum number of requests needed to evaluate the limit.
     pub fn needed(&self) -> u64 {
         self.latency.iter().map(|bound| percentile::needed(bound.percentile)).max().unwrap_or(1)
     }

@@ -1,6 +1,6 @@
-//! Figures as people read them: no more digits than they mean.
+//! Formats numbers for display, with only the significant digits.
 
-/// `2,310`, `84.5`, `3.25`: requests a second.
+/// Requests per second: `2,310`, `84.5`, `3.25`.
 pub(crate) fn rate(value: f64) -> String {
     let digits = match value.abs() {
         100.0.. => 0,
@@ -29,7 +29,7 @@ pub(crate) fn time(micros: f64) -> String {
     format!("{} {unit}", grouped(&trimmed(value, digits)))
 }
 
-/// `1.08`, `2.4`, `12`: how many times as much.
+/// A ratio: `1.08`, `2.4`, `12`.
 pub(crate) fn times(value: f64) -> String {
     if value.is_infinite() {
         return "∞".to_owned();
@@ -42,7 +42,7 @@ pub(crate) fn times(value: f64) -> String {
     trimmed(value, digits)
 }
 
-/// `99.9`, `0.1`: a share in percent, without the sign.
+/// A fraction as a percentage, without the percent sign: `99.9`, `0.1`.
 pub(crate) fn percent(share: f64) -> String {
     trimmed(share * 100.0, 2)
 }
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_more_digits_than_they_mean() {
+    fn only_significant_digits_are_shown() {
         for (value, text) in
             [(0.0, "0"), (3.254, "3.25"), (84.46, "84.5"), (100.0, "100"), (2310.4, "2,310"), (1234567.0, "1,234,567")]
         {

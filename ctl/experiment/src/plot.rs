@@ -1,4 +1,4 @@
-//! Plots as data, and as SVG that follows the page's colours.
+//! Plot descriptions and their rendering as SVG in the page's colours.
 
 mod draw;
 mod label;
@@ -9,20 +9,20 @@ mod tests;
 
 pub(crate) use self::{draw::draw, scale::Scale};
 
-/// Colours and shapes: what has the same style is the same thing.
+/// Index of a colour and marker shape. Marks with the same style belong to the same series.
 pub(crate) type Style = usize;
-/// As many as the style sheet has colours, and [`draw`] has shapes.
+/// The number of colours in the style sheet and of marker shapes in [`draw`].
 pub(crate) const STYLES: usize = 8;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Plot {
-    /// Read out in place of the picture.
+    /// Alternative text for screen readers.
     pub(crate) title: String,
     pub(crate) x: Axis,
     pub(crate) y: Axis,
-    /// The later ones lie above.
+    /// In drawing order: later marks cover earlier ones.
     pub(crate) marks: Vec<Mark>,
-    /// What the styles mean, written beside the ends of lines where there is room, else above.
+    /// Series labels, placed at the ends of the lines if they fit, otherwise above the plot.
     pub(crate) names: Vec<Name>,
     pub(crate) low: bool,
 }
@@ -38,28 +38,28 @@ pub(crate) struct Axis {
 pub(crate) struct Name {
     pub(crate) style: Style,
     pub(crate) text: String,
-    /// Where its line ends.
+    /// End point of the labelled line.
     pub(crate) at: (f64, f64),
 }
 
 #[derive(Clone, Debug)]
 pub(crate) enum Mark {
-    /// x, and from where to where.
+    /// A shaded band; each point is (x, low, high).
     Band { style: Style, points: Vec<(f64, f64, f64)> },
-    /// A gap for each None.
+    /// A line with a gap at each `None`.
     Line { style: Style, points: Vec<Option<(f64, f64)>> },
-    /// Something measured: a run, or the median of several with its interval.
+    /// A measurement: one run, or the median of several with its confidence interval.
     Point { style: Style, at: (f64, f64), kind: Point, aside: f64 },
-    /// A height that has a meaning.
+    /// A labelled horizontal reference line.
     Level { y: f64, text: String },
-    /// Something that happened.
+    /// A vertical event marker.
     Moment { x: f64, text: String },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Point {
     Run,
-    /// Left out of all that is computed.
+    /// A run that is excluded from all statistics.
     Doubtful,
     Median(Option<(f64, f64)>),
 }

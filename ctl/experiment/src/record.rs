@@ -1,4 +1,4 @@
-//! What an experiment measures.
+//! The data that an experiment records.
 
 use std::collections::BTreeMap;
 
@@ -7,25 +7,25 @@ use serde::{Deserialize, Serialize};
 
 use crate::latency::Latency;
 
-/// What all runs have in common.
+/// Settings shared by all runs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Experiment {
     pub name: String,
-    /// What repeats it, as typed in a shell.
+    /// The shell command that repeats the experiment.
     pub command: String,
-    /// The experiment's file, and the Compose file as it was read.
+    /// The text of the experiment file; `spec` is the Compose file as it was read.
     pub file: String,
     pub spec: String,
     pub vary: Vec<Varied>,
-    /// Empty: the user's own generator knows.
+    /// The target URL. Empty if the user supplies a custom generator.
     pub url: String,
     pub limit: Option<Limit>,
     pub repetitions: u32,
-    /// Fewer and shorter runs than a result needs that others shall believe.
+    /// Whether `--quick` was given: fewer and shorter runs than a reliable result needs.
     pub quick: bool,
-    /// Of the order of the runs and of the gaps between requests.
+    /// Random seed for the order of the runs and the request inter-arrival times.
     pub seed: u64,
-    /// Hosts, kernels, processors, versions, images: whatever a reader may want to compare.
+    /// Hosts, kernels, CPUs, versions, images: anything a reader may want to compare.
     pub environment: serde_json::Value,
 }
 
@@ -33,16 +33,16 @@ pub struct Experiment {
 pub struct Varied {
     /// A service, or a variable of the Compose file.
     pub name: String,
-    /// The values are the service's numbers of replicas.
+    /// Whether the values are replica counts of the service.
     pub is_replicas: bool,
     pub values: Vec<String>,
 }
 
-/// What answers must keep.
+/// The latency and error-rate objective (SLO) that responses must meet.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Limit {
     pub latency: Vec<Bound>,
-    /// Share of requests that may fail: 0.001 is 0.1 %.
+    /// Fraction of requests that may fail: 0.001 is 0.1 %.
     pub errors: f64,
 }
 
@@ -54,82 +54,83 @@ pub struct Bound {
     pub micros: u64,
 }
 
-/// One value of each thing that varies, in the order of [`Experiment::vary`].
+/// One value for each varied parameter, in the order of [`Experiment::vary`].
 pub type Cell = Vec<String>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
-    /// The rate rose until the limit was missed.
+    /// The rate was raised until the limit was missed.
     Capacity,
-    /// At the rates that the file names.
+    /// The fixed rates listed in the experiment file.
     Rates,
-    /// At one rate, while faults came and went.
+    /// A constant rate while faults were injected and removed.
     Faults,
-    /// By the user's own generator, which says itself what it measured.
+    /// The user's custom generator, which reports its own results.
     Own,
 }
 
-/// One fresh stack, from its start to its end.
+/// One run, on a fresh stack, from deployment to removal.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Run {
-    /// From 1, in the order in which they ran.
+    /// 1-based, in execution order.
     pub number: u32,
-    /// From 1.
+    /// 1-based.
     pub repetition: u32,
     pub cell: Cell,
     pub kind: Kind,
     pub begun: Timestamp,
-    /// In the order in which they ran, without warm-up.
+    /// In execution order, excluding the warm-up.
     pub steps: Vec<Step>,
-    /// Of [`Kind::Capacity`]: the highest rate that kept the limit, in requests a second. None: not even the lowest did.
+    /// With [`Kind::Capacity`], the highest rate that met the limit, in requests per second. `None` if not even the
+    /// lowest did.
     pub capacity: Option<f64>,
     pub events: Vec<Event>,
-    /// Of [`Kind::Own`].
+    /// Set only with [`Kind::Own`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<Output>,
-    /// Why the run's figures may be wrong, in words. One that has any is left out of the curve.
+    /// Reasons why the measurements may be wrong. A run that has any is excluded from the statistics.
     pub doubts: Vec<String>,
-    /// What else explains its figures, in words. They count.
+    /// Observations that may explain the measurements. They do not exclude the run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub remarks: Vec<String>,
 }
 
-/// What a user's own generator said.
+/// The output of a user's custom generator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Output {
-    /// How it ended: `exited with code 0`.
+    /// The exit status: `exited with code 0`.
     pub ending: String,
     pub text: String,
 }
 
-/// A time at one rate.
+/// A measurement period at a constant rate.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Step {
-    /// Requests a second that were to be sent, over all generators.
+    /// Target requests per second, summed over all generators.
     pub rate: f64,
     pub begun: Timestamp,
     pub seconds: Vec<Second>,
-    /// Whether the limit was kept; None: there is none.
+    /// Whether the limit was met; `None` if there is no limit.
     pub held: Option<bool>,
-    /// Microseconds by which 99 % of the requests were sent late at the most, of the worst generator.
+    /// p99 of the send delay in microseconds, for the worst generator.
     pub late: u64,
-    /// Of the busiest generator: the share of a processor that its sending thread used.
+    /// Fraction of one CPU used by the sending thread of the busiest generator.
     pub busy: f64,
 }
 
-/// Over all generators.
+/// The results of one second, summed over all generators.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Second {
-    /// Requests that were to begin in it.
+    /// Requests that were due in this second.
     pub sent: u64,
-    /// Of these, what failed, by reason: `timeout`, `refused`, `status 503`.
+    /// How many of them failed, by reason: `timeout`, `refused`, `status 503`.
     pub errors: BTreeMap<String, u64>,
-    /// Of those that were answered well: microseconds since the intended moment.
+    /// Latency of the successful requests, in microseconds from their due time.
     pub latency: Latency,
 }
 
-/// What happened in the cluster meanwhile: faults, failures, replacements.
+/// A cluster event during a run: an injected fault, a failure or a replacement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     pub at: Timestamp,

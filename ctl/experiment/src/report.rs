@@ -1,4 +1,4 @@
-//! What an experiment says, for people: a page that needs nothing else, and a few lines for the terminal.
+//! Presents an experiment's results: a self-contained HTML page, and a short summary for the terminal.
 
 use crate::{
     Experiment, Run,
@@ -20,7 +20,7 @@ mod timeline;
 use self::page::{Page, Table, number, words};
 pub use self::{comparison::compare, summary::summary};
 
-/// Notes are what the runs themselves do not tell.
+/// Renders the HTML report. `notes` are warnings that cannot be derived from the runs.
 pub(crate) fn report(experiment: &Experiment, runs: &[Figures], notes: &[String]) -> String {
     let mut page = Page::new(&experiment.name);
     page.heading(1, &experiment.name);
@@ -49,7 +49,7 @@ pub(crate) fn report(experiment: &Experiment, runs: &[Figures], notes: &[String]
     page.finish()
 }
 
-/// Plots, tables and doubts: what single experiments and compared ones have in common.
+/// Plots, tables and excluded runs: the sections shared by single reports and comparisons.
 fn results(page: &mut Page, experiment: &Experiment, runs: &[Figures], notes: &[String]) {
     let grid = Grid::new(experiment, runs);
     capacity::write(page, experiment, &grid, runs);
@@ -80,7 +80,7 @@ fn doubts(page: &mut Page, grid: &Grid, notes: &[String]) {
     }
 }
 
-/// A row for each sentence about a run, in the order of the runs.
+/// One row per message about a run, ordered by run number.
 fn said<'a>(grid: &'a Grid, of: impl Fn(&'a Figures) -> &'a [String]) -> Vec<Vec<String>> {
     let mut rows = Vec::new();
     for (series, place) in grid.places() {

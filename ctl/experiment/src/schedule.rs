@@ -1,7 +1,7 @@
-//! Which runs there are, and in what order.
+//! Plans the runs and their order.
 //!
-//! Each repetition has every cell once, shuffled anew: what changes in the course of hours, such as the load of the
-//! machines below, then meets all cells alike.
+//! Each repetition runs every cell once, in a newly shuffled order. Drift over hours, such as the load on the
+//! underlying machines, then affects all cells equally.
 
 use std::time::Duration;
 
@@ -9,33 +9,33 @@ use rand::{SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 
 use super::{Cell, Kind, Run, Varied};
 
-/// A run to be made.
+/// A planned run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Planned {
-    /// From 1.
+    /// 1-based.
     pub repetition: u32,
     pub cell: Cell,
     pub kind: Kind,
 }
 
-/// How long everything lasts.
+/// The durations of a run's phases, and the number of repetitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pace {
     pub warm_up: Duration,
     pub step: Duration,
     pub repetitions: u32,
-    /// Of a run with faults, before they end.
+    /// Duration of a fault run until the faults are removed.
     pub faulted: Duration,
-    /// After that.
+    /// How long measuring continues after the faults are removed.
     pub recovery: Duration,
 }
 
-/// Until a stack is up, and until it is gone.
+/// Estimated time to deploy a stack and remove it again.
 const AROUND: Duration = Duration::from_secs(12);
-/// Steps of a search, as it mostly goes.
+/// Typical number of steps in a capacity search.
 const STEPS: u32 = 8;
 
-/// All combinations of the values, the last thing changing fastest.
+/// The Cartesian product of the values, with the last parameter changing fastest.
 pub fn cells(vary: &[Varied]) -> Vec<Cell> {
     vary.iter().fold(vec![Cell::new()], |cells, varied| {
         let with = |cell: &Cell| {
@@ -46,7 +46,7 @@ pub fn cells(vary: &[Varied]) -> Vec<Cell> {
     })
 }
 
-/// Faults come last: their rate depends on what was found before.
+/// Plans all runs. Fault runs come last because their rate depends on the capacity measured before.
 pub fn runs(cells: &[Cell], kind: Kind, repetitions: u32, with_faults: bool, seed: u64) -> Vec<Planned> {
     let mut random = StdRng::seed_from_u64(seed);
     let mut shuffled = |repetition, kind| {
@@ -62,7 +62,7 @@ pub fn runs(cells: &[Cell], kind: Kind, repetitions: u32, with_faults: bool, see
 }
 
 impl Planned {
-    /// A doubtful run is worth another try.
+    /// Whether a valid result exists for this run. An excluded run does not count, so it is retried.
     pub fn is_done(&self, runs: &[Run]) -> bool {
         let is_it = |run: &&Run| run.repetition == self.repetition && run.cell == self.cell && run.kind == self.kind;
         runs.iter().filter(is_it).any(|run| run.doubts.is_empty())
@@ -70,13 +70,13 @@ impl Planned {
 }
 
 impl Pace {
-    /// About how long a run takes; `rates`: of one at given rates, how many.
+    /// Estimated duration of one run. `rates` is the number of rates in a fixed-rate run.
     pub fn of(&self, kind: Kind, rates: u32) -> Duration {
         let measuring = match kind {
             Kind::Capacity => self.step * STEPS,
             Kind::Rates => self.step * rates,
             Kind::Faults => self.faulted + self.recovery,
-            // Nobody knows.
+            // The duration of a custom generator is unknown.
             Kind::Own => return AROUND + self.faulted,
         };
         AROUND + self.warm_up + measuring

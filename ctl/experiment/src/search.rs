@@ -1,22 +1,23 @@
-//! Finds the highest rate that keeps a limit. Pure: who asks measures.
+//! Finds the highest rate that meets a limit. Does no I/O: the caller measures.
 //!
-//! The rate rises step by step until the limit is missed twice at the same one, for a single miss may be chance. What lies
-//! between the last that held and that one is then halved, so that the answer is less than [`NARROW`] too low.
+//! The rate rises step by step until the limit is missed twice at the same rate, because a single miss may be noise.
+//! The range between the last passing rate and that one is then bisected, until the result is too low by less than a
+//! factor of [`NARROW`].
 
-/// From one step to the next.
+/// Factor by which the rate rises from one step to the next.
 const UP: f64 = 1.15;
-/// Where even the first rate was too much.
+/// Factor by which the rate falls while no rate has met the limit.
 const DOWN: f64 = 0.6;
-/// How near the highest that holds and the lowest that does not come.
+/// The search stops once the ratio of the lowest failing rate to the highest passing one is below this.
 const NARROW: f64 = 1.06;
 const MISSES: u32 = 2;
-/// Requests a second below which nothing is looked for.
+/// Lowest rate to try, in requests per second.
 const LOWEST: f64 = 1.0;
 
-/// Of the rough look before the search, which also warms up.
+/// Rate factor of the coarse ramp-up before the search, which also serves as warm-up.
 const LEAP: f64 = 1.5;
 
-/// Requests a second.
+/// State of the search. All rates are in requests per second.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Search {
     rate: f64,
@@ -30,14 +31,14 @@ impl Search {
         Self { rate: first.max(LOWEST), misses: 0, held: None, missed: None }
     }
 
-    /// What to measure next; None: the search is over.
+    /// The next rate to measure, or `None` when the search is finished.
     pub fn rate(&self) -> Option<f64> {
         let is_narrow = self.held.zip(self.missed).is_some_and(|(held, missed)| missed / held < NARROW);
         let is_hopeless = self.held.is_none() && self.missed.is_some_and(|missed| missed <= LOWEST);
         (!is_narrow && !is_hopeless).then_some(self.rate)
     }
 
-    /// Whether the limit was kept at that rate.
+    /// Records whether the limit was met at the current rate.
     pub fn measured(&mut self, held: bool) {
         if held {
             self.held = Some(self.rate);
@@ -57,13 +58,14 @@ impl Search {
         };
     }
 
-    /// The highest rate that held.
+    /// The highest rate that met the limit.
     pub fn found(&self) -> Option<f64> {
         self.held
     }
 }
 
-/// Rates of the rough look, from `first` on; the search begins a little below the last of them that held.
+/// The rates of the coarse ramp-up, starting at `first`. The search starts slightly below the last one that met the
+/// limit.
 pub fn leaps(first: f64) -> impl Iterator<Item = f64> {
     std::iter::successors(Some(first.max(LOWEST)), |rate| Some(rate * LEAP))
 }
@@ -72,7 +74,7 @@ pub fn leaps(first: f64) -> impl Iterator<Item = f64> {
 mod tests {
     use super::*;
 
-    /// The rates that are measured where `holds` decides.
+    /// Runs a search in which `holds` decides each step. Returns the rates tried and the result.
     fn searched(first: f64, mut holds: impl FnMut(f64) -> bool) -> (Vec<f64>, Option<f64>) {
         let mut search = Search::from(first);
         let mut rates = Vec::new();

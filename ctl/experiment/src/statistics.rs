@@ -1,6 +1,6 @@
-//! What can be said of measured figures, and how sure it is.
+//! Estimates and confidence intervals for the measurements.
 //!
-//! Latencies and capacities are not normally distributed, so all intervals count ranks or resample what was measured.
+//! Latencies and capacities are not normally distributed, so all intervals are rank-based or bootstrapped.
 
 mod median;
 pub mod percentile;
@@ -22,7 +22,7 @@ pub struct Interval {
     pub high: f64,
 }
 
-/// In order; what is no number has no place in it.
+/// Sorts the values, dropping NaN and infinities.
 fn sorted(values: &[f64]) -> Vec<f64> {
     let mut values: Vec<f64> = values.iter().copied().filter(|value| value.is_finite()).collect();
     values.sort_by(f64::total_cmp);

@@ -1,8 +1,8 @@
-//! A web server that answers so many requests a second and no more: whoever looks for its limit must find that number.
+//! A web server with a fixed maximum throughput, which a capacity search must find.
 //!
 //!     limited REQUESTS_A_SECOND
 //!
-//! It listens on port 8080. Requests wait for their turn in the order in which they arrive.
+//! It listens on port 8080 and serves requests in arrival order.
 
 use std::{
     env,
@@ -14,10 +14,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Turns that passed unused so long ago can still be taken: a short pause of the machine does not lower the limit.
+/// Burst allowance: unused time slots up to this old can still be taken, so a short stall of the machine does not lower
+/// the throughput.
 const CREDIT: Duration = Duration::from_millis(50);
-/// Each answer takes so long besides. Next to that, it matters little that a busy machine sends a request some
-/// milliseconds late.
+/// Fixed service time added to each response. It is large enough that a busy machine sending a request a few
+/// milliseconds late matters little.
 const WORK: Duration = Duration::from_millis(200);
 
 struct Turns {
@@ -26,7 +27,7 @@ struct Turns {
 }
 
 impl Turns {
-    /// When the request that takes this turn is answered.
+    /// Takes the next time slot and returns when to send the response.
     fn take(&self) -> Instant {
         let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
         let oldest = Instant::now().checked_sub(CREDIT).unwrap_or(*next);
@@ -40,7 +41,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let turns = Arc::new(Turns { every: Duration::from_secs_f64(1.0 / rate), next: Mutex::new(Instant::now()) });
     for connection in TcpListener::bind((Ipv4Addr::UNSPECIFIED, 8080))?.incoming() {
         let (connection, turns) = (connection?, Arc::clone(&turns));
-        // One that breaks off concerns nobody else.
+        // A failed connection does not affect the others.
         thread::spawn(move || serve(&connection, &turns).unwrap_or_else(|error| eprintln!("a connection: {error}")));
     }
     Ok(())

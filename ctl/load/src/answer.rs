@@ -1,9 +1,9 @@
-//! Answers of HTTP/1, read out of whatever pieces arrive. Bodies are counted, not kept.
+//! Incremental HTTP/1 response parser. Bodies are counted, not stored.
 
 use httparse::{EMPTY_HEADER, Header, ParserConfig, Response, Status};
 
 const MOST_HEADERS: usize = 128;
-/// Of a head, of the line before a chunk, and of the trailers.
+/// Size limit for a response head, a chunk-size line and the trailers.
 const LARGEST_HEAD: usize = 64 << 10;
 
 const CONTINUE: u16 = 100;
@@ -12,36 +12,36 @@ const OK: u16 = 200;
 const NO_CONTENT: u16 = 204;
 const NOT_MODIFIED: u16 = 304;
 
-/// What is wrong with an answer.
+/// Why a response is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 #[error("{0}")]
 pub struct Malformed(&'static str);
 
-/// A complete one.
+/// A complete response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Answer {
     pub status: u16,
-    /// Whether the connection takes another request.
+    /// Whether the connection can be reused (keep-alive).
     pub keeps: bool,
 }
 
-/// Of one connection.
+/// The parser state of one connection.
 #[derive(Clone, Debug)]
 pub struct Reader {
     answers_head: bool,
     next: Part,
-    /// The last complete head's.
+    /// Taken from the last complete response head.
     answer: Answer,
-    /// The beginning of a part that cannot be read before all of it is there.
+    /// Buffered start of a part that can only be parsed once it is complete.
     held: Vec<u8>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Part {
     Head,
-    /// So many bytes are left.
+    /// The number of bytes remaining.
     Body(u64),
-    /// All until the connection ends.
+    /// The body extends until the connection is closed.
     BodyToEnd,
     ChunkSize,
     Chunk(u64),
@@ -50,12 +50,12 @@ enum Part {
 }
 
 impl Reader {
-    /// `answers_head`: to requests with the method HEAD, whose answers have no body.
+    /// `answers_head`: the requests use the HEAD method, so responses have no body.
     pub fn new(answers_head: bool) -> Self {
         Self { answers_head, next: Part::Head, answer: Answer { status: 0, keeps: false }, held: Vec::new() }
     }
 
-    /// Takes what has arrived; `None` until the answer is complete.
+    /// Parses the received bytes. Returns `None` until the response is complete.
     pub fn read(&mut self, bytes: &[u8]) -> Result<Option<Answer>, Malformed> {
         if self.held.is_empty() {
             return self.read_all(bytes);
@@ -65,7 +65,7 @@ impl Reader {
         self.read_all(&held)
     }
 
-    /// The server has closed the connection. Some answers end so.
+    /// Call when the server has closed the connection. Returns the response if EOF completes it.
     pub fn end(&self) -> Option<Answer> {
         (self.next == Part::BodyToEnd).then_some(self.answer)
     }
@@ -84,7 +84,8 @@ impl Reader {
             bytes = &bytes[used..];
             let Some(next) = next else {
                 self.next = Part::Head;
-                // More than was asked for: nobody knows what the next answer would belong to.
+                // Bytes after the response make the connection unusable: later responses could not be matched to
+                // requests.
                 return Ok(Some(Answer { keeps: self.answer.keeps && bytes.is_empty(), ..self.answer }));
             };
             self.next = next;
@@ -94,7 +95,7 @@ impl Reader {
         }
     }
 
-    /// How many bytes it took, and which part comes next, if any. `None`: it needs more bytes than there are.
+    /// Returns the number of bytes consumed and the next part, if any. `None` means that more bytes are needed.
     fn read_part(&mut self, bytes: &[u8]) -> Result<Option<(usize, Option<Part>)>, Malformed> {
         let body = |left: u64, after: Option<Part>, same: fn(u64) -> Part| {
             let used = usize::try_from(left).map_or(bytes.len(), |left| left.min(bytes.len()));
@@ -148,19 +149,20 @@ impl Reader {
             Some(1) => !framing.says_close,
             _ => framing.says_keep_alive && !framing.says_close,
         };
-        // With both a coding and a length, the two sides may not agree where it ends (RFC 9112, 6.1).
+        // With both Transfer-Encoding and Content-Length, the two sides may disagree on where the body ends (RFC 9112,
+        // 6.1).
         let is_sure = next != Some(Part::BodyToEnd) && !(framing.is_coded && framing.length.is_some());
         self.answer = Answer { status, keeps: keeps && is_sure && status != SWITCHING_PROTOCOLS };
         Ok(Some((used, next)))
     }
 }
 
-/// What the headers say of the body's length and of the connection (RFC 9112, 6.3 and 9.3).
+/// What the headers specify about the body length and connection reuse (RFC 9112, 6.3 and 9.3).
 #[derive(Debug, Default)]
 struct Framing {
     length: Option<u64>,
     is_coded: bool,
-    /// By the last of the codings.
+    /// Whether the last transfer coding is `chunked`.
     is_chunked: bool,
     says_close: bool,
     says_keep_alive: bool,
@@ -194,7 +196,7 @@ impl Framing {
 
 fn read_chunk_size(bytes: &[u8]) -> Result<Option<(usize, Option<Part>)>, Malformed> {
     const BROKEN: Malformed = Malformed("the size of a chunk is no number");
-    // The parser takes no digit at all for a zero.
+    // httparse would accept an empty size as zero.
     if bytes.first().is_some_and(|byte| !byte.is_ascii_hexdigit()) {
         return Err(BROKEN);
     }
@@ -212,7 +214,8 @@ mod tests {
     const KEPT: Answer = Answer { status: 200, keeps: true };
     const LAST: Answer = Answer { status: 200, keeps: false };
 
-    /// In two pieces, split everywhere, and byte by byte; the end of the connection comes last.
+    /// Parses the text whole, split in two at every offset, and byte by byte, each followed by EOF. All results must
+    /// agree.
     fn read(answers_head: bool, text: &str) -> Result<Option<Answer>, Malformed> {
         let in_pieces = |pieces: &[&[u8]]| {
             let mut reader = Reader::new(answers_head);
@@ -234,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_end_where_they_say() {
+    fn responses_end_as_their_framing_specifies() {
         let answers = [
             ("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabc", KEPT),
             ("HTTP/1.1 200 OK\r\ncontent-length: 3, 3\r\n\r\nabc", KEPT),
@@ -269,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_answers_are_none() {
+    fn truncated_responses_are_incomplete() {
         for text in [
             "",
             "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n",

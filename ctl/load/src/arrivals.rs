@@ -1,17 +1,17 @@
-//! When requests are due.
+//! Request arrival times.
 
 use std::time::Duration;
 
 use rand::Rng;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 
-/// Moments since the beginning, in order: as if many users, who know nothing of each other, had sent exactly so many
-/// requests in this time. The gaps are then exponential, and the same seed gives the same moments.
+/// Ascending offsets from the start: a Poisson process conditioned on an exact request count, as if many independent
+/// users sent the requests. Inter-arrival times are exponential, and the same seed gives the same times.
 #[derive(Clone, Debug)]
 pub(super) struct Arrivals {
     dice: ChaCha8Rng,
     span: Duration,
-    /// How much of the time is left, from 1 to 0.
+    /// Fraction of the time span that remains, from 1 to 0.
     rest: f64,
     left: u64,
 }
@@ -25,8 +25,8 @@ impl Arrivals {
 impl Iterator for Arrivals {
     type Item = Duration;
 
-    /// The first of N moments that are spread evenly at random leaves a share of the time that is distributed as the
-    /// largest of N dice: as the N-th root of one.
+    /// The fraction of time left after the first of N uniformly distributed arrivals is distributed like the maximum of
+    /// N uniform samples, that is, like the N-th root of one sample.
     fn next(&mut self) -> Option<Duration> {
         if self.left == 0 {
             return None;
@@ -50,14 +50,14 @@ mod tests {
         assert!(moments.iter().copied().eq(Arrivals::new(10_000, SPAN, 7)));
         assert!(moments.iter().copied().ne(Arrivals::new(10_000, SPAN, 8)));
 
-        // Of exponential gaps, the share longer than the mean is 1/e, and longer than its triple 1/e³.
+        // With exponential gaps, a fraction of 1/e exceeds the mean, and 1/e³ exceeds three times the mean.
         let share_over = |times: f64| {
             let gaps = moments.windows(2).map(|pair| (pair[1] - pair[0]).as_secs_f64());
             gaps.filter(|gap| *gap > times * 0.001).count() as f64 / 9_999.0
         };
         assert!((share_over(1.0) - (-1.0f64).exp()).abs() < 0.02, "{}", share_over(1.0));
         assert!((share_over(3.0) - (-3.0f64).exp()).abs() < 0.01, "{}", share_over(3.0));
-        // No part of the time has more than its share, but for chance.
+        // Each second gets an equal share, apart from random variation.
         for second in 0..10 {
             let count = moments.iter().filter(|moment| moment.as_secs() == second).count();
             assert!((850..1150).contains(&count), "{count} in second {second}");

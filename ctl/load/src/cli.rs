@@ -1,4 +1,4 @@
-//! The command line, and what follows from it.
+//! Command-line options and the load plan derived from them.
 
 use std::{
     fs,
@@ -18,18 +18,18 @@ use super::{
     tally::LONGEST,
 };
 
-/// Without `--connections`.
+/// Default for `--connections`.
 const MOST_CONNECTIONS: u32 = 1000;
 const CLOSED_CONNECTIONS: u32 = 50;
-/// One connection is kept open for so many requests a second, within these bounds.
+/// One connection is kept open per this many requests per second, within the bounds below.
 const RATE_OF_CONNECTION: f64 = 10.0;
 const KEPT_OPEN: (u32, u32) = (10, 100);
 
-/// For the first connections.
+/// Delay before the start, to open the first connections.
 const LEAD: Duration = Duration::from_millis(100);
-/// By which clocks of hosts may differ, and a start may take.
+/// How far `--at` may be in the past, to allow for clock skew between hosts and for startup time.
 const LATEST_START: Duration = Duration::from_secs(1);
-/// Beyond it, the moment was hardly meant.
+/// An `--at` further in the future than this is most likely a mistake.
 const FURTHEST_START: Duration = Duration::from_secs(24 * 60 * 60);
 
 const EXAMPLES: &str = "\
@@ -40,46 +40,46 @@ Examples:
 
 Exit codes: 0 measured, also when requests have failed; 1 nothing could be measured; 2 wrong usage";
 
-/// Sends HTTP requests at a steady rate and measures how long the answers take
+/// Sends HTTP requests at a constant average rate and measures their latency
 ///
-/// Requests do not wait for the answers to others, as users do not wait for each other. Latency counts from the moment
-/// at which a request was due, also when no connection was free then.
+/// The load is open loop: like independent users, requests do not wait for earlier responses. Latency is measured from
+/// the time a request was due, even if no connection was free then, which avoids coordinated omission.
 #[derive(Debug, Parser)]
 #[command(name = "roster-load", version, max_term_width = 100, after_help = EXAMPLES)]
 pub(super) struct Cli {
-    /// Where to, as in http://web:8080/cart
+    /// Target URL, such as http://web:8080/cart
     url: Url,
-    /// Requests a second, at random moments; max: each connection sends as soon as it has an answer
+    /// Requests per second, with Poisson arrivals; max: closed loop, each connection sends again after each response
     #[arg(long, value_name = "N", value_parser = rate)]
     rate: Rate,
-    /// For how long
+    /// How long to send requests
     #[arg(long = "for", value_name = "TIME", default_value = "10s", value_parser = duration)]
     span: Duration,
-    /// When to begin, in milliseconds since 1970, so that several generators begin together [default: now]
+    /// Start time in Unix milliseconds, so that several generators start together [default: now]
     #[arg(long, value_name = "UNIX_MS")]
     at: Option<u64>,
-    /// At most so many at once [default: as many as needed, up to 1000; 50 with --rate max]
+    /// Maximum open connections [default: as many as needed, up to 1000; 50 with --rate max]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=50_000))]
     connections: Option<u32>,
-    /// Replace each connection after this time, because published ports choose a replica for each connection
+    /// Replace each connection after this time, because published ports are load-balanced per connection
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = duration)]
     renew: Duration,
-    /// How long an answer may take, at most 60s
+    /// Response timeout, at most 60s
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = timeout)]
     timeout: Duration,
-    /// Repeats the moments of an earlier run [default: random]
+    /// Random seed, to repeat the arrival times of an earlier run [default: random]
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
-    /// [default: GET, or POST with --body]
+    /// HTTP method [default: GET, or POST with --body]
     #[arg(long, value_name = "METHOD")]
     method: Option<Method>,
-    /// Send this too, as in 'Accept: text/html'; may be repeated
+    /// Extra request header, such as 'Accept: text/html'; may be repeated
     #[arg(long = "header", value_name = "NAME: VALUE")]
     headers: Vec<Header>,
-    /// Send this text, or what is in this file
+    /// Request body: this text, or the contents of this file
     #[arg(long, value_name = "TEXT|@FILE", value_parser = body)]
     body: Option<Body>,
-    /// Print a line of JSON for each second, with a histogram, and one that ends them
+    /// Print one JSON line per second, with a latency histogram, and a final line
     #[arg(long)]
     pub(super) json: bool,
 }
@@ -90,7 +90,7 @@ enum Rate {
     Max,
 }
 
-/// A type of its own: clap takes a `Vec` for an option that may be repeated.
+/// A newtype, because clap treats a `Vec` field as a repeatable option.
 #[derive(Clone, Debug)]
 struct Body(Vec<u8>);
 
@@ -131,7 +131,7 @@ impl Cli {
         Request::new(&self.url, self.method.as_ref().unwrap_or(&usual), &self.headers, body)
     }
 
-    /// What cannot be known of one option alone.
+    /// Validates combinations of options.
     pub(super) fn check(&self) -> Result<(), clap::Error> {
         match self.rate {
             Rate::PerSecond(rate) if self.count(rate) == 0 => Err(Self::command().error(

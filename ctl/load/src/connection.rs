@@ -1,4 +1,4 @@
-//! One connection, which takes one request at a time.
+//! One HTTP connection, which carries one request at a time.
 
 use std::{
     io::{self, ErrorKind, Read, Write},
@@ -18,7 +18,7 @@ use super::{
 pub(super) enum State {
     Connecting,
     Idle,
-    /// With the request that was due then.
+    /// A request is in flight; `due` is its scheduled time.
     Busy {
         due: Instant,
     },
@@ -29,19 +29,20 @@ pub(super) struct Connection {
     pub(super) state: State,
     stream: TcpStream,
     reader: Reader,
-    /// How much of the request.
+    /// Bytes of the request written so far.
     written: usize,
 }
 
 impl Connection {
-    /// Begins to connect. Events come once for each change, so that whoever is told has to go on until it would block.
+    /// Starts a non-blocking connect. Events are edge-triggered, so the handler must continue until an operation would
+    /// block.
     pub(super) fn open(address: SocketAddr, registry: &Registry, token: Token, request: &Request) -> io::Result<Self> {
         let mut stream = TcpStream::connect(address)?;
         registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;
         Ok(Self { state: State::Connecting, stream, reader: Reader::new(request.has_method_head), written: 0 })
     }
 
-    /// Whether it is there now.
+    /// Returns whether the connection is now established.
     pub(super) fn finish_connecting(&mut self) -> io::Result<bool> {
         if let Some(error) = self.stream.take_error()? {
             return Err(error);
@@ -51,7 +52,7 @@ impl Connection {
             Err(error) if error.kind() == ErrorKind::NotConnected => return Ok(false),
             Err(error) => return Err(error),
         }
-        // The end of a long request must not wait for the beginning to be acknowledged.
+        // Disable Nagle's algorithm: the end of a long request must not wait for the ACK of its start.
         self.stream.set_nodelay(true)?;
         self.state = State::Idle;
         Ok(true)
@@ -71,7 +72,7 @@ impl Connection {
                 Ok(written) => self.written += written,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                // What has gone out may be answered all the same: reading tells.
+                // The server may still respond to the part that was sent; the next read will show.
                 Err(_) if self.written > 0 => break,
                 Err(error) => return Err(error),
             }
@@ -79,7 +80,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Goes on with the request and its answer; `None` while that is not complete. `is_closed`: by the server.
+    /// Continues writing the request and reading the response. Returns `None` until the response is complete.
+    /// `is_closed`: the server has closed the connection.
     pub(super) fn go_on(
         &mut self,
         request: &Request,
@@ -97,7 +99,7 @@ impl Connection {
                         let keeps = answer.keeps && !is_closed && self.written == request.bytes.len();
                         return Ok(Some(Answer { keeps, ..answer }));
                     }
-                    // Less than there was room for: that was all, and more will be told of.
+                    // A short read drained the socket; more data will trigger another event.
                     if length < buffer.len() && !is_closed {
                         return Ok(None);
                     }
@@ -109,7 +111,7 @@ impl Connection {
         }
     }
 
-    /// Whether an idle one can be used: the server has neither closed it nor said anything unasked.
+    /// Whether an idle connection is usable: the server has neither closed it nor sent unsolicited data.
     pub(super) fn is_quiet(&mut self) -> bool {
         matches!(self.stream.read(&mut [0]), Err(error) if error.kind() == ErrorKind::WouldBlock)
     }

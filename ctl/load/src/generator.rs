@@ -1,7 +1,7 @@
-//! The thread that sends: it has its own clock, and does nothing but send and receive.
+//! The sending thread: it has its own timer and does nothing but send and receive.
 //!
-//! Guarantees: each request that was due is told of once, in the second in which it was due; its latency counts from
-//! that moment, whenever it could be sent.
+//! Guarantees: each request that was due is reported exactly once, under the second in which it was due. Its latency is
+//! measured from its due time, regardless of when it could be sent.
 
 use std::{
     collections::VecDeque,
@@ -24,24 +24,24 @@ use super::{
     wake::{Alarm, OUTPUT, SIGNALS, TIMER},
 };
 
-/// How long answers are waited for after a signal to end.
+/// Grace period for outstanding responses after SIGINT or SIGTERM.
 const LAST_WAIT: Duration = Duration::from_millis(500);
-/// Requests that are due are sent in such portions, so that answers are read meanwhile.
+/// Due requests are sent in batches of this size, so that responses are read in between.
 const PORTION: usize = 64;
 const EVENTS: usize = 256;
 
-/// Beyond these, the generator's own figures are in doubt.
+/// Thresholds above which the generator itself may have been the bottleneck.
 const BUSY: f64 = 0.8;
 const LATE: Duration = Duration::from_millis(1);
-/// What is that small beside the usual latency does not matter either.
+/// A send delay below the median latency divided by this is also negligible.
 const SMALL_PART: u32 = 20;
 const SHORT_OF_CONNECTIONS: f64 = 0.01;
 
 #[derive(Debug)]
 pub(super) enum Load {
-    /// At their own moments, whatever has become of those before.
+    /// Open loop: requests are sent at their arrival times, regardless of earlier requests.
     Open(Box<Arrivals>),
-    /// So many at any time: the next one is due when one has been answered.
+    /// Closed loop with this many requests in flight: the next one is due when one completes.
     Closed(usize),
 }
 
@@ -50,7 +50,7 @@ pub(super) struct Plan {
     pub(super) load: Load,
     pub(super) start: Instant,
     pub(super) span: Duration,
-    /// From the moment at which a request was due.
+    /// Measured from a request's due time.
     pub(super) timeout: Duration,
     pub(super) limits: Limits,
 }
@@ -58,9 +58,9 @@ pub(super) struct Plan {
 #[derive(Debug)]
 pub(super) struct Outcome {
     pub(super) end: End,
-    /// Requests that had a complete answer, whatever it said.
+    /// Requests that received a complete response, with any status.
     pub(super) answered: u64,
-    /// For so long, requests were due.
+    /// Length of the period in which requests were due.
     pub(super) lasted: Duration,
 }
 
@@ -68,7 +68,7 @@ pub(super) struct Outcome {
 pub(super) struct Generator {
     load: Load,
     start: Instant,
-    /// Nothing is due after it.
+    /// No request is due after this time.
     end: Instant,
     timeout: Duration,
     poll: Poll,
@@ -77,18 +77,18 @@ pub(super) struct Generator {
     tally: Tally,
     /// When the next request is due.
     next: Option<Instant>,
-    /// Requests that were due and are not sent, the oldest first.
+    /// Requests that are due but not yet sent, oldest first.
     waiting: VecDeque<Instant>,
-    /// Those that are sent, in that order. Most have been answered: [`Pool::awaits`] tells.
+    /// Sent requests, oldest first. Most have completed already; [`Pool::awaits`] identifies those still in flight.
     sent: VecDeque<(Instant, Id)>,
-    /// Neither answered nor failed.
+    /// Number of requests that have neither received a response nor failed.
     open: usize,
     late: Histogram<u64>,
-    /// Requests that had to wait because no more connections were allowed.
+    /// Requests that had to wait because the connection limit was reached.
     short: u64,
-    /// Processor time of this thread when the last request was due.
+    /// This thread's CPU time at the end of the sending period.
     used: Option<Duration>,
-    /// Whatever is open then is given up: somebody wants an end.
+    /// Set after a signal: the deadline at which all outstanding requests are abandoned.
     interrupted: Option<Instant>,
 }
 
@@ -119,7 +119,7 @@ impl Generator {
         Ok(generator)
     }
 
-    /// Tells each second as soon as nothing in it is open.
+    /// Runs the load, and sends each second's results to `seconds` as soon as all its requests have completed.
     pub(super) fn run(mut self, seconds: &Sender<(u64, Second)>) -> io::Result<Outcome> {
         let mut events = Events::with_capacity(EVENTS);
         loop {
@@ -143,14 +143,14 @@ impl Generator {
                 self.on_event(event)?;
             }
         }
-        // The last second may not be over, but nothing comes any more.
+        // The last second may not be over yet, but it will get no more requests.
         self.tell(Instant::now() + Duration::from_secs(1), seconds);
         Ok(self.outcome())
     }
 
-    /// If the receiver is gone, the program is about to end.
+    /// Sends the completed seconds. A send error is ignored: it means that the program is about to exit.
     fn tell(&mut self, now: Instant, seconds: &Sender<(u64, Second)>) {
-        // Where sending is late, a second that is over may still get requests.
+        // If sending is behind schedule, a second that is already over may still get requests.
         let complete = self.next.map_or(now, |next| next.min(now));
         while let Some(second) = self.tally.take(complete) {
             let _ = seconds.send(second);
@@ -210,7 +210,7 @@ impl Generator {
         }
     }
 
-    /// No connection can be had: the request that has waited longest was to use it.
+    /// Fails the oldest waiting request, which would have used the connection that could not be opened.
     fn fail_waiting(&mut self, failure: Failure) {
         if let Some(due) = self.waiting.pop_front() {
             self.fail(due, failure);
@@ -259,7 +259,7 @@ impl Generator {
             self.sent.front().map(|(due, _)| timeout(*due)),
             self.waiting.front().map(|due| timeout(*due)),
             self.pool.next_task(now),
-            // Later, it is the last answer that completes a second.
+            // Once a second is over, its last response completes it, so no timer is needed.
             self.tally.next_end().filter(|end| *end > now),
             [self.start, self.end].into_iter().find(|moment| *moment > now),
             self.interrupted,
@@ -294,12 +294,12 @@ impl Generator {
             News::Failed { due, failure } => self.fail(due, failure),
             News::NotConnected(failure) => self.fail_waiting(failure),
         }
-        // Many events may be left; what is due does not wait for them.
+        // Many events may remain, and due requests must not wait for them.
         self.send_due(now);
         Ok(())
     }
 
-    /// The first signal leaves a moment for answers, the second one does not.
+    /// The first signal allows a grace period for responses; the second does not.
     fn interrupt(&mut self) -> io::Result<()> {
         if self.alarm.take_signal()? {
             let now = Instant::now();
@@ -317,7 +317,7 @@ impl Generator {
             _ => 0.0,
         };
         let late = self.late.value_at_quantile(0.99);
-        // With a closed load, all connections are always in use.
+        // A closed loop always uses all connections, so that is no shortage.
         let short = if self.late.is_empty() { 0.0 } else { self.short as f64 / self.late.len() as f64 };
         let mut reasons = Vec::new();
         if busy > BUSY {
@@ -344,7 +344,7 @@ impl Generator {
     }
 }
 
-/// Of this thread, since it began.
+/// CPU time that this thread has used since it started.
 fn processor_time() -> io::Result<Duration> {
     Ok(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID)?.into())
 }

@@ -1,6 +1,7 @@
 //! `roster-load`: an open-loop load generator for HTTP/1.1.
 //!
-//! One thread sends and receives ([`generator`]); the first one prints what it tells; one looks up names.
+//! One thread sends and receives ([`generator`]), the main thread prints its results, and a third resolves the host
+//! name.
 
 pub mod answer;
 mod arrivals;
@@ -108,15 +109,15 @@ fn write_line(output: &mut impl Write, line: &Line) -> io::Result<()> {
     output.flush()
 }
 
-/// Each connection is one.
+/// Raises the file descriptor limit to its maximum, because each connection needs one.
 fn allow_many_files() -> io::Result<()> {
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
     Ok(setrlimit(Resource::RLIMIT_NOFILE, most, most)?)
 }
 
-/// Whoever read the output is gone: ends as every filter does.
+/// Exits by SIGPIPE, as any Unix filter does when the reader of its output has gone.
 fn end_by_broken_pipe() -> ! {
-    // Does not return, but for the first process of a container, which such signals spare.
+    // Returns only in PID 1 of a container, which ignores signals that have no handler.
     let _ = raise(Signal::SIGPIPE);
     std::process::exit(128 + Signal::SIGPIPE as i32)
 }

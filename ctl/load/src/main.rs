@@ -2,7 +2,8 @@
 
 use std::{env, process::ExitCode, thread};
 
-/// Keeps the container of an experiment, in which it is then started once for each step. For rctl, not for people.
+/// Keeps an experiment's container running, so that rctl can exec the generator in it once per step. Not meant for
+/// users.
 const IDLE: &str = "--idle";
 
 fn main() -> ExitCode {

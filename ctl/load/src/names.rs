@@ -1,5 +1,5 @@
-//! Names to addresses, by `/etc/hosts` and the servers of `/etc/resolv.conf`. The C library would do it too, but a
-//! static program has to load parts of it at run time, which are not there where nothing but the program is.
+//! Name resolution through `/etc/hosts` and the DNS servers in `/etc/resolv.conf`. The C library's resolver is not
+//! used: in a static binary it loads NSS modules at run time, which an otherwise empty container lacks.
 
 mod dns;
 mod files;
@@ -17,7 +17,7 @@ use super::request::{Host, Url};
 
 const HOSTS: &str = "/etc/hosts";
 const RESOLV_CONF: &str = "/etc/resolv.conf";
-/// Replicas come and go meanwhile.
+/// Interval for resolving the name again, because replicas come and go during a run.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
@@ -36,7 +36,7 @@ pub(super) enum NameError {
     Read { path: PathBuf, source: std::io::Error },
 }
 
-/// Where connections lead: kept up to date for as long as it is held.
+/// The target addresses, refreshed in the background until this is dropped.
 #[derive(Clone, Debug)]
 pub(super) struct Addresses(Arc<Mutex<Vec<SocketAddr>>>);
 
@@ -61,7 +61,7 @@ impl Addresses {
         Self(Arc::new(Mutex::new(addresses)))
     }
 
-    /// The addresses take turns: `turn` counts the connections.
+    /// Picks an address round robin; `turn` is the connection counter.
     pub(super) fn get(&self, turn: usize) -> SocketAddr {
         let addresses = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         addresses[turn % addresses.len()]
@@ -72,8 +72,8 @@ impl Addresses {
     }
 }
 
-/// A name that is not known for a while, as when its last replica has died, keeps its addresses: requests then fail for
-/// what the user would see too.
+/// Refreshes the addresses periodically. If the name temporarily does not resolve, as when its last replica has died,
+/// the old addresses stay, so requests fail the way a user's would.
 fn keep(addresses: &Weak<Mutex<Vec<SocketAddr>>>, look: impl Fn() -> Result<Vec<SocketAddr>, NameError>) {
     loop {
         thread::sleep(LOOK_EVERY);
@@ -85,7 +85,7 @@ fn keep(addresses: &Weak<Mutex<Vec<SocketAddr>>>, look: impl Fn() -> Result<Vec<
     }
 }
 
-/// At least one address.
+/// Resolves a name to at least one address.
 fn look_up(name: &str) -> Result<Vec<IpAddr>, NameError> {
     let found = files::addresses(&files::read(Path::new(HOSTS))?, name);
     if !found.is_empty() {
@@ -94,7 +94,7 @@ fn look_up(name: &str) -> Result<Vec<IpAddr>, NameError> {
     dns::look_up(name, &ResolvConf::parse(&files::read(Path::new(RESOLV_CONF))?))
 }
 
-/// IPv6 only where there is nothing else: many hosts have no way to such addresses.
+/// Prefers IPv4, and uses IPv6 only as a fallback, because many hosts have no IPv6 route.
 fn preferred(addresses: Vec<IpAddr>) -> Vec<IpAddr> {
     let (four, six): (Vec<IpAddr>, Vec<IpAddr>) = addresses.into_iter().partition(IpAddr::is_ipv4);
     if four.is_empty() { six } else { four }

@@ -1,4 +1,4 @@
-//! The connections: opened before they are needed, renewed between two requests.
+//! The connection pool. Connections are opened ahead of need and replaced between requests.
 
 use std::{
     cmp::Reverse,
@@ -18,33 +18,34 @@ use super::{
     tally::Failure,
 };
 
-/// Before another connection is tried that no request waits for, when one has failed.
+/// Backoff after a failed connect, before opening a connection that no request is waiting for.
 const PAUSE: Duration = Duration::from_millis(100);
-/// For a connection to become free. Opening one takes time that answers need: after a pause of the machine, opening one
-/// for each request that has become due meanwhile would prolong it.
+/// How long a request waits for a free connection before a new one is opened. Connecting takes time away from handling
+/// responses: after a stall of the machine, opening a connection for every overdue request would prolong the stall.
 const PATIENCE: Duration = Duration::from_millis(1);
-/// At most one for so many that are there is opened at the same time.
+/// Limits growth to one concurrent connect per this many existing connections.
 const GROWTH: usize = 4;
-/// For connecting: the kernel asks again after one second.
+/// Connect timeout. It allows for the kernel's SYN retransmission after one second.
 const CONNECT: Duration = Duration::from_secs(2);
 const BUFFER: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
-    /// Kept open also when fewer would do: published ports choose a replica for each connection, not for each request.
+    /// Minimum pool size, even if fewer would suffice: published ports are load-balanced per connection, not per
+    /// request.
     pub(super) fewest: usize,
     pub(super) most: usize,
     pub(super) renew: Duration,
 }
 
-/// Names a connection also after its place was taken by another.
+/// Identifies a connection uniquely, even after its slab key has been reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Id {
     key: usize,
     serial: u64,
 }
 
-/// What became of a request, or of a connection.
+/// The outcome of an event, for a request or a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum News {
     None,
@@ -56,9 +57,9 @@ pub(super) enum News {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
     Member,
-    /// Becomes one in place of another.
+    /// Replaces the given member once it is connected.
     Successor(Id),
-    /// Ends after the answer that it waits for.
+    /// Is closed after its pending response.
     Leaving,
 }
 
@@ -67,7 +68,7 @@ struct Place {
     connection: Connection,
     serial: u64,
     role: Role,
-    /// Addresses that did not take it before this one.
+    /// Number of addresses that failed to connect before this one.
     misses: usize,
 }
 
@@ -78,18 +79,18 @@ pub(super) struct Pool {
     addresses: Addresses,
     registry: Registry,
     places: Slab<Place>,
-    /// The one that was used longest ago is next, so that all are used alike.
+    /// FIFO queue: the least recently used connection is next, so that all are used evenly.
     idle: VecDeque<usize>,
     members: usize,
-    /// Of the members.
+    /// Number of members that are still connecting.
     connecting: usize,
     most_open: usize,
-    /// How many were opened so far.
+    /// Total number of connections opened so far.
     opened: u64,
     attempts: VecDeque<(Instant, Id)>,
     renewals: BinaryHeap<Reverse<(Instant, Id)>>,
     paused_until: Option<Instant>,
-    /// Since then, there has always been a request that waited.
+    /// The time since which at least one request has been waiting continuously.
     short_since: Option<Instant>,
     buffer: Vec<u8>,
 }
@@ -123,12 +124,12 @@ impl Pool {
         self.limits.most
     }
 
-    /// Whether no more may be opened, and all are in use.
+    /// Whether the connection limit is reached and all connections are busy.
     pub(super) fn is_exhausted(&self) -> bool {
         self.idle.is_empty() && self.connecting == 0 && self.members >= self.limits.most
     }
 
-    /// Whether a connection has failed just now.
+    /// Whether the backoff after a failed connect is in effect.
     pub(super) fn is_paused(&self, now: Instant) -> bool {
         self.paused_until.is_some_and(|until| now < until)
     }
@@ -141,20 +142,20 @@ impl Pool {
         [renewal, attempt, self.paused_until, opening].into_iter().flatten().min()
     }
 
-    /// On the connection that was idle for the longest time. `None`: there is no such.
+    /// Sends the request on the connection that has been idle longest. Returns `None` if none is idle.
     pub(super) fn send(&mut self, due: Instant) -> Option<Id> {
         while let Some(key) = self.idle.pop_front() {
             let place = &mut self.places[key];
             match place.connection.send(&self.request, due) {
                 Ok(()) => return Some(Id { key, serial: place.serial }),
-                // Closed by the server while nothing was asked of it; the next one will do.
+                // The server closed it while it was idle; try the next one.
                 Err(_) => self.remove(key),
             }
         }
         None
     }
 
-    /// Opens what so many waiting requests need, or one in advance when none is idle.
+    /// Opens connections for `waiting` queued requests, or one in advance if none is idle.
     pub(super) fn provide(&mut self, waiting: usize, now: Instant) -> Result<(), Failure> {
         self.short_since = if waiting == 0 { None } else { self.short_since.or(Some(now)) };
         let is_short = self.short_since.is_some_and(|since| now >= since + PATIENCE);
@@ -209,19 +210,19 @@ impl Pool {
         self.places.get(id.key).filter(|place| place.serial == id.serial)
     }
 
-    /// Whether it still waits for the answer to the request that was due then.
+    /// Whether the connection is still waiting for the response to the request that was due at `due`.
     pub(super) fn awaits(&self, id: Id, due: Instant) -> bool {
         self.find(id).is_some_and(|place| place.connection.state == State::Busy { due })
     }
 
-    /// No answer is waited for any longer.
+    /// Abandons the pending response by closing the connection.
     pub(super) fn give_up(&mut self, id: Id) {
         if self.find(id).is_some() {
             self.remove(id.key);
         }
     }
 
-    /// Something has changed at a connection. `is_closed`: by the server.
+    /// Handles a readiness event of a connection. `is_closed`: the server has closed it.
     pub(super) fn on_event(&mut self, key: usize, is_closed: bool, now: Instant) -> News {
         let Some(place) = self.places.get_mut(key) else { return News::None };
         match place.connection.state {
@@ -258,11 +259,11 @@ impl Pool {
         }
     }
 
-    /// A connection is there.
+    /// Adds a newly established connection to the pool.
     fn join(&mut self, key: usize, now: Instant) {
         let place = &mut self.places[key];
         let id = Id { key, serial: place.serial };
-        // The first ones come all at once; they must not be renewed all at once for ever.
+        // The initial connections open together; randomize their lifetimes so that renewals do not stay synchronized.
         let mut lifetime = self.limits.renew;
         match std::mem::replace(&mut place.role, Role::Member) {
             Role::Successor(before) => {
@@ -277,12 +278,12 @@ impl Pool {
         self.renewals.push(Reverse((now + lifetime, id)));
         self.idle.push_back(key);
         if self.members > self.limits.most {
-            // The one before it has ended by itself, and another has come for it.
+            // Its predecessor was closed in the meantime and has already been replaced.
             self.remove(key);
         }
     }
 
-    /// Ends a member, after its answer if it waits for one.
+    /// Closes a member, after its pending response if it has one.
     fn dismiss(&mut self, id: Id) {
         match self.find(id).map(|place| place.connection.state) {
             None => {}
@@ -294,7 +295,7 @@ impl Pool {
         }
     }
 
-    /// An address does not take a connection: the next one is tried, as browsers do.
+    /// Handles a failed connect by trying the next address, as browsers do.
     fn miss(&mut self, key: usize, error: &io::Error, now: Instant) -> News {
         let Place { role, misses, .. } = self.places[key];
         self.remove(key);
@@ -311,7 +312,7 @@ impl Pool {
         News::NotConnected(self.pause(error, now))
     }
 
-    /// Renews what is old, and ends attempts to connect that take too long.
+    /// Renews old connections and aborts connects that have timed out.
     pub(super) fn keep_up(&mut self, now: Instant) {
         self.paused_until = self.paused_until.filter(|until| now < *until);
         while let Some((at, id)) = self.attempts.front().copied()
@@ -329,7 +330,7 @@ impl Pool {
             if self.find(id).is_none() {
                 continue;
             }
-            // What only a rush has needed goes.
+            // Close connections that only a burst needed.
             let is_spare = self.members > self.limits.fewest && self.idle.len() > self.members / 2;
             if is_spare {
                 self.dismiss(id);

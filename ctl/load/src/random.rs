@@ -1,9 +1,9 @@
-//! Chance, for what need not be repeated.
+//! Random numbers that need not be reproducible.
 
 use std::hash::{BuildHasher, RandomState};
 
-/// By the standard library, which asks the kernel. The crates for it read `/dev/urandom` in a static program, which an
-/// empty container may not have.
+/// Uses the standard library, which calls getrandom(2). In a static binary the usual crates read `/dev/urandom`, which
+/// an empty container may lack.
 pub(super) fn random() -> u64 {
     RandomState::new().hash_one(())
 }
@@ -13,7 +13,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_number_is_another() {
+    fn numbers_differ() {
         assert_ne!(random(), random());
     }
 }

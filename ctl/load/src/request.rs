@@ -1,4 +1,4 @@
-//! Where requests go, and what they say: the same bytes each time.
+//! The target URL and the request, which is serialized once and sent unchanged each time.
 
 use std::{fmt, net::IpAddr, str::FromStr};
 
@@ -17,7 +17,7 @@ pub(super) enum Host {
 pub(super) struct Url {
     pub(super) host: Host,
     pub(super) port: u16,
-    /// As it was written, for the header `Host`.
+    /// As written in the URL, for the `Host` header.
     authority: String,
     path: String,
 }
@@ -59,7 +59,7 @@ impl FromStr for Url {
         if authority.as_str().contains('@') {
             return Err(UrlError::Login);
         }
-        // `web:` and `web:99999` have a colon, but no port that can be read.
+        // `web:` and `web:99999` have a colon but no valid port.
         let after_host = &authority.as_str()[authority.host().len()..];
         let port = match after_host.strip_prefix(':') {
             None => 80,

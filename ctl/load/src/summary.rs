@@ -1,4 +1,4 @@
-//! What people read at the end.
+//! The human-readable summary printed at the end.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -9,7 +9,7 @@ use super::tally::histogram;
 
 const PERCENTILES: [f64; 4] = [50.0, 90.0, 99.0, 99.9];
 
-/// All seconds together.
+/// Totals over all seconds.
 #[derive(Debug)]
 pub(super) struct Summary {
     sent: u64,
@@ -43,7 +43,7 @@ impl Summary {
         errors.iter().map(|(reason, count)| format!("{count} {reason}")).collect::<Vec<_>>().join(", ")
     }
 
-    /// For so long, requests were due.
+    /// Writes the summary. `lasted` is the length of the period in which requests were due.
     pub(super) fn write(&self, f: &mut impl fmt::Write, lasted: Duration, end: &End) -> fmt::Result {
         let seconds = lasted.as_secs_f64();
         let rate = self.sent as f64 / seconds;
@@ -72,7 +72,7 @@ fn millis(micros: u64) -> f64 {
     micros as f64 / 1000.0
 }
 
-/// Requests until the slowest is, with a confidence of 95 %, at least as slow as this percentile.
+/// The sample size at which the slowest request is at least as slow as this percentile, with 95 % confidence.
 fn needed(percentile: f64) -> u64 {
     (0.05f64.ln() / (percentile / 100.0).ln()).ceil() as u64
 }

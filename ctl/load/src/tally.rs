@@ -1,4 +1,4 @@
-//! What became of the requests, by the second in which they were due.
+//! Request outcomes, grouped by the second in which the requests were due.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -12,28 +12,28 @@ use roster_experiment::Second;
 
 use super::answer::Malformed;
 
-/// The longest latency that is told from longer ones.
+/// Upper bound of the latency histogram. Longer latencies are recorded as this value.
 pub(super) const LONGEST: Duration = Duration::from_secs(60);
 
 /// Why a request has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Failure {
     Timeout,
-    /// The connection, by the server.
+    /// The server refused the connection.
     Refused,
     Unreachable,
     /// The connection was closed or reset before the answer was complete.
     Closed,
     Malformed(Malformed),
     Status(u16),
-    /// The generator was told to end before the answer came.
+    /// A signal stopped the generator before the response arrived.
     Interrupted,
-    /// This machine's own, by number: it has no more ports, or file descriptors.
+    /// A local error, by errno: for example, out of ephemeral ports or file descriptors.
     System(i32),
 }
 
 impl Failure {
-    /// Of an answer that is complete. Redirections are not followed, so they are no success.
+    /// Classifies the status of a complete response. Redirects are not followed, so they count as failures.
     pub(super) fn of_status(status: u16) -> Option<Self> {
         const NOT_MODIFIED: u16 = 304;
         (!(200..300).contains(&status) && status != NOT_MODIFIED).then_some(Self::Status(status))
@@ -70,7 +70,7 @@ impl fmt::Display for Failure {
 #[derive(Debug)]
 struct Open {
     sent: u64,
-    /// Of these, what has neither been answered nor failed.
+    /// How many of the sent requests are still outstanding.
     awaited: u64,
     errors: BTreeMap<Failure, u64>,
     latency: Histogram<u64>,
@@ -79,15 +79,15 @@ struct Open {
 #[derive(Debug)]
 pub(super) struct Tally {
     start: Instant,
-    /// Of the first of `seconds`.
+    /// The offset from `start`, in seconds, of the first entry in `seconds`.
     first: u64,
     seconds: VecDeque<Open>,
     answered: u64,
-    /// Of all seconds.
+    /// Latencies over all seconds.
     latency: Histogram<u64>,
 }
 
-/// Of microseconds.
+/// An empty latency histogram, in microseconds.
 pub(super) fn histogram() -> Histogram<u64> {
     const DIGITS: u8 = 3;
     let longest = u64::try_from(LONGEST.as_micros()).expect("a minute");
@@ -103,12 +103,12 @@ impl Tally {
         Self { start, first: 0, seconds: VecDeque::new(), answered: 0, latency: histogram() }
     }
 
-    /// Requests that had a complete answer, whatever it said.
+    /// Requests that received a complete response, with any status.
     pub(super) fn answered(&self) -> u64 {
         self.answered
     }
 
-    /// The usual latency: half of the answers came sooner.
+    /// The median latency.
     pub(super) fn typical(&self) -> Duration {
         Duration::from_micros(self.latency.value_at_quantile(0.5))
     }
@@ -128,7 +128,7 @@ impl Tally {
         second.awaited += 1;
     }
 
-    /// With this status, so long after it was due.
+    /// Records a response with this status that arrived `after` the request's due time.
     pub(super) fn answer(&mut self, due: Instant, status: u16, after: Duration) {
         self.answered += 1;
         match Failure::of_status(status) {
@@ -148,12 +148,12 @@ impl Tally {
         *second.errors.entry(failure).or_default() += 1;
     }
 
-    /// When the oldest second that is kept here is over.
+    /// The end time of the oldest second that has not been taken yet.
     pub(super) fn next_end(&self) -> Option<Instant> {
         (!self.seconds.is_empty()).then(|| self.start + Duration::from_secs(self.first + 1))
     }
 
-    /// The oldest second, if it is over and nothing in it is awaited.
+    /// Removes and returns the oldest second, if it is over and has no outstanding requests.
     pub(super) fn take(&mut self, now: Instant) -> Option<(u64, Second)> {
         while self.next_end().is_some_and(|end| end <= now) && self.seconds.front()?.awaited == 0 {
             let Open { sent, errors, latency, .. } = self.seconds.pop_front()?;
@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seconds_are_told_in_order_and_whole() {
+    fn seconds_are_reported_in_order_and_complete() {
         let start = Instant::now();
         let at = |millis| start + Duration::from_millis(millis);
         let mut tally = Tally::new(start);

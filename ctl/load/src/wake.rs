@@ -1,5 +1,5 @@
-//! What wakes the sending thread beside its connections: the time, to the microsecond, signals, and the end of whoever
-//! reads the output.
+//! Wakeup sources of the sending thread other than its connections: a microsecond timer, signals, and the closing of
+//! stdout by its reader.
 
 use std::{
     io,
@@ -25,7 +25,7 @@ pub(super) const OUTPUT: Token = Token(usize::MAX - 3);
 
 #[derive(Debug)]
 pub(super) struct Alarm {
-    /// The timeouts of epoll(7) are whole milliseconds, and the kernel adds some slack.
+    /// A timerfd, because epoll(7) timeouts are whole milliseconds and the kernel adds timer slack.
     timer: TimerFd,
     set_to: Option<Instant>,
     signals: SignalFd,
@@ -35,7 +35,7 @@ fn signals() -> SigSet {
     [Signal::SIGINT, Signal::SIGTERM].into_iter().collect()
 }
 
-/// Keeps them for whoever has an [`Alarm`]: to be called before there are other threads.
+/// Blocks SIGINT and SIGTERM so that an [`Alarm`] receives them. Must be called before any other thread starts.
 pub(super) fn hold_signals() -> io::Result<()> {
     Ok(signals().thread_block()?)
 }
@@ -48,15 +48,15 @@ impl Alarm {
         watch(timer.as_fd().as_raw_fd(), TIMER)?;
         watch(signals.as_raw_fd(), SIGNALS)?;
         match watch(STDOUT_FILENO, OUTPUT) {
-            // A file: nobody reads it meanwhile.
+            // Stdout is a regular file, which epoll rejects and which has no reader that could exit.
             Err(error) if error.raw_os_error() == Some(Errno::EPERM as i32) => {}
             other => other?,
         }
         Ok(Self { timer, set_to: None, signals })
     }
 
-    /// Whether that moment is past already. An earlier one that was set stays: to wake for nothing costs less than to
-    /// set it again.
+    /// Arms the timer, or returns true if the time has already passed. An earlier pending deadline is kept: a spurious
+    /// wakeup is cheaper than rearming.
     pub(super) fn set(&mut self, to: Option<Instant>, now: Instant) -> io::Result<bool> {
         let Some(to) = to else { return Ok(false) };
         let left = to.saturating_duration_since(now);
@@ -70,7 +70,7 @@ impl Alarm {
         Ok(false)
     }
 
-    /// Whether there was one.
+    /// Consumes a pending signal and returns whether there was one.
     pub(super) fn take_signal(&mut self) -> io::Result<bool> {
         Ok(self.signals.read_signal()?.is_some())
     }

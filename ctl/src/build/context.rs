@@ -1,7 +1,8 @@
-//! The folder that an image is built from: a list of what is in it, and the bytes of those files that a node lacks.
+//! The build context: a listing of the directory, and the contents of the files that a node lacks.
 //!
-//! Guarantees: the same files give the same list, whoever they belong to here; what `.dockerignore` leaves out is not
-//! read; memory grows with the number of files, not with their size. Links are sent as links, and lead to nothing outside.
+//! Guarantees: the same files give the same listing, regardless of their owner; files excluded by `.dockerignore` are
+//! not read; memory grows with the number of files, not with their size. Symlinks are sent as symlinks and never
+//! followed.
 
 use std::{
     ffi::OsStr,
@@ -22,7 +23,7 @@ use sha2::{Digest, Sha256};
 use super::input;
 use crate::error::Error;
 
-/// Directories within each other.
+/// Maximum directory nesting.
 const MAX_DEPTH: usize = 200;
 const MAX_IGNORE_BYTES: usize = 1 << 20;
 
@@ -35,7 +36,7 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    /// An ignore file beside the Dockerfile and with its name counts more than that of the folder.
+    /// `<Dockerfile>.dockerignore` next to the Dockerfile takes precedence over the context's `.dockerignore`.
     pub(crate) fn open(folder: &Path, dockerfile: Option<&Path>) -> Result<Self, Error> {
         let cannot = |error| Error::io(format!("cannot build from {}", folder.display()), error);
         if !fs::metadata(folder).map_err(cannot)?.is_dir() {
@@ -59,12 +60,12 @@ impl Context {
         Ok(Self { folder: folder.to_owned(), ignore: Ignore::default() })
     }
 
-    /// Nothing of it is left out.
+    /// A context that excludes no files.
     pub(crate) fn whole(folder: &Path) -> Self {
         Self { folder: folder.to_owned(), ignore: Ignore::default() }
     }
 
-    /// Reads every file. Blocks.
+    /// Reads and hashes every file. Blocks.
     pub(crate) fn list(&self) -> Result<Listing, Error> {
         let mut files = Vec::new();
         self.each(&mut |path, file, metadata| {
@@ -84,7 +85,7 @@ impl Context {
         Ok(Listing { folder: self.folder.clone(), files })
     }
 
-    /// All of it as a tar archive. Blocks.
+    /// Writes the whole context as a tar archive. Blocks.
     pub(crate) fn write(&self, out: impl Write) -> Result<(), Error> {
         let mut archive = tar::Builder::new(out);
         archive.follow_symlinks(false);
@@ -96,12 +97,13 @@ impl Context {
             .map_err(|error| Error::io("cannot send the context", error))
     }
 
-    /// Gives `take` everything that is no device, socket or named pipe: its path from here, and where it is.
+    /// Calls `take` with the relative and the full path of every entry except devices, sockets and named pipes.
     fn each(&self, take: Take<'_>) -> Result<(), Error> {
         self.directory(Path::new(""), 0, &mut Vec::new(), take)
     }
 
-    /// `waiting`: the directories down to `at` that are left out unless an exception matches something in them.
+    /// `waiting`: the excluded ancestors of `at`, which are emitted only if an exception (`!`) matches something in
+    /// them.
     fn directory(
         &self,
         at: &Path,
@@ -142,7 +144,7 @@ impl Context {
     }
 }
 
-/// What is there of a context, with the digest of each file.
+/// The entries of a build context, with the digest of each file.
 #[derive(Debug)]
 pub(crate) struct Listing {
     folder: PathBuf,
@@ -150,7 +152,7 @@ pub(crate) struct Listing {
 }
 
 impl Listing {
-    /// `sha256:` and the digits.
+    /// The listing's digest, as `sha256:<hex>`.
     pub(crate) fn digest(&self) -> String {
         let mut hasher = Sha256::new();
         for file in &self.files {
@@ -160,7 +162,7 @@ impl Listing {
         format!("sha256:{digits}")
     }
 
-    /// The list itself, or the bytes of the files with these numbers. Blocks.
+    /// Writes the contents of the files at these indexes, or the listing itself if `numbers` is empty. Blocks.
     pub(crate) fn write(&self, numbers: &[u32], mut out: impl Write) -> Result<(), Error> {
         let sent = |result: io::Result<()>| result.map_err(|error| Error::io("cannot send the context", error));
         if numbers.is_empty() {
@@ -212,7 +214,7 @@ fn entry(archive: &mut tar::Builder<impl Write>, path: &Path, file: &Path, metad
     let open = File::open(file)?;
     let size = open.metadata()?.len();
     header.set_size(size);
-    // A file that shrinks meanwhile gives an archive that nobody takes for whole.
+    // If the file shrinks while it is read, the archive is malformed and cannot be mistaken for a complete one.
     archive.append_data(&mut header, path, open.take(size))
 }
 
@@ -220,7 +222,7 @@ fn entry(archive: &mut tar::Builder<impl Write>, path: &Path, file: &Path, metad
 mod tests {
     use super::*;
 
-    /// As a list and in an archive.
+    /// The entry names, after checking that the listing and the archive agree.
     fn names(context: &Context) -> Vec<String> {
         let mut bytes = Vec::new();
         context.write(&mut bytes).unwrap();
@@ -273,7 +275,7 @@ mod tests {
     fn exceptions_bring_back_their_directories_and_open_no_others() {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name);
-        // Reading this one fails, also for root.
+        // Reading this directory fails, even for root.
         fs::create_dir_all(path(&"deep/".repeat(MAX_DEPTH + 2))).unwrap();
         for name in ["keys/empty", "keys/own"] {
             fs::create_dir_all(path(name)).unwrap();
@@ -287,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_cannot_be_built_from_is_told() {
+    fn a_context_that_is_not_a_directory_is_reported() {
         let error = Context::open(Path::new("/dev/null"), None).unwrap_err().to_string();
         assert_eq!(error, "/dev/null is no folder: name the one to build from");
     }

@@ -1,7 +1,6 @@
-//! Files of git repositories, fetched by the caller's own git: with his rights, and his ways to log in.
+//! Fetches git repositories with the user's own git, and so with the user's permissions and credentials.
 //!
-//! Guarantees: only what the address leads to is fetched, as far as its server allows that; no address makes git run a
-//! program.
+//! Guarantees: only the requested commit is fetched, if the server allows that; no URL can make git run a program.
 
 use std::{
     io,
@@ -14,13 +13,13 @@ use tempfile::TempDir;
 
 use crate::error::Error;
 
-/// For submodules too.
+/// The allowed git transports. Also applies to submodules.
 const PROTOCOLS: &str = "http:https:git:ssh";
 
-/// Gone with this value.
+/// A temporary checkout, deleted on drop.
 #[derive(Debug)]
 pub(super) struct Checkout {
-    /// What was asked for.
+    /// The requested directory within the checkout.
     pub(super) folder: PathBuf,
     _dir: TempDir,
 }
@@ -29,14 +28,14 @@ pub(super) fn address(text: &str) -> Result<GitAddress, Error> {
     GitAddress::parse(text).unwrap_or_else(|| Err(format!("{text} leads to no git repository"))).map_err(Error::Refused)
 }
 
-/// The commit to which the address leads now.
+/// Resolves the address to its current commit.
 pub(super) fn commit(address: &GitAddress) -> Result<String, Error> {
     let GitAddress { url, reference, .. } = address;
     if address.is_commit() {
         return Ok(reference.to_ascii_lowercase());
     }
     let all = git(Path::new("."), &["ls-remote", url])?;
-    // Of a tag with a message, the last is the commit.
+    // For an annotated tag, the peeled ref (`^{}`) is the commit.
     let wanted = match reference.as_str() {
         "" => vec!["HEAD".to_owned()],
         name => {
@@ -57,7 +56,7 @@ pub(super) fn commit(address: &GitAddress) -> Result<String, Error> {
 
 pub(super) fn fetch(address: &GitAddress, commit: &str, keep_git_dir: bool) -> Result<Checkout, Error> {
     let GitAddress { url, reference, folder } = address;
-    // It may come from a node, and git would take other text for an option.
+    // The commit may come from a node, and git could parse arbitrary text as an option.
     if !(GitAddress { reference: commit.to_owned(), ..address.clone() }).is_commit() {
         return Err(Error::Refused(format!("{commit:?} is not a commit of {url}")));
     }
@@ -66,7 +65,7 @@ pub(super) fn fetch(address: &GitAddress, commit: &str, keep_git_dir: bool) -> R
     git(&["init", "--quiet"])?;
     git(&["remote", "add", "origin", url])?;
     let only = |what: &str| git(&["fetch", "--quiet", "--depth=1", "origin", what]);
-    // Not every server gives commits that no name leads to. What a name leads to may have changed.
+    // Some servers refuse to fetch a commit by its hash. Fall back to the ref, which may have moved since.
     if only(commit).is_err() {
         let by_name = !address.is_commit() && only(if reference.is_empty() { "HEAD" } else { reference }).is_ok();
         if !by_name || git(&["rev-parse", "FETCH_HEAD^{commit}"])?.trim() != commit {
@@ -86,13 +85,13 @@ pub(super) fn fetch(address: &GitAddress, commit: &str, keep_git_dir: bool) -> R
     }
     let root = dir.path().canonicalize().map_err(cannot)?;
     match root.join(folder).canonicalize() {
-        // A link may lead elsewhere.
+        // A symlink could point outside the checkout.
         Ok(found) if found.starts_with(&root) && found.is_dir() => Ok(Checkout { folder: found, _dir: dir }),
         _ => Err(Error::Refused(format!("{url} has no folder {folder}"))),
     }
 }
 
-/// What it prints. Files get the same modes whatever mask the caller has.
+/// Runs git and returns its stdout. A fixed umask makes file modes independent of the user's.
 fn git(dir: &Path, arguments: &[&str]) -> Result<String, Error> {
     let ran = Command::new("sh")
         .args(["-c", "umask 022 && exec git \"$@\"", "sh", "-c", "advice.detachedHead=false"])
@@ -122,7 +121,7 @@ mod tests {
 
     use super::*;
 
-    /// Serves the repositories of a folder on loopback, for as long as the tests run.
+    /// Serves the repositories in a directory on loopback until the tests exit.
     fn serve(folder: &Path) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("git://{}/", listener.local_addr().unwrap());
@@ -132,7 +131,7 @@ mod tests {
                 let other: OwnedFd = stream.try_clone().unwrap().into();
                 let mut daemon = Command::new("git");
                 daemon.args(["daemon", "--inetd", "--export-all", &base]).stdin(OwnedFd::from(stream)).stdout(other);
-                // Root serves what belongs to another one here.
+                // The daemon may run as root and serve files that another user owns.
                 daemon.env("GIT_CONFIG_COUNT", "1").env("GIT_CONFIG_KEY_0", "safe.directory");
                 daemon.env("GIT_CONFIG_VALUE_0", "*").stderr(Stdio::null()).status().unwrap();
             }
@@ -140,7 +139,7 @@ mod tests {
         url
     }
 
-    /// A tag, and a branch that has gone on since.
+    /// Creates a repository with a tag, and a branch that has advanced past it.
     fn repository(folder: &Path) {
         fs::create_dir_all(folder.join("app")).unwrap();
         let git = |arguments: &[&str]| {

@@ -1,4 +1,4 @@
-//! What FROM and `--from` find by names that the caller gives: folders, repositories, images.
+//! Named build contexts for FROM and `--from`: directories, git repositories and images.
 
 use std::{
     collections::BTreeMap,
@@ -19,15 +19,15 @@ use crate::error::Error;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Named {
     Folder(PathBuf),
-    /// The address of a repository.
+    /// The URL of a git repository.
     Git(String),
     Image(String),
-    /// What another service of the same Compose file is built to.
+    /// The image built for another service of the same Compose file.
     Service(ServiceName),
 }
 
 impl Named {
-    /// As `docker build --build-context` takes it. A path stays as it is written.
+    /// Parses a value as `docker build --build-context` does. Paths are not resolved.
     pub fn read(text: &str) -> Result<Self, Error> {
         if let Some(image) = text.strip_prefix("docker-image://") {
             return Ok(Self::Image(image.to_owned()));
@@ -37,7 +37,7 @@ impl Named {
     }
 }
 
-/// Ready to be sent.
+/// Named contexts that are ready to be sent.
 #[derive(Default)]
 pub(super) struct Opened {
     pub(super) announced: BTreeMap<String, wire::BuildContext>,

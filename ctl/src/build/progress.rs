@@ -1,4 +1,4 @@
-//! What a build tells while it goes on, as lines. Pure.
+//! Formats build events as progress lines. Does no I/O.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -9,19 +9,19 @@ use roster_proto::wire::{self, build_event::Event};
 
 use crate::render::table::clean;
 
-/// Of what a step that failed has printed.
+/// Number of output lines shown for a failed step.
 const LAST_LINES: usize = 10;
-/// Letters of an instruction.
+/// Maximum number of characters shown of an instruction.
 const LONGEST: usize = 100;
-/// Lines of the Dockerfile around one that failed.
+/// Number of Dockerfile lines shown before and after the failed one.
 const AROUND: usize = 2;
-/// What takes less time is not worth a line that goes again.
+/// Steps that have run for less time get no transient progress line.
 const NOTICED: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     steps: BTreeMap<u32, Step>,
-    /// Whose output came last.
+    /// The step whose output came last.
     current: u32,
 }
 
@@ -29,12 +29,12 @@ pub(super) struct Progress {
 struct Step {
     name: String,
     last: VecDeque<String>,
-    /// `None`: it has ended.
+    /// When the step started; `None` once it has finished.
     since: Option<Instant>,
 }
 
 impl Progress {
-    /// What is to be shown of it.
+    /// Returns the text to print for an event.
     pub(super) fn tell(&mut self, event: &Event, now: Instant) -> String {
         match event {
             Event::Begun(wire::BuildStep { id, stage, number, count, text }) => {
@@ -53,7 +53,7 @@ impl Progress {
                 let mut shown = self.turn_to(*id);
                 let Some(step) = self.steps.get_mut(id) else { return shown };
                 for line in String::from_utf8_lossy(data).lines() {
-                    // Of a line that was written over itself, the last state.
+                    // If carriage returns overwrite the line, keep only its final state.
                     let line = clean(line.trim_end_matches('\r').rsplit('\r').next().unwrap_or_default());
                     shown.push_str(&format!("  {line}\n"));
                     step.last.push_back(line);
@@ -79,7 +79,7 @@ impl Progress {
         }
     }
 
-    /// The steps that go on for long enough to be missed.
+    /// A line for each step that has been running for a noticeable time.
     pub(super) fn running(&self, now: Instant) -> Vec<String> {
         let long = self.steps.values().filter_map(|step| {
             let since = now.duration_since(step.since?);
@@ -88,7 +88,8 @@ impl Progress {
         long.collect()
     }
 
-    /// Steps of several stages run side by side: each time another one prints, its name comes first.
+    /// Steps of different stages run in parallel, so print the step's name whenever the output switches to another
+    /// step.
     fn turn_to(&mut self, id: u32) -> String {
         if self.current == id {
             return String::new();
@@ -97,7 +98,7 @@ impl Progress {
         self.steps.get(&id).map_or_else(String::new, |step| format!("{}\n", step.name))
     }
 
-    /// With the lines of the Dockerfile that it is about, and what the step printed last.
+    /// Formats a failure with the relevant Dockerfile lines and the step's last output.
     pub(super) fn failure(&self, failure: &wire::BuildFailure, dockerfile: &str, name: &str) -> String {
         let mut text = format!("cannot build: {}", clean(&failure.message));
         let (first, last) = (failure.line as usize, failure.last_line.max(failure.line) as usize);

@@ -1,7 +1,7 @@
-//! The registries and git repositories for which the node that builds may use the user's credentials.
+//! The registries and git repositories for which the build node may use the user's credentials.
 //!
-//! They are those that the Dockerfile and the options name. Otherwise a compromised node could ask for every registry
-//! password, and for every repository that the user can read.
+//! Only those named in the Dockerfile or the options are allowed. Otherwise a compromised node could request every
+//! registry password, and every repository that the user can read.
 
 use std::collections::BTreeSet;
 

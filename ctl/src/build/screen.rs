@@ -1,4 +1,4 @@
-//! What people see of a build: lines that stay, and on a terminal below them what goes on at the moment.
+//! Build output: permanent lines and, on a terminal, transient progress lines below them.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -7,9 +7,9 @@ use crate::render::{style::FAINT, table::cut};
 #[derive(Debug)]
 pub struct Screen {
     is_quiet: bool,
-    /// Columns of the terminal; `None`: it is none, or stays as it is.
+    /// Terminal width in columns; `None` if stderr is not a terminal or output is quiet.
     width: Option<usize>,
-    /// Lines of the moment that are on it.
+    /// Number of transient lines on the screen.
     drawn: usize,
 }
 
@@ -19,7 +19,7 @@ impl Screen {
         Self { is_quiet, width: (!is_quiet && io::stderr().is_terminal()).then(width), drawn: 0 }
     }
 
-    /// Whether it shows the moment.
+    /// Whether transient progress lines are shown.
     pub(super) fn is_live(&self) -> bool {
         self.width.is_some()
     }
@@ -31,7 +31,7 @@ impl Screen {
         }
     }
 
-    /// In the place of what it showed before.
+    /// Replaces the transient lines.
     pub(super) fn show(&mut self, now: &[String]) {
         self.erase();
         if let Some(width) = self.width {
@@ -44,7 +44,8 @@ impl Screen {
 
     fn erase(&mut self) {
         if self.drawn > 0 {
-            // ECMA-48: cursor up by lines, then erase to the end of the screen. Of a terminal that is gone nobody sees it.
+            // ECMA-48: cursor up by lines, then erase to the end of the screen. A write error means that the terminal
+            // is gone.
             _ = write!(io::stderr(), "\x1b[{}A\x1b[J", self.drawn);
             self.drawn = 0;
         }

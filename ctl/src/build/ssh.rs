@@ -1,7 +1,7 @@
-//! `--ssh`: the caller's SSH agents, which steps of a build may ask for signatures.
+//! `--ssh`: forwards the user's SSH agents, from which build steps can request signatures.
 //!
-//! Guarantees: keys stay here; steps may list them and have them sign, and nothing else. A key that is named by its file
-//! is in an agent of its own, which ends with rctl, however that ends.
+//! Guarantees: private keys never leave this machine; steps can only list keys and request signatures. A key given as a
+//! file is loaded into a dedicated agent, which exits with rctl, however rctl exits.
 
 use std::{
     collections::BTreeMap,
@@ -20,23 +20,23 @@ use tokio::{
 
 use crate::error::Error;
 
-/// Messages of the protocol (draft-miller-ssh-agent, 5.1).
+/// Message types of the SSH agent protocol (draft-miller-ssh-agent, 5.1).
 const FAILURE: u8 = 5;
 const REQUEST_IDENTITIES: u8 = 11;
 const SIGN_REQUEST: u8 = 13;
-/// Of one answer; OpenSSH's own programs take no longer ones.
+/// Maximum size of a response; OpenSSH has the same limit.
 const LONGEST: u32 = 256 << 10;
-/// Keeps the keys for as long as its standard input is open.
+/// Shell script that keeps the keys loaded until its stdin is closed.
 const KEEPER: &str = "ssh-add -q -- \"$@\" && echo ready && cat > /dev/null; ssh-agent -k > /dev/null";
 
-/// By the names that a Dockerfile has for them.
+/// SSH agents, by the ids that the Dockerfile uses.
 #[derive(Debug, Default)]
 pub(super) struct Agents {
     sockets: BTreeMap<String, PathBuf>,
     own: Vec<Own>,
 }
 
-/// An agent for some keys.
+/// An agent that rctl started for key files.
 #[derive(Debug)]
 struct Own {
     child: Child,
@@ -46,13 +46,13 @@ struct Own {
 impl Drop for Own {
     fn drop(&mut self) {
         drop(self.child.stdin.take());
-        // It has ended already, or does now.
+        // The child has already exited, or exits now that its stdin is closed.
         _ = self.child.wait();
     }
 }
 
 impl Agents {
-    /// Each as `default`, `ID`, `ID=SOCKET` or `ID=KEY[,KEY]`.
+    /// Each entry is `default`, `ID`, `ID=SOCKET` or `ID=KEY[,KEY]`.
     pub(super) fn open(wanted: &[String]) -> Result<Self, Error> {
         let mut agents = Self::default();
         for text in wanted {
@@ -122,7 +122,7 @@ fn is_socket(path: &Path) -> Result<bool, Error> {
     Ok(metadata?.file_type().is_socket())
 }
 
-/// What an agent says to a message.
+/// Sends a message to an agent and returns its response.
 pub(super) async fn ask(socket: &Path, message: &[u8]) -> io::Result<Vec<u8>> {
     if !matches!(message.first(), Some(&(REQUEST_IDENTITIES | SIGN_REQUEST))) {
         return Ok(vec![FAILURE]);
@@ -143,9 +143,9 @@ pub(super) async fn ask(socket: &Path, message: &[u8]) -> io::Result<Vec<u8>> {
 mod tests {
     use super::*;
 
-    /// With the programs of OpenSSH.
+    /// Uses the real OpenSSH programs.
     #[tokio::test]
-    async fn a_key_signs_and_cannot_be_taken_away() {
+    async fn a_key_can_be_listed_but_not_removed() {
         let folder = tempfile::tempdir().unwrap();
         let key = folder.path().join("key");
         let made = Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(&key).status().unwrap();
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_an_agent_is_told() {
+    fn invalid_ssh_options_are_rejected() {
         let folder = tempfile::tempdir().unwrap();
         let text = folder.path().join("text");
         fs::write(&text, "no key").unwrap();

@@ -1,4 +1,4 @@
-//! What the node that builds asks for meanwhile: the folder, files of git repositories, signatures.
+//! Serves the build node's requests during a build: the context, files from git repositories, and signatures.
 
 use std::{
     collections::BTreeMap,
@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{error::Error, registry};
 
-/// Of files, sent at a time.
+/// Maximum bytes of file data per message.
 const PIECE: usize = 256 << 10;
 
 pub(super) type Requests = mpsc::Sender<wire::BuildRequest>;
@@ -40,14 +40,14 @@ pub(super) struct Supply {
     agents: Arc<Agents>,
     scope: Arc<Scope>,
     wants: mpsc::UnboundedSender<wire::BuildWantsContext>,
-    /// One archive after another, as they are wanted; ends early where one cannot be read. `None`: it has ended.
+    /// The task that sends the requested archives in order, until one cannot be read. `None` once it has finished.
     sending: Option<JoinHandle<Result<(), Error>>>,
-    /// Bytes of what is under way; 0: nothing is.
+    /// Bytes sent in the current transfer; 0 if there is none.
     sent: Arc<AtomicU64>,
 }
 
 impl Supply {
-    /// `folders`: by the names that the order gives them.
+    /// `folders`: the contexts, by their names in the build order.
     pub(super) fn new(folders: BTreeMap<String, Listing>, agents: Agents, scope: Scope, requests: Requests) -> Self {
         let (wants, mut wanted) = mpsc::unbounded_channel::<wire::BuildWantsContext>();
         let (to, sent) = (requests.clone(), Arc::new(AtomicU64::new(0)));
@@ -56,7 +56,7 @@ impl Supply {
         let sending = tokio::task::spawn_blocking(move || {
             while let Some(wants) = wanted.blocking_recv() {
                 match supplied(wants, &folders, &allowed, &Outlet { requests: &to, sent: &counted }) {
-                    // Where nobody takes it any more, the node says why.
+                    // If the receiver is gone, the node reports the reason.
                     Err(_) if to.is_closed() => break,
                     sent => sent?,
                 }
@@ -67,11 +67,12 @@ impl Supply {
     }
 
     pub(super) fn send(&self, wants: wire::BuildWantsContext) {
-        // Why it has ended says `broken`.
+        // If the sending task has stopped, `broken` reports why.
         _ = self.wants.send(wants);
     }
 
-    /// Why something cannot be sent, which matters more than what others make of that. Never ends otherwise.
+    /// Resolves to the error that stopped the sending, which is more useful than the errors it causes. Otherwise never
+    /// resolves.
     pub(super) async fn broken(&mut self) -> Error {
         if let Some(sending) = &mut self.sending {
             let ended = sending.await;
@@ -85,12 +86,12 @@ impl Supply {
         std::future::pending().await
     }
 
-    /// The same, if it is known already.
+    /// Like `broken`, but without waiting.
     pub(super) fn known(&mut self) -> Option<Error> {
         self.broken().now_or_never()
     }
 
-    /// So many bytes of files by now.
+    /// Bytes sent so far, if a transfer is in progress.
     pub(super) fn sending(&self) -> Option<u64> {
         Some(self.sent.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
     }
@@ -118,7 +119,7 @@ impl Supply {
                     .await
                     .map(|commit| wire::BuildAnswer { id, commit, ..Default::default() })
                     .map_err(|error| error.to_string()),
-                // The node goes on without a login, and reports the registry's own answer.
+                // The node continues without credentials, and reports the registry's response.
                 Some(Question::Login(_)) if !may_log_in => Ok(wire::BuildAnswer { id, ..Default::default() }),
                 Some(Question::Login(image)) => blocking(move || registry::for_image(&image))
                     .await
@@ -127,7 +128,7 @@ impl Supply {
                 None => Err("this rctl does not know such a question: upgrade it".to_owned()),
             };
             let answer = answer.unwrap_or_else(|problem| wire::BuildAnswer { id, problem, ..Default::default() });
-            // Nobody listens any more only when the build has ended.
+            // Fails only if the build has finished.
             _ = requests.send(request(build_request::Part::Answer(answer))).await;
         });
     }
@@ -153,7 +154,7 @@ fn send(outlet: &Outlet<'_>, write: impl FnOnce(io::BufWriter<&Outlet<'_>>) -> R
     let written = write(io::BufWriter::with_capacity(PIECE, outlet));
     outlet.sent.store(0, Ordering::Relaxed);
     written?;
-    // Nobody listens any more only when the call has ended already.
+    // Fails only if the call has already finished.
     _ = outlet.requests.blocking_send(request(build_request::Part::End(wire::BuildContextEnd {})));
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The grammar of `rctl build`.
+//! Arguments of `rctl build`.
 
 use std::path::PathBuf;
 
@@ -21,91 +21,90 @@ Examples:
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum StepNetwork {
-    /// What containers reach.
+    /// The same connectivity as containers.
     Default,
     Host,
     None,
 }
 
-/// What scripts for `docker build` say: it is so anyway, or there is nothing that it would change.
+/// Options of `docker build` that are accepted for scripts and ignored: they are the default here, or do not apply.
 #[derive(Debug, Args)]
 pub struct Moot {
-    /// The image is on the nodes anyway
+    /// Ignored: the image is always stored on the nodes
     #[arg(long, hide = true)]
     load: bool,
-    /// No container of a step stays
+    /// Ignored: intermediate containers are always removed
     #[arg(long, hide = true)]
     rm: bool,
-    /// Nor one of a step that failed
+    /// Ignored: containers of failed steps are always removed
     #[arg(long, hide = true)]
     force_rm: bool,
-    /// There is one way to show it
+    /// Ignored: there is only one progress format
     #[arg(long, hide = true)]
     progress: Option<String>,
-    /// The node keeps what it can use again
+    /// Ignored: the build node has its own cache
     #[arg(long, hide = true)]
     cache_from: Vec<String>,
-    /// The node keeps what it can use again
+    /// Ignored: the build node has its own cache
     #[arg(long, hide = true)]
     cache_to: Vec<String>,
-    /// Images are built without it
+    /// Ignored: images are built without provenance
     #[arg(long, hide = true)]
     provenance: Option<String>,
-    /// Images are built without it
+    /// Ignored: images are built without an SBOM
     #[arg(long, hide = true)]
     sbom: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub struct Build {
-    /// The folder to build from, or a git repository as ADDRESS.git#REF:FOLDER; - reads only a Dockerfile, from standard
-    /// input [default: what the services of the Compose file here are built from]
+    /// The build context: a directory, or a git repository as URL.git#REF:DIR; - reads only a Dockerfile from standard
+    /// input [default: build the services of the Compose file in this directory]
     #[arg(value_name = "FOLDER", value_hint = clap::ValueHint::DirPath)]
     pub folder: Option<PathBuf>,
-    /// What the image is to be called; repeat it for more names
+    /// A name for the image; can be repeated
     #[arg(short, long = "tag", value_name = "NAME:TAG")]
     pub tags: Vec<String>,
-    /// The Dockerfile; - reads it from standard input [default: FOLDER/Dockerfile]
+    /// The Dockerfile; - reads it from standard input [default: DIR/Dockerfile]
     #[arg(short, long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub file: Option<PathBuf>,
-    /// Build only this stage, and those that it needs [default: the last]
+    /// Build only this stage and its dependencies [default: the last stage]
     #[arg(long, value_name = "STAGE")]
     pub target: Option<String>,
-    /// The value of an ARG; NAME alone takes that of rctl's environment. Repeat it for more
+    /// Set an ARG; NAME alone takes the value from rctl's environment. Can be repeated
     #[arg(long = "build-arg", value_name = "NAME=VALUE")]
     pub args: Vec<String>,
-    /// A label of the image; repeat it for more
+    /// Set a label on the image; can be repeated
     #[arg(long = "label", value_name = "NAME=VALUE")]
     pub labels: Vec<String>,
-    /// Do every step again
+    /// Do not use the build cache
     #[arg(long)]
     pub no_cache: bool,
-    /// Ask the registries for newer base images
+    /// Check the registries for newer base images
     #[arg(long)]
     pub pull: bool,
-    /// What `RUN --mount=type=secret` gets: id=ID,src=FILE or id=ID,env=VARIABLE. Repeat it for more
+    /// A secret for `RUN --mount=type=secret`: id=ID,src=FILE or id=ID,env=VARIABLE. Can be repeated
     #[arg(long = "secret", value_name = "SECRET")]
     pub secrets: Vec<String>,
-    /// What `RUN --mount=type=ssh` may ask for signatures: default (your SSH agent), ID=SOCKET or ID=KEY. Repeat it for
-    /// more
+    /// An SSH agent or key for `RUN --mount=type=ssh`: default (your SSH agent), ID=SOCKET or ID=KEY. Can be repeated
     #[arg(long, value_name = "AGENT")]
     pub ssh: Vec<String>,
-    /// What FROM and --from find by this name: a folder, a git repository or docker-image://NAME. Repeat it for more
+    /// A named context for FROM and --from: a directory, a git repository or docker-image://NAME. Can be repeated
     #[arg(long = "build-context", value_name = "NAME=FOLDER")]
     pub contexts: Vec<String>,
-    /// What RUN can reach; host: all that the node can
+    /// The network mode for RUN; host uses the node's network
     #[arg(long, value_enum, value_name = "NETWORK")]
     pub network: Option<StepNetwork>,
-    /// One more name that RUN knows; host-gateway as the address is the node. Repeat it for more
+    /// Add a host name for RUN; the address host-gateway means the node. Can be repeated
     #[arg(long = "add-host", value_name = "NAME:ADDRESS")]
     pub hosts: Vec<String>,
     /// The size of /dev/shm for RUN, such as 256m [default: 64m]
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
     pub shm_size: Option<u64>,
-    /// A limit for RUN, such as nofile=1024:4096; repeat it for more
+    /// A ulimit for RUN, such as nofile=1024:4096; can be repeated
     #[arg(long = "ulimit", value_name = "NAME=SOFT:HARD")]
     pub ulimits: Vec<String>,
-    /// The platform, such as linux/amd64; it must be that of the node
+    /// The platform, such as linux/amd64; must match the node's
     #[arg(long, value_name = "PLATFORM")]
     pub platform: Option<String>,
     /// Build on this node
@@ -116,7 +115,7 @@ pub struct Build {
     pub iidfile: Option<PathBuf>,
     #[command(flatten)]
     pub moot: Moot,
-    /// Then send the image to its registry, as `rctl push` does
+    /// Push the image to its registry afterwards, like `rctl push`
     #[arg(long)]
     pub push: bool,
     /// Print only the image's id

@@ -1,4 +1,4 @@
-//! The grammar of what is about the cluster itself: its controllers, who may join and who may speak, and contexts.
+//! Arguments of `cluster`, `token`, `user` and `context`.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -9,12 +9,12 @@ use roster_tls::Token as JoinToken;
 use super::{Listing, Output, duration};
 use crate::{complete, context};
 
-/// Where the agent's package keeps its state.
+/// The data directory of the packaged agent.
 const AGENT_DATA: &str = "/var/lib/roster/agent";
 
 #[derive(Debug, Subcommand)]
 pub enum Cluster {
-    /// Make this host's controller the first of a cluster that others can join
+    /// Initialize a cluster with this host's controller, so that others can join
     #[command(after_help = "\
 Run it as root on a controller's host. What the controller already runs keeps running. The agent on this host joins as \
 well, unless --no-agent is given. The two tokens that are printed let controllers and agents join for a day; `rctl \
@@ -39,7 +39,7 @@ Examples:
   rctl cluster join roster-join-v1... --agent --node lab7")]
     Join(Join),
 
-    /// Take this host's controller out of its cluster, and delete its data
+    /// Remove this host's controller from its cluster, and delete its data
     #[command(after_help = "\
 Run it as root on the controller's host. A leader hands over first.
 
@@ -47,18 +47,18 @@ Examples:
   rctl cluster leave
   rctl cluster leave --force         even if no other controller answers")]
     Leave {
-        /// Even if the others cannot be asked; run `rctl cluster remove` there afterwards
+        /// Leave even if the other controllers are unreachable; run `rctl cluster remove` there afterwards
         #[arg(long)]
         force: bool,
         #[command(flatten)]
         sure: Sure,
     },
 
-    /// Give a spare or learning controller a vote
+    /// Promote a spare or learner controller to voter
     #[command(after_help = "Returns once the new configuration is in force.\n\nExamples:\n  rctl cluster promote vm4")]
     Promote(Controller),
 
-    /// Take a controller's vote away; it stays as a spare
+    /// Demote a voting controller to a spare
     #[command(after_help = "Returns once the new configuration is in force.\n\nExamples:\n  rctl cluster demote vm4")]
     Demote(Controller),
 
@@ -70,7 +70,7 @@ Examples:
   rctl cluster transfer vm2")]
     Transfer(Controller),
 
-    /// Take a controller out of the cluster, dead or alive
+    /// Remove a controller from the cluster, whether it is running or not
     #[command(after_help = "\
 Its certificate is refused from then on. For a controller that is alive, rather run `rctl cluster leave` on its host.
 
@@ -84,7 +84,7 @@ Examples:
         sure: Sure,
     },
 
-    /// Show the controllers, which one leads, and whether each keeps up
+    /// Show the controllers, the leader, and replication lag
     #[command(after_help = "\
 LAG is how many entries of the log a controller has not confirmed yet; - is unknown. Any controller answers, even \
 without a leader: it then shows which of the others it reaches.
@@ -114,7 +114,7 @@ Examples:
         settings: Vec<Setting>,
     },
 
-    /// Release the brake: allow tasks of vanished nodes to move again
+    /// Release the brake (rescheduling pause), so that tasks of lost nodes can move again
     #[command(after_help = "\
 When more than half of the nodes vanish within a minute, the cause is more likely the network than the nodes. Nothing \
 is moved then until somebody runs this, a timer runs out (`rctl cluster set brake-for=10m`), or the nodes come back.
@@ -123,7 +123,7 @@ Examples:
   rctl cluster release")]
     Release,
 
-    /// Write the controllers' state to a file, without stopping anything
+    /// Back up the controllers' state to a file, without downtime
     #[command(after_help = "\
 The file contains the key of the cluster's authority, and the key to all secrets: keep it as safe as a password.
 
@@ -134,7 +134,7 @@ Examples:
   rctl cluster backup roster.backup
   rctl cluster backup - | gpg -e -r ops > roster.backup.gpg")]
     Backup {
-        /// The file; - writes standard output
+        /// The file; - writes to standard output
         #[arg(value_hint = ValueHint::FilePath)]
         file: PathBuf,
     },
@@ -150,7 +150,7 @@ Examples:
   rctl cluster restore roster.backup --force      replace what this controller holds, which is lost")]
     Restore(Restore),
 
-    /// Continue with this host's controller, after the majority is lost for good
+    /// Recover the cluster from this host's controller after quorum is permanently lost
     #[command(after_help = "\
 Run it as root on a controller that is left. Name all controllers that are lost; others that answer stay, spares too. \
 Changes that only the lost ones had are lost. A lost one that comes back is refused: run `rctl cluster leave` on its \
@@ -159,14 +159,14 @@ host to empty it, then it can join again.
 Examples:
   rctl cluster recover --lost vm2 --lost vm3")]
     Recover {
-        /// A controller that is lost for good, by name or id; repeat it for each
+        /// A permanently lost controller, by name or id; repeat it for each
         #[arg(long, required = true, value_name = "NAME")]
         lost: Vec<String>,
         #[command(flatten)]
         sure: Sure,
     },
 
-    /// Replace the authority that signs the cluster's certificates
+    /// Replace the CA that signs the cluster's certificates
     #[command(after_help = "\
 Machines renew their certificates by themselves, people with `rctl context set NAME --refresh`. Both authorities are \
 trusted until all have renewed. Nothing stops meanwhile.
@@ -180,7 +180,7 @@ Examples:
 
 #[derive(Debug, Args)]
 pub struct Init {
-    /// Where the others reach this controller [default: this host's address and the port the controller listens on]
+    /// The address that others use to reach this controller [default: this host's address and the listening port]
     #[arg(long, value_name = "HOST:PORT")]
     pub advertise: Option<String>,
     /// The controller's name [default: the host's name]
@@ -206,25 +206,26 @@ pub struct AgentDir {
 #[derive(Debug, Args)]
 #[group(id = "what", required = true, multiple = false)]
 pub struct What {
-    /// This host's controller joins
+    /// Join this host's controller
     #[arg(long)]
     pub controller: bool,
-    /// This host's agent joins
+    /// Join this host's agent
     #[arg(long)]
     pub agent: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct Join {
-    /// What `rctl cluster init` or `rctl token create` printed
+    /// The token from `rctl cluster init` or `rctl token create`
     #[arg(value_name = "TOKEN")]
     pub token: JoinToken,
     #[command(flatten)]
     pub what: What,
-    /// Join without a vote, and replace a controller that is gone for good
+    /// Join as a non-voting spare that replaces a permanently lost controller
     #[arg(long, conflicts_with = "agent")]
     pub spare: bool,
-    /// Where the others reach this controller [default: the address from which this host reaches the cluster]
+    /// The address that others use to reach this controller [default: the address from which this host reaches the
+    /// cluster]
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "agent")]
     pub advertise: Option<String>,
     /// The controller's name [default: the host's name]
@@ -236,13 +237,13 @@ pub struct Join {
 
 #[derive(Debug, Args)]
 pub struct Restore {
-    /// What `rctl cluster backup` wrote; - reads standard input
+    /// A file from `rctl cluster backup`; - reads standard input
     #[arg(value_hint = ValueHint::FilePath)]
     pub file: PathBuf,
-    /// Replace what this controller holds, which is lost; refused while others are in its cluster
+    /// Overwrite this controller's current state; rejected while its cluster has other controllers
     #[arg(long)]
     pub force: bool,
-    /// Where the others reach this controller [default: this host's address and the port the controller listens on]
+    /// The address that others use to reach this controller [default: this host's address and the listening port]
     #[arg(long, value_name = "HOST:PORT")]
     pub advertise: Option<String>,
     /// The controller's name [default: the host's name]
@@ -252,7 +253,7 @@ pub struct Restore {
 
 #[derive(Debug, Args)]
 pub struct Controller {
-    /// Its name or id, as `rctl cluster status` shows them
+    /// The controller's name or id, as shown by `rctl cluster status`
     #[arg(value_name = "CONTROLLER", add = ArgValueCompleter::new(complete::controllers))]
     pub controller: String,
 }
@@ -266,7 +267,7 @@ pub struct Sure {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Setting {
-    /// Zero is never, as for the next.
+    /// Zero means never, here and in `BrakeFor`.
     ReplaceControllerAfter(Duration),
     BrakeFor(Duration),
     CertificateLifetime(Duration),
@@ -300,7 +301,7 @@ fn on_or_off(value: &str) -> Result<bool, String> {
     }
 }
 
-/// Also in days, which certificates last.
+/// Parses a duration and also accepts days, the usual unit of certificate lifetimes.
 fn long_duration(text: &str) -> Result<Duration, String> {
     const HINT: &str = "write a duration such as 90s, 10m, 24h or 90d";
     let days = text.strip_suffix('d').filter(|days| days.bytes().all(|b| b.is_ascii_digit()));
@@ -317,7 +318,7 @@ pub enum MachineRole {
 
 #[derive(Debug, Subcommand)]
 pub enum Token {
-    /// Make a token that lets machines join
+    /// Create a join token for machines
     #[command(after_help = "\
 It is shown only once; the cluster keeps only its digest.
 
@@ -326,10 +327,10 @@ Examples:
   rctl token create --role agent --ttl 1h --uses 20
   rctl token create --role controller")]
     Create {
-        /// What joins with it
+        /// The role of the machines that join with the token
         #[arg(long, value_enum)]
         role: MachineRole,
-        /// How long it can be used [default: 24h]
+        /// How long the token is valid [default: 24h]
         #[arg(long, value_name = "DURATION", value_parser = long_duration)]
         ttl: Option<Duration>,
         /// How many machines can use it [default: 1 for controllers, 100 for agents]
@@ -339,13 +340,13 @@ Examples:
         #[arg(short, long)]
         quiet: bool,
     },
-    /// List the tokens that can still be used
+    /// List the valid tokens
     #[command(after_help = "Examples:\n  rctl token ls\n  rctl token ls -o json")]
     Ls(Listing),
-    /// Refuse a token from now on; machines that joined with it stay
+    /// Revoke a token; machines that joined with it stay
     #[command(after_help = "Examples:\n  rctl token revoke k3f9x2ab")]
     Revoke {
-        /// Its id in `rctl token ls`
+        /// The token's id in `rctl token ls`
         #[arg(required = true, add = ArgValueCompleter::new(complete::tokens))]
         id: Vec<String>,
     },
@@ -360,7 +361,7 @@ pub enum PersonRole {
 
 #[derive(Debug, Subcommand)]
 pub enum User {
-    /// Let a person use the cluster
+    /// Add a user to the cluster
     #[command(after_help = "\
 An admin may do everything. An operator may change stacks, containers and images, and drain, pause and label nodes, \
 but not remove them. A viewer may only look.
@@ -372,28 +373,28 @@ Examples:
   rctl user add ann --role operator --out ann.json
   rctl user add root --role admin --save-as lab       for yourself, as the context lab")]
     Add {
-        /// The person's name, in lower case like a node's
+        /// The user's name, in lower case like a node name
         name: String,
-        /// What the person may do, as explained below
+        /// The user's role, as explained below
         #[arg(long, value_enum)]
         role: PersonRole,
         /// Write the credentials to this file [default: NAME.json]
         #[arg(long, value_name = "FILE", conflicts_with = "save_as")]
         out: Option<PathBuf>,
-        /// Keep the credentials on this machine, as a context with this name
+        /// Save the credentials on this machine, as a context with this name
         #[arg(long, value_name = "NAME", value_parser = context::valid_name)]
         save_as: Option<String>,
         /// How long the certificate is valid [default: 365d]
         #[arg(long, value_name = "DURATION", value_parser = long_duration)]
         ttl: Option<Duration>,
     },
-    /// List the people who may use the cluster
+    /// List the cluster's users
     #[command(after_help = "Examples:\n  rctl user ls\n  rctl user ls -o json")]
     Ls(Listing),
-    /// Refuse a person's certificates from now on
+    /// Remove users and revoke their certificates
     #[command(after_help = "Examples:\n  rctl user rm ann")]
     Rm {
-        /// Their names
+        /// The users' names
         #[arg(required = true, add = ArgValueCompleter::new(complete::users))]
         name: Vec<String>,
     },
@@ -401,10 +402,10 @@ Examples:
 
 #[derive(Debug, Subcommand)]
 pub enum Context {
-    /// List the contexts; * marks the one in use
+    /// List the contexts; * marks the current one
     #[command(after_help = "Examples:\n  rctl context ls\n  rctl context ls -o json")]
     Ls(Listing),
-    /// Use a context from now on
+    /// Set the current context
     #[command(after_help = "\
 The variables ROSTER_ENDPOINT, ROSTER_CREDENTIALS and ROSTER_CONTEXT win over it; rctl warns if one leads elsewhere.
 
@@ -412,14 +413,14 @@ Examples:
   rctl context use lab
   rctl context use local")]
     Use {
-        /// Its name in `rctl context ls`, or `local` for this host's controller
+        /// The context's name in `rctl context ls`, or `local` for this host's controller
         #[arg(add = ArgValueCompleter::new(complete::contexts))]
         name: String,
     },
-    /// Show everything about a context
+    /// Show details of a context
     #[command(after_help = "Examples:\n  rctl context show\n  rctl context show lab -o yaml")]
     Show {
-        /// Its name [default: the context in use]
+        /// The context's name [default: the current context]
         #[arg(add = ArgValueCompleter::new(complete::contexts))]
         name: Option<String>,
         #[command(flatten)]
@@ -435,26 +436,26 @@ Examples:
   rctl context set lab --at 10.0.0.1,10.0.0.2,10.0.0.3
   rctl context set lab --refresh         fetch the current addresses and a new certificate")]
     Set {
-        /// Its name: letters, digits, dots, dashes and underscores
+        /// The context's name: letters, digits, dots, dashes and underscores
         #[arg(value_parser = context::valid_name, add = ArgValueCompleter::new(complete::contexts))]
         name: String,
-        /// Where its controllers are, as HOST:PORT or unix:///PATH; several separated by commas
+        /// The controllers' addresses, as HOST:PORT or unix:///PATH, separated by commas
         #[arg(long, value_name = "ENDPOINT", value_delimiter = ',')]
         at: Vec<String>,
-        /// The credentials, in a file that `rctl user add` wrote
+        /// The credentials file from `rctl user add`
         #[arg(long = "from", value_name = "FILE", value_hint = ValueHint::FilePath)]
         from: Option<PathBuf>,
         /// Fetch the controllers' current addresses and a new certificate
         #[arg(long)]
         refresh: bool,
-        /// Use it from now on
+        /// Make it the current context
         #[arg(long = "use")]
         select: bool,
     },
     /// Delete a context and its credentials from this machine
     #[command(after_help = "Examples:\n  rctl context rm lab")]
     Rm {
-        /// Its name in `rctl context ls`
+        /// The context's name in `rctl context ls`
         #[arg(add = ArgValueCompleter::new(complete::contexts))]
         name: String,
     },

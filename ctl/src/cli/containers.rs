@@ -1,4 +1,4 @@
-//! The grammar of what is done with containers that run.
+//! Arguments of the commands that act on running containers.
 
 use std::path::PathBuf;
 
@@ -21,7 +21,7 @@ pub struct Kill {
     /// The signal, such as SIGHUP, HUP, 1 or RTMIN+3
     #[arg(short, long, value_name = "SIGNAL", default_value = "SIGKILL", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub signal: String,
-    /// Services, stacks, replicas, or tasks' ids or their beginnings
+    /// Services, stacks, replicas, or task ids or id prefixes
     #[arg(required = true, value_name = "TARGET", add = ArgValueCompleter::new(complete::targets))]
     pub targets: Vec<String>,
 }
@@ -39,7 +39,7 @@ Examples:
   rctl restart web.2
   rctl restart hello --detach")]
 pub struct Restart {
-    /// Services, stacks, replicas, or tasks' ids or their beginnings
+    /// Services, stacks, replicas, or task ids or id prefixes
     #[arg(required = true, value_name = "TARGET", add = ArgValueCompleter::new(complete::targets))]
     pub targets: Vec<String>,
     #[command(flatten)]
@@ -56,7 +56,7 @@ Examples:
   rctl top web                    every replica
   rctl top -o json web.2")]
 pub struct Top {
-    /// A service, a stack, a replica, or a task's id or its beginning
+    /// A service, a stack, a replica, or a task id or id prefix
     #[arg(required = true, value_name = "TARGET", add = ArgValueCompleter::new(complete::targets))]
     pub targets: Vec<String>,
     #[command(flatten)]
@@ -75,7 +75,7 @@ Examples:
   rctl stats web db
   rctl stats --no-stream -o json | jq -r '.[] | select(.cpu_percent > 90) | .name'")]
 pub struct Stats {
-    /// Services, stacks, replicas, or tasks' ids or their beginnings [default: all running containers]
+    /// Services, stacks, replicas, or task ids or id prefixes [default: all running containers]
     #[arg(value_name = "TARGET", add = ArgValueCompleter::new(complete::targets))]
     pub targets: Vec<String>,
     /// Measure for one second, print the result and exit
@@ -97,7 +97,7 @@ Examples:
   rctl pause web.2
   rctl pause web                  every running replica")]
 pub struct Pause {
-    /// Services, stacks, replicas, or tasks' ids or their beginnings
+    /// Services, stacks, replicas, or task ids or id prefixes
     #[arg(required = true, value_name = "TARGET", add = ArgValueCompleter::new(complete::targets))]
     pub targets: Vec<String>,
 }
@@ -105,7 +105,7 @@ pub struct Pause {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  rctl unpause web.2\n  rctl unpause web")]
 pub struct Unpause {
-    /// Services, stacks, replicas, or tasks' ids or their beginnings
+    /// Services, stacks, replicas, or task ids or id prefixes
     #[arg(required = true, value_name = "TARGET", add = ArgValueCompleter::new(complete::targets))]
     pub targets: Vec<String>,
 }
@@ -125,14 +125,14 @@ Examples:
   rctl diff shop 3..5             two revisions of the stack shop
   rctl diff shop 3                everything since revision 3")]
 pub struct Diff {
-    /// A service with one replica, a replica, or a task's id or its beginning; or a stack
+    /// A service with one replica, a replica, or a task id or id prefix; or a stack
     #[arg(value_name = "TARGET", add = ArgValueCompleter::new(complete::targets))]
     pub target: String,
-    /// Of a stack: two of its revisions, or the one since which
+    /// For a stack: two revisions to compare, or one to compare with the latest
     #[arg(value_name = "REVISION[..REVISION]", conflicts_with = "failed")]
     #[arg(add = ArgValueCompleter::new(complete::revisions))]
     pub revisions: Option<Revisions>,
-    /// Look at the last container that failed instead of the running one
+    /// Use the last failed container instead of the running one
     #[arg(long)]
     pub failed: bool,
     #[command(flatten)]
@@ -140,7 +140,7 @@ pub struct Diff {
 }
 
 impl Diff {
-    /// Nothing that has files is called so: the stack's name is missing.
+    /// No container name contains `..`, so such a target is a revision range whose stack name is missing.
     pub fn is_of_revisions(&self) -> bool {
         self.revisions.is_some() || self.target.contains("..")
     }
@@ -165,13 +165,13 @@ pub struct Commit {
     #[arg(short, long, value_name = "NAME")]
     pub author: Option<String>,
     /// Change the configuration with a Dockerfile instruction: CMD, ENTRYPOINT, ENV, LABEL, WORKDIR, USER or EXPOSE;
-    /// repeat it for several
+    /// can be repeated
     #[arg(short, long, value_name = "INSTRUCTION")]
     pub change: Vec<String>,
     /// Do not pause the container; files that it is writing may be incomplete
     #[arg(long)]
     pub no_pause: bool,
-    /// A service with one replica, a replica, or a task's id or its beginning
+    /// A service with one replica, a replica, or a task id or id prefix
     #[arg(value_name = "TARGET", add = ArgValueCompleter::new(complete::targets))]
     pub target: String,
     /// The new image's name
@@ -188,10 +188,10 @@ Examples:
   rctl export web.2 -o web.tar
   rctl export web.2 | tar -x -C /mnt")]
 pub struct Export {
-    /// A service with one replica, a replica, or a task's id or its beginning
+    /// A service with one replica, a replica, or a task id or id prefix
     #[arg(value_name = "TARGET", add = ArgValueCompleter::new(complete::targets))]
     pub target: String,
-    /// Take the last container that failed instead of the running one
+    /// Use the last failed container instead of the running one
     #[arg(long)]
     pub failed: bool,
     /// Write to this file, which appears once it is complete [default: standard output]

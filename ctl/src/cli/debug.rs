@@ -1,4 +1,4 @@
-//! The grammar of looking into containers with the node's own programs.
+//! Arguments of `debug`, which inspects containers with the node's programs.
 
 use clap::Args;
 use clap_complete::ArgValueCompleter;
@@ -29,15 +29,15 @@ Examples:
 pub struct Debug {
     #[command(flatten)]
     pub inside: Inside,
-    /// Open the last container that failed instead of the running one
+    /// Open the last failed container instead of the running one
     #[arg(long)]
     pub failed: bool,
-    /// Only show how the last failed container ended, and what it used
+    /// Only show how the last failed container exited, and its resource usage
     #[arg(long, conflicts_with_all = ["interactive", "tty", "user", "workdir", "env", "privileged", "command"])]
     pub info: bool,
     #[command(flatten)]
     pub output: Output,
-    /// A service, a replica, or a task's id or its beginning
+    /// A service, a replica, or a task id or id prefix
     #[arg(add = ArgValueCompleter::new(complete::targets))]
     pub target: String,
     /// The program and its arguments [default: a shell]

@@ -32,37 +32,37 @@ Examples:
 
 #[derive(Debug, Subcommand)]
 pub enum Experiment {
-    /// Measure what a service carries, for example with more and more replicas
+    /// Measure the throughput of a service, for example with increasing replica counts
     #[command(after_help = RUN)]
     Run(RunExperiment),
 
-    /// Write the report of an experiment again, or compare two
+    /// Regenerate the report of an experiment, or compare two experiments
     #[command(after_help = REPORT)]
     Report(ReportExperiments),
 }
 
 #[derive(Debug, Args)]
 pub struct RunExperiment {
-    /// The experiment's file
+    /// The experiment file
     #[arg(value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub file: PathBuf,
 
-    /// Where the results go; an experiment that is there already is continued [default: the file's name, with .results]
+    /// The results directory; an experiment already in it is resumed [default: the file's name, with .results]
     #[arg(short, long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub output: Option<PathBuf>,
 
-    /// Short steps and two repetitions: good for a first look, too rough to rely on
+    /// Use short steps and two repetitions: fast, but too rough to rely on
     #[arg(long)]
     pub quick: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct ReportExperiments {
-    /// The folder with the results
+    /// The results directory
     #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub folder: PathBuf,
 
-    /// Compare with the results in this folder
+    /// Compare with the results in this directory
     #[arg(value_name = "DIR2", value_hint = ValueHint::DirPath)]
     pub other: Option<PathBuf>,
 }

@@ -1,4 +1,4 @@
-//! The grammar of faults that people begin.
+//! Arguments of `fault` (fault injection).
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use roster_model::fault::MILLION;
 use super::{Listing, duration};
 use crate::complete;
 
-/// Of a processor, in thousand-millionths: what the kernel can still tell apart.
+/// The smallest CPU quota that the kernel can enforce, in cores.
 const LEAST_CPUS: f64 = 0.01;
 
 #[derive(Debug, Subcommand)]
@@ -25,7 +25,7 @@ Examples:
   rctl fault kill vm2 controller")]
     Kill(KillFault),
 
-    /// Cut a node off from all others, or from one
+    /// Partition a node from all other nodes, or from one
     #[command(after_help = "\
 Packets vanish in both directions, as behind a pulled cable. Port 22 stays open, and so does everything within the node: \
 its containers still reach each other, and `rctl` works there if it has the only controller. The node's kernel ends the \
@@ -36,7 +36,7 @@ Examples:
   rctl fault cut vm3 vm2 --for 30s        only between these two")]
     Cut(Cut),
 
-    /// Give a node a bad network: loss, a low rate, delay
+    /// Degrade a node's network: packet loss, limited bandwidth, delay
     #[command(after_help = "\
 Loss and rate apply to what arrives and to what leaves, delay only to what leaves. Traffic within the node and port 22 are \
 spared. What exceeds the rate is dropped.
@@ -47,7 +47,7 @@ Examples:
   rctl fault slow vm2 --delay 50ms --for 1m")]
     Slow(Slow),
 
-    /// Take processor time away from a replica, or freeze it
+    /// Throttle a replica's CPU, or freeze it
     #[command(after_help = "\
 A frozen replica still accepts connections but does not answer, and its healthcheck fails; `rctl pause` suspends the \
 healthcheck instead. A second squeeze of the same replica takes the place of the first.
@@ -57,11 +57,11 @@ Examples:
   rctl fault squeeze web.2 --freeze --for 20s")]
     Squeeze(Squeeze),
 
-    /// List the faults that are on, and when they end
+    /// List the active faults, and when they expire
     #[command(after_help = "Examples:\n  rctl fault ls\n  rctl fault ls -o json")]
     Ls(Listing),
 
-    /// End faults before their time
+    /// End faults before they expire
     #[command(after_help = "\
 A node that is cut off cannot be told: its faults end at their own time.
 
@@ -73,7 +73,7 @@ Examples:
 
 #[derive(Debug, Args)]
 pub struct KillFault {
-    /// A replica, a service, or a task's id; with a daemon, a node
+    /// A replica, a service, or a task id; with DAEMON, a node
     #[arg(value_name = "TARGET", add = ArgValueCompleter::new(complete::targets_and_nodes))]
     pub target: String,
     /// Kill this daemon of the node TARGET
@@ -92,7 +92,7 @@ pub struct Cut {
     /// The node
     #[arg(value_name = "NODE", add = ArgValueCompleter::new(complete::nodes))]
     pub node: String,
-    /// Cut it off from this node only
+    /// Partition it from this node only
     #[arg(value_name = "OTHER", add = ArgValueCompleter::new(complete::nodes))]
     pub from: Option<String>,
     #[command(flatten)]
@@ -105,13 +105,13 @@ pub struct Slow {
     /// The node
     #[arg(value_name = "NODE", add = ArgValueCompleter::new(complete::nodes))]
     pub node: String,
-    /// Delay each packet that leaves, such as by 50ms; needs a kernel with netem
+    /// Delay each outgoing packet, such as by 50ms; needs a kernel with netem
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub delay: Option<Duration>,
-    /// Lose so many of the packets, such as 5%
+    /// Drop this percentage of packets, such as 5%
     #[arg(long, value_name = "PERCENT", value_parser = loss)]
     pub loss: Option<u32>,
-    /// Let so much through each second, such as 500kbit or 1mbit
+    /// Limit the bandwidth, such as to 500kbit or 1mbit per second
     #[arg(long, value_name = "RATE", value_parser = rate)]
     pub rate: Option<u64>,
     #[command(flatten)]
@@ -121,13 +121,13 @@ pub struct Slow {
 #[derive(Debug, Args)]
 #[group(id = "squeeze", required = true, multiple = false, args = ["cpus", "freeze"])]
 pub struct Squeeze {
-    /// A replica, a service with one replica, or a task's id or its beginning
+    /// A replica, a service with one replica, or a task id or id prefix
     #[arg(value_name = "TARGET", add = ArgValueCompleter::new(complete::targets))]
     pub target: String,
-    /// Leave it so many processors, such as 0.2
+    /// Limit it to this many CPUs, such as 0.2
     #[arg(long, value_name = "CPUS", value_parser = cpus)]
     pub cpus: Option<u64>,
-    /// Stop all its processes where they are
+    /// Freeze all its processes
     #[arg(long)]
     pub freeze: bool,
     #[command(flatten)]
@@ -136,7 +136,7 @@ pub struct Squeeze {
 
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Lasting {
-    /// How long it lasts, such as 30s or 5m
+    /// How long the fault lasts, such as 30s or 5m
     #[arg(long = "for", required = true, value_name = "DURATION", value_parser = duration)]
     pub lasts: Duration,
     /// Allow more than ten minutes, up to a day
@@ -147,15 +147,15 @@ pub struct Lasting {
 #[derive(Debug, Args)]
 #[group(id = "which", required = true, multiple = false, args = ["ids", "all"])]
 pub struct EndFaults {
-    /// Ids, or their beginnings
+    /// Fault ids or id prefixes
     #[arg(value_name = "ID", add = ArgValueCompleter::new(complete::faults))]
     pub ids: Vec<String>,
-    /// Every fault that is on
+    /// End all active faults
     #[arg(long)]
     pub all: bool,
 }
 
-/// Packets of a [`MILLION`].
+/// Parses a percentage into lost packets per [`MILLION`].
 pub(crate) fn loss(text: &str) -> Result<u32, String> {
     let percent = text.trim_end_matches('%').trim_end().parse::<f64>().ok();
     let parts = percent.filter(|percent| (0.0..=100.0).contains(percent)).map(|percent| percent / 100.0);
@@ -165,7 +165,7 @@ pub(crate) fn loss(text: &str) -> Result<u32, String> {
     }
 }
 
-/// Bits a second.
+/// Parses a rate into bits per second.
 pub(crate) fn rate(text: &str) -> Result<u64, String> {
     const UNITS: [(&str, f64); 4] = [("kbit", 1e3), ("mbit", 1e6), ("gbit", 1e9), ("bit", 1.0)];
     let text = text.to_ascii_lowercase();
@@ -176,7 +176,7 @@ pub(crate) fn rate(text: &str) -> Result<u64, String> {
     }
 }
 
-/// In thousand-millionths.
+/// Parses a number of CPUs into nano-CPUs.
 pub(crate) fn cpus(text: &str) -> Result<u64, String> {
     match text.parse::<f64>() {
         Ok(cpus) if (LEAST_CPUS..=4096.0).contains(&cpus) => Ok((cpus * 1e9).round() as u64),

@@ -1,24 +1,24 @@
-//! What people type who come from docker, docker compose, swarm and kubectl.
+//! Aliases and hints for commands of docker, docker compose, swarm and kubectl.
 //!
-//! Guarantees: rctl's own commands never come here. A foreign word is carried out only where ours means exactly the same
-//! and nothing can be lost by it; everything else is answered with the command to use.
+//! Guarantees: rctl's own commands never reach this table. An alias is run only if the rctl command means exactly the
+//! same and cannot lose data; every other entry prints the command to use.
 
 use std::ffi::OsString;
 
-/// What a foreign word leads to.
+/// How to handle another tool's command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Answer {
-    /// Our words for it; what follows stays as it is.
+    /// The equivalent rctl command; the remaining arguments are unchanged.
     Same(&'static str),
-    /// What to do instead. `{NAME}` becomes the first word that follows, if there is one.
+    /// A hint to print instead. `{NAME}` is replaced by the first following argument, if there is one.
     Say(&'static str),
 }
 
 use Answer::{Same, Say};
 
-/// The words as they are typed. Of several that fit, the longest counts.
+/// The commands as typed. If several match, the longest wins.
 pub(super) const WORDS: &[(&str, Answer)] = &[
-    // Lists and looks.
+    // Listing and inspecting.
     ("ls", Same("ps")),
     ("list", Same("ps")),
     ("container ls", Same("ps")),
@@ -83,13 +83,13 @@ pub(super) const WORDS: &[(&str, Answer)] = &[
     ("describe service", Same("inspect")),
     ("describe deployment", Same("inspect")),
     ("describe node", Same("node inspect")),
-    // Changes that are ours by another name.
+    // Changes with an exact rctl equivalent.
     ("pull", Same("image pull")),
     ("drain", Same("node drain")),
     ("cordon", Same("node pause")),
     ("uncordon", Same("node activate")),
     ("label node", Same("node label")),
-    // Changes that are not quite ours: said, never done.
+    // Changes without an exact equivalent: print a hint, never run them.
     ("up", Say("`rctl apply` starts what spec.yaml or compose.yaml says; `rctl apply FILE` takes another file")),
     ("deploy", Say("use `rctl apply FILE`; `rctl apply -p STACK FILE` names the stack")),
     ("stack deploy", Say("use `rctl apply -p STACK FILE`")),
@@ -135,7 +135,7 @@ pub(super) const WORDS: &[(&str, Answer)] = &[
     ("ssh", Say("use `rctl exec -it {NAME} sh`")),
     ("port-forward", Say("publish the port with `ports` in the Compose file; `rctl services` shows published ports")),
     ("port", Say("`rctl services` shows published ports")),
-    // What `docker compose` does, so far as the words alone do not say it.
+    // `docker compose` commands that need an entry of their own.
     (
         "compose",
         Say(
@@ -170,7 +170,7 @@ pub(super) const WORDS: &[(&str, Answer)] = &[
         "compose pull",
         Say("`rctl apply FILE` pulls what a node does not have; `rctl image pull IMAGE` fetches an image beforehand"),
     ),
-    // What docker keeps beside containers, and Roster does not.
+    // Docker's other objects and maintenance commands.
     ("secrets", Same("secret ls")),
     ("configs", Same("config ls")),
     (
@@ -215,7 +215,7 @@ pub(super) const WORDS: &[(&str, Answer)] = &[
     ("use", Say("use `rctl context use {NAME}`")),
 ];
 
-/// The longest row that `typed` begins with, and how many words of it that takes.
+/// Finds the longest entry that is a prefix of `typed`, and returns its word count and action.
 pub(super) fn answer(typed: &[OsString]) -> Option<(usize, Answer)> {
     let fits = |words: &str| {
         let mut typed = typed.iter();
@@ -225,7 +225,7 @@ pub(super) fn answer(typed: &[OsString]) -> Option<(usize, Answer)> {
     rows.map(|(words, answer)| (words.split(' ').count(), *answer)).max_by_key(|(count, _)| *count)
 }
 
-/// The sentence for somebody who typed `typed`, of which `count` words are the foreign ones.
+/// Formats the hint for `typed`, whose first `count` words are the other tool's command.
 pub(super) fn say(text: &str, typed: &[OsString], count: usize) -> String {
     let words: Vec<_> = typed[..count].iter().map(|word| word.to_string_lossy()).collect();
     let plain = |name: &&str| name.chars().all(|c| c.is_ascii_alphanumeric() || "._-/:".contains(c));

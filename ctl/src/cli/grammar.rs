@@ -1,4 +1,4 @@
-//! The grammar as it is used: commands in groups, global options in one place, and foreign words understood.
+//! Assembles the command line: grouped commands, global options listed once, and aliases for other tools' commands.
 
 use std::ffi::OsString;
 
@@ -12,7 +12,7 @@ use super::{
     foreign::{self, Answer},
 };
 
-/// Every command stands in one of them.
+/// The command groups in `--help`. Every command is in exactly one.
 const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Stacks and services",
@@ -48,7 +48,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("This program", &["version", "completion", "man"]),
 ];
 
-/// Foreign words may lead to others (`help images`), never in a circle.
+/// An alias can expand to another one (`help images`), but never in a cycle.
 const MAX_STEPS: usize = 3;
 
 pub fn command() -> Command {
@@ -82,7 +82,7 @@ fn groups(command: &Command) -> String {
     out
 }
 
-/// Takes the global options without telling them again.
+/// Makes a subcommand accept the global options without listing them again in its help.
 fn quiet(command: Command, globals: &[Arg]) -> Command {
     let names: Vec<String> = command.get_subcommands().map(|below| below.get_name().to_owned()).collect();
     let command =
@@ -93,9 +93,9 @@ fn quiet(command: Command, globals: &[Arg]) -> Command {
     )
 }
 
-/// As [`clap::Parser::try_parse_from`], and with foreign words.
+/// Like [`clap::Parser::try_parse_from`], but also handles other tools' commands.
 pub fn parse(mut words: Vec<OsString>) -> Result<Cli, Error> {
-    // To arrange the help of all commands takes longer than most of them run.
+    // Fast path: building the help of all commands takes longer than most commands take to run.
     if let Ok(cli) = Cli::try_parse_from(&words) {
         return Ok(cli);
     }
@@ -135,7 +135,7 @@ fn is_docker_host(error: &Error) -> bool {
     matches!(error.get(ContextKind::InvalidArg), Some(ContextValue::String(option)) if option == "-H")
 }
 
-/// Where the words of the command begin, behind the program's name and the global options before it.
+/// The index of the command's first word, after the program name and any global options.
 pub(super) fn command_begins(grammar: &Command, words: &[OsString]) -> usize {
     let takes_value = |name: &str| {
         let arg = grammar.get_arguments().find(|arg| arg.get_long() == Some(name));
@@ -153,7 +153,7 @@ pub(super) fn command_begins(grammar: &Command, words: &[OsString]) -> usize {
     at.min(words.len())
 }
 
-/// Only guesses that are a slip of the fingers away, and no advice about `--`, which seldom is what was meant.
+/// Keeps only suggestions that are a typo away, and drops the advice about `--`, which is rarely what the user meant.
 fn modest(mut error: Error) -> Error {
     error.remove(ContextKind::Suggested);
     let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand).cloned() else { return error };

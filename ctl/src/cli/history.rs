@@ -1,4 +1,4 @@
-//! Arguments of `history`, `rollback` and `why`: how things came to be as they are.
+//! Arguments of `history`, `rollback` and `why`.
 
 use std::path::PathBuf;
 
@@ -43,10 +43,10 @@ Examples:
 
 #[derive(Debug, Args)]
 pub struct Why {
-    /// A stack, a service, a replica, a task's id, or a node; with --file, one of its services [default: all of them]
+    /// A stack, a service, a replica, a task id, or a node; with --file, one of its services [default: all of them]
     #[arg(required_unless_present = "files", add = ArgValueCompleter::new(complete::targets_and_nodes))]
     pub target: Option<String>,
-    /// What TARGET is, where one name could be several things
+    /// The type of TARGET, if the name is ambiguous
     #[arg(long = "type", value_enum, value_name = "KIND", conflicts_with = "files")]
     pub kind: Option<Kind>,
     /// A Compose file that is not applied yet; - reads standard input. Repeat it to merge several files
@@ -75,7 +75,7 @@ pub struct Rollback {
     /// The stack
     #[arg(add = ArgValueCompleter::new(complete::stacks))]
     pub stack: String,
-    /// Its number in `rctl history`
+    /// The revision number in `rctl history`
     #[arg(value_parser = clap::value_parser!(u32).range(1..), add = ArgValueCompleter::new(complete::revisions))]
     pub revision: Option<u32>,
     /// Also remove the stack's services that this revision did not have

@@ -1,4 +1,4 @@
-//! The grammar of what is about images.
+//! Arguments of `image`.
 
 use std::path::PathBuf;
 
@@ -10,14 +10,14 @@ use crate::{complete, render::Template};
 
 #[derive(Debug, Args)]
 pub struct Nodes {
-    /// Only this node; repeat it for several [default: every node that is Ready]
+    /// Only this node; can be repeated [default: every node that is Ready]
     #[arg(long = "node", value_name = "NODE", add = ArgValueCompleter::new(complete::nodes))]
     pub nodes: Vec<String>,
 }
 
 #[derive(Debug, Subcommand)]
 pub enum Image {
-    /// Bring an image from a tar archive into the cluster
+    /// Load an image from a tar archive into the cluster
     #[command(after_help = "\
 The archive is what `docker save`, `podman save` or `skopeo copy` write: docker-archive or OCI layout, plain or \
 packed with gzip, zstd, xz or bzip2.
@@ -32,11 +32,11 @@ Examples:
         /// The archive; - reads standard input
         #[arg(value_hint = clap::ValueHint::FilePath)]
         file: PathBuf,
-        /// Copy it to this node at once; repeat it for several [default: any two]
+        /// Copy it to this node now; can be repeated [default: any two]
         #[arg(long = "node", value_name = "NODE", add = ArgValueCompleter::new(complete::nodes))]
         nodes: Vec<String>,
     },
-    /// Make an image of a tar archive of files
+    /// Create an image from a tar archive of a filesystem
     #[command(after_help = "\
 The archive holds a whole file system: what `rctl export` or `docker export` write, or a distribution's root file system. \
 It may be packed with gzip, zstd, xz or bzip2, and becomes the image's only layer. The image has no settings but those that \
@@ -49,21 +49,21 @@ Examples:
         /// The archive; - reads standard input
         #[arg(value_hint = clap::ValueHint::FilePath)]
         file: PathBuf,
-        /// What the image is to be called
+        /// The name for the image
         #[arg(value_name = "NAME:TAG")]
         name: Option<String>,
-        /// Change the settings with a Dockerfile instruction: CMD, ENTRYPOINT, ENV, LABEL, WORKDIR, USER or EXPOSE;
-        /// repeat it for several
+        /// Change the settings with a Dockerfile instruction: CMD, ENTRYPOINT, ENV, LABEL, WORKDIR, USER or EXPOSE; can
+        /// be repeated
         #[arg(short, long, value_name = "INSTRUCTION")]
         change: Vec<String>,
         /// A message for the image's history
         #[arg(short, long, value_name = "TEXT")]
         message: Option<String>,
-        /// Copy it to this node at once; repeat it for several [default: any two]
+        /// Copy it to this node now; can be repeated [default: any two]
         #[arg(long = "node", value_name = "NODE", add = ArgValueCompleter::new(complete::nodes))]
         nodes: Vec<String>,
     },
-    /// Fetch an image from a registry to the nodes
+    /// Pull an image from a registry to the nodes
     #[command(after_help = "Examples:\n  rctl image pull 127.0.0.1:5000/shop:1.4")]
     Pull {
         /// The image, as NAME:TAG or NAME@DIGEST, with its registry if that is not docker.io
@@ -72,7 +72,7 @@ Examples:
         #[command(flatten)]
         nodes: Nodes,
     },
-    /// Give an image one more name
+    /// Add a tag to an image
     #[command(after_help = "Examples:\n  rctl image tag shop:1.4 registry.example/shop:1.4")]
     Tag {
         /// The image, by name or id
@@ -90,21 +90,21 @@ Examples:
         /// The image, by name or id
         #[arg(value_name = "IMAGE", add = ArgValueCompleter::new(complete::images))]
         reference: String,
-        /// As this node has it [default: any that has it]
+        /// Inspect this node's copy [default: any node that has the image]
         #[arg(long, value_name = "NODE", add = ArgValueCompleter::new(complete::nodes))]
         node: Option<String>,
-        /// Print it by a template of the fields that are shown without one, such as '{{.Config.Cmd}}'
+        /// Format the output with a template over the default output's fields, such as '{{.Config.Cmd}}'
         #[arg(long, value_name = "TEMPLATE")]
         format: Option<Template>,
     },
-    /// Show how an image was made, step by step
+    /// Show the build history of an image
     #[command(after_help = "Examples:\n  rctl image history shop:1.4")]
     History {
         /// The image, by name or id
         #[arg(value_name = "IMAGE", add = ArgValueCompleter::new(complete::images))]
         reference: String,
     },
-    /// Write an image as a tar archive
+    /// Save an image as a tar archive
     #[command(after_help = "\
 The archive is of the kind that `docker save` writes: `rctl image load` and `docker load` take it.
 
@@ -118,11 +118,11 @@ Examples:
         /// The file to write [default: standard output]
         #[arg(short, long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
         output: Option<PathBuf>,
-        /// From this node [default: any that has it]
+        /// Read from this node [default: any node that has the image]
         #[arg(long, value_name = "NODE", add = ArgValueCompleter::new(complete::nodes))]
         node: Option<String>,
     },
-    /// Remove images that have no tag any more, as builds leave them
+    /// Remove untagged images, such as those left by builds
     #[command(after_help = "\
 What a service of the node needs stays.
 
@@ -130,7 +130,7 @@ Examples:
   rctl image prune
   rctl image prune --all          every image that no service uses, and what builds keep to be fast")]
     Prune {
-        /// Also images that have a tag, and what builds have kept to use again
+        /// Also remove tagged images and the build cache
         #[arg(short, long)]
         all: bool,
         #[command(flatten)]

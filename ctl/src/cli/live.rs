@@ -1,4 +1,4 @@
-//! The grammar of what is done in running containers.
+//! Arguments of `exec`, `run`, `attach` and `cp`.
 
 use std::path::PathBuf;
 
@@ -7,13 +7,13 @@ use clap_complete::ArgValueCompleter;
 
 use crate::{commands::DetachKeys, complete};
 
-/// How a program is run in a container.
+/// Options for running a program in a container.
 #[derive(Debug, Args)]
 pub struct Inside {
     /// Pass standard input to the program
     #[arg(short, long)]
     pub interactive: bool,
-    /// Give the program a terminal
+    /// Allocate a pseudo-terminal
     #[arg(short, long)]
     pub tty: bool,
     /// Run as this user (and group), by name or number, instead of the container's
@@ -22,18 +22,18 @@ pub struct Inside {
     /// Run in this directory of the container
     #[arg(short, long, value_name = "DIR")]
     pub workdir: Option<String>,
-    /// Set a variable; without a value, pass on that of rctl. Repeat it for several
+    /// Set an environment variable; without a value, take it from rctl's environment. Can be repeated
     #[arg(short, long, value_name = "NAME[=VALUE]")]
     pub env: Vec<String>,
-    /// Give the program all capabilities, and do not filter its system calls
+    /// Give the program all capabilities, and disable the seccomp profile
     #[arg(long)]
     pub privileged: bool,
 }
 
-/// How a program is left running.
+/// Options for detaching from a program.
 #[derive(Debug, Args)]
 pub struct Leaving {
-    /// The keys that leave the program running, separated by commas: a letter, or ctrl- and a letter or one of @ [ \ ] ^ _
+    /// The key sequence for detaching, separated by commas: a letter, or ctrl- and a letter or one of @ [ \ ] ^ _
     #[arg(long, value_name = "KEYS", default_value = "ctrl-p,ctrl-q", value_parser = DetachKeys::parse)]
     pub detach_keys: DetachKeys,
 }
@@ -60,12 +60,12 @@ Examples:
 pub struct Exec {
     #[command(flatten)]
     pub inside: Inside,
-    /// Return as soon as the program runs; its output is lost, and -i has no effect
+    /// Return as soon as the program has started; its output is discarded, and -i has no effect
     #[arg(short, long)]
     pub detach: bool,
     #[command(flatten)]
     pub leaving: Leaving,
-    /// A service, a replica, or a task's id or its beginning
+    /// A service, a replica, or a task id or id prefix
     #[arg(add = ArgValueCompleter::new(complete::targets))]
     pub target: String,
     /// The program and its arguments
@@ -95,19 +95,19 @@ Examples:
 
 #[derive(Debug, Args)]
 pub struct Run {
-    /// Remove the task when it ends, even if rctl is no longer connected
+    /// Remove the task when it exits, even if rctl is no longer connected
     #[arg(long)]
     pub rm: bool,
     /// Pass standard input to the program
     #[arg(short, long)]
     pub interactive: bool,
-    /// Give the program a terminal
+    /// Allocate a pseudo-terminal
     #[arg(short, long)]
     pub tty: bool,
-    /// Print the task's name and return when it runs; with -i and -t, `rctl attach` can type to it
+    /// Print the task's name and return once it is running; with -i and -t, `rctl attach` can send it input
     #[arg(short, long)]
     pub detach: bool,
-    /// Set a variable; without a value, pass on that of rctl. Repeat it for several
+    /// Set an environment variable; without a value, take it from rctl's environment. Can be repeated
     #[arg(short, long, value_name = "NAME[=VALUE]")]
     pub env: Vec<String>,
     /// Run as this user (and group), by name or number, instead of the service's
@@ -149,15 +149,15 @@ Examples:
 
 #[derive(Debug, Args)]
 pub struct Attach {
-    /// Pass no standard input to the program
+    /// Do not pass standard input to the program
     #[arg(long)]
     pub no_stdin: bool,
-    /// Pass signals, such as that of Ctrl-C, to the program; false: they end rctl alone
+    /// Forward signals, such as SIGINT from Ctrl-C, to the program; if false, they stop only rctl
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
     pub sig_proxy: bool,
     #[command(flatten)]
     pub leaving: Leaving,
-    /// A service, a replica, or a task's id or its beginning
+    /// A service, a replica, or a task id or id prefix
     #[arg(add = ArgValueCompleter::new(complete::targets))]
     pub target: String,
 }
@@ -180,13 +180,13 @@ pub struct Cp {
     /// If SOURCE is a symbolic link, copy what it points to
     #[arg(short = 'L', long)]
     pub follow_link: bool,
-    /// Copy from the last container that failed instead of the running one
+    /// Copy from the last failed container instead of the running one
     #[arg(long)]
     pub failed: bool,
     /// TARGET:PATH in a container, a path on this machine, or -
     #[arg(value_parser = Place::parse, add = ArgValueCompleter::new(complete::places))]
     pub source: Place,
-    /// The same; one of the two must be in a container
+    /// Same forms as SOURCE; one of the two must be in a container
     #[arg(value_parser = Place::parse, add = ArgValueCompleter::new(complete::places))]
     pub destination: Place,
 }
@@ -203,7 +203,7 @@ pub enum Place {
 }
 
 impl Place {
-    /// As with docker: what begins like a path is one, whatever is in it.
+    /// As in docker, an argument that starts with `/` or `.` is a local path, even if it contains a colon.
     fn parse(text: &str) -> Result<Self, String> {
         match text.split_once(':') {
             _ if text.is_empty() => Err("write a path, or TARGET:PATH".to_owned()),
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn what_runs_once_may_be_the_services_own_command() {
+    fn run_defaults_to_the_command_of_the_service() {
         let told = run(&["--rm", "-it", "web", "sh", "-c", "x -- y", "--rm"]).expect("it is right");
         assert!(told.rm && told.interactive && told.tty && !told.detach);
         assert_eq!(
@@ -264,7 +264,7 @@ mod tests {
         }
     }
 
-    /// As people write it for docker and for kubectl.
+    /// Accepts the argument orders of both docker and kubectl.
     #[test]
     fn options_come_first_and_the_rest_is_the_programs() {
         let told = |at_terminal, command: &[&str]| {

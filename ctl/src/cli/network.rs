@@ -1,4 +1,4 @@
-//! The grammar of what is about networks.
+//! Arguments of `network`.
 
 use std::net::Ipv4Addr;
 
@@ -11,7 +11,7 @@ use crate::complete;
 
 #[derive(Debug, Subcommand)]
 pub enum Network {
-    /// List the networks: whose they are, their subnets, and how full they are
+    /// List the networks with their stacks, subnets and address usage
     #[command(after_help = "\
 USED counts the addresses that services and their replicas have, of all that the network can give.
 
@@ -20,13 +20,13 @@ Examples:
   rctl network ls --filter stack=shop -o json")]
     Ls(Listing),
 
-    /// Show everything about a network, with who is on it
+    /// Show details of a network and its members
     #[command(
         after_help = "Examples:\n  rctl network inspect shop_default\n  rctl network inspect shop_default -o yaml"
     )]
     #[command(mut_arg("format", |format| format.short('f')))]
     Inspect {
-        /// Its name
+        /// The network's name
         #[arg(value_name = "NETWORK", add = ArgValueCompleter::new(complete::networks))]
         network: String,
         #[command(flatten)]
@@ -35,7 +35,7 @@ Examples:
         shape: Shape,
     },
 
-    /// Explain what a name means to a service, or why it does not find it
+    /// Explain how a name resolves for a service, or why it does not
     #[command(after_help = "\
 Goes by the services' latest specs and by what their nodes report; no container is asked.
 
@@ -43,10 +43,10 @@ Examples:
   rctl network why web db
   rctl network why shop/web tasks.db -o json")]
     Why {
-        /// Whose containers ask
+        /// The service that looks up the name
         #[arg(add = ArgValueCompleter::new(complete::services))]
         service: String,
-        /// What they ask for
+        /// The name to resolve
         name: String,
         #[command(flatten)]
         output: Output,
@@ -64,10 +64,10 @@ Examples:
   rctl network create --ipv6=fd12:3456:789a::/64 web")]
     Create(CreateNetwork),
 
-    /// Remove networks that `rctl network create` made
+    /// Remove networks created with `rctl network create`
     #[command(after_help = "Examples:\n  rctl network rm web")]
     Rm {
-        /// Their names
+        /// The networks' names
         #[arg(required = true, value_name = "NETWORK", add = ArgValueCompleter::new(complete::networks))]
         networks: Vec<String>,
     },
@@ -75,31 +75,31 @@ Examples:
 
 #[derive(Debug, Args)]
 pub struct CreateNetwork {
-    /// Its name
+    /// The network's name
     #[arg(value_name = "NETWORK")]
     pub name: String,
     /// Has no effect: every network spans all hosts
     #[arg(short, long, value_parser = ["bridge", "overlay"])]
     pub driver: Option<String>,
-    /// Its addresses, such as 10.7.0.0/24 [default: some that no host uses]
+    /// The subnet, such as 10.7.0.0/24 [default: one that no host uses]
     #[arg(long, value_name = "CIDR")]
     pub subnet: Option<Subnet>,
-    /// The host, as containers see it [default: the first address of the subnet]
+    /// The gateway: the host's address in the network [default: the first address of the subnet]
     #[arg(long, value_name = "ADDRESS")]
     pub gateway: Option<Ipv4Addr>,
-    /// Give addresses only from this part of the subnet
+    /// Allocate addresses only from this part of the subnet
     #[arg(long, value_name = "CIDR")]
     pub ip_range: Option<Subnet>,
-    /// Give its containers IPv6 addresses as well [default: some of a private subnet]
+    /// Also assign IPv6 addresses to containers [default: from a private subnet]
     #[arg(long, value_name = "CIDR", num_args = 0..=1, require_equals = true)]
     pub ipv6: Option<Option<Subnet6>>,
-    /// Let its containers reach one another only, and nothing outside
+    /// Allow traffic only between the network's containers, with no external access
     #[arg(long)]
     pub internal: bool,
-    /// The largest packet [default: that of the host's uplink]
+    /// The MTU [default: that of the host's uplink]
     #[arg(long, value_name = "BYTES")]
     pub mtu: Option<u32>,
-    /// Set a label, as KEY=VALUE; repeat it for more
+    /// Set a label, as KEY=VALUE; can be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     pub label: Vec<String>,
 }

@@ -1,4 +1,4 @@
-//! The grammar of what is about the nodes.
+//! Arguments of `node`.
 
 use std::{str::FromStr, time::Duration};
 
@@ -22,11 +22,11 @@ Examples:
   rctl node ls -o json | jq -r '.[] | select(.state == \"Down\") | .name'")]
     Ls(Listing),
 
-    /// Show everything about a node, with its tasks
+    /// Show details of a node and its tasks
     #[command(after_help = "Examples:\n  rctl node inspect vm1\n  rctl node inspect vm1 -o yaml")]
     #[command(mut_arg("format", |format| format.short('f')))]
     Inspect {
-        /// Its name
+        /// The node's name
         #[arg(value_name = "NODE", add = ArgValueCompleter::new(complete::nodes))]
         node: String,
         #[command(flatten)]
@@ -51,7 +51,7 @@ Examples:
   rctl node drain vm1 && ssh vm1 reboot; rctl node activate vm1")]
     Drain(Drain),
 
-    /// Let nodes take tasks again, after a drain, a pause or maintenance
+    /// Let nodes accept tasks again, after a drain, a pause or maintenance
     #[command(after_help = "\
 New tasks go to the emptiest nodes first. After 30 seconds, replicas move back until services are spread evenly.
 
@@ -63,7 +63,7 @@ Examples:
     #[command(after_help = "Examples:\n  rctl node pause vm1\n  rctl node activate vm1")]
     Pause(Nodes),
 
-    /// Keep everything on nodes as it is while you work on them
+    /// Suspend rescheduling for nodes while you work on them
     #[command(after_help = "\
 The node's containers keep running, and none is replaced, even if its agent does not answer; it takes no new ones. That \
 ends by itself, or with `rctl node activate`. If the node does not answer then, its containers are started elsewhere. \
@@ -83,7 +83,7 @@ Examples:
   rctl node label vm1 disk-")]
     Label(Label),
 
-    /// Say that nodes are off, so that what may still run there can start elsewhere
+    /// Confirm that nodes are powered off, so that their singletons can start elsewhere
     #[command(after_help = "\
 For containers with `x-singleton: available`, which keep running when no controller can be reached: while their node does \
 not answer, only you can know whether they still run. Make sure that the host is off first, or two will run at once. A \
@@ -93,7 +93,7 @@ Examples:
   rctl node fence vm3")]
     Fence(Nodes),
 
-    /// Remove nodes from the cluster, and refuse their certificates
+    /// Remove nodes from the cluster, and revoke their certificates
     #[command(after_help = "\
 A node must be Down, or drained and empty, and must not have the only copy of a volume or of a pinned directory. With \
 --force it is removed in any state: replicas that need its data wait for that, others start elsewhere, while \
@@ -108,7 +108,7 @@ Examples:
 
 #[derive(Debug, Args)]
 pub struct Nodes {
-    /// Their names
+    /// The nodes' names
     #[arg(required = true, value_name = "NODE", add = ArgValueCompleter::new(complete::nodes))]
     pub nodes: Vec<String>,
 }
@@ -117,10 +117,10 @@ pub struct Nodes {
 pub struct Drain {
     #[command(flatten)]
     pub nodes: Nodes,
-    /// Return at once, without waiting until the nodes are empty
+    /// Return immediately, without waiting until the nodes are empty
     #[arg(short, long)]
     pub detach: bool,
-    /// How long to wait until the nodes are empty, such as 90s or 5m; 0 waits for ever
+    /// How long to wait until the nodes are empty, such as 90s or 5m; 0 waits forever
     #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = duration)]
     pub timeout: Duration,
 }
@@ -129,7 +129,7 @@ pub struct Drain {
 pub struct Maintain {
     #[command(flatten)]
     pub nodes: Nodes,
-    /// How long from now, such as 45m or 2h. Say it again to change it
+    /// How long from now, such as 45m or 2h. Run the command again to change it
     #[arg(long = "for", default_value = "30m", value_name = "DURATION", value_parser = duration)]
     pub duration: Duration,
 }
@@ -154,7 +154,7 @@ pub enum LabelChange {
 pub struct RemoveNodes {
     #[command(flatten)]
     pub nodes: Nodes,
-    /// Even if tasks may still run there, or it has the only copy of some data
+    /// Remove the node even if tasks may still run there, or it has the only copy of some data
     #[arg(long)]
     pub force: bool,
 }

@@ -1,4 +1,4 @@
-//! Arguments of `rebalance` and `simulate`: where replicas are, and where they would be.
+//! Arguments of `rebalance` and `simulate`.
 
 use clap::Args;
 use clap_complete::ArgValueCompleter;
@@ -46,35 +46,35 @@ pub struct Rebalance {
 pub struct Simulate {
     #[command(flatten)]
     pub files: Files,
-    /// How many nodes there are
+    /// The number of nodes
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub nodes: u32,
-    /// Processors of a node
+    /// CPUs per node
     #[arg(long, value_name = "N", default_value = "4", value_delimiter = ',', value_parser = cpus)]
     pub cpus: Vec<u64>,
-    /// Memory of a node
+    /// Memory per node
     #[arg(long, value_name = "SIZE", default_value = "8g", value_delimiter = ',', value_parser = bytes)]
     pub memory: Vec<u64>,
-    /// A label of the nodes; repeat it for several
+    /// A node label; can be repeated
     #[arg(long = "label", value_name = "NAME=VALUE,...", value_parser = label)]
     pub labels: Vec<Label>,
-    /// How many of the nodes are managers: a controller runs there, too
+    /// The number of managers: nodes that also run a controller
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub managers: u32,
-    /// The nodes' processors, x86_64 or aarch64
+    /// The nodes' architecture, x86_64 or aarch64
     #[arg(long, value_name = "ARCH", default_value = "x86_64")]
     pub arch: String,
-    /// Then lose so many nodes at once
+    /// Then simulate losing this many nodes at once
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub lose: u32,
-    /// Chooses which nodes are lost
+    /// The random seed that selects the lost nodes
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub seed: u64,
     #[command(flatten)]
     pub output: Output,
 }
 
-/// A label with its values, which the nodes have in turn.
+/// A label whose values are assigned to the nodes round robin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Label {
     pub name: String,

@@ -1,4 +1,4 @@
-//! The grammar of what is about registries.
+//! Arguments of `login`, `logout`, `push` and `search`.
 
 use clap::Args;
 use clap_complete::ArgValueCompleter;
@@ -31,10 +31,10 @@ Examples:
 
 #[derive(Debug, Args)]
 pub struct Search {
-    /// Words for Docker Hub, or REGISTRY/PART OF A NAME
+    /// Search terms for Docker Hub, or REGISTRY/PART OF A NAME
     #[arg(value_name = "TERM")]
     pub term: String,
-    /// At most so many
+    /// The maximum number of results
     #[arg(long, value_name = "N", default_value_t = 25, value_parser = clap::value_parser!(u32).range(1..))]
     pub limit: u32,
     #[command(flatten)]
@@ -49,7 +49,7 @@ pub struct Login {
     /// The user
     #[arg(short, long, value_name = "NAME")]
     pub username: Option<String>,
-    /// Read the password from standard input, without a question
+    /// Read the password from standard input, without prompting
     #[arg(long)]
     pub password_stdin: bool,
 }
@@ -63,10 +63,10 @@ pub struct Logout {
 
 #[derive(Debug, Args)]
 pub struct Push {
-    /// The image, by its name with the registry
+    /// The image's name, including the registry
     #[arg(value_name = "IMAGE", add = ArgValueCompleter::new(complete::images))]
     pub reference: String,
-    /// From this node [default: any that has it]
+    /// Push from this node [default: any node that has the image]
     #[arg(long, value_name = "NODE", add = ArgValueCompleter::new(complete::nodes))]
     pub node: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! The grammar of how updates are followed, paused, resumed and taken back.
+//! Arguments of `rollout`.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::complete;
 
 #[derive(Debug, Subcommand)]
 pub enum Rollout {
-    /// Follow an update to its end
+    /// Follow an update until it finishes
     #[command(after_help = "\
 Ends as `rctl apply` does: with exit code 0 when every replica runs the latest version, or when the first ones do and \
 the others wait for you (x-canary); with 3 when the update failed, was rolled back, is paused or takes longer than \
@@ -23,7 +23,7 @@ Examples:
   rctl rollout status web -o json | jq -r '.[].state'")]
     Status(RolloutStatus),
 
-    /// Begin no further replicas of an update
+    /// Pause an update
     #[command(after_help = "\
 Replicas that are being replaced are completed. The others keep their version, also when they fail or move to another \
 node, and so do replicas that are added. Later updates wait too, until `rctl rollout resume`.
@@ -33,7 +33,7 @@ Examples:
   rctl rollout pause shop                      every service of the stack")]
     Pause(RolloutTarget),
 
-    /// Go on with an update that is paused, or that waits after its first replicas
+    /// Resume an update that is paused, or that is waiting after its canaries
     #[command(after_help = "\
 Waits until the update has ended; Ctrl-C stops only the waiting.
 
@@ -42,7 +42,7 @@ Examples:
   rctl rollout resume web --detach")]
     Resume(ChangeRollout),
 
-    /// Go back to how a service was before its last update
+    /// Roll back a service's last update
     #[command(after_help = "\
 Works during an update and after it. Only replicas that were updated are replaced, as `rollback_config` says. Of a stack, \
 the services that were updated last go back. Your file still says what was taken back, and the next `rctl apply` of it \
@@ -78,11 +78,11 @@ pub struct ChangeRollout {
 pub struct RolloutStatus {
     #[command(flatten)]
     pub target: RolloutTarget,
-    /// Follow it until it has ended; --watch=false says how it is now
+    /// Follow the update until it finishes; --watch=false prints the current state
     #[arg(short, long, value_name = "BOOL", default_value_t = true, default_missing_value = "true")]
     #[arg(num_args = 0..=1, require_equals = true, action = ArgAction::Set)]
     pub watch: bool,
-    /// How long to follow it, such as 90s or 5m; 0 follows for ever
+    /// How long to follow the update, such as 90s or 5m; 0 follows forever
     #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = duration)]
     pub timeout: Duration,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! The grammar of what is about secrets and configs.
+//! Arguments of `secret` and `config`.
 
 use std::path::PathBuf;
 
@@ -8,10 +8,10 @@ use clap_complete::ArgValueCompleter;
 use super::Listing;
 use crate::complete;
 
-/// Of `secret` and of `config`.
+/// Subcommands shared by `secret` and `config`.
 #[derive(Debug, Subcommand)]
 pub enum Kept {
-    /// List them: how large they are, who uses them, and since when they are so
+    /// List secrets or configs with their size, their users, and when they last changed
     #[command(after_help = "\
 No command prints what is in a secret.
 
@@ -20,7 +20,7 @@ Examples:
   rctl config ls --filter stack=shop -o json")]
     Ls(Listing),
 
-    /// Keep a file in the cluster, for Compose files that declare it `external`
+    /// Store a file in the cluster, for Compose files that declare it `external`
     #[command(after_help = "\
 A Compose file that says where its secrets are (`file: ./password.txt`) needs no such command. With --replace, the \
 services that use it get the new content when their stack is applied again.
@@ -32,10 +32,10 @@ Examples:
   rctl config create nginx.conf nginx.conf")]
     Create(CreateKept),
 
-    /// Remove some that no service uses
+    /// Remove secrets or configs that no service uses
     #[command(after_help = "Examples:\n  rctl secret rm db_password\n  rctl config rm nginx.conf")]
     Rm {
-        /// Their names
+        /// The names of the secrets or configs
         #[arg(required = true, value_name = "NAME", add = ArgValueCompleter::new(complete::kept))]
         names: Vec<String>,
     },
@@ -43,13 +43,13 @@ Examples:
 
 #[derive(Debug, Args)]
 pub struct CreateKept {
-    /// Its name
+    /// The name of the secret or config
     #[arg(value_name = "NAME")]
     pub name: String,
-    /// The file, of 1 MiB at the most; - reads standard input
+    /// The file, at most 1 MiB; - reads standard input
     #[arg(value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub file: PathBuf,
-    /// Give it this content if it is there already
+    /// Replace the content if the name already exists
     #[arg(long)]
     pub replace: bool,
 }

@@ -1,4 +1,4 @@
-//! Arguments of the commands that show what there is, and how it is printed.
+//! Arguments of the list and inspect commands, and their output options.
 
 use clap::{Args, ValueEnum};
 use clap_complete::ArgValueCompleter;
@@ -11,12 +11,12 @@ use crate::{
 
 #[derive(Debug, Args)]
 pub struct Output {
-    /// How to print it
+    /// The output format
     #[arg(short, long, value_enum, default_value_t = Format::Table, value_name = "FORMAT")]
     pub output: Format,
 }
 
-/// How a list is printed, and which part of it.
+/// Output and filter options of a list.
 #[derive(Debug, Args)]
 pub struct Listing {
     #[command(flatten)]
@@ -25,7 +25,7 @@ pub struct Listing {
     #[arg(short, long, conflicts_with_all = ["output", "format"])]
     pub quiet: bool,
     /// Only entries with this value, such as state=running, name=web or label=disk=ssd; != excludes. Repeat it to
-    /// narrow down further
+    /// combine filters
     #[arg(short, long, value_name = "FIELD=VALUE")]
     pub filter: Vec<Filter>,
     #[command(flatten)]
@@ -33,7 +33,7 @@ pub struct Listing {
 }
 
 impl Listing {
-    /// As a table: what stands beside it is read too.
+    /// Whether the output is a table for a human reader, who also sees notes printed with it.
     pub fn is_for_people(&self) -> bool {
         matches!(self.output.output, Format::Table | Format::Wide) && self.shape.format.is_none() && !self.quiet
     }
@@ -41,7 +41,7 @@ impl Listing {
 
 #[derive(Debug, Args)]
 pub struct Shape {
-    /// Print each entry by a template of the fields that `-o json` shows, such as '{{.Name}} {{.State}}'; or json
+    /// Format each entry with a template over the fields of `-o json`, such as '{{.Name}} {{.State}}'; or json
     #[arg(long, value_name = "TEMPLATE", conflicts_with = "output")]
     pub format: Option<Template>,
 }
@@ -51,7 +51,7 @@ pub struct Ps {
     /// A stack, a service, or a replica [default: all]
     #[arg(add = ArgValueCompleter::new(complete::targets))]
     pub target: Option<String>,
-    /// Also tasks that ended and were replaced, as long as they are kept
+    /// Also show tasks that exited and were replaced, while they are retained
     #[arg(short, long)]
     pub all: bool,
     /// Only tasks of this node
@@ -77,17 +77,17 @@ pub enum Kind {
     Node,
 }
 
-// As `docker inspect` has it; in lists -f is the filter.
+// `-f` is the format, as in `docker inspect`; in lists it is the filter.
 #[derive(Debug, Args)]
 #[command(mut_arg("format", |format| format.short('f')))]
 pub struct Inspect {
-    /// A service, a replica, a task's id or its beginning, or a node
+    /// A service, a replica, a task id or id prefix, or a node
     #[arg(add = ArgValueCompleter::new(complete::targets_and_nodes))]
     pub target: String,
-    /// What TARGET is, where one name could be several things
+    /// The type of TARGET, if the name is ambiguous
     #[arg(long = "type", value_enum, value_name = "KIND")]
     pub kind: Option<Kind>,
-    /// Print a stack, or that of a service, as a Compose file, which `rctl apply` takes again
+    /// Print a stack, or a service's stack, as a Compose file that `rctl apply` accepts
     #[arg(long, conflicts_with_all = ["output", "format"])]
     pub compose: bool,
     #[command(flatten)]
@@ -98,25 +98,25 @@ pub struct Inspect {
 
 #[derive(Debug, Args)]
 pub struct Logs {
-    /// Stacks, services, replicas, or tasks' ids or their beginnings
+    /// Stacks, services, replicas, or task ids or id prefixes
     #[arg(required = true, value_name = "TARGET", add = ArgValueCompleter::new(complete::targets))]
     pub targets: Vec<String>,
-    /// Only those of the replica's last container that failed
+    /// Show the logs of the replica's last failed container
     #[arg(long)]
     pub failed: bool,
     /// Keep printing new lines
     #[arg(short, long)]
     pub follow: bool,
-    /// Only lines since this moment: 10m (ago), 2026-01-31T12:00:00Z, or without the Z in this machine's time zone
+    /// Only lines since this time: 10m (ago), 2026-01-31T12:00:00Z, or without the Z in the local time zone
     #[arg(long, value_name = "WHEN", value_parser = moment)]
     pub since: Option<Moment>,
-    /// Only lines up to this moment; --follow ends then
+    /// Only lines up to this time; --follow stops there
     #[arg(long, value_name = "WHEN", value_parser = moment)]
     pub until: Option<Moment>,
     /// Only the last N lines of each replica, or all
     #[arg(short = 'n', long, value_name = "N", value_parser = tail, default_value = "all", hide_default_value = true)]
     pub tail: Tail,
-    /// Begin each line with its time
+    /// Prefix each line with its timestamp
     #[arg(short, long)]
     pub timestamps: bool,
 }

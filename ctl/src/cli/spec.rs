@@ -1,4 +1,4 @@
-//! Which Compose files a command takes, and what they depend on.
+//! Options that select Compose files and control how they are read.
 
 use std::path::PathBuf;
 
@@ -9,13 +9,13 @@ use crate::compose::Options;
 
 #[derive(Debug, Args)]
 pub struct Files {
-    /// The Compose file; - reads standard input [default: the files of COMPOSE_FILE, or spec.yaml, compose.yaml or
-    /// docker-compose.yml, here or in a folder above]
+    /// The Compose file; - reads standard input [default: the files in COMPOSE_FILE, or spec.yaml, compose.yaml or
+    /// docker-compose.yml in this or a parent directory]
     #[arg(value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub file: Option<PathBuf>,
 
-    /// The same, as `docker compose -f` and `kubectl apply -f` have it; repeat it to merge several files, of which the
-    /// later ones win
+    /// The Compose file, as in `docker compose -f` and `kubectl apply -f`; repeat it to merge several files, where
+    /// later ones override earlier ones
     #[arg(short = 'f', long = "file", value_name = "FILE", conflicts_with = "file", value_hint = clap::ValueHint::FilePath)]
     pub named: Vec<PathBuf>,
 
@@ -23,10 +23,10 @@ pub struct Files {
     pub reading: Reading,
 }
 
-/// What Compose files depend on.
+/// Options that control how Compose files are read.
 #[derive(Debug, Args)]
 pub struct Reading {
-    /// The stack's name, instead of the file's `name` or its folder's
+    /// The stack's name, instead of the file's `name` or its directory's name
     #[arg(short, long, value_name = "NAME", env = "COMPOSE_PROJECT_NAME")]
     pub project_name: Option<String>,
 
@@ -34,7 +34,7 @@ pub struct Reading {
     #[arg(long = "profile", value_name = "PROFILE")]
     pub profiles: Vec<String>,
 
-    /// Read variables from this file instead of .env beside the Compose file; repeat it for several
+    /// Read variables from this file instead of the .env next to the Compose file; can be repeated
     #[arg(long = "env-file", value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub env_files: Vec<PathBuf>,
 }
@@ -66,11 +66,11 @@ pub struct Config {
     #[arg(long, conflicts_with = "services")]
     pub images: bool,
 
-    /// Print nothing: only check the files
+    /// Only validate the files, and print nothing
     #[arg(short, long, conflicts_with_all = ["services", "images", "output"])]
     pub quiet: bool,
 
-    /// How to print the file
+    /// The output format
     #[arg(short, long, alias = "format", value_enum, default_value_t = Document::Yaml, value_name = "FORMAT")]
     pub output: Document,
 }
@@ -82,7 +82,7 @@ pub enum Document {
 }
 
 impl Files {
-    /// None: they are to be found.
+    /// Empty if the default files should be searched for.
     pub fn paths(&self) -> Vec<PathBuf> {
         self.file.iter().chain(&self.named).cloned().collect()
     }

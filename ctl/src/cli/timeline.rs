@@ -1,4 +1,4 @@
-//! Arguments of `events` and `incidents`: what happened, what failed, and how long it took until that was mended.
+//! Arguments of `events` and `incidents` (failures and their recovery times).
 
 use clap::Args;
 use clap_complete::ArgValueCompleter;
@@ -44,7 +44,7 @@ pub struct Incidents {
     /// A stack, a service, a replica, or a node [default: all]
     #[arg(add = ArgValueCompleter::new(complete::targets_and_nodes))]
     pub target: Option<String>,
-    /// Only failures since this moment: 10m (ago), or 2026-01-31T12:00:00Z
+    /// Only failures since this time: 10m (ago), or 2026-01-31T12:00:00Z
     #[arg(long, value_name = "WHEN", value_parser = moment)]
     pub since: Option<Moment>,
     #[command(flatten)]
@@ -53,20 +53,20 @@ pub struct Incidents {
 
 #[derive(Debug, Args)]
 pub struct Events {
-    /// A stack, a service, a replica or a node, also one that is gone [default: all]
+    /// A stack, a service, a replica or a node, even a removed one [default: all]
     #[arg(add = ArgValueCompleter::new(complete::targets_and_nodes))]
     pub target: Option<String>,
     /// Print the last 10 events (JSON and YAML: all), or those since --since, and keep printing new ones
     #[arg(short, long)]
     pub follow: bool,
-    /// Only events since this moment: 10m (ago), or 2026-01-31T12:00:00Z; or those that follow a version of the cluster, or
-    /// the `cursor` of an event in JSON; 0 is all that are kept
+    /// Only events since this time: 10m (ago), or 2026-01-31T12:00:00Z; or those after a cluster version or an event's
+    /// `cursor` in JSON; 0 means all retained events
     #[arg(long, value_name = "WHEN")]
     pub since: Option<Since>,
-    /// Only events up to this moment; --follow ends then
+    /// Only events up to this time; --follow stops there
     #[arg(long, value_name = "WHEN", value_parser = moment)]
     pub until: Option<Moment>,
-    /// Only events with this value, such as kind=node; != excludes. Repeat it to narrow down further
+    /// Only events with this value, such as kind=node; != excludes. Repeat it to combine filters
     #[arg(long, value_name = "FIELD=VALUE")]
     pub filter: Vec<Filter>,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! Words of the command line that stand for something else: times, counts.
+//! Parsers for argument values: times, durations and counts.
 
 use std::str::FromStr;
 
@@ -12,7 +12,7 @@ pub enum Moment {
 }
 
 impl Moment {
-    /// Since 1970.
+    /// Microseconds since the Unix epoch.
     pub fn micros(self, now: Timestamp) -> u64 {
         match self {
             Self::Ago(duration) => now.0.saturating_sub(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)),
@@ -21,11 +21,11 @@ impl Moment {
     }
 }
 
-/// From where events are wanted.
+/// Where a list of events starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Since {
     Moment(Moment),
-    /// What follows this event of a version of the cluster.
+    /// A cursor: start after this event of this cluster version.
     Place {
         version: u64,
         number: u32,
@@ -60,7 +60,7 @@ pub(super) fn moment(text: &str) -> Result<Moment, String> {
     if let Ok(at) = text.parse::<jiff::Timestamp>() {
         return Ok(Moment::At(at));
     }
-    // A day is its beginning.
+    // A date without a time means midnight.
     if let Ok(local) = text.parse::<jiff::civil::DateTime>()
         && let Ok(at) = local.to_zoned(jiff::tz::TimeZone::system())
     {
@@ -71,7 +71,7 @@ pub(super) fn moment(text: &str) -> Result<Moment, String> {
         .map_err(|_| "write how long ago (10m, 2h) or a moment (2026-01-31T12:00:00Z, 2026-01-31)".to_owned())
 }
 
-/// How much of a log's end; `None` is all of it.
+/// Number of lines from the end of a log; `None` means all.
 pub type Tail = Option<u64>;
 
 pub(super) fn tail(text: &str) -> Result<Tail, String> {
@@ -81,7 +81,7 @@ pub(super) fn tail(text: &str) -> Result<Tail, String> {
     }
 }
 
-/// Two revisions of a stack by their numbers; without the second, the last.
+/// Two revision numbers of a stack; the second defaults to the latest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Revisions {
     pub before: u32,

@@ -1,4 +1,4 @@
-//! The grammar of what is about volumes.
+//! Arguments of `volume`.
 
 use std::path::PathBuf;
 
@@ -21,13 +21,13 @@ Examples:
   rctl volume ls -q")]
     Ls(Listing),
 
-    /// Show everything about a volume, also how much is in it
+    /// Show details of a volume, including its size
     #[command(
         after_help = "Examples:\n  rctl volume inspect shop_data\n  rctl volume inspect --format '{{.Nodes}}' shop_data"
     )]
     #[command(mut_arg("format", |format| format.short('f')))]
     Inspect {
-        /// Its name
+        /// The volume's name
         #[arg(value_name = "VOLUME", add = ArgValueCompleter::new(complete::volumes))]
         name: String,
         #[command(flatten)]
@@ -36,7 +36,7 @@ Examples:
         shape: Shape,
     },
 
-    /// Make a volume, for files that declare it `external`
+    /// Create a volume, for Compose files that declare it `external`
     #[command(after_help = "\
 Its data is on the node where it is first used, unless --opt names a file server. An apply makes the volumes of its own \
 file by itself.
@@ -64,14 +64,14 @@ Examples:
   rctl volume prune
   rctl volume prune --all --yes")]
     Prune {
-        /// Also volumes with a name
+        /// Also remove named volumes
         #[arg(short, long)]
         all: bool,
         #[command(flatten)]
         sure: Sure,
     },
 
-    /// Write a volume's files as a tar archive
+    /// Export a volume's files as a tar archive
     #[command(after_help = "\
 Files that change meanwhile are copied as they are then: stop the service first, or have its database write a dump.
 
@@ -94,10 +94,10 @@ Examples:
 
 #[derive(Debug, Args)]
 pub struct CreateVolume {
-    /// Its name
+    /// The volume's name
     #[arg(value_name = "VOLUME")]
     pub name: String,
-    /// An option of the driver `local`: type, o or device, as mount(8) takes them
+    /// An option of the `local` driver: type, o or device, as in mount(8)
     #[arg(short, long = "opt", value_name = "KEY=VALUE", value_parser = pair)]
     pub options: Vec<(String, String)>,
     /// A label
@@ -107,10 +107,10 @@ pub struct CreateVolume {
 
 #[derive(Debug, Args)]
 pub struct RemoveVolumes {
-    /// Their names
+    /// The volumes' names
     #[arg(required = true, value_name = "VOLUME", add = ArgValueCompleter::new(complete::volumes))]
     pub names: Vec<String>,
-    /// Give up data that is missing, or on nodes that do not answer
+    /// Abandon data that is missing, or on unresponsive nodes
     #[arg(short, long)]
     pub force: bool,
 }
@@ -123,7 +123,7 @@ pub struct ExportVolume {
     /// The file to write [default: standard output]
     #[arg(short, long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub output: Option<PathBuf>,
-    /// The node whose data is meant, where several have their own
+    /// The node to export from, if several have their own copy
     #[arg(long, value_name = "NODE", add = ArgValueCompleter::new(complete::nodes))]
     pub node: Option<String>,
 }
@@ -136,7 +136,7 @@ pub struct ImportVolume {
     /// The archive; - reads standard input
     #[arg(value_hint = clap::ValueHint::FilePath)]
     pub file: PathBuf,
-    /// The node that gets the data, if none has it yet, or several have their own
+    /// The node to import to, if none has the volume's data yet or several have their own copy
     #[arg(long, value_name = "NODE", add = ArgValueCompleter::new(complete::nodes))]
     pub node: Option<String>,
 }

@@ -1,5 +1,5 @@
-//! What time it is for the controllers. Their answers name moments by their own clock, which may differ from ours, and
-//! say in every answer's `date` header what it shows.
+//! The controllers' current time. Timestamps in responses use the controller's clock, which may differ from the local
+//! one; every response reports that clock in its `date` header.
 
 use std::{
     sync::atomic::{AtomicI64, Ordering},
@@ -10,13 +10,13 @@ use http::{HeaderMap, header::DATE};
 use jiff::fmt::rfc2822::DateTimeParser;
 use roster_model::time::Timestamp;
 
-/// The header has whole seconds, and an answer takes its time: a smaller difference is none.
+/// Smaller offsets are ignored, because the header has whole seconds and a response has latency.
 const TOLERANCE: i64 = 2_000_000;
 
-/// Microseconds from our clock to that of the controller that answered last.
+/// Microseconds by which the controller that responded last is ahead of the local clock.
 static AHEAD: AtomicI64 = AtomicI64::new(0);
 
-/// By the controllers' clock; by our own until one has answered.
+/// The time by the controllers' clock, or by the local clock until one has responded.
 pub fn now() -> Timestamp {
     Timestamp(own().0.saturating_add_signed(AHEAD.load(Ordering::Relaxed)))
 }

@@ -1,4 +1,4 @@
-//! One place where a controller may answer.
+//! The address of a controller, and how to connect to it.
 
 use std::{error::Error as _, fmt, io, path::Path, str::FromStr, sync::Arc, time::Duration};
 
@@ -7,7 +7,7 @@ use tonic::transport::{self, Channel};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Where controllers listen unless they are told otherwise.
+/// The controllers' default port.
 const PORT: u16 = 7640;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub enum Endpoint {
     Unix(String),
     /// A controller that has no identity yet: http://127.0.0.1:PORT.
     Plain(String),
-    /// HOST:PORT; both sides show certificates.
+    /// HOST:PORT, with mutual TLS.
     Tls(String),
 }
 
@@ -77,13 +77,13 @@ impl fmt::Display for Endpoint {
     }
 }
 
-/// Why there is no connection to one endpoint.
+/// Why connecting to one endpoint failed.
 #[derive(Clone, Debug)]
 pub(super) struct Failure {
     pub(super) endpoint: Endpoint,
-    /// The socket is there, and is for others.
+    /// The socket exists, but this user has no permission to open it.
     pub(super) not_root: bool,
-    /// A controller that is yet to come would end it.
+    /// The failure is transient: it goes away once a controller starts.
     pub(super) passes: bool,
     pub(super) reason: String,
 }
@@ -111,12 +111,12 @@ impl Endpoint {
 }
 
 impl Endpoint {
-    /// Whether both sides prove there who they are.
+    /// Whether the endpoint uses mutual authentication.
     pub fn is_authenticated(&self) -> bool {
         matches!(self, Self::Tls(_))
     }
 
-    /// The folder of a socket is made when a controller or an agent first starts: without it none was ever set up.
+    /// The socket's directory is created when a controller or agent first starts, so without it none was ever set up.
     fn has_a_place(&self) -> bool {
         match self {
             Self::Unix(path) => Path::new(path).parent().is_some_and(Path::is_dir),
@@ -125,7 +125,7 @@ impl Endpoint {
     }
 }
 
-/// The error and what lies beneath it, on one line.
+/// Formats an error and its sources on one line.
 pub(super) fn chain(error: &dyn std::error::Error) -> String {
     match error.source() {
         Some(source) => format!("{error}: {}", chain(source)),

@@ -1,7 +1,8 @@
-//! Which cluster is meant, and as whom to speak to it.
+//! Selects the cluster and the credentials to use.
 //!
-//! Guarantees: an option wins over every variable, and a variable that wins over the context in use says so. Credentials
-//! that are named are shown, or refused where nobody asks for them: they are never silently left out.
+//! Guarantees: an option overrides every environment variable, and a variable that overrides the current context causes
+//! a warning. Explicit credentials are either presented, or rejected if the endpoint does not authenticate: they are
+//! never silently ignored.
 
 use std::{
     path::{Path, PathBuf},
@@ -21,7 +22,7 @@ use crate::{
     error::Error,
 };
 
-/// What the command line asked for, and what the environment says where it asked for nothing.
+/// The connection options from the command line, with the environment variables as a fallback.
 #[derive(Clone, Debug, Default)]
 pub struct Wishes {
     pub endpoints: Vec<String>,
@@ -40,30 +41,30 @@ pub struct Variables {
     pub credentials: Option<PathBuf>,
 }
 
-/// Where to go and what to show there.
+/// The resolved endpoints and credentials.
 #[derive(Clone, Debug)]
 pub struct Target {
     pub endpoints: Vec<Endpoint>,
     pub tls: Option<Arc<ClientConfig>>,
     pub stale: bool,
     pub request_timeout: Duration,
-    /// For whoever asked: it is perhaps not the cluster that was meant.
+    /// A warning for the user that this may not be the intended cluster.
     pub warning: Option<String>,
 }
 
-/// What counts of all that was named.
+/// The settings that apply after precedence is resolved.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Choice {
-    /// None: the controllers that `listed_in` names, else this host's.
+    /// If empty: the controllers listed in the file `listed_in`, or else this host's.
     endpoints: Vec<Endpoint>,
     listed_in: Option<PathBuf>,
     credentials: Option<PathBuf>,
-    /// A variable leads away from the context in use.
+    /// Set if a variable overrides the current context.
     warning: Option<String>,
 }
 
 impl Variables {
-    /// One that is set to nothing counts as not set.
+    /// An empty variable counts as unset.
     pub fn read() -> Self {
         let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
         let text = |name: &str| set(name).map(|value| value.to_string_lossy().into_owned());
@@ -75,7 +76,7 @@ impl Variables {
         }
     }
 
-    /// The one that leads elsewhere than the context that `rctl context use` chose, in a sentence.
+    /// A warning that names the variable that overrides the context chosen with `rctl context use`, if any.
     pub fn overruling(&self, context: &str) -> Option<String> {
         let variable = match self {
             Self { endpoints, .. } if !endpoints.is_empty() => format!("ROSTER_ENDPOINT={}", endpoints.join(",")),
@@ -91,7 +92,7 @@ impl Variables {
 }
 
 impl Wishes {
-    /// Which cluster it is, by the table in `rctl --help`.
+    /// Selects the cluster according to the table in `rctl --help`.
     fn choice(&self, config: &Config) -> Result<Choice, Error> {
         let Variables { endpoints, context, credentials } = &self.variables;
         let in_use = context.as_ref().or(config.current.as_ref()).filter(|name| *name != LOCAL);
@@ -104,7 +105,7 @@ impl Wishes {
             ([], None, None) if endpoints.is_empty() && credentials.is_none() => Choice::of(known(in_use)?),
             ([], None, None) => {
                 let endpoints = parsed(endpoints)?;
-                // Elsewhere the context's credentials prove that it is the context's cluster.
+                // With TLS endpoints, the context's credentials verify that it is the context's cluster.
                 let leads_away = credentials.is_some() || !endpoints.iter().all(Endpoint::is_authenticated);
                 let credentials = match credentials {
                     None if endpoints.iter().any(Endpoint::is_authenticated) => known(in_use)?.credentials,
@@ -150,7 +151,7 @@ impl Wishes {
         }
     }
 
-    /// Where `choice` leads, and what is shown there.
+    /// Resolves `choice` to endpoints and a TLS configuration.
     pub fn target(&self) -> Result<Target, Error> {
         let Choice { mut endpoints, listed_in, credentials, warning } = self.choice(&Config::load()?)?;
         if let (true, Some(file)) = (endpoints.is_empty(), listed_in) {
@@ -164,7 +165,7 @@ impl Wishes {
         Ok(Target { warning, ..self.target_at(endpoints, identity)? })
     }
 
-    /// This host's controller, whatever context is in use.
+    /// This host's controller, regardless of the current context.
     pub fn local_target(&self) -> Result<Target, Error> {
         let endpoints = match (&self.endpoints[..], self.context.as_deref(), &self.variables.endpoints[..]) {
             ([], Some(LOCAL), _) | ([], None, []) => parsed(&[LOCAL_ENDPOINT.to_owned()])?,
@@ -197,7 +198,7 @@ impl Wishes {
         Ok(Target { endpoints, tls, stale: self.stale, request_timeout: self.request_timeout, warning: None })
     }
 
-    /// As whom to speak, if as anybody.
+    /// The identity to authenticate as, if any.
     pub fn identity(&self) -> Result<Option<Identity>, Error> {
         self.choice(&Config::load()?)?.credentials.map(|file| identity(&file)).transpose()
     }
@@ -209,7 +210,8 @@ impl Choice {
         Ok(Self { endpoints: parsed(&context.endpoints)?, listed_in: credentials.clone(), credentials, warning: None })
     }
 
-    /// A socket takes whoever may open it for root: who named somebody, by `option`, would be surprised.
+    /// Rejects `option` on an unauthenticated endpoint. A unix socket treats every caller as root, which would surprise
+    /// a user who specified an identity.
     fn shown(self, option: &str) -> Result<Self, Error> {
         match self.endpoints.iter().find(|endpoint| !endpoint.is_authenticated()) {
             Some(endpoint) => Err(Error::Usage(format!(
@@ -225,7 +227,7 @@ fn read(path: &Path) -> Result<Identity, Error> {
     identity.ok_or_else(|| Error::Usage(format!("there are no credentials in {}: was the file moved?", path.display())))
 }
 
-/// One that can still be shown.
+/// Reads an identity and checks that its certificate has not expired.
 fn identity(path: &Path) -> Result<Identity, Error> {
     let identity = read(path)?;
     let certificate = identity.certificate().map_err(|error| Error::Usage(chain(&error)))?;
@@ -245,7 +247,7 @@ fn parsed(endpoints: &[String]) -> Result<Vec<Endpoint>, Error> {
 }
 
 impl Target {
-    /// Tries for as long as calls are tried.
+    /// Retries until the request timeout, like calls do.
     pub async fn connect(self) -> Result<Transport, Error> {
         let patience = self.request_timeout;
         Transport::connect(self, patience).await

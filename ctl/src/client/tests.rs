@@ -1,4 +1,4 @@
-//! The transport against real servers, some of which are not there.
+//! Tests the transport against real servers, some of which are down.
 
 use std::{
     net::SocketAddr,
@@ -13,10 +13,10 @@ use tonic::{Code, Status, body::Body, metadata::MetadataValue};
 
 use super::*;
 
-/// Where a controller would say so, it does not answer.
+/// A status message that makes the fake controller hang instead of responding.
 const SILENCE: &str = "silence";
 
-/// Answers changes with what `behave` makes of the number of the try; keeps the request ids.
+/// A fake controller that responds to changes with `behave(attempt number)` and records the request ids.
 #[derive(Clone)]
 struct Controller {
     ids: Arc<Mutex<Vec<String>>>,
@@ -108,7 +108,7 @@ fn no_leader(retry: &'static str) -> Status {
     status
 }
 
-/// A place where nobody listens.
+/// An address on which nothing listens.
 async fn nowhere() -> SocketAddr {
     tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap()
 }
@@ -126,7 +126,7 @@ async fn a_change_is_sent_again_under_one_id() {
 }
 
 #[tokio::test]
-async fn what_is_answered_is_not_asked_again() {
+async fn a_final_error_is_not_retried() {
     let controller = start(|_| Err(Status::unavailable("no agent has the task"))).await;
     let mut client = control(&wishes(&[controller.address])).await.unwrap();
     assert_eq!(scale(&mut client).await.unwrap_err().message(), "no agent has the task");
@@ -143,7 +143,7 @@ async fn another_controller_is_found_when_one_goes() {
 }
 
 #[tokio::test]
-async fn one_that_follows_nobody_is_left_for_another() {
+async fn fails_over_from_a_controller_without_a_leader() {
     let (first, second) = (start(|_| Err(no_leader(call::RETRY_SAFE))).await, start(|_| Ok(2)).await);
     let mut client = control(&wishes(&[first.address, second.address])).await.unwrap();
     assert_eq!(scale(&mut client).await.unwrap(), 2);
@@ -153,7 +153,7 @@ async fn one_that_follows_nobody_is_left_for_another() {
 }
 
 #[tokio::test]
-async fn it_gives_up_in_time_and_says_what_was_said() {
+async fn gives_up_in_time_with_the_last_error() {
     let controller = start(|_| Err(no_leader(call::RETRY_SAFE))).await;
     let wishes = Wishes { request_timeout: Duration::from_millis(400), ..wishes(&[controller.address]) };
     let begun = std::time::Instant::now();
@@ -163,7 +163,7 @@ async fn it_gives_up_in_time_and_says_what_was_said() {
     assert!(controller.ids.lock().unwrap().len() > 1);
 }
 
-/// As a controller that waits to be told what to be.
+/// The status from a controller that is waiting to initialize or join a cluster.
 fn of_no_cluster() -> Status {
     let mut status = Status::failed_precondition("in no cluster yet");
     status.metadata_mut().insert(call::RETRY, MetadataValue::from_static(call::RETRY_ELSEWHERE));
@@ -171,16 +171,16 @@ fn of_no_cluster() -> Status {
 }
 
 #[tokio::test]
-async fn one_of_no_cluster_is_left_for_another() {
+async fn fails_over_from_a_controller_that_is_in_no_cluster() {
     let (first, second) = (start(|_| Err(of_no_cluster())).await, start(|_| Ok(2)).await);
     let mut client = control(&wishes(&[first.address, second.address])).await.unwrap();
     assert_eq!(scale(&mut client).await.unwrap(), 2);
-    // Where no other is left it is said at once.
+    // If no other controller is left, the error is returned immediately.
     let third = start(|_| Err(of_no_cluster())).await;
     let mut client = control(&wishes(&[first.address, third.address])).await.unwrap();
     assert_eq!(scale(&mut client).await.unwrap_err().message(), "in no cluster yet");
     assert_eq!((first.ids.lock().unwrap().len(), third.ids.lock().unwrap().len()), (2, 1));
-    // It is not gone back to when the other one has to be asked again.
+    // Retries on the other controller do not go back to the first.
     let fourth = start(|number| if number < 4 { Err(no_leader(call::RETRY_SAFE)) } else { Ok(4) }).await;
     let mut client = control(&wishes(&[first.address, fourth.address])).await.unwrap();
     assert_eq!(scale(&mut client).await.unwrap(), 4);
@@ -188,7 +188,7 @@ async fn one_of_no_cluster_is_left_for_another() {
 }
 
 #[tokio::test]
-async fn a_try_that_is_not_answered_does_not_hide_what_was_said() {
+async fn a_timed_out_attempt_does_not_hide_the_earlier_error() {
     let controller =
         start(|number| Err(if number == 1 { no_leader(call::RETRY_SAFE) } else { Status::cancelled(SILENCE) })).await;
     let wishes = Wishes { request_timeout: Duration::from_millis(400), ..wishes(&[controller.address]) };
@@ -198,7 +198,7 @@ async fn a_try_that_is_not_answered_does_not_hide_what_was_said() {
 }
 
 #[tokio::test]
-async fn where_nobody_answers_every_place_is_told() {
+async fn the_error_lists_every_unreachable_endpoint() {
     let (one, other) = (nowhere().await, nowhere().await);
     let wishes = Wishes { request_timeout: Duration::from_millis(300), ..wishes(&[one, other]) };
     let begun = std::time::Instant::now();
@@ -207,7 +207,7 @@ async fn where_nobody_answers_every_place_is_told() {
     assert!(begun.elapsed() >= wishes.request_timeout, "given up after {:?}", begun.elapsed());
 }
 
-/// By a socket in a folder that is, or is not, there.
+/// Options for a unix socket whose directory may or may not exist.
 fn by_socket(path: &std::path::Path) -> Wishes {
     Wishes {
         endpoints: vec![format!("unix://{}", path.display())],
@@ -221,7 +221,7 @@ async fn a_controller_that_starts_again_is_waited_for() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("controller.sock");
     let wishes = by_socket(&path);
-    // No socket, and one that nobody listens at any more.
+    // First without a socket, then with a stale one.
     for _ in 0..2 {
         let mut connecting = Box::pin(control(&wishes));
         let early = tokio::time::timeout(Duration::from_millis(200), &mut connecting).await;
@@ -245,7 +245,7 @@ async fn a_controller_that_starts_again_is_waited_for() {
 }
 
 #[tokio::test]
-async fn where_no_controller_ever_was_nobody_waits_for_one() {
+async fn does_not_wait_if_the_socket_directory_is_missing() {
     let folder = tempfile::tempdir().unwrap();
     let begun = std::time::Instant::now();
     let error = control(&by_socket(&folder.path().join("roster/controller.sock"))).await.unwrap_err().to_string();
@@ -254,11 +254,11 @@ async fn where_no_controller_ever_was_nobody_waits_for_one() {
 }
 
 #[tokio::test]
-async fn stale_is_said_of_reads_only() {
+async fn stale_applies_only_to_reads() {
     let controller = start(|_| Ok(0)).await;
     let mut client = control(&Wishes { stale: true, ..wishes(&[controller.address]) }).await.unwrap();
     scale(&mut client).await.unwrap();
-    // An empty answer is one to every question.
+    // An empty message is a valid response to every call.
     client.list_nodes(wire::ListNodesRequest {}).await.unwrap();
     let ids = controller.ids.lock().unwrap().clone();
     assert_eq!((ids[0].len(), ids[1].as_str()), (32, call::STALE), "{ids:?}");
@@ -287,9 +287,9 @@ fn endpoints() {
 }
 
 #[test]
-fn over_the_network_goes_nothing_without_credentials() {
+fn remote_endpoints_require_credentials() {
     let wishes = Wishes { endpoints: vec!["10.0.0.1".to_owned()], ..Wishes::default() };
-    // Whatever this machine's own contexts are: none is asked for by name.
+    // Selects `local`, so that this machine's own contexts have no effect.
     let wishes = Wishes { context: Some(crate::context::LOCAL.to_owned()), ..wishes };
     let error = wishes.target().unwrap_err().to_string();
     assert!(error.contains("10.0.0.1:7640 asks for credentials"), "{error}");

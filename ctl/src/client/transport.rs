@@ -1,10 +1,11 @@
-//! Calls to whichever controller answers.
+//! Sends calls to any controller that responds, with retries and failover.
 //!
-//! Guarantees: a change goes out under a request id, the same one at every try, so that however often it is sent it
-//! happens once. A call is made again, with another controller if there is one, when its connection breaks or the
-//! controller says that another try may do better; until the request timeout, and only where repeating it cannot do it
-//! twice. So is the first connection, while a controller may yet come: it may be starting again. A controller that is of no cluster is left for the next. A stream that breaks ends with a status that says so
-//! ([`super::goes_on`]); whoever reads it takes it up.
+//! Guarantees: a change carries the same request id in every attempt, so it takes effect once however often it is sent.
+//! A call is retried, on another controller if there is one, when its connection breaks or the controller marks the
+//! error as retryable; retries stop at the request timeout, and happen only where they cannot apply the call twice. The
+//! first connection is retried too while the failure is transient, because the controller may be restarting. A
+//! controller that is in no cluster is skipped. A broken stream fails with a status that marks it as resumable
+//! ([`super::goes_on`]); its reader must resume it.
 
 use std::{
     collections::BTreeSet,
@@ -41,13 +42,13 @@ use super::{
 };
 use crate::error::Error;
 
-/// An endpoint that has not answered by then gets company.
+/// If an endpoint has not connected after this long, the next one is tried in parallel.
 const STAGGER: Duration = Duration::from_millis(200);
-/// Between two tries: the first, and the longest.
+/// The initial and the maximum backoff between attempts.
 const PAUSE: std::ops::RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_secs(1);
-/// After so long without a connection a person is told what is waited for.
+/// After this long without a connection, tell the user what rctl is waiting for.
 const SILENCE: Duration = Duration::from_secs(1);
-/// Of one call; its timeout comes first.
+/// Maximum attempts per call; the request timeout normally expires first.
 const MAX_TRIES: usize = 1_000;
 
 /// Clones share the connection.
@@ -63,11 +64,11 @@ struct Shared {
 #[derive(Default)]
 struct Connection {
     open: Option<Open>,
-    /// Counts connections, so that one that failed is given up once.
+    /// Connection counter, so that a failed connection is dropped only once.
     number: u64,
-    /// The endpoint to begin with.
+    /// Index of the endpoint to try first.
     first: usize,
-    /// Those that are of no cluster.
+    /// Indexes of the endpoints whose controller is in no cluster.
     useless: BTreeSet<usize>,
 }
 
@@ -86,7 +87,7 @@ impl fmt::Debug for Transport {
 }
 
 impl Transport {
-    /// Tries again while a controller may yet come, for as long as `patience` lasts.
+    /// Retries transient failures for up to `patience`.
     pub(super) async fn connect(target: Target, patience: Duration) -> Result<Self, Error> {
         let transport =
             Self(Arc::new(Shared { target, connection: Mutex::default(), said_age: AtomicBool::default() }));
@@ -108,7 +109,7 @@ impl Transport {
     }
 }
 
-/// To a person only: what reads our errors is told in the end.
+/// Prints only on a terminal: a script that reads stderr gets just the final error.
 fn say_waiting(failures: &[Failure], patience: Duration) {
     if io::stderr().is_terminal() {
         let lines: Vec<_> = failures.iter().map(line).collect();
@@ -127,7 +128,7 @@ fn told(failures: &[Failure]) -> Error {
 
 fn line(failure: &Failure) -> String {
     let endpoint = failure.endpoint.to_string();
-    // What the TLS side says names the address already.
+    // TLS errors already contain the address.
     if failure.reason.contains(&endpoint) { failure.reason.clone() } else { format!("{endpoint}: {}", failure.reason) }
 }
 
@@ -145,7 +146,7 @@ impl Shared {
         Ok(open)
     }
 
-    /// The next call tries the endpoint after this one first.
+    /// Drops the connection. The next call starts with the following endpoint.
     async fn give_up(&self, number: u64) {
         let mut connection = self.connection.lock().await;
         if connection.open.as_ref().is_some_and(|open| open.number == number) {
@@ -154,7 +155,7 @@ impl Shared {
         }
     }
 
-    /// Not to be asked again; false when no other is left, and each may be.
+    /// Skips this endpoint from now on. Returns false if no other is left, and then allows all of them again.
     async fn pass_over(&self, open: &Open) -> bool {
         self.give_up(open.number).await;
         let mut connection = self.connection.lock().await;
@@ -166,7 +167,7 @@ impl Shared {
         others
     }
 
-    /// The first endpoint to answer. Each gets a head start over the next.
+    /// Connects to the first endpoint that responds. Each gets a head start over the next.
     async fn race(&self, first: usize, useless: &BTreeSet<usize>) -> Result<(usize, Channel), Vec<Failure>> {
         let endpoints = &self.target.endpoints;
         let order = (0..endpoints.len()).map(|offset| (first + offset) % endpoints.len());
@@ -200,7 +201,7 @@ impl Shared {
             let id = format!("{:032x}", rand::random::<u128>());
             parts.headers.insert(call::REQUEST_ID, HeaderValue::from_str(&id).expect("hexadecimal digits"));
         }
-        // Of agents too: without a leader they are asked at once, by whichever controller this is.
+        // Also for calls to agents: without a leader, the controller that receives the call forwards it immediately.
         if self.target.stale && matches!(kind, Kind::Read | Kind::Overview | Kind::Agents | Kind::Once) {
             parts.headers.insert(call::CONSISTENCY, HeaderValue::from_static(call::STALE));
         }
@@ -244,7 +245,8 @@ impl Shared {
             }
         };
         let answer = open.channel.clone().oneshot(Request::from_parts(parts.clone(), body));
-        // What agents do may take its time, and what this host's controller does; the others only write a line.
+        // Calls to agents and to the local controller can take long, so they have no deadline. The others only write a
+        // log entry.
         let answer = match kind {
             Kind::Agents | Kind::Own => Ok(answer.await),
             _ => timeout_at(deadline, answer).await,
@@ -287,7 +289,7 @@ fn lost(endpoint: &Endpoint, reason: &str) -> Status {
 }
 
 impl Shared {
-    /// The last try to be answered says more than that time ran out during this one.
+    /// On a timeout, reports the previous attempt's error, which is more informative than the timeout itself.
     fn recalled(&self, status: Status, trouble: Option<Result<Response<Body>, Status>>) -> Status {
         let told = trouble.and_then(|outcome| match outcome {
             Ok(response) => Status::from_header_map(response.headers()),
@@ -303,7 +305,7 @@ impl Shared {
         }
     }
 
-    /// Once: how old an answer may be that no leader has confirmed.
+    /// Warns once about the age of a response that no leader has confirmed.
     fn say_age(&self, answer: &HeaderMap) {
         let since = answer.get(call::LEADERLESS_SINCE).and_then(|since| since.to_str().ok()?.parse().ok());
         let Some(since) = since.map(Timestamp) else { return };
@@ -332,7 +334,7 @@ impl tower::Service<Request<Body>> for Transport {
     }
 }
 
-/// An answer whose connection may break.
+/// A response body that reports errors as a lost connection.
 struct Answer {
     body: Body,
     endpoint: Endpoint,

@@ -21,7 +21,7 @@ use crate::{
     render::{self, views::PlanView},
 };
 
-/// A cluster that changes faster than one can plan is told to the user after so many tries.
+/// Maximum number of plans before rctl reports that the cluster keeps changing.
 const MAX_PLANS: usize = 5;
 
 fn load(args: &Files) -> Result<compose::Loaded, Error> {
@@ -33,7 +33,7 @@ fn load(args: &Files) -> Result<compose::Loaded, Error> {
 /// What is to be applied.
 pub(super) enum Wanted {
     File(wire::StackSpec),
-    /// As it was applied before.
+    /// An earlier revision of the stack.
     Earlier(wire::EarlierStack),
 }
 
@@ -57,7 +57,7 @@ pub(super) async fn plan<F>(args: Plan, connect: impl FnOnce() -> F, wishes: &Wi
 where
     F: Future<Output = Result<Client, Error>>,
 {
-    // The file first: its mistakes are told without a controller.
+    // Load the file first, so that its errors are reported without a controller.
     let mut loaded = load(&args.spec.files)?;
     let choices = Choices { unnamed: true, ..Choices::default() };
     build::services(&mut loaded.stack, &loaded.builds, &choices, false, wishes).await?;
@@ -99,7 +99,7 @@ where
     Ok(ending)
 }
 
-/// Applies it as planned, and plans again if the cluster changed in between. `look` sees each plan before it is printed.
+/// Plans and applies, and plans again if the cluster changed in between. `look` sees each plan before it is printed.
 pub(super) async fn carry_out(
     client: &mut Client,
     wanted: &Wanted,
@@ -134,7 +134,7 @@ pub(super) async fn carry_out(
     }
 }
 
-/// Waits until the stack is as it was planned.
+/// Waits until the stack matches the plan.
 pub(super) async fn converged(
     client: &mut Client,
     (version, plan): (Version, StackPlan),

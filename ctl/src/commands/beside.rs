@@ -1,4 +1,5 @@
-//! Files beside the spec that a service mounts, and that the nodes it goes to do not have: a path is all that travels.
+//! Warns about bind mounts of files next to the Compose file that the target nodes lack: only the path is sent to a
+//! node, not the content.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,10 +17,10 @@ use crate::{
     render::style::BUSY,
 };
 
-/// What is to be mounted where: the services by node and path.
+/// Service names by node and bind mount source.
 type Mounted = BTreeMap<String, BTreeMap<String, BTreeSet<String>>>;
 
-/// Warns of what is here and not there. Who cannot be asked has nothing to say.
+/// Warns about paths that exist on this machine but not on the node. If the check fails, there is no warning.
 pub(super) async fn warn(stack: &StackSpec, plan: &StackPlan, folder: &Path, wishes: &Wishes) {
     let mounted = mounted(stack, plan, folder);
     if mounted.is_empty() {
@@ -35,7 +36,7 @@ pub(super) async fn warn(stack: &StackSpec, plan: &StackPlan, folder: &Path, wis
     }
 }
 
-/// Of tasks that are to be made.
+/// The bind mounts of the tasks that the plan creates.
 fn mounted(stack: &StackSpec, plan: &StackPlan, folder: &Path) -> Mounted {
     let mut mounted = Mounted::new();
     for service in &plan.services {
@@ -61,7 +62,7 @@ fn beside<'a>(mount: &'a Mount, folder: &Path) -> Option<&'a Path> {
 }
 
 fn told(mounted: &Mounted, missing: &BTreeMap<String, wire::PathList>) -> Vec<String> {
-    // One warning a path, however many nodes lack it.
+    // One warning per path, however many nodes lack it.
     let mut nodes: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (node, paths) in missing {
         paths.paths.iter().for_each(|path| nodes.entry(path).or_default().push(node));
@@ -84,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_told_once_with_all_who_miss_it() {
+    fn a_path_is_reported_once_with_all_nodes_that_lack_it() {
         let services = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<BTreeSet<_>>();
         let paths = |names: &[&str]| BTreeMap::from([("/home/me/shop/web.conf".to_owned(), services(names))]);
         let mounted = Mounted::from([("vm2".to_owned(), paths(&["web"])), ("vm3".to_owned(), paths(&["api", "web"]))]);

@@ -19,22 +19,22 @@ use crate::{
     error::{Ending, Error},
 };
 
-/// The controller refuses more, for all secrets of a build together.
+/// The controller's limit for all secrets of a build together.
 const MAX_SECRET_BYTES: usize = 1 << 20;
 
-/// What `rctl build` asks for beside what the file says.
+/// Options of `rctl build` that apply on top of the Compose file.
 #[derive(Debug, Default)]
 pub(super) struct Choices {
     pub(super) node: String,
     pub(super) args: BTreeMap<String, String>,
     pub(super) no_cache: bool,
     pub(super) pull: bool,
-    /// Only to see what comes out: images that have these names keep them.
+    /// Build only to learn the image id, without moving any tag.
     pub(super) unnamed: bool,
 }
 
-/// Builds the images of a stack's services, whose specs then name exactly those: a service is replaced if its image
-/// changed, and only then.
+/// Builds the images of a stack's services and pins their specs to the resulting ids, so that a service is replaced
+/// exactly when its image changed.
 pub(super) async fn services(
     stack: &mut StackSpec,
     builds: &Builds,
@@ -80,7 +80,7 @@ pub(super) async fn services(
     Ok(())
 }
 
-/// Those of the Compose file here.
+/// Builds the services of the Compose file in the current directory.
 async fn of_file(args: &Build, wishes: &Wishes) -> Result<Ending, Error> {
     let only_with_folder = !args.tags.is_empty() || args.file.is_some() || args.target.is_some();
     if only_with_folder
@@ -119,7 +119,7 @@ async fn of_file(args: &Build, wishes: &Wishes) -> Result<Ending, Error> {
         if let Some(spec) = loaded.stack.services.get(service) {
             write_out(&format!("built {}\n", spec.task.image))?;
         }
-        // Without `image` it has no name for others.
+        // Without `image`, the service has no name that can be pushed.
         let own = format!("{}-{service}", loaded.stack.name);
         for name in recipe.names.iter().filter(|name| args.push && **name != own) {
             write_out(&registry::send(name.clone(), args.node.clone(), wishes).await?)?;
@@ -134,7 +134,7 @@ pub(super) async fn run(args: Build, wishes: &Wishes) -> Result<Ending, Error> {
     if args.push && recipe.names.is_empty() {
         return Err(Error::Usage("--push needs a name: give it with --tag".to_owned()));
     }
-    // Mistakes in the Dockerfile are told without a controller.
+    // Report errors in the Dockerfile without a controller.
     build::check(&recipe)?;
     let project = match (recipe.names.first(), &recipe.folder) {
         (Some(name), _) => untagged(name).to_owned(),
@@ -167,13 +167,13 @@ pub(super) async fn run(args: Build, wishes: &Wishes) -> Result<Ending, Error> {
     Ok(Ending::Done)
 }
 
-/// As Docker shows ids.
+/// The short form of an id, as in Docker.
 pub(super) fn short(id: &str) -> &str {
     let digits = id.strip_prefix("sha256:").unwrap_or(id);
     digits.get(..12).unwrap_or(digits)
 }
 
-/// Another tag is the same project.
+/// Strips the tag, because all tags of an image belong to the same project.
 fn untagged(name: &str) -> &str {
     match name.rsplit_once(':') {
         Some((name, tag)) if !tag.contains('/') => name,
@@ -222,7 +222,7 @@ fn recipe(args: &Build, folder: &Path) -> Result<Recipe, Error> {
     })
 }
 
-/// From standard input.
+/// Reads the Dockerfile from standard input.
 fn given_dockerfile() -> Result<Dockerfile, Error> {
     let read = input::read_limited(std::io::stdin(), roster_dockerfile::MAX_BYTES);
     let text = read.map_err(|error| Error::io("cannot read the Dockerfile from standard input", error))?;
@@ -271,7 +271,7 @@ fn ulimit(text: &str) -> Result<(String, Ulimit), Error> {
     Ok((name.to_owned(), limit))
 }
 
-/// A name alone has the value that it has here, and is left out where it has none.
+/// A name without a value takes it from the environment, and is omitted if it is unset there.
 fn variables(flag: &str, given: &[String]) -> Result<BTreeMap<String, String>, Error> {
     let mut found = BTreeMap::new();
     for variable in given {
@@ -313,7 +313,7 @@ fn secret(text: &str) -> Result<(String, Vec<u8>), Error> {
             let none = |_| Error::Usage(format!("--secret {text:?}: there is no variable {name}"));
             env::var(name).map_err(none)?.into_bytes()
         }
-        // As Docker: a variable of the same name, else a file.
+        // Like Docker: use the environment variable of that name, or else the file.
         (None, None) => env::var(id).map(String::into_bytes).or_else(|_| read(id))?,
         (Some(_), Some(_)) => return Err(usage()),
     };
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn what_steps_have_around_them_is_read_as_docker_reads_it() {
+    fn hosts_ulimits_and_contexts_are_parsed_as_in_docker() {
         let host = |text: &str| extra_host(text).map(|host| (host.name, host.address));
         assert_eq!(host("db:10.0.0.5").unwrap(), ("db".to_owned(), HostAddress::Ip("10.0.0.5".parse().unwrap())));
         assert_eq!(host("six=[::1]").unwrap(), ("six".to_owned(), HostAddress::Ip("::1".parse().unwrap())));

@@ -1,5 +1,4 @@
-//! `cluster`: what people ask of the controllers as a whole. What only this host's own controller can be told is in
-//! [`host`].
+//! `cluster`: commands for the controllers as a whole. Those that only this host's controller accepts are in [`host`].
 
 mod backup;
 mod host;
@@ -42,7 +41,7 @@ pub(super) async fn run(args: Cluster, wishes: &Wishes) -> Result<Ending, Error>
         }
         Cluster::Remove { controller, sure } => {
             let name = controller.controller;
-            // There is nothing to ask about one that does not exist.
+            // Do not ask for confirmation if the controller does not exist.
             let known = status(&mut client::cluster(wishes).await?).await?.controllers;
             if !known.iter().any(|known| known.name == name || cluster::peer(known.id) == name) {
                 return Err(Error::NotFound(format!(
@@ -61,7 +60,7 @@ pub(super) async fn run(args: Cluster, wishes: &Wishes) -> Result<Ending, Error>
         Cluster::Release => {
             let mut client = client::cluster(wishes).await?;
             let held = status(&mut client).await?.brake.is_some();
-            // Also when it was not on a moment ago: it may be by now.
+            // Release even if the brake (rescheduling pause) was off a moment ago, because it may be on by now.
             client.release_brake(wire::ReleaseBrakeRequest {}).await?;
             write_out(match held {
                 true => "Released: tasks of nodes that are Down now start elsewhere.\n",
@@ -85,7 +84,7 @@ pub(super) async fn status(client: &mut ClusterClient<Transport>) -> Result<wire
     Ok(client.status(wire::ClusterStatusRequest {}).await?.into_inner())
 }
 
-/// What was done, then how things stand.
+/// Prints what was done, then the cluster's status.
 fn done(status: &wire::ClusterStatus, words: &str) -> Result<Ending, Error> {
     write_out(&format!("{words}\n\n"))?;
     show(status, Format::Table)
@@ -98,7 +97,7 @@ fn show(status: &wire::ClusterStatus, format: Format) -> Result<Ending, Error> {
     Ok(Ending::Done)
 }
 
-/// All settings travel together: those that are not named stay as they are.
+/// The request carries all settings, so those that were not specified are sent with their current values.
 async fn set(settings: Vec<Setting>, client: &mut ClusterClient<Transport>) -> Result<Ending, Error> {
     let mut wanted = status(client).await?.settings.unwrap_or_default();
     let micros = |value: Duration| u64::try_from(value.as_micros()).unwrap_or(u64::MAX);

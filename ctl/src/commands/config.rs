@@ -1,4 +1,4 @@
-//! `config`: the resolved file, without a controller.
+//! `config`: prints the resolved Compose file, without a controller.
 
 use std::collections::BTreeSet;
 

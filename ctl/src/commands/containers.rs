@@ -1,4 +1,4 @@
-//! What is done with containers that run.
+//! Commands that act on running containers.
 
 pub(super) mod commit;
 pub(super) mod files;
@@ -19,7 +19,7 @@ use crate::{
     render::usage::escaped_lines,
 };
 
-/// Tells who was sent the signal, then who was not.
+/// Prints the tasks that got the signal, then the failures.
 pub(super) async fn kill(args: Kill, wishes: &Wishes) -> Result<Ending, Error> {
     let (mut containers, _) = client::containers(wishes).await?;
     let request = wire::KillRequest { targets: args.targets, signal: args.signal };
@@ -27,7 +27,7 @@ pub(super) async fn kill(args: Kill, wishes: &Wishes) -> Result<Ending, Error> {
     tell(&answer.tasks, &answer.failures)
 }
 
-/// Tells who is so now, then who is not.
+/// Prints the tasks that are now in the requested state, then the failures.
 pub(super) async fn set_paused(targets: Vec<String>, paused: bool, wishes: &Wishes) -> Result<Ending, Error> {
     let (mut containers, _) = client::containers(wishes).await?;
     let answer = containers.set_paused(wire::SetPausedRequest { targets, paused }).await?.into_inner();

@@ -58,7 +58,7 @@ struct ContextView {
     role: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires: Option<String>,
-    /// Why the credentials are of no use.
+    /// Why the credentials are unusable.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<String>,
     #[serde(skip)]
@@ -102,7 +102,7 @@ impl ContextView {
     }
 }
 
-/// When the context that is in use is not the one that is spoken to.
+/// Warns if an environment variable overrides the current context.
 fn warn(variables: &Variables, in_use: &str) {
     if let Some(warning) = variables.overruling(in_use) {
         anstream::eprintln!("{}", render::problem(&format!("warning: {warning}")));
@@ -191,7 +191,7 @@ async fn set(
     write_out(&table(&[view]).render())
 }
 
-/// The controllers' present addresses, and a certificate of today.
+/// Fetches the controllers' current addresses and renews the certificate.
 async fn refresh(name: &str, wishes: Wishes) -> Result<(), Error> {
     let wishes = Wishes { context: Some(name.to_owned()), endpoints: Vec::new(), credentials: None, ..wishes };
     let status = cluster::status(&mut client::cluster(&wishes).await?).await?;

@@ -1,4 +1,4 @@
-//! Waiting until the cluster is as wanted, showing how it gets there, and saying why when it does not.
+//! Waits until the cluster converges, shows progress, and explains why if it does not.
 
 mod held;
 mod settling;
@@ -29,15 +29,15 @@ use crate::{
     render::{list, progress::Progress, rollout, style::GOOD, table::clean},
 };
 
-/// Of each task that is not up, when the wait ends in vain.
+/// Log lines shown for each task that is not up when the wait fails.
 const LAST_LINES: u64 = 10;
-/// Tasks whose trouble is told in full.
+/// Maximum number of tasks whose problems are explained in full.
 const TASKS_TOLD: usize = 3;
 
-/// What is waited for.
+/// The state to wait for.
 #[derive(Debug)]
 pub(super) struct Goal {
-    /// Views older than the change say nothing about it.
+    /// The version of the change. Older views are ignored.
     pub version: Version,
     pub services: BTreeSet<ServiceId>,
     pub gone: BTreeSet<ServiceId>,
@@ -50,7 +50,8 @@ struct Seen {
 }
 
 impl Seen {
-    /// It is a job, or others wait for it to complete, and it has not ended: that it runs says nothing about its result.
+    /// Whether a job, or a service that others wait on to complete, is still running, so that its result is not known
+    /// yet.
     fn is_still_running(&self, view: &ServiceView) -> bool {
         let awaits_it = |other: &ServiceView| {
             let dependency = other.spec.depends_on.get(&view.id.name).filter(|_| other.id.stack == view.id.stack);
@@ -62,13 +63,13 @@ impl Seen {
 
 enum Verdict {
     Reached,
-    /// It cannot get there by itself.
+    /// The goal cannot be reached without intervention.
     Stuck,
-    /// An update failed and was taken back.
+    /// An update failed and was rolled back automatically.
     RolledBack,
-    /// Somebody took it back.
+    /// A user undid the update.
     Undone,
-    /// Somebody paused it.
+    /// A user paused the update.
     Paused,
     NotYet,
 }
@@ -79,7 +80,7 @@ impl Goal {
             return Verdict::NotYet;
         }
         let present = |id: &ServiceId| seen.services.iter().find(|view| view.id == *id);
-        // How a job's last run ended says nothing about this change.
+        // The result of a job's earlier run is irrelevant to this change.
         let ran_before = |view: &ServiceView| view.runs.is_some() && view.spec_version < self.version;
         let rests = |view: &ServiceView| {
             let is_done = view.converged && !seen.is_still_running(view);
@@ -100,7 +101,7 @@ impl Goal {
             .iter()
             .any(|view| self.services.contains(&view.id) && !ran_before(view) && list::has_failed_for_good(view))
         {
-            // Of a service that is to go, a replica that had failed before is no matter.
+            // An earlier failure does not matter in a service that is being removed.
             Verdict::Stuck
         } else if seen
             .tasks
@@ -114,7 +115,7 @@ impl Goal {
         }
     }
 
-    /// Since the change.
+    /// The services that were rolled back since the change.
     fn rolled_back<'s>(&'s self, seen: &'s Seen) -> impl Iterator<Item = (&'s ServiceView, &'s RolledBack)> {
         let back = |view: &'s ServiceView| Some((view, view.rolled_back.as_ref()?));
         let ours = |(view, back): &(&ServiceView, &RolledBack)| {
@@ -123,7 +124,7 @@ impl Goal {
         seen.services.iter().filter_map(back).filter(ours)
     }
 
-    /// Since the change, of which it may be the last.
+    /// The services whose update was undone after the change. The change itself may be an undo, which does not count.
     fn undone<'s>(&'s self, seen: &'s Seen) -> impl Iterator<Item = (&'s ServiceView, &'s Undone)> {
         let back = |view: &'s ServiceView| Some((view, view.undone.as_ref()?));
         let ours =
@@ -135,7 +136,7 @@ impl Goal {
         self.services.contains(id) || self.gone.contains(id)
     }
 
-    /// The narrowest filter that shows all of it.
+    /// The narrowest filter that covers all of the goal's services.
     fn filter(&self) -> wire::Filter {
         let stacks: BTreeSet<_> = self.services.iter().chain(&self.gone).map(|id| &id.stack).collect();
         match stacks.into_iter().collect::<Vec<_>>()[..] {
@@ -203,7 +204,7 @@ pub(super) async fn wait(
     }
 }
 
-/// All must be up by the deadline. Then it is watched until it has settled, for that may come later.
+/// All replicas must be up by the deadline. The settle time that follows may extend past it.
 async fn watch(
     mut client: Client,
     goal: &Goal,
@@ -236,7 +237,7 @@ async fn watch(
                             "the controller closed the connection; the change is applied, and `rctl ps` shows its progress".into(),
                         ));
                     }
-                    // Another controller goes on where this one left off.
+                    // Resume the watch at the same version, possibly on another controller.
                     Err(status) => {
                         let again = async {
                             patience.broke(status).await?;
@@ -268,7 +269,7 @@ async fn watch(
                     Verdict::Reached => Some(over),
                 };
             }
-            // Durations on the screen go on counting while nothing else happens.
+            // Keep the durations on the screen counting while nothing else happens.
             _ = tick.tick() => {}
         }
         let left =
@@ -281,7 +282,7 @@ async fn watch(
     }
 }
 
-/// `None`: what was to go has gone before it could be watched.
+/// Starts the watch. `None`: the services to be removed were already gone.
 async fn begin(client: &mut Client, goal: &Goal, after: u64) -> Result<Option<Versions>, Error> {
     let request = wire::WatchRequest { filter: Some(goal.filter()), after };
     match client.watch(request).await {
@@ -314,7 +315,7 @@ fn reached(goal: &Goal, seen: &Seen, took: Duration) -> String {
     format!("{GOOD}Done{GOOD:#} in {}: {}.", Brief(took), parts.join(", "))
 }
 
-/// The last update counts, whenever it was.
+/// Fails if the last update was rolled back, however long ago.
 pub(super) async fn refuse_rolled_back(
     client: &mut Client,
     services: BTreeSet<ServiceId>,
@@ -328,7 +329,7 @@ pub(super) async fn refuse_rolled_back(
     }
 }
 
-/// Which services have their earlier spec again, for which task, and the last it said.
+/// Lists the services that were rolled back, the task that caused it, and its last log lines.
 async fn went_back(client: &mut Client, goal: &Goal, seen: &Seen) -> String {
     let mut out = "the update failed and was rolled back:\n".to_owned();
     for (view, back) in goal.rolled_back(seen) {
@@ -343,7 +344,7 @@ async fn went_back(client: &mut Client, goal: &Goal, seen: &Seen) -> String {
     out
 }
 
-/// Which task, why, and the last it said.
+/// Lists the tasks that are not up, with their causes and last log lines.
 async fn explain(client: &mut Client, goal: &Goal, seen: &Seen, verdict: &Verdict, timeout: Duration) -> String {
     let mut out = match verdict {
         Verdict::Stuck if !seen.services.iter().any(list::has_failed_for_good) => {
@@ -369,7 +370,7 @@ async fn explain(client: &mut Client, goal: &Goal, seen: &Seen, verdict: &Verdic
         if let Some(cause) = previous_failure(client, task).await {
             let _ = writeln!(out, "    the previous attempt failed: {}", clean(&list::cause(&cause, now())));
         }
-        // A task that waits has said nothing; the one before it in the slot may have.
+        // A waiting task has no output, but its predecessor in the slot may have.
         let spoke = task.status.started.map(|_| &task.id).or(task.replaces.as_ref()).unwrap_or(&task.id);
         for line in last_lines(client, spoke.as_str()).await {
             let _ = writeln!(out, "    | {}", clean(&String::from_utf8_lossy(&line.line)));
@@ -396,7 +397,7 @@ async fn explain(client: &mut Client, goal: &Goal, seen: &Seen, verdict: &Verdic
     out
 }
 
-/// Docker Compose does not restart a service without `restart`, so its files leave that out of one-shot services.
+/// Docker Compose does not restart a service without `restart`, so Compose files often omit it for one-shot services.
 fn keeps_completing(view: &ServiceView, waiting: &[&Task]) -> bool {
     let completed = |cause: &Cause| match cause {
         Cause::Backoff { last, .. } => **last == Cause::Exited { code: 0 },
@@ -407,7 +408,8 @@ fn keeps_completing(view: &ServiceView, waiting: &[&Task]) -> bool {
         && tasks.any(|task| task.status.cause.as_ref().is_some_and(completed))
 }
 
-/// The tasks that keep their services from being as wanted: first those that ended, then those that say why they wait.
+/// The tasks that keep their services from converging: first those that exited, then those that are waiting with a
+/// known cause.
 fn in_the_way(seen: &Seen) -> Vec<&Task> {
     let unfinished: BTreeSet<_> = seen.services.iter().filter(|view| !view.converged).map(|view| &view.id).collect();
     let mut tasks: Vec<_> =
@@ -416,8 +418,8 @@ fn in_the_way(seen: &Seen) -> Vec<&Task> {
     tasks
 }
 
-/// Why the task that this one replaced failed, unless this one's own cause says so. It only adds to an explanation, so
-/// a failed request is ignored.
+/// Why this task's predecessor failed, unless the task's own cause includes that. This only adds detail, so a failed
+/// request is ignored.
 async fn previous_failure(client: &Client, task: &Task) -> Option<Cause> {
     let is_told = matches!(task.status.cause, Some(Cause::Backoff { .. } | Cause::GaveUp { .. }));
     let previous = task.replaces.as_ref().filter(|_| task.attempt > 0 && !is_told)?;
@@ -426,7 +428,7 @@ async fn previous_failure(client: &Client, task: &Task) -> Option<Cause> {
     tasks.into_iter().find(|task| task.id == *previous)?.status.cause
 }
 
-/// The end of a task's log. It only adds to an explanation, so what cannot be read is left out.
+/// The tail of a task's log. This only adds detail, so read errors are ignored.
 async fn last_lines(client: &mut Client, task: &str) -> Vec<LogLine> {
     let request = wire::LogsRequest {
         filter: Some(target::by_task(task)),

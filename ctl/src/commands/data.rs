@@ -1,4 +1,4 @@
-//! Warnings of a plan about data: those of the controller, and those that only the images can tell.
+//! Warnings about data at risk in a plan: those from the controller, and those that require inspecting the images.
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
@@ -16,14 +16,14 @@ use crate::{
     render::{style::BUSY, table::clean},
 };
 
-/// A node that has just failed must not hold up an apply for the sake of a warning.
+/// A node that has just failed must not delay an apply just for a warning.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) fn is_changed(service: &ServicePlan) -> bool {
     matches!(service.action, ServiceAction::Create | ServiceAction::Update)
 }
 
-/// Prints the warnings of the wanted services. Returns the services whose images no node has yet.
+/// Prints the warnings of the services that `wanted` selects. Returns the services whose images no node has yet.
 pub(super) async fn warn<'a>(
     stack: &StackSpec,
     plan: &'a StackPlan,
@@ -90,7 +90,7 @@ fn risk(task: &TaskSpec, service: &ServicePlan, path: &str) -> Option<String> {
         Some(mount) if mount.target() == Path::new(path) => return None,
         Some(Mount::Volume { name: Some(name), .. }) => format!("volume {name}"),
         Some(Mount::Bind { source, read_only: false, .. }) => source.display().to_string(),
-        // The controller has said it, or the replica stays on its node anyway.
+        // The controller has already warned, or the replica stays on its node anyway.
         _ if !service.warnings.is_empty() || !service.volumes.is_empty() || is_global => return None,
         _ => {
             return Some(format!(

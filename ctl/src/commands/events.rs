@@ -18,7 +18,7 @@ use crate::{
     render::{Format, filter, list, views::EventView},
 };
 
-/// Of what happened before it is followed, as with `journalctl -f`.
+/// Number of past events shown before following, as in `journalctl -f`.
 const EARLIER: usize = 10;
 
 pub(super) async fn run(mut args: Events, client: &mut Client) -> Result<Ending, Error> {
@@ -34,14 +34,14 @@ pub(super) async fn run(mut args: Events, client: &mut Client) -> Result<Ending,
     filter::chosen(&args.filter, &[document(&BTreeMap::<String, String>::new())]).map_err(Error::Usage)?;
     args.follow &= span.until.is_none_or(|until| until > now.0);
     let over = span.until.filter(|_| args.follow).map(|until| Duration::from_micros(until - now.0));
-    // What there is already ends, so that its last events can be told from the others. Programs that read JSON or YAML
-    // get all of it, for some build their state from it.
+    // Fetch past events in a separate, finite stream, so that the last few can be picked out. JSON and YAML get all of
+    // them, because some programs build their state from them.
     let for_people = matches!(args.output.output, Format::Table | Format::Wide);
     let earlier = (args.follow && args.since.is_none() && for_people).then(VecDeque::new);
     let follow_at_once = args.follow && earlier.is_none();
     let readings = args.target.as_deref().map_or_else(|| vec![wire::Filter::default()], target::readings_and_nodes);
     let mut told = Told::new(args.since);
-    // The first version is a cluster's beginning: before it there is nothing to be missed.
+    // Version 0 is the start of the cluster, so no earlier event can be missed.
     let everything = args.since == Some(Since::Place { version: 0, number: 0 });
     let (after, since) = if everything { (None, Some(0)) } else { (told.resume(), span.since) };
     let (filter, answer) = target::first_that_exists(readings, |filter| {
@@ -72,18 +72,19 @@ async fn after_time(time: Option<Duration>) {
     }
 }
 
-/// Which events are wanted, in microseconds since 1970.
+/// The requested time range, in microseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug)]
 struct Span {
     since: Option<u64>,
     until: Option<u64>,
 }
 
-/// Up to where events have come: a version can have several.
+/// The position of the last event received. One version can have several events.
 #[derive(Debug, Default)]
 struct Told {
     last: (u64, u32),
-    /// Of the stream as it is now: earlier controllers do not number their events, but begin with a version's first.
+    /// The position in the current stream. Older controllers do not number their events, but always start at a
+    /// version's first.
     counted: (u64, u32),
 }
 
@@ -95,18 +96,18 @@ impl Told {
         }
     }
 
-    /// From which version to ask on.
+    /// The version after which to resume.
     fn resume(&mut self) -> Option<u64> {
         self.counted = (0, 0);
         match self.last {
             (0, _) => None,
-            // All of it is known.
+            // All events of this version were received.
             (version, u32::MAX) => Some(version),
             (version, _) => Some(version - 1),
         }
     }
 
-    /// The event's place, if it is news: the next of the stream.
+    /// Counts the stream's next event and returns its position, unless it was already received.
     fn place_of(&mut self, event: &wire::Event) -> Option<(u64, u32)> {
         let number = if self.counted.0 == event.version { self.counted.1 + 1 } else { 1 };
         self.counted = (event.version, number);
@@ -118,7 +119,7 @@ impl Told {
     }
 }
 
-/// An event and where to go on behind it.
+/// An event with its position, for resuming after it.
 #[derive(Debug)]
 struct Placed {
     event: Event,
@@ -129,7 +130,7 @@ struct Placed {
 struct PlacedView {
     #[serde(flatten)]
     event: EventView,
-    /// For `--since`: what follows this event.
+    /// Pass this to `--since` to get the events after this one.
     cursor: String,
 }
 
@@ -140,7 +141,7 @@ impl From<&Placed> for PlacedView {
     }
 }
 
-/// With `earlier`, the stream holds what there is already: the last of it is printed, then what follows.
+/// With `earlier`, the stream holds only past events: prints the last few of them, then follows new ones.
 async fn follow(
     mut client: Client,
     args: Events,
@@ -151,7 +152,7 @@ async fn follow(
     mut stream: tonic::Streaming<wire::Event>,
 ) -> Result<(), Error> {
     let mut patience = Patience::default();
-    // What is kept comes again from its beginning.
+    // Set while the retained events are being requested again from the start.
     let mut anew = false;
     loop {
         let mut broken = match stream.message().await {
@@ -200,7 +201,7 @@ async fn follow(
                 }
             };
             let follow = args.follow && earlier.is_none();
-            // Also those that are packed, when there is no version to go on from.
+            // Without a version to resume from, `since` also includes the compressed older events.
             let since = after.is_none().then_some(span.since).flatten().or(anew.then_some(0));
             let request = wire::EventsRequest { follow, filter: Some(filter.clone()), after, since };
             match client.events(request).await {
@@ -211,7 +212,7 @@ async fn follow(
     }
 }
 
-/// With every field that an event can have, for filters and templates.
+/// The event as JSON with every possible field present, for filters and templates.
 fn document(view: &impl Serialize) -> Value {
     const FIELDS: [&str; 12] = [
         "at",
@@ -239,7 +240,8 @@ fn is_wanted(args: &Events, event: &Placed) -> Result<bool, Error> {
     filter::chosen(&args.filter, &[document]).map(|chosen| chosen == [true]).map_err(Error::Usage)
 }
 
-/// A stream has no end to close a JSON list with: one document a line, or one YAML document after the other.
+/// A stream may never end, so a JSON list cannot be used: prints one JSON document per line, or a sequence of YAML
+/// documents.
 fn print(args: &Events, event: &Placed) -> Result<(), Error> {
     let view = PlacedView::from(event);
     if args.shape.format.is_some() {
@@ -257,7 +259,7 @@ fn print(args: &Events, event: &Placed) -> Result<(), Error> {
 mod tests {
     use super::*;
 
-    /// As a controller sends them, numbered or not.
+    /// Events as a controller sends them, with or without numbers.
     fn stream(versions: &[u64], after: Option<u64>, numbered: bool) -> Vec<wire::Event> {
         let mut numbers = BTreeMap::<u64, u32>::new();
         let number = |version: &u64| {
@@ -287,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_back_with_a_place_gets_what_follows_it() {
+    fn a_cursor_resumes_after_its_event() {
         for (place, rest) in [("3.2", 5), ("3.3", 4), ("3", 4), ("5.1", 3), ("8.1", 2), ("9", 0)] {
             let mut told = Told::new(Some(place.parse().unwrap()));
             let after = told.resume();
@@ -296,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_gap_what_is_kept_comes_once() {
+    fn retained_events_are_not_repeated_after_a_gap() {
         let mut told = Told::default();
         assert_eq!(news(&mut told, &stream(&[3, 5, 8], None, true)).len(), 3);
         told.counted = (0, 0);

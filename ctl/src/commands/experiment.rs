@@ -1,7 +1,7 @@
-//! `experiment`: measures what a service carries, run by run, and reports it.
+//! `experiment`: measures the throughput of a service over several runs, and writes a report.
 //!
-//! rctl drives, and the folder with the results is its whole memory: nothing of an experiment is in the controllers but
-//! the stack of the run that goes on.
+//! rctl drives the experiment and keeps all its state in the results directory. The controllers know only the stack of
+//! the current run.
 
 mod cells;
 mod driver;
@@ -61,7 +61,7 @@ fn refused(error: FolderError) -> Error {
     Error::Refused(error.to_string())
 }
 
-/// All that the files say, which is checked before a controller is asked.
+/// The content of the experiment and Compose files, validated before a controller is contacted.
 struct Plan {
     name: String,
     definition: Definition,
@@ -83,7 +83,7 @@ impl Plan {
         Ok(Self { name, definition, stack, cells, pace, folder })
     }
 
-    /// None: the user's own generator asks.
+    /// The HTTP load; `None` if the user's own generator sends the requests.
     fn http(&self) -> Option<&Http> {
         match &self.definition.load {
             Load::Http(http) => Some(http),
@@ -113,27 +113,27 @@ impl Plan {
             limit: self.http().and_then(|http| http.limit.clone()),
             repetitions: self.pace.repetitions,
             quick: args.quick,
-            // What is continued keeps the order that it began with.
+            // A resumed experiment keeps its seed, and so its order of runs.
             seed: Folder::read(&self.folder).map_or_else(|_| rand::random(), |(before, _)| before.seed),
             environment: nodes.environment(),
         })
     }
 
-    /// Every run there is to be.
+    /// All runs of the experiment.
     fn runs(&self, seed: u64) -> Vec<Planned> {
         let cells: Vec<Cell> = self.cells.stacks.iter().map(|(cell, ..)| cell.clone()).collect();
         let with_faults = !self.definition.faults.is_empty();
         roster_experiment::runs(&cells, self.kind(), self.pace.repetitions, with_faults, seed)
     }
 
-    /// About how long it takes.
+    /// The estimated duration of a run.
     fn time_of(&self, run: &Planned) -> Duration {
         let rates = self.http().map_or(0, |http| http.rates.len());
         self.pace.of(run.kind, u32::try_from(rates).unwrap_or(u32::MAX))
     }
 }
 
-/// `shop` of `dir/shop.experiment.yaml`
+/// The experiment's name: `shop` for `dir/shop.experiment.yaml`.
 fn name(file: &Path) -> String {
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     name.split('.').find(|part| !part.is_empty()).unwrap_or("experiment").to_owned()
@@ -151,7 +151,7 @@ fn pace(definition: &Definition, quick: bool) -> Pace {
     }
 }
 
-/// What repeats it, in another folder of that name.
+/// The command that repeats the experiment, given a fresh results directory of the same name.
 fn command(args: &RunExperiment, folder: &Path) -> String {
     let quick = if args.quick { " --quick" } else { "" };
     let [file, folder] = [&args.file, folder].map(|path| compose::quoted_word(&path.to_string_lossy()));
@@ -174,7 +174,7 @@ async fn measure(args: &RunExperiment, wishes: &Wishes) -> Result<Ending, Error>
     let Definition { load, faults, .. } = &plan.definition;
     let mut driver = Driver { client, wishes, experiment: &experiment, load, faults, pace: plan.pace };
     if !left.is_empty() {
-        // Of an experiment whose rctl died.
+        // Remove any stack left by an rctl that was killed during the experiment.
         driver.clear(plan.stack.as_str()).await?;
     }
     for next in left {
@@ -190,7 +190,7 @@ async fn measure(args: &RunExperiment, wishes: &Wishes) -> Result<Ending, Error>
             Ok(run) => run,
             Err(error) => {
                 progress.erase();
-                // What went wrong matters more than what is left of it, which the next run removes.
+                // The original error matters more than a leftover stack, which the next run removes.
                 if let Err(left) = driver.clear(plan.stack.as_str()).await {
                     anstream::eprintln!("the stack {} could not be removed: {left}", plan.stack);
                 }
@@ -206,7 +206,7 @@ async fn measure(args: &RunExperiment, wishes: &Wishes) -> Result<Ending, Error>
     report::tell(&experiment, &runs, &folder.publish().map_err(refused)?)
 }
 
-/// None: Ctrl-C came first. It is looked for first, so that nothing that waits within says something else about it.
+/// Returns `None` on Ctrl-C. The signal is polled first, so that a nested wait does not print its own message about it.
 async fn interruptible<T>(work: impl Future<Output = T>) -> Result<Option<T>, Error> {
     tokio::select! {
         biased;
@@ -218,7 +218,7 @@ async fn interruptible<T>(work: impl Future<Output = T>) -> Result<Option<T>, Er
     }
 }
 
-/// The images of the services that are built, and the generators beside them.
+/// Builds the services' images, and adds the load generators to each stack.
 async fn provide(plan: &mut Plan, client: &mut Client, nodes: &Nodes, wishes: &Wishes) -> Result<(), Error> {
     let from = plan.definition.from.as_ref();
     let generators = match &plan.definition.load {
@@ -248,7 +248,7 @@ fn announced(plan: &Plan, left: &[&Planned], all: usize, nodes: &Nodes) -> Strin
     }
 }
 
-/// What a run found, in a few words.
+/// A short summary of a run's result.
 fn result(run: &Run) -> String {
     match (run.kind, run.capacity) {
         (Kind::Capacity, Some(capacity)) => format!("{capacity:.0} requests a second"),

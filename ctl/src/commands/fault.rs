@@ -1,4 +1,4 @@
-//! `fault`: what people make the cluster suffer.
+//! `fault`: fault injection.
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ pub(super) async fn run(args: cli::Fault, wishes: &Wishes) -> Result<Ending, Err
     Ok(Ending::Done)
 }
 
-/// What has begun, or is about to, with its end.
+/// Injects a fault and returns it with its expiry time. It may not have taken effect yet.
 pub(super) async fn begin(faults: &mut Faults, wanted: Wanted, lasting: Lasting) -> Result<Fault, Error> {
     let lasts = u64::try_from(lasting.lasts.as_micros()).unwrap_or(u64::MAX);
     let request = wire::BeginFaultRequest { fault: Some(wanted), lasts, long: lasting.long };
@@ -78,7 +78,7 @@ async fn end(args: EndFaults, faults: &mut Faults) -> Result<Ending, Error> {
     }
 }
 
-/// A controller of an earlier release has no such service.
+/// Explains the error from a controller of an earlier release, which lacks the service.
 fn explained(status: tonic::Status) -> Error {
     match status.code() {
         tonic::Code::Unimplemented => {
@@ -88,7 +88,7 @@ fn explained(status: tonic::Status) -> Error {
     }
 }
 
-/// Beside a listing for people: what may explain it.
+/// After a table, warns about active faults, which may explain its content.
 pub(super) fn warn(listing: &Listing, faults: Vec<wire::Fault>) -> Result<(), Error> {
     if listing.is_for_people() {
         let faults: Vec<Fault> = all(faults)?;

@@ -1,5 +1,4 @@
-//! Files that a command writes whole or not at all: under another name at first, which then takes the place of whatever
-//! has theirs.
+//! Output files that are replaced atomically: written under a temporary name, then renamed over the target.
 
 use std::{
     fs, io,
@@ -8,8 +7,8 @@ use std::{
 
 use crate::error::Error;
 
-/// The file that is meant by `path`: what a link leads to. A device or a pipe would not be written to, but replaced:
-/// `instead` says what to do then.
+/// Resolves symlinks in `path`. Rejects a device or a pipe, which the rename would replace instead of writing to it;
+/// `instead` is the advice for that case.
 pub(super) fn meant(path: &Path, instead: &str) -> Result<PathBuf, Error> {
     let failed = |error| Error::io(format!("cannot write {}", path.display()), error);
     match fs::metadata(path) {
@@ -30,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_file_is_not_replaced_and_links_are_followed() {
+    fn special_files_are_rejected_and_symlinks_are_followed() {
         let folder = tempfile::tempdir().unwrap();
         let at = |name: &str| folder.path().join(name);
         fs::write(at("file"), "").unwrap();

@@ -1,4 +1,4 @@
-//! Streams that are followed over the loss of the controller they come from.
+//! Backoff for resuming a stream after its controller is lost.
 
 use std::time::Duration;
 
@@ -7,11 +7,11 @@ use tonic::Status;
 
 use crate::{client, error::Error};
 
-/// How long to look for a controller that takes the stream up; an election is over long before.
+/// How long to retry before giving up on the stream; a leader election takes far less.
 const GIVE_UP: Duration = Duration::from_secs(60);
 const PAUSE: std::ops::RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_secs(1);
 
-/// How long a stream has been broken.
+/// How long a stream has been broken, and the current backoff.
 #[derive(Debug, Default)]
 pub(super) struct Patience {
     since: Option<Instant>,
@@ -19,12 +19,12 @@ pub(super) struct Patience {
 }
 
 impl Patience {
-    /// Something came.
+    /// Resets the backoff after a message was received.
     pub(super) fn renew(&mut self) {
         *self = Self::default();
     }
 
-    /// A moment, when the stream broke in a way that another controller may mend; else why it ended.
+    /// Sleeps for the backoff if another controller may be able to resume the stream; otherwise returns the error.
     pub(super) async fn broke(&mut self, status: Status) -> Result<(), Error> {
         let since = *self.since.get_or_insert_with(Instant::now);
         if !client::goes_on(&status) || since.elapsed() > GIVE_UP {

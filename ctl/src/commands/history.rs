@@ -1,4 +1,4 @@
-//! `history`, `diff` of revisions, and `rollback`: what was applied, and going back to it.
+//! `history`, `diff` of revisions, and `rollback`.
 
 use std::collections::BTreeSet;
 
@@ -61,7 +61,7 @@ pub(super) async fn diff(args: Diff, client: &mut Client) -> Result<Ending, Erro
     Ok(Ending::Done)
 }
 
-/// The one that there is.
+/// The name of the only stack; an error unless there is exactly one.
 async fn only_stack(client: &mut Client, typed: &str) -> Result<String, Error> {
     let services: Vec<ServiceView> = all(client::services(client, Default::default()).await?.services)?;
     let mut stacks: BTreeSet<String> = services.iter().map(|view| view.id.stack.to_string()).collect();

@@ -24,7 +24,7 @@ use crate::{
     render::{self, list, style::BUSY, views::ImageView},
 };
 
-/// Well below gRPC's 4 MiB message limit, large enough not to matter.
+/// Well below gRPC's 4 MiB message limit, and large enough that the overhead is negligible.
 const CHUNK: usize = 256 << 10;
 
 pub(super) async fn run(args: Image, client: &mut Client, wishes: &Wishes) -> Result<Ending, Error> {
@@ -68,7 +68,7 @@ pub(super) async fn run(args: Image, client: &mut Client, wishes: &Wishes) -> Re
     Ok(Ending::Done)
 }
 
-/// As with Docker, an image that is refused does not keep the others from being removed.
+/// As in Docker, a failure to remove one image does not stop the others from being removed.
 async fn remove(references: Vec<String>, nodes: &[String], client: &mut Client) -> Result<(), Error> {
     let mut failure = None;
     for reference in references {
@@ -90,7 +90,7 @@ async fn remove(references: Vec<String>, nodes: &[String], client: &mut Client) 
     failure.map_or(Ok(()), Err)
 }
 
-/// An archive of an image, or of files that become one.
+/// Uploads an image archive, or with `import` a filesystem archive.
 async fn load(
     file: &Path,
     nodes: Vec<String>,
@@ -106,7 +106,7 @@ async fn load(
         true => client.import_image(parts).await.map_err(|status| unknown(status, "make images of files")),
         false => client.load_image(parts).await.map_err(Error::from),
     };
-    // Why the archive could not be read matters more than what the controller made of its end.
+    // A read error matters more than the controller's complaint about the truncated archive.
     if let Ok(error) = failure.await {
         return Err(Error::io(format!("cannot read {}", file.display()), error));
     }
@@ -116,7 +116,7 @@ async fn load(
     tell_of_others(&images, &answer.problems, client).await
 }
 
-/// Says what becomes of the nodes that do not have it, and what went wrong.
+/// Prints any problems, and how the nodes without the image will get it.
 pub(super) async fn tell_of_others(
     images: &[ImageInfo],
     problems: &[String],
@@ -140,7 +140,7 @@ pub(super) fn warn_of(problems: &[String]) {
     problems.iter().for_each(|problem| anstream::eprintln!("{BUSY}warning:{BUSY:#} {problem}"));
 }
 
-/// They are not told what the names mean now.
+/// The warning for unreachable nodes, which do not learn about the moved tags.
 fn words_for_those_away(away: &[&Node], images: &[ImageInfo]) -> String {
     let names: Vec<&str> = away.iter().map(|node| node.id.as_str()).collect();
     let (they, go, are) = if names.len() == 1 { ("it", "goes", "it is") } else { ("they", "go", "they are") };
@@ -176,7 +176,7 @@ pub(super) async fn open(file: &Path) -> Result<Box<dyn AsyncRead + Send + Unpin
 
 type Failure = tokio::sync::oneshot::Receiver<std::io::Error>;
 
-/// The header, then the archive. A read error ends the stream early and comes out at the side.
+/// Streams the header, then the archive. A read error ends the stream early and is sent to the returned receiver.
 pub(super) fn pieces<M: Send + 'static>(
     archive: Box<dyn AsyncRead + Send + Unpin>,
     header: M,
@@ -189,7 +189,7 @@ pub(super) fn pieces<M: Send + 'static>(
             Ok(piece) => Some(data(piece)),
             Err(error) => {
                 if let Some(tell) = tell.take() {
-                    // Nobody listens any more only when the call has failed already.
+                    // Fails only if the call has already failed.
                     let _ = tell.send(error);
                 }
                 None

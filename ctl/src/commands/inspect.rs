@@ -1,4 +1,4 @@
-//! `inspect`: what a name stands for, in full.
+//! `inspect`: details of a service, a task or a node.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +46,7 @@ struct NodeDocument {
     tasks: Vec<TaskView>,
 }
 
-/// How it is printed.
+/// The output options.
 #[derive(Clone, Copy)]
 pub(super) struct How<'a> {
     pub(super) format: Format,
@@ -110,7 +110,7 @@ pub(super) async fn run(args: Inspect, client: &mut Client) -> Result<Ending, Er
     }
 }
 
-/// Always the whole stack, for `apply` removes the services that a file leaves out.
+/// Always prints the whole stack, because `apply --prune` removes the services that a file omits.
 pub(super) async fn compose_file(name: &str, wishes: &Wishes) -> Result<Ending, Error> {
     let client = &mut client::control(wishes).await?;
     let mut stack = name.to_owned();
@@ -125,11 +125,11 @@ pub(super) async fn compose_file(name: &str, wishes: &Wishes) -> Result<Ending, 
     let services = found.ok_or_else(|| {
         Error::NotFound(format!("there is no stack or service {name:?}: `rctl services` lists what there is"))
     })?;
-    // What `rctl run` added ends by itself.
+    // Omit the one-off tasks of `rctl run`, which exit on their own.
     let kept = services.iter().filter(|view| view.one_off.is_none());
     let kept: Vec<_> = kept.map(|view| (view.id.name.as_str(), &view.spec)).collect();
     let used = kept.iter().flat_map(|(_, spec)| spec.task.volumes()).map(ToString::to_string).collect::<Vec<_>>();
-    // An older controller knows neither.
+    // Ask for volumes and networks only if they are used, because older controllers support neither.
     let volumes = match used.is_empty() {
         true => Vec::new(),
         false => volume::listed(&mut client::volumes(wishes).await?, used, false).await?,
@@ -149,7 +149,7 @@ async fn own_networks(client: &Networks, stack: &str) -> Result<BTreeMap<Network
     Ok(own.map(|network| (network.name, network.spec)).collect())
 }
 
-/// Not to be found is an answer here, other refusals are not.
+/// Maps `NotFound` to `None`; other errors remain errors.
 fn if_found<T>(answer: Result<T, tonic::Status>) -> Result<Option<T>, Error> {
     match answer {
         Ok(answer) => Ok(Some(answer)),
@@ -189,7 +189,7 @@ async fn node(client: &mut Client, name: &str) -> Result<Option<Found>, Error> {
     }))
 }
 
-/// As `node inspect` shows it.
+/// Implements `node inspect`.
 pub(super) async fn one_node(client: &mut Client, name: &str, how: How<'_>) -> Result<Ending, Error> {
     match node(client, name).await? {
         Some(Found::Node(node, load)) => show_node(client, *node, load, how).await,
@@ -204,7 +204,7 @@ async fn show_service(client: &mut Client, view: ServiceView, how: How<'_>) -> R
     show(how, &document, || inspect::service(&view, &tasks, now()))
 }
 
-/// The newest of a slot's tasks, with the others as its history; a task's id shows that one.
+/// Shows the newest of a slot's tasks, with the older ones as its history. A task id selects that task.
 async fn show_task(client: &mut Client, tasks: Vec<Task>, how: How<'_>) -> Result<Ending, Error> {
     let Some(newest) = tasks.into_iter().max_by_key(|task| task.created) else {
         return Err(Error::NotFound("the task is gone".to_owned()));

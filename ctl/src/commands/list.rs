@@ -41,7 +41,7 @@ pub(super) async fn tasks(mut args: Ps, client: &mut Client) -> Result<Ending, E
     }
     fault::warn(&args.listing, answer.faults)?;
     if args.listing.is_for_people() {
-        // Beside the table: a job that waits for its time may have no task at all.
+        // Printed after the table, because a scheduled job may have no task at all.
         for (service, next) in answer.next_runs {
             anstream::eprintln!("{service}: next run {}", list::ahead(now(), Timestamp(next)));
         }
@@ -62,7 +62,7 @@ pub(super) async fn services(args: Services, client: &mut Client) -> Result<Endi
     Ok(Ending::Done)
 }
 
-/// Beside a table of nothing but its header; on stderr, so that what reads the table finds only the table.
+/// Explains an empty table on stderr, so that stdout contains only the table.
 pub(super) fn say_if_empty<T>(listing: &Listing, entries: &[T], why: &str) {
     if entries.is_empty() && listing.is_for_people() {
         anstream::eprintln!("{why}");

@@ -1,4 +1,4 @@
-//! What goes on in a container while somebody watches: `exec` and its like.
+//! Interactive sessions with containers: `exec`, `run`, `attach`, `debug` and `cp`.
 
 mod attach;
 mod copy;

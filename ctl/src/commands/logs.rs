@@ -1,4 +1,4 @@
-//! `logs`: lines as they come, each replica's in order.
+//! `logs`: prints lines as they arrive, in order for each replica.
 
 mod unfinished;
 
@@ -25,7 +25,7 @@ use crate::{
     render::style,
 };
 
-/// A service without replicas prints nothing, and keeps nothing of earlier ones.
+/// Explains empty output: a service without replicas has no logs, and those of earlier replicas are not kept.
 async fn say_if_none(client: &Client, target: &str, filter: &wire::Filter) -> Result<(), Error> {
     let request = wire::ListServicesRequest { filter: Some(filter.clone()) };
     let services: Vec<ServiceView> = all(client::services(client, request).await?.services)?;
@@ -76,7 +76,7 @@ pub(super) async fn run(args: Logs, client: &mut Client) -> Result<Ending, Error
     }
 }
 
-/// Prints until the end. After a break, each task's lines go on behind the last that was printed.
+/// Prints until the stream finishes. After a broken connection, resumes each task after its last printed line.
 async fn follow(
     mut client: Client,
     mut request: wire::LogsRequest,
@@ -100,7 +100,7 @@ async fn follow(
             patience.broke(broken).await?;
             match client.logs(request.clone()).await {
                 Ok(answer) => break answer.into_inner(),
-                // What was followed has gone meanwhile.
+                // The target was removed in the meantime.
                 Err(status) if status.code() == tonic::Code::NotFound => return Ok(()),
                 Err(status) => broken = status,
             }
@@ -108,7 +108,8 @@ async fn follow(
     }
 }
 
-/// Tasks that are told apart after a break; of older ones, lines may then come twice. As many as the controller takes.
+/// The number of tasks whose log position is remembered for resuming, which is the controller's limit. Lines of older
+/// tasks may be repeated.
 const SEEN_TASKS: usize = 2_000;
 
 fn note(seen: &mut BTreeMap<String, wire::LogPosition>, line: &wire::LogLine) {
@@ -128,13 +129,13 @@ fn note(seen: &mut BTreeMap<String, wire::LogPosition>, line: &wire::LogLine) {
 struct Printer {
     prefixed: bool,
     timestamps: bool,
-    /// By replica, in the order of their first line.
+    /// The colour of each replica, assigned in the order of their first lines.
     colours: BTreeMap<String, Style>,
     unfinished: Unfinished,
 }
 
 impl Printer {
-    /// A container's stderr goes to ours, as Docker does it.
+    /// A container's stderr goes to rctl's stderr, as in Docker.
     fn print(&mut self, line: &LogLine) -> io::Result<()> {
         let coloured = |choice| !matches!(choice, ColorChoice::Never);
         match line.stream {
@@ -149,7 +150,7 @@ impl Printer {
         }
     }
 
-    /// The container's bytes as they are; only the prefix is ours to colour.
+    /// Writes the container's bytes unchanged; only the prefix is coloured.
     fn write(&mut self, out: &mut impl Write, coloured: bool, line: &LogLine) -> io::Result<()> {
         let place = self.unfinished.place(line);
         if place == Place::AfterAnother {

@@ -1,4 +1,4 @@
-//! `man`: a manual page for each command, from its help.
+//! `man`: generates a manual page for each command from its help.
 
 use std::{fs, path::Path};
 

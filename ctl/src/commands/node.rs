@@ -1,4 +1,4 @@
-//! `node`: what the hosts are, and what is wanted of them.
+//! `node`: lists nodes and changes their availability and labels.
 
 mod drain;
 
@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-/// The nodes with what is promised on them.
+/// The nodes with their reservations.
 pub(super) struct Listed {
     pub(super) nodes: Vec<Node>,
     pub(super) load: BTreeMap<NodeId, Load>,
@@ -90,22 +90,22 @@ async fn ls(listing: &Listing, client: &mut Client) -> Result<Ending, Error> {
         tell_settling(&settling, None);
     }
     if let (Some(brake), Format::Table | Format::Wide) = (brake, listing.output.output) {
-        // Beside the table: what reads that finds only nodes in it.
+        // On stderr, so that stdout contains only the table.
         anstream::eprintln!("\n{BUSY}warning:{BUSY:#} {}", clean(&cluster::brake_warning(&brake, now())));
     }
     Ok(Ending::Done)
 }
 
-/// From when on replicas move to nodes that have just joined, returned or been activated.
+/// Prints when replicas will be rebalanced onto nodes that have just joined, returned or been activated.
 fn tell_settling(settling: &BTreeMap<String, u64>, of: Option<&[String]>) {
     for (node, at) in settling.iter().filter(|(node, _)| of.is_none_or(|names| names.contains(node))) {
         let left = Brief(Timestamp(*at).since(now()));
-        // Beside the table, as the brake is.
+        // On stderr, like the warning about the brake (rescheduling pause).
         anstream::eprintln!("{} takes over replicas of other nodes in {left}, if it stays", clean(node));
     }
 }
 
-/// All names are understood before anything is changed.
+/// Validates all names before anything is changed.
 async fn check_names(client: &mut Client, names: &[String]) -> Result<(), Error> {
     let known = listed(client).await?.nodes;
     match names.iter().find(|name| known.iter().all(|node| node.id.as_str() != **name)) {

@@ -39,7 +39,7 @@ pub(super) async fn rebalance(args: Rebalance, wishes: &Wishes) -> Result<Ending
 }
 
 pub(super) async fn simulate(args: Simulate, wishes: &Wishes) -> Result<Ending, Error> {
-    // The file first: its mistakes are told without a controller.
+    // Load the file first, so that its errors are reported without a controller.
     let loaded = compose::load(&args.files.paths(), &args.files.options())?;
     super::warn(&loaded.warnings);
     let nodes = pretended(&args);
@@ -50,7 +50,7 @@ pub(super) async fn simulate(args: Simulate, wishes: &Wishes) -> Result<Ending, 
     let took = Duration::from_micros(answer.took);
     let view = SimulationView::new(&nodes, answer);
     write_out(&args.output.output.document(&view).unwrap_or_else(|| placement::simulation(&view)))?;
-    // Not part of the answer, which is the same each time.
+    // On stderr, so that stdout is the same in every run.
     anstream::eprintln!("Planned in {:.1} ms.", took.as_secs_f64() * 1e3);
     Ok(Ending::Done)
 }
@@ -76,7 +76,7 @@ fn pretended(args: &Simulate) -> Vec<wire::PretendedNode> {
     (1..=args.nodes).map(node).collect()
 }
 
-/// A controller of an earlier release has no such service.
+/// Explains the error from a controller of an earlier release, which lacks the service.
 fn explained(status: tonic::Status) -> Error {
     match status.code() {
         tonic::Code::Unimplemented => Error::Refused(

@@ -69,7 +69,7 @@ pub(super) async fn push(args: Push, wishes: &Wishes) -> Result<Ending, Error> {
     Ok(Ending::Done)
 }
 
-/// Returns the line that tells of it.
+/// Pushes an image and returns the line to print.
 pub(super) async fn send(reference: String, node: Option<String>, wishes: &Wishes) -> Result<String, Error> {
     let credentials = for_image(&reference)?;
     let request = wire::PushImageRequest { reference: reference.clone(), node: node.unwrap_or_default(), credentials };
@@ -94,7 +94,7 @@ pub(super) async fn pull(client: &Client, request: wire::PullImageRequest) -> Re
     patiently(|| async { Ok(client.clone().pull_image(request.clone()).await?.into_inner().images) }).await
 }
 
-/// Waits for a registry that is busy, and says so.
+/// Retries while the registry is busy, and reports each wait.
 async fn patiently<T, F: Future<Output = Result<T, Status>>>(attempt: impl Fn() -> F) -> Result<T, Error> {
     let mut times = 0;
     loop {
@@ -129,7 +129,7 @@ fn ask(question: &str) -> Result<String, Error> {
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// What is typed is not shown.
+/// Prompts with echo turned off.
 fn hidden(question: &str) -> Result<String, Error> {
     let failed = |errno: nix::errno::Errno| Error::io("cannot ask at this terminal", errno.into());
     let before = tcgetattr(io::stdin()).map_err(failed)?;

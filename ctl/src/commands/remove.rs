@@ -21,14 +21,14 @@ pub(super) async fn run(args: Rm, wishes: &Wishes) -> Result<Ending, Error> {
     let client = &mut client::control(wishes).await?;
     let services: Vec<ServiceView> =
         all(client::services(client, wire::ListServicesRequest::default()).await?.services)?;
-    // All names are understood before anything is removed.
+    // Resolve all names before anything is removed.
     let mut doomed = args.targets.iter().map(|target| understand(target, &services)).collect::<Result<Vec<_>, _>>()?;
     let stacks: Vec<String> = doomed.iter().filter_map(Doomed::stack).map(str::to_owned).collect();
     if args.volumes && stacks.len() < doomed.len() {
         let text = "--volumes removes those of whole stacks: `rctl volume rm` removes others";
         return Err(Error::Usage(text.to_owned()));
     }
-    // A service only waits for dependents that are being removed already.
+    // Remove dependents first, because a service waits only for dependents that are already being removed.
     doomed.sort_by_cached_key(|target| match target {
         Doomed::Stack(_) => Reverse(usize::MAX),
         Doomed::Service(service) => Reverse(dependencies(service, &services)),
@@ -67,7 +67,7 @@ pub(super) async fn run(args: Rm, wishes: &Wishes) -> Result<Ending, Error> {
     Ok(ending)
 }
 
-/// How many services it depends on, directly or not: always more than any of those does.
+/// The number of the service's transitive dependencies, which is always greater than that of any of them.
 fn dependencies(service: &str, services: &[ServiceView]) -> usize {
     let (mut found, mut next) = (BTreeSet::new(), vec![service.to_owned()]);
     while let Some(name) = next.pop() {
@@ -98,17 +98,17 @@ fn understand(target: &str, services: &[ServiceView]) -> Result<Doomed, Error> {
     }
     let named: Vec<_> = services.iter().filter(|view| view.id.name.as_str() == target).collect();
     let of_stack: Vec<_> = services.iter().filter(|view| view.id.stack.as_str() == target).collect();
-    // What runs once goes with the stack.
+    // One-off tasks do not count; they are removed with the stack.
     let lasting = of_stack.iter().filter(|view| view.one_off.is_none()).count();
     match (!of_stack.is_empty(), &named[..]) {
-        // A stack that is called like its only service: both mean the same.
+        // A stack named like its only service: both readings are equivalent.
         (true, [one]) if lasting == 1 && one.id.stack.as_str() == target => Ok(Doomed::Stack(target.to_owned())),
         (true, []) => Ok(Doomed::Stack(target.to_owned())),
         (false, [one]) => Ok(Doomed::Service(one.id.to_string())),
         (false, []) => {
             Err(Error::NotFound(format!("there is no stack or service {target}: `rctl services` lists what there is")))
         }
-        // Taking down too much is worse than asking.
+        // Ambiguous: an error is better than removing too much.
         (true, [..]) => {
             let names =
                 |views: &[&ServiceView]| views.iter().map(|view| view.id.to_string()).collect::<Vec<_>>().join(" ");
@@ -162,13 +162,13 @@ mod tests {
     }
 
     #[test]
-    fn a_stack_called_like_its_only_service_is_meant() {
+    fn a_stack_named_like_its_only_service_is_removed_whole() {
         let meant = understand("shop", &services(&["shop/shop", "lab/web"]));
         assert!(matches!(meant, Ok(Doomed::Stack(stack)) if stack == "shop"));
     }
 
     #[test]
-    fn a_stack_called_like_one_of_its_services_is_asked_for_plainly() {
+    fn a_stack_named_like_one_of_its_services_is_ambiguous() {
         let refused = understand("shop", &services(&["shop/db", "shop/shop"])).err().expect("it is not clear");
         assert_eq!(
             refused.to_string(),

@@ -1,4 +1,4 @@
-//! `rollout`: following updates, pausing them, going on and going back.
+//! `rollout`: follows, pauses, resumes and undoes updates.
 
 use std::collections::BTreeSet;
 
@@ -45,7 +45,7 @@ async fn change(client: &mut Client, target: &str, action: Action) -> Result<(Ve
     Ok((Version(answer.version), answer.services.iter().map(service).collect::<Result<_, _>>()?))
 }
 
-/// Changes it, and waits for what becomes of it.
+/// Resumes or undoes an update, and waits for the result.
 async fn go(args: ChangeRollout, client: &mut Client, action: Action) -> Result<Ending, Error> {
     let (version, services) = change(client, &args.target.target, action).await?;
     if args.waiting.detach {
@@ -88,7 +88,7 @@ async fn status(args: RolloutStatus, client: &mut Client) -> Result<Ending, Erro
     }
 }
 
-/// The services that can be updated, of one or of a stack.
+/// The updatable services that `name` refers to: one service, or those of a stack.
 async fn meant(client: &mut Client, name: &str) -> Result<(Version, Vec<ServiceView>), Error> {
     if target::is_replica(name) {
         return Err(Error::Usage(format!("{name} is a single replica: name its service, or its stack")));
@@ -109,7 +109,7 @@ async fn meant(client: &mut Client, name: &str) -> Result<(Version, Vec<ServiceV
     Ok((Version(answer.version), views))
 }
 
-/// Whether more is to come before it waits for people, or has ended.
+/// Whether the update is still progressing: neither finished nor waiting for a user.
 fn is_under_way(view: &ServiceView) -> bool {
     match (rollout::state(view), &view.hold) {
         (RolloutState::Done | RolloutState::Undone, _) => false,

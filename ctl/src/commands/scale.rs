@@ -36,7 +36,7 @@ pub(super) async fn run(args: Scale, client: &mut Client) -> Result<Ending, Erro
     converge::wait(client, goal, args.waiting, args.quiet).await
 }
 
-/// The full name of a service that may be given without its stack.
+/// Resolves a service name, which may lack its stack, to the full name.
 pub(super) async fn resolve(client: &mut Client, name: &str) -> Result<ServiceId, Error> {
     let request = wire::ListServicesRequest { filter: Some(target::by_service(name)) };
     let services: Vec<ServiceView> = all(client::services(client, request).await?.services)?;

@@ -1,4 +1,4 @@
-//! `secret ls|create|rm`, and the same of `config`.
+//! `secret ls|create|rm`, and the same subcommands of `config`.
 
 use std::{
     io::{self, Read},

@@ -1,4 +1,4 @@
-//! The tags of a stack's images, looked up once for all replicas.
+//! Resolves the tags of a stack's images to digests, once for all replicas.
 
 use std::collections::BTreeMap;
 
@@ -8,11 +8,11 @@ use tonic::Code;
 use super::image::warn_of;
 use crate::{client::Client, compose::Loaded, error::Error, registry::for_image};
 
-/// Lets the spec name exactly the images that its tags mean now: a service is replaced if its tag has come to mean another
-/// one. `pull`: what only this user's logins get is brought to the cluster.
+/// Pins the spec to the images that its tags refer to now, so that a service is replaced if its tag has moved. With
+/// `pull`, also pulls the images that need this user's credentials into the cluster.
 pub(super) async fn look_up(loaded: &mut Loaded, pull: bool, client: &mut Client) -> Result<(), Error> {
     let services = &mut loaded.stack.services;
-    // What was just built is named by a digest that no registry knows.
+    // Skip images that were just built: no registry knows their digests.
     let images = services
         .iter()
         .filter(|(name, service)| !loaded.builds.contains_key(*name) || !service.task.image.contains('@'));
@@ -28,7 +28,8 @@ pub(super) async fn look_up(loaded: &mut Loaded, pull: bool, client: &mut Client
     }
     let mut answer = match client.resolve_images(request.clone()).await {
         Ok(answer) => answer.into_inner(),
-        // A controller of an earlier release, which lets nobody call what it does not know, leaves that to each node.
+        // A controller of an earlier release leaves this to each node. It may deny unknown methods with
+        // `PermissionDenied`.
         Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => return Ok(()),
         Err(status) => return Err(status.into()),
     };
@@ -38,7 +39,7 @@ pub(super) async fn look_up(loaded: &mut Loaded, pull: bool, client: &mut Client
     for image in answer.absent.iter().filter(|_| pull) {
         match for_image(image) {
             Ok(login) => request.logins.extend(login.map(|login| (image.clone(), login))),
-            // Most images need none.
+            // Only warn, because most images need no login.
             Err(error) => warn_of(&[format!("{image} is pulled without a login: {error}")]),
         }
     }

@@ -1,8 +1,8 @@
-//! What a user means by a name.
+//! Resolves a TARGET argument to a stack, a service, a task or a node.
 
 use roster_proto::wire;
 
-/// A replica's name has a dot (`web.2`), which service and stack names cannot have.
+/// A replica's name contains a dot (`web.2`), which service and stack names cannot.
 pub(super) fn is_replica(target: &str) -> bool {
     target.contains('.')
 }
@@ -19,7 +19,7 @@ pub(super) fn by_task(task: &str) -> wire::Filter {
     wire::Filter { task: Some(task.to_owned()), ..Default::default() }
 }
 
-/// What the name could mean, the likeliest first. The controller says of each whether it exists.
+/// The possible interpretations of a name, most likely first. The controller reports which of them exist.
 pub(super) fn readings(target: &str) -> Vec<wire::Filter> {
     if is_replica(target) {
         vec![by_task(target)]
@@ -30,7 +30,7 @@ pub(super) fn readings(target: &str) -> Vec<wire::Filter> {
     }
 }
 
-/// The same where a node can be meant as well. The beginning of a task's id is the last thing that a name is taken for.
+/// Like `readings`, but also considers a node name. A task id prefix remains the last interpretation.
 pub(super) fn readings_and_nodes(target: &str) -> Vec<wire::Filter> {
     let node = wire::Filter { node: Some(target.to_owned()), ..Default::default() };
     let mut readings = readings(target);
@@ -38,7 +38,7 @@ pub(super) fn readings_and_nodes(target: &str) -> Vec<wire::Filter> {
     readings
 }
 
-/// Asks with each reading in turn until one exists, and says which; the first refusal is the one to tell.
+/// Tries each interpretation and returns the first that exists. If none does, returns the first error.
 pub(super) async fn first_that_exists<T, F>(
     readings: Vec<wire::Filter>,
     mut ask: impl FnMut(wire::Filter) -> F,

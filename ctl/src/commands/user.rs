@@ -18,7 +18,7 @@ pub(super) async fn run(args: User, wishes: &Wishes) -> Result<Ending, Error> {
     let mut client = client::cluster(wishes).await?;
     match args {
         User::Add { name, role, out, save_as, ttl } => {
-            // Before the certificate is made: what cannot be kept would only have to be made again.
+            // Check the output file first, so that no certificate is issued that cannot be saved.
             let file = match &save_as {
                 Some(_) => None,
                 None => Some(free(out.unwrap_or_else(|| PathBuf::from(format!("{name}.json"))))?),
@@ -56,7 +56,7 @@ pub(super) async fn run(args: User, wishes: &Wishes) -> Result<Ending, Error> {
     Ok(Ending::Done)
 }
 
-/// Credentials of one person must not be lost to those of another.
+/// Rejects an existing file, so that another user's credentials are not overwritten.
 fn free(file: PathBuf) -> Result<PathBuf, Error> {
     match file.exists() {
         true => Err(Error::Usage(format!("{} exists already: choose another file with --out", file.display()))),

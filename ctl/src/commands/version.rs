@@ -18,7 +18,7 @@ struct Versions {
     leader: Option<Leader>,
 }
 
-/// The one that answered.
+/// The controller that responded.
 #[derive(Serialize)]
 struct Controller {
     version: String,
@@ -50,12 +50,12 @@ pub(super) async fn run(args: Version, wishes: &Wishes) -> Result<Ending, Error>
     Ok(Ending::Done)
 }
 
-/// What the one that answered knows of it, so that a cluster without a leader shows its versions too.
+/// Uses a stale read, so that the command also works in a cluster without a leader.
 async fn who_leads(wishes: &Wishes, leader: u64) -> Result<Option<Leader>, Error> {
     let wishes = Wishes { stale: true, ..wishes.clone() };
     let status = match client::cluster(&wishes).await?.status(wire::ClusterStatusRequest {}).await {
         Ok(status) => status.into_inner(),
-        // The one that answered is of a release that knew of no clusters.
+        // The controller's release predates cluster support.
         Err(status) if status.code() == tonic::Code::Unimplemented => return Ok(None),
         Err(status) => return Err(status.into()),
     };
@@ -69,7 +69,7 @@ fn table(versions: &Versions) -> String {
         text += &format!("controller  {version} (state version {state_version}, term {term})\n");
         text += &match &versions.leader {
             Some(leader) => format!("leader      {} ({})\n", leader.version, leader.name),
-            // In no cluster that others could join, it has no name.
+            // A controller has no name until it is part of an initialized cluster.
             None if *leader != 0 => format!("leader      {version} (this controller)\n"),
             None => "leader      none known\n".to_owned(),
         };
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_leads_is_told() {
+    fn the_leader_is_shown() {
         let told = |leader: u64, named: Option<&str>| {
             let named = named.map(|name| Leader { name: name.to_owned(), version: "2.0.0".to_owned() });
             let controller = Controller { version: "1.0.0".to_owned(), state_version: 7, leader, term: 2 };

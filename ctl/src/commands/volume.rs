@@ -85,14 +85,14 @@ pub(super) async fn listed(client: &mut Volumes, names: Vec<String>, measure: bo
     all(client.list(wire::ListVolumesRequest { names, measure, spares_data: true }).await?.into_inner().volumes)
 }
 
-/// Those of the stack's file and the anonymous ones of these services, which were the stack's; and a line about each that is
-/// not removed with the stack.
+/// Returns the volumes to remove with a stack: those that its file declares, and the anonymous volumes of its
+/// `services`. Also returns a line for each volume that is kept.
 pub(super) async fn of_stack(
     client: &mut Volumes,
     stack: &str,
     services: &BTreeSet<ServiceId>,
 ) -> Result<(Vec<String>, String), Error> {
-    // With the service's name: that of another stack may begin with this one's.
+    // Include the service's name in the prefix, because another stack's name may begin with this stack's.
     let services = services.iter().filter(|id| id.stack.as_str() == stack);
     let prefixes: Vec<String> = services.map(|id| format!("_{stack}_{}.", id.name)).collect();
     let (mut names, mut kept) = (Vec::new(), String::new());
@@ -110,7 +110,7 @@ pub(super) async fn of_stack(
 
 pub(super) async fn remove(client: &mut Volumes, names: Vec<String>, force: bool) -> Result<(), Error> {
     client.remove(wire::RemoveVolumesRequest { names: names.clone(), force }).await?;
-    // What is used stays, without the data that was lost.
+    // A volume that is in use still exists, without its lost data.
     let left = if force { listed(client, names.clone(), false).await? } else { Vec::new() };
     let told = |name: &String| match left.iter().any(|volume| volume.name.as_str() == name && volume.created.0 != 0) {
         true => format!("gave up the data of {name}: its services start with an empty volume\n"),
@@ -144,14 +144,14 @@ async fn create(args: CreateVolume, client: &mut Volumes) -> Result<(), Error> {
 async fn import(args: ImportVolume, client: &mut Volumes) -> Result<(), Error> {
     use wire::import_volume_request::Part;
     let ImportVolume { name, file, node } = args;
-    // Before the archive is opened, or waited for.
+    // Validate the name before opening the archive or waiting for stdin.
     VolumeName::new(name.as_str()).map_err(|error| Error::Usage(error.to_string()))?;
     let archive = open(&file).await?;
     let message = |part| wire::ImportVolumeRequest { part: Some(part) };
     let header = message(Part::Header(wire::ImportVolumeHeader { name: name.clone(), node }));
     let (parts, failure) = pieces(archive, header, move |data| message(Part::Data(data)));
     let answer = client.import(parts).await;
-    // Why the archive could not be read matters more than what became of its end.
+    // A read error matters more than the controller's complaint about the truncated archive.
     if let Ok(error) = failure.await {
         return Err(Error::io(format!("cannot read {}", file.display()), error));
     }

@@ -1,4 +1,4 @@
-//! `why`: what keeps replicas from running, or why they are where they are, and what led to that.
+//! `why`: explains why replicas are not running or were placed on their nodes, with the recent history.
 
 mod file;
 mod node;
@@ -21,7 +21,7 @@ use crate::{
     render::why::{self, Known, WhyView},
 };
 
-/// Events that are shown.
+/// The number of recent events shown.
 const EVENTS: usize = 8;
 const DECISIONS: usize = 4;
 
@@ -40,7 +40,7 @@ where
         Some(Kind::Task) => vec![target::by_task(&name)],
         Some(Kind::Node) => return node::run(client, &name, format).await?.ok_or_else(|| super::node::no_such(&name)),
     };
-    // The beginning of a task's id is the last thing that a name is taken for.
+    // A task id prefix is the last interpretation to try.
     let by_id = if readings.len() > 1 { readings.pop() } else { None };
     let asker = client.clone();
     let ask = |readings| {
@@ -63,7 +63,7 @@ where
         asked => asked?,
     };
     let mut known = Known { tasks: all(listed.tasks)?, ..Known::default() };
-    // Of a single replica its service is not what was asked about.
+    // For a single replica, leave out its service.
     if filter.task.is_none() {
         let request = wire::ListServicesRequest { filter: Some(filter.clone()) };
         known.services = all(client::services(client, request).await?.services)?;
@@ -80,7 +80,7 @@ where
     Ok(Ending::Done)
 }
 
-/// The task whose place this one took, as long as it is kept.
+/// The task that this one replaced, if it is still retained.
 async fn earlier(client: &mut Client, task: &Task) -> Result<Vec<Task>, Error> {
     let Some(replaced) = &task.replaces else { return Ok(Vec::new()) };
     let filter = target::by_task(&format!("{}.{}", task.service, task.slot));
@@ -88,11 +88,11 @@ async fn earlier(client: &mut Client, task: &Task) -> Result<Vec<Task>, Error> {
     all(kept.into_iter().filter(|task| task.id == replaced.as_str()).collect())
 }
 
-/// By task.
+/// The scheduler's placement decisions, by task id.
 async fn choices(client: &mut Client, filter: wire::Filter) -> Result<BTreeMap<String, Choice>, Error> {
     match client.choices(wire::ChoicesRequest { filter: Some(filter) }).await {
         Ok(answer) => chosen(answer.into_inner().choices),
-        // An earlier controller does not say.
+        // Older controllers do not report them.
         Err(status) if status.code() == tonic::Code::Unimplemented => Ok(BTreeMap::new()),
         Err(status) => Err(status.into()),
     }
@@ -102,12 +102,12 @@ fn chosen(choices: BTreeMap<String, wire::Choice>) -> Result<BTreeMap<String, Ch
     choices.into_iter().map(|(task, choice)| Ok((task, Choice::try_from(choice)?))).collect()
 }
 
-/// The last that changed one of these services of a stack, or else the stack's last.
+/// The last revision that changed one of these services, or else the stack's last revision.
 async fn revision(client: &mut Client, services: BTreeSet<ServiceId>) -> Result<Option<Revision>, Error> {
     let Some(stack) = services.first().map(|service| service.stack.to_string()) else { return Ok(None) };
     let mut revisions: Vec<Revision> = match client.revisions(wire::RevisionsRequest { stack }).await {
         Ok(answer) => all(answer.into_inner().revisions)?,
-        // What was applied while older controllers were members is not known.
+        // Applies from the time when older controllers were members are not recorded.
         Err(status) if matches!(status.code(), tonic::Code::NotFound | tonic::Code::Unimplemented) => return Ok(None),
         Err(status) => return Err(status.into()),
     };
@@ -116,8 +116,8 @@ async fn revision(client: &mut Client, services: BTreeSet<ServiceId>) -> Result<
     Ok(last.map(|last| revisions.swap_remove(last)))
 }
 
-/// The last ones. `decisions`: before them the last that were told of services themselves, which what became of their
-/// replicas would hide.
+/// The most recent events. With `decisions`, they are preceded by the last service-level events, which the replicas'
+/// events would otherwise crowd out.
 async fn events(client: &mut Client, filter: wire::Filter, decisions: bool) -> Result<Vec<Event>, Error> {
     let request = wire::EventsRequest { follow: false, filter: Some(filter), after: None, since: None };
     let mut stream = client.events(request).await?.into_inner();

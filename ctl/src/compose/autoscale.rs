@@ -1,4 +1,4 @@
-//! `x-autoscale`: the number of replicas follows the load.
+//! `x-autoscale`: scales the replica count with the load.
 
 use roster_model::spec::{Autoscale, DOWN_AFTER, MILLI, Measure, Mode, ServiceSpec};
 
@@ -12,7 +12,7 @@ use super::{
 
 pub(super) const KEY: &str = "x-autoscale";
 
-/// A larger target is a mistake, and sums of it might not fit.
+/// A larger target is a mistake, and sums of it could overflow.
 const MAX_TARGET: f64 = 10_000_000.0;
 
 pub(super) fn read(context: &mut Context<'_>, service: &Fields<'_>) -> Option<Autoscale> {
@@ -40,7 +40,7 @@ pub(super) fn read(context: &mut Context<'_>, service: &Fields<'_>) -> Option<Au
     Some(Autoscale { min: min.unwrap_or(1), max: max?, measure, target, down_after: down_after.unwrap_or(DOWN_AFTER) })
 }
 
-/// `70`, `70%` or `0.5`, in thousandths.
+/// Parses a target such as `70`, `70%` or `0.5` into thousandths.
 fn target(context: &mut Context<'_>, node: &Node, measure: Measure) -> Option<u64> {
     let key = measure.as_str();
     let text = context.text(node, key)?;
@@ -49,12 +49,12 @@ fn target(context: &mut Context<'_>, node: &Node, measure: Measure) -> Option<u6
         _ => (text.trim().trim_end_matches('%'), "write what each replica is to use in percent, like 70"),
     };
     let number = number.trim().parse::<f64>().ok().filter(|number| (0.0..=MAX_TARGET).contains(number));
-    // It is in range, and what is lost is less than a thousandth.
+    // The cast is safe: the value is in range, and rounding loses less than a thousandth.
     let target = number.map(|number| (number * MILLI as f64).round() as u64).ok_or_else(|| advice.to_owned());
     context.parsed(node.span, text, key, "load", target)
 }
 
-/// What the rest of the service says against it, told where it stands.
+/// Reports conflicts between `x-autoscale` and the rest of the service, each at its source location.
 pub(super) fn check(context: &mut Context<'_>, service: &Fields<'_>, spec: &ServiceSpec) {
     let (Some(autoscale), Some(entry)) = (&spec.autoscale, service.extensions().find(|entry| entry.key == KEY)) else {
         return;

@@ -1,4 +1,4 @@
-//! `build`: from what a service's image is built.
+//! `build`: how a service's image is built.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +23,7 @@ use super::{
 };
 use crate::build::{self, Dockerfile, Named, Recipe};
 
-/// Where the files are.
+/// The location of the build context.
 enum Place {
     Folder(PathBuf),
     Git(String),
@@ -38,7 +38,7 @@ impl Place {
     }
 }
 
-/// `None` also where it cannot be read, which is told.
+/// Returns `None` if there is no `build`, or if it is invalid, in which case the error has been reported.
 pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> Option<Recipe> {
     let entry = fields.entry("build").filter(|entry| !entry.value.is_empty())?;
     let node = &entry.value;
@@ -166,7 +166,7 @@ fn named(context: &mut Context<'_>, span: Span, text: &str) -> Option<Named> {
     }
 }
 
-/// Services that are built from others need those built too, and first.
+/// Resolves `service:` build contexts and rejects cycles, because such a service must be built first.
 pub(super) fn check(
     context: &mut Context<'_>,
     root: &Node,
@@ -203,7 +203,7 @@ pub(super) fn check(
     }
 }
 
-/// Of a key of a service's `build`.
+/// Looks up a key in a service's `build` section.
 pub(super) fn key<'n>(root: &'n Node, service: &ServiceName, key: &str) -> Option<&'n Entry> {
     root.entry("services")?.value.entry(service.as_str())?.value.entry("build")?.value.entry(key)
 }
@@ -212,7 +212,7 @@ fn place_of(root: &Node, service: &ServiceName) -> Span {
     key(root, service, "additional_contexts").map_or(root.span, |entry| entry.key_span)
 }
 
-/// As `rctl build --ssh` takes them.
+/// The `ssh` entries, in the format of `rctl build --ssh`.
 fn ssh(context: &mut Context<'_>, fields: &Fields<'_>) -> Vec<String> {
     let Some(node) = fields.get("ssh") else { return Vec::new() };
     let mut agents = Vec::new();
@@ -229,7 +229,7 @@ fn ssh(context: &mut Context<'_>, fields: &Fields<'_>) -> Vec<String> {
     agents
 }
 
-/// One without a value has that of the environment, and is left out where it has none there.
+/// Reads the build arguments. One without a value takes it from the environment, and is omitted if it is not set there.
 pub(super) fn arguments(context: &mut Context<'_>, node: &Node) -> BTreeMap<String, String> {
     let mut arguments = BTreeMap::new();
     for (name, value, span) in context.pairs(node, "args") {

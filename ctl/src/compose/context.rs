@@ -1,6 +1,7 @@
-//! What every reader of a part of the spec needs: the files that places lead to, and somewhere to put what is wrong. Also the readers of single values, so that every field says the same about the same mistake.
+//! State shared by all section readers: the source files that spans refer to, and the diagnostics. Also has the scalar
+//! readers, so that every field reports the same mistake in the same way.
 //!
-//! Readers return what they could read and go on: one pass finds everything that is wrong.
+//! Readers return what they could read and continue, so that one pass finds all errors.
 
 use std::{
     collections::HashSet,
@@ -33,7 +34,7 @@ pub(super) struct Fields<'n> {
 }
 
 impl<'n> Fields<'n> {
-    /// Of a mapping whose keys were checked before.
+    /// Wraps a mapping whose keys have already been checked.
     pub(super) fn of(entries: &'n [Entry]) -> Self {
         Self { entries: entries.iter().collect() }
     }
@@ -42,12 +43,12 @@ impl<'n> Fields<'n> {
         self.entries.iter().copied().find(|entry| entry.key == key)
     }
 
-    /// A key without a value is as if it were not there.
+    /// A key with a null value counts as absent.
     pub(super) fn get(&self, key: &str) -> Option<&'n Node> {
         self.entry(key).map(|entry| &entry.value).filter(|node| !node.is_null())
     }
 
-    /// The same for keys to which an empty text means nothing, as in `restart: ${RESTART:-}`.
+    /// Like `get`, but an empty string also counts as absent, as in `restart: ${RESTART:-}`.
     pub(super) fn filled(&self, key: &str) -> Option<&'n Node> {
         self.get(key).filter(|node| !matches!(&node.value, Value::Scalar { text, .. } if text.is_empty()))
     }
@@ -66,7 +67,7 @@ impl<'a> Context<'a> {
         self.diagnostics.warning(&self.source.of(span).source, span, message)
     }
 
-    /// Those of the file that this place is in.
+    /// The variables of the file that contains this span.
     pub(super) fn variables(&self, span: Span) -> &'a Variables {
         &self.source.of(span).variables
     }
@@ -115,7 +116,7 @@ impl<'a> Context<'a> {
             Value::Mapping(entries) => Some(entries),
             Value::Told => None,
             _ => {
-                // An editor shows it like a space, and YAML sees a single word.
+                // An editor displays a no-break space like a space, but YAML parses a single scalar.
                 if let Value::Scalar { text, .. } = &node.value
                     && let Some((key, _)) = text.split_once(":\u{a0}")
                 {
@@ -146,12 +147,12 @@ impl<'a> Context<'a> {
         self.text_of(node, format_args!("`{key}` must be a string"))
     }
 
-    /// A string in a list.
+    /// Reads a list item that must be a string.
     pub(super) fn item<'n>(&mut self, node: &'n Node, key: &str) -> Option<&'n str> {
         self.text_of(node, format_args!("an item of `{key}` must be a string"))
     }
 
-    /// A string where there might have been a list too.
+    /// Reads a string for a key that also accepts a list.
     pub(super) fn text_or_list<'n>(&mut self, node: &'n Node, key: &str) -> Option<&'n str> {
         self.text_of(node, format_args!("`{key}` must be a string or a list"))
     }
@@ -167,7 +168,7 @@ impl<'a> Context<'a> {
         None
     }
 
-    /// A string that may not be empty.
+    /// Reads a non-empty string.
     pub(super) fn word<'n>(&mut self, node: &'n Node, key: &str) -> Option<&'n str> {
         let text = self.text(node, key)?;
         if text.is_empty() {
@@ -187,7 +188,7 @@ impl<'a> Context<'a> {
         match text.to_ascii_lowercase().as_str() {
             "true" => Some(true),
             "false" => Some(false),
-            // Of YAML 1.1, and never the right word in a string.
+            // YAML 1.1 booleans: accepted with a warning.
             word @ ("yes" | "y" | "on" | "no" | "n" | "off") => {
                 let value = matches!(word, "yes" | "y" | "on");
                 self.warning(node.span, format!("`{key}: {text}` is read as {value}")).help(format!("write `{value}`"));
@@ -227,7 +228,7 @@ impl<'a> Context<'a> {
         self.parsed(node.span, text, key, "size", units::bytes(text))
     }
 
-    /// Permission bits. A plain number may be what is left of octal ones in a file that a program wrote.
+    /// Reads permission bits. An unquoted number may be an octal mode that a program printed in decimal.
     pub(super) fn mode(&mut self, node: &Node) -> Option<u32> {
         let text = self.text(node, "mode")?;
         match (&node.value, units::decimal_mode(text)) {
@@ -251,7 +252,7 @@ impl<'a> Context<'a> {
             .ok()
     }
 
-    /// A value that a rule of the spec has checked.
+    /// Reports a failed spec validation at `span`, or returns the valid value.
     pub(super) fn fit<T>(&mut self, span: Span, checked: Result<T, Unfit>) -> Option<T> {
         checked
             .map_err(|unfit| {
@@ -260,7 +261,7 @@ impl<'a> Context<'a> {
             .ok()
     }
 
-    /// One of a few words.
+    /// Reads one of a fixed set of values.
     pub(super) fn choice<T: Clone>(&mut self, node: &Node, key: &str, choices: &[(&str, T)]) -> Option<T> {
         let text = self.text(node, key)?;
         if let Some((_, value)) = choices.iter().find(|(name, _)| *name == text) {
@@ -274,8 +275,8 @@ impl<'a> Context<'a> {
         None
     }
 
-    /// A path of the machine `rctl` runs on: absolute, `~` and `..` resolved by their names alone. A relative one begins
-    /// at the folder of the file that it stands in.
+    /// Reads a path on the machine where `rctl` runs and makes it absolute, resolving `~` and `..` lexically. A
+    /// relative path is relative to the directory of the file that contains it.
     pub(super) fn host_path(&mut self, span: Span, text: &str) -> Option<PathBuf> {
         if units::is_windows_path(text) {
             let message = format!("{} is a path of Windows, and containers run on Linux", quoted(text));
@@ -352,7 +353,7 @@ pub(super) fn one_of<'c>(choices: impl Iterator<Item = &'c str>) -> String {
     help
 }
 
-/// Without `.`, `..` and doubled slashes, as far as the text alone tells.
+/// Removes `.`, `..` and repeated slashes lexically, without accessing the file system.
 pub(super) fn clean(path: &Path) -> PathBuf {
     let mut out = PathBuf::new();
     for component in path.components() {

@@ -1,4 +1,4 @@
-//! `depends_on` of a service, in both forms, and whether the services can be started in an order.
+//! A service's `depends_on`, in short and long syntax, and the check that a valid start order exists.
 
 use std::collections::BTreeMap;
 
@@ -16,13 +16,13 @@ use super::{
     yaml::{Node, Value},
 };
 
-/// Where each dependency is written.
+/// The source location of each dependency.
 pub(super) type Spans = BTreeMap<ServiceName, Place>;
 
 #[derive(Clone, Copy)]
 pub(super) struct Place {
     span: Span,
-    /// Below `links`.
+    /// Whether the dependency comes from `links`.
     is_link: bool,
 }
 
@@ -32,10 +32,11 @@ pub(super) struct Depends {
     pub(super) spans: Spans,
 }
 
-/// What the short form means, and what the long one leaves out.
+/// The meaning of the short syntax, and the defaults of the long syntax.
 const STARTED: Dependency = Dependency { condition: Condition::Started, restart: false, required: true };
 
-/// What a link means beside a name, and sharing another service's namespaces: `docker compose config` writes it out.
+/// The dependency implied by a link or by sharing another service's namespaces. `docker compose config` prints it
+/// explicitly.
 const IMPLIED: Dependency = Dependency { restart: true, ..STARTED };
 
 /// `partner` is the service whose namespaces this one shares.
@@ -69,7 +70,7 @@ impl Depends {
         }
     }
 
-    /// What is wrong with them is told where their names are read.
+    /// Adds the dependencies that links imply. Invalid links are reported by the reader of `links`.
     fn add_links(&mut self, node: &Node) {
         let Value::Sequence(items) = &node.value else { return };
         for item in items {
@@ -111,7 +112,7 @@ fn dependency(context: &mut Context<'_>, node: &Node) -> Dependency {
     }
 }
 
-/// Tells what stands against the order, each where it is written.
+/// Reports everything that prevents a start order, at the location of the offending dependency.
 pub(super) fn check(
     context: &mut Context<'_>,
     services: &BTreeMap<ServiceName, ServiceSpec>,
@@ -121,7 +122,7 @@ pub(super) fn check(
 ) {
     for mut misfit in order::problems(services, &is_named) {
         let Some(place) = spans.get(&misfit.service).and_then(|spans| spans.get(&misfit.dependency)) else { continue };
-        // That a link leads nowhere is told where its names are read.
+        // The reader of `links` reports links to unknown services.
         if place.is_link && !is_named(&misfit.dependency) {
             continue;
         }

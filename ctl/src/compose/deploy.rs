@@ -1,4 +1,4 @@
-//! `deploy` of a service, and `scale` and `restart`, which say some of the same.
+//! A service's `deploy` section, and `scale` and `restart`, which overlap with it.
 
 use std::collections::BTreeMap;
 
@@ -18,11 +18,11 @@ use super::{
     yaml::{Node, Value},
 };
 
-/// Swarm's least: below it not even the C library starts.
+/// Swarm's minimum: with less, not even the C library starts.
 const MIN_MEMORY: u64 = 4 << 20;
-/// Swarm's least: the kernel's scheduler counts no finer.
+/// Swarm's minimum: the kernel's scheduler has no finer granularity.
 const MIN_NANO_CPUS: u64 = 1_000_000;
-/// The kernel's own limit of process ids.
+/// The kernel's maximum number of PIDs.
 const MAX_PIDS: u64 = 4_194_304;
 const MAX_ATTEMPTS: u64 = 1_000_000;
 
@@ -37,7 +37,7 @@ pub(super) struct Deploy {
     pub(super) job: bool,
 }
 
-/// The mode needs `scale`, the restart policy needs `restart`: so this reads all three keys.
+/// Reads all three keys, because the mode depends on `scale` and the restart policy on `restart`.
 pub(super) fn read(context: &mut Context<'_>, service: &Fields<'_>) -> (Mode, Deploy) {
     let fields = service.get("deploy").and_then(|node| context.fields(node, &DEPLOY));
     let mode = mode(context, service, fields.as_ref());
@@ -66,7 +66,7 @@ pub(super) fn read(context: &mut Context<'_>, service: &Fields<'_>) -> (Mode, De
     (mode, deploy)
 }
 
-/// `has_restart`: `restart` says something, too.
+/// `has_restart`: the service also sets `restart`.
 fn policies(
     context: &mut Context<'_>,
     service: &Fields<'_>,
@@ -99,12 +99,12 @@ fn policies(
     }
 }
 
-/// Its replicas run to their end, once.
+/// Whether the mode is a job mode, in which replicas run to completion once.
 pub(super) fn is_job(mode: &Node) -> bool {
     matches!(&mode.value, Value::Scalar { text, .. } if text.ends_with("-job"))
 }
 
-/// `labels`, in both forms; a label without a value has an empty one.
+/// Reads `labels` as a mapping or a list. A label without a value gets an empty one.
 pub(super) fn labels(context: &mut Context<'_>, node: &Node) -> BTreeMap<String, String> {
     let mut labels = BTreeMap::new();
     for (name, value, span) in context.pairs(node, "labels") {
@@ -116,7 +116,7 @@ pub(super) fn labels(context: &mut Context<'_>, node: &Node) -> BTreeMap<String,
     labels
 }
 
-/// Those of the containers: `labels` over what `label_file` has.
+/// The container labels: those from `label_file`, overridden by `labels`.
 pub(super) fn container_labels(context: &mut Context<'_>, service: &Fields<'_>) -> BTreeMap<String, String> {
     let mut all = service.get("label_file").map(|node| environment::labels(context, node)).unwrap_or_default();
     all.extend(service.get("labels").map(|node| labels(context, node)).unwrap_or_default());
@@ -175,7 +175,7 @@ fn resources(context: &mut Context<'_>, node: &Node) -> Resources {
             nano_cpus: fields.get("cpus").and_then(|node| cpus(context, node, "cpus")),
             memory: fields.get("memory").and_then(|node| memory(context, node, "memory")),
             pids: fields.get("pids").and_then(|node| pids(context, node, "pids")),
-            // Compose has it elsewhere: `storage_opt`.
+            // Compose sets the disk limit in `storage_opt` instead.
             disk: None,
         };
     }
@@ -205,7 +205,7 @@ fn resources(context: &mut Context<'_>, node: &Node) -> Resources {
     resources
 }
 
-/// Zero is Docker's word for "no limit".
+/// As in Docker, zero means no limit.
 pub(super) fn cpus(context: &mut Context<'_>, node: &Node, key: &str) -> Option<u64> {
     let text = context.text(node, key)?;
     let value = context.parsed(node.span, text, key, "number of cores", units::cpus(text))?;
@@ -248,7 +248,7 @@ fn update(context: &mut Context<'_>, node: &Node, section: &Section) -> UpdatePo
     }
     let actions =
         [("pause", FailureAction::Pause), ("continue", FailureAction::Continue), ("rollback", FailureAction::Rollback)];
-    // What is taken back already has nowhere to go.
+    // A rollback cannot itself be rolled back.
     let actions = if section.name == ROLLBACK_CONFIG.name { &actions[..2] } else { &actions[..] };
     if let Some(action) = fields.get("failure_action").and_then(|node| context.choice(node, "failure_action", actions))
     {
@@ -280,7 +280,7 @@ fn restart_policy(context: &mut Context<'_>, node: &Node) -> Option<RestartPolic
         ("none", RestartCondition::Never),
         ("on-failure", RestartCondition::OnFailure),
         ("any", RestartCondition::Always),
-        // The words of `restart`.
+        // Also accept the values of `restart`.
         ("no", RestartCondition::Never),
         ("always", RestartCondition::Always),
         ("unless-stopped", RestartCondition::Always),
@@ -297,12 +297,12 @@ fn restart_policy(context: &mut Context<'_>, node: &Node) -> Option<RestartPolic
     })
 }
 
-/// Zero is Docker's word for "as often as needed".
+/// As in Docker, zero means unlimited.
 fn attempts(count: u64) -> Option<u32> {
     u32::try_from(count).ok().filter(|count| *count > 0)
 }
 
-/// `restart`: what `docker run --restart` takes.
+/// Reads `restart`, which takes the values of `docker run --restart`.
 fn restart(context: &mut Context<'_>, node: &Node) -> Option<RestartPolicy> {
     const FORMS: [&str; 5] = ["\"no\"", "always", "unless-stopped", "on-failure", "on-failure:5"];
     let text = context.text(node, "restart")?;
@@ -312,7 +312,7 @@ fn restart(context: &mut Context<'_>, node: &Node) -> Option<RestartPolicy> {
     };
     let condition = match (word, count) {
         ("no", None) => RestartCondition::Never,
-        // Tasks are stopped by a change of the spec only, which an unless-stopped container would not survive either.
+        // Tasks are stopped only by a spec change, which an unless-stopped container would not survive either.
         ("always" | "unless-stopped", None) => RestartCondition::Always,
         ("on-failure", _) => RestartCondition::OnFailure,
         _ => {

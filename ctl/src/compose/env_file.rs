@@ -1,9 +1,9 @@
 //! `.env` files: `NAME=value` or `NAME: value` lines, as `docker compose` reads them.
 //!
-//! Comments (`#` at a line's beginning, or with white space between it and a value), `export`, single quotes (taken as
-//! is, but for `\'`), double quotes (escapes, variables), values in quotes over several lines or several on one line,
-//! variables in unquoted values. Pure: the text and the variables are handed in; what is wrong goes to the diagnostics
-//! under the file's own name and line.
+//! Supports comments (`#` at the start of a line, or after white space following a value), `export`, single quotes
+//! (literal except for `\'`), double quotes (escapes, variables), multi-line quoted values, several quoted values on
+//! one line, and variables in unquoted values. Does no I/O: the caller passes the text and the variables. Errors go to
+//! the diagnostics with the env file's own name and line.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -12,10 +12,11 @@ use super::{
     problem::{Diagnostics, Source, quoted},
 };
 
-/// Bytes of all values together, variables expanded.
+/// Maximum total size of all values after interpolation, in bytes.
 const MAX_VALUES: usize = 4 << 20;
 
-/// Where a variable is set both in `outer` and earlier in the file, `outer` wins. The pairs are what the file says.
+/// Returns the variables that the file defines. For interpolation, `outer` takes precedence over earlier lines of the
+/// file.
 pub(super) fn parse(source: &Source, outer: Lookup<'_>, diagnostics: &mut Diagnostics) -> BTreeMap<String, String> {
     let mut reader =
         Reader { source, text: source.text(), at: 0, outer, diagnostics, values: BTreeMap::new(), size: 0 };
@@ -23,7 +24,7 @@ pub(super) fn parse(source: &Source, outer: Lookup<'_>, diagnostics: &mut Diagno
     reader.values
 }
 
-/// `format: raw`, as `docker run --env-file` reads it: nothing in a value means anything.
+/// Parses `format: raw`, as `docker run --env-file` does: values are taken literally.
 pub(super) fn parse_raw(source: &Source, outer: Lookup<'_>, diagnostics: &mut Diagnostics) -> BTreeMap<String, String> {
     let mut values = BTreeMap::new();
     let mut at = 0;
@@ -40,7 +41,7 @@ pub(super) fn parse_raw(source: &Source, outer: Lookup<'_>, diagnostics: &mut Di
             diagnostics.error(source, source.span(start..start + name.len().max(1)), message).help("write NAME=value");
             continue;
         }
-        // A name alone passes on what is set outside.
+        // A name without a value takes its value from the environment.
         if let Some(value) = value.or_else(|| outer(name)) {
             values.insert(name.to_owned(), value.to_owned());
         }
@@ -62,7 +63,7 @@ fn is_blank(c: char) -> bool {
     c != '\n' && c.is_whitespace()
 }
 
-/// As Compose has it: `2FA` and `LIST[0]` are names too.
+/// Follows Compose, where `2FA` and `LIST[0]` are valid names.
 fn is_name(name: &str) -> bool {
     !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-[]".contains(c))
 }
@@ -104,7 +105,7 @@ impl<'a> Reader<'a, '_> {
         }
     }
 
-    /// `None`: the line was wrong, or has a name alone.
+    /// Parses one definition. Returns `None` if the line is invalid.
     fn definition(&mut self) -> Option<()> {
         if let Some(rest) = self.rest().strip_prefix("export").filter(|rest| rest.starts_with(is_blank)) {
             self.at = self.text.len() - rest.len();
@@ -142,7 +143,7 @@ impl<'a> Reader<'a, '_> {
                 self.size += name.len() + value.len();
                 self.values.insert(name.to_owned(), value);
             }
-            // A name alone passes on what is set outside.
+            // A name without a value takes its value from the environment.
             None => {
                 if let Some(value) = (self.outer)(name) {
                     self.values.insert(name.to_owned(), value.to_owned());
@@ -176,11 +177,11 @@ impl<'a> Reader<'a, '_> {
         }
     }
 
-    /// What stands between two quotes, which may lie on different lines; then a comment or another `NAME=value`.
+    /// Reads a quoted value, which may span lines. Only a comment or another `NAME=value` may follow it.
     fn quoted(&mut self, quote: char) -> Option<(&'a str, Range<usize>)> {
         let start = self.at + 1;
         let mut escaped = false;
-        // `'C:\'` is a path: there a backslash escapes a quote only if more of the value follows.
+        // `'C:\'` is a path: in single quotes, a backslash escapes a quote only if more of the value follows.
         let is_last = |at: usize| {
             let rest = self.text[at + 1..].trim_start_matches(is_blank);
             rest.is_empty() || rest.starts_with(['\n', '#'])
@@ -218,7 +219,7 @@ impl<'a> Reader<'a, '_> {
         let (outer, values) = (self.outer, &self.values);
         let lookup = |name: &str| outer(name).or_else(|| values.get(name).map(String::as_str));
         let result = interpolate(raw, &lookup);
-        // Escapes shift what follows them: then only the value's beginning is exact.
+        // Unescaping shifts the offsets; in that case, point at the whole value.
         let exact = self.text[range.clone()] == *raw;
         let place = |part: &Range<usize>| {
             if exact { range.start + part.start..range.start + part.end } else { range.clone() }
@@ -245,7 +246,7 @@ impl<'a> Reader<'a, '_> {
     }
 }
 
-/// `\$` becomes `$$`, the interpolation's own way to write a dollar sign.
+/// Resolves escapes. `\$` becomes `$$`, which is how interpolation escapes a dollar sign.
 fn unescape(raw: &str) -> String {
     let mut out = String::with_capacity(raw.len());
     let mut chars = raw.chars();
@@ -330,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn raw_values_are_taken_as_they_stand() {
+    fn raw_values_are_literal() {
         let mut diagnostics = Diagnostics::default();
         let text = "# comment\nA=\"b\" # $C\n\n  D='\nOUTSIDE\nNOWHERE";
         let values =
@@ -342,12 +343,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_outside_wins_over_the_file_inside_values_only() {
+    fn the_environment_overrides_the_file_only_for_interpolation() {
         let (values, _) = read("OUTSIDE=file\nA=$OUTSIDE");
         assert_eq!((values["OUTSIDE"].as_str(), values["A"].as_str()), ("file", "outside"));
     }
 
-    /// Compose takes it for the value, and so it is; whoever wrote it may have meant a comment.
+    /// Compose treats it as the value, so Roster does too, but the author may have meant a comment.
     #[test]
     fn what_looks_like_a_comment_in_the_place_of_a_value_is_warned_of() {
         let (values, said) = read("A= # the colour\nB=2");
@@ -356,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_line_is_told_and_the_next_is_read() {
+    fn an_invalid_line_is_reported_and_parsing_continues() {
         let (values, said) = read("A B=1\nC=2\nD=${\nE=3");
         assert_eq!(values.len(), 2, "{values:?}");
         assert_eq!(said.len(), 2);
@@ -364,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn values_inside_one_another_are_bounded() {
+    fn nested_expansion_is_bounded() {
         let mut text = format!("A0={}\n", "x".repeat(1000));
         for step in 0..40 {
             text.push_str(&format!("A{}=$A{step}$A{step}\n", step + 1));

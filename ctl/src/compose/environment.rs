@@ -17,17 +17,17 @@ use super::{
     yaml::{Node, Value},
 };
 
-/// Env files of one service.
+/// Maximum number of env files per service.
 const MAX_ENV_FILES: usize = 100;
 
 #[derive(Default)]
 pub(super) struct Environment {
     pub(super) set: BTreeMap<String, String>,
-    /// Not to be set, whatever the image says.
+    /// Variables to unset even if the image defines them.
     pub(super) unset: BTreeSet<String>,
 }
 
-/// What a container gets.
+/// Reads a container's environment.
 pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> Environment {
     let mut environment = Environment::default();
     for (name, value) in pairs(context, fields) {
@@ -43,8 +43,8 @@ pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> Environmen
     environment
 }
 
-/// What `environment` says wins over the env files, a later one of these over an earlier. `None`: the name alone is
-/// written, and it is not set outside; so it is not to be set inside either.
+/// `environment` overrides the env files, and later files override earlier ones. A value of `None` means that only the
+/// name is given and it is not set in rctl's environment, so it must be unset in the container too.
 pub(super) fn pairs(context: &mut Context<'_>, fields: &Fields<'_>) -> BTreeMap<String, Option<String>> {
     let own = fields.get("environment").map(|node| own(context, node)).unwrap_or_default();
     let mut environment: BTreeMap<String, Option<String>> = BTreeMap::new();
@@ -72,14 +72,14 @@ fn own(context: &mut Context<'_>, node: &Node) -> BTreeMap<String, Option<String
                 .help("a name has at least one character, no `=` and no white space");
             continue;
         }
-        // A name alone is passed on from outside.
+        // A name without a value takes its value from rctl's environment.
         let value = value.or_else(|| context.variables(span).get(&name)).map(str::to_owned);
         environment.insert(name, value);
     }
     environment
 }
 
-/// `label_file`, written like an env file.
+/// Reads `label_file`, which has the syntax of an env file.
 pub(super) fn labels(context: &mut Context<'_>, node: &Node) -> BTreeMap<String, String> {
     let files = listed(context, node, "label_file");
     files.into_iter().take(MAX_ENV_FILES).flat_map(|file| load(context, &file, &|_| None)).collect()
@@ -88,7 +88,7 @@ pub(super) fn labels(context: &mut Context<'_>, node: &Node) -> BTreeMap<String,
 struct EnvFile {
     path: PathBuf,
     required: bool,
-    /// As it stands: without quotes, comments behind values and variables.
+    /// Values are literal: no quoting, trailing comments or interpolation.
     raw: bool,
     span: Span,
 }
@@ -118,7 +118,7 @@ fn one(context: &mut Context<'_>, node: &Node, key: &str) -> Option<EnvFile> {
     Some(EnvFile { path: context.host_path(path.span, text)?, required, raw, span: path.span })
 }
 
-/// `known` are variables that count where the spec's own have none.
+/// Reads an env file. `known` supplies fallback values for variables that the Compose file's environment lacks.
 fn load(context: &mut Context<'_>, file: &EnvFile, known: Lookup<'_>) -> BTreeMap<String, String> {
     let name = files::shown(&file.path);
     let bytes = match files::bytes(&file.path) {
@@ -144,17 +144,18 @@ fn load(context: &mut Context<'_>, file: &EnvFile, known: Lookup<'_>) -> BTreeMa
     }
 }
 
-/// The `.env` in a spec's folder, if there is one. A folder of that name is a Python environment, not ours.
+/// The `.env` file in the project directory, if any. A directory of that name is a Python virtual environment and is
+/// ignored.
 pub(super) fn beside(folder: &Path) -> Option<PathBuf> {
     let path = clean(&folder.join(".env"));
     match fs::metadata(&path) {
         Ok(found) => (!found.is_dir()).then_some(path),
-        // Whatever else is wrong shows when it is read.
+        // Any other error is reported when the file is read.
         Err(error) => (error.kind() != ErrorKind::NotFound).then_some(path),
     }
 }
 
-/// The variables for interpolation that files set: those that are named, else the `.env` in the folder.
+/// Interpolation variables from the env files that were specified, or else from the `.env` in the directory.
 pub(super) fn project(
     folder: &Path,
     options: &Options,
@@ -170,7 +171,7 @@ pub(super) fn project(
     project_files(&paths, &|name| process.get(name).map(String::as_str), diagnostics)
 }
 
-/// Later files over earlier ones.
+/// Reads the env files; later ones override earlier ones.
 pub(super) fn project_files(
     paths: &[PathBuf],
     outer: Lookup<'_>,

@@ -1,5 +1,5 @@
-//! Expands the variables in every value of the tree, and finds a fault's place inside its scalar. Keys are left alone,
-//! as the Compose Specification says.
+//! Interpolates variables in every value of the tree, and locates each error within its scalar. Keys are not
+//! interpolated, as the Compose Specification requires.
 
 use std::ops::Range;
 
@@ -10,14 +10,14 @@ use super::{
     yaml::{Node, Value},
 };
 
-/// Bytes of all values together, expanded.
+/// Maximum total size of all values after interpolation, in bytes.
 const MAX_TOTAL: usize = 8 * MAX_EXPANSION;
 
 pub(super) struct Expander<'a> {
     source: &'a Source,
     variables: &'a Variables,
     diagnostics: &'a mut Diagnostics,
-    /// Of all that is expanded for one spec.
+    /// Bytes expanded so far, over all files of the project.
     total: &'a mut usize,
 }
 
@@ -60,7 +60,7 @@ impl<'a> Expander<'a> {
         }
     }
 
-    /// `None`: it cannot be expanded, and that is told.
+    /// Returns `None`, after reporting the error, if the scalar cannot be expanded.
     fn scalar(&mut self, text: &mut String, span: Span) -> Option<()> {
         self.refuse_nul(text, span);
         if !text.contains('$') {
@@ -88,7 +88,7 @@ impl<'a> Expander<'a> {
         }
     }
 
-    /// The kernel ends a string at its first NUL: everything after it would be silently dropped.
+    /// The kernel ends a string at its first NUL, so everything after it would be silently dropped.
     fn refuse_nul(&mut self, text: &str, span: Span) {
         if text.contains('\0') {
             let message = format!("{} has a NUL character in it", quoted(text));
@@ -96,8 +96,8 @@ impl<'a> Expander<'a> {
         }
     }
 
-    /// The place of a part of a scalar's text: the same text, found in the source as often as it came up to there.
-    /// Where escapes or folded lines hide it, the scalar's own place.
+    /// Finds the source span of a part of a scalar, by searching the source for the same occurrence of the same text.
+    /// Falls back to the scalar's span if escapes or line folding hide it.
     fn locate(&self, text: &str, part: Range<usize>, span: Span) -> Span {
         if self.diagnostics.is_full() {
             return span;

@@ -1,6 +1,6 @@
-//! Reads the file of a scaling experiment: which Compose file, what varies, what load, what answers must keep.
+//! Reads an experiment file: the Compose file, the varied parameters, the load, and the limit that responses must meet.
 //!
-//! As careful as the reader of Compose files, whose tools it uses: all that is wrong is told in one go, with its place.
+//! Uses the Compose reader's helpers, so all errors are reported in one pass, each with its location.
 
 use std::{
     path::{Path, PathBuf},
@@ -20,20 +20,20 @@ use super::{
 };
 use crate::cli::fault;
 
-/// Requests a second; no generator sends more.
+/// Maximum requests per second; no generator can send more.
 const MAX_RATE: f64 = 10_000_000.0;
 const MAX_REPETITIONS: u64 = 1000;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Definition {
-    /// The file's own text.
+    /// The text of the experiment file.
     pub text: String,
     /// The Compose file.
     pub spec: PathBuf,
-    /// A service's numbers of replicas, or the values of a variable of the Compose file.
+    /// The varied parameters: replica counts of a service, or values of a variable of the Compose file.
     pub vary: Vec<(String, Vec<String>)>,
     pub load: Load,
-    /// `role=load`: the label of the nodes on which the generators run, and nothing else.
+    /// The label, such as `role=load`, of the nodes that are dedicated to the generators.
     pub from: Option<(String, String)>,
     pub faults: Vec<PlannedFault>,
     pub repetitions: Option<u32>,
@@ -44,7 +44,7 @@ pub struct Definition {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Load {
     Http(Http),
-    /// People's own generator, whose output is kept as it is.
+    /// The user's custom generator, whose output is stored verbatim.
     Own {
         image: String,
         command: Option<Vec<String>>,
@@ -55,7 +55,7 @@ pub enum Load {
 pub struct Http {
     pub url: String,
     pub limit: Option<Limit>,
-    /// Requests a second; empty: the highest that keeps the limit is looked for.
+    /// Requests per second. If empty, the experiment searches for the highest rate that meets the limit.
     pub rates: Vec<f64>,
     pub method: Option<String>,
     pub headers: Vec<(String, String)>,
@@ -64,14 +64,14 @@ pub struct Http {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct PlannedFault {
-    /// Since the beginning of measuring.
+    /// Offset from the start of the measurement.
     pub at: Duration,
-    /// Zero: it has no length.
+    /// Zero for a fault without a duration (`kill`).
     pub lasts: Duration,
     pub what: Fault,
 }
 
-/// Nodes may be named by what runs there: `node of web.2`.
+/// A node may be identified by a replica that runs on it: `node of web.2`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Fault {
     Kill(String),
@@ -82,7 +82,7 @@ pub enum Fault {
 }
 
 /// # Errors
-/// All that is wrong with the file.
+/// All errors in the file.
 pub fn read(path: &Path) -> Result<(Definition, Vec<Problem>), Problems> {
     let mut diagnostics = Diagnostics::default();
     let read = files::spec(path, &mut diagnostics).and_then(|source| {
@@ -270,7 +270,7 @@ fn share(context: &mut Context<'_>, node: &Node, key: &str) -> Option<f64> {
     context.parsed(node.span, text, key, "share", share.ok_or_else(|| "write it in percent, like 0.1%".to_owned()))
 }
 
-/// One, or a list of them.
+/// Reads a single rate or a list of rates.
 fn rates(context: &mut Context<'_>, node: &Node) -> Vec<f64> {
     let items = match &node.value {
         yaml::Value::Sequence(items) => items.as_slice(),
@@ -341,7 +341,7 @@ fn planned_fault(context: &mut Context<'_>, node: &Node) -> Option<PlannedFault>
     Some(PlannedFault { at, lasts, what })
 }
 
-/// What belongs to another kind would be ignored in silence.
+/// Rejects keys that belong to another fault type, which would otherwise be silently ignored.
 fn only_with(context: &mut Context<'_>, fields: &Fields<'_>, kind: &str, owners: &[(&str, &[&str])]) {
     for (owner, keys) in owners.iter().filter(|(owner, _)| *owner != kind) {
         for entry in keys.iter().filter_map(|key| fields.entry(key)) {

@@ -1,4 +1,5 @@
-//! `extends`: a service begins as another one, of the same file or of another, and its own keys are laid over that.
+//! `extends`: a service inherits from another one, in the same file or a different one, and its own keys are merged on
+//! top.
 
 use std::{
     collections::HashMap,
@@ -18,10 +19,10 @@ use super::{
     yaml::{Entry, Node, Value},
 };
 
-/// Services from one to the last of those that it extends.
+/// Maximum length of an `extends` chain.
 const MAX_STEPS: usize = 50;
 
-/// The services of a document, or of a file that one of them names.
+/// The services of a document, or of a file that one of them extends.
 struct Table {
     services: Vec<Entry>,
     places: HashMap<String, usize>,
@@ -30,10 +31,11 @@ struct Table {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// Of another file: only what is used there is expanded, for the rest may need variables that nobody has.
+    /// Not yet interpolated. In another file only the services used are interpolated, because the others may need
+    /// variables that are not set.
     Raw,
     Expanded,
-    /// It is being extended: who comes here again walks in a circle.
+    /// Being resolved. Reaching it again means that there is a cycle.
     Open,
     Done,
 }
@@ -41,12 +43,12 @@ enum State {
 struct Extender<'r, 'a> {
     resolver: &'r mut Resolver<'a>,
     variables: Rc<Variables>,
-    /// The document's own comes first.
+    /// The first table is that of the document itself.
     tables: Vec<Table>,
     files: HashMap<PathBuf, Option<usize>>,
 }
 
-/// Follows every `extends` of a document.
+/// Resolves every `extends` in a document.
 pub(super) fn apply(resolver: &mut Resolver<'_>, document: &mut Node) {
     let variables = Rc::clone(&resolver.sources.of(document.span).variables);
     let Value::Mapping(entries) = &mut document.value else { return };
@@ -93,7 +95,7 @@ impl Extender<'_, '_> {
         self.tables[table].states[at] = State::Done;
     }
 
-    /// A copy of what is extended, complete itself. `None`: there is nothing, or what is wrong is told.
+    /// Returns a fully resolved copy of the extended service, or `None` after reporting an error.
     fn base(&mut self, table: usize, extends: &Node, steps: usize) -> Option<Node> {
         let (name, file) = wanted(&mut self.resolver.context(), extends)?;
         let span = extends.span;
@@ -152,7 +154,7 @@ impl Extender<'_, '_> {
     }
 }
 
-/// `SERVICE`, or a mapping with the file that has it.
+/// Parses `extends`: a service name, or a mapping with `service` and an optional `file`.
 fn wanted(context: &mut Context<'_>, node: &Node) -> Option<(String, Option<PathBuf>)> {
     if !matches!(node.value, Value::Mapping(_)) {
         return context.word(node, "extends").map(|name| (name.to_owned(), None));

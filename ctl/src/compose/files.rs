@@ -1,4 +1,4 @@
-//! The only reads of the file system and of standard input. Sizes are bounded before anything is parsed.
+//! Reads input files and standard input. Sizes are checked before anything is parsed.
 
 use std::{
     fs::File,
@@ -11,7 +11,7 @@ use super::{
     yaml::MAX_FILE,
 };
 
-/// How a file is named in messages: relative to the working directory where it lies below it.
+/// A path as shown in messages: relative to the working directory if it is inside it.
 pub(super) fn shown(path: &Path) -> String {
     let relative = std::env::current_dir().ok().and_then(|here| path.strip_prefix(here).ok().map(Path::to_owned));
     relative.as_deref().filter(|path| !path.as_os_str().is_empty()).unwrap_or(path).display().to_string()
@@ -25,7 +25,7 @@ pub(super) fn spec(path: &Path, diagnostics: &mut Diagnostics) -> Option<Source>
     source(path.display().to_string(), bytes(path), diagnostics)
 }
 
-/// Checks what was read to be text of a bounded size.
+/// Checks that the data is UTF-8 text within the size limit.
 pub(super) fn source(name: String, read: io::Result<Vec<u8>>, diagnostics: &mut Diagnostics) -> Option<Source> {
     let bytes = match read {
         Ok(bytes) => bytes,
@@ -57,12 +57,12 @@ pub(super) fn source(name: String, read: io::Result<Vec<u8>>, diagnostics: &mut 
     }
 }
 
-/// One byte more than a file may have at most.
+/// Reads a file, up to one byte over the size limit.
 pub(super) fn bytes(path: &Path) -> io::Result<Vec<u8>> {
     read_bounded(File::open(path)?)
 }
 
-/// One byte more than allowed at most, so that what is too large shows.
+/// Reads at most one byte over the size limit, so that oversized input can be detected.
 fn read_bounded(from: impl Read) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     from.take(MAX_FILE as u64 + 1).read_to_end(&mut bytes)?;

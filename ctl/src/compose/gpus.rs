@@ -1,6 +1,7 @@
-//! Devices that the nodes' CDI files describe: `gpus`, reserved `devices`, and names among the service's own `devices`.
+//! Devices described by the nodes' CDI specs: `gpus`, reserved `devices`, and CDI names in the service's `devices`.
 //!
-//! A request becomes names here, by the vendors' custom: they number their devices, and `all` has them all.
+//! Requests are translated to CDI names here, by vendor convention: devices are numbered, and `all` selects all of
+//! them.
 
 use roster_model::spec::rules;
 
@@ -11,15 +12,15 @@ use super::{
     yaml::{Node, Value},
 };
 
-/// Docker's, with the kind of their devices. To `cdi` one gives whole names.
+/// Docker's device drivers, each with its CDI kind. The `cdi` driver takes fully qualified names.
 const DRIVERS: [(&str, Option<&str>); 3] = [("nvidia", Some(NVIDIA)), ("amd", Some("amd.com/gpu")), ("cdi", None)];
 const NVIDIA: &str = "nvidia.com/gpu";
-/// For which Docker takes NVIDIA's driver where none is named.
+/// Capabilities for which Docker selects the NVIDIA driver if none is specified.
 const CAPABILITIES: [&str; 8] = ["gpu", "nvidia", "compute", "compat32", "graphics", "utility", "video", "display"];
-/// No machine has more.
+/// Maximum device count; no machine has more.
 const MOST: u64 = 128;
 
-/// All that a service asks for, once each.
+/// The CDI names of all devices that a service requests, without duplicates.
 pub(super) fn read(context: &mut Context<'_>, service: &Fields<'_>) -> Vec<String> {
     let mut all = Vec::new();
     match service.filled("gpus") {
@@ -49,7 +50,7 @@ pub(super) fn read(context: &mut Context<'_>, service: &Fields<'_>) -> Vec<Strin
     names
 }
 
-/// The name in an item of a service's `devices` that is no path: `nvidia.com/gpu=all`.
+/// The CDI name in an item of a service's `devices`, if the item is not a path: `nvidia.com/gpu=all`.
 pub(super) fn named(item: &Node) -> Option<&str> {
     match &item.entry("source").map_or(item, |entry| &entry.value).value {
         Value::Scalar { text, .. } if !text.starts_with('/') && text.contains('=') => Some(text),

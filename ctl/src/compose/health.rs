@@ -1,4 +1,4 @@
-//! `healthcheck`. A zero means "the image's value, then the default", as in Docker's API.
+//! `healthcheck`. As in Docker's API, zero means the image's value, or else the default.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::{
     yaml::{Node, Value},
 };
 
-/// Docker refuses shorter ones too: a probe takes longer than that to start.
+/// Docker also rejects shorter durations: a probe takes longer than that to start.
 const MIN_DURATION: Duration = Duration::from_millis(1);
 const MAX_RETRIES: u64 = 1_000_000;
 
@@ -58,7 +58,7 @@ fn test(context: &mut Context<'_>, node: &Node) -> Option<HealthTest> {
         ("NONE", []) => Some(HealthTest::Disabled),
         ("CMD", [_, ..]) => Some(HealthTest::Command(arguments.to_vec())),
         ("CMD-SHELL", [line]) => Some(HealthTest::Shell(line.clone())),
-        // As Docker runs it.
+        // Run it the way Docker does.
         ("CMD-SHELL", [line, ..]) => {
             let message =
                 format!("`test`: CMD-SHELL runs only {}; the other words become $0, $1 and so on", quoted(line));

@@ -1,4 +1,5 @@
-//! `include`: whole specs, each with its own folder and variables, under what the including file says itself.
+//! `include`: loads complete Compose projects, each with its own directory and variables. The including file is merged
+//! on top.
 
 use std::{
     path::{Path, PathBuf},
@@ -16,21 +17,21 @@ use super::{
     yaml::{Node, Value},
 };
 
-/// What an included spec adds; its name and its `x-` fields are its own.
+/// Top-level keys taken from an included project. Its name and its `x-` fields are dropped.
 const ADDED: [&str; 6] = ["services", "networks", "volumes", "secrets", "configs", "models"];
 
-/// A file of this machine, and where it is named.
+/// A local path and the location that refers to it.
 type Named = (PathBuf, Span);
 
 struct Include {
-    /// Merged with each other, like those of a command line.
+    /// Merged in order, like files given on the command line.
     files: Vec<Named>,
     folder: Option<PathBuf>,
-    /// Instead of the `.env` in the folder.
+    /// Used instead of the `.env` in the project directory.
     env_files: Option<Vec<Named>>,
 }
 
-/// Follows the `include` of a document. `including` are the files that led here.
+/// Resolves a document's `include`. `including` is the chain of files that led to it.
 pub(super) fn apply(resolver: &mut Resolver<'_>, document: &mut Node, including: &[PathBuf]) {
     let Value::Mapping(entries) = &mut document.value else { return };
     let Some(at) = entries.iter().position(|entry| entry.key == "include") else { return };
@@ -87,18 +88,18 @@ fn named(context: &mut Context<'_>, node: &Node, key: &str) -> Vec<Named> {
     items.iter().filter_map(path).collect()
 }
 
-/// `None`: it cannot be read, and that is told.
+/// Returns `None`, after reporting the error, if the project cannot be read.
 fn load(resolver: &mut Resolver<'_>, include: Include, including: &[PathBuf]) -> Option<Node> {
     let (first, span) = include.files.first()?;
     let folder = include.folder.unwrap_or_else(|| first.parent().unwrap_or(Path::new("/")).to_owned());
     let outer = Rc::clone(&resolver.sources.of(*span).variables);
     let env_files = match include.env_files {
-        // As `env_file: /dev/null` is Compose's way to have none.
+        // `env_file: /dev/null` is Compose's way to specify no env file.
         Some(named) => named.into_iter().map(|(path, _)| path).filter(|path| path != Path::new("/dev/null")).collect(),
         None => environment::beside(&folder).into_iter().collect::<Vec<_>>(),
     };
     let mut file = environment::project_files(&env_files, &|name| outer.get(name), resolver.diagnostics);
-    // Who includes it knows better.
+    // The including project's variables take precedence.
     file.extend(outer.file.clone());
     let variables = Rc::new(Variables { process: outer.process.clone(), file });
     let mut documents = Vec::new();
@@ -116,7 +117,7 @@ fn load(resolver: &mut Resolver<'_>, include: Include, including: &[PathBuf]) ->
     resolver.model(documents, &including)
 }
 
-/// A file that a spec names at `span`.
+/// Reads a file that a Compose file refers to at `span`.
 pub(super) fn read_named(resolver: &mut Resolver<'_>, path: &Path, span: Span) -> Option<super::problem::Source> {
     let name = files::shown(path);
     match files::bytes(path) {

@@ -1,29 +1,30 @@
 //! `$NAME` and `${NAME...}` in a text, as the Compose Specification's "Interpolation" defines them.
 //!
-//! Two passes: the whole text is parsed first, so that a mistake in a default that is not needed is still told; then
-//! it is expanded, and only what is needed is looked at. Pure: variables come from the caller. The result is bounded.
+//! Two passes: the whole text is parsed first, so that a syntax error in an unused default is still reported; then only
+//! the needed parts are expanded. Does no I/O: variables come from the caller. The size of the result is bounded.
 
 use std::ops::Range;
 
-/// Nested `${A:-${B:-...}}`.
+/// Maximum nesting depth of `${A:-${B:-...}}`.
 const MAX_NESTING: usize = 16;
-/// Bytes a text may grow to.
+/// Maximum size of an expanded text, in bytes.
 pub(super) const MAX_EXPANSION: usize = 1 << 20;
 
-/// What is wrong, and with which bytes of the text.
+/// An interpolation error and its byte range in the text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Fault {
     pub(super) range: Range<usize>,
     pub(super) message: String,
     pub(super) help: String,
-    /// The text is malformed, whatever the variables are.
+    /// Whether this is a syntax error, independent of the variables' values.
     pub(super) is_syntax: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Expansion {
     pub(super) text: String,
-    /// Variables without value and default, taken as empty, with the bytes of their expression.
+    /// Variables that had neither a value nor a default and expanded to nothing, with the byte range of each
+    /// expression.
     pub(super) unset: Vec<(String, Range<usize>)>,
 }
 
@@ -82,11 +83,11 @@ impl Parser<'_> {
         name
     }
 
-    /// Up to the end, or, inside braces, up to the closing one, which is left.
+    /// Parses up to the end of the text or, inside braces, up to the closing brace, which is not consumed.
     fn parts(&mut self, depth: usize, braced: bool) -> Result<Vec<Part>, Fault> {
         let mut parts = Vec::new();
         let mut literal = String::new();
-        // Braces of the text itself, as in a default of JSON.
+        // Depth of literal braces, as in a JSON default value.
         let mut open = 0usize;
         while let Some(c) = self.rest().chars().next() {
             if braced && c == '}' && open == 0 {
@@ -120,7 +121,7 @@ impl Parser<'_> {
         Ok(parts)
     }
 
-    /// At a `$` that a name or a brace follows.
+    /// Parses a variable, starting at a `$` that is followed by a name or a brace.
     fn variable(&mut self, depth: usize) -> Result<Part, Fault> {
         let start = self.at;
         self.at += 1;
@@ -222,7 +223,7 @@ fn expand(parts: &[Part], lookup: Lookup<'_>, out: &mut Expansion) -> Result<(),
     Ok(())
 }
 
-/// The fault that `${NAME:?word}` asks for.
+/// Builds the error that `${NAME:?word}` raises.
 fn required(
     name: &str,
     value: Option<&str>,
@@ -280,9 +281,9 @@ mod tests {
             // No name follows.
             ("5$ ^root$ $2y$05$", "5$ ^root$ $2y$05$"),
             ("$(date) $ $-", "$(date) $ $-"),
-            // A default that is not needed is not looked at.
+            // An unused default is not evaluated.
             ("${SET:-${NO:?never asked}}", "value"),
-            // What a variable holds is not expanded again.
+            // A variable's value is not expanded again.
             ("$DOLLAR", "$SET"),
         ];
         for (text, want) in cases {
@@ -293,14 +294,14 @@ mod tests {
     }
 
     #[test]
-    fn an_unset_variable_without_default_is_empty_and_told() {
+    fn an_unset_variable_without_default_is_empty_and_reported() {
         let expansion = with("a$NO-${NEITHER}").expect("well formed");
         assert_eq!(expansion.text, "a-");
         assert_eq!(expansion.unset, [("NO".to_owned(), 1..4), ("NEITHER".to_owned(), 5..15)]);
     }
 
     #[test]
-    fn faults_name_their_bytes() {
+    fn errors_have_their_byte_range() {
         let cases = [
             ("é${1}", 2..6),
             ("${NO:-{}", 0..8),

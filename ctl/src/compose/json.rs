@@ -1,4 +1,4 @@
-//! A node as JSON, for the `x-` fields of a service: plain scalars by the YAML 1.2 core schema.
+//! Converts a node to JSON, for a service's `x-` fields. Plain scalars are typed by the YAML 1.2 core schema.
 
 use serde_json::{Map, Number, Value as Json};
 

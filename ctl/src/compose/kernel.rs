@@ -61,7 +61,7 @@ pub(super) fn ulimits(context: &mut Context<'_>, node: &Node) -> BTreeMap<String
     ulimits
 }
 
-/// -1 is no limit.
+/// -1 means unlimited.
 fn limit(context: &mut Context<'_>, node: &Node, key: &str) -> Option<Option<u64>> {
     let text = context.text(node, key)?;
     match units::integer(text) {

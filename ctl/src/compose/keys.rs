@@ -1,23 +1,23 @@
-//! The keys of the Compose Specification: which are read, which are not supported yet, and what to do about others.
+//! The keys of the Compose Specification: which are read, which are not supported yet, and hints for unknown ones.
 //!
-//! The lists are those of the specification's `schema/compose-spec.json`; a key in neither list of its section is
-//! unknown. Nested sections of keys that are not supported are not listed, since nothing of them is read.
+//! The lists follow the specification's `schema/compose-spec.json`; a key in neither list of its section is unknown.
+//! Sections nested under unsupported keys are not listed, because they are never read.
 
 use super::typos::nearest;
 
-/// A key that the specification has and Roster does not (yet), with what to do instead where there is something.
+/// A key of the specification that Roster does not support (yet), with an alternative if there is one.
 pub(super) struct Later {
     pub(super) key: &'static str,
     pub(super) instead: &'static str,
-    /// Nothing is lost without it: it is warned of, with `instead` saying why.
+    /// Ignoring the key is harmless, so it causes only a warning, with `instead` as the reason.
     pub(super) is_moot: bool,
 }
 
 /// The keys of one kind of mapping.
 pub(super) struct Section {
-    /// As in a message: "unknown key `x` in ...".
+    /// The section's name in messages: "unknown key `x` in ...".
     pub(super) name: &'static str,
-    /// Where it stands within a service, for "belongs under"; empty where that helps nobody.
+    /// The section's path within a service, for the "belongs under" hint; empty if that hint would not help.
     path: &'static str,
     pub(super) known: &'static [&'static str],
     pub(super) later: &'static [Later],
@@ -68,7 +68,7 @@ pub(super) const BUILD: Section = Section {
     ],
 };
 
-/// Of an experiment's file, which is no Compose file.
+/// Top-level keys of an experiment file, which is not a Compose file.
 pub(super) const EXPERIMENT: Section = Section {
     name: "the experiment",
     path: "",
@@ -241,7 +241,7 @@ pub(super) const PLACEMENT: Section = Section {
 pub(super) const PREFERENCE: Section =
     Section { name: "a preference", path: "`deploy.placement.preferences`", known: &["spread"], later: &[] };
 
-/// Of Roster's own `x-schedule`.
+/// Keys of Roster's `x-schedule` extension.
 pub(super) const SCHEDULE: Section = Section {
     name: "`x-schedule`",
     path: "",
@@ -262,7 +262,7 @@ pub(super) const RESERVATIONS: Section = Section {
     later: &[plain("generic_resources")],
 };
 
-/// Of `gpus` and of reserved `devices`.
+/// Keys of an item of `gpus` or of reserved `devices`.
 pub(super) const DEVICE_REQUEST: Section = Section {
     name: "a request for devices",
     path: "",
@@ -302,7 +302,7 @@ pub(super) const PORT: Section = Section {
     later: &[],
 };
 
-/// Of the top-level `networks`.
+/// Keys of an entry of the top-level `networks`.
 pub(super) const NETWORK: Section = Section {
     name: "a network",
     path: "",
@@ -331,11 +331,11 @@ pub(super) const IPAM_CONFIG: Section = Section {
     later: &[],
 };
 
-/// A service's part in a network.
+/// Keys of a service's attachment to a network.
 pub(super) const CONNECTION: Section = Section {
     name: "a service's network",
     path: "",
-    // `priority` says in which order Docker connects; here that is one step.
+    // `priority` sets the order in which Docker connects networks; Roster connects them all in one step.
     known: &["aliases", "ipv4_address", "gw_priority", "priority"],
     later: &[
         plain("ipv6_address"),
@@ -356,11 +356,11 @@ pub(super) const VOLUME: Section = Section {
 pub(super) const VOLUME_OPTIONS: Section =
     Section { name: "`volume`", path: "", known: &["nocopy", "subpath"], later: &[plain("labels")] };
 
-/// Of the top-level `volumes`.
+/// Keys of an entry of the top-level `volumes`.
 pub(super) const NAMED_VOLUME: Section =
     Section { name: "a volume", path: "", known: &["name", "external", "driver", "driver_opts", "labels"], later: &[] };
 
-/// Of the top-level `secrets` and `configs`.
+/// Keys of an entry of the top-level `secrets` or `configs`.
 pub(super) const FILE: Section = Section {
     name: "a secret or config",
     path: "",
@@ -373,7 +373,7 @@ pub(super) const FILE: Section = Section {
     ],
 };
 
-/// Of a service's `secrets` and `configs`.
+/// Keys of an item of a service's `secrets` or `configs`.
 pub(super) const FILE_MOUNT: Section = Section {
     name: "a service's secret or config",
     path: "",
@@ -417,14 +417,14 @@ pub(super) const BLKIO_RATE: Section =
 pub(super) const ENV_FILE: Section =
     Section { name: "an env file", path: "", known: &["path", "required", "format"], later: &[] };
 
-/// Keys that a help names.
+/// Maximum number of keys listed in a hint.
 const MAX_LISTED: usize = 20;
 
-/// Sections in which a key that stands in the wrong place may belong.
+/// Sections in which a misplaced key may belong.
 const HOMES: [&Section; 8] =
     [&SERVICE, &DEPLOY, &HEALTHCHECK, &RESOURCES, &LIMITS, &RESTART_POLICY, &UPDATE_CONFIG, &BLKIO];
 
-/// What to do about a key that its section does not have.
+/// The hint for a key that is unknown in its section.
 pub(super) fn advice(key: &str, section: &Section) -> String {
     let listed = || section.known.iter().copied().chain(section.later.iter().map(|later| later.key));
     let home = HOMES.iter().find(|home| home.known.contains(&key) && home.path != section.path);

@@ -1,4 +1,4 @@
-//! Limits that Compose has on the service itself beside `deploy.resources`, and what control groups know beyond.
+//! Resource limits that Compose defines on the service itself, outside `deploy.resources`, and further cgroup settings.
 
 use std::{collections::BTreeMap, ops::RangeInclusive, path::PathBuf};
 
@@ -13,12 +13,12 @@ use super::{
     yaml::Node,
 };
 
-/// The kernel takes 200 since 5.8; Docker takes this.
+/// Docker's maximum. The kernel accepts 200 since 5.8.
 const MAX_SWAPPINESS: u64 = 100;
-/// Bytes or operations a second.
+/// Bytes or operations per second.
 const RATES: RangeInclusive<u64> = 1..=i64::MAX as u64;
 
-/// Adds to what `deploy.resources` said.
+/// Adds the service-level limits to those read from `deploy.resources`.
 pub(super) fn read(context: &mut Context<'_>, service: &Fields<'_>, resources: &mut Resources) {
     let limits = &mut resources.limits;
     one_of_two(context, service, "cpus", "limits.cpus", &mut limits.nano_cpus, deploy::cpus);
@@ -45,7 +45,7 @@ fn disk(context: &mut Context<'_>, node: &Node) -> Option<u64> {
     context.fit(node.span, rules::disk(size)).map(|()| size)
 }
 
-/// The same, said at two places.
+/// Reads a limit that can also be set under `deploy.resources`. If both are set, they must agree.
 fn one_of_two(
     context: &mut Context<'_>,
     service: &Fields<'_>,
@@ -99,7 +99,7 @@ fn controls(context: &mut Context<'_>, service: &Fields<'_>, resources: &Resourc
     }
 }
 
-/// Memory and swap together; -1 is no limit, 0 as if it were not there.
+/// The limit for memory plus swap. -1 means unlimited, and 0 means unset.
 fn memory_swap(context: &mut Context<'_>, service: &Fields<'_>, limit: Option<u64>) -> Option<MemorySwap> {
     const KEY: &str = "memswap_limit";
     let node = service.get(KEY)?;
@@ -108,7 +108,7 @@ fn memory_swap(context: &mut Context<'_>, service: &Fields<'_>, limit: Option<u6
         _ => MemorySwap::Bytes(context.bytes(node, KEY).filter(|bytes| *bytes > 0)?),
     };
     let Some(limit) = limit else {
-        // Without a limit of memory there is none of swap either.
+        // Without a memory limit, swap is unlimited anyway.
         if swap == MemorySwap::Unlimited {
             return None;
         }
@@ -124,7 +124,7 @@ fn memory_swap(context: &mut Context<'_>, service: &Fields<'_>, limit: Option<u6
     Some(swap)
 }
 
-/// A number of microseconds or a duration; 0 and -1 as if it were not there.
+/// Reads a number of microseconds or a duration. 0 and -1 mean unset.
 fn microseconds(
     context: &mut Context<'_>,
     service: &Fields<'_>,

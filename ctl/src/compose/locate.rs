@@ -1,23 +1,23 @@
-//! Which files make up a spec where the command line names none: those of `COMPOSE_FILE`, else the usual names, here or
-//! in the nearest folder above.
+//! Finds the Compose files if the command line names none: those in `COMPOSE_FILE`, or else the default names in the
+//! working directory or its nearest ancestor that has one.
 
 use std::path::{Path, PathBuf};
 
 use super::{problem::Diagnostics, sources::Variables};
 
-/// The first that exists: ours, then those of `docker compose`, in its order.
+/// Default file names, by priority: Roster's own, then those of `docker compose` in its order.
 const NAMES: [&str; 5] = ["spec.yaml", "compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
-/// Of these one is merged over the file beside it, unless that is ours.
+/// Override files. One of them is merged over the file in the same directory, unless that is `spec.yaml`.
 const OVERRIDES: [&str; 4] =
     ["compose.override.yml", "compose.override.yaml", "docker-compose.override.yml", "docker-compose.override.yaml"];
 
-/// Whether the working directory has one, or a variable names it.
+/// Whether the working directory has a Compose file, or `COMPOSE_FILE` names one.
 pub(crate) fn is_here() -> bool {
     std::env::var_os("COMPOSE_FILE").is_some_and(|file| !file.is_empty())
         || NAMES.iter().any(|name| Path::new(name).exists())
 }
 
-/// `here` is the working directory, as it is to stand in messages.
+/// `here` is the working directory, in the form in which messages should show it.
 pub(super) fn files(here: &Path, variables: &Variables, diagnostics: &mut Diagnostics) -> Option<Vec<PathBuf>> {
     let set = |name: &str| variables.get(name).filter(|value| !value.is_empty());
     if let Some(files) = set("COMPOSE_FILE") {
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn our_file_comes_first_then_docker_s_in_its_order_with_what_overrides_it() {
+    fn spec_yaml_comes_first_then_dockers_names_with_their_override() {
         let folder = tempfile::tempdir().expect("a folder");
         let write = |name: &str| std::fs::write(folder.path().join(name), "").expect("written");
         assert!(found(folder.path(), &[]).expect_err("it is empty").contains("docker-compose.yml"));
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_above_is_found_from_below() {
+    fn a_file_in_a_parent_directory_is_found() {
         let folder = tempfile::tempdir().expect("a folder");
         let below = folder.path().join("a/b");
         std::fs::create_dir_all(&below).expect("folders");

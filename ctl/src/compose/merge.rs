@@ -1,8 +1,8 @@
-//! Lays one YAML tree over another, by the Compose Specification's rules ("Merge"): mappings key by key, lists one after
-//! the other, all else replaced; but for the keys that [`rule`] names.
+//! Merges one YAML tree over another by the Compose Specification's rules ("Merge"): mappings are merged key by key,
+//! lists are concatenated, and everything else is replaced, except for the keys that [`rule`] lists.
 //!
-//! Every node keeps its place, so that what is wrong is told where it was written. What stands twice in one file is left
-//! for the readers to judge.
+//! Every node keeps its span, so errors point to where the value was written. Duplicates within one file are left for
+//! the readers to check.
 
 use std::collections::HashMap;
 
@@ -12,30 +12,30 @@ use super::{
     yaml::{Entry, Mark, Node, Value},
 };
 
-/// What two values have in common if the later one takes the earlier one's place.
+/// Extracts the identity of a list item. A later item replaces an earlier one with the same identity.
 type Key = fn(&Node) -> Option<String>;
 
 #[derive(Clone, Copy)]
 enum Rule {
-    /// By what the two values are.
+    /// The default, which depends on the types of the two values.
     Kind,
-    /// The later value counts alone.
+    /// The later value replaces the earlier one.
     Replace,
     /// `NAME: value` or `- NAME=value`.
     Pairs,
-    /// Names, or a mapping with details of each; these details a mere name stands for.
+    /// A list of names, or a mapping with details for each. The payload gives the details that a bare name implies.
     Names(&'static [(&'static str, &'static str)]),
-    /// A list in which nothing has the same key twice.
+    /// A list whose items are unique by key.
     List(Key),
-    /// The same, and a single value is a list too.
+    /// Like `List`, but a single value counts as a list.
     OneOrMore(Key),
-    /// Lists of mappings, of which those with the same key are merged.
+    /// A list of mappings, in which those with the same key are merged.
     Parts(Key),
-    /// `NAME: address` or `- NAME=address`, where a name may have several.
+    /// `NAME: address` or `- NAME=address`, where a name may have several addresses.
     Hosts,
-    /// A mapping, or the value of this key in it.
+    /// A mapping, or a scalar that is shorthand for this key of the mapping.
     Short(&'static str),
-    /// A mapping that is merged with one of the same driver only.
+    /// A mapping that is merged only if both have the same driver, and replaced otherwise.
     Driver,
 }
 
@@ -88,7 +88,7 @@ fn subnet(node: &Node) -> Option<String> {
     text_of(node, "subnet")
 }
 
-/// Where it is mounted.
+/// A volume's identity: its mount point.
 fn volume(node: &Node) -> Option<String> {
     let target = match text(node) {
         Some(short) => short.split(':').nth(usize::from(short.contains(':')))?.to_owned(),
@@ -99,7 +99,7 @@ fn volume(node: &Node) -> Option<String> {
 
 fn device(node: &Node) -> Option<String> {
     match text(node) {
-        // `/dev/sda:r` has an access there.
+        // In `/dev/sda:r`, the second part is the access mode, not a path.
         Some(short) => short.split(':').take(2).filter(|part| part.starts_with('/')).last().map(str::to_owned),
         None => text_of(node, "target").or_else(|| text_of(node, "source")),
     }
@@ -111,7 +111,7 @@ fn mounted(node: &Node, folder: &str) -> Option<String> {
     Some(if target.starts_with('/') { target } else { format!("{folder}{target}") })
 }
 
-/// Without what is marked `!reset`: nothing is left that it could take away.
+/// Removes values tagged `!reset`, once there is nothing left for them to reset.
 pub(super) fn settle(node: &mut Node) {
     match &mut node.value {
         Value::Mapping(entries) => {
@@ -127,7 +127,8 @@ pub(super) fn settle(node: &mut Node) {
     node.mark = Mark::Merge;
 }
 
-/// `over` wins. Its marks stay, for what the result is laid over in its turn. `path` leads to both nodes.
+/// Merges `over` into `base`; `over` wins. Its tags are kept, because the result may be merged over another tree in
+/// turn. `path` is the key path of both nodes.
 pub(super) fn merge(base: Node, over: Node, path: &[&str], sources: &Sources, diagnostics: &mut Diagnostics) -> Node {
     let path = path.iter().map(|key| (*key).to_owned()).collect();
     Merger { path, sources, diagnostics }.node(base, over)
@@ -242,7 +243,7 @@ fn places(entries: &[Entry]) -> HashMap<String, usize> {
     entries.iter().enumerate().map(|(at, entry)| (entry.key.clone(), at)).collect()
 }
 
-/// Entry by entry, whatever they hold.
+/// Replaces entries by key, without merging their values.
 fn replace(mut base: Vec<Entry>, over: Vec<Entry>) -> Value {
     let mut places = places(&base);
     for entry in over {
@@ -257,7 +258,7 @@ fn replace(mut base: Vec<Entry>, over: Vec<Entry>) -> Value {
     Value::Mapping(base)
 }
 
-/// In the earlier one's place, for the order counts where mounts lie inside one another.
+/// Merges two lists. A replacement keeps the earlier item's position, because order matters for nested mounts.
 fn list(mut base: Vec<Node>, over: Vec<Node>, key: impl Fn(&Node) -> Option<String>) -> Value {
     let mut places = by_key(&base, &key);
     for node in over {
@@ -269,7 +270,7 @@ fn list(mut base: Vec<Node>, over: Vec<Node>, key: impl Fn(&Node) -> Option<Stri
     Value::Sequence(base)
 }
 
-/// Else one of them is wrong, and must not get lost on the way to whoever tells it.
+/// Whether all items are scalars. Any other item is an error, which the merge must not drop before it is reported.
 fn all_texts(items: &[Node]) -> bool {
     items.iter().all(|item| matches!(item.value, Value::Scalar { .. }))
 }
@@ -310,7 +311,7 @@ fn one_or_more(value: Value, span: Span) -> Vec<Node> {
     }
 }
 
-/// `NAME=address`, one by one.
+/// Normalizes `extra_hosts` to a list of `NAME=address` items.
 fn hosts(value: Value) -> Vec<Node> {
     let entries = match value {
         Value::Sequence(items) => return items,

@@ -1,11 +1,11 @@
-//! Keys that ask for what containers have here anyway, or for what is not to be had: their value decides.
+//! Keys whose value decides whether they are a no-op in Roster or unsupported: `pull_policy`, `cgroup` and `uts`.
 
 use super::{
     context::{Context, Fields},
     problem::quoted,
 };
 
-/// Returns whether the service keeps the image that it has.
+/// Returns whether the service keeps its current image instead of updating to a newer one.
 pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> bool {
     let keeps_image = pull_policy(context, fields);
     for (key, choices) in [("cgroup", &[("private", false), ("host", true)][..]), ("uts", &[("host", true)])] {
@@ -18,7 +18,7 @@ pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> bool {
     keeps_image
 }
 
-/// Each apply looks for newer images: more often than any of the policies would.
+/// Every apply checks for newer images, which is more often than any of the periodic policies would.
 fn pull_policy(context: &mut Context<'_>, fields: &Fields<'_>) -> bool {
     let Some(node) = fields.filled("pull_policy") else { return false };
     let Some(text) = context.text(node, "pull_policy") else { return false };

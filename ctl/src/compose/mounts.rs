@@ -1,7 +1,7 @@
 //! `volumes` of a service (short and long form) and `tmpfs`.
 //!
-//! Paths of the host are made absolute here: the node that mounts them knows nothing of the spec's folder. Whether
-//! they exist is the node's to say; here only a file that seems to be forgotten is warned of.
+//! Host paths are made absolute here, because the node that mounts them does not know the project directory. Only the
+//! node can check that they exist; this module just warns about a file that appears to be missing.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -19,7 +19,7 @@ use super::{
     yaml::{Node, Value},
 };
 
-/// Below it a tmpfs holds not even one page of memory.
+/// A smaller tmpfs could not hold even one page.
 const MIN_TMPFS: u64 = 4096;
 
 const PROPAGATIONS: [(&str, Propagation); 6] = [
@@ -34,10 +34,10 @@ const PROPAGATIONS: [(&str, Propagation); 6] = [
 const TMPFS_OPTIONS: [&str; 11] =
     ["size", "mode", "uid", "gid", "nr_inodes", "ro", "rw", "exec", "noexec", "suid", "nosuid"];
 
-/// Whether a replica stays with the data in the source of a bind mount.
+/// Whether a replica is pinned to the node that has the data in a bind mount's source.
 const PIN: &str = "x-pin";
 
-/// The mounts, and `x-pin` by source.
+/// Returns the mounts, and the `x-pin` value for each source.
 pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> (Vec<Mount>, BTreeMap<PathBuf, bool>) {
     let (mut mounts, mut pins) = (Vec::new(), BTreeMap::new());
     if let Some(node) = fields.get("volumes") {
@@ -73,8 +73,8 @@ fn pin(context: &mut Context<'_>, item: &Node, mount: &Mount) -> Option<(PathBuf
     Some((source.clone(), context.boolean(&entry.value, PIN)?))
 }
 
-/// At one place there can only be one, and the last counts, as for Compose. It keeps the first one's turn, for the order
-/// matters where mounts lie inside one another.
+/// Deduplicates mounts by target. As in Compose, the last one wins. It takes the first one's position, because order
+/// matters for nested mounts.
 fn unique(context: &mut Context<'_>, mounts: Vec<(Mount, Span)>) -> Vec<Mount> {
     let mut kept: Vec<(Mount, Span)> = Vec::with_capacity(mounts.len());
     let mut places: HashMap<PathBuf, usize> = HashMap::new();
@@ -114,7 +114,7 @@ fn target(context: &mut Context<'_>, text: &str, span: Span) -> Option<PathBuf> 
 /// `SOURCE:TARGET[:OPTION,...]`.
 fn short(context: &mut Context<'_>, text: &str, span: Span) -> Option<Mount> {
     let parts: Vec<&str> = text.split(':').collect();
-    // `c:/data` alone is the volume `c` at /data.
+    // `c:/data` on its own is the volume `c` mounted at /data, not a Windows path.
     let has_drive = text.contains('\\') || parts.get(2).is_some_and(|third| third.starts_with('/'));
     if units::is_windows_path(text) && has_drive {
         context.host_path(span, text)?;
@@ -147,11 +147,11 @@ fn short(context: &mut Context<'_>, text: &str, span: Span) -> Option<Mount> {
         }
         match option {
             "ro" => read_only = true,
-            // The last three tell Docker Desktop how to cache; on Linux they never meant anything.
+            // The last three are caching hints for Docker Desktop and have no effect on Linux.
             "rw" | "cached" | "delegated" | "consistent" => {}
-            // Labels for SELinux, which containers here do not need.
+            // SELinux relabeling, which Roster's containers do not need.
             "z" | "Z" => {}
-            // Without the comma Docker Compose knows neither half.
+            // Without the comma, Docker Compose ignores both options.
             "roz" | "roZ" | "rwz" | "rwZ" => {
                 let message = format!("{} is not an option of a volume: the volume is writable", quoted(option));
                 context.warning(span, message).help(format!("write `{},{}`", &option[..2], &option[2..]));
@@ -209,7 +209,7 @@ fn warn_of_missing_file(context: &mut Context<'_>, source: &Path, target: &Path,
     }
 }
 
-/// Nothing is there, and both ends are called like a file of the same kind. `conf.d` is a folder's name.
+/// Whether the source is missing and both paths have the same file extension. `.d`, as in `conf.d`, marks a directory.
 fn is_missing_file(source: &Path, target: &Path) -> bool {
     let extension = source.extension().filter(|extension| *extension != "d");
     extension.is_some() && extension == target.extension() && source.try_exists().is_ok_and(|exists| !exists)
@@ -263,7 +263,7 @@ fn misplaced(context: &mut Context<'_>, fields: &Fields<'_>, key: &str, kind: &s
     }
 }
 
-/// Without a source it is each replica's own.
+/// A volume without a source is anonymous: each replica gets its own.
 fn long_volume(context: &mut Context<'_>, fields: &Fields<'_>, to: Option<PathBuf>, read_only: bool) -> Option<Mount> {
     // `docker compose config` writes `data:/data:z` with `bind: {selinux: z}`.
     let has_only_labels = fields.get("bind").is_some_and(|bind| match &bind.value {
@@ -286,7 +286,7 @@ fn long_volume(context: &mut Context<'_>, fields: &Fields<'_>, to: Option<PathBu
     Some(Mount::Volume { name, target: to?, read_only, no_copy, subpath })
 }
 
-/// Within a volume.
+/// Reads `subpath`, a directory within the volume.
 fn folder(context: &mut Context<'_>, node: &Node) -> Option<PathBuf> {
     let text = context.word(node, "subpath")?;
     let path = clean(Path::new(text));
@@ -346,7 +346,7 @@ fn long_tmpfs(context: &mut Context<'_>, fields: &Fields<'_>, to: Option<PathBuf
     Some(Mount::Tmpfs { target: to?, size, mode, read_only, options: TmpfsOptions::default() })
 }
 
-/// Zero is the kernel's word for "no limit".
+/// To the kernel, zero means no limit.
 fn tmpfs_size(context: &mut Context<'_>, bytes: u64, span: Span) -> Option<u64> {
     if bytes != 0 && bytes < MIN_TMPFS {
         let help = format!("write at least {MIN_TMPFS}, or a unit: 64m");
@@ -395,7 +395,7 @@ fn tmpfs(context: &mut Context<'_>, text: &str, span: Span) -> Option<Mount> {
     Some(Mount::Tmpfs { target: target(context, path, span)?, size, mode, read_only, options: extra })
 }
 
-/// By number: the names are the container's.
+/// Reads a numeric ID. Names are not accepted, because only the container can resolve them.
 fn owner(context: &mut Context<'_>, name: &str, value: &str, span: Span) -> Option<u32> {
     let id = value.parse::<u32>().ok().filter(|id| *id != u32::MAX);
     if id.is_none() {

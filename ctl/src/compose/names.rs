@@ -1,6 +1,7 @@
-//! Service names with capitals or dots, which Roster does not have: `DB` becomes `db` and `shop.db` becomes `shop-db`, here
-//! and wherever other services name it. Programs still find it by the written name: DNS ignores case, and a name with dots
-//! stays as an alias. And containers that are named by their own name (`container:db-1`), which are services of the same file.
+//! Normalizes service names with capitals or dots, which Roster does not allow: `DB` becomes `db` and `shop.db` becomes
+//! `shop-db`, including in references from other services. Programs can still resolve the original name, because DNS
+//! ignores case and a name with dots is kept as an alias. Also rewrites `container:db-1` to `service:` if that
+//! container name belongs to a service of the same file.
 
 use std::collections::{HashMap, HashSet};
 
@@ -15,9 +16,9 @@ use super::{
     yaml::{Entry, Node, Value},
 };
 
-/// Keys of a service that name others, as a list or a mapping.
+/// Service keys that refer to other services, as a list or a mapping.
 const LISTS: [&str; 3] = ["depends_on", "links", "volumes_from"];
-/// Keys that name another after `service:`.
+/// Keys that refer to another service as `service:NAME`.
 const SHARES: [&str; 3] = ["network_mode", "ipc", "pid"];
 
 pub(super) fn normalize(context: &mut Context<'_>, root: &mut Node) {
@@ -63,7 +64,7 @@ pub(super) fn normalize(context: &mut Context<'_>, root: &mut Node) {
     }
 }
 
-/// Makes the service's name an alias on each of its networks. What is malformed is left for its reader to report.
+/// Adds the service's name as an alias on each of its networks. Malformed values are left for their reader to report.
 fn add_alias(service: &mut Entry) {
     let (span, alias) = (service.key_span, Value::Scalar { text: service.key.clone(), plain: false });
     let mode = service.value.entry("network_mode").map(|entry| &entry.value.value);
@@ -109,7 +110,7 @@ fn empty_entry(key: &str, span: Span) -> Entry {
     Entry { key: key.to_owned(), key_span: span, value: Node::new(span, Value::Null) }
 }
 
-/// Services by the names of their only containers.
+/// Maps each `container_name` to its service.
 fn containers(services: &[Entry]) -> HashMap<String, String> {
     let name = |service: &Entry| match &service.value.entry("container_name")?.value.value {
         Value::Scalar { text, .. } => Some((text.clone(), service.key.clone())),

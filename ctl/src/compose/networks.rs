@@ -1,6 +1,7 @@
-//! `networks`, at the top of the file and in services, and all else that says whom a service reaches and by what name.
+//! `networks`, both top-level and per service, and the other keys that control what a service can reach and by which
+//! name.
 //!
-//! A service that names no network is on the stack's own, `default`. Networks that no service uses are not made.
+//! A service that lists no network joins the stack's `default` network. Unused networks are not created.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,10 +27,10 @@ mod names;
 pub(super) use self::names::extra_hosts;
 pub(crate) use self::names::host_address;
 
-/// The file's networks by their keys; `None` for one that must exist already.
+/// The file's networks by key. The spec is `None` for an external network, which must already exist.
 type Declared = BTreeMap<String, (NetworkName, Option<NetworkSpec>)>;
 
-/// Connects every service. The stack's own networks, by their names for the whole cluster.
+/// Attaches every service to its networks. Returns the stack's own networks by their cluster-wide names.
 pub(super) fn resolve(
     context: &mut Context<'_>,
     root: &Node,
@@ -70,7 +71,7 @@ pub(super) fn resolve(
     used
 }
 
-/// Nothing leads into an internal network.
+/// Warns about published ports on a service with only internal networks, which cannot be reached from outside.
 fn only_inside(context: &mut Context<'_>, fields: &Fields<'_>, service: &ServiceSpec, declared: &Declared) {
     let is_internal = |connection: &Connection| {
         let mut specs = declared.values().filter(|(name, _)| *name == connection.network);
@@ -135,7 +136,7 @@ fn connections(
     let own_name = fields.get("container_name").and_then(|node| container_name(context, node, service));
     let mut connections: Vec<Connection> = connections.into_values().collect();
     for connection in &mut connections {
-        // Programs tell their peers what they call themselves.
+        // Programs advertise their own host name to peers, so it must resolve.
         connection.aliases.extend(own_name.iter().chain(service.task.common_host_name()).cloned());
     }
     connections
@@ -145,7 +146,7 @@ fn plain(network: &NetworkName) -> Connection {
     Connection { network: network.clone(), aliases: BTreeSet::new(), address: None, gateway_priority: 0 }
 }
 
-/// Both forms: a list of names, and a mapping that may say more of each.
+/// Reads both forms: a list of names, or a mapping with options for each.
 fn keys<'n>(context: &mut Context<'_>, node: &'n Node) -> Vec<(String, Span, Option<&'n Node>)> {
     match &node.value {
         Value::Mapping(entries) => {
@@ -218,7 +219,7 @@ fn address(context: &mut Context<'_>, node: &Node, key: &str) -> Option<Ipv4Addr
     address.ok()
 }
 
-/// A further name of the only replica.
+/// Reads `container_name`, which becomes an alias of the service's only replica.
 fn container_name(context: &mut Context<'_>, node: &Node, service: &ServiceSpec) -> Option<String> {
     let name = context.word(node, "container_name")?;
     if service.most_replicas().is_none_or(|most| most > 1) {
@@ -230,7 +231,7 @@ fn container_name(context: &mut Context<'_>, node: &Node, service: &ServiceSpec)
     context.fit(node.span, naming::host_name(name)).map(|()| name.to_owned())
 }
 
-/// `network_mode`. What is not written is a part in networks.
+/// Reads `network_mode`. Without it, the service is attached to networks (bridge mode).
 pub(super) fn mode(context: &mut Context<'_>, fields: &Fields<'_>) -> NetworkMode {
     let modes = [("bridge", NetworkMode::Bridge), ("none", NetworkMode::None), ("host", NetworkMode::Host)];
     let Some(node) = fields.filled("network_mode") else { return NetworkMode::Bridge };

@@ -1,4 +1,4 @@
-//! `deploy.placement`, and `platform`, which is a constraint on the nodes' processors.
+//! `deploy.placement`, and `platform`, which becomes a constraint on the nodes' CPU architecture.
 
 use roster_model::spec::{Attribute, Constraint, Placement, PlacementError};
 
@@ -50,8 +50,8 @@ fn told<T>(
         .ok()
 }
 
-/// `platform`: `OS[/ARCHITECTURE[/VARIANT]]`. A node takes the variant of an image that suits it best, so the kind of
-/// processor is all that matters.
+/// `platform`: `OS[/ARCHITECTURE[/VARIANT]]`. Only the architecture matters, because a node picks the image variant
+/// that suits it best.
 pub(super) fn platform(context: &mut Context<'_>, service: &Fields<'_>) -> Option<Constraint> {
     let node = service.filled("platform")?;
     let text = context.text(node, "platform")?;
@@ -71,7 +71,7 @@ pub(super) fn platform(context: &mut Context<'_>, service: &Fields<'_>) -> Optio
             return None;
         }
     };
-    // They also run what was made for their ancestors.
+    // 64-bit nodes also run images for the corresponding 32-bit architecture.
     let value = match architecture {
         "amd64" | "386" | "i386" => "x86_64",
         "arm64" | "arm" => "aarch64",

@@ -12,12 +12,12 @@ use super::{
     yaml::{Node, Value},
 };
 
-/// Ports of one service. Each is a rule in the packet filter and, published, taken on every host.
+/// Maximum ports per service. Each is a firewall rule and, if published, occupies a port on every host.
 const MAX_PORTS: usize = 1000;
 
 pub(super) type Placed = (Port, Span);
 
-/// The address a port is taken on, and by which of all.
+/// The host address that a port is bound to, and the port's index in the list of all ports.
 type Taken = (Option<IpAddr>, usize);
 
 pub(super) fn read(context: &mut Context<'_>, node: &Node) -> Vec<Placed> {
@@ -36,7 +36,7 @@ pub(super) fn read(context: &mut Context<'_>, node: &Node) -> Vec<Placed> {
             break;
         }
     }
-    // The same twice is once.
+    // Drop exact duplicates.
     let mut once: Vec<Placed> = Vec::with_capacity(ports.len());
     for (port, span) in ports {
         if !once.iter().any(|(known, _)| *known == port) {
@@ -46,9 +46,10 @@ pub(super) fn read(context: &mut Context<'_>, node: &Node) -> Vec<Placed> {
     once
 }
 
-/// Refuses two ports of one file that want the same place on a host.
+/// Rejects two ports of one file that would bind the same host address and port.
 pub(super) fn check_published(context: &mut Context<'_>, ports: &[(String, Placed)]) {
-    // By what the kernel binds; an address and "all addresses" get in each other's way too.
+    // Keyed by port and protocol, as the kernel binds them. A specific address also conflicts with the wildcard
+    // address.
     let mut taken: HashMap<(u16, Protocol), Vec<Taken>> = HashMap::new();
     for (index, (_, (port, span))) in ports.iter().enumerate() {
         let Some(published) = port.published else { continue };
@@ -107,7 +108,7 @@ fn short(context: &mut Context<'_>, text: &str, span: Span) -> Vec<Port> {
         },
         None => (None, None),
     };
-    // `${BIND:-}:443:443`, where nothing is set.
+    // The host is empty in `${BIND:-}:443:443` if the variable is not set.
     let host_ip = match host.filter(|host| !host.is_empty()).map(|host| host_ip(context, host, span)) {
         Some(None) => return Vec::new(),
         Some(Some(ip)) => ip,
@@ -166,7 +167,7 @@ fn range(context: &mut Context<'_>, text: &str, span: Span) -> Option<(u16, u16)
     }
 }
 
-/// `Some(None)`: on all addresses.
+/// Returns `Some(None)` for the wildcard address.
 fn host_ip(context: &mut Context<'_>, text: &str, span: Span) -> Option<Option<IpAddr>> {
     match text.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>() {
         Ok(ip) => Some(Some(ip.to_canonical()).filter(|ip| !ip.is_unspecified())),

@@ -1,5 +1,6 @@
-//! The resolved file, for `rctl config`: all files as one, with nothing left that depends on where it is read. Paths are
-//! absolute, variables expanded, files of variables and labels part of the services. It reads back as the same stack.
+//! The resolved file for `rctl config`: all files merged, with nothing that depends on where it is read. Paths are
+//! absolute, variables are interpolated, and env files and label files are inlined. Loading it again gives the same
+//! stack.
 
 use serde_json::{Map, Value as Json, json};
 
@@ -12,7 +13,7 @@ use super::{
 };
 use crate::{build::Named, render::spec};
 
-/// Keys for which Compose refuses a number or a boolean, though their text may look like one.
+/// Keys for which Compose requires a string, even if the text looks like a number or a boolean.
 const STRINGS: [&str; 22] = [
     "command",
     "container_name",
@@ -40,7 +41,7 @@ const STRINGS: [&str; 22] = [
 /// The only lists in which Compose takes numbers.
 const LISTS_OF_NUMBERS: [&str; 3] = ["expose", "group_add", "ports"];
 
-/// The tree of a spec that has been read without an error.
+/// Converts the tree of a project that was loaded without errors.
 pub(super) fn document(context: &mut Context<'_>, name: &str, root: &Node) -> Json {
     let mut out = Map::from_iter([("name".to_owned(), name.into())]);
     for entry in entries(root) {
@@ -105,7 +106,7 @@ fn list(node: &Node, each: impl FnMut(&Node) -> Json) -> Json {
     }
 }
 
-/// The source of a bind mount is a path of this machine; other sources are names.
+/// Makes the source of a bind mount an absolute path. Other sources are volume names and stay unchanged.
 fn mount(context: &mut Context<'_>, node: &Node) -> Json {
     match &node.value {
         Value::Scalar { text: short, .. } => match short.split_once(':') {
@@ -122,7 +123,7 @@ fn mount(context: &mut Context<'_>, node: &Node) -> Json {
     }
 }
 
-/// The folder, with all else there is.
+/// The `build` section in long syntax, with an absolute context.
 fn build(context: &mut Context<'_>, node: &Node) -> Json {
     let (mut out, folder) = match &node.value {
         Value::Scalar { text, .. } => (json!({}), text.as_str()),
@@ -138,7 +139,7 @@ fn build(context: &mut Context<'_>, node: &Node) -> Json {
         out["target"] = json!(text);
     }
     if let Some(entry) = node.entry("args").filter(|entry| !entry.value.is_null()) {
-        // One without a value takes it from `.env`, which is not there when the print is read elsewhere.
+        // An argument without a value takes it from `.env`, which is missing when the output is read elsewhere.
         let arguments = super::build::arguments(context, &entry.value);
         out["args"] = match entry.value.value {
             Value::Sequence(_) => arguments.iter().map(|(name, value)| format!("{name}={value}")).collect(),
@@ -161,7 +162,7 @@ fn build(context: &mut Context<'_>, node: &Node) -> Json {
     out
 }
 
-/// What is built from: a folder of this machine gets its whole path.
+/// A build context, made absolute if it is a local directory.
 fn place(context: &mut Context<'_>, span: Span, text: &str) -> String {
     let is_folder = !text.starts_with("service:") && matches!(Named::read(text), Ok(Named::Folder(_)));
     let path = if is_folder { context.host_path(span, text) } else { None };
@@ -179,7 +180,7 @@ fn security_option(context: &mut Context<'_>, node: &Node) -> Json {
     }
 }
 
-/// `driver_opts` may say that it is a folder of the node.
+/// Makes `device` absolute if `driver_opts` describes a bind mount.
 fn volume(context: &mut Context<'_>, node: &Node) -> Json {
     let mut out = plain("", node);
     if let Some(options) = node.entry("driver_opts").map(|entry| &entry.value)
@@ -203,10 +204,10 @@ fn with_paths(context: &mut Context<'_>, node: &Node, keys: &[&str]) -> Json {
     out
 }
 
-/// As it was written, so that a number which is text stays as it is: `1.10`, `022`.
+/// Converts a node as written, so that text that looks like a number is preserved: `1.10`, `022`.
 fn plain(key: &str, node: &Node) -> Json {
     match &node.value {
-        // There, the type is all that is known.
+        // Extension fields have no schema, so keep their YAML types.
         _ if key.starts_with("x-") => super::json::value(node),
         Value::Null | Value::Told => Json::Null,
         Value::Sequence(_) => list(node, |item| match &item.value {

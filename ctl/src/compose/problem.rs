@@ -1,18 +1,19 @@
-//! What is wrong, where, and what to do about it.
+//! Diagnostics: what is wrong, where, and how to fix it.
 //!
-//! Owns the text of the files read ([`Source`]), the places in it and the way a [`Problem`] is shown. A problem keeps
-//! its own excerpt, so it outlives the source. The text is plain: colours are for the caller, who finds the parts in
-//! the public fields. Nothing here reads a file.
+//! Owns the text of the input files ([`Source`]), positions in it, and the formatting of a [`Problem`]. A problem
+//! stores its own excerpt, so it can outlive the source. The text is plain: the caller adds colours, using the public
+//! fields. Nothing here reads a file.
 
 use std::fmt;
 
-/// Problems kept of one load; the rest is counted. A person fixes a few at a time, a hostile file has millions.
+/// Maximum problems stored per load; the rest are only counted. A user fixes a few at a time, while a hostile file has
+/// millions.
 const MAX_PROBLEMS: usize = 50;
 /// Characters of a source line shown around the caret.
 const EXCERPT_WIDTH: usize = 110;
-/// The key of a secret's own text.
+/// The key that holds a secret's inline content.
 const CONTENT: &str = "content:";
-/// Further up nobody looks for that key.
+/// How many lines above an excerpt are searched for that key.
 const MOST_LINES_OF_CONTENT: usize = 1000;
 /// Characters of a value quoted in a message.
 const QUOTE_WIDTH: usize = 60;
@@ -23,7 +24,7 @@ pub enum Severity {
     Warning,
 }
 
-/// Both counted from 1, the column in characters.
+/// Line and column are 1-based; the column counts characters.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Location {
     pub file: String,
@@ -45,10 +46,10 @@ pub struct Excerpt {
 pub struct Problem {
     pub severity: Severity,
     pub message: String,
-    /// `None`: about a file as a whole, which the message names.
+    /// `None` if the problem concerns a whole file, which the message then names.
     pub location: Option<Location>,
     pub excerpt: Option<Excerpt>,
-    /// Another place that has to do with it, and how.
+    /// A related location and its label.
     pub related: Option<(String, Location)>,
     pub help: Option<String>,
 }
@@ -100,12 +101,12 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Everything that is wrong with a file, in the order of its lines, the warnings among it.
+/// All errors and warnings of a file, in line order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problems {
     /// At least one is an error.
     pub found: Vec<Problem>,
-    /// How many more there were.
+    /// The number of further problems that were not stored.
     pub omitted: usize,
 }
 
@@ -127,32 +128,32 @@ impl fmt::Display for Problems {
 
 impl std::error::Error for Problems {}
 
-/// From 1, the column in characters.
+/// A position in a file. Line and column are 1-based; the column counts characters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place {
-    /// Which of the files, see [`Source::number`].
+    /// Index of the file; see [`Source::number`].
     pub(super) file: usize,
     pub(super) line: usize,
     pub(super) column: usize,
 }
 
-/// The end is not part of it.
+/// A range of positions. The end is exclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Span {
     pub(super) start: Place,
     pub(super) end: Place,
 }
 
-/// A file's text with its lines found. Line ends are `\n`, whatever the file has.
+/// A file's text with a line index. Line endings are normalized to `\n`.
 #[derive(Debug)]
 pub(super) struct Source {
-    /// Its place among all files of a spec.
+    /// The file's index among all files of the project.
     pub(super) number: usize,
     name: String,
     text: String,
-    /// Byte offsets of the lines' beginnings.
+    /// Byte offset of the start of each line.
     lines: Vec<usize>,
-    /// Lines of `NAME=value`.
+    /// Whether this is an env file, with `NAME=value` lines.
     of_variables: bool,
 }
 
@@ -163,7 +164,7 @@ impl Source {
         Self { number: 0, name: one_line(&name.into()), text, lines, of_variables: false }
     }
 
-    /// One whose values may be passwords.
+    /// Marks this as an env file, whose values may be passwords and are masked in excerpts.
     pub(super) fn of_variables(self) -> Self {
         Self { of_variables: true, ..self }
     }
@@ -176,7 +177,7 @@ impl Source {
         &self.text
     }
 
-    /// The place of a byte; past the end, the end.
+    /// The position of a byte offset, clamped to the end of the text.
     pub(super) fn place(&self, offset: usize) -> Place {
         let line = self.lines.partition_point(|start| *start <= offset);
         let before = self.text[self.lines[line - 1]..].char_indices();
@@ -191,7 +192,7 @@ impl Source {
         Span { start: self.place(bytes.start), end: self.place(bytes.end) }
     }
 
-    /// The byte at a place; past a line's end, that end.
+    /// The byte offset of a position, clamped to the end of its line.
     pub(super) fn offset(&self, place: Place) -> usize {
         let Some(start) = place.line.checked_sub(1).and_then(|index| self.lines.get(index)) else {
             return self.text.len();
@@ -204,7 +205,7 @@ impl Source {
         Location { file: self.name.clone(), line: place.line, column: place.column }
     }
 
-    /// The place itself, or, on blank lines, the end of what stands before them.
+    /// The position itself or, on a blank line, the end of the last non-blank line before it.
     pub(super) fn last_text(&self, place: Place) -> Place {
         let mut number = place.line;
         while number > 1 && self.line(number).trim().is_empty() {
@@ -222,7 +223,7 @@ impl Source {
         rest.find('\n').map_or(rest, |end| &rest[..end])
     }
 
-    /// From which character on a line may be secret: a variable's value, or what is written into a secret.
+    /// The character index from which a line may be sensitive: a variable's value, or a secret's inline content.
     fn secret_from(&self, number: usize) -> Option<usize> {
         let line = self.line(number);
         let after = |at: usize| line[..at].chars().count();
@@ -258,23 +259,23 @@ impl Source {
     }
 }
 
-/// One column, no effect on the terminal.
+/// Replaces a character that could affect the terminal with a harmless one-column one.
 fn printable(c: char) -> char {
     match c {
         '\t' => ' ',
-        // Bidirectional overrides and isolates would show the line in an order it is not in.
+        // Bidirectional overrides and isolates would display the line in a misleading order.
         '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => '\u{fffd}',
         c if c.is_control() => '\u{fffd}',
         c => c,
     }
 }
 
-/// Parts of the spec stand in messages: none may move the cursor, or do worse to the terminal.
+/// Sanitizes a message. Messages quote the input, which must not inject terminal control sequences.
 fn one_line(text: &str) -> String {
     text.chars().map(printable).collect()
 }
 
-/// A value as part of a message: in quotes, on one line, shortened.
+/// Formats a value for a message: quoted, on one line, and truncated.
 pub(super) fn quoted(value: &str) -> String {
     let mut text: String = value.chars().take(QUOTE_WIDTH).flat_map(char::escape_debug).collect();
     if value.chars().count() > QUOTE_WIDTH {
@@ -283,13 +284,13 @@ pub(super) fn quoted(value: &str) -> String {
     format!("\"{}\"", text.replace("\\\"", "\"").replace("\\'", "'"))
 }
 
-/// Collects what is found while a file is read.
+/// Collects errors and warnings while files are read.
 #[derive(Debug, Default)]
 pub(super) struct Diagnostics {
     found: Vec<Problem>,
     errors: usize,
     omitted: usize,
-    /// Takes the help of a problem that is one too many.
+    /// Scratch slot for a problem over the limit, so that the caller can still attach a hint to it.
     spare: Option<Problem>,
 }
 
@@ -302,22 +303,22 @@ impl Diagnostics {
         self.at(Severity::Warning, source, span, message.into())
     }
 
-    /// About a file as a whole.
+    /// Adds an error about a whole file, without a location.
     pub(super) fn general(&mut self, message: impl Into<String>) -> &mut Problem {
         self.push(Problem::new(Severity::Error, message.into()))
     }
 
-    /// A warning of the same kind.
+    /// Adds a warning about a whole file, without a location.
     pub(super) fn remark(&mut self, message: impl Into<String>) -> &mut Problem {
         self.push(Problem::new(Severity::Warning, message.into()))
     }
 
-    /// What is found from now on is only counted: where finding its place or its help is costly, leave it.
+    /// Whether further problems are only counted. Callers can then skip computing expensive locations and hints.
     pub(super) fn is_full(&self) -> bool {
         self.found.len() >= MAX_PROBLEMS
     }
 
-    /// Whether that was told before, at whatever place.
+    /// Whether this message has already been reported, at any location.
     pub(super) fn has_told(&self, message: &str) -> bool {
         self.found.iter().any(|known| known.message == message)
     }
@@ -332,7 +333,7 @@ impl Diagnostics {
     }
 
     fn push(&mut self, problem: Problem) -> &mut Problem {
-        // An alias shows the same lines several times: what is wrong there is wrong once.
+        // An alias repeats the same source lines; report a problem in them only once.
         if let Some(same) =
             self.found.iter().position(|known| known.location == problem.location && known.message == problem.message)
         {
@@ -345,7 +346,7 @@ impl Diagnostics {
             return &mut self.found[last];
         }
         self.omitted += 1;
-        // Warnings must not keep an error from being told.
+        // Warnings must not crowd out an error.
         match self.last_warning().filter(|_| problem.severity == Severity::Error) {
             Some(last) => {
                 self.found[last] = problem;
@@ -359,7 +360,7 @@ impl Diagnostics {
         self.found.iter().rposition(|known| known.severity == Severity::Warning)
     }
 
-    /// What was read, with the warnings; or everything that was found when there was an error.
+    /// Returns the value with the warnings, or all problems if there was an error.
     pub(super) fn finish<T>(mut self, read: Option<T>) -> Result<(T, Vec<Problem>), Problems> {
         self.found.sort_by(|a, b| a.location.cmp(&b.location));
         match read.filter(|_| self.errors == 0) {

@@ -1,4 +1,4 @@
-//! `profiles`: services that are only there when one of their profiles is asked for.
+//! `profiles`: services that are enabled only if one of their profiles is active.
 
 use std::collections::BTreeMap;
 
@@ -10,13 +10,13 @@ use super::{
     yaml::{Node, Value},
 };
 
-/// Stands for all of them.
+/// Activates all profiles.
 const EVERY: &str = "*";
 
-/// The services that are left out, each with its profiles.
+/// The disabled services, each with its profiles.
 pub(super) type LeftOut = BTreeMap<String, Vec<String>>;
 
-/// What to tell whoever names a service that is left out.
+/// The error for a reference to a service that its profiles disable.
 pub(super) fn unfit(left_out: &LeftOut, service: &ServiceName) -> Option<Unfit> {
     let profile = left_out.get(service.as_str())?.first()?;
     Some(Unfit::new(
@@ -25,7 +25,7 @@ pub(super) fn unfit(left_out: &LeftOut, service: &ServiceName) -> Option<Unfit> 
     ))
 }
 
-/// Those of the command line, else those of `COMPOSE_PROFILES`.
+/// The active profiles: those from the command line, or else from `COMPOSE_PROFILES`.
 pub(super) fn active(chosen: &[String], variables: &Variables) -> Vec<String> {
     match chosen {
         [] => variables
@@ -38,7 +38,7 @@ pub(super) fn active(chosen: &[String], variables: &Variables) -> Vec<String> {
     }
 }
 
-/// Leaves out the services that nobody asked for.
+/// Removes the services that have profiles, none of which is active.
 pub(super) fn select(context: &mut Context<'_>, root: &mut Node, active: &[String]) -> LeftOut {
     let mut left_out = LeftOut::new();
     let Value::Mapping(entries) = &mut root.value else { return left_out };

@@ -1,4 +1,5 @@
-//! The stack's name: the option, `COMPOSE_PROJECT_NAME`, the key `name`, the folder's name; the first that is given.
+//! The stack name, from the first of these that is set: the option, `COMPOSE_PROJECT_NAME`, the `name` key, the
+//! directory name.
 
 use std::path::Path;
 
@@ -43,7 +44,8 @@ pub(super) fn name(
         .ok()
 }
 
-/// What `docker compose` makes of a name in a file or of a folder: lower case, nothing but letters, digits, `-` and `_`, beginning with one of the former.
+/// Normalizes a `name` or a directory name as `docker compose` does: lower case, only letters, digits, `-` and `_`,
+/// starting with a letter or digit.
 fn normalised(folder: &str) -> String {
     let kept: String = folder
         .to_lowercase()

@@ -7,7 +7,7 @@ use super::{
     problem::{Span, quoted},
 };
 
-/// Warns once for a file, at the first service that has such labels.
+/// Warns once per file, at the first service that has such labels.
 pub(super) fn warn<'a>(context: &mut Context<'_>, services: impl Iterator<Item = (&'a str, Span, &'a ServiceSpec)>) {
     let mut labelled = services.filter_map(|(name, span, spec)| {
         let mut labels = spec.task.labels.iter().chain(&spec.labels);

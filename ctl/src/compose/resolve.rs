@@ -1,7 +1,7 @@
-//! From files to one tree: of each document the variables are expanded, `include` and `extends` are followed, and the
-//! result is laid over what came before it. What the keys mean is not looked at here.
+//! Turns files into one tree: each document is interpolated, its `include` and `extends` are resolved, and the result
+//! is merged over the previous ones. The meaning of the keys is not examined here.
 //!
-//! Guarantees: everything read and copied on the way is bounded together, however the files refer to each other.
+//! Guarantees: the total size of everything read and copied is bounded, however the files refer to each other.
 
 use std::{
     path::{Path, PathBuf},
@@ -18,15 +18,15 @@ use super::{
     yaml::{self, MAX_EXPANDED, Node},
 };
 
-/// Files of one spec.
+/// Maximum number of files per project.
 const MAX_FILES: usize = 200;
 
 pub(super) struct Resolver<'a> {
     pub(super) sources: Sources,
     pub(super) diagnostics: &'a mut Diagnostics,
-    /// Bytes of all values, expanded.
+    /// Total size of all values after interpolation, in bytes.
     expanded: usize,
-    /// Of [`MAX_EXPANDED`], for all files together.
+    /// What remains of [`MAX_EXPANDED`], which all files share.
     left: usize,
 }
 
@@ -43,7 +43,7 @@ impl<'a> Resolver<'a> {
         self.diagnostics.error(&self.sources.of(span).source, span, message)
     }
 
-    /// The documents of a file. `None`: it cannot be read, and that is told.
+    /// Parses a file into its documents. Returns `None`, after reporting the error, if that fails.
     pub(super) fn parse(&mut self, source: Source, folder: &Path, variables: &Rc<Variables>) -> Option<Vec<Node>> {
         if self.sources.len() >= MAX_FILES {
             let message = format!("the spec has more than {MAX_FILES} files, with all that they include and extend");
@@ -56,7 +56,7 @@ impl<'a> Resolver<'a> {
         Some(documents)
     }
 
-    /// Counts a tree that is kept. `None`: it is one too many.
+    /// Charges a retained tree to the size budget. Returns `None` if the budget is exceeded.
     pub(super) fn spend(&mut self, node: &Node) -> Option<()> {
         let Some(left) = self.left.checked_sub(node.cost()) else {
             let message =
@@ -73,7 +73,7 @@ impl<'a> Resolver<'a> {
         Expander::new(&origin.source, &origin.variables, self.diagnostics, &mut self.expanded).expand(node);
     }
 
-    /// Later documents over earlier ones. `including` are the files on the way from the first one to these.
+    /// Merges later documents over earlier ones. `including` is the chain of files that led to these.
     pub(super) fn model(&mut self, documents: Vec<Node>, including: &[PathBuf]) -> Option<Node> {
         let mut model: Option<Node> = None;
         for mut document in documents {

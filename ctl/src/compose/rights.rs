@@ -1,5 +1,5 @@
-//! What a container may do beyond, or less than, the default: `privileged`, `cap_add`, `security_opt`, `devices` and
-//! their like.
+//! A container's privileges and restrictions relative to the default: `privileged`, `cap_add`, `security_opt`,
+//! `devices` and similar keys.
 
 use std::path::PathBuf;
 
@@ -84,7 +84,7 @@ fn nearest_capability(key: &str, value: &Value) -> Option<&'static str> {
     }
 }
 
-/// What has no effect is most likely a mistake.
+/// Reports capability settings that have no effect, because they are most likely mistakes.
 fn check_capabilities(context: &mut Context<'_>, fields: &Fields<'_>, rights: &Rights) {
     for (key, names) in [("cap_add", &rights.cap_add), ("cap_drop", &rights.cap_drop)] {
         if let Some(entry) = fields.entry(key).filter(|_| rights.privileged && !names.is_empty()) {
@@ -99,7 +99,7 @@ fn check_capabilities(context: &mut Context<'_>, fields: &Fields<'_>, rights: &R
     }
 }
 
-/// `NAME=VALUE`, or with a colon, as Docker long had it.
+/// Parses `NAME=VALUE`, or Docker's legacy `NAME:VALUE`.
 fn security_option(context: &mut Context<'_>, rights: &mut Rights, text: &str, span: Span) {
     let (name, value) = match text.split_once('=').or_else(|| text.split_once(':')) {
         Some((name, value)) => (name, value),
@@ -121,7 +121,7 @@ fn security_option(context: &mut Context<'_>, rights: &mut Rights, text: &str, s
         }
         ("systempaths", "unconfined") => rights.unmasked = true,
         ("systempaths", _) => invalid(context, "write systempaths=unconfined, or remove it"),
-        // What every container has here.
+        // Already the case for every container in Roster.
         ("label", "disable") => {}
         ("label", _) => {
             let message = format!("{} has no effect: Roster gives containers no SELinux labels", quoted(text));
@@ -137,9 +137,9 @@ fn security_option(context: &mut Context<'_>, rights: &mut Rights, text: &str, s
     }
 }
 
-/// The profile itself goes along: the nodes do not have the file.
+/// Reads a seccomp profile and embeds it in the spec, because the nodes do not have the file.
 fn profile(context: &mut Context<'_>, path: &str, span: Span) -> Option<Seccomp> {
-    // As `rctl inspect` prints it.
+    // An inline profile, as `rctl inspect` prints it.
     if path.starts_with('{') {
         return usable(context, "in this line", path, span);
     }
@@ -190,7 +190,7 @@ fn device(context: &mut Context<'_>, node: &Node) -> Option<Device> {
             let parts: Vec<&str> = text.split(':').collect();
             let (source, target, access) = match parts[..] {
                 [source] => (source, source, ALL_ACCESS),
-                // Docker takes the second for an access where it is one.
+                // Docker treats the second part as the access mode if it is a valid one.
                 [source, access] if rules::device_access(access).is_ok() => (source, source, access),
                 [source, target] => (source, target, ALL_ACCESS),
                 [source, target, access] => (source, target, access),
@@ -215,7 +215,7 @@ fn device(context: &mut Context<'_>, node: &Node) -> Option<Device> {
 }
 
 fn ipc(context: &mut Context<'_>, fields: &Fields<'_>) -> IpcMode {
-    // Every one can be shared, by a service of the same stack.
+    // Every IPC namespace can be shared by a service of the same stack, so `shareable` equals `private`.
     let modes = [
         ("private", IpcMode::Private),
         ("shareable", IpcMode::Private),
@@ -237,7 +237,8 @@ fn pid(context: &mut Context<'_>, fields: &Fields<'_>) -> PidMode {
     context.choice(node, "pid", &[("host", PidMode::Host)]).unwrap_or_default()
 }
 
-/// `service:NAME`; what else asks for another's is told. `None`: it asks for nobody's.
+/// Parses `service:NAME`. Returns `None` if the value does not ask to share a namespace, and `Some(None)` after
+/// reporting an invalid or unsupported request.
 fn is_of_another(context: &mut Context<'_>, node: &Node, key: &str, what: &str) -> Option<Option<ServiceName>> {
     let Value::Scalar { text, .. } = &node.value else { return None };
     if let Some(name) = text.strip_prefix("service:") {
@@ -256,13 +257,13 @@ fn is_of_another(context: &mut Context<'_>, node: &Node, key: &str, what: &str) 
     None
 }
 
-/// Where it is said whose namespaces are shared.
+/// The location of the first key that shares another service's namespace.
 pub(super) fn sharing_span(fields: &Fields<'_>) -> Option<Span> {
     let shares = |node: &&Node| matches!(&node.value, Value::Scalar { text, .. } if text.starts_with("service:"));
     ["ipc", "pid", "network_mode"].into_iter().filter_map(|key| fields.get(key)).find(shares).map(|node| node.span)
 }
 
-/// Without user namespaces, which is what `host` asks for.
+/// Accepts only `userns_mode: host`, because Roster does not use user namespaces.
 fn no_user_namespace(context: &mut Context<'_>, fields: &Fields<'_>) {
     let Some(node) = fields.filled("userns_mode") else { return };
     match context.text(node, "userns_mode") {

@@ -1,4 +1,4 @@
-//! `x-schedule`: when a job runs, in cron's words.
+//! `x-schedule`: a job's cron schedule.
 
 use roster_model::spec::{
     Overlap, Schedule,
@@ -17,7 +17,7 @@ pub(super) fn entry<'n>(service: &Fields<'n>) -> Option<&'n Entry> {
     service.extensions().find(|entry| entry.key == KEY && !entry.value.is_null())
 }
 
-/// The expression alone, or a mapping.
+/// Reads a bare cron expression or a mapping.
 pub(super) fn read(context: &mut Context<'_>, service: &Fields<'_>) -> Option<Schedule> {
     let node = &entry(service)?.value;
     if !matches!(node.value, Value::Mapping(_)) {

@@ -1,7 +1,7 @@
-//! `secrets` and `configs`: which of them a service sees where, and what is in them.
+//! `secrets` and `configs`: their contents, and where each service mounts them.
 //!
-//! A service names one by its key. Once the whole file is read, [`resolve`] puts the name in its place that it has in the
-//! cluster (`STACK_KEY`, or what `name` says), and reads those that are used.
+//! A service refers to one by its key. Once the whole file is read, [`resolve`] replaces the key with the cluster-wide
+//! name (`STACK_KEY`, or the value of `name`) and reads the contents of those in use.
 
 use std::{
     collections::BTreeMap,
@@ -25,12 +25,12 @@ use super::{
     yaml::{Entry, Node, Value},
 };
 
-/// What one apply can bring to a controller.
+/// Maximum total size that one apply can send to a controller.
 const MAX_TOGETHER: usize = 3 << 20;
-/// For everybody to read, as for Docker.
+/// World-readable, as in Docker.
 const MODE: u32 = 0o444;
 
-/// As the key is written in files.
+/// The Compose key for this kind.
 fn key(kind: FileKind) -> &'static str {
     match kind {
         FileKind::Config => "configs",
@@ -38,7 +38,7 @@ fn key(kind: FileKind) -> &'static str {
     }
 }
 
-/// Where a relative target begins.
+/// The base directory of a relative target.
 fn home(kind: FileKind) -> &'static Path {
     Path::new(match kind {
         FileKind::Config => "/",
@@ -46,7 +46,7 @@ fn home(kind: FileKind) -> &'static Path {
     })
 }
 
-/// Those of a service, by their keys until [`resolve`] knows what these mean.
+/// Reads a service's mounts. They refer to keys until [`resolve`] replaces these with names.
 pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> Vec<FileMount> {
     let mut mounts: Vec<FileMount> = Vec::new();
     for kind in [FileKind::Config, FileKind::Secret] {
@@ -115,7 +115,7 @@ fn target(context: &mut Context<'_>, kind: FileKind, node: &Node) -> Option<Path
     Some(path)
 }
 
-/// The secrets and configs that the services use, which name them rightly from then on.
+/// Returns the secrets and configs in use, and replaces the keys in the services' mounts with their cluster-wide names.
 pub(super) fn resolve(
     context: &mut Context<'_>,
     root: &Node,
@@ -143,7 +143,7 @@ pub(super) fn resolve(
                             .help("give them two names");
                     }
                 }
-                // What is wrong with it is told.
+                // Its declaration is invalid and has been reported.
                 Some(None) => {}
                 None => {
                     let span = place(root, service.as_str(), key(kind), &name).unwrap_or(root.span);
@@ -174,7 +174,7 @@ pub(super) fn resolve(
     sources
 }
 
-/// What `RUN --mount=type=secret` finds.
+/// Resolves the build secrets for `RUN --mount=type=secret`.
 fn for_builds(
     context: &mut Context<'_>,
     root: &Node,
@@ -200,7 +200,7 @@ fn for_builds(
                     }
                     None => {}
                 },
-                // What is wrong with it is told.
+                // Its declaration is invalid and has been reported.
                 Some(None) => {}
                 None => undeclared(context, item.span, &mount.file, declared.keys()),
             }
@@ -217,7 +217,7 @@ fn undeclared<'k>(context: &mut Context<'_>, span: Span, file: &FileId, known: i
     context.error(span, format!("the {} {} is not declared", file.kind.as_str(), quoted(name))).help(help);
 }
 
-/// Where a service names it.
+/// The location at which a service refers to the secret or config.
 fn place(root: &Node, service: &str, top: &str, name: &str) -> Option<Span> {
     let service = &root.entry("services")?.value.entry(service)?.value;
     let Value::Sequence(items) = &service.entry(top)?.value.value else { return None };
@@ -226,7 +226,7 @@ fn place(root: &Node, service: &str, top: &str, name: &str) -> Option<Span> {
     items.iter().find(names).map(|item| item.span)
 }
 
-/// One of the top-level section.
+/// An entry of the top-level section.
 struct Declared<'n> {
     id: FileId,
     span: Span,
@@ -295,7 +295,7 @@ fn declaration<'n>(
     Some(Declared { id: FileId { kind, name: name.ok()? }, span, from })
 }
 
-/// `true`, or in older files a mapping with the name.
+/// Reads `external`: a boolean, or the legacy mapping that holds the name.
 fn external<'n>(context: &mut Context<'_>, fields: &Fields<'n>) -> (bool, Option<&'n str>) {
     let Some(node) = fields.get("external") else { return (false, None) };
     match &node.value {
@@ -331,10 +331,10 @@ fn content(context: &mut Context<'_>, declared: &Declared<'_>) -> Option<FileSou
     Some(FileSource::Open(Content(bytes.into())))
 }
 
-/// One byte more than allowed at most.
+/// Reads a file, up to one byte over the size limit.
 fn file(context: &mut Context<'_>, span: Span, path: &Path) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
-    // A pipe might never end.
+    // Reading a pipe could block forever.
     if path.metadata().is_ok_and(|there| !there.is_file() && !there.is_dir()) {
         context.error(span, format!("{} is no regular file", files::shown(path))).help("name one");
         return None;

@@ -1,4 +1,4 @@
-//! One service: every key that is not a part of its own elsewhere.
+//! Reads one service, including all keys that have no module of their own.
 
 use roster_model::spec::{
     EndpointMode, Mode, Names, NetworkMode, STOP_GRACE_PERIOD, ServiceSpec, TaskSpec, UpdateOrder, rules,
@@ -19,23 +19,23 @@ use super::{
     yaml::{Entry, Node, Value},
 };
 
-/// Lets no two tasks of the service run at once, whatever becomes of their nodes.
+/// Ensures that no two tasks of the service run at once, whatever happens to their nodes.
 const SINGLETON: &str = "x-singleton";
 const AFFINITY: &str = "x-affinity";
 const CANARY: &str = "x-canary";
-/// What Roster reads of the keys that are free to all.
+/// The extension keys that Roster itself reads.
 const OWN: [&str; 5] = [SINGLETON, AFFINITY, CANARY, autoscale::KEY, schedule::KEY];
 
 pub(super) struct Service {
     pub(super) spec: ServiceSpec,
     pub(super) ports: Vec<Placed>,
-    /// Where it says that it shares another service's namespaces.
+    /// The location of the key that shares another service's namespaces.
     pub(super) shares: Option<Span>,
-    /// Where it says that it waits for which others.
+    /// The location of each dependency.
     pub(super) waits: depends::Spans,
-    /// From what its image is built first. Without `image` the image has no name yet.
+    /// How to build the image before deploying. Without `image`, the image has no name yet.
     pub(super) build: Option<crate::build::Recipe>,
-    /// Whatever its tag comes to mean.
+    /// Whether the service keeps its current image even if the tag moves to a newer one.
     pub(super) keeps_image: bool,
 }
 
@@ -136,28 +136,28 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
     Some(Service { spec, ports, shares: rights::sharing_span(&fields), waits: depends.spans, build, keeps_image })
 }
 
-/// What nobody here reads goes along for whoever does.
+/// Preserves an extension field that Roster does not read, for tools that do.
 fn extension(entry: &Entry) -> (String, String) {
     (entry.key.clone(), json::value(&entry.value).to_string())
 }
 
-/// `x-affinity: client`: whoever asks is led to the same replica each time.
+/// `x-affinity: client`: each client is always routed to the same replica (session affinity).
 fn affinity(context: &mut Context<'_>, fields: &Fields<'_>) -> bool {
     let entry = fields.extensions().find(|entry| entry.key == AFFINITY);
     let kinds = [("client", true), ("none", false)];
     entry.and_then(|entry| context.choice(&entry.value, AFFINITY, &kinds)).unwrap_or(false)
 }
 
-/// What becomes of a singleton when its node loses touch with the controllers.
+/// What happens to a singleton when its node loses contact with the controllers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lease {
-    /// It ends.
+    /// The task stops when its lease expires.
     Kept,
-    /// It goes on.
+    /// The task keeps running.
     Outlasted,
 }
 
-/// `x-canary: 1`: so many replicas are updated first.
+/// `x-canary: 1`: the number of canary replicas, which are updated first.
 fn canary(context: &mut Context<'_>, fields: &Fields<'_>, mode: &Mode) -> u32 {
     let Some(entry) = fields.extensions().find(|entry| entry.key == CANARY) else { return 0 };
     let first = context.integer(&entry.value, CANARY, 0..=u64::from(MAX_REPLICAS));
@@ -179,7 +179,7 @@ fn canary(context: &mut Context<'_>, fields: &Fields<'_>, mode: &Mode) -> u32 {
     first
 }
 
-/// `x-singleton`: never two at once. What contradicts it is told where it stands.
+/// `x-singleton`: never two tasks at once. Also reports settings that conflict with it.
 fn singleton(context: &mut Context<'_>, fields: &Fields<'_>, mode: &Mode, order: UpdateOrder) -> Option<Lease> {
     for entry in fields.extensions().filter(|entry| !OWN.contains(&entry.key.as_str())) {
         if let Some(near) = nearest(&entry.key, OWN) {
@@ -227,7 +227,7 @@ fn image(context: &mut Context<'_>, service: &Entry, fields: &Fields<'_>) -> Opt
     if fields.entry("build").is_some_and(|build| !build.value.is_empty()) {
         return None;
     }
-    // Where the reason is told already, the consequence is not worth a message.
+    // Skip this follow-on error if its cause has already been reported.
     let told = |entry: &Entry| match entry.key.as_str() {
         "image" => false,
         "provider" | "models" => !entry.value.is_empty(),
@@ -241,10 +241,11 @@ fn image(context: &mut Context<'_>, service: &Entry, fields: &Fields<'_>) -> Opt
     None
 }
 
-/// `command` and `entrypoint`: a list is taken as is, a string is split into words. Empty ones clear the image's.
+/// Reads `command` or `entrypoint`: a list is used as is, a string is split into words. An empty value clears the
+/// image's.
 fn command(context: &mut Context<'_>, node: &Node, key: &str) -> Option<Vec<String>> {
     if let Value::Sequence(_) = node.value {
-        // Docker's way to take away what the image has: a program has a name.
+        // `[""]` is Docker's way to clear the image's value; no program has an empty name.
         return context.texts(node, key).map(|words| if words == [""] { Vec::new() } else { words });
     }
     let text = context.text_or_list(node, key)?;

@@ -1,7 +1,7 @@
 //! Splits `command: one "two three"` into words by the shell's quoting rules (POSIX 2.2 and 2.3), and nothing more:
 //! no variables, no globs, no operators. Pure.
 
-/// The words, with what in them only a shell would understand.
+/// The words, and the first part of them that only a shell would interpret.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Words {
     pub(super) words: Vec<String>,
@@ -15,10 +15,10 @@ pub(super) enum Unfinished {
     Escape,
 }
 
-/// Operators are made of them. Compose ends the command there.
+/// Characters that form shell operators. Compose ends the command at the first one.
 const OPERATORS: [char; 5] = ['&', '|', ';', '<', '>'];
 
-/// The word as a shell must be given it.
+/// Quotes a word for the shell, if necessary.
 pub(super) fn quote(word: &str) -> String {
     let is_plain = |c: char| c.is_alphanumeric() || "-_./:=@%+,".contains(c);
     match !word.is_empty() && word.chars().all(is_plain) {
@@ -35,7 +35,7 @@ pub(super) fn split(text: &str) -> Result<Words, Unfinished> {
         if chars.peek().is_none() {
             return Ok(out);
         }
-        // Quotes may hold an empty word; the end of a continued line holds none.
+        // Quotes can produce an empty word; a line continuation cannot.
         let (mut word, mut is_word) = (String::new(), false);
         while let Some(c) = chars.next_if(|c| !c.is_ascii_whitespace()) {
             match c {
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn operators_are_told_unless_they_are_quoted() {
+    fn operators_are_reported_unless_quoted() {
         let operator = |text| split(text).expect("words").operator;
         for (text, want) in [("a && b | c", "&&"), ("prepare; serve", ";"), ("serve >/log", ">"), ("a&b", "&")] {
             assert_eq!(operator(text).as_deref(), Some(want), "{text}");
@@ -123,7 +123,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn quoted_words_come_back(words in prop::collection::vec("[^\0]{0,10}", 0..6)) {
+        fn quoted_words_round_trip(words in prop::collection::vec("[^\0]{0,10}", 0..6)) {
             let line: Vec<String> = words.iter().map(|word| format!("'{}'", word.replace('\'', r"'\''"))).collect();
             prop_assert_eq!(split(&line.join(" ")).expect("closed").words, words);
         }

@@ -1,5 +1,5 @@
-//! The files that a spec is made of. Each has the folder where its relative paths begin, and its variables: a place in
-//! the merged tree leads back to them.
+//! The files of a project, each with its variables and the base directory of its relative paths. A span in the merged
+//! tree identifies its file.
 
 use std::{
     collections::BTreeMap,
@@ -9,7 +9,7 @@ use std::{
 
 use super::problem::{Location, Place, Source, Span};
 
-/// The process's environment over the `.env` file's.
+/// Interpolation variables. The process environment overrides the `.env` file.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Variables {
     pub(super) process: BTreeMap<String, String>,
@@ -22,7 +22,7 @@ impl Variables {
     }
 }
 
-/// One reading of a file. Who includes it decides about the folder and the variables.
+/// One use of a file. The file that includes it determines its directory and variables.
 #[derive(Clone, Debug)]
 pub(super) struct Origin {
     pub(super) source: Rc<Source>,
@@ -46,7 +46,7 @@ impl Sources {
         self.0.len()
     }
 
-    /// The file that a place is in.
+    /// The file that contains a span.
     pub(super) fn of(&self, span: Span) -> &Origin {
         &self.0[span.start.file]
     }
@@ -55,7 +55,7 @@ impl Sources {
         self.0[place.file].source.location(place)
     }
 
-    /// For what was read before all variables were known.
+    /// Updates the variables of files that were read before all variables were known.
     pub(super) fn set_variables(&mut self, variables: &Rc<Variables>) {
         self.0.iter_mut().for_each(|origin| origin.variables = Rc::clone(variables));
     }

@@ -1,4 +1,5 @@
-//! Spellings that real Compose files have, with Compose's values: what a reader by the letter gets wrong.
+//! Syntax found in real Compose files that a strictly literal reader would get wrong, with the values that Compose
+//! produces.
 
 use super::{
     tests::{load_of, said, service_with_warnings},
@@ -66,7 +67,7 @@ fn values_are_read_as_their_authors_meant_them() {
 }
 
 #[test]
-fn names_are_made_ours_wherever_they_stand() {
+fn names_are_normalized_everywhere() {
     let text = "name: My Shop\nservices: {DB: {image: x}, web: {image: x, ipc: 'service:DB'}}";
     let loaded = load_of(&[("a.yaml", text)], &["a.yaml"], &Options::default()).expect("a good spec");
     assert_eq!(loaded.stack.name.as_str(), "myshop");
@@ -75,7 +76,7 @@ fn names_are_made_ours_wherever_they_stand() {
 }
 
 #[test]
-fn what_compose_would_read_otherwise_is_told() {
+fn differences_from_compose_are_reported() {
     for command in ["server --port 80 >/log", "prepare; serve", "prepare && serve"] {
         let said = said(&format!("services: {{a: {{image: x, command: {command}}}}}"));
         assert!(said.len() == 1 && said[0].contains("is not run by a shell"), "{said:?}");
@@ -89,7 +90,7 @@ fn what_compose_would_read_otherwise_is_told() {
     assert_eq!(said, ["a no-break space (U+00A0) follows \"image:\""]);
 }
 
-/// What has no meaning here is warned of; what asks for nothing is not.
+/// Keys that have no effect in Roster cause a warning, unless their value requests nothing.
 #[test]
 fn keys_without_a_meaning_here_are_warned_of() {
     let text = "version: '3'\nservices:\n  a:\n    image: x\n    container_name: a\n    logging: {driver: json-file}\n    \
@@ -110,7 +111,7 @@ fn keys_without_a_meaning_here_are_warned_of() {
     }
 }
 
-/// The printed file is the same stack from anywhere, and prints as itself.
+/// The printed file loads as the same stack from any directory, and printing it again gives the same output.
 #[test]
 fn what_config_prints_reads_back_as_the_same() {
     let written = [

@@ -1,4 +1,4 @@
-//! The loader as a whole.
+//! End-to-end tests of the loader.
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
@@ -25,7 +25,7 @@ fn in_folder(folder: &str, text: &str) -> Given {
     Given { files: vec![(Source::new("spec.yaml", text), None)], folder: folder.into(), variables: BTreeMap::new() }
 }
 
-/// Reads a spec whose folder is /srv/shop, with these variables in the process's environment.
+/// Reads a Compose file in /srv/shop, with these variables in the process environment.
 pub(super) fn read_with(text: &str, environment: &[(&str, &str)]) -> Result<(StackSpec, Vec<Problem>), Problems> {
     let environment = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     let options = Options { environment, ..Options::default() };
@@ -34,7 +34,7 @@ pub(super) fn read_with(text: &str, environment: &[(&str, &str)]) -> Result<(Sta
     diagnostics.finish(read.map(|(stack, _)| stack))
 }
 
-/// The first service's task of a spec that has nothing wrong with it.
+/// Reads one service with this body, which must cause no errors or warnings.
 fn service(body: &str) -> ServiceSpec {
     let text = format!("services:\n  web:\n    image: nginx\n{}", indent(body));
     let (stack, warnings) = read_with(&text, &[("HOME", "/home/ann"), ("OUTSIDE", "from outside")])
@@ -53,7 +53,7 @@ fn indent(body: &str) -> String {
     body.lines().map(|line| format!("    {line}\n")).collect()
 }
 
-/// Everything said about a spec, warnings too.
+/// The messages of all errors and warnings for a Compose file.
 pub(super) fn said(text: &str) -> Vec<String> {
     let problems = match read_with(text, &[]) {
         Ok((_, warnings)) => warnings,
@@ -78,7 +78,7 @@ fn a_large_spec_reads_as_written() {
 }
 
 #[test]
-fn the_least_spec_has_the_defaults() {
+fn a_minimal_spec_has_the_defaults() {
     let mut least = ServiceSpec::of_image("nginx", 1);
     let network = "shop_default".parse().expect("a name");
     least.task.networks = vec![Connection { network, aliases: [].into(), address: None, gateway_priority: 0 }];
@@ -252,14 +252,14 @@ fn the_stack_is_named_by_option_then_environment_then_key_then_folder() {
 }
 
 #[test]
-fn what_stands_behind_an_alias_is_told_once() {
+fn a_problem_in_an_aliased_node_is_reported_once() {
     let text =
         "x-base: &base {imagee: nginx}\nservices:\n  a: *base\n  b: {<<: *base}\n  c: {<<: [*base], image: nginx}";
     assert_eq!(said(text), ["unknown key \"imagee\" in a service"]);
 }
 
 #[test]
-fn merges_keep_what_is_written_and_then_the_earlier() {
+fn merge_keys_prefer_own_keys_then_earlier_mappings() {
     let text = "x-a: &a {image: a, init: true}\nx-b: &b {image: b, read_only: true}\n\
                 services:\n  web: {<<: [*a, *b], hostname: web}";
     let (stack, _) = read_with(text, &[]).unwrap_or_else(|problems| panic!("{problems}"));
@@ -317,8 +317,8 @@ fn variables_come_from_the_process_then_the_env_file() {
     assert_eq!((location.file.as_str(), location.line), (wrong.to_str().expect("UTF-8"), 3));
 }
 
-/// Each nearly as large as a file may be. What is linear takes a second or two even in a debug build; what is quadratic
-/// takes many minutes.
+/// Each file is close to the size limit. Linear behaviour takes a second or two even in a debug build; quadratic
+/// behaviour takes many minutes.
 #[test]
 fn hostile_files_are_done_with_in_bounded_time() {
     let fill = |unit: &str| unit.repeat(1_000_000 / unit.len());
@@ -354,7 +354,7 @@ fn hostile_files_are_done_with_in_bounded_time() {
     }
 }
 
-/// Text that looks like a spec often enough to reach every reader.
+/// Random text that resembles a Compose file often enough to reach every reader.
 fn nearly_a_spec() -> impl Strategy<Value = String> {
     let words = [
         "services:",
@@ -446,7 +446,7 @@ proptest! {
     }
 }
 
-/// A folder with these files.
+/// A temporary directory with these files.
 pub(super) fn folder(written: &[(&str, &str)]) -> tempfile::TempDir {
     let folder = tempfile::tempdir().expect("a folder");
     for (name, text) in written {
@@ -457,7 +457,7 @@ pub(super) fn folder(written: &[(&str, &str)]) -> tempfile::TempDir {
     folder
 }
 
-/// The spec of `files` in such a folder.
+/// Writes the files to a temporary directory and loads those listed in `files`.
 pub(super) fn load_of(written: &[(&str, &str)], files: &[&str], options: &Options) -> Result<Loaded, String> {
     let folder = folder(written);
     let paths: Vec<PathBuf> = files.iter().map(|file| folder.path().join(file)).collect();

@@ -1,6 +1,6 @@
-//! What a mistyped word was meant to be.
+//! Spelling suggestions for mistyped words.
 
-/// The candidate that takes the fewest edits, if they are few for a word of this length.
+/// The candidate with the smallest edit distance, if that is small for a word of this length.
 pub(super) fn nearest<'c>(word: &str, candidates: impl IntoIterator<Item = &'c str>) -> Option<&'c str> {
     let word: Vec<char> = word.chars().flat_map(char::to_lowercase).map(|c| if c == '-' { '_' } else { c }).collect();
     if word.len() > 64 {
@@ -17,7 +17,7 @@ pub(super) fn nearest<'c>(word: &str, candidates: impl IntoIterator<Item = &'c s
         .map(|(_, candidate)| candidate)
 }
 
-/// Insertions, deletions, substitutions and swaps of neighbours (optimal string alignment).
+/// Edit distance with insertions, deletions, substitutions and adjacent transpositions (optimal string alignment).
 fn edits(a: &[char], b: &[char]) -> usize {
     let mut before = vec![0; b.len() + 1];
     let mut last: Vec<usize> = (0..=b.len()).collect();

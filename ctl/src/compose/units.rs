@@ -1,8 +1,8 @@
 //! Numbers with units, in Compose's notations.
 //!
-//! Durations: the specification's "Specifying durations" (`1m30s`, `1.5h`). Bytes: its "Specifying byte values", in
-//! which every unit is a power of 1024, `kb` as well as `k`. Everything is computed in integers: no value is rounded
-//! but what lies below a nanosecond, a byte or a thousand-millionth of a core.
+//! Durations follow the specification's "Specifying durations" (`1m30s`, `1.5h`). Sizes follow its "Specifying byte
+//! values", in which every unit is a power of 1024, `kb` as well as `k`. All arithmetic uses integers: only fractions
+//! of a nanosecond, a byte or a nano-CPU are lost.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ const DURATION_UNITS: [(&str, u128); 9] = [
     ("w", 7 * 24 * 3600 * NANO),
 ];
 
-/// What to write instead.
+/// A hint on what to write instead.
 pub(crate) type Advice = String;
 
 pub(super) fn duration(text: &str) -> Result<Duration, Advice> {
@@ -77,7 +77,7 @@ pub(crate) fn bytes(text: &str) -> Result<u64, Advice> {
     }
 }
 
-/// In thousand-millionths of a core.
+/// Parses a number of cores into nano-CPUs (billionths of a core).
 pub(crate) fn cpus(text: &str) -> Result<u64, Advice> {
     let text = text.trim();
     let value = decimal(text, NANO).filter(|(_, rest)| rest.is_empty()).map(|(value, _)| value);
@@ -108,8 +108,9 @@ pub(super) fn is_windows_path(text: &str) -> bool {
     matches!(text.as_bytes(), [drive, b':', b'\\' | b'/', ..] if drive.is_ascii_alphabetic())
 }
 
-/// Permission bits as `docker compose config` prints them: 511 for 0777. `None` for others, and for numbers like 755, of
-/// which only the octal reading gives rights that anybody wants: nobody has more than the owner, or than the group.
+/// Parses permission bits in decimal, as `docker compose config` prints them: 511 for 0777. Returns `None` for anything
+/// else, including numbers like 755 that are plausible only as octal. A mode is plausible if the group has no more
+/// permissions than the owner, and others no more than the group.
 pub(super) fn decimal_mode(text: &str) -> Option<u32> {
     let mode = text.trim().parse::<u32>().ok().filter(|mode| *mode <= 0o7777 && !text.trim().starts_with('0'))?;
     let (owner, group, others) = (mode >> 6 & 7, mode >> 3 & 7, mode & 7);
@@ -130,7 +131,8 @@ pub(super) fn mode(text: &str) -> Result<u32, Advice> {
     }
 }
 
-/// A decimal number times `scale`, cut to a whole, and what follows it. `None` when it does not begin with one.
+/// Parses a leading decimal number. Returns it multiplied by `scale` and truncated, with the remaining text, or `None`
+/// if there is no number.
 fn decimal(text: &str, scale: u128) -> Option<(u128, &str)> {
     let whole_end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (whole, rest) = text.split_at(whole_end);

@@ -1,7 +1,7 @@
-//! Named volumes: the top-level `volumes`, and which of them the services mean.
+//! Named volumes: the top-level `volumes`, and the services' references to them.
 //!
-//! A service names a volume by its key. Once the whole file is read, [`resolve`] puts the name in its place that the volume
-//! has in the cluster: `STACK_KEY`, or what `name` says.
+//! A service refers to a volume by its key. Once the whole file is read, [`resolve`] replaces the key with the volume's
+//! cluster-wide name: `STACK_KEY`, or the value of `name`.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use super::{
     yaml::{Entry, Node, Value},
 };
 
-/// What a service wrote as a volume's source, until [`resolve`] knows what it means.
+/// Validates a mount's source as a volume key, which [`resolve`] later replaces with the name.
 pub(super) fn key(context: &mut Context<'_>, span: Span, text: &str) -> Option<VolumeName> {
     let key = VolumeName::new(text).ok().filter(|key| !key.is_of_replica());
     if key.is_none() {
@@ -31,7 +31,7 @@ pub(super) fn key(context: &mut Context<'_>, span: Span, text: &str) -> Option<V
     key
 }
 
-/// The volumes that the services use, which name them rightly from then on.
+/// Returns the volumes in use, and replaces the keys in the services' mounts with their cluster-wide names.
 pub(super) fn resolve(
     context: &mut Context<'_>,
     root: &Node,
@@ -48,7 +48,7 @@ pub(super) fn resolve(
                     used.insert(real.clone(), volume.clone());
                     *name = real.clone();
                 }
-                // What is wrong with it is told.
+                // Its declaration is invalid and has been reported.
                 Some(None) => {}
                 None => undeclared(context, root, service, name.as_str(), declared.keys()),
             }
@@ -79,7 +79,7 @@ fn child<'n>(node: &'n Node, key: &str) -> Option<&'n Node> {
     }
 }
 
-/// Where a service names it.
+/// The location at which a service refers to the volume.
 fn place(root: &Node, service: &str, key: &str) -> Option<Span> {
     let volumes = child(child(child(root, "services")?, service)?, "volumes")?;
     let Value::Sequence(items) = &volumes.value else { return None };
@@ -143,7 +143,7 @@ fn checked(context: &mut Context<'_>, span: Span, name: &str) -> Option<VolumeNa
         .ok()
 }
 
-/// `true`, or in older files a mapping with the name.
+/// Reads `external`: a boolean, or the legacy mapping that holds the name.
 fn external<'n>(context: &mut Context<'_>, fields: &Fields<'n>) -> (bool, Option<&'n str>) {
     let Some(node) = fields.get("external") else { return (false, None) };
     match &node.value {
@@ -152,7 +152,7 @@ fn external<'n>(context: &mut Context<'_>, fields: &Fields<'n>) -> (bool, Option
     }
 }
 
-/// As for Docker: all of `type` and `device`, or nothing.
+/// Reads `driver_opts`. As in Docker, `type` and `device` are both required if any option is set.
 fn file_system(context: &mut Context<'_>, node: &Node) -> Option<FileSystem> {
     let fields = context.fields(node, &DRIVER_OPTS)?;
     let mut text = |key: &str| fields.get(key).and_then(|node| context.text(node, key)).unwrap_or_default().to_owned();

@@ -1,17 +1,18 @@
-//! Single words with rules of their own: image names, users, host names, signals.
+//! Scalars with their own syntax: image references, users, host names and signals.
 //!
-//! Checked here so that a mistake is told with its place, before anything runs; the agent checks again what it must.
+//! They are validated here so that errors have a location and appear before anything runs. The agent validates again
+//! where necessary.
 
 use super::{context::Context, problem::quoted, typos::nearest, units, yaml::Node};
 
 /// `HOST_NAME_MAX` of Linux, gethostname(2).
 const MAX_HOSTNAME: usize = 64;
-/// Of a label, RFC 1123 section 2.1 and RFC 1035 section 2.3.1.
+/// Maximum length of a DNS label (RFC 1123 section 2.1, RFC 1035 section 2.3.1).
 const MAX_HOSTNAME_LABEL: usize = 63;
 const MAX_IMAGE_NAME: usize = 512;
 const MAX_TAG: usize = 128;
 
-/// signal(7), without the two that cannot be caught for stopping: SIGSTOP does not stop a container in this sense.
+/// The signal names of signal(7), without the `SIG` prefix and the real-time signals.
 const SIGNALS: [&str; 33] = [
     "HUP", "INT", "QUIT", "ILL", "TRAP", "ABRT", "IOT", "BUS", "FPE", "KILL", "USR1", "SEGV", "USR2", "PIPE", "ALRM",
     "TERM", "STKFLT", "CHLD", "CONT", "TSTP", "TTIN", "TTOU", "URG", "XCPU", "XFSZ", "VTALRM", "PROF", "WINCH", "IO",
@@ -19,10 +20,11 @@ const SIGNALS: [&str; 33] = [
 ];
 /// SIGRTMAX on Linux.
 const MAX_SIGNAL: u64 = 64;
-/// SIGRTMIN+30 is SIGRTMAX as the C library counts.
+/// In the C library's numbering, SIGRTMIN+30 is SIGRTMAX.
 const REAL_TIME_SIGNALS: u32 = 30;
 
-/// A name with tag or digest, or an image id, by the grammar of the distribution's `reference` package.
+/// Reads an image name with a tag or digest, or an image ID, by the grammar of the distribution project's `reference`
+/// package.
 pub(super) fn image(context: &mut Context<'_>, node: &Node) -> Option<String> {
     let text = context.word(node, "image")?;
     if let Err((why, help)) = check_image(text) {
@@ -65,7 +67,7 @@ fn check_image(text: &str) -> Result<(), (&'static str, &'static str)> {
         }
     }
     let mut parts: Vec<&str> = path.split('/').collect();
-    // The first part is a registry when it looks like a host: only there are capitals and a port allowed.
+    // The first component is a registry if it looks like a host. Only it may contain capitals and a port.
     if parts.len() > 1 && (parts[0].contains(['.', ':']) || parts[0] == "localhost") {
         let host = parts.remove(0);
         if host.starts_with(':') || !host.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | ':')) {
@@ -85,7 +87,7 @@ fn check_image(text: &str) -> Result<(), (&'static str, &'static str)> {
     Ok(())
 }
 
-/// `user[:group]`; who that is, the container's own passwd says.
+/// Reads `user[:group]`. Names are resolved later, from the container's own passwd file.
 pub(super) fn user(context: &mut Context<'_>, node: &Node) -> Option<String> {
     let text = context.word(node, "user")?;
     let parts: Vec<&str> = text.split(':').collect();
@@ -113,7 +115,7 @@ pub(super) fn hostname(context: &mut Context<'_>, node: &Node) -> Option<String>
     let text = context.word(node, "hostname")?;
     let label = |part: &str| {
         (1..=MAX_HOSTNAME_LABEL).contains(&part.len())
-            // No name server would take an underscore, but the kernel does, and so do people.
+            // DNS does not allow underscores in host names, but the kernel does, and real files use them.
             && part.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'))
             && !part.starts_with('-')
             && !part.ends_with('-')

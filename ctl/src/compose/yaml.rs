@@ -1,9 +1,9 @@
-//! A YAML document as a small tree in which every key and value knows its place.
+//! Parses a YAML document into a small tree in which every key and value has a source span.
 //!
-//! Guarantees: bounded size and depth also after aliases are expanded; no key twice in a mapping; `<<` merges done
-//! (<https://yaml.org/type/merge.html>); no NUL and no other control character in the source. Scalars stay text: what
-//! they mean depends on the field they stand in (YAML 1.2 core schema for null and, in `x-` fields, for the rest). Tags
-//! beyond the core schema are refused, but for Compose's own, which become a [`Mark`].
+//! Guarantees: size and depth are bounded, even after alias expansion; mappings have no duplicate keys; `<<` merges are
+//! applied (<https://yaml.org/type/merge.html>); the source has no NUL or other control character. Scalars stay text,
+//! because their meaning depends on the field (the YAML 1.2 core schema decides null and, in `x-` fields, the other
+//! types). Tags outside the core schema are rejected, except for Compose's own, which become a [`Mark`].
 
 use std::{borrow::Cow, collections::HashMap, ops::Range};
 
@@ -11,16 +11,16 @@ use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, StrInput, Tag};
 
 use super::problem::{Diagnostics, Place, Source, Span, quoted};
 
-/// Bytes of a spec file. The largest real ones have some ten thousand.
+/// Maximum size of a Compose file, in bytes. The largest real ones have tens of kilobytes.
 pub(super) const MAX_FILE: usize = 1 << 20;
-/// Nested sequences and mappings. Compose itself needs about eight.
+/// Maximum nesting depth of sequences and mappings. Compose itself needs about eight.
 const MAX_DEPTH: usize = 64;
-/// Bytes of all nodes with aliases expanded: an alias of aliases of aliases ends here. Twice what the largest file
-/// without any can take.
+/// Maximum size of all nodes after alias expansion, in bytes, which stops "billion laughs" attacks. It is twice what
+/// the largest file without aliases can need.
 pub(super) const MAX_EXPANDED: usize = 16 << 20;
-/// Bytes parsed again for the sake of what the parser refuses though YAML allows it.
+/// Maximum total bytes reparsed to work around input that the parser rejects although YAML allows it.
 const MAX_REPARSED: usize = 4 << 20;
-/// What a node costs beside its text.
+/// Memory overhead of a node, in addition to its text.
 const NODE_COST: usize = 32;
 
 #[derive(Clone, Debug)]
@@ -30,14 +30,14 @@ pub(super) struct Node {
     pub(super) value: Value,
 }
 
-/// What becomes of the same value of an earlier file.
+/// How a node is merged with the corresponding value of an earlier file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Mark {
     #[default]
     Merge,
-    /// `!override`: this one takes its place.
+    /// `!override`: replaces the earlier value.
     Replace,
-    /// `!reset`: neither is left.
+    /// `!reset`: removes the value.
     Remove,
 }
 
@@ -46,12 +46,12 @@ pub(super) enum Value {
     Null,
     Scalar {
         text: String,
-        /// Without quotes: `true` may then be a boolean where any value is allowed.
+        /// Whether it is unquoted. Only then can `true` be a boolean in a field that accepts any type.
         plain: bool,
     },
     Sequence(Vec<Node>),
     Mapping(Vec<Entry>),
-    /// What stands here is wrong, and that is told already: readers pass over it in silence.
+    /// An invalid value whose error has already been reported. Readers skip it silently.
     Told,
 }
 
@@ -71,7 +71,7 @@ impl Node {
         matches!(self.value, Value::Null)
     }
 
-    /// It asks for nothing.
+    /// Whether the node is null or an empty collection.
     pub(super) fn is_empty(&self) -> bool {
         match &self.value {
             Value::Null => true,
@@ -98,7 +98,7 @@ impl Node {
         }
     }
 
-    /// About how many bytes it takes.
+    /// Approximate size in memory, in bytes.
     pub(super) fn cost(&self) -> usize {
         let inner = match &self.value {
             Value::Null | Value::Told => 0,
@@ -118,7 +118,7 @@ impl Node {
     }
 }
 
-/// A file of one document.
+/// Parses a file that must contain exactly one document.
 pub(super) fn parse(source: &Source, diagnostics: &mut Diagnostics) -> Option<Node> {
     let mut documents = documents(source, diagnostics)?.into_iter();
     let root = documents.next();
@@ -133,12 +133,13 @@ pub(super) fn parse(source: &Source, diagnostics: &mut Diagnostics) -> Option<No
     root
 }
 
-/// What to say of a file without any document where there must be one.
+/// Reports a file that has no document where one is required.
 pub(super) fn refuse_empty(name: &str, diagnostics: &mut Diagnostics) {
     diagnostics.general(format!("{name} has no content")).help("a spec begins with `services:`");
 }
 
-/// None in a file of comments. `None`: nothing to go on with; what is wrong is in `diagnostics`. Trees may come with errors too.
+/// Parses all documents; a file with only comments has none. Returns `None` after a fatal error, which is in
+/// `diagnostics`. Errors may also be reported when trees are returned.
 pub(super) fn documents(source: &Source, diagnostics: &mut Diagnostics) -> Option<Vec<Node>> {
     if source.text().len() > MAX_FILE {
         diagnostics.general(format!("{} is larger than {} KiB", source.name(), MAX_FILE / 1024));
@@ -173,24 +174,24 @@ pub(super) fn documents(source: &Source, diagnostics: &mut Diagnostics) -> Optio
     }
 }
 
-/// The document cannot be read on; why is in the diagnostics.
+/// Parsing cannot continue. The reason is in the diagnostics, unless a repair is pending.
 struct Stop;
 
 struct Builder<'a> {
     parser: Parser<'a, StrInput<'a>>,
     source: &'a Source,
     diagnostics: &'a mut Diagnostics,
-    /// `None`: still open.
+    /// An anchor is `None` while its node is still being parsed.
     anchors: HashMap<usize, Option<Node>>,
-    /// Of [`MAX_EXPANDED`].
+    /// What remains of [`MAX_EXPANDED`].
     left: usize,
     text: &'a str,
     may_repair: bool,
     repair: Option<Repair>,
 }
 
-/// Bytes that the parser refuses, though YAML or everybody else's parser allows them there; and how many spaces it takes
-/// in their place.
+/// A byte range that the parser rejects although YAML, or every other parser, allows it, and the number of spaces to
+/// replace it with.
 struct Repair {
     place: Range<usize>,
     spaces: usize,
@@ -206,7 +207,7 @@ impl Repair {
             let tabs = text[..at].trim_end_matches('\t').len()..at;
             return Some(Self { spaces: tabs.len(), place: tabs });
         }
-        // A bracket that closes no deeper than the key of the list: as deep as the last item is right.
+        // A closing bracket that is indented no deeper than the list's key: indent it like the last item.
         let closes = error.info() == "invalid indentation" && text[at..].starts_with([']', '}']);
         let above = text[..start].lines().rfind(|line| !line.trim().is_empty()).filter(|_| closes)?;
         let spaces = (above.len() - above.trim_start().len()).checked_sub(marker.col()).filter(|spaces| *spaces > 0)?;
@@ -221,7 +222,7 @@ impl<'a> Builder<'a> {
             let (event, span) = self.next()?;
             match event {
                 Event::StreamEnd => break,
-                // Each document has its own.
+                // Anchors are scoped to their document.
                 Event::DocumentStart(_) => self.anchors.clear(),
                 Event::DocumentEnd | Event::StreamStart | Event::Nothing => {}
                 event => roots.push(self.node(event, span, 0)?),
@@ -303,7 +304,7 @@ impl<'a> Builder<'a> {
         };
         let node = Node { span, mark, value };
         if anchor != 0 {
-            // The copy counts too: anchors inside one another would multiply what they hold by their depth.
+            // Charge the copy too: nested anchors would multiply the size of their content by their depth.
             self.spend(node.cost(), span)?;
             self.anchors.insert(anchor, Some(node.clone()));
         }
@@ -339,7 +340,7 @@ impl<'a> Builder<'a> {
     }
 
     fn scalar(&mut self, text: Cow<'_, str>, style: ScalarStyle, tag: Option<&Tag>, span: Span) -> Value {
-        // Some programs write the tag that `<<` has implicitly.
+        // Some programs write the implicit tag of `<<` explicitly.
         let tag = tag.filter(|tag| !(text == "<<" && tag.is_yaml_core_schema() && tag.suffix == "merge"));
         let is_string = self.check_tag(tag, span) == Some("str");
         let plain = style == ScalarStyle::Plain && !is_string;
@@ -349,7 +350,7 @@ impl<'a> Builder<'a> {
         Value::Scalar { text: text.into_owned(), plain }
     }
 
-    /// The name of a tag of the core schema.
+    /// Rejects unknown tags. Returns the tag's name if it belongs to the core schema.
     fn check_tag<'t>(&mut self, tag: Option<&'t Tag>, span: Span) -> Option<&'t str> {
         let tag = tag?;
         if tag.is_yaml_core_schema() {
@@ -415,7 +416,7 @@ impl<'a> Builder<'a> {
         Ok(Value::Mapping(entries))
     }
 
-    /// What the mapping itself says wins, then the earlier of several.
+    /// Applies `<<`. The mapping's own keys take precedence, then those of earlier merged mappings.
     fn merge(&mut self, node: Node, entries: &mut Vec<Entry>, mut seen: HashMap<String, Place>) {
         let sources = match node.value {
             Value::Sequence(items) => items,
@@ -439,7 +440,8 @@ impl<'a> Builder<'a> {
     }
 }
 
-/// `True` is YAML's `true`, and a program that reads it from its environment may know no other.
+/// Lowercases YAML booleans such as `True`, because a program that reads the value from its environment may accept only
+/// `true`.
 fn with_plain_boolean(mut node: Node) -> Node {
     if let Value::Scalar { text, plain: true } = &mut node.value
         && matches!(text.as_str(), "True" | "TRUE" | "False" | "FALSE")
@@ -461,7 +463,7 @@ fn place(source: &Source, marker: saphyr_parser::Marker) -> Place {
     Place { file: source.number, line: marker.line(), column: marker.col() + 1 }
 }
 
-/// A no-break space in the indentation or after the key, which the parser may notice only a line or two later.
+/// Finds a no-break space in the indentation or after a key, which the parser may notice only a line or two later.
 fn no_break_space(source: &Source, error: Place) -> Option<Span> {
     const SPACE: char = '\u{a0}';
     let lines = source.text().split_inclusive('\n').take(error.line).scan(0, |end, line| {

@@ -1,4 +1,4 @@
-//! The controllers and the cluster's settings, as text and as documents.
+//! Renders the controllers and the cluster's settings, as text and as JSON or YAML.
 
 mod access;
 
@@ -19,14 +19,14 @@ use super::{
     table::{Cell, Table, clean},
 };
 
-/// Nodes in one line.
+/// Maximum number of nodes named in one line.
 const NAMED: usize = 3;
 
 #[derive(Debug, Serialize)]
 pub struct ClusterView {
-    /// Absent: never initialised.
+    /// Absent if the cluster was never initialised.
     pub cluster: Option<String>,
-    /// The leader's name, or its id; absent: nobody leads.
+    /// The leader's name, or its id; absent if there is no leader.
     pub leader: Option<String>,
     pub term: u64,
     pub commit: u64,
@@ -38,18 +38,18 @@ pub struct ClusterView {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub brake: Option<BrakeView>,
     pub authorities: Vec<String>,
-    /// Absent: somebody leads, or the controller is of an older release.
+    /// Absent if there is a leader, or the controller runs an older release.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leaderless_since: Option<String>,
-    /// While the authority is being replaced.
+    /// During a CA rotation, the certificate holders that have not renewed yet.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub yet_to_renew: Vec<String>,
-    /// Whether what containers on different hosts send each other is encrypted.
+    /// Whether container traffic between hosts is encrypted.
     pub encrypted: bool,
-    /// Nodes whose kernels cannot.
+    /// Nodes whose kernels cannot encrypt it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub without_encryption: Vec<String>,
-    /// For so long.
+    /// How long there has been no leader.
     #[serde(skip)]
     leaderless: Option<String>,
     #[serde(skip)]
@@ -64,11 +64,11 @@ pub struct ControllerView {
     pub role: &'static str,
     pub leader: bool,
     pub reachable: bool,
-    /// Entries of the log that it has yet to confirm, as the leader knows.
+    /// Log entries that the controller has not acknowledged yet, according to the leader.
     pub lag: Option<u64>,
     pub last_heard: Option<String>,
     pub release: String,
-    /// The newest version of the controllers' protocol that it speaks.
+    /// The newest version of the controller protocol that it supports.
     pub protocol: u32,
     #[serde(skip)]
     heard: String,
@@ -76,12 +76,12 @@ pub struct ControllerView {
     state: State,
 }
 
-/// What it does, as far as the controller that answers knows.
+/// A controller's state, as seen by the controller that responded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Leads,
     Follows,
-    /// Nobody leads, and it answers.
+    /// There is no leader, but this controller is reachable.
     Up,
     Unreachable,
     Unknown,
@@ -93,7 +93,7 @@ impl State {
         match controller.answers {
             _ if status.leader != 0 && controller.id == status.leader => Self::Leads,
             _ if status.leader != 0 && (itself || controller.reachable) => Self::Follows,
-            // Only the leader knows who is not there.
+            // Only the leader knows which followers are unreachable.
             _ if status.leader != 0 && status.answered_by == status.leader => Self::Unreachable,
             _ if itself => Self::Up,
             Some(true) => Self::Up,
@@ -130,7 +130,7 @@ pub struct BrakeView {
     pub nodes: Vec<String>,
 }
 
-/// As controllers' ids are written.
+/// Formats a controller id.
 pub fn peer(id: u64) -> String {
     format!("{id:016x}")
 }
@@ -144,7 +144,7 @@ fn role(controller: &wire::Controller) -> &'static str {
     }
 }
 
-/// Microseconds that say nothing when they are 0.
+/// A timestamp in microseconds, where 0 means unset.
 fn moment(micros: u64) -> Option<Timestamp> {
     (micros > 0).then_some(Timestamp(micros))
 }
@@ -170,7 +170,7 @@ impl SettingsView {
         }
     }
 
-    /// As they are written to be set.
+    /// The settings in the syntax of `rctl cluster set`.
     fn pairs(&self) -> [String; 6] {
         let on_or_off = |on| if on { "on" } else { "off" };
         [
@@ -191,7 +191,7 @@ impl ClusterView {
             _ => peer(id),
         };
         let leads = status.leader != 0;
-        // Only the leader knows how far the others are.
+        // Only the leader knows the followers' progress.
         let by_leader = leads && status.answered_by == status.leader;
         let controllers = status.controllers.iter().map(|controller| {
             let leader = leads && controller.id == status.leader;
@@ -205,7 +205,8 @@ impl ClusterView {
                 lag: match controller.matched {
                     _ if !by_leader => None,
                     _ if leader => Some(0),
-                    // A leader that is new has yet to hear from the others, and one that joins has confirmed nothing.
+                    // Unknown: a new leader has had no response from this follower yet, or the follower is joining and
+                    // has acknowledged nothing.
                     0 => None,
                     matched => Some(status.commit.saturating_sub(matched)),
                 },
@@ -262,7 +263,7 @@ impl ClusterView {
         }
     }
 
-    /// What somebody should look at.
+    /// The warnings that need an operator's attention.
     fn judge(&self, status: &wire::ClusterStatus, by_leader: bool, now: Timestamp) -> Vec<String> {
         let mut warnings = Vec::new();
         let voters: Vec<_> = self.controllers.iter().filter(|controller| controller.role == "voter").collect();
@@ -308,7 +309,7 @@ impl ClusterView {
     }
 }
 
-/// While the authority is being replaced: for whom that waits, and what they do about it.
+/// The warning during a CA rotation: which certificates still need renewal, and how to renew them.
 fn renewal_warning(late: &[String]) -> String {
     match late.is_empty() {
         true => "the authority is being replaced: both are trusted until everybody has renewed".to_owned(),
@@ -338,7 +339,7 @@ pub fn node_warnings(nodes: &[Node]) -> String {
     out
 }
 
-/// What holds, since when, and how it ends.
+/// The warning while the brake (rescheduling pause) is on: since when, for which nodes, and how it is released.
 pub fn brake_warning(brake: &wire::Brake, now: Timestamp) -> String {
     let until = brake.until.map(|until| format!(", or in {} by itself", Brief(Timestamp(until).since(now))));
     format!(
@@ -435,7 +436,7 @@ mod tests {
         }
     }
 
-    /// Of three voters and a spare.
+    /// A cluster of three voters and a spare.
     fn four() -> wire::ClusterStatus {
         let mut controllers: Vec<_> = (1..4).map(|id| controller(id, Role::Voter)).collect();
         controllers.push(controller(4, Role::Spare));
@@ -455,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_leader_it_says_for_how_long_and_who_is_there() {
+    fn without_a_leader_it_shows_the_duration_and_the_reachable_controllers() {
         let mut status = four();
         (status.leader, status.leaderless_since) = (0, NOW.0 - 252_000_000);
         for (controller, answers) in status.controllers[1..].iter_mut().zip([Some(false), None, Some(true)]) {
@@ -471,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_new_leader_has_yet_to_hear_is_no_lag() {
+    fn lag_is_unknown_until_a_follower_has_acknowledged() {
         let mut status = four();
         status.controllers[1].matched = 0;
         status.controllers.push(wire::Controller { matched: 0, ..controller(5, Role::Learner) });

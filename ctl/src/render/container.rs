@@ -1,4 +1,4 @@
-//! What a container may do and how the kernel treats it, in the words of a Compose file.
+//! Renders a container's privileges (`Rights`), kernel settings and cgroup settings (`Controls`) as Compose keys.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -39,7 +39,7 @@ fn security_options(rights: &Rights) -> Vec<String> {
     match &rights.seccomp {
         Seccomp::Default => {}
         Seccomp::Unconfined => options.push("seccomp=unconfined".to_owned()),
-        // The file's name is not known any more; `apply` takes the profile itself too.
+        // The file name is no longer known, but `apply` also accepts the profile inline.
         Seccomp::Profile(profile) => options.push(format!("seccomp={profile}")),
     }
     options.extend(rights.apparmor.iter().map(|profile| format!("apparmor={profile}")));

@@ -1,4 +1,4 @@
-//! Faults that are on.
+//! Renders active faults.
 
 use roster_model::{
     cause::Brief,
@@ -16,19 +16,19 @@ use super::{
 #[derive(Debug, Serialize)]
 pub struct FaultView {
     pub id: String,
-    /// `cut`, `slow`, `squeeze`.
+    /// `cut`, `slow`, `squeeze` (throttle or freeze) or `kill`.
     pub kind: &'static str,
-    /// In words.
+    /// A description for humans.
     pub what: String,
-    /// Where it is on.
+    /// The affected node.
     pub node: String,
-    /// Of a squeeze.
+    /// The affected task; only for `squeeze`.
     pub task: Option<String>,
     pub replica: Option<String>,
     pub by: String,
     pub since: String,
     pub until: String,
-    /// Whether the node answers; one that is cut off does not.
+    /// Whether the node responds; a partitioned node does not.
     pub answers: bool,
 }
 
@@ -84,7 +84,7 @@ pub fn ended(fault: &Fault) -> String {
     format!("{}  ended: {}\n", fault.id, clean(&fault.what.to_string()))
 }
 
-/// One line each.
+/// One warning line for each fault.
 pub fn warnings(faults: &[Fault], now: Timestamp) -> String {
     let line = |fault: &Fault| {
         let (id, what, ends) = (&fault.id, clean(&fault.what.to_string()), ago_or_ahead(now, fault.until));

@@ -1,4 +1,4 @@
-//! Secrets and configs as people and programs read them; never what is in them.
+//! Renders secrets and configs as tables and documents, never with their content.
 
 use roster_model::{cause::Bytes, report::FileView, time::Timestamp};
 use serde::Serialize;

@@ -1,4 +1,4 @@
-//! `--filter`: entries by the fields that `-o json` shows.
+//! `--filter`: selects entries by the fields that `-o json` shows.
 
 use std::{collections::BTreeMap, str::FromStr};
 
@@ -28,7 +28,7 @@ impl FromStr for Filter {
     }
 }
 
-/// The states of tasks, and Docker's names for them.
+/// Task states, and Docker's state names with the task states that they map to.
 const TASK_STATES: [(&str, &[&str]); 16] = [
     ("new", &[]),
     ("pending", &[]),
@@ -49,7 +49,8 @@ const TASK_STATES: [(&str, &[&str]); 16] = [
 ];
 
 impl Filter {
-    /// The same for a list of tasks, where a state that does not exist would match nothing without a word.
+    /// Adapts the filter to tasks: expands Docker's state names, and rejects an unknown state, which would silently
+    /// match nothing.
     pub fn for_tasks(&self) -> Result<Vec<Self>, String> {
         let value = self.value.to_lowercase();
         let with = |field: &str, value: &str| Self {
@@ -71,14 +72,14 @@ impl Filter {
         }
     }
 
-    /// Names may be given in part, and ids by their beginning; labels as KEY or KEY=VALUE.
+    /// Names match by substring and ids by prefix; labels are given as KEY or KEY=VALUE.
     fn fits(&self, entry: &Value) -> bool {
         let (wanted, field) = (self.value.to_lowercase(), self.field.to_lowercase());
         let one = |found: &Value| {
             let found = plain(found).to_lowercase();
             match field.as_str() {
                 "name" | "names" | "reference" | "message" => found.contains(&wanted),
-                // At least so many, as for Docker.
+                // A minimum, as in Docker.
                 "stars" => {
                     let numbers = found.parse::<u64>().ok().zip(wanted.parse::<u64>().ok());
                     numbers.is_some_and(|(found, wanted)| found >= wanted)
@@ -100,7 +101,7 @@ impl Filter {
     }
 }
 
-/// Which entries are wanted: of several values for one field any will do, and every field counts.
+/// Whether each entry matches. Values for the same field are combined with OR, different fields with AND.
 pub fn chosen(filters: &[Filter], entries: &[Value]) -> Result<Vec<bool>, String> {
     let mut fields: BTreeMap<(&str, bool), Vec<&Filter>> = BTreeMap::new();
     for filter in filters {
@@ -170,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_field_is_no_empty_list() {
+    fn an_unknown_field_is_an_error() {
         assert!(names(&["colour=red"]).unwrap_err().contains("there is no field \"colour\": there are id, labels"));
         assert!(names(&["running"]).unwrap_err().contains("FIELD=VALUE"));
     }

@@ -1,4 +1,4 @@
-//! What was applied, for people and programs.
+//! Renders the revisions of stacks, as text and as documents.
 
 use std::fmt::Write;
 
@@ -15,7 +15,7 @@ use super::{
     table::{Table, clean},
 };
 
-/// Fields of a service that a line names.
+/// Maximum number of a service's changed fields that a line names.
 const NAMED: usize = 3;
 
 #[derive(Debug, Serialize)]
@@ -27,11 +27,11 @@ pub struct RevisionInfo {
     /// The number of the earlier revision that was applied again.
     pub again: Option<u32>,
     pub changes: Vec<Change>,
-    /// A service could not be updated to it and went back by itself, or people took the update back.
+    /// The update to this revision was rolled back automatically, or undone by a user.
     pub rolled_back: bool,
 }
 
-/// What differs between two revisions.
+/// The differences between two revisions.
 #[derive(Debug, Serialize)]
 pub struct DifferenceInfo {
     pub stack: String,
@@ -39,7 +39,7 @@ pub struct DifferenceInfo {
     pub after: u32,
     pub services: Vec<Change>,
     pub networks: Vec<NetworkPlan>,
-    /// Secrets and configs; never what is in them.
+    /// Secrets and configs, without their content.
     pub files: Vec<FilePlan>,
 }
 
@@ -83,7 +83,7 @@ impl From<&Revision> for RevisionInfo {
     }
 }
 
-/// The last one first, as people look for it.
+/// Newest first, because that is the one users usually look for.
 pub fn table(revisions: &[Revision], wide: bool, now: Timestamp) -> Table {
     let mut table = Table::new(["STACK", "REVISION", "AGE", "BY", "CHANGES"]);
     for revision in revisions.iter().rev() {
@@ -144,7 +144,7 @@ fn services(out: &mut String, changes: &[ServicePlan]) {
     }
 }
 
-/// What the later revision has changed.
+/// Renders what the later revision changed.
 pub fn difference(before: u32, after: u32, changes: &StackPlan) -> String {
     let stack = &changes.stack;
     if changes.services.is_empty() && changes.networks.is_empty() && changes.files.is_empty() {

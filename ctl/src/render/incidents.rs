@@ -1,4 +1,4 @@
-//! Failures, step by step in milliseconds, and what is usual.
+//! Renders incidents: the duration of each recovery step in milliseconds, and percentiles.
 
 use std::collections::BTreeMap;
 
@@ -17,11 +17,11 @@ const PERCENTILES: [u8; 3] = [50, 90, 99];
 #[derive(Debug, Serialize)]
 pub struct IncidentsView {
     pub incidents: Vec<IncidentView>,
-    /// `p50`, `p90`, `p99`: by step, of those that are known.
+    /// `p50`, `p90` and `p99` of each step, over the known values.
     pub percentiles: BTreeMap<String, Milliseconds>,
 }
 
-/// By the names of the steps and `sum`; what is not known is null.
+/// Milliseconds by step name, and `sum`; unknown values are null.
 type Milliseconds = BTreeMap<&'static str, Option<f64>>;
 
 #[derive(Debug, Serialize)]
@@ -33,7 +33,7 @@ pub struct IncidentView {
     pub slot: String,
     pub node: Option<String>,
     pub cause: Why,
-    /// The task that is up since, and its node; absent while there is none.
+    /// The replacement task that is up, and its node; absent while there is none.
     pub successor: Option<SuccessorView>,
     pub milliseconds: Milliseconds,
 }
@@ -44,7 +44,7 @@ pub struct SuccessorView {
     pub node: Option<String>,
 }
 
-/// In the order in which they are shown.
+/// The steps' durations, in display order.
 fn columns(incident: &Incident) -> impl Iterator<Item = (&'static str, Option<u64>)> {
     incident.steps.named().into_iter().chain([("sum", incident.sum)])
 }
@@ -53,13 +53,13 @@ fn milliseconds(micros: u64) -> f64 {
     micros as f64 / 1_000.0
 }
 
-/// By nearest rank: always one of the values.
+/// Uses the nearest-rank method, so the result is always one of the values.
 fn percentile(sorted: &[u64], percent: u8) -> Option<u64> {
     let rank = (sorted.len() * usize::from(percent)).div_ceil(100);
     sorted.get(rank.saturating_sub(1)).copied()
 }
 
-/// Of each column the known values, in order.
+/// The known values of each column, sorted.
 fn known(incidents: &[Incident]) -> Vec<(&'static str, Vec<u64>)> {
     let mut all: Vec<(&'static str, Vec<u64>)> = Vec::new();
     for incident in incidents {
@@ -104,7 +104,7 @@ impl From<&Incident> for IncidentView {
     }
 }
 
-/// A tenth where it says something.
+/// Formats milliseconds, with one decimal below 10 ms.
 fn told(micros: Option<u64>) -> Cell {
     match micros.map(milliseconds) {
         None => "".into(),

@@ -1,4 +1,4 @@
-//! One thing in full, for a person.
+//! The detailed text view of one service, task or node.
 
 use std::fmt::Write;
 
@@ -101,7 +101,7 @@ pub fn task(task: &Task, history: &[Task], now: Timestamp) -> String {
     line(&mut out, "Restarts", format!("{} since the last healthy window", task.attempt));
     line(&mut out, "Spec", task.spec_version);
     let failed = |one: &&Task| one.status.state == TaskState::Failed && one.status.started.is_some();
-    // As the controller chooses it.
+    // Selects the retained failed container by the same rule as the controller.
     if let Some(kept) = std::iter::once(task).chain(history).find(failed) {
         let how = format!("its files, as {} left them: rctl debug --failed {}", kept.id, kept.name());
         line(&mut out, "Kept", how);

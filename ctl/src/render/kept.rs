@@ -1,4 +1,4 @@
-//! What is known of a failed container that is kept.
+//! Renders the details of a failed container that its node retains ("kept").
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ pub struct KeptView {
     pub block_written: Option<u64>,
 }
 
-/// As other views have it.
+/// Serializes a timestamp in the same format as the other views.
 fn moment<S: serde::Serializer>(at: &Timestamp, to: S) -> Result<S::Ok, S::Error> {
     to.collect_str(at)
 }
@@ -54,7 +54,7 @@ impl KeptView {
     }
 }
 
-/// As `inspect` has it.
+/// The text view, in the layout of `inspect`.
 pub fn words(view: &KeptView, now: Timestamp) -> String {
     let mut lines = vec![
         ("Task", format!("{} ({})", view.name, view.task)),

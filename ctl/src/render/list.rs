@@ -1,4 +1,4 @@
-//! Listings: one table each, a few columns by default, more with `-o wide`.
+//! List tables: a few columns by default, more with `-o wide`.
 
 use std::collections::BTreeMap;
 
@@ -19,15 +19,15 @@ use super::{
     views,
 };
 
-/// Letters of a description.
+/// Maximum number of characters shown of a description.
 const DESCRIPTION: usize = 60;
 
-/// What an age column says.
+/// The text of an age column.
 pub fn ago(now: Timestamp, then: Timestamp) -> String {
     Brief(now.since(then)).to_string()
 }
 
-/// Of a moment that may lie on either side.
+/// Formats a time that may be in the past or in the future.
 pub fn ago_or_ahead(now: Timestamp, then: Timestamp) -> String {
     if then > now { format!("in {}", Brief(then.since(now))) } else { format!("{} ago", ago(now, then)) }
 }
@@ -36,7 +36,7 @@ pub fn bytes(count: u64) -> String {
     Bytes(count).to_string()
 }
 
-/// The cause as one would say it now: moments ahead become durations.
+/// Formats a task's cause (the reason for its state), with times relative to `now`.
 pub fn cause(cause: &Cause, now: Timestamp) -> String {
     match cause {
         Cause::Backoff { until, failures, last } => {
@@ -79,7 +79,7 @@ pub fn state_style(task: &Task) -> Style {
     }
 }
 
-/// Its node does not answer, so its last report may no longer be true.
+/// Whether the task's node is unresponsive, so that its last report may be out of date.
 pub fn is_unknown(task: &Task) -> bool {
     !task.status.state.is_terminal() && task.status.cause.as_ref().and_then(Cause::silent_node).is_some()
 }
@@ -124,7 +124,7 @@ pub fn tasks(tasks: &[Task], wide: bool, now: Timestamp) -> Table {
     table
 }
 
-/// What a service is about, in a word or a sentence.
+/// The state of a service, as a word or a short phrase.
 pub fn service_state(view: &ServiceView) -> (String, Style) {
     if view.removing {
         return (view.waits.as_ref().map_or_else(|| "removing".to_owned(), |waits| format!("removing: {waits}")), BUSY);
@@ -161,7 +161,7 @@ pub fn service_state(view: &ServiceView) -> (String, Style) {
     }
 }
 
-/// The same, and of a job when it ran last and runs next.
+/// Like `service_state`, but for a scheduled job shows its last and next run.
 pub fn service_state_at(view: &ServiceView, now: Timestamp) -> (String, Style) {
     let Some(runs) = view.runs.filter(|_| !view.removing && view.waits.is_none()) else { return service_state(view) };
     let (last, style) = match runs.last {
@@ -183,17 +183,17 @@ pub fn service_state_at(view: &ServiceView, now: Timestamp) -> (String, Style) {
     (if parts.is_empty() { "no further run".to_owned() } else { parts.join(", ") }, style)
 }
 
-/// `in 3h20m`; a moment that has just come is now.
+/// `in 3h20m`, or `now` for a time that is not in the future.
 pub fn ahead(now: Timestamp, then: Timestamp) -> String {
     if then > now { format!("in {}", Brief(then.since(now))) } else { "now".to_owned() }
 }
 
-/// Every slot has come to rest, and yet not all is as wanted: a replica failed and is not to be restarted.
+/// Whether a replica failed and will not be restarted: every slot is up or finished, but the service has not converged.
 pub fn has_failed_for_good(view: &ServiceView) -> bool {
     !view.converged && !view.removing && view.finished > 0 && view.up + view.finished >= view.wanted
 }
 
-/// How far a service is, for a line of its own; and for what others it waits, by its tasks.
+/// A one-line summary of a service's progress, including any dependencies that its tasks are waiting for.
 pub fn service_line(view: &ServiceView, tasks: &[Task]) -> String {
     let (state, _) = service_state(view);
     let waits = |task: &Task| {
@@ -244,7 +244,7 @@ pub fn services(services: &[ServiceView], wide: bool, now: Timestamp) -> Table {
     table
 }
 
-/// What is promised on a node.
+/// The tasks and reserved resources on a node.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Load {
     pub tasks: u32,
@@ -252,7 +252,7 @@ pub struct Load {
     pub memory: u64,
 }
 
-/// Of a moment that is not known of what is older than its being kept.
+/// A time with its age, or `-` if it is 0, which means that the object predates the recording of this time.
 pub fn since(now: Timestamp, then: Timestamp) -> String {
     if then.0 == 0 { "-".to_owned() } else { format!("{then} ({} ago)", ago(now, then)) }
 }
@@ -262,7 +262,7 @@ pub fn labels(node: &Node) -> String {
     labels.join(",")
 }
 
-/// What is wanted of the node, and for how long if that ends by itself.
+/// The node's availability, with the remaining time during maintenance.
 pub fn availability(node: &Node, now: Timestamp) -> String {
     match node.maintenance {
         Some(maintenance) => format!("Maintenance ({} left)", Brief(maintenance.until.since(now))),
@@ -326,14 +326,14 @@ pub fn nodes(nodes: &[Node], load: impl Fn(&Node) -> Load, wide: bool, now: Time
     table
 }
 
-/// An image's name for people: as many digits of its digest as tell it from others.
+/// Shortens the digest in an image name to enough digits to tell it from others.
 pub fn image_name(name: &str) -> &str {
     const DIGITS: usize = 12;
     let digits = name.split_once("@sha256:").map_or("", |(_, digits)| digits);
     &name[..name.len() - digits.len().saturating_sub(DIGITS)]
 }
 
-/// One row for each name of an image, by name. Nodes that have different images under one name show as several rows.
+/// One row for each name of an image, sorted by name. If nodes have different images under one name, each gets a row.
 pub fn images(images: &[ImageInfo], wide: bool, now: Timestamp) -> Table {
     const MAX_NODES: usize = 5;
     let mut rows: BTreeMap<(bool, &str, &str), Vec<&ImageInfo>> = BTreeMap::new();
@@ -360,7 +360,7 @@ pub fn images(images: &[ImageInfo], wide: bool, now: Timestamp) -> Table {
     table
 }
 
-/// Of a registry.
+/// The results of a registry search.
 pub fn found(images: &[wire::FoundImage], wide: bool) -> Table {
     let mut table = Table::new(["NAME", "STARS", "OFFICIAL", "DESCRIPTION"]);
     for image in images {
@@ -371,7 +371,7 @@ pub fn found(images: &[wire::FoundImage], wide: bool) -> Table {
     table
 }
 
-/// One line for one event; the columns are fixed, for more lines may follow any time.
+/// One line for an event. Column widths are fixed, because more lines may follow at any time.
 pub fn event(event: &Event, wide: bool) -> String {
     let subject = match &event.subject {
         Subject::Stack { stack } => format!("stack {stack}"),
@@ -385,7 +385,7 @@ pub fn event(event: &Event, wide: bool) -> String {
     format!("{FAINT}{}{FAINT:#}  {subject:<24}  {}", event.at, with_cause(event, Cause::to_string))
 }
 
-/// The event's message, followed by its cause in these words.
+/// The event's message, followed by its cause as formatted by `words`.
 pub(super) fn with_cause(event: &Event, words: impl FnOnce(&Cause) -> String) -> String {
     let text = match (event.cause.as_ref().map(words), event.message.strip_suffix("waits")) {
         (Some(cause), Some(who)) if cause.starts_with("waits") => format!("{who}{cause}"),

@@ -1,4 +1,4 @@
-//! Networks: as a list, one in full, and as a Compose file has them.
+//! Renders networks: as a list, in detail, and in Compose syntax.
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
@@ -25,7 +25,7 @@ pub struct NetworkView {
     pub labels: BTreeMap<String, String>,
     pub addresses: u32,
     pub used: u32,
-    /// With their virtual addresses.
+    /// The services with their virtual IP addresses.
     pub services: BTreeMap<String, Option<String>>,
     pub created: String,
     pub ipv6: Option<String>,
@@ -55,11 +55,11 @@ impl From<&NetworkInfo> for NetworkView {
 pub struct NetworkDocument {
     #[serde(flatten)]
     pub network: NetworkView,
-    /// The replicas on it, with their addresses.
+    /// The replicas on the network, with their addresses.
     pub tasks: BTreeMap<String, String>,
-    /// The same with their nodes.
+    /// The same replicas, with their nodes.
     pub nodes: BTreeMap<String, String>,
-    /// Nodes that do not yet lead to others' containers as they were told.
+    /// Nodes that have not yet applied the latest routes to containers on other nodes.
     pub behind: Vec<String>,
 }
 
@@ -129,7 +129,7 @@ pub fn one(network: &NetworkInfo, tasks: &[Task], behind: &[String], now: Timest
     out + &table.render()
 }
 
-/// The top of a file, each network by its name for the whole cluster. One that is not the stack's own must be there.
+/// The top-level `networks` key, with cluster-wide names. Networks that the stack does not own are declared `external`.
 pub(super) fn declared<'a>(
     own: &BTreeMap<NetworkName, NetworkSpec>,
     services: impl Iterator<Item = &'a ServiceSpec>,
@@ -168,7 +168,7 @@ fn network(name: &str, spec: &NetworkSpec) -> Value {
         .done()
 }
 
-/// What a service says of networks and names. Those on networks have the mode, too, which a file must not say.
+/// Adds a service's network and DNS keys. Services on networks get `network_mode` too, which a Compose file must omit.
 pub(super) fn put(out: &mut Object, spec: &ServiceSpec) {
     let task = &spec.task;
     let mode = match &task.network {

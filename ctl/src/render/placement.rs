@@ -1,4 +1,4 @@
-//! Where replicas move, and where they would be.
+//! Renders the results of `rebalance` and `simulate`.
 
 use std::{collections::BTreeMap, fmt::Write};
 
@@ -14,7 +14,7 @@ use super::{
 #[derive(Debug, Serialize)]
 pub struct RebalancingView {
     pub moves: Vec<MoveView>,
-    /// Services of which no replica moves.
+    /// Services with no replica to move.
     pub at_rest: Vec<AtRestView>,
 }
 
@@ -37,7 +37,7 @@ pub struct SimulationView {
     pub nodes: Vec<NodeView>,
     /// Replicas that no node can take.
     pub unplaced: Vec<UnplacedView>,
-    /// Of nodes.
+    /// The result of the simulated node loss.
     pub loss: Option<LossView>,
 }
 
@@ -64,7 +64,7 @@ pub struct LossView {
     pub nodes: Vec<String>,
     pub moves: Vec<MoveView>,
     pub unplaced: Vec<UnplacedView>,
-    /// Nothing would move before the brake is released.
+    /// The brake (rescheduling pause) would engage, so nothing would move until it is released.
     pub braked: bool,
 }
 
@@ -172,7 +172,7 @@ pub fn simulation(view: &SimulationView) -> String {
     out
 }
 
-/// Those that fail for the same reason are told in one line.
+/// Replicas that fail for the same reason share one line.
 fn unplaced(out: &mut String, unplaced: &[UnplacedView]) {
     for same in unplaced.chunk_by(|one, next| one.reason == next.reason) {
         let names: Vec<&str> = same.iter().map(|it| it.replica.as_str()).collect();

@@ -1,4 +1,4 @@
-//! A plan as text: what changes, which field by field, and what happens to each replica.
+//! Renders a plan: what changes, field by field, and what happens to each replica.
 
 use std::fmt::Write;
 
@@ -26,7 +26,7 @@ pub(super) fn mark(action: ServiceAction) -> (&'static str, &'static str, Style)
     }
 }
 
-/// Networks, secrets and configs.
+/// Renders the changes to networks, secrets and configs.
 pub(super) fn beside(out: &mut String, plan: &StackPlan) {
     for network in &plan.networks {
         let (sign, word, style) = mark(network.action);
@@ -73,7 +73,7 @@ pub fn plan(plan: &StackPlan, now: Timestamp) -> String {
     out
 }
 
-/// Which data says where the service runs.
+/// Lists the volumes and directories that pin the service to nodes.
 fn pins(out: &mut String, service: &ServicePlan) {
     let who = match service.slots.iter().filter(|slot| slot.action != SlotAction::Stop).count() {
         0 => return,
@@ -102,7 +102,7 @@ fn pins(out: &mut String, service: &ServicePlan) {
 }
 
 pub(super) fn fields(out: &mut String, action: ServiceAction, fields: &[FieldChange]) {
-    // What is new has the file's; only what differs from what there is is news.
+    // Only an update has differences to show; the fields of a new service are those in the file.
     if action != ServiceAction::Update {
         return;
     }
@@ -116,7 +116,7 @@ pub(super) fn fields(out: &mut String, action: ServiceAction, fields: &[FieldCha
     }
 }
 
-/// No number is left out between them.
+/// Whether two slots are consecutive.
 fn follows(one: &Slot, next: &Slot) -> bool {
     match (one, next) {
         (Slot::Replica(one), Slot::Replica(next)) => one + 1 == *next,
@@ -124,7 +124,7 @@ fn follows(one: &Slot, next: &Slot) -> bool {
     }
 }
 
-/// Slots that fare alike are told in one line.
+/// Consecutive slots with the same action, node and cause share one line.
 fn slots(out: &mut String, service: &ServicePlan, now: Timestamp) {
     let mut rest = &service.slots[..];
     while let Some(first) = rest.first() {

@@ -1,4 +1,4 @@
-//! Live progress: a block that is redrawn on a terminal, a line for each change elsewhere.
+//! Live progress: a block that is redrawn on a terminal, or one line per change elsewhere.
 
 use std::{
     fmt::Write as _,
@@ -14,15 +14,15 @@ use super::{
     table::{clean, cut},
 };
 
-/// Of the tasks that are not up; the rest is counted.
+/// Maximum number of listed tasks that are not up; the rest are only counted.
 const TASKS_SHOWN: usize = 8;
 const BAR: usize = 20;
 
 #[derive(Debug)]
 pub struct Progress {
-    /// Columns of the terminal; `None` when it is none.
+    /// Terminal width in columns; `None` if stderr is not a terminal.
     width: Option<usize>,
-    /// Lines of the block on the screen.
+    /// Number of lines of the block on the screen.
     drawn: usize,
     last: String,
 }
@@ -36,7 +36,7 @@ impl Progress {
         Self { width, drawn: 0, last: String::new() }
     }
 
-    /// Shows this state of things, if it differs from the last. `settles_in`: all is up, and is believed then.
+    /// Draws the state if it has changed. `settles_in`: once all replicas are up, the remaining settle time.
     pub fn draw(
         &mut self,
         services: &[ServiceView],
@@ -68,7 +68,7 @@ impl Progress {
         io::stderr().flush()
     }
 
-    /// Takes the block off the screen.
+    /// Erases the block from the screen.
     pub fn erase(&mut self) -> io::Result<()> {
         if self.drawn > 0 {
             // ECMA-48: cursor up by lines, then erase to the end of the screen.

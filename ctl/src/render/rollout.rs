@@ -1,4 +1,4 @@
-//! How far updates are, and what holds them.
+//! Renders the progress of updates, and why they are on hold.
 
 use roster_model::{
     report::{RolloutHold, ServiceView},
@@ -11,7 +11,7 @@ use super::{
     table::clean,
 };
 
-/// One service's, for programs.
+/// One service's update, for JSON and YAML.
 #[derive(Debug, Serialize)]
 pub struct RolloutInfo {
     pub service: String,
@@ -30,23 +30,23 @@ pub enum RolloutState {
     Done,
     Updating,
     Paused,
-    /// The first replicas have the latest version, or get it.
+    /// The canary replicas have the latest version, or are being updated.
     Canary,
-    /// It failed, and the service has its earlier spec again.
+    /// The update failed, and the service was rolled back to its earlier spec.
     RolledBack,
-    /// People took it back.
+    /// A user undid the update.
     Undone,
     Failed,
 }
 
-/// Why no further replica is updated.
+/// Why the update is on hold.
 #[derive(Debug, Serialize)]
 pub struct HoldInfo {
     pub kind: &'static str,
-    /// Who paused it, and since when.
+    /// The user who paused the update, and when.
     pub by: Option<String>,
     pub since: Option<String>,
-    /// So many replicas are updated first.
+    /// The number of canary replicas.
     pub replicas: Option<u32>,
 }
 
@@ -98,7 +98,7 @@ pub fn line(view: &ServiceView, now: Timestamp) -> String {
     format!("{}{since}\n", clean(&service_line(view, &[])))
 }
 
-/// Beside what a plan or a list says of the service: what holds its updates, and what to type.
+/// A note for a plan or a list: why the service's updates are on hold, and the command to resume them.
 pub fn hold(service: &str, hold: &RolloutHold, now: Timestamp) -> String {
     let resume = format!("`rctl rollout resume {service}`");
     match hold {
@@ -113,7 +113,7 @@ pub fn hold(service: &str, hold: &RolloutHold, now: Timestamp) -> String {
     }
 }
 
-/// What an update that has come to rest half-way is to be told to do.
+/// For an update that is on hold, the commands to resume or undo it.
 pub fn next(view: &ServiceView, now: Timestamp) -> Option<String> {
     let id = &view.id;
     let by = match view.hold.as_ref().filter(|_| !view.converged)? {

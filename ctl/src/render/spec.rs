@@ -1,4 +1,4 @@
-//! A service's spec in the words of a Compose file, for `inspect`: what is not set is left out.
+//! Renders a service's spec in Compose syntax, for `inspect`. Unset fields are omitted.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +20,7 @@ use serde_json::{Map, Value, json};
 
 use super::{container, networks};
 
-/// An object that only grows by what is there.
+/// A JSON object builder that skips null, false and empty values.
 #[derive(Default)]
 pub(super) struct Object(Map<String, Value>);
 
@@ -44,7 +44,7 @@ impl Object {
     }
 }
 
-/// A whole file, which `apply` takes again.
+/// A complete Compose file that `apply` accepts.
 pub fn file<'a>(
     stack: &str,
     services: impl IntoIterator<Item = (&'a str, &'a ServiceSpec)>,
@@ -52,7 +52,7 @@ pub fn file<'a>(
     own_networks: &BTreeMap<NetworkName, NetworkSpec>,
 ) -> Value {
     let services: Vec<(&str, &ServiceSpec)> = services.into_iter().collect();
-    // What is in them is not to be had again.
+    // The content of secrets and configs cannot be read back, so they are declared `external`.
     let mut files: BTreeMap<&str, BTreeSet<&FileName>> = BTreeMap::new();
     for mount in services.iter().flat_map(|(_, spec)| &spec.task.files) {
         files.entry(key(mount.file.kind)).or_default().insert(&mount.file.name);
@@ -84,7 +84,7 @@ pub fn file<'a>(
     file
 }
 
-/// Under its own name, whatever its key was.
+/// Declares a volume under its full name, regardless of its key in the original file.
 fn volume(stack: &str, view: &VolumeView) -> Value {
     let is_external = view.stack.as_ref().is_none_or(|of| of.as_str() != stack);
     if is_external {
@@ -102,7 +102,7 @@ fn volume(stack: &str, view: &VolumeView) -> Value {
         .done()
 }
 
-/// In a file's values, but not in its keys, a dollar sign begins a variable.
+/// Escapes `$`, which starts a variable in the values of a Compose file, but not in its keys.
 pub(crate) fn escape(value: &mut Value) {
     match value {
         Value::String(text) => *text = text.replace('$', "$$"),
@@ -112,7 +112,7 @@ pub(crate) fn escape(value: &mut Value) {
     }
 }
 
-/// A variable without a value is not set in the container, unless it is where the file is read.
+/// A variable without a value stays unset in the container, unless it is set in the environment that reads the file.
 fn environment(task: &TaskSpec) -> Value {
     let set = task.environment.iter().map(|(name, value)| (name.clone(), json!(value)));
     let unset = task.environment_unset.iter().map(|name| (name.clone(), Value::Null));
@@ -153,7 +153,7 @@ pub fn compose(spec: &ServiceSpec) -> Value {
     container::rights(&mut out, &task.rights);
     container::kernel(&mut out, &task.kernel);
     container::controls(&mut out, &task.resources.controls);
-    // An empty list clears what the image says, so it must be seen.
+    // An empty list overrides the image's value, so it must not be omitted.
     for (key, words) in [("entrypoint", &task.entrypoint), ("command", &task.command)] {
         if let Some(words) = words {
             out.0.insert(key.to_owned(), json!(words));
@@ -275,7 +275,7 @@ fn update(policy: &UpdatePolicy) -> Value {
         FailureAction::Rollback => json!("rollback"),
     };
     let ratio = f64::from(policy.max_failure_ratio) / f64::from(WHOLE);
-    // 0 is what it is anyway, and would be left out.
+    // Inserted directly, so that they are shown even when 0.
     let mut out = Object::default();
     out.0.insert("parallelism".to_owned(), json!(policy.parallelism));
     out.0.insert("delay".to_owned(), duration(policy.delay));
@@ -300,7 +300,7 @@ fn port(port: &Port) -> Value {
         .done()
 }
 
-/// A tmpfs with options that `volumes` has no words for.
+/// Whether this is a tmpfs with options that only the short `tmpfs` syntax can express.
 fn is_short(mount: &Mount) -> bool {
     matches!(mount, Mount::Tmpfs { options, .. } if *options != TmpfsOptions::default())
 }
@@ -321,7 +321,7 @@ fn mount(mount: &Mount) -> Value {
             let bind = json!({"create_host_path": create_source, "propagation": propagation.as_str()});
             json!({"type": "bind", "source": source, "target": target, "read_only": read_only, "bind": bind})
         }
-        // The options that only the short form has.
+        // These options exist only in the short syntax.
         Mount::Tmpfs { target, size, mode, read_only, options } if is_short(mount) => {
             json!(short_tmpfs(target, *size, *mode, *read_only, options))
         }
@@ -380,7 +380,7 @@ fn healthcheck(check: &Healthcheck) -> Value {
         .done()
 }
 
-/// Compose's notation, exact: `1m30s`, `250ms`, `0s`.
+/// An exact duration in Compose syntax: `1m30s`, `250ms`, `0s`.
 fn duration(value: Duration) -> Value {
     let micros = value.as_micros();
     let parts = [

@@ -1,4 +1,4 @@
-//! The few styles there are. The stream they are printed to drops them where they do not belong.
+//! Terminal styles. The output stream strips them where colours are disabled.
 
 use anstyle::{AnsiColor, Style};
 
@@ -8,7 +8,7 @@ pub const BAD: Style = AnsiColor::Red.on_default().bold();
 pub const FAINT: Style = Style::new().dimmed();
 pub const STRONG: Style = Style::new().bold();
 
-/// Told apart by the replica they belong to.
+/// The colours that distinguish replicas in logs.
 pub const REPLICAS: [Style; 6] = [
     AnsiColor::Cyan.on_default(),
     AnsiColor::Yellow.on_default(),

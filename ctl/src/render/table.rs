@@ -1,4 +1,4 @@
-//! Columns as wide as their widest cell, two spaces between them, nothing after the last.
+//! Text tables: each column is as wide as its widest cell, with two spaces between columns and none after the last.
 
 use anstyle::Style;
 use unicode_width::UnicodeWidthStr;
@@ -27,7 +27,8 @@ impl<T: Into<String>> From<T> for Cell {
     }
 }
 
-/// One line, and no control characters: what containers and users wrote must not steer the terminal.
+/// Replaces control characters, including newlines, so that text from containers and users cannot inject terminal
+/// escape sequences.
 pub fn clean(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
@@ -37,12 +38,12 @@ impl Table {
         Self { header: header.to_vec(), rows: Vec::new() }
     }
 
-    /// A row of as many cells as the header has; a shorter one leaves the rest empty.
+    /// Adds a row. Cells missing at the end are left empty.
     pub fn row(&mut self, cells: impl IntoIterator<Item = Cell>) {
         self.rows.push(cells.into_iter().collect());
     }
 
-    /// Nothing is cut off, however narrow the terminal: the last column says why, and that must be readable.
+    /// Never truncates, however narrow the terminal, because the last column holds the reason and must stay readable.
     pub fn render(&self) -> String {
         let mut widths: Vec<usize> = self.header.iter().map(|title| title.width()).collect();
         for row in &self.rows {
@@ -68,7 +69,7 @@ fn line(row: &[Cell], widths: &[usize]) -> String {
     out
 }
 
-/// The text, or its beginning and an ellipsis.
+/// Truncates the text to `room` columns, with an ellipsis.
 pub fn cut(text: &str, room: usize) -> String {
     if text.width() <= room {
         return text.to_owned();

@@ -1,8 +1,8 @@
-//! `--format`: one entry by a template with the fields that `-o json` shows.
+//! `--format`: formats each entry with a template over the fields that `-o json` shows.
 //!
-//! `{{.Name}}` is a field, `{{.Cause.Message}}` one inside another, `{{json .}}` and `{{json .Labels}}` are JSON; `json`
-//! alone is `{{json .}}`, and `table` before the template adds a header and aligns what tabs separate. Absent: the rest
-//! of Go's template language, which is refused.
+//! `{{.Name}}` is a field, `{{.Cause.Message}}` a nested field, and `{{json .}}` and `{{json .Labels}}` print JSON.
+//! `json` alone means `{{json .}}`, and `table` before the template adds a header and aligns tab-separated columns. The
+//! rest of Go's template language is not supported, and is rejected.
 
 use std::str::FromStr;
 
@@ -47,7 +47,7 @@ impl FromStr for Template {
     }
 }
 
-/// As a shell's single quotes leave them.
+/// Expands `\t` and `\n`, which a shell's single quotes leave unexpanded.
 fn unescaped(text: &str) -> String {
     text.replace("\\t", "\t").replace("\\n", "\n")
 }
@@ -68,7 +68,7 @@ fn field(inside: &str) -> Result<Part, String> {
 }
 
 impl Template {
-    /// One line for each entry, or why one has no such field.
+    /// One line for each entry; an error if an entry lacks a field.
     pub fn lines(&self, entries: &[Value]) -> Result<String, String> {
         let lines = entries.iter().map(|entry| self.line(entry)).collect::<Result<Vec<_>, _>>()?;
         Ok(match self.is_table {
@@ -119,7 +119,7 @@ fn aligned(lines: &[String]) -> String {
     out
 }
 
-/// A field by its name in JSON, or as Go would write it (`SpecVersion`), or by Docker's word for it.
+/// Looks up a field by its JSON name, its Go-style name (`SpecVersion`), or Docker's name for it.
 pub fn get<'a>(value: &'a Value, name: &str) -> Option<&'a Value> {
     let fields = value.as_object()?;
     let bare = |name: &str| name.replace(['_', '-'], "").to_lowercase();
@@ -138,7 +138,7 @@ pub fn get<'a>(value: &'a Value, name: &str) -> Option<&'a Value> {
     })
 }
 
-/// Which fields there are instead.
+/// The error for an unknown field, which lists the available ones.
 pub(super) fn no_such(name: &str, among: &[Value]) -> String {
     let fields: std::collections::BTreeSet<&str> =
         among.iter().filter_map(Value::as_object).flat_map(|fields| fields.keys()).map(String::as_str).collect();
@@ -148,7 +148,7 @@ pub(super) fn no_such(name: &str, among: &[Value]) -> String {
     }
 }
 
-/// As it would stand in a table.
+/// Formats a value for a table cell.
 pub(super) fn plain(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_is_said() {
+    fn invalid_templates_are_rejected() {
         for (template, part) in [
             ("name", "names no field"),
             ("{{.Name", "not closed"),

@@ -1,4 +1,4 @@
-//! Whole outputs.
+//! Snapshot tests of complete outputs.
 
 use roster_model::{
     cause::{Cause, RejectReason, Rejection},
@@ -136,7 +136,7 @@ fn service() -> ServiceView {
     }
 }
 
-/// What a terminal without colours would show.
+/// The text without colours.
 fn plain(text: &str) -> String {
     anstream::adapter::strip_str(text).to_string()
 }
@@ -237,7 +237,7 @@ fn one_thing_in_full() {
 }
 
 #[test]
-fn replicas_with_a_gap_between_their_numbers_are_told_apart() {
+fn replicas_with_a_gap_between_their_numbers_get_separate_lines() {
     let slot = |number| SlotPlan { slot: Slot::Replica(number), action: SlotAction::Keep, node: None, cause: None };
     let service = ServicePlan {
         service: web(),
@@ -357,7 +357,7 @@ fn progress_fits_the_terminal_and_tells_what_is_not_up() {
 }
 
 #[test]
-fn what_a_container_wrote_does_not_steer_the_terminal() {
+fn container_output_cannot_inject_escape_sequences() {
     let table = list::tasks(&trouble(), true, NOW).render();
     assert!(!plain(&table).contains('\u{1b}'));
     assert!(!table.contains("\u{1b}[2J"));
@@ -431,7 +431,7 @@ fn the_cluster() {
     let json = Format::Json.document(&cluster::ClusterView::new(&whole, NOW)).unwrap();
     insta::assert_snapshot!("cluster_json", json);
 
-    // A follower that has lost the others: it says what it knows, and of the rest that it does not know.
+    // A follower that has lost contact with the others shows their state as unknown.
     let mut alone = whole.clone();
     (alone.leader, alone.answered_by, alone.brake) = (0, whole.controllers[1].id, None);
     alone.controllers.iter_mut().for_each(|controller| controller.reachable = false);

@@ -1,4 +1,4 @@
-//! What containers use, and who runs in them.
+//! Renders the resource usage and the processes of containers.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -50,7 +50,7 @@ impl ProcessView {
     }
 }
 
-/// `named`: of several containers.
+/// `named`: add a column with the task's name, for several containers.
 pub fn processes(views: &[ProcessView], named: bool) -> Table {
     let mut table = match named {
         true => Table::new(["TASK", "USER", "PID", "PPID", "STATE", "CPU", "MEMORY", "FOR", "TIME", "COMMAND"]),
@@ -83,7 +83,7 @@ pub struct UsageView {
     pub stack: String,
     pub service: String,
     pub node: String,
-    /// 100 is one processor; absent before there are two looks.
+    /// 100 is one core; absent until there are two samples.
     pub cpu_percent: Option<f64>,
     pub cpu_nanoseconds: Option<u64>,
     pub memory: Option<u64>,
@@ -92,7 +92,7 @@ pub struct UsageView {
     pub network_sent: Option<u64>,
     pub disk_read: Option<u64>,
     pub disk_written: Option<u64>,
-    /// Of its own files, where their disk is limited.
+    /// The size of the container's writable layer, if that is limited.
     pub files_size: Option<u64>,
     pub files_limit: Option<u64>,
     pub pids: Option<u64>,
@@ -100,7 +100,7 @@ pub struct UsageView {
     pub pressure: Option<PressureView>,
 }
 
-/// Per cent of the last ten seconds.
+/// Pressure stall (PSI), as a percentage of the last ten seconds.
 #[derive(Debug, Serialize)]
 pub struct PressureView {
     pub cpu: Option<f64>,
@@ -109,7 +109,7 @@ pub struct PressureView {
 }
 
 impl UsageView {
-    /// `before`: the look before this one, by task.
+    /// `before`: the previous sample, by task id.
     pub fn new(task: &wire::TaskUsage, before: &BTreeMap<String, wire::Usage>) -> Self {
         let name = task.task.clone().unwrap_or_default();
         let usage = task.usage.unwrap_or_default();
@@ -199,8 +199,8 @@ fn tenths(number: f64) -> f64 {
     (number * 10.0).round() / 10.0
 }
 
-/// What a container chose, so that it neither steers the terminal nor looks like something else: control characters,
-/// those that change the direction of writing, and what is not UTF-8, as in a string of C.
+/// Escapes untrusted text from a container as in a C string, so that it can neither control the terminal nor pass for
+/// other text: control characters, bidirectional marks and invalid UTF-8.
 pub fn escaped(text: &[u8]) -> String {
     let mut out = String::with_capacity(text.len());
     for chunk in text.utf8_chunks() {
@@ -220,7 +220,7 @@ pub fn escaped_lines(lines: &[String]) -> String {
     lines.iter().map(|line| escaped(line.as_bytes())).collect::<Vec<_>>().join("\n")
 }
 
-/// Marks of direction and of joining, and the separators of lines and paragraphs.
+/// Bidirectional and joining marks, and line and paragraph separators.
 fn is_invisible(c: char) -> bool {
     matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
 }
@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_container_chose_steers_nothing() {
+    fn control_characters_and_invalid_utf8_are_escaped() {
         assert_eq!(escaped(b"sh -c true"), "sh -c true");
         assert_eq!(escaped("größe".as_bytes()), "größe");
         assert_eq!(escaped(b"a\nb\x1b[2J\x9b\xff\\"), "a\\nb\\u{1b}[2J\\x9b\\xff\\\\");
@@ -243,12 +243,12 @@ mod tests {
     }
 
     #[test]
-    fn two_looks_make_a_rate() {
+    fn cpu_percent_is_computed_from_two_samples() {
         let look = |at, cpu| wire::Usage { at, cpu, ..wire::Usage::default() };
         let second = 1_000_000;
         assert_eq!(cpu_percent(&look(0, Some(0)), &look(second, Some(500_000_000))), Some(50.0));
         assert_eq!(cpu_percent(&look(0, Some(0)), &look(second / 2, Some(1_000_000_000))), Some(200.0));
-        // Another container under the same name, a clock that stands still, and nothing known.
+        // A different container under the same name, a stopped clock, and a missing value.
         assert_eq!(cpu_percent(&look(0, Some(9)), &look(second, Some(0))), Some(0.0));
         assert_eq!(cpu_percent(&look(5, Some(0)), &look(5, Some(9))), None);
         assert_eq!(cpu_percent(&look(0, None), &look(5, Some(9))), None);

@@ -1,4 +1,4 @@
-//! What `-o json` and `-o yaml` print: a stable shape with names and times that programs and people can read.
+//! The documents that `-o json` and `-o yaml` print: a stable schema, with readable names and times.
 
 use std::collections::BTreeMap;
 
@@ -113,10 +113,10 @@ pub struct ServiceInfo {
     pub spec_version: u64,
     pub created: String,
     pub updated_at: String,
-    /// Of a job on a schedule.
+    /// Only for a scheduled job.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub runs: Option<RunsView>,
-    /// Of a service whose number of replicas follows its load.
+    /// Only for an autoscaled service.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub autoscale: Option<AutoscaleInfo>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -127,10 +127,10 @@ pub struct ServiceInfo {
 pub struct AutoscaleInfo {
     pub min: u32,
     pub max: u32,
-    /// When the load last changed the number of replicas, and why.
+    /// When autoscaling last changed the number of replicas, and why.
     pub scaled_at: Option<String>,
     pub why: Option<String>,
-    /// Why the load cannot be told.
+    /// Why the load cannot be measured.
     pub unmeasured: Option<String>,
 }
 
@@ -212,12 +212,12 @@ pub struct NodeView {
     pub name: String,
     pub state: String,
     pub availability: String,
-    /// Present while it is under maintenance: until when.
+    /// The end of the maintenance; absent if the node is not in maintenance.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub maintenance_until: Option<String>,
-    /// When `state` began.
+    /// When the node entered `state`.
     pub since: String,
-    /// Absent: longer ago than this is kept.
+    /// Absent if the node joined before this time was recorded.
     pub joined: Option<String>,
     pub tasks: u32,
     pub hostname: String,
@@ -276,7 +276,7 @@ pub struct EventView {
     pub cause: Option<Why>,
 }
 
-/// The same words for the same things as in the other views.
+/// Uses the same field names as the other views.
 #[derive(Debug, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum SubjectView {
@@ -399,7 +399,7 @@ pub struct ImageView {
     pub labels: BTreeMap<String, String>,
 }
 
-/// In the words of `docker search`.
+/// Uses the field names of `docker search`.
 #[derive(Debug, Serialize)]
 pub struct FoundView {
     pub name: String,

@@ -1,4 +1,4 @@
-//! Volumes as people and programs read them.
+//! Renders volumes as tables and documents.
 
 use std::collections::BTreeMap;
 
@@ -15,18 +15,18 @@ use super::{
 pub struct VolumeDocument {
     pub name: String,
     pub driver: &'static str,
-    /// As in a Compose file.
+    /// The same keys as in a Compose file.
     pub driver_opts: BTreeMap<&'static str, String>,
     pub labels: BTreeMap<String, String>,
     pub stack: Option<String>,
     pub services: Vec<String>,
-    /// That have its data.
+    /// The nodes that have the volume's data.
     pub nodes: Vec<String>,
-    /// That have data under its name of which the cluster has no record.
+    /// The nodes that have data under this name that the cluster has no record of.
     pub unknown_on: Vec<String>,
-    /// By node.
+    /// The path on each node.
     pub mountpoints: BTreeMap<String, String>,
-    /// By node, when it was measured.
+    /// The size on each node, if it was measured.
     pub size: BTreeMap<String, u64>,
     pub created: Option<String>,
 }
@@ -56,7 +56,7 @@ impl From<&VolumeView> for VolumeDocument {
     }
 }
 
-/// The node, or the server.
+/// Where the data is: the nodes, or the file server.
 fn place(view: &VolumeView) -> String {
     match &view.spec.file_system {
         Some(mounted) if !view.spec.is_local() => format!("{} {}", mounted.kind, exported(mounted)),
@@ -67,7 +67,7 @@ fn place(view: &VolumeView) -> String {
     }
 }
 
-/// With its server, which the options may name: `:/srv` and `addr=10.0.0.5`.
+/// The exported path with its server, which may be in the options: `:/srv` with `addr=10.0.0.5`.
 fn exported(FileSystem { device, options, .. }: &FileSystem) -> String {
     let server = options.split(',').find_map(|option| option.strip_prefix("addr="));
     server.filter(|_| device.starts_with(':')).unwrap_or_default().to_owned() + device
@@ -80,7 +80,7 @@ fn joined(names: &[impl ToString]) -> String {
     }
 }
 
-/// One in full.
+/// The detailed view of one volume.
 pub fn details(view: &VolumeView, now: Timestamp) -> String {
     let mut out = String::new();
     line(&mut out, "Volume", &view.name);

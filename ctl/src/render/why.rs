@@ -1,5 +1,5 @@
-//! Why replicas run, or do not: for each what it waits for or failed of, node by node where no node can take it, and what
-//! led to that.
+//! Renders `why`: what each replica is waiting for or why it failed, each node's reason if none can take it, and the
+//! recent history.
 
 pub mod file;
 pub mod node;
@@ -25,23 +25,23 @@ use super::{
     views::{EventView, ServiceInfo, TaskView},
 };
 
-/// Of replicas that fare alike, those that are named.
+/// Maximum number of replicas named in a group with the same state.
 const NAMED: usize = 5;
-/// Fields of a revision that its line names.
+/// Maximum number of changed fields named in a revision's line.
 const FIELDS: usize = 3;
 
-/// What is known of those that were asked about.
+/// The data collected about the target.
 #[derive(Debug, Default)]
 pub struct Known {
     pub services: Vec<ServiceView>,
     pub tasks: Vec<Task>,
-    /// By task: why it is on its node.
+    /// Why each task is on its node, by task id.
     pub choices: BTreeMap<String, Choice>,
-    /// Those whose place the tasks took, as far as they are kept and were asked for.
+    /// The tasks that these replaced, if they are retained and were requested.
     pub earlier: Vec<Task>,
-    /// The last that changed them.
+    /// The last revision that changed the services.
     pub revision: Option<Revision>,
-    /// The last, oldest first.
+    /// The most recent events, oldest first.
     pub events: Vec<Event>,
 }
 
@@ -49,7 +49,7 @@ pub struct Known {
 pub struct WhyView {
     pub services: Vec<ServiceInfo>,
     pub tasks: Vec<PlacedTask>,
-    /// Those whose place the tasks took.
+    /// The tasks that these replaced.
     pub earlier: Vec<TaskView>,
     pub revision: Option<RevisionInfo>,
     pub events: Vec<EventView>,
@@ -59,7 +59,7 @@ pub struct WhyView {
 pub struct PlacedTask {
     #[serde(flatten)]
     pub task: TaskView,
-    /// Why it is on its node.
+    /// Why the task is on its node.
     pub choice: Option<ChoiceView>,
 }
 
@@ -130,19 +130,19 @@ pub fn why(known: &Known, now: Timestamp) -> String {
         );
     }
     events(&mut out, &known.events, now);
-    // Of a single replica nothing is said before it.
+    // For a single replica, no service line precedes the first blank line.
     out.trim_start_matches('\n').to_owned()
 }
 
 fn events(out: &mut String, events: &[Event], now: Timestamp) {
     for event in events {
-        // Durations are those of the event's moment.
+        // Durations are relative to the time of the event.
         let text = list::with_cause(event, |cause| list::cause(cause, event.at));
         let _ = writeln!(out, "{FAINT}{:>6} ago{FAINT:#}  {text}", ago(now, event.at));
     }
 }
 
-/// Whose place a task took, and why that one went.
+/// Prints the task that was replaced, and why it terminated.
 fn replaced(out: &mut String, earlier: &Task, now: Timestamp) {
     let node = earlier.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
     let cause = earlier.status.cause.as_ref().map(|cause| format!(": {}", list::cause(cause, now))).unwrap_or_default();
@@ -151,14 +151,14 @@ fn replaced(out: &mut String, earlier: &Task, now: Timestamp) {
     let _ = writeln!(out, "  {}", clean(&text));
 }
 
-/// Why it has as many replicas as it has, where its load decides that.
+/// Explains the number of replicas of an autoscaled service.
 pub(super) fn scaling(view: &ServiceView, now: Timestamp) -> Vec<(&'static str, String)> {
     let scaled = view.scaled.as_ref().map(|it| format!("to {} {} ago: {}", it.replicas, ago(now, it.at), it.why));
     let found = [("Scaled", scaled), ("Load unknown", view.unmeasured.clone())];
     found.into_iter().filter_map(|(key, text)| Some((key, text?))).collect()
 }
 
-/// Those that are not up come first. Replicas in one state, for one reason, are told of together.
+/// Groups replicas with the same state and cause. Groups that are not up come first.
 fn alike(tasks: &[Task]) -> Vec<Vec<&Task>> {
     let mut groups: Vec<Vec<&Task>> = Vec::new();
     for task in tasks {
@@ -212,7 +212,7 @@ fn replicas(out: &mut String, alike: &[&Task], choices: &BTreeMap<String, Choice
     }
 }
 
-/// Node by node.
+/// Prints each node's reason for rejecting the task.
 fn refusals(out: &mut String, rejections: &[Rejection]) {
     let width = rejections.iter().map(|rejection| rejection.node.as_str().len()).max().unwrap_or(0);
     for rejection in rejections {

@@ -1,12 +1,12 @@
-//! Files and directories as tar archives, on their way between machines and containers.
+//! Tar archives for copying files and directories between machines and containers.
 //!
-//! [`pack`] writes what is at a path, [`unpack`] makes what an archive holds, [`read`] reads archives in bounded memory.
+//! [`pack`] archives a path, [`unpack`] extracts an archive, [`read`] parses archives in bounded memory.
 //!
-//! Guarantees: nothing outside a [`Root`] is read or made, whatever the archive says and whoever changes the tree
-//! meanwhile: paths are resolved as if the root were `/`, or without following any symbolic link (on Linux by openat2(2),
-//! for the containers' sake; elsewhere, where only rctl copies, name by name); what is
-//! there is never written to but replaced; nothing but a regular file is opened. Deliberately absent: devices and sockets,
-//! extended attributes, and the sharing of hard-linked files when they are packed.
+//! Guarantees: nothing outside a [`Root`] is read or created, whatever the archive contains and even if the tree
+//! changes concurrently. Paths are resolved as if the root were `/`, or without following any symlink (on Linux with
+//! openat2(2), as containers require; elsewhere, where only rctl copies, component by component). Existing files are
+//! replaced, never written to. Only regular files are opened. Deliberately absent: devices and sockets, extended
+//! attributes, and preserving hard links when packing.
 
 #[cfg(target_os = "linux")]
 pub mod links;
@@ -26,7 +26,7 @@ pub use self::{
     unpack::{Target, unpack},
 };
 
-/// Directories within each other.
+/// Maximum directory nesting depth.
 const MAX_DEPTH: usize = 256;
 
 #[derive(Debug, thiserror::Error)]
@@ -51,7 +51,7 @@ pub enum TreeError {
     TooDeep(PathBuf),
     #[error("the archive is not usable: {0}")]
     Archive(String),
-    /// What it was read from or written to broke off.
+    /// Reading or writing the archive stream failed.
     #[error("the archive broke off")]
     BrokenOff(#[source] io::Error),
     #[error("cannot {action} {}", path.display())]

@@ -11,7 +11,7 @@ use nix::{
     fcntl::{OFlag, OpenHow, ResolveFlag, openat2, readlinkat},
 };
 
-/// As many as the kernel follows in one path.
+/// The maximum number of symlinks that the kernel follows in one path.
 const MAX_LINKS: usize = 40;
 
 /// Opens `path` within `root`.
@@ -25,8 +25,8 @@ pub fn open(root: &OwnedFd, path: &Path, flags: OFlag) -> nix::Result<OwnedFd> {
     }
 }
 
-/// The absolute path that `path` leads to, without `..` and links. Names that do not exist are kept, and so is a link at
-/// the end unless `follow`.
+/// Resolves `path` to an absolute path without `..` and symlinks. Missing components are kept, and so is a final
+/// symlink unless `follow` is set.
 pub fn resolve(root: &OwnedFd, path: &Path, follow: bool) -> nix::Result<PathBuf> {
     let (mut resolved, mut links) = (PathBuf::from("/"), 0);
     let mut pending: Vec<OsString> = path.iter().rev().map(OsStr::to_owned).collect();

@@ -1,4 +1,4 @@
-//! A file, or a directory with all that is in it, as a tar archive.
+//! Writes a file or a directory tree as a tar archive.
 
 use std::{
     ffi::{CStr, OsStr, OsString},
@@ -21,21 +21,21 @@ use crate::{
     root::{Found, Root, kind, permissions},
 };
 
-/// Bytes read of a file before its size is believed.
+/// Bytes read from a file before its reported size is trusted.
 const START: u64 = 64 * 1024;
-/// Bytes of a file that says it has none: they are all read before the first is written.
+/// Maximum size of a file that reports size 0, because it is read completely before anything is written.
 const MOST_MADE_UP: u64 = 32 << 20;
 
-/// What an archive cannot hold, or a copy should not have.
+/// Counts of the entries that were skipped, because an archive cannot hold them or a copy should not have them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeftOut {
     pub devices: u64,
     pub sockets: u64,
-    /// Files of `/proc` and its like that cannot be read, or without end.
+    /// Files in `/proc` and similar file systems that are unreadable or endless.
     pub unreadable: u64,
 }
 
-/// Writes what is at `path`, under its own name. With `follow`, a symbolic link there stands for what it leads to.
+/// Archives `path` under its own name. With `follow`, a symlink at `path` is replaced by its target.
 pub fn pack<W: Write>(root: &Root, path: &Path, follow: bool, to: W) -> Result<LeftOut, TreeError> {
     let text = path.as_os_str().as_bytes();
     let means_directory = text.ends_with(b"/") || text.ends_with(b"/.");
@@ -46,7 +46,7 @@ pub fn pack<W: Write>(root: &Root, path: &Path, follow: bool, to: W) -> Result<L
     })?;
     let archive = Builder::new(Valve { to, shut: false });
     let mut packing = Packing { archive, left_out: LeftOut::default() };
-    // The root, and what ends in `..`, has no name.
+    // The root, and a path that ends in `..`, have no file name.
     let name = path.file_name().unwrap_or(OsStr::new("."));
     let packed = match packing.add(found, Path::new(name), 0) {
         Ok(false) => Err(TreeError::Unfit(path.to_owned())),
@@ -61,7 +61,8 @@ pub fn pack<W: Write>(root: &Root, path: &Path, follow: bool, to: W) -> Result<L
     Ok(packing.left_out)
 }
 
-/// A builder that is dropped writes an archive's end, which would make a broken one look whole.
+/// A writer that can be shut off. A dropped builder writes the trailer, which would make a broken archive look
+/// complete.
 struct Valve<W> {
     to: W,
     shut: bool,
@@ -91,7 +92,7 @@ struct Packing<W: Write> {
 }
 
 impl<W: Write> Packing<W> {
-    /// False: it was left out.
+    /// Returns false if the entry was skipped.
     fn add(&mut self, found: Found, name: &Path, depth: usize) -> Result<bool, TreeError> {
         let stat = found.stat().map_err(|error| cannot("look at", name)(error.into()))?;
         match kind(&stat) {
@@ -124,7 +125,7 @@ impl<W: Write> Packing<W> {
         let mut header = header(stat, EntryType::Regular);
         let told = u64::try_from(stat.st_size).unwrap_or(0);
         let (start, size) = match start_of(&mut file, told) {
-            // Many are only to be written to. Who asks for a whole tree does not mean them.
+            // Many kernel files are write-only. A user who copies a whole tree does not need them.
             Err(_) if told == 0 && depth > 0 => {
                 self.left_out.unreadable += 1;
                 return Ok(false);
@@ -156,7 +157,7 @@ impl<W: Write> Packing<W> {
             let path = name.join(&child);
             match inside.find(&child) {
                 Ok(found) => _ = self.add(found, &path, depth + 1)?,
-                // It went while we looked.
+                // Removed since it was listed.
                 Err(Errno::ENOENT) => {}
                 Err(error) => return Err(cannot("open", &path)(error.into())),
             }
@@ -181,8 +182,8 @@ fn header(stat: &FileStat, kind: EntryType) -> Header {
     header
 }
 
-/// The file's first bytes, and how many it has. What the kernel makes up while it is read says it has none, as in
-/// `/proc`, or as many as it may have at the most, as in `/sys`: its end tells the truth.
+/// Returns the file's first bytes and its size. Kernel-generated files report size 0 (`/proc`) or an upper bound
+/// (`/sys`), so only EOF gives their real size.
 fn start_of(file: &mut File, told: u64) -> io::Result<(Vec<u8>, u64)> {
     let most = if told == 0 { MOST_MADE_UP + 1 } else { told.min(START) };
     let mut start = Vec::new();
@@ -197,11 +198,11 @@ fn start_of(file: &mut File, told: u64) -> io::Result<(Vec<u8>, u64)> {
     }
 }
 
-/// As many bytes as were promised: a file that grows is cut, one that shrinks is filled up, as tar does it.
+/// Yields exactly the size in the header: a file that grows is truncated, and one that shrinks is padded, as tar does.
 struct Exactly<'a> {
     file: File,
     left: u64,
-    /// Told apart from a failure to write.
+    /// Stores a read error, to distinguish it from a write error.
     failed: &'a mut Option<io::Error>,
 }
 
@@ -230,14 +231,14 @@ impl Read for Exactly<'_> {
     }
 }
 
-/// Of a path as people write it: where it ends in `/.`, what is in the directory is meant, not the directory.
+/// Whether a user's path ends in `/.`, which means the directory's contents instead of the directory itself.
 pub fn means_contents(path: &Path) -> bool {
     let text = path.as_os_str().as_bytes();
     text == b"." || text.ends_with(b"/.")
 }
 
 impl LeftOut {
-    /// For a message, when there is something.
+    /// A message about the skipped entries, if there are any.
     pub fn words(self) -> Option<String> {
         let Self { devices, sockets, unreadable } = self;
         let files = if unreadable > 0 {

@@ -1,8 +1,8 @@
 //! Reads a tar stream entry by entry: ustar, GNU long names, pax extended headers.
 //!
-//! Guarantees: memory is bounded whatever the stream says (an extended header is at most a limit long), nothing is
-//! sought back to, every header's checksum holds, and a stream that ends within an entry is an error. Deliberately
-//! absent: sparse files (no image builder writes them) and global extended headers (skipped, as Docker does).
+//! Guarantees: memory is bounded for any input (extended headers have a size limit), the stream is never rewound, every
+//! header checksum is verified, and a stream that ends within an entry is an error. Deliberately absent: sparse files
+//! (no image builder writes them) and global extended headers (skipped, as Docker does).
 //!
 //! Formats: tar(5); pax extended headers: POSIX.1-2017, pax, "pax Extended Header".
 
@@ -12,12 +12,12 @@ use tar::{EntryType, Header};
 
 const BLOCK: usize = 512;
 
-/// Whether a stream may end without the two blocks of zeros that POSIX wants at its end.
+/// Whether a stream may end without the two zero blocks that POSIX requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trailer {
-    /// Without it, a stream cut off between two entries would go unnoticed.
+    /// Without the trailer, a stream truncated between two entries would go unnoticed.
     Required,
-    /// For layers: their digest tells, and some builders leave it out.
+    /// For image layers: their digest detects truncation, and some builders omit the trailer.
     Optional,
 }
 
@@ -26,17 +26,17 @@ pub struct TarReader<R> {
     input: R,
     trailer: Trailer,
     bounds: Bounds,
-    /// Bytes of the current entry not yet read, and what pads them to a whole block.
+    /// Unread bytes of the current entry, and its padding to a whole block.
     body: u64,
     padding: u64,
     entries: u64,
 }
 
-/// What a stream may cost to read.
+/// Resource limits for reading a stream.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
     pub entries: u64,
-    /// Of one extended header.
+    /// Maximum size of one extended header.
     pub extension_bytes: u64,
 }
 
@@ -50,13 +50,13 @@ pub enum TarError {
     Read(#[from] io::Error),
 }
 
-/// One file, directory or link, with what the extended headers before it said.
+/// One file, directory or link, with the preceding extended headers applied.
 #[derive(Debug)]
 pub struct Entry {
     pub kind: EntryType,
     pub path: Vec<u8>,
     pub link: Vec<u8>,
-    /// Bytes of content that follow; 0 for all but files.
+    /// Bytes of content that follow; 0 for everything except files.
     pub size: u64,
     /// Permission bits with setuid, setgid and sticky.
     pub mode: u32,
@@ -68,7 +68,7 @@ pub struct Entry {
     pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-/// What extended headers say of the entry that follows them.
+/// Values from extended headers for the entry that follows them.
 #[derive(Debug, Default)]
 struct Extensions {
     path: Option<Vec<u8>>,
@@ -85,7 +85,7 @@ impl<R: Read> TarReader<R> {
         Self { input, trailer, bounds, body: 0, padding: 0, entries: 0 }
     }
 
-    /// The next entry; what was not read of the last one is skipped.
+    /// Returns the next entry, skipping any unread content of the previous one.
     pub fn next_entry(&mut self) -> Result<Option<Entry>, TarError> {
         let mut extensions = Extensions::default();
         loop {
@@ -115,7 +115,7 @@ impl<R: Read> TarReader<R> {
         Content(self)
     }
 
-    /// Gives the input back, to read what follows the end of the archive.
+    /// Returns the input, so that data after the end of the archive can be read.
     pub fn into_inner(self) -> R {
         self.input
     }
@@ -139,7 +139,7 @@ impl<R: Read> TarReader<R> {
         let bad = |error: io::Error| self.bad(format!("{}: {error}", printable(&path)));
         let id = |what: &str, from_pax: Option<u64>, from_header: io::Result<u64>| {
             let value = from_pax.map_or(from_header, Ok).map_err(bad)?;
-            // The last value means "leave as it is" to chown.
+            // The highest id means "unchanged" to chown.
             u32::try_from(value)
                 .ok()
                 .filter(|id| *id != u32::MAX)
@@ -243,7 +243,7 @@ impl<R: Read> TarReader<R> {
     }
 }
 
-/// The content of a tar reader's current entry. Ends with an error where the stream ends before the entry does.
+/// The content of a tar reader's current entry. Fails if the stream ends before the entry does.
 #[derive(Debug)]
 pub struct Content<'r, R>(&'r mut TarReader<R>);
 
@@ -315,7 +315,7 @@ fn until_nul(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes
 }
 
-/// A path from an archive, for a message: no control characters, and not endless.
+/// Formats a path from an archive for a message: escapes control characters and limits the length.
 pub fn printable(path: &[u8]) -> String {
     const LONGEST: usize = 200;
     let shown = &path[..path.len().min(LONGEST)];

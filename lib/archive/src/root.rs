@@ -1,4 +1,4 @@
-//! A directory that nothing below reaches out of.
+//! A root directory that path resolution cannot escape.
 
 use std::os::fd::OwnedFd;
 
@@ -10,7 +10,7 @@ use nix::{
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 #[path = "root/linux.rs"]
 mod found;
-/// What rctl needs on other systems, where nothing like openat2(2) does the work.
+/// The implementation for rctl on systems without openat2(2).
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 #[path = "root/portable.rs"]
 mod found;
@@ -20,17 +20,17 @@ pub(crate) use self::found::Found;
 #[derive(Debug)]
 pub struct Root {
     fd: OwnedFd,
-    /// Symbolic links are followed, as if the root were `/`; else a path that needs one leads nowhere.
+    /// Whether symlinks are followed, as if the root were `/`. Otherwise a path through a symlink fails.
     follows: bool,
 }
 
 impl Root {
-    /// As if it were `/`: for a file system whose links are meant within it.
+    /// Treats the directory as `/`, for a file system whose symlinks are relative to it.
     pub fn whole(directory: impl Into<OwnedFd>) -> Self {
         Self { fd: directory.into(), follows: true }
     }
 
-    /// Without any link below it: for what comes from somebody who could have made them.
+    /// Follows no symlinks, for content from an untrusted source that could have created them.
     pub fn strict(directory: impl Into<OwnedFd>) -> Self {
         Self { fd: directory.into(), follows: false }
     }
@@ -44,7 +44,7 @@ pub(crate) fn is_dir(stat: &FileStat) -> bool {
     kind(stat) == SFlag::S_IFDIR
 }
 
-/// With setuid, setgid and sticky. How wide the kernel's type is differs between systems.
+/// The permission bits with setuid, setgid and sticky. The width of `mode_t` differs between systems.
 pub(crate) fn permissions(stat: &FileStat) -> u32 {
     const ALL: libc::mode_t = 0o7777;
     #[allow(clippy::useless_conversion)]

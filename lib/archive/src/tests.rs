@@ -33,7 +33,7 @@ fn copy(path: &str, contents: bool) -> Target {
     Target::Copy { path: path.into(), contents }
 }
 
-/// Every path below, with what it is.
+/// Lists every path below `dir` with its type and content.
 fn listing(dir: &Path) -> Vec<String> {
     let mut found = Vec::new();
     let mut left = vec![dir.to_owned()];
@@ -59,7 +59,7 @@ fn listing(dir: &Path) -> Vec<String> {
     found
 }
 
-/// Other systems are told that named pipes cannot be copied there.
+/// On other systems, copying a named pipe is an error.
 const HAS_PIPES: bool = cfg!(all(target_os = "linux", not(feature = "portable")));
 
 fn source() -> TempDir {
@@ -115,7 +115,7 @@ fn a_tree_comes_out_as_it_went_in() {
         }
         for _ in ["at first", "and again, over what is there"] {
             unpack(&root_of(to.path()), &target, &archive[..]).unwrap_or_else(|error| panic!("{target:?}: {error}"));
-            // What was there first is a directory the second time.
+            // On a second run the destination would be an existing directory, which changes the result.
             if target == copy("new", false) || target == copy("/new/", false) {
                 break;
             }
@@ -169,7 +169,7 @@ fn one_file_goes_where_cp_would_put_it() {
 }
 
 #[test]
-fn what_the_kernel_makes_up_is_copied_as_it_is_read() {
+fn kernel_generated_files_are_copied_as_read() {
     let to = tempfile::tempdir().expect("a folder");
     for path in ["/proc/filesystems", "/sys/class/net/lo/mtu"] {
         assert_ne!(fs::metadata(path).expect("there").len(), fs::read(path).expect("readable").len() as u64, "{path}");
@@ -193,7 +193,7 @@ fn what_is_not_there_or_no_file_cannot_be_packed() {
     assert!(unpack(&root_of(to.path()), &copy("", false), &archive[..]).is_err(), "half of it does not look whole");
     assert!(matches!(pack("tree/file/", false), Err(TreeError::NotADirectory(_))));
     assert!(pack("../../../tree/file", false).is_ok(), "as above the root of a file system");
-    // The link leads to /etc/passwd of the root, where there is none.
+    // The symlink points to /etc/passwd inside the root, which does not exist.
     assert!(matches!(pack("tree/link", true), Err(TreeError::NotFound(_))));
     assert!(pack("tree/link", false).is_ok());
     let _socket = std::os::unix::net::UnixListener::bind(from.path().join("tree/socket")).expect("a socket");
@@ -201,7 +201,7 @@ fn what_is_not_there_or_no_file_cannot_be_packed() {
     assert!(matches!(pack("tree/socket", false), Err(TreeError::Unfit(_))));
 }
 
-/// Whatever the entries' names are.
+/// Builds an archive without validating the entries' names.
 fn raw(entries: &[(EntryType, &str, &str)]) -> Vec<u8> {
     let mut archive = Builder::new(Vec::new());
     for (kind, name, rest) in entries {
@@ -252,7 +252,7 @@ fn no_archive_leads_out_of_its_root() {
             fs::create_dir_all(&inner).expect("made");
             let result = unpack(&strict(&inner), &target, &raw(entries)[..]);
             assert!(result.is_err(), "{entries:?} into {target:?}");
-            // Where links are followed, they lead to within: what is made there is nobody's harm.
+            // Followed symlinks stay inside the root, so whatever is created there is harmless.
             let _ = unpack(&root_of(&inner), &target, &raw(entries)[..]);
             assert_eq!(listing(outside.path()), ["secret 644 secret"], "{entries:?}");
             let above: Vec<PathBuf> =
@@ -261,7 +261,7 @@ fn no_archive_leads_out_of_its_root() {
             fs::remove_dir_all(&inner).expect("ours");
         }
     }
-    // Another one beside the one that is copied, or nothing at all.
+    // An entry outside the copied one, or an empty archive.
     let to = tempfile::tempdir().expect("a folder");
     for archive in [archive_of(&[("a", "1"), ("b", "2")]), raw(&[]), archive_of(&[("a/b", "1")])] {
         let error = unpack(&strict(to.path()), &copy("new", false), &archive[..]);
@@ -274,7 +274,7 @@ fn no_archive_leads_out_of_its_root() {
 }
 
 #[test]
-fn names_count_from_where_the_archive_goes_however_they_are_written() {
+fn entry_names_are_relative_to_the_destination() {
     use EntryType::{Directory, Link, Regular, Symlink};
     let entries = [
         (Directory, "/", ""),
@@ -299,9 +299,9 @@ fn names_count_from_where_the_archive_goes_however_they_are_written() {
     assert_eq!(fs::read_to_string(to.path().join("new/same")).expect("made"), "1");
 }
 
-/// The tree's owner puts a link to the outside in a directory's place and takes it away again, as fast as can be.
+/// The tree's owner keeps swapping a directory with a symlink to the outside, as fast as possible.
 #[test]
-fn who_swaps_directories_for_links_meanwhile_gains_nothing() {
+fn swapping_directories_for_symlinks_cannot_escape_the_root() {
     let outside = tempfile::tempdir().expect("a folder");
     fs::write(outside.path().join("file"), "secret").expect("made");
     let tree = tempfile::tempdir().expect("a folder");
@@ -331,7 +331,7 @@ fn who_swaps_directories_for_links_meanwhile_gains_nothing() {
         for root in [root_of(tree.path()), strict(tree.path())] {
             let _ = unpack(&root, &Target::Within("".into()), &archive[..]);
             let mut packed = Vec::new();
-            // It may meet the link instead of the directory, or miss both for a moment.
+            // It may find the symlink instead of the directory, or briefly neither.
             let _ = pack(&root, Path::new("d"), false, &mut packed);
             let _ = pack(&root, Path::new("d/real/file"), true, &mut packed);
             assert!(!packed.windows(6).any(|words| words == b"secret"), "it got out");
@@ -350,7 +350,7 @@ fn a_file_that_changes_its_size_meanwhile_spoils_nothing() {
     struct Growing<'a>(&'a Path, Vec<u8>, bool);
     impl Write for Growing<'_> {
         fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-            // As soon as the header is out.
+            // Truncate the file as soon as the header is written.
             if !std::mem::replace(&mut self.2, true) {
                 File::options().write(true).open(self.0)?.set_len(1000)?;
             }

@@ -1,4 +1,4 @@
-//! What a tar archive holds, as files and directories.
+//! Extracts a tar archive.
 
 mod name;
 
@@ -30,25 +30,25 @@ use crate::{
     root::{Root, is_dir},
 };
 
-/// Entries of one archive.
+/// Maximum number of entries in one archive.
 const MAX_ENTRIES: u64 = 50_000_000;
-/// Of one extended header: a path of the kernel's, and a few numbers.
+/// Maximum size of one extended header: enough for a kernel path and a few numbers.
 const EXTENSION_BYTES: u64 = 64 * 1024;
 
-/// Where it goes.
+/// The destination of an extraction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// Every entry, as it is called, into a directory that is there. Directories that the archive leaves out are made.
+    /// Extracts every entry under its own name into an existing directory. Missing parent directories are created.
     Within(PathBuf),
-    /// Every entry into the root, as ADD of a Dockerfile does: a directory replaces a file and the reverse. `owner` is a
-    /// user and a group for all entries.
+    /// Extracts every entry into the root, like a Dockerfile's ADD: a directory replaces a file and vice versa. `owner`
+    /// overrides the user and group of all entries.
     Over { owner: Option<(u32, u32)> },
-    /// One file or directory. Into a directory that is there under its own name, or what is in it when its `contents` are
-    /// meant; else in the place of what is there, or where nothing is yet.
+    /// Copies one file or directory. If `path` is a directory, the entry goes into it under its own name, or only its
+    /// `contents` do. Otherwise the entry replaces or creates `path`.
     Copy { path: PathBuf, contents: bool },
 }
 
-/// Owners are kept where the caller may give files away.
+/// Extracts the archive. Owners are preserved if the caller is allowed to chown.
 pub fn unpack(root: &Root, target: &Target, from: impl Read) -> Result<(), TreeError> {
     let bounds = Bounds { entries: MAX_ENTRIES, extension_bytes: EXTENSION_BYTES };
     let mut archive = TarReader::new(from, Trailer::Required, bounds);
@@ -81,7 +81,7 @@ pub fn unpack(root: &Root, target: &Target, from: impl Read) -> Result<(), TreeE
         Some(unpacking) => unpacking.finish(),
         None => return Err(TreeError::Archive("there is nothing in it".to_owned())),
     }?;
-    // To its very end: who writes it is not to be cut off.
+    // Drain the input, so that the writer does not get a broken pipe.
     io::copy(&mut archive.into_inner(), &mut io::sink()).map_err(TreeError::BrokenOff)?;
     Ok(())
 }
@@ -108,20 +108,20 @@ fn cannot(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> TreeEr
     move |source| TreeError::Io { action, path, source }
 }
 
-/// What becomes of the one that all others are in.
+/// How the archive's top-level entry is renamed.
 #[derive(Debug)]
 enum Renamed {
     Nothing,
-    /// It is called so instead.
+    /// The entry gets this name instead.
     Into {
         first: Option<OsString>,
         name: OsString,
     },
-    /// What is in it goes where it would have gone.
+    /// The entry is dropped, and its contents take its place.
     Away {
         first: Option<OsString>,
     },
-    /// It keeps its name, and is the only one.
+    /// The entry keeps its name, and must be the only top-level one.
     Kept {
         first: Option<OsString>,
     },
@@ -133,7 +133,7 @@ struct Unpacking<'a> {
     renamed: Renamed,
     /// Directories and other entries may replace each other.
     replaces: bool,
-    /// Directories whose times are set when all that is in them is made, each in the one before it.
+    /// The stack of nested directories whose times are set once their contents are complete.
     open: Vec<(PathBuf, (i64, u32))>,
 }
 
@@ -142,7 +142,7 @@ impl<'a> Unpacking<'a> {
         Self { root, base, renamed, replaces: false, open: Vec::new() }
     }
 
-    /// Where a copy goes depends on what it is of and on what is there, as with cp(1) and Docker's.
+    /// The destination of a copy depends on the source's type and on what exists, as with cp(1) and `docker cp`.
     fn begin(root: &'a Root, target: &Target, entry: &Entry, name: &Name) -> Result<Self, TreeError> {
         let Target::Copy { path, contents } = target else {
             return Err(TreeError::Archive("there is nowhere for it to go".to_owned()));
@@ -174,7 +174,7 @@ impl<'a> Unpacking<'a> {
         Ok(Self::new(root, parent, renamed))
     }
 
-    /// Below `base`.
+    /// The entry's destination, relative to `base`.
     fn place_of(&self, entry: &Name) -> Result<Name, TreeError> {
         let only = |first: &Option<OsString>| match entry.0.first() == first.as_ref() || first.is_none() {
             true => Ok(()),
@@ -203,7 +203,7 @@ impl<'a> Unpacking<'a> {
         let path = place.path();
         self.close_others(&path)?;
         let Some(last) = place.0.last() else {
-            // The directory that all goes into is there already, and stays as it is.
+            // The destination directory already exists and stays unchanged.
             return Ok(());
         };
         let parent = self.base.join(path.parent().unwrap_or(Path::new("")));
@@ -223,7 +223,7 @@ impl<'a> Unpacking<'a> {
         };
         if self.replaces {
             match entry.kind {
-                // A link to a directory stays, and is followed.
+                // A symlink to a directory is kept and followed.
                 EntryType::Directory if is_directory(self.root, &shown)? => {}
                 _ => remove(&parent, last, 0).map_err(failed("replace"))?,
             }
@@ -248,7 +248,7 @@ impl<'a> Unpacking<'a> {
                 pipe::make(&parent, last).map_err(cannot("make the named pipe", &shown))?;
             }
             EntryType::Link => {
-                // To what came before under the name it says, wherever that went.
+                // The target is an earlier entry of the archive, which may have been renamed.
                 let to = self.place_of(&Name::parse(&entry.link)?)?;
                 let (Some(name), to) = (to.0.last(), to.path()) else {
                     return Err(TreeError::Archive(format!("{} is a link to nothing", printable(&entry.path))));
@@ -258,7 +258,7 @@ impl<'a> Unpacking<'a> {
                 clear(&parent, last, &shown)?;
                 linkat(&from, name.as_os_str(), &parent, last.as_os_str(), LinkatFlags::empty())
                     .map_err(failed("link"))?;
-                // It looks as the other does.
+                // A hard link shares its target's metadata.
                 return Ok(());
             }
             _ => return Err(TreeError::Unfit(PathBuf::from(OsStr::from_bytes(&entry.path)))),
@@ -273,7 +273,7 @@ impl<'a> Unpacking<'a> {
         utimensat(&parent, last.as_os_str(), &time, &time, UtimensatFlags::NoFollowSymlink).map_err(failed("date"))
     }
 
-    /// Makes a directory and those above it that are missing.
+    /// Creates a directory and its missing parents.
     fn make_way(&self, path: &Path) -> nix::Result<OwnedFd> {
         let mut reached = self.root.directory(&self.base)?;
         let mut way = self.base.clone();
@@ -296,7 +296,7 @@ impl<'a> Unpacking<'a> {
             Ok(()) | Err(Errno::EEXIST) => {}
             Err(error) => return Err(failed("make the directory")(error)),
         }
-        // One that is there may be behind a link, where links are followed.
+        // An existing directory may be behind a symlink, if symlinks are followed.
         let made = self.root.open_directory(shown).map_err(|error| match error {
             Errno::ENOTDIR | Errno::ELOOP => TreeError::InTheWay(shown.to_owned()),
             error => failed("open")(error),
@@ -304,7 +304,7 @@ impl<'a> Unpacking<'a> {
         look(&made, entry).map_err(failed("give its owner and mode to"))
     }
 
-    /// The times of directories that are complete.
+    /// Sets the times of the directories that are complete.
     fn close_others(&mut self, next: &Path) -> Result<(), TreeError> {
         while let Some((path, mtime)) = self.open.pop_if(|(path, _)| !next.starts_with(path)) {
             self.date(&path, mtime)?;
@@ -319,7 +319,7 @@ impl<'a> Unpacking<'a> {
                 let time = time(mtime);
                 futimens(&directory, &time, &time).map_err(|error| cannot("date", &path)(error.into()))
             }
-            // Somebody took it away meanwhile.
+            // The directory was removed meanwhile.
             Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP) => Ok(()),
             Err(error) => Err(cannot("date", &path)(error.into())),
         }
@@ -333,7 +333,7 @@ impl<'a> Unpacking<'a> {
     }
 }
 
-/// Makes room for what is to have that name; a directory stays.
+/// Removes an existing entry of this name. Fails for a directory or a mount point.
 fn clear(parent: &OwnedFd, name: &OsStr, shown: &Path) -> Result<(), TreeError> {
     if mounts::is_one(parent, name).map_err(cannot("replace", shown))? {
         return Err(TreeError::Mounted(shown.to_owned()));
@@ -345,7 +345,7 @@ fn clear(parent: &OwnedFd, name: &OsStr, shown: &Path) -> Result<(), TreeError> 
     }
 }
 
-/// Removes what has that name, with everything in it.
+/// Removes the entry of this name recursively.
 fn remove(parent: &OwnedFd, name: &OsStr, depth: usize) -> nix::Result<()> {
     match unlinkat(parent, name, UnlinkatFlags::NoRemoveDir) {
         Ok(()) | Err(Errno::ENOENT) => return Ok(()),
@@ -401,8 +401,7 @@ mod mounts {
         sys::stat::Mode,
     };
 
-    /// Whether something else is mounted on that very name. To remove it would take away the mount, and let what is
-    /// beneath be written to.
+    /// Whether this name is a mount point. Removing it would detach the mount and make the file underneath writable.
     pub(super) fn is_one(parent: &OwnedFd, name: &OsStr) -> io::Result<bool> {
         let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         let found = match openat(parent, name, flags, Mode::empty()) {
@@ -419,7 +418,7 @@ mod mounts {
     }
 }
 
-/// Only containers have mounts that are not seen from where this runs.
+/// Only containers have mounts that are not visible to this process.
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 mod mounts {
     use std::{ffi::OsStr, io, os::fd::OwnedFd};
@@ -447,7 +446,7 @@ mod pipe {
         Ok(mkfifoat(parent, name, Mode::S_IRUSR)?)
     }
 
-    /// Of the very one that is looked at: by its name it could be a link by now, to anywhere.
+    /// Uses an `O_PATH` handle, because the name could be a symlink to anywhere by now.
     pub(super) fn set_mode(parent: &OwnedFd, name: &OsStr, entry: &Entry) -> io::Result<()> {
         let found = Found::below(parent, name)?;
         if kind(&found.stat()?) != SFlag::S_IFIFO {
@@ -457,7 +456,7 @@ mod pipe {
     }
 }
 
-/// Not every system can make one in a directory that is held open.
+/// Not every system has mkfifoat.
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 mod pipe {
     use std::{ffi::OsStr, io, os::fd::OwnedFd};
@@ -473,7 +472,7 @@ mod pipe {
     }
 }
 
-/// Tells a failure to read from one to write.
+/// A reader that distinguishes read errors from write errors.
 struct Source<'a, R> {
     content: &'a mut R,
     failed: Option<io::Error>,
@@ -491,13 +490,13 @@ impl<R: Read> Read for Source<'_, R> {
     }
 }
 
-/// The owner first: giving a file away takes its setuid bit.
+/// Sets owner and mode. The owner comes first, because chown clears the setuid bit.
 fn look(made: &OwnedFd, entry: &Entry) -> nix::Result<()> {
     may_not(fchown(made, Some(Uid::from_raw(entry.uid)), Some(Gid::from_raw(entry.gid))))?;
     fchmod(made, mode(entry))
 }
 
-/// Who is not root keeps what they make, as with tar(1).
+/// Ignores EPERM from chown for a non-root user, who then owns the extracted files, as with tar(1).
 fn may_not(given: nix::Result<()>) -> nix::Result<()> {
     match given {
         Err(Errno::EPERM) if !nix::unistd::geteuid().is_root() => Ok(()),

@@ -11,7 +11,7 @@ const MAX_UNITS: usize = 64 << 20;
 /// The overhead of one element of a list or map.
 pub(crate) const ELEMENT_COST: usize = 64;
 
-/// The units that have been spent, by all stages together.
+/// The units spent so far, summed over all stages.
 #[derive(Debug, Default)]
 pub(crate) struct Budget(AtomicUsize);
 

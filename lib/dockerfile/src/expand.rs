@@ -1,12 +1,12 @@
-//! Variables in words, as BuildKit's frontend puts their values in.
+//! Variable substitution in words, compatible with BuildKit's Dockerfile frontend.
 
 use std::collections::BTreeMap;
 
 use crate::budget::Budget;
 
-/// Depth of `${a:-${b:-…}}`.
+/// Maximum nesting depth of `${a:-${b:-…}}`.
 const MAX_DEPTH: usize = 32;
-/// An image's whole configuration may not be larger.
+/// Maximum size of one word. It is also the limit for an image's entire configuration.
 const MAX_WORD_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug)]
@@ -22,7 +22,7 @@ struct Reader<'t> {
 }
 
 impl Expander<'_> {
-    /// One word: quotes go, variables have their values.
+    /// Expands one word: removes quotes and substitutes variables.
     pub(crate) fn word(&self, text: &str) -> Result<String, String> {
         let mut reader = Reader { rest: text.chars().peekable(), depth: 0 };
         let word = self.until(&mut reader, None)?;
@@ -32,7 +32,7 @@ impl Expander<'_> {
         Ok(word)
     }
 
-    /// Text whose quotes mean nothing, as that of a heredoc.
+    /// Expands text in which quotes are literal, such as a heredoc.
     pub(crate) fn text(&self, text: &str) -> Result<String, String> {
         let mut reader = Reader { rest: text.chars().peekable(), depth: 0 };
         let mut out = String::new();
@@ -91,7 +91,7 @@ impl Expander<'_> {
         }
     }
 
-    /// What follows `$`.
+    /// Expands the expression after a `$`.
     fn dollar(&self, reader: &mut Reader<'_>) -> Result<String, String> {
         if reader.rest.next_if_eq(&'{').is_none() {
             let name = name(reader);
@@ -108,7 +108,7 @@ impl Expander<'_> {
         let first = reader.rest.next();
         let (filled, operator) = match first {
             Some('}') => return Ok(value.unwrap_or_default()),
-            // With a colon an empty value counts as none.
+            // With a colon, an empty value counts as unset.
             Some(':') => (value.as_ref().is_some_and(|value| !value.is_empty()), reader.rest.next()),
             operator => (value.is_some(), operator),
         };
@@ -157,7 +157,7 @@ impl Expander<'_> {
         Ok(value.cloned())
     }
 
-    /// Without the shortest, or longest, beginning or end that fits the pattern.
+    /// Removes the shortest or longest prefix or suffix that matches the pattern.
     fn trimmed(&self, value: &str, pattern: &str, longest: bool, end: bool) -> Result<String, String> {
         let letters =
             |text: &str| -> Vec<char> { if end { text.chars().rev().collect() } else { text.chars().collect() } };

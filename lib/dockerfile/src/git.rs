@@ -1,17 +1,17 @@
-//! Addresses of git repositories, as people give them in place of a folder and to ADD.
+//! Git repository URLs, as used for a build context and in ADD.
 
-/// `ADDRESS[#[REF][:FOLDER]]`
+/// `URL[#[REF][:SUBDIR]]`
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GitAddress {
     pub url: String,
-    /// A branch, a tag or a commit; empty: what the repository offers by itself.
+    /// A branch, tag or commit. Empty means the repository's default branch.
     pub reference: String,
-    /// Within the repository; empty: all of it.
+    /// A subdirectory of the repository. Empty means its root.
     pub folder: String,
 }
 
 impl GitAddress {
-    /// `None`: it leads to something else. By HTTP a repository's name ends in `.git`.
+    /// Returns `None` if the text is not a git URL. An HTTP URL counts only if it ends in `.git`.
     pub fn parse(text: &str) -> Option<Result<Self, String>> {
         let (url, rest) = text.split_once('#').unwrap_or((text, ""));
         let is_git = match url.split_once("://") {
@@ -37,7 +37,7 @@ impl GitAddress {
         Some(Ok(Self { url: url.to_owned(), reference: reference.to_owned(), folder: folder.to_owned() }))
     }
 
-    /// The reference is the digits of a whole commit.
+    /// Whether the reference is a full commit hash.
     pub fn is_commit(&self) -> bool {
         matches!(self.reference.len(), 40 | 64) && self.reference.bytes().all(|digit| digit.is_ascii_hexdigit())
     }
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn repositories_are_told_from_files() {
+    fn git_urls_are_distinguished_from_other_sources() {
         let parts = |text: &str| {
             let found = GitAddress::parse(text)?.expect("it is right");
             Some((found.url, found.reference, found.folder))

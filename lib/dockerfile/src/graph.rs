@@ -1,4 +1,4 @@
-//! Which stages a build needs, and what each is built on.
+//! The stage graph: which stages a build needs, and the base of each.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,26 +12,26 @@ use crate::{
     parse::Dockerfile,
 };
 
-/// What a user asks for beside the file.
+/// Build options that the user supplies in addition to the Dockerfile.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// A stage, by name or number; `None`: the last.
+    /// The target stage, by name or index; `None` means the last one.
     pub target: Option<String>,
     pub args: BTreeMap<String, String>,
-    /// Where the image is to run, and is built.
+    /// The platform on which the image is built and will run.
     pub platform: Platform,
-    /// Where names lead in FROM and `--from`, also those of stages.
+    /// Named build contexts. They override image and stage names in FROM and `--from`.
     pub contexts: BTreeMap<String, Named>,
 }
 
 impl Options {
-    /// Names of images mean the same with and without what is usual in them.
+    /// Looks up a named context. Image names match with or without the default registry, namespace and tag.
     fn named(&self, name: &str) -> Option<(&String, &Named)> {
         self.contexts.iter().find(|(known, _)| familiar(known).eq_ignore_ascii_case(familiar(name)))
     }
 }
 
-/// What a user has given a name for one build.
+/// A named build context (`--build-context`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Named {
     Files,
@@ -52,11 +52,11 @@ pub enum Base {
     Image(String),
 }
 
-/// Where files come from.
+/// The source of the files of a COPY or a mount.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub enum Source {
     Context,
-    /// As [`Options::contexts`] calls them.
+    /// A named context, by its key in [`Options::contexts`].
     Named(String),
     Stage(usize),
     Image(String),
@@ -66,10 +66,10 @@ pub enum Source {
 #[derive(Debug)]
 pub struct Graph {
     pub file: Dockerfile,
-    /// Of each stage of the file.
+    /// The base of each stage in the file.
     pub bases: Vec<Base>,
     pub target: usize,
-    /// In the order of the file, which has each after those that it needs.
+    /// The stages needed for the target, in file order, which puts each after its dependencies.
     pub needed: Vec<usize>,
     pub(crate) options: Options,
     pub(crate) globals: BTreeMap<String, String>,
@@ -142,7 +142,7 @@ impl Graph {
                 return Err(wrong(text));
             }
             bases.push(match (named(&file, index, &base), options.named(&base)) {
-                // It has been replaced where the name is given.
+                // A stage that a named context overrides has already been replaced above.
                 (Some(stage), _) => Base::Stage(stage),
                 (None, Some((_, Named::Image(image)))) => Base::Image(image.clone()),
                 (None, Some((name, Named::Files))) => {
@@ -169,7 +169,7 @@ impl Graph {
         Ok(graph)
     }
 
-    /// Where `--from=name` in that stage leads.
+    /// Resolves `--from=name` in the given stage.
     pub fn source(&self, stage: usize, name: &str) -> Source {
         let by_number = name.parse::<usize>().ok().filter(|number| *number < stage);
         match (by_number.or_else(|| named(&self.file, stage, name)), self.options.named(name)) {
@@ -180,12 +180,12 @@ impl Graph {
         }
     }
 
-    /// The name of a stage as people are shown it.
+    /// The display name of a stage.
     pub fn name(&self, stage: usize) -> String {
         self.file.stages[stage].name.clone().unwrap_or_else(|| format!("stage-{stage}"))
     }
 
-    /// The platform that a stage asks for.
+    /// The platform that a stage requests with `--platform`.
     pub fn platform(&self, stage: usize) -> Result<Option<Platform>, Problem> {
         let of = &self.file.stages[stage];
         let Some(written) = &of.platform else { return Ok(None) };
@@ -218,21 +218,21 @@ fn expand(
     Expander { escape: file.directives.escape, variables, budget }.word(text)
 }
 
-/// As people write the name of an image: `docker.io/library/alpine:latest` is `alpine`.
+/// The short form of an image name: `docker.io/library/alpine:latest` becomes `alpine`.
 fn familiar(name: &str) -> &str {
     let name = name.strip_prefix("docker.io/").unwrap_or(name);
     let name = name.strip_prefix("library/").unwrap_or(name);
     name.strip_suffix(":latest").unwrap_or(name)
 }
 
-/// The instruction that takes everything over.
+/// A COPY instruction that copies the entire named context.
 fn all_of(name: &str, line: u32) -> Located {
     let copy =
         Copy { from: Some(name.to_owned()), sources: vec!["/".to_owned()], target: "/".to_owned(), ..Copy::default() };
     Located { line, end: line, text: format!("COPY --from={name} / /"), instruction: Instruction::Copy(copy) }
 }
 
-/// The last stage of that name before another one.
+/// The last stage with this name before the stage `before`.
 fn named(file: &Dockerfile, before: usize, name: &str) -> Option<usize> {
     let name = name.to_ascii_lowercase();
     file.stages[..before].iter().rposition(|stage| stage.name.as_ref() == Some(&name))

@@ -1,7 +1,7 @@
-//! `.dockerignore`: which files of a folder do not belong to the build's context.
+//! `.dockerignore`: which files of a directory are excluded from the build context.
 //!
-//! The rules are Docker's, not git's: patterns count from the folder's root, the last one that fits decides, and `!`
-//! takes back in also what is below something left out.
+//! The rules are Docker's, not git's: patterns are relative to the context root, the last matching one wins, and `!`
+//! can re-include a path even below an excluded directory.
 
 /// A list of patterns.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,11 +20,11 @@ enum Piece {
     Letter(char),
     /// `?`
     One,
-    /// `*`: within a name.
+    /// `*`: any characters within one path component.
     Some,
-    /// `**/`: any directories, or none.
+    /// `**/`: zero or more directories.
     Directories,
-    /// `**` at an end: all there is.
+    /// `**` at the start or end of a pattern: any characters, including slashes.
     All,
     Class {
         negated: bool,
@@ -33,7 +33,7 @@ enum Piece {
 }
 
 impl Ignore {
-    /// What is wrong is told with its line, counted from 1.
+    /// Parses a `.dockerignore` file. Errors carry a 1-based line number.
     pub fn parse(text: &str) -> Result<Self, crate::Problem> {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let mut rules = Vec::new();
@@ -47,18 +47,18 @@ impl Ignore {
         Ok(Self { rules })
     }
 
-    /// Of patterns as `COPY --exclude` has them.
+    /// Builds the list from `COPY --exclude` patterns.
     pub fn of(patterns: &[String]) -> Result<Self, String> {
         let rules = patterns.iter().map(|pattern| Rule::parse(pattern.trim()));
         let rules: Result<Vec<_>, _> = rules.collect();
         Ok(Self { rules: rules?.into_iter().flatten().collect() })
     }
 
-    /// Whether a path, counted from the folder's root, is left out.
+    /// Whether a path, relative to the context root, is excluded.
     pub fn leaves_out(&self, path: &str) -> bool {
         let mut out = false;
         for rule in &self.rules {
-            // One that would not change the answer need not be tried.
+            // Skip rules that could not change the result.
             if rule.takes_back == out && rule.fits_or_above(path) {
                 out = !rule.takes_back;
             }
@@ -66,12 +66,12 @@ impl Ignore {
         out
     }
 
-    /// Whether something below a directory that is left out may be taken back in.
+    /// Whether there is any `!` exception, which could re-include a path below an excluded directory.
     pub fn takes_back(&self) -> bool {
         self.rules.iter().any(|rule| rule.takes_back)
     }
 
-    /// Whether an exception can match anything below this directory, which is left out. If not, it need not be read.
+    /// Whether an exception can match anything below this excluded directory. If not, it need not be read.
     pub fn takes_back_below(&self, directory: &str) -> bool {
         let inside = format!("{directory}/");
         let later = self.rules.iter().rev().take_while(|rule| rule.takes_back || !rule.fits_or_above(directory));
@@ -117,7 +117,7 @@ fn pieces(text: &str) -> Result<Vec<Piece>, &'static str> {
             '*' if letters.next_if_eq(&'*').is_some() => {
                 let slash = letters.next_if_eq(&'/').is_some();
                 let is_last = letters.peek().is_none();
-                // `**.go` is every name that ends so, at any depth.
+                // `**.go` matches every name with that suffix, at any depth.
                 let is_suffix = pieces.is_empty() && !slash && letters.clone().all(|letter| !"*?[\\".contains(letter));
                 if is_last || is_suffix { Piece::All } else { Piece::Directories }
             }
@@ -158,7 +158,7 @@ enum Match {
     Whole,
 }
 
-/// Every piece keeps the set of places that it may have reached: no pattern makes this go back.
+/// Matches without backtracking, by tracking the set of path positions reachable after each piece.
 fn matches(pattern: &[Piece], path: &str) -> Match {
     let path: Vec<char> = path.chars().collect();
     let mut reached = vec![false; path.len() + 1];

@@ -1,14 +1,14 @@
-//! What a Dockerfile says, before any variable has its value.
+//! The syntax tree of a Dockerfile, before variable expansion.
 
 use std::time::Duration;
 
 use crate::mounts::MountFlag;
 
-/// From one FROM to the next.
+/// A build stage: the instructions from one FROM to the next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stage {
     pub line: u32,
-    /// In lower case: names of stages ignore it.
+    /// Lowercased, because stage names are case-insensitive.
     pub name: Option<String>,
     pub base: String,
     pub platform: Option<String>,
@@ -18,9 +18,9 @@ pub struct Stage {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Located {
     pub line: u32,
-    /// Of its last line.
+    /// The number of the instruction's last line.
     pub end: u32,
-    /// As it is written, on one line.
+    /// The source text, joined into one line.
     pub text: String,
     pub instruction: Instruction,
 }
@@ -37,7 +37,7 @@ pub enum Instruction {
     Healthcheck(Health),
     Label(Vec<(String, String)>),
     Maintainer(String),
-    /// An instruction for builds on this image, with its heredocs.
+    /// A trigger instruction for builds based on this image, including its heredocs.
     OnBuild(String),
     Run(Run),
     Shell(Vec<String>),
@@ -67,7 +67,7 @@ pub struct Arg {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Program {
     Exec(Vec<String>),
-    /// A line for the shell.
+    /// The shell form.
     Shell(String),
 }
 
@@ -76,11 +76,11 @@ pub struct Run {
     pub program: Program,
     pub heredocs: Vec<Heredoc>,
     pub mounts: Vec<MountFlag>,
-    /// Nothing but loopback.
+    /// `--network=none`: only loopback.
     pub offline: bool,
 }
 
-/// COPY, and ADD.
+/// A COPY or ADD instruction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Copy {
     /// A stage, by name or number, or an image.
@@ -101,7 +101,7 @@ pub struct Copy {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Heredoc {
     pub name: String,
-    /// Variables in it have their values, for its name is not quoted.
+    /// Whether variables in it are expanded, which is the case if its delimiter is not quoted.
     pub expands: bool,
     pub strips_tabs: bool,
     pub content: String,
@@ -109,7 +109,7 @@ pub struct Heredoc {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Health {
-    /// `None`: there is no check, also not the base's.
+    /// `None` means `HEALTHCHECK NONE`, which also disables the base image's check.
     pub test: Option<Program>,
     pub interval: Option<Duration>,
     pub timeout: Option<Duration>,

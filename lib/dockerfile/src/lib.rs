@@ -1,12 +1,12 @@
-//! Dockerfiles and `.dockerignore`: from text to the steps of a build. Pure.
+//! Turns Dockerfiles and `.dockerignore` files into build steps. Does no I/O.
 //!
 //! ```text
 //! text ──parse──▶ Dockerfile ──Graph::new──▶ the stages that are needed ──steps──▶ what to do, and the image's settings
 //! ```
 //!
-//! The grammar is that of BuildKit's Dockerfile frontend. Guarantees: whatever the text, an answer comes in bounded time
-//! and memory; every problem names its line. Absent: reading files, and knowing any image: what an image says of itself
-//! is an argument of [`Graph::steps`].
+//! The grammar is that of BuildKit's Dockerfile frontend. Guarantees: time and memory are bounded for any input, and
+//! every error has a line number. Absent: reading files and inspecting images; the base image's configuration is an
+//! argument of [`Graph::steps`].
 
 mod budget;
 mod expand;
@@ -35,16 +35,16 @@ pub use self::{
     steps::{Action, CopyStep, References, RunMount, RunStep, Scene, Step, Steps},
 };
 
-/// Longer files are refused.
+/// Maximum size of a Dockerfile.
 pub const MAX_BYTES: usize = 4 << 20;
 const MAX_INSTRUCTIONS: usize = 10_000;
 const MAX_STAGES: usize = 1_000;
 
-/// What is wrong with a Dockerfile, and where.
+/// An error in a Dockerfile, with its line.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {text}")]
 pub struct Problem {
-    /// Counted from 1.
+    /// 1-based.
     pub line: u32,
     pub text: String,
 }

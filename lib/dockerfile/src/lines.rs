@@ -1,4 +1,4 @@
-//! The lines of a Dockerfile put together to instructions: directives, continuations, comments, heredocs.
+//! Joins the lines of a Dockerfile into instructions, handling parser directives, continuations, comments and heredocs.
 
 use std::collections::HashMap;
 
@@ -8,23 +8,23 @@ use crate::{
     words::{self, Quotes},
 };
 
-/// Instructions whose words may name heredocs, also behind ONBUILD.
+/// Instructions that can have heredocs, also after ONBUILD.
 const WITH_HEREDOCS: [&str; 3] = ["ADD", "COPY", "RUN"];
 
-/// The first lines of a file.
+/// The parser directives at the top of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Directives {
     pub escape: char,
     pub syntax: Option<String>,
 }
 
-/// One instruction as it is written.
+/// The source text of one instruction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Statement {
-    /// Of its first word.
+    /// The line of its first word.
     pub(crate) line: u32,
     pub(crate) end: u32,
-    /// Without comments and line ends.
+    /// The text without comments and line breaks.
     pub(crate) text: String,
     pub(crate) heredocs: Vec<Heredoc>,
 }
@@ -111,14 +111,14 @@ pub(crate) fn read(text: &str) -> Result<(Directives, Vec<Statement>), Problem> 
     Ok((directives, statements))
 }
 
-/// `# name=value`, of the names that there are; any other line ends the directives.
+/// Parses `# name=value` for a known directive. Any other line ends the directives.
 fn directive(line: &str) -> Option<(String, &str)> {
     let (name, value) = line.trim_start().strip_prefix('#')?.split_once('=')?;
     let name = name.trim().to_ascii_lowercase();
     matches!(name.as_str(), "syntax" | "escape" | "check").then_some((name, value.trim()))
 }
 
-/// The line without the mark that it goes on, and whether it does. An escaped mark is none.
+/// Strips a trailing continuation character and returns whether there was one. An escaped one does not count.
 fn continued(line: &str, escape: char) -> (String, bool) {
     let trimmed = line.trim_end_matches([' ', '\t']);
     match trimmed.strip_suffix(escape) {
@@ -136,7 +136,7 @@ fn may_have_heredocs(text: &str) -> bool {
     text.contains("<<") && first.is_some_and(|word| WITH_HEREDOCS.contains(&word.as_str()))
 }
 
-/// Those that the words of the line announce, without their content. `<< NAME` with a space counts only if `is_closed`,
+/// The heredocs that the line declares, still without content. `<< NAME` with a space counts only if `is_closed`,
 /// because it may also be a shift, as in `$((1 << 4))`.
 fn heredocs(text: &str, escape: char, is_closed: impl Fn(&str) -> bool) -> Vec<Heredoc> {
     let Ok(words) = words::split(text, escape, Quotes::Kept) else { return Vec::new() };
@@ -146,7 +146,7 @@ fn heredocs(text: &str, escape: char, is_closed: impl Fn(&str) -> bool) -> Vec<H
     found.collect()
 }
 
-/// Makes one word of `<<` and the name after it. Says for each word whether it was joined.
+/// Joins `<<` and the following name into one word. Returns for each word whether it was joined.
 pub(crate) fn join_heredoc_names(words: Vec<String>) -> Vec<(String, bool)> {
     let (mut joined, mut words) = (Vec::new(), words.into_iter());
     while let Some(word) = words.next() {
@@ -159,7 +159,7 @@ pub(crate) fn join_heredoc_names(words: Vec<String>) -> Vec<(String, bool)> {
     joined
 }
 
-/// `<<NAME`, `<< NAME`, `<<-NAME`, `3<<"NAME"`, and nothing after it.
+/// Parses a word that is exactly `<<NAME`, `<< NAME`, `<<-NAME` or `3<<"NAME"`.
 pub(crate) fn heredoc(word: &str, escape: char) -> Option<Heredoc> {
     let rest = word.trim_start_matches(|letter: char| letter.is_ascii_digit()).strip_prefix("<<")?;
     let (rest, strips_tabs) = rest.strip_prefix('-').map_or((rest, false), |rest| (rest, true));

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-/// One `--mount` as it is written. Every value but `from` may contain variables.
+/// One `--mount` flag as written. Every value except `from` may contain variables.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MountFlag {
     fields: Vec<(String, Option<String>)>,
@@ -12,7 +12,7 @@ pub struct MountFlag {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Mount {
     pub(crate) kind: MountKind,
-    /// Empty where the kind has a place of its own.
+    /// Empty if the mount type's default target applies.
     pub(crate) target: String,
     pub(crate) source: String,
     pub(crate) read_only: bool,
@@ -27,13 +27,13 @@ pub enum MountKind {
     Ssh { id: String, required: bool, mode: u32, uid: u32, gid: u32 },
 }
 
-/// Who may use a cache at the same time.
+/// How concurrent builds share a cache mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub enum Sharing {
     Shared,
-    /// A second user gets another one.
+    /// A concurrent user gets a separate cache.
     Private,
-    /// A second user waits.
+    /// A concurrent user waits for the cache.
     Locked,
 }
 
@@ -52,7 +52,7 @@ impl MountFlag {
         Ok(flag)
     }
 
-    /// A stage or an image; `None`: the context, or for a cache nothing.
+    /// The stage or image in `from`. `None` means the build context, or an empty directory for a cache.
     pub(crate) fn origin(&self) -> Option<&str> {
         self.fields.iter().rfind(|(key, _)| key == "from")?.1.as_deref().filter(|name| !name.is_empty())
     }
@@ -158,7 +158,7 @@ fn mount(fields: Vec<(String, Option<String>)>) -> Result<Mount, String> {
     Ok(Mount { kind, target, source, read_only })
 }
 
-/// Fields between commas; one in double quotes may hold some.
+/// Splits comma-separated fields. A field in double quotes may contain commas.
 fn csv(text: &str) -> Result<Vec<String>, String> {
     let (mut fields, mut field, mut quoted) = (Vec::new(), String::new(), false);
     for letter in text.chars() {
@@ -175,7 +175,7 @@ fn csv(text: &str) -> Result<Vec<String>, String> {
     Ok(fields)
 }
 
-/// `64m`: as Docker has sizes.
+/// Parses a size in Docker's notation, such as `64m`.
 fn bytes(text: &str) -> Result<u64, String> {
     let lower = text.to_ascii_lowercase();
     let digits = lower.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());

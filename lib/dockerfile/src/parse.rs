@@ -1,4 +1,4 @@
-//! Instructions, each from its line.
+//! Parses statements into instructions.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use crate::{
     words::{self, Quotes},
 };
 
-/// A whole file.
+/// A parsed Dockerfile.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dockerfile {
     pub directives: Directives,
-    /// Before the first FROM.
+    /// The ARGs before the first FROM.
     pub globals: Vec<Arg>,
     pub stages: Vec<Stage>,
 }
@@ -67,9 +67,9 @@ pub fn parse(text: &str) -> Result<Dockerfile, Problem> {
     Ok(Dockerfile { directives, globals, stages })
 }
 
-/// What an image keeps for builds on it: one instruction, with its heredocs.
+/// Parses an ONBUILD trigger stored in an image: one instruction, with its heredocs.
 pub(crate) fn kept(text: &str, escape: char) -> Result<Instruction, String> {
-    // The file's own escape character is that of the image it was built from.
+    // A stored trigger has no `escape` directive of its own; `escape` applies to its words.
     let (_, statements) = lines::read(text).map_err(|problem| problem.text)?;
     match &statements[..] {
         [statement] => instruction(statement, escape),
@@ -158,7 +158,7 @@ fn instruction(statement: &Statement, escape: char) -> Result<Instruction, Strin
 
 type Flags = Vec<(String, Option<String>)>;
 
-/// `--name=value` before everything else.
+/// Parses the leading `--name=value` flags and returns the rest.
 fn flags(text: &str, escape: char) -> Result<(Flags, &str), String> {
     let (mut flags, mut rest) = (Flags::new(), text.trim_start());
     while let Some(flag) = rest.strip_prefix("--") {
@@ -181,7 +181,7 @@ fn flags(text: &str, escape: char) -> Result<(Flags, &str), String> {
             break;
         }
         let (name, value) = word.split_once('=').map_or((word, None), |(name, value)| (name, Some(value)));
-        // A mount is a list in its own notation, whose quotes mean something there.
+        // Keep the quotes of a mount: they are part of its CSV syntax.
         let value = match name {
             "mount" => value.map(str::to_owned),
             _ => value.map(|value| words::unquoted(value, escape)).transpose()?,
@@ -191,7 +191,7 @@ fn flags(text: &str, escape: char) -> Result<(Flags, &str), String> {
     Ok((flags, rest))
 }
 
-/// A list as JSON, or a line for a shell.
+/// Parses the exec form (a JSON array) or the shell form.
 fn program(text: &str) -> Program {
     match serde_json::from_str(text) {
         Ok(words) if text.starts_with('[') => Program::Exec(words),
@@ -275,7 +275,8 @@ fn arg(word: &str) -> Result<Arg, String> {
     Ok(Arg { name: name.to_owned(), default })
 }
 
-/// `NAME=VALUE …`, or in the old form a name and the rest of the line. Values keep their quotes until they are expanded.
+/// Parses `NAME=VALUE …`, or the legacy form of a name followed by the rest of the line. Values keep their quotes until
+/// they are expanded.
 fn pairs(text: &str, escape: char) -> Result<Vec<(String, String)>, String> {
     let words = words::split(text, escape, Quotes::Kept)?;
     if !words.first().is_some_and(|first| first.contains('=')) {
@@ -318,7 +319,7 @@ fn health(rest: &str, escape: char) -> Result<Health, String> {
     Ok(health)
 }
 
-/// As Go writes them: `1m30s`.
+/// Parses a duration in Go's notation, such as `1m30s`.
 fn duration(text: &str) -> Option<Duration> {
     let (mut rest, mut total) = (text, 0.0);
     while !rest.is_empty() {

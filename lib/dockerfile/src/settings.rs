@@ -1,11 +1,11 @@
-//! The settings of an image, as its configuration holds them.
+//! The runtime settings in an image's configuration.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// The part `config` of an image's configuration. What is not known here stays as it is.
+/// The `config` object of an image configuration. Unknown fields are preserved.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct Settings {
@@ -37,7 +37,7 @@ pub struct Settings {
     pub others: Map<String, Value>,
 }
 
-/// Docker's field; times in nanoseconds, 0 is "not set".
+/// Docker's `Healthcheck` field. Durations are in nanoseconds, and 0 means unset.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct Healthcheck {
@@ -58,7 +58,7 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-/// Go writes null for what is empty.
+/// Go serializes empty values as null.
 fn nullable<'de, D: serde::Deserializer<'de>, T: Default + Deserialize<'de>>(from: D) -> Result<T, D::Error> {
     Ok(Option::deserialize(from)?.unwrap_or_default())
 }

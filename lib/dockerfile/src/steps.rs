@@ -1,4 +1,4 @@
-//! The steps of one stage, with the values that variables have there.
+//! Computes the steps of one stage, with variables expanded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,29 +18,29 @@ use crate::{
 };
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// Known to every RUN without an ARG; no reason to run anything again.
+/// Predefined build arguments: available to every RUN without an ARG, and not part of the cache key.
 const PROXIES: [&str; 5] = ["HTTP_PROXY", "HTTPS_PROXY", "FTP_PROXY", "NO_PROXY", "ALL_PROXY"];
-/// Where a heredoc lies that is a program of its own.
+/// The directory for heredocs that run as scripts (those with a shebang).
 const SCRIPTS: &str = "/dev/pipes";
-/// The memory of a step and of its entry in the image's history, apart from their texts.
+/// Memory overhead of a step and its image history entry, excluding their text.
 const STEP_COST: usize = 1 << 10;
-/// The memory of one byte of a compiled file pattern.
+/// Memory cost per byte of a compiled file pattern.
 const PATTERN_BYTE_COST: usize = 32;
 
-/// What is known at one point of a stage.
+/// The build state at one point in a stage.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Scene {
     pub settings: Settings,
-    /// ENV and ARG: of one name, the later counts.
+    /// Variables from ENV and ARG. The later definition of a name wins.
     variables: BTreeMap<String, String>,
-    /// CMD was set in this stage.
+    /// Whether CMD was set in this stage.
     has_command: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Steps {
     pub steps: Vec<Step>,
-    /// After the last one.
+    /// The state after the last step.
     pub scene: Scene,
 }
 
@@ -48,26 +48,26 @@ pub struct Steps {
 pub struct Step {
     pub line: u32,
     pub end: u32,
-    /// The instruction as it is written.
+    /// The instruction as written.
     pub text: String,
     pub action: Action,
 }
 
-/// What is done to the files.
+/// A step's effect on the file system.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub enum Action {
-    /// Nothing: only the settings changed.
+    /// No effect: only the settings changed.
     None,
     Run(RunStep),
     Copy(CopyStep),
-    /// The directory is made where it is missing.
+    /// Creates the directory if it is missing.
     Workdir {
         path: String,
         user: String,
     },
 }
 
-/// All of it but what is skipped decides whether it must be run again.
+/// A RUN step. All fields except those that serde skips are part of the cache key.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct RunStep {
     pub args: Vec<String>,
@@ -75,7 +75,7 @@ pub struct RunStep {
     pub dir: String,
     pub user: String,
     pub mounts: Vec<RunMount>,
-    /// A program that is there while this runs: its path and its text.
+    /// The path and text of a script that exists only while the step runs.
     pub script: Option<(String, String)>,
     pub offline: bool,
     #[serde(skip)]
@@ -85,7 +85,7 @@ pub struct RunStep {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct RunMount {
     pub kind: MountKind,
-    /// Absolute; empty for a secret that is only a variable.
+    /// Absolute; empty for a secret that is exposed only as an environment variable.
     pub target: String,
     pub from: Option<Source>,
     pub source: String,
@@ -95,21 +95,21 @@ pub struct RunMount {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct CopyStep {
     pub from: Source,
-    /// Paths counted from the source's root, or for ADD addresses.
+    /// Paths relative to the source's root or, for ADD, URLs.
     pub sources: Vec<String>,
-    /// Absolute; with a slash at its end it is a directory.
+    /// Absolute. A trailing slash marks a directory.
     pub target: String,
     /// The slash was added only because there are several sources, and they may match a single file.
     #[serde(skip)]
     pub target_may_be_file: bool,
-    /// Files that the Dockerfile itself holds, by name.
+    /// Files given inline as heredocs: name and content.
     pub files: Vec<(String, String)>,
     pub chown: Option<String>,
     pub chmod: Option<String>,
     pub link: bool,
     pub parents: bool,
     pub exclude: Vec<String>,
-    /// Archives are unpacked and addresses fetched.
+    /// Whether this is ADD, which extracts archives and downloads URLs.
     pub adds: bool,
     pub checksum: Option<String>,
     pub unpack: Option<bool>,
@@ -131,7 +131,7 @@ impl Scene {
 }
 
 impl Graph {
-    /// What a stage does on its base, whose scene is given.
+    /// Computes the steps of a stage, starting from the state of its base.
     pub fn steps(&self, stage: usize, base: Scene) -> Result<Steps, Problem> {
         let of = &self.file.stages[stage];
         let copied = self.budget.spend_on(&(&base.settings, &base.variables));
@@ -153,7 +153,7 @@ impl Graph {
     }
 }
 
-/// What a build fetches from elsewhere.
+/// The external resources that a build fetches.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct References {
     pub images: BTreeSet<String>,
@@ -162,7 +162,8 @@ pub struct References {
 }
 
 impl Graph {
-    /// The images and repositories that the needed stages name, as far as that is known without their base images.
+    /// The images and repositories that the needed stages refer to, as far as that can be known without their base
+    /// images.
     pub fn references(&self) -> References {
         let (mut found, mut scenes) = (References::default(), BTreeMap::<usize, Scene>::new());
         for &stage in &self.needed {
@@ -240,7 +241,7 @@ impl Making<'_> {
                 }
             }
             Instruction::Env(pairs) => {
-                // All of one line see the values from before it.
+                // All assignments of one instruction see the values from before it.
                 for (name, value) in self.pairs(pairs)? {
                     // `set_env` searches all variables.
                     self.graph.budget.spend(self.scene.settings.env.len())?;
@@ -258,7 +259,7 @@ impl Making<'_> {
             }
             Instruction::Entrypoint(program) => {
                 self.scene.settings.entrypoint = Some(self.command(program));
-                // The base's command was for the base's entrypoint.
+                // An inherited CMD was meant for the base image's entrypoint.
                 if !self.scene.has_command {
                     self.scene.settings.cmd = None;
                 }
@@ -313,7 +314,7 @@ impl Making<'_> {
         pairs.iter().map(|(name, value)| Ok((self.word(name)?, self.word(value)?))).collect()
     }
 
-    /// Counted from the working directory, without `.` and `..`.
+    /// Resolves a path against the working directory and removes `.` and `..`.
     fn absolute(&self, path: &str) -> Result<String, String> {
         let dir = &self.scene.settings.working_dir;
         self.graph.budget.spend(dir.len())?;
@@ -388,7 +389,7 @@ impl Making<'_> {
         Ok(found)
     }
 
-    /// `agents`: of SSH that come before it.
+    /// `agents` is the number of SSH mounts before this one.
     fn mount(&self, flag: &MountFlag, agents: usize) -> Result<RunMount, String> {
         let Mount { kind, target, source, read_only } = flag.expand(|value| self.word(value))?;
         let target = match &kind {
@@ -466,7 +467,7 @@ fn exposed(text: &str) -> Result<Vec<String>, String> {
     let wrong = || format!("{text:?} is no port, such as 80, 53/udp or 8000-8010");
     let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let protocol = protocol.to_ascii_lowercase();
-    // What stands before a colon was once the host's port.
+    // Ignore the legacy host port before a colon.
     let ports = ports.rsplit(':').next().unwrap_or(ports);
     let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
     let (first, last): (u16, u16) = (first.parse().map_err(|_| wrong())?, last.parse().map_err(|_| wrong())?);

@@ -1,13 +1,13 @@
-//! Words as a shell splits them, with the escape character that the file has chosen.
+//! Splits words as a shell does, using the Dockerfile's escape character.
 
-/// What becomes of the quotes around and within words.
+/// Whether quotes around and within words are kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Quotes {
     Kept,
     Removed,
 }
 
-/// At white space outside of quotes.
+/// Splits at unquoted white space.
 pub(crate) fn split(text: &str, escape: char, quotes: Quotes) -> Result<Vec<String>, String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
@@ -55,12 +55,12 @@ pub(crate) fn split(text: &str, escape: char, quotes: Quotes) -> Result<Vec<Stri
     Ok(words)
 }
 
-/// One word without its quotes.
+/// Removes the quotes from one word.
 pub(crate) fn unquoted(word: &str, escape: char) -> Result<String, String> {
     Ok(split(word, escape, Quotes::Removed)?.concat())
 }
 
-/// The first word, and what follows it.
+/// Splits off the first word and returns it with the rest.
 pub(crate) fn first(text: &str) -> (&str, &str) {
     let text = text.trim_start();
     match text.find(char::is_whitespace) {

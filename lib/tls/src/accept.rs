@@ -1,4 +1,4 @@
-//! The server's half of a handshake.
+//! The server side of the TLS handshake.
 
 use std::{cell::RefCell, io, sync::Arc};
 
@@ -12,20 +12,20 @@ use crate::{Certificate, tls::SHOWN};
 #[derive(Debug)]
 pub struct Accepted<S> {
     pub stream: TlsStream<S>,
-    /// The client's, when it showed one. It was verified.
+    /// The client's verified certificate, if it presented one.
     pub certificate: Option<Certificate>,
 }
 
-/// A client that was not let in.
+/// A failed handshake with a client.
 #[derive(Debug, thiserror::Error)]
 #[error("the TLS handshake failed")]
 pub struct AcceptError {
-    /// Whom the certificate it showed names; not to be believed.
+    /// The subject of the certificate that the client presented; not verified.
     pub shown: Option<String>,
     pub source: io::Error,
 }
 
-/// Waits for the client as long as it takes: the caller has the clock.
+/// Has no timeout: the caller must apply one.
 pub async fn accept<S>(config: Arc<ServerConfig>, stream: S) -> Result<Accepted<S>, AcceptError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -40,7 +40,7 @@ where
     let certificate = match stream.get_ref().1.peer_certificates().and_then(<[_]>::first) {
         Some(der) => match Certificate::read(der) {
             Ok(certificate) => Some(certificate),
-            // The verifier has read it before; never take the holder for somebody without one.
+            // The verifier has already parsed it. Fail rather than treat its holder as anonymous.
             Err(error) => return Err(AcceptError { shown, source: io::Error::other(error) }),
         },
         None => None,

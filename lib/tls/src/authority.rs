@@ -1,4 +1,4 @@
-//! The cluster's own certificate authority, and the keys it signs. All keys are ECDSA P-256.
+//! The cluster's certificate authority (CA), and the keys that it signs. All keys are ECDSA P-256.
 
 use std::{
     fmt,
@@ -19,9 +19,9 @@ use crate::{
     tls::SERVER_NAME,
 };
 
-/// Of an authority, unless it is rotated earlier.
+/// Lifetime of a CA, unless it is rotated earlier.
 const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
-/// A request of ours has under 300 bytes.
+/// Maximum size of a certificate signing request (CSR); ours are under 300 bytes.
 const MAX_REQUEST: usize = 4 * 1024;
 
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +44,7 @@ pub enum SignError {
     Sign(#[source] rcgen::Error),
 }
 
-/// A fresh key, and the request to sign it. The key never leaves its holder.
+/// A new private key and its certificate signing request (CSR). The key never leaves its holder.
 pub struct KeyAndRequest {
     /// PKCS #8.
     pub key_pem: Zeroizing<String>,
@@ -53,7 +53,7 @@ pub struct KeyAndRequest {
 }
 
 impl KeyAndRequest {
-    /// The name in the request is for people who look at one; the authority writes the subject itself.
+    /// The name in the request is only informational; the CA sets the subject itself.
     pub fn generate(name: &str) -> Result<Self, SignError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(SignError::Key)?;
         let mut params = CertificateParams::default();
@@ -70,7 +70,7 @@ impl fmt::Debug for KeyAndRequest {
     }
 }
 
-/// An authority's certificate and its key.
+/// A CA certificate and its private key.
 #[derive(Clone)]
 pub struct Authority {
     certificate: Der,
@@ -85,7 +85,7 @@ impl Authority {
         Ok(Self { certificate: certificate.der().to_vec(), key_pem: Zeroizing::new(key.serialize_pem()) })
     }
 
-    /// One that was kept. Fails now rather than at the first signature.
+    /// Loads a stored CA. Validates it now rather than at the first signature.
     pub fn from_parts(certificate: Der, key_pem: String) -> Result<Self, SignError> {
         let authority = Self { certificate, key_pem: Zeroizing::new(key_pem) };
         authority.issuer()?;
@@ -105,8 +105,8 @@ impl Authority {
         fingerprint(&self.certificate)
     }
 
-    /// A certificate for the key in `request`, whose holder has proven to have it. The subject is ours to say: whatever
-    /// else the request asks for is not looked at. It ends with the authority at the latest.
+    /// Issues a certificate for the key in `request`, which proves possession of it. We set the subject and ignore
+    /// everything else in the request. The certificate expires no later than the CA.
     pub fn sign(
         &self,
         request: &[u8],
@@ -149,7 +149,7 @@ impl Authority {
         Ok(signed.der().to_vec())
     }
 
-    /// A certificate for the key of `next`, so that who trusts only this one believes what `next` signs.
+    /// Cross-signs the key of `next`, so that peers that trust only this CA accept certificates issued by `next`.
     pub fn cross_sign(&self, next: &Authority, now: SystemTime) -> Result<Der, SignError> {
         let (_, ends) = validity(&parse(&self.certificate)?);
         let ends = SystemTime::UNIX_EPOCH + Duration::from_micros(ends.0);
@@ -178,15 +178,15 @@ impl fmt::Debug for Authority {
     }
 }
 
-/// Of the same name for the same key, whoever signs.
+/// The same key always gets the same subject name, whichever CA signs it.
 fn authority_params(cluster: &str, key: &KeyPair, now: SystemTime, ends: SystemTime) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, cluster);
-    // A name of its own for each: a certificate names its issuer, and during a rotation there are two.
+    // Each CA needs a unique name: a certificate names its issuer, and during a rotation there are two.
     let own = &hex(&fingerprint(key.public_key_raw()))[..16];
     params.distinguished_name.push(DnType::CommonName, format!("Roster authority {own}"));
-    // One further authority beneath it: the next one, while they overlap.
+    // Allow one subordinate CA: the next one, during a rotation.
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.serial_number = Some(serial());
@@ -195,7 +195,7 @@ fn authority_params(cluster: &str, key: &KeyPair, now: SystemTime, ends: SystemT
     params
 }
 
-/// Positive and of fixed length, as RFC 5280 asks.
+/// A random serial number: positive and of fixed length, as RFC 5280 requires.
 fn serial() -> SerialNumber {
     let mut bytes: [u8; 16] = rand::random();
     bytes[0] = bytes[0] & 0x3f | 0x40;

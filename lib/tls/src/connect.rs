@@ -1,4 +1,4 @@
-//! The client's half: a gRPC channel to whichever controller answers first.
+//! The client side: a gRPC channel to whichever controller responds first.
 
 use std::{
     io,
@@ -15,20 +15,21 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::tls::{Impostor, SERVER_NAME};
 
-/// For one address: TCP and TLS together.
+/// Timeout per address, for TCP and TLS together.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// An address that has not answered by then gets company. None is given up before its time.
+/// Delay before the next address is tried in parallel. Earlier attempts continue until their timeout.
 const STAGGER: Duration = Duration::from_millis(200);
-/// What was sent and not acknowledged for so long ends the connection: the peer is dead or cut off.
+/// TCP_USER_TIMEOUT: data unacknowledged for this long closes the connection, because the peer is dead or partitioned.
 const USER_TIMEOUT: Duration = Duration::from_millis(2_500);
-/// An idle connection asks after its peer at this pace; the user timeout counts from the first silence.
+/// TCP keepalive interval on an idle connection. The user timeout counts from when the peer went silent.
 const PROBE: Duration = Duration::from_secs(1);
-/// The kernel answers for a peer whose process hangs; this asks the process itself, with patience for a busy machine.
+/// HTTP/2 ping interval and timeout. It detects a hung process, whose kernel still answers TCP; generous for busy
+/// machines.
 const PING: Duration = Duration::from_secs(5);
-/// What comes on one stream before it is read, in bytes.
+/// HTTP/2 flow control window per stream, in bytes.
 const STREAM_WINDOW: u32 = 1 << 20;
-/// Never the narrower bound: a controller passes on answers for many callers, and one who does not read must not hold up
-/// the others.
+/// The connection window must never be the limit: a controller forwards responses for many callers, and one that does
+/// not read must not block the others.
 const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 
 #[derive(Debug, thiserror::Error)]
@@ -52,13 +53,13 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
-    /// Whether a controller that is yet to come would end it.
+    /// Whether the error is transient, so that a controller that comes up later would resolve it.
     pub fn passes(&self) -> bool {
         match self {
             Self::Silent { .. } | Self::Channel(_) => true,
-            // A name that nobody knows comes without the kernel's word.
+            // A DNS failure has no OS error code.
             Self::Tcp { source, .. } => source.raw_os_error().is_some(),
-            // What was cut off, not what one of the two refused.
+            // The connection was interrupted, rather than rejected by either side.
             Self::Tls { source, .. } => source.kind() != io::ErrorKind::InvalidData,
             Self::All(errors) => errors.iter().any(Self::passes),
             Self::NoAddress | Self::Address(_) | Self::Impostor { .. } => false,
@@ -77,8 +78,8 @@ fn with_sources(error: &dyn std::error::Error) -> String {
     }
 }
 
-/// Connects to the first of `addresses` (HOST:PORT) that proves to be a controller, trying the next whenever one is
-/// slow. The channel reconnects by itself, to any of them, with the same `config`: after a renewal connect anew.
+/// Connects to the first of `addresses` (HOST:PORT) that authenticates as a controller, trying the next whenever one is
+/// slow. The channel reconnects automatically to any of them with the same `config`, so connect again after a renewal.
 pub async fn connect(addresses: &[String], config: Arc<ClientConfig>) -> Result<Channel, ConnectError> {
     let first = dial(addresses, config.clone()).await?;
     let addresses: Arc<[String]> = addresses.into();
@@ -93,7 +94,7 @@ pub async fn connect(addresses: &[String], config: Arc<ClientConfig>) -> Result<
             }
         }
     });
-    // https: what is inside of a call says how it travels; the connector does the TLS.
+    // https only sets the scheme in requests; the connector does the TLS.
     Endpoint::from_static("https://controller.roster")
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
@@ -105,7 +106,7 @@ pub async fn connect(addresses: &[String], config: Arc<ClientConfig>) -> Result<
         .map_err(ConnectError::Channel)
 }
 
-/// A stream to the first of `addresses` that `config` believes.
+/// Opens a TLS stream to the first of `addresses` that `config` trusts.
 pub async fn dial(addresses: &[String], config: Arc<ClientConfig>) -> Result<TlsStream<TcpStream>, ConnectError> {
     let mut waiting = addresses.iter().cloned();
     let mut tried = JoinSet::new();
@@ -114,7 +115,7 @@ pub async fn dial(addresses: &[String], config: Arc<ClientConfig>) -> Result<Tls
         if let Some(address) = waiting.next() {
             tried.spawn(dial_one(address, config.clone()));
         }
-        // The next one's turn comes early when this one fails.
+        // If this attempt fails, the next one starts without waiting for the delay.
         let more = waiting.len() > 0;
         let turn = async { if more { tokio::time::sleep(STAGGER).await } else { std::future::pending().await } };
         tokio::select! {
@@ -151,7 +152,7 @@ async fn dial_one(address: String, config: Arc<ClientConfig>) -> Result<TlsStrea
     }
 }
 
-/// What rustls says of a certificate it refused, in words for people.
+/// Translates a certificate error from rustls into a message for users.
 fn explain(address: String, source: io::Error) -> ConnectError {
     use rustls::{CertificateError as Bad, Error};
     let refused = match source.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
@@ -179,7 +180,8 @@ fn explain(address: String, source: io::Error) -> ConnectError {
     ConnectError::Impostor { address, why }
 }
 
-/// Makes a dead peer noticed within three seconds, and small messages sent at once. For both ends.
+/// Configures a socket on either side to detect a dead peer within three seconds and to send small messages
+/// immediately.
 pub fn tune(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let seconds = u32::try_from(PROBE.as_secs()).unwrap_or(1);

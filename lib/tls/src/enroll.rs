@@ -1,4 +1,4 @@
-//! How one gets a certificate, and a newer one.
+//! Enrollment and certificate renewal.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::{
     ConnectError, Identity, IdentityError, KeyAndRequest, SignError, TlsError, Token, anonymous_client_config, connect,
 };
 
-/// Of one call: a controller without a leader says so at once, so silence is worse than that.
+/// Timeout for one call. A controller without a leader responds immediately, so silence means a worse problem.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
@@ -28,13 +28,13 @@ pub enum EnrollError {
     OtherSubject { given: String, asked: String },
 }
 
-/// Joins by `token` as `request.name`; the rest of the request is filled in here.
+/// Joins with `token` as `request.name`; the rest of the request is filled in here.
 pub async fn enroll(token: &Token, request: wire::EnrollRequest) -> Result<Identity, EnrollError> {
     let key = KeyAndRequest::generate(&request.name)?;
     enroll_with(key, token, request).await
 }
 
-/// As [`enroll`], with a key that was made before. Asking again with the same one is answered again, and uses up nothing.
+/// Like [`enroll`], with an existing key. Retrying with the same key succeeds and does not use up the token.
 pub async fn enroll_with(
     key: KeyAndRequest,
     token: &Token,
@@ -45,8 +45,8 @@ pub async fn enroll_with(
     enroll_over(channel, key, token, request).await
 }
 
-/// The same by `way`, whose other end is trusted: a connection that was made to the token's authority, or the
-/// controller's own socket.
+/// Enrolls over the trusted transport `way`: a connection verified against the token's CA, or the controller's local
+/// socket.
 pub async fn enroll_over<T>(
     way: T,
     key: KeyAndRequest,
@@ -69,7 +69,7 @@ where
     if given == asked { Ok(identity) } else { Err(EnrollError::OtherSubject { given, asked }) }
 }
 
-/// A newer certificate for the same subject, with a fresh key, by a connection that was made with `present`.
+/// Gets a new certificate for the same subject, with a new key, over a connection authenticated with `present`.
 pub async fn renew(channel: Channel, present: &Identity) -> Result<Identity, EnrollError> {
     let subject = present.subject()?;
     let key = KeyAndRequest::generate(&subject.name)?;

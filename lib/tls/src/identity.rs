@@ -1,7 +1,7 @@
-//! What a member of the cluster holds, and where it keeps it.
+//! A cluster member's credentials, and their storage.
 //!
-//! One file holds all of it, so that key and certificate can never be from different days: replaced by rename, synced
-//! before, mode 0600 in a directory of mode 0700.
+//! One file holds everything, so that key and certificate always match. It is synced and then replaced by rename, with
+//! mode 0600 in a directory of mode 0700.
 
 use std::{
     fmt, fs,
@@ -23,24 +23,24 @@ use crate::{
 };
 
 const FILE: &str = "identity.json";
-/// While a cluster is asked to sign.
+/// The file that holds the key and CSR while enrollment is pending.
 const ASKING: &str = "asking.json";
-/// A sound one has a few KB.
+/// Size limit for the identity file; a valid one has a few KB.
 const MAX_FILE: u64 = 1024 * 1024;
 
-/// Who somebody is in a cluster, with the proof, and whom they trust.
+/// A member's certificate chain, private key and trusted CAs.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// The holder's, then those between it and the authority.
+    /// The holder's certificate, followed by any intermediates up to the CA.
     pub certificates: Vec<Der>,
     /// PKCS #8.
     pub key_pem: Zeroizing<String>,
-    /// Every one to be trusted, the one that signs first.
+    /// All trusted CAs; the one that currently signs is first.
     pub authorities: Vec<Der>,
     pub cluster: String,
-    /// HOST:PORT of every controller, as last heard.
+    /// The last known HOST:PORT of every controller.
     pub controllers: Vec<String>,
-    /// Of a controller: its raft id.
+    /// The Raft id, for a controller.
     pub peer: Option<u64>,
 }
 
@@ -67,7 +67,8 @@ pub enum IdentityError {
 }
 
 impl Identity {
-    /// From what an enrolment, a renewal or `AddUser` answered. Refused unless it fits the key and itself.
+    /// Builds an identity from the response to an enrollment, a renewal or `AddUser`. Fails unless it is consistent and
+    /// matches the key.
     pub fn assemble(key: KeyAndRequest, credentials: wire::Credentials) -> Result<Self, IdentityError> {
         Self::with_key(key.key_pem, credentials)
     }
@@ -85,7 +86,7 @@ impl Identity {
         Ok(identity)
     }
 
-    /// Whether the parts belong together; not whether the certificate still holds.
+    /// Checks that the parts belong together, but not whether the certificate has expired.
     fn check(&self) -> Result<(), IdentityError> {
         let own = self.certificates.first().ok_or(IdentityError::Empty)?;
         let subject = Subject::from_certificate(own)?;
@@ -110,28 +111,28 @@ impl Identity {
         Ok(self.certificate()?.subject)
     }
 
-    /// When to ask for a newer certificate.
+    /// When to renew the certificate.
     pub fn renew_at(&self) -> Result<Timestamp, IdentityError> {
         Ok(renew_at(&self.certificate()?))
     }
 
-    /// Whether to ask for a newer certificate now: two thirds of this one's life are over, or another authority signs.
+    /// Whether to renew now: two thirds of the certificate's lifetime have passed, or the signing CA has changed.
     pub fn is_due(&self, now: Timestamp) -> Result<bool, IdentityError> {
         let signs = self.authorities.first().map(|authority| fingerprint(authority));
         Ok(now >= self.renew_at()? || signs != self.signer())
     }
 
-    /// SHA-256 of the authority that signed the own certificate.
+    /// SHA-256 of the CA that signed the holder's certificate.
     pub fn signer(&self) -> Option<[u8; 32]> {
         self.signer_of(self.certificates.first()?)
     }
 
-    /// The same of somebody else's certificate, among the authorities that are trusted here.
+    /// SHA-256 of the trusted CA that signed `certificate`.
     pub fn signer_of(&self, certificate: &[u8]) -> Option<[u8; 32]> {
         self.authorities.iter().find(|authority| signed_by(certificate, authority)).map(|found| fingerprint(found))
     }
 
-    /// Reads one that [`Identity::write`] wrote; `None` when there is no such file.
+    /// Reads a file written by [`Identity::write`]; `None` if it does not exist.
     pub fn read(path: &Path) -> Result<Option<Self>, IdentityError> {
         let failed = |source| IdentityError::File { verb: "read", path: path.to_owned(), source };
         let damaged = |why: String| IdentityError::Damaged { path: path.to_owned(), why };
@@ -148,7 +149,7 @@ impl Identity {
         Ok(Some(identity))
     }
 
-    /// Replaces the file at once and for good, for its owner's eyes only. Its directory is made when it is missing.
+    /// Replaces the file atomically and durably, readable only by its owner. Creates its directory if needed.
     pub fn write(&self, path: &Path) -> Result<(), IdentityError> {
         write_private(path, &Written::of(self))
     }
@@ -163,7 +164,7 @@ impl fmt::Debug for Identity {
     }
 }
 
-/// The file. Certificates are PEM, so that `openssl x509` reads what one cuts out.
+/// The file format. Certificates are PEM, so that `openssl x509` can read one copied from it.
 #[derive(Serialize, Deserialize)]
 struct Written {
     cluster: String,
@@ -221,7 +222,7 @@ fn certificate_pem(der: &[u8]) -> String {
 #[derive(Clone, Debug)]
 pub struct IdentityDir(pub PathBuf);
 
-/// What somebody asks to have signed, kept until it is.
+/// A pending key and CSR, stored until the certificate is issued.
 #[derive(Serialize, Deserialize)]
 struct Asking {
     cluster: String,
@@ -236,8 +237,8 @@ impl IdentityDir {
         self.0.join(FILE)
     }
 
-    /// The key to join `cluster` with as `name`: the one of an attempt that was cut off, or a new one, which is kept. With
-    /// the same key the cluster answers again; for another one the name would be taken.
+    /// The key for joining `cluster` as `name`: the one from an interrupted attempt, or a new one, which is stored. The
+    /// cluster accepts a retry with the same key; with a different key the name would already be taken.
     pub fn key_to_join(&self, cluster: &str, name: &str) -> Result<KeyAndRequest, IdentityError> {
         let path = self.0.join(ASKING);
         let kept = match fs::read(&path) {
@@ -245,7 +246,7 @@ impl IdentityDir {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(source) => return Err(IdentityError::File { verb: "read", path, source }),
         };
-        // One that cannot be read is of a crash before anything was asked.
+        // An unparsable file is from a crash before any request was sent.
         let kept = kept.filter(|kept| kept.cluster == cluster && kept.name == name);
         if let Some(Asking { key, request, .. }) = kept
             && let Ok(request_der) = BASE64.decode(request)
@@ -272,7 +273,7 @@ impl IdentityDir {
         remove_file(&self.0.join(ASKING))
     }
 
-    /// For one that leaves its cluster. No identity there is no error.
+    /// Removes the identity when the member leaves its cluster. Succeeds if there is none.
     pub fn remove(&self) -> Result<(), IdentityError> {
         remove_file(&self.0.join(ASKING))?;
         remove_file(&self.path())
@@ -288,14 +289,14 @@ fn remove_file(path: &Path) -> Result<(), IdentityError> {
     }
 }
 
-/// Replaces the file at once and for good, for its owner's eyes only. Its directory is made when it is missing.
+/// Replaces the file atomically and durably, readable only by its owner. Creates its directory if needed.
 fn write_private(path: &Path, content: &impl Serialize) -> Result<(), IdentityError> {
     let failed = |verb| move |source| IdentityError::File { verb, path: path.to_owned(), source };
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     fs::DirBuilder::new().recursive(true).mode(0o700).create(parent).map_err(failed("make the directory of"))?;
     let text = serde_json::to_string_pretty(content).map(Zeroizing::new);
     let text = text.map_err(|error| failed("write")(error.into()))?;
-    // tempfile makes it with mode 0600 and removes it when something fails.
+    // tempfile creates it with mode 0600 and removes it on failure.
     let mut file = tempfile::NamedTempFile::new_in(parent).map_err(failed("write"))?;
     file.write_all(text.as_bytes()).map_err(failed("write"))?;
     file.as_file().sync_all().map_err(failed("sync"))?;

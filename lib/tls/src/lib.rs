@@ -1,17 +1,17 @@
-//! Who is who in a cluster: certificates, join tokens, and TLS made of them.
+//! Cluster identities: certificates, join tokens, and the TLS configurations built from them.
 //!
-//! * [`Subject`], [`Certificate`]: what a certificate says of its holder.
-//! * [`Authority`]: the cluster's own, which signs [`KeyAndRequest`]s.
-//! * [`Identity`], [`IdentityDir`]: what a member holds, and where it keeps it.
-//! * [`Token`]: how a stranger finds the cluster and is believed once. [`enroll`], [`renew`]: how one gets a
-//!   certificate, and a newer one.
-//! * [`client_config`], [`anonymous_client_config`], [`server_config`], [`accept`], [`connect`]: TLS between them.
-//! * [`node_client_config`], [`node_server_config`], [`dial`]: the same between two nodes.
+//! * [`Subject`], [`Certificate`]: what a certificate states about its holder.
+//! * [`Authority`]: the cluster's CA, which signs [`KeyAndRequest`]s.
+//! * [`Identity`], [`IdentityDir`]: a member's credentials, and their storage.
+//! * [`Token`]: how a new machine finds the cluster and authenticates for the first time.
+//! * [`enroll`], [`renew`]: getting and renewing a certificate.
+//! * [`client_config`], [`anonymous_client_config`], [`server_config`], [`accept`], [`connect`]: TLS to controllers.
+//! * [`node_client_config`], [`node_server_config`], [`dial`]: TLS between two nodes.
 //!
-//! Guarantees: TLS 1.3 only; a certificate counts only if one of the cluster's own authorities signed it, never by the
-//! web's; a client talks to controllers only, or to the one node that it names; nothing that holds a secret shows it in
-//! `Debug`. Absent: who may do what (the controller decides, call by call) and revocation lists (the controller refuses by
-//! its replicated state).
+//! Guarantees: TLS 1.3 only; a certificate is trusted only if one of the cluster's own CAs signed it, never a public
+//! one; a client talks only to controllers, or to the one node that it names; no secret appears in `Debug` output.
+//! Absent: authorization (the controller decides per call) and revocation lists (the controller rejects certificates
+//! based on its replicated state).
 
 mod accept;
 mod authority;
@@ -37,11 +37,10 @@ pub use self::{
     token::{InvalidToken, Secret, Token},
 };
 
-/// The bytes of a certificate.
+/// A DER-encoded certificate.
 pub type Der = Vec<u8>;
 
-/// How long after its issue a certificate is to be renewed: at two thirds of its life, so that a third is left for
-/// trying again.
+/// When to renew a certificate: after two thirds of its lifetime, which leaves a third for retries.
 pub fn renew_at(certificate: &Certificate) -> roster_model::time::Timestamp {
     let life = certificate.expires.since(certificate.issued);
     certificate.issued.plus(life / 3 * 2)

@@ -1,7 +1,7 @@
-//! TLS between two nodes, of which each proves to be the one that the other expects.
+//! Mutual TLS between two nodes.
 //!
-//! Nodes' certificates are made for clients, and are taken for a server here only where one node calls another. They have
-//! a protocol of their own, so that nothing else is ever spoken by mistake.
+//! Node certificates are client certificates, and are accepted for a server only here, where one node calls another.
+//! These connections have their own ALPN protocol, so that no other protocol is ever used by mistake.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::{
 
 const ALPN: &[u8] = b"roster-layers";
 
-/// For a node that others call. Who is let in has a certificate of the cluster; whether it is a node's is for the caller.
+/// Server config for a node. Clients need a certificate of the cluster; the caller must check that it is a node's.
 pub fn node_server_config(identity: &Identity) -> Result<Arc<ServerConfig>, TlsError> {
     let verifier = MembersOnly { inner: members(identity)?, cluster: identity.cluster.clone(), strangers: false };
     let mut config = ServerConfig::builder_with_provider(provider())
@@ -35,7 +35,7 @@ pub fn node_server_config(identity: &Identity) -> Result<Arc<ServerConfig>, TlsE
     Ok(Arc::new(config))
 }
 
-/// For one that calls `node`, and believes nobody else.
+/// Client config that trusts only `node`.
 pub fn node_client_config(identity: &Identity, node: &str) -> Result<Arc<ClientConfig>, TlsError> {
     let verifier = ThisNode { inner: members(identity)?, cluster: identity.cluster.clone(), node: node.to_owned() };
     let mut config = ClientConfig::builder_with_provider(provider())

@@ -1,4 +1,4 @@
-//! What a certificate says of its holder. Reading only: whether it is to be believed is decided in `tls`.
+//! Parses what a certificate states about its holder. Verification is in `tls`.
 
 use std::{fmt, str::FromStr, time::Duration};
 
@@ -6,10 +6,10 @@ use roster_model::{id::NodeId, time::Timestamp};
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
 
-/// Certificates begin this much before they are issued: clocks in a cluster may differ so far.
+/// Certificates are valid from this long before they are issued, to allow for clock skew in the cluster.
 pub const BACKDATED: Duration = Duration::from_secs(5 * 60);
 
-/// What the holder of a certificate is to the cluster.
+/// The role of a certificate's holder in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
@@ -33,7 +33,7 @@ impl Role {
         }
     }
 
-    /// One of those that people have; machines join by token instead.
+    /// Whether this is a user role; machines join with a token instead.
     pub fn is_person(self) -> bool {
         matches!(self, Role::Admin | Role::Operator | Role::Viewer)
     }
@@ -57,14 +57,14 @@ impl FromStr for Role {
     }
 }
 
-/// Whom a certificate stands for.
+/// The identity that a certificate represents.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Subject {
     /// The cluster's id; O in the certificate.
     pub cluster: String,
     /// OU in the certificate.
     pub role: Role,
-    /// Of the node, the controller or the person; CN in the certificate.
+    /// The name of the node, controller or user; CN in the certificate.
     pub name: String,
 }
 
@@ -95,7 +95,7 @@ impl Subject {
     fn from_name(name: &X509Name<'_>) -> Result<Self, CertificateError> {
         let cluster = only("O", name.iter_organization())?;
         let role = only("OU", name.iter_organizational_unit())?.parse()?;
-        // The rule of node names holds for controllers and people as well.
+        // The rules for node names also apply to controllers and users.
         let name = NodeId::new(only("CN", name.iter_common_name())?)?;
         Ok(Self { cluster, role, name: name.into() })
     }
@@ -111,7 +111,7 @@ fn only<'a>(
     }
 }
 
-/// What a member's certificate says.
+/// The parsed fields of a member's certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
     pub subject: Subject,
@@ -134,7 +134,7 @@ impl Certificate {
     }
 }
 
-/// Trailing bytes are refused: two readers must not disagree on what a certificate is.
+/// Rejects trailing bytes, so that two parsers cannot disagree about a certificate.
 pub(crate) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {
     match X509Certificate::from_der(der) {
         Ok(([], certificate)) => Ok(certificate),
@@ -142,7 +142,7 @@ pub(crate) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError>
     }
 }
 
-/// From and until when a certificate holds.
+/// The start and end of a certificate's validity.
 pub(crate) fn validity(certificate: &X509Certificate<'_>) -> (Timestamp, Timestamp) {
     let micros = |seconds: i64| Timestamp(u64::try_from(seconds).unwrap_or(0).saturating_mul(1_000_000));
     let validity = certificate.validity();

@@ -1,4 +1,4 @@
-//! Whom each side believes, over real sockets; and what is kept where.
+//! Tests of trust between peers over real sockets, and of credential storage.
 
 mod handshake;
 mod keeping;
@@ -20,7 +20,7 @@ pub(crate) fn subject(role: Role, name: &str) -> Subject {
     Subject { cluster: CLUSTER.to_owned(), role, name: name.to_owned() }
 }
 
-/// Signed `ago`, for an hour.
+/// An identity issued `ago` in the past, valid for an hour.
 pub(crate) fn identity_from(authority: &Authority, role: Role, name: &str, ago: Duration) -> Identity {
     let key = KeyAndRequest::generate(name).expect("a key");
     let now = SystemTime::now() - ago;

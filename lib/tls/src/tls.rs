@@ -1,6 +1,6 @@
-//! TLS made of identities: TLS 1.3, HTTP/2, certificates of the cluster's own authorities only.
+//! TLS configurations for identities: TLS 1.3, HTTP/2, and only certificates from the cluster's own CAs.
 //!
-//! Sessions are never resumed: a resumed one would not be verified again, and would outlive its authority.
+//! Sessions are never resumed: a resumed session would not be verified again, and could outlive its CA.
 
 use std::{cell::RefCell, sync::Arc};
 
@@ -21,7 +21,7 @@ use rustls::{
 
 use crate::{CertificateError, Der, Identity, Role, Subject, fingerprint, subject::parse};
 
-/// In every controller's certificate. Addresses change and are not: who connects by an address asks for this name.
+/// The server name in every controller certificate. Addresses change, so clients verify this name instead.
 pub const SERVER_NAME: &str = "controller.roster";
 
 const ALPN: &[u8] = b"h2";
@@ -38,7 +38,7 @@ pub enum TlsError {
     Certificate(#[from] CertificateError),
 }
 
-/// Why a controller was not believed. Travels inside of rustls' error.
+/// Why a peer's certificate was rejected. Carried inside the rustls error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Impostor {
     #[error(
@@ -80,7 +80,7 @@ pub(crate) fn chain<'a>(certificates: impl Iterator<Item = &'a Der>) -> Vec<Cert
     certificates.map(|der| CertificateDer::from(der.clone())).collect()
 }
 
-/// Whether `authority` signed `certificate`; only the signature is looked at.
+/// Whether `authority` signed `certificate`; only the issuer and the signature are checked.
 pub(crate) fn signed_by(certificate: &[u8], authority: &[u8]) -> bool {
     match (parse(certificate), parse(authority)) {
         (Ok(certificate), Ok(authority)) => {
@@ -91,14 +91,14 @@ pub(crate) fn signed_by(certificate: &[u8], authority: &[u8]) -> bool {
     }
 }
 
-/// Whether the key is the one in the certificate.
+/// Whether the key matches the certificate.
 pub(crate) fn key_fits(certificate: &[u8], key_pem: &str) -> Result<bool, TlsError> {
     let key = provider().key_provider.load_private_key(key(key_pem)?)?;
     let certified = CertifiedKey::new(vec![CertificateDer::from(certificate.to_vec())], key);
     Ok(certified.keys_match().is_ok())
 }
 
-/// For a member that talks to controllers.
+/// Client config for a member that connects to controllers.
 pub fn client_config(identity: &Identity) -> Result<Arc<ClientConfig>, TlsError> {
     let inner = WebPkiServerVerifier::builder_with_provider(roots(&identity.authorities)?, provider()).build()?;
     let verifier = ControllersOnly { inner: Inner::Known(inner), cluster: identity.cluster.clone() };
@@ -107,8 +107,8 @@ pub fn client_config(identity: &Identity) -> Result<Arc<ClientConfig>, TlsError>
     Ok(finished(config))
 }
 
-/// For a stranger that holds a token: believes a controller of the token's cluster that shows the authority with this
-/// digest, and nobody else.
+/// Client config for a machine that has only a join token. Trusts only a controller of the token's cluster that
+/// presents the CA with this digest.
 pub fn anonymous_client_config(cluster: &str, authority: [u8; 32]) -> Result<Arc<ClientConfig>, TlsError> {
     let verifier = ControllersOnly { inner: Inner::Pinned(authority), cluster: cluster.to_owned() };
     Ok(finished(client_builder(verifier)?.with_no_client_auth()))
@@ -127,12 +127,12 @@ fn finished(mut config: ClientConfig) -> Arc<ClientConfig> {
     Arc::new(config)
 }
 
-/// For a controller. Clients may come without a certificate; one that they show must be good.
+/// Server config for a controller. Client certificates are optional, but must be valid if presented.
 pub fn server_config(identity: &Identity) -> Result<Arc<ServerConfig>, TlsError> {
     let inner = WebPkiClientVerifier::builder_with_provider(roots(&identity.authorities)?, provider())
         .allow_unauthenticated()
         .build()?;
-    // The authorities go with the own certificate: a stranger finds there the one that its token names.
+    // Send the CAs with the certificate, so that a joining machine finds the one that its token names.
     let shown = identity.certificates.iter().chain(&identity.authorities);
     let verifier = MembersOnly { inner, cluster: identity.cluster.clone(), strangers: true };
     let mut config = ServerConfig::builder_with_provider(provider())
@@ -145,7 +145,7 @@ pub fn server_config(identity: &Identity) -> Result<Arc<ServerConfig>, TlsError>
     Ok(Arc::new(config))
 }
 
-/// A controller of the cluster, by its certificate's subject, whoever else the authority has signed for.
+/// Accepts only a controller of the cluster, by the certificate's subject, whatever else the CA has signed.
 #[derive(Debug)]
 struct ControllersOnly {
     inner: Inner,
@@ -155,7 +155,7 @@ struct ControllersOnly {
 #[derive(Debug)]
 enum Inner {
     Known(Arc<WebPkiServerVerifier>),
-    /// SHA-256 of the authority's certificate.
+    /// SHA-256 of the CA certificate.
     Pinned([u8; 32]),
 }
 
@@ -214,17 +214,17 @@ impl ServerCertVerifier for ControllersOnly {
 }
 
 tokio::task_local! {
-    /// Whom the certificate names that the client of the handshake under way has shown, believed or not. rustls' error
-    /// does not say, and a refusal is to be logged with the name.
+    /// The subject of the client certificate in the current handshake, verified or not. The rustls error does not
+    /// include it, and a rejection must be logged with the name.
     pub(crate) static SHOWN: RefCell<Option<String>>;
 }
 
-/// Members of the cluster, by its authorities and by the subject.
+/// Accepts only members of the cluster, by CA and by subject.
 #[derive(Debug)]
 pub(crate) struct MembersOnly {
     pub(crate) inner: Arc<dyn ClientCertVerifier>,
     pub(crate) cluster: String,
-    /// Whether some may come without a certificate.
+    /// Whether clients without a certificate are accepted.
     pub(crate) strangers: bool,
 }
 
@@ -235,7 +235,7 @@ impl MembersOnly {
             Ok(subject) => format!("{subject} of {:?}", subject.cluster),
             Err(error) => error.to_string(),
         };
-        // Outside of `accept` nobody asks.
+        // The task-local is set only inside `accept`; no other caller needs it.
         let _ = SHOWN.try_with(|slot| slot.replace(Some(shown)));
         subject.map_err(|_| Impostor::NoSubject.into())
     }

@@ -1,7 +1,7 @@
 //! Join tokens: `roster-join-v1.ROLE.CLUSTER.ID.SECRET.AUTHORITY.ADDRESSES`.
 //!
-//! A token holds what a stranger needs for a safe first contact: where the controllers are, the digest of the authority
-//! that they must prove, and the secret that proves the stranger. The cluster keeps only the secret's digest.
+//! A token holds what a new machine needs for a secure first contact: the controllers' addresses, the digest of the CA
+//! that they must present, and the secret that authenticates the machine. The cluster stores only the secret's digest.
 
 use std::{fmt, str::FromStr};
 
@@ -12,12 +12,12 @@ use zeroize::Zeroizing;
 use crate::Role;
 
 const PREFIX: &str = "roster-join-v1.";
-/// More would be no token of ours.
+/// No valid token is longer.
 const MAX_TOKEN: usize = 8 * 1024;
 const ID_LENGTH: usize = 10;
 const ID_ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
 
-/// 32 random bytes that never show in `Debug` and leave no copy behind.
+/// 32 random bytes that never appear in `Debug` output and are zeroed on drop.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(Zeroizing<[u8; 32]>);
 
@@ -26,12 +26,12 @@ impl Secret {
         Self(Zeroizing::new(rand::random()))
     }
 
-    /// What the cluster keeps of it. The secret is as random as the digest is wide, so no salt is needed.
+    /// The digest that the cluster stores. The secret has as many random bits as the digest, so no salt is needed.
     pub fn digest(&self) -> [u8; 32] {
         Sha256::digest(self.0.as_slice()).into()
     }
 
-    /// Takes as long for a near miss as for a wide one.
+    /// Compares in constant time.
     pub fn has_digest(&self, digest: &[u8; 32]) -> bool {
         use subtle::ConstantTimeEq;
         self.digest().ct_eq(digest).into()
@@ -44,16 +44,16 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// What lets a machine join a cluster. `Display` writes it whole, the secret included.
+/// A token that lets a machine join a cluster. `Display` writes all of it, including the secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token {
     pub cluster: String,
     /// Controller or agent.
     pub role: Role,
-    /// Names the token in lists; no secret.
+    /// Identifies the token in listings; not secret.
     pub id: String,
     pub secret: Secret,
-    /// SHA-256 of the authority's certificate, which every controller shows.
+    /// SHA-256 of the CA certificate, which every controller presents.
     pub authority: [u8; 32],
     /// HOST:PORT of controllers.
     pub addresses: Vec<String>,
@@ -68,7 +68,7 @@ pub enum InvalidToken {
 }
 
 impl Token {
-    /// A new one with an id and a secret of its own.
+    /// Creates a token with a random id and secret.
     pub fn mint(cluster: &str, role: Role, authority: [u8; 32], addresses: Vec<String>) -> Self {
         let id = rand::random::<[u8; ID_LENGTH]>().map(|byte| char::from(ID_ALPHABET[usize::from(byte) % 32]));
         Self {

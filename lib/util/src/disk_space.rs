@@ -1,18 +1,19 @@
-//! Room on a disk for what is kept only in case somebody wants it.
+//! Disk space thresholds for data that is kept only in case it is needed.
 
 use std::{io, path::Path};
 
 use nix::sys::statvfs::statvfs;
 
-/// A twentieth of the disk stays free of such things.
+/// One twentieth of the disk is kept free of such data.
 const FREE_SHARE: u64 = 20;
-/// Of a large disk no more than this: a hundred free gigabytes are no emergency.
+/// Upper limit of that reserve: on a large disk, a hundred free gigabytes are not an emergency.
 const MOST_FREE: u64 = 2 << 30;
 
-/// Who fails to write a line may find some room a moment later.
+/// A disk with fewer free bytes counts as full. Not zero, because a little space may be free right after a failed
+/// write.
 const NOTHING: u64 = 1 << 20;
 
-/// Where more of a disk is used, in percent, old images go until only so much is.
+/// Disk usage thresholds in percent: above the upper one, old images are removed until usage falls to the lower one.
 const FILLING: std::ops::Range<u64> = 80..85;
 
 pub fn has_room(dir: &Path) -> io::Result<bool> {
@@ -20,26 +21,26 @@ pub fn has_room(dir: &Path) -> io::Result<bool> {
     Ok(available >= kept_free(used + available))
 }
 
-/// Whether it is time to remove what was not used for long; with `removing`, whether to go on with that.
+/// Whether to start removing long-unused data or, with `removing`, whether to continue.
 pub fn is_filling(dir: &Path, removing: bool) -> io::Result<bool> {
     let (used, available) = usage(dir)?;
     let share = if removing { FILLING.start } else { FILLING.end };
     Ok(used * 100 > (used + available) * share)
 }
 
-/// Whether hardly anything can be written.
+/// Whether the disk is practically full.
 pub fn is_full(dir: &Path) -> io::Result<bool> {
     Ok(usage(dir)?.1 < NOTHING)
 }
 
-/// Bytes, as df(1) counts: what is reserved for root is nobody's.
+/// Used and available bytes, as df(1) counts them: blocks reserved for root are in neither.
 fn usage(dir: &Path) -> io::Result<(u64, u64)> {
     let disk = statvfs(dir)?;
     let used = (disk.blocks() - disk.blocks_free()) * disk.fragment_size();
     Ok((used, disk.blocks_available() * disk.fragment_size()))
 }
 
-/// Bytes, of a disk with so many to use.
+/// The bytes to keep free on a disk with `usable` bytes.
 fn kept_free(usable: u64) -> u64 {
     (usable / FREE_SHARE).min(MOST_FREE)
 }

@@ -2,7 +2,7 @@
 
 use std::{error::Error, fmt};
 
-/// An error with everything behind it, on one line; what a link repeats of its source is said once.
+/// Displays an error with its chain of sources on one line. A source that its parent already includes is not repeated.
 #[derive(Clone, Copy)]
 pub struct Chain<'a>(pub &'a (dyn Error + 'static));
 

@@ -1,7 +1,7 @@
-//! Everything one node should run, versioned.
+//! The versioned set of tasks that one node should run.
 //!
-//! A session begins with a whole set; later changes travel as chained increments, each naming the generation it
-//! builds on. The agent's own code only ever sees whole sets.
+//! A session starts with the full set. Later changes are sent as a chain of diffs, each naming the generation that it
+//! is based on. The agent's own code only sees full sets.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,21 +26,21 @@ pub struct Assignment {
     pub slot: Slot,
     pub desired: Desired,
     pub spec: Arc<TaskSpec>,
-    /// The spec's ports with every host port decided.
+    /// The spec's ports, with every host port allocated.
     pub ports: Vec<PublishedPort>,
-    /// Its processes are to stand still.
+    /// Its processes should be paused.
     #[serde(default)]
     pub paused: bool,
     /// The task of this node whose namespaces it shares.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shares_with: Option<TaskId>,
-    /// Its own on each network of its spec, which no other has in the whole cluster.
+    /// The task's IP address on each network of its spec, unique in the cluster.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub addresses: BTreeMap<NetworkName, Ipv4Addr>,
-    /// Those of its volumes that are to be mounted first.
+    /// Volumes whose file system must be mounted first.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<VolumeName, FileSystem>,
-    /// What the node must find of its volumes before it mounts them.
+    /// What the node must verify about each volume before it mounts it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub identities: BTreeMap<VolumeName, VolumeIdentity>,
     /// The services of its stack that stop after it when the host shuts down.
@@ -48,14 +48,14 @@ pub struct Assignment {
     pub depends_on: BTreeSet<ServiceName>,
 }
 
-/// Tells a volume's data from another directory of the same name.
+/// Distinguishes a volume's data from another directory of the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeIdentity {
-    /// As in the volume's mark on disk.
+    /// The epoch in the volume's marker on disk.
     pub epoch: Version,
-    /// The node has had its data, so an empty directory is not the volume.
+    /// The node has had the volume's data, so an empty directory is not the volume.
     pub filled: bool,
-    /// Data with an earlier epoch, or with none, was given up.
+    /// Data with an earlier epoch, or with none, was abandoned.
     pub abandoned_before: Option<Version>,
 }
 
@@ -66,10 +66,10 @@ pub struct PublishedPort {
     pub protocol: Protocol,
     #[serde(default, with = "crate::spec::host_ip")]
     pub host_ip: Option<std::net::IpAddr>,
-    /// Compose's `mode: host`: only the hosts of its replicas answer, each with its own.
+    /// Compose's `mode: host`: published only on the hosts that run a replica, each forwarding to its local replicas.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub host_mode: bool,
-    /// One client is always led to the same replica.
+    /// Session affinity: a client always reaches the same replica.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub affinity: bool,
 }
@@ -78,10 +78,10 @@ pub struct PublishedPort {
 pub struct AssignmentSet {
     pub generation: Version,
     pub tasks: BTreeMap<TaskId, Assignment>,
-    /// Failed tasks whose containers are kept for inspection: of each slot the last.
+    /// Failed tasks whose containers are kept for inspection: the last one of each slot.
     #[serde(default)]
     pub kept: BTreeSet<TaskId>,
-    /// Those that the tasks are on.
+    /// The networks that the tasks are attached to.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub networks: BTreeMap<NetworkName, Arc<NetworkView>>,
 }
@@ -95,12 +95,12 @@ pub struct AssignmentDiff {
     pub remove: Vec<TaskId>,
     pub keep: Vec<TaskId>,
     pub drop: Vec<TaskId>,
-    /// Those that are new, or not as before.
+    /// Networks that are new or have changed.
     pub networks: Vec<NetworkDiff>,
     pub left: Vec<NetworkName>,
 }
 
-/// An increment that does not fit the set it was applied to; the session asks for a whole set.
+/// A diff that is not based on the set it was applied to. The session then requests a full set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the increment builds on generation {base}, this set is at {have}")]
 pub struct DiffMismatch {
@@ -116,7 +116,7 @@ impl Assignment {
 }
 
 impl AssignmentSet {
-    /// The contents of secrets and configs that its tasks need, by revision.
+    /// The secrets and configs that the tasks need, by revision.
     pub fn files(&self) -> BTreeMap<&str, &FileId> {
         let mounts = self.tasks.values().flat_map(|task| &task.spec.files);
         mounts.map(|mount| (mount.revision.as_str(), &mount.file)).collect()

@@ -1,4 +1,4 @@
-//! Why a task is not running: exactly one cause, as data, and in words through `Display`.
+//! Why a task is not running: exactly one cause, as structured data, with a message through `Display`.
 
 use std::{
     collections::BTreeSet,
@@ -18,7 +18,7 @@ use crate::{
     time::Timestamp,
 };
 
-/// Nodes named in one reason.
+/// Maximum number of nodes that one reason lists.
 const NAMED: usize = 3;
 
 mod unmet;
@@ -28,108 +28,109 @@ pub use self::unmet::{Never, Unmet};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Cause {
-    // It waits.
-    /// For the backoff after its predecessor's end.
+    // The task is waiting.
+    /// Waiting for the restart backoff after its predecessor terminated.
     Backoff {
         until: Timestamp,
         failures: u32,
         last: Box<Cause>,
     },
-    /// For a node that could take it.
+    /// Waiting for a node that can run it.
     NoNode {
         rejections: Vec<Rejection>,
     },
-    /// For its predecessor in the slot to end.
+    /// Waiting for the slot's previous task to stop.
     Predecessor {
         task: String,
     },
-    /// For the task whose namespaces it is to share to run.
+    /// Waiting for the task whose namespaces it will share to start.
     Partner {
         task: String,
     },
-    /// For an address on a network that has none left.
+    /// Waiting for an address on a network that has none left.
     NetworkFull {
         network: NetworkName,
         subnet: Subnet,
-        /// For services and replicas together.
+        /// Addresses available for services and replicas together.
         addresses: u32,
         wanted: u32,
     },
-    /// For the address that its spec wants, which something else has.
+    /// Waiting for the static address in its spec, which is in use.
     AddressTaken {
         network: NetworkName,
         #[serde(with = "as_text")]
         address: Ipv4Addr,
         holder: String,
     },
-    /// For the services that its own depends on.
+    /// Waiting for the services that its service depends on.
     Dependencies {
         unmet: Vec<Unmet>,
     },
-    /// For its node, which is Down since then, while no other can take it.
+    /// Waiting for its node, which is Down, because no other node can run it.
     NodeDown {
         node: NodeId,
         since: Timestamp,
-        /// What it needs of that node.
+        /// The volume on that node that the task needs.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         volume: Option<VolumeName>,
-        /// The same of a bind mount: its source.
+        /// The bind mount source on that node that the task needs.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         directory: Option<PathBuf>,
     },
-    /// For the data of a volume, which its node should have and does not.
+    /// Waiting for the data of a volume, which is missing from its node.
     VolumeMissing {
         volume: VolumeName,
-        /// What is there instead.
+        /// What the node has instead.
         found: String,
     },
-    /// For its node, which vanished together with most others: the brake holds, and nothing is moved.
+    /// Waiting for its node, which was lost together with most others: the brake pauses rescheduling.
     Braked {
         node: NodeId,
         since: Timestamp,
         until: Option<Timestamp>,
     },
-    /// A singleton: for the lease that it may still run by on its node, which no longer answers.
+    /// A singleton, waiting for the lease of its unreachable node to expire. Until then it may still run there.
     WaitsForLease {
         node: NodeId,
         since: Timestamp,
     },
-    /// For its node, which does not answer while people work on it: it stays there as it is.
+    /// Waiting for its node, which is unreachable during maintenance. The task is left alone.
     InMaintenance {
         node: NodeId,
         until: Timestamp,
     },
-    /// A singleton that goes on without controllers: for its node, which no longer answers, to be back or surely off.
+    /// A singleton that outlasts its lease, waiting for its unreachable node to return or to be declared off.
     MayStillRun {
         node: NodeId,
         since: Timestamp,
     },
-    /// For its image.
+    /// Waiting for its image.
     Pulling {
         image: String,
     },
-    /// A one-off, for whoever wanted it to attach: only then its program begins.
+    /// A one-off, waiting for its client to attach. Its program starts only then.
     AwaitsAttach {
         until: Timestamp,
     },
-    /// For its processes to end.
+    /// Waiting for its processes to exit.
     Stopping {
         reason: StopReason,
         kill_at: Timestamp,
     },
 
-    // It ended.
+    // The task has terminated.
     Exited {
         code: i32,
     },
     Signaled {
         signal: i32,
     },
-    /// The kernel killed it for reaching its own memory limit (bytes), or, with none, the host's.
+    /// Killed by the OOM killer at its own memory limit (bytes) or, without a limit, because the host ran out of
+    /// memory.
     OomKilled {
         limit: Option<u64>,
     },
-    /// With no `failures`, the container still runs: its last probe failed, and more must fail before it is replaced.
+    /// If `failures` is 0, the container still runs: its last probe failed, but more must fail before it is replaced.
     Unhealthy {
         failures: u32,
         output: String,
@@ -141,12 +142,12 @@ pub enum Cause {
         image: String,
         reason: String,
     },
-    /// What the spec asks for cannot be had on this node.
+    /// This node cannot provide what the spec requires.
     Impossible {
         what: String,
         reason: String,
     },
-    /// The container could not be made: the step, and the error it ended with.
+    /// The container could not be created: the step that failed, and its error.
     StartFailed {
         step: String,
         error: String,
@@ -159,26 +160,26 @@ pub enum Cause {
     NodeLost {
         node: NodeId,
     },
-    /// A singleton's node lost touch with the leader, so that another may run in its place.
+    /// A singleton was stopped because its node lost contact with the leader, so that a replacement can run.
     LeaseLost,
-    /// A one-off that nobody attached to in time, so that its program never began.
+    /// A one-off to which no client attached in time, so its program never started.
     Unattended,
-    /// There is no such program, or it is none that can be run.
+    /// The program does not exist or cannot be executed.
     NotRun {
         what: String,
         reason: String,
-        /// As a shell counts: 127 or 126.
+        /// The exit code that a shell would report: 127 or 126.
         code: i32,
     },
-    /// The slot's restart policy is used up.
+    /// The slot has used all attempts of its restart policy.
     GaveUp {
         attempts: u32,
         last: Box<Cause>,
     },
 }
 
-/// An address as text in every format. What binary formats make of one otherwise cannot be read back within an enum that
-/// has its tag among its fields; what was written so is read all the same.
+/// Serializes an address as text in every format, because serde's binary form cannot be read back inside an internally
+/// tagged enum. Data that was written in the binary form is still accepted.
 mod as_text {
     use std::net::Ipv4Addr;
 
@@ -202,7 +203,7 @@ mod as_text {
     }
 }
 
-/// Why one node cannot take a task.
+/// Why a task cannot be placed on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rejection {
     pub node: NodeId,
@@ -215,11 +216,11 @@ pub enum RejectReason {
     Down,
     Paused,
     Draining,
-    /// People work on it.
+    /// The node is under maintenance.
     Maintenance {
         until: Timestamp,
     },
-    /// Thousand-millionths of a core.
+    /// Billionths of a core.
     Cpu {
         wanted: u64,
         free: u64,
@@ -237,11 +238,12 @@ pub enum RejectReason {
     NoRuntime {
         runtime: String,
     },
-    /// No CDI file of the node describes it: `nvidia.com/gpu=2`, or `nvidia.com/gpu` if there is none of its kind.
+    /// No CDI file on the node describes the device: `nvidia.com/gpu=2`, or `nvidia.com/gpu` if it has none of that
+    /// class.
     NoDevice {
         device: String,
     },
-    /// Its agent is of a release that does not know this yet.
+    /// The node's agent is too old to support this feature.
     OldAgent {
         lacks: String,
     },
@@ -255,20 +257,20 @@ pub enum RejectReason {
         source: PathBuf,
         nodes: Vec<NodeId>,
     },
-    /// Of the service's `deploy.placement`.
+    /// A constraint in the service's `deploy.placement` is not met.
     Constraint {
         constraint: String,
-        /// What the node has in its place.
+        /// The node's actual value.
         has: Option<String>,
     },
-    /// As many replicas as the service allows on one node are there.
+    /// The node already has the service's maximum number of replicas per node.
     MostReplicas {
         most: u32,
     },
 }
 
 impl Cause {
-    /// The task's node does not answer, so what it reported last may no longer be true.
+    /// Returns the task's node if it is unreachable, in which case the task's last status may be stale.
     pub fn silent_node(&self) -> Option<&NodeId> {
         match self {
             Cause::NodeDown { node, .. }
@@ -292,7 +294,7 @@ impl fmt::Display for Cause {
             }
             Cause::NoNode { rejections } => {
                 write!(f, "no node can take it: ")?;
-                // The nodes that lack the same data say nothing new after the first.
+                // Nodes that lack the same data are listed once, with a count.
                 let (mut lacking, mut separator) = (Vec::new(), "");
                 for Rejection { node, reason } in rejections {
                     if !reason.is_data() {
@@ -394,7 +396,7 @@ impl fmt::Display for Cause {
     }
 }
 
-/// [`Cause::NodeDown`] in words; `when` is `since MOMENT` or `for DURATION`.
+/// Formats [`Cause::NodeDown`]. `when` is `since TIME` or `for DURATION`.
 pub fn node_down(node: &NodeId, when: &str, volume: Option<&VolumeName>, directory: Option<&Path>) -> String {
     match (volume, directory) {
         (Some(volume), _) => format!(
@@ -415,13 +417,13 @@ fn some_names(nodes: &[NodeId]) -> String {
 }
 
 impl RejectReason {
-    /// The task's data is on other nodes, which waiting does not change.
+    /// Whether the task's data is on other nodes, which waiting does not change.
     pub fn is_data(&self) -> bool {
         matches!(self, Self::VolumeElsewhere { .. } | Self::DirectoryElsewhere { .. })
     }
 }
 
-/// No node has all the volumes.
+/// Whether the task's volumes are split so that no node has all of them.
 fn are_apart(rejections: &[Rejection]) -> bool {
     let volume = |rejection: &Rejection| match &rejection.reason {
         RejectReason::VolumeElsewhere { volume, .. } => Some(volume.clone()),
@@ -471,7 +473,7 @@ impl fmt::Display for RejectReason {
     }
 }
 
-/// Bytes in the largest binary unit that leaves a short number.
+/// Formats a byte count in the largest binary unit that fits.
 #[derive(Clone, Copy, Debug)]
 pub struct Bytes(pub u64);
 
@@ -493,7 +495,7 @@ impl fmt::Display for Bytes {
     }
 }
 
-/// Thousand-millionths of a core as cores.
+/// Formats billionths of a core as cores.
 #[derive(Clone, Copy, Debug)]
 pub struct Cpus(pub u64);
 
@@ -504,7 +506,7 @@ impl fmt::Display for Cpus {
     }
 }
 
-/// A duration to the precision a person reads: `850ms`, `4.2s`, `3m10s`, `2h5m`, `3d4h`.
+/// Formats a duration for users: `850ms`, `4.2s`, `3m10s`, `2h5m`, `3d4h`.
 #[derive(Clone, Copy, Debug)]
 pub struct Brief(pub Duration);
 

@@ -1,4 +1,4 @@
-//! Why a replica is on its node: what the planner weighs, were it to place it now.
+//! Why a replica is on its node: how the planner would decide if it placed the replica now.
 
 use std::fmt;
 
@@ -13,48 +13,48 @@ use crate::{
 pub struct Choice {
     pub node: NodeId,
     pub reason: ChoiceReason,
-    /// Others that could take it as well.
+    /// Other nodes that could run it.
     pub able: Vec<NodeId>,
-    /// What is in the way on the rest.
+    /// Why the remaining nodes cannot.
     pub rejections: Vec<Rejection>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum ChoiceReason {
-    /// Its service has one on each node.
+    /// The service is global: it has one task on each node.
     Global,
-    /// The task whose namespaces it shares is there.
+    /// The task whose namespaces it shares runs on this node.
     Partner { task: String },
-    /// Its data is nowhere else.
+    /// The volume's data is only on this node.
     Volume { volume: VolumeName },
-    /// No other node can take it.
+    /// No other node can run it.
     Sole,
-    /// The slot's last task was there, and its service is spread evenly all the same.
+    /// The slot's previous task ran on this node, and the service is still spread evenly.
     Stays,
-    /// The node is better than every other one; `other` is the next.
+    /// The node scores better than every other node. `other` is the runner-up.
     Best { other: NodeId, measure: Measure },
-    /// Another one is better by now.
+    /// Another node now scores better.
     Earlier { other: NodeId, measure: Measure },
 }
 
-/// The first thing in which two nodes differ, of those that the planner compares, in this order. Less is better.
+/// The first criterion on which two nodes differ. The planner compares them in this order, and lower is better.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "of", rename_all = "snake_case")]
 pub enum Measure {
-    /// Replicas of the service on all nodes that have the same of what it is to be spread over.
+    /// Replicas of the service on all nodes with the same value of the spread attribute.
     Spread { over: String, here: u32, there: u32 },
     /// Replicas of the service.
     Replicas { here: u32, there: u32 },
-    /// Thousandths of the processors or the memory that are reserved, whichever is more.
+    /// Reserved share of CPU or memory, whichever is higher, in thousandths.
     Reserved { here: u64, there: u64 },
-    /// Containers, which weigh more where they really need more.
+    /// Number of containers, weighted by their actual usage.
     Tasks { here: u32, there: u32 },
-    /// They are alike: the first by name.
+    /// The nodes are equal: the first by name wins.
     Name,
 }
 
-/// Follows the names of one or more nodes.
+/// The text is printed after the names of one or more nodes.
 impl fmt::Display for Choice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.reason {

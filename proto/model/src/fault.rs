@@ -1,6 +1,6 @@
-//! What people make a cluster suffer, to see how services bear it.
+//! Fault injection, to test how services tolerate failures.
 //!
-//! Each fault carries its end, which comes without anybody's help: see `proto/roster/v1/faults.proto`.
+//! Every fault expires automatically: see `proto/roster/v1/faults.proto`.
 
 use std::{fmt, time::Duration};
 
@@ -12,26 +12,26 @@ use crate::{
     time::Timestamp,
 };
 
-/// What lasts longer has to be asked for in so many words.
+/// A longer fault must be requested explicitly, with `--long`.
 pub const USUAL_LIMIT: Duration = Duration::from_secs(10 * 60);
 pub const LIMIT: Duration = Duration::from_secs(24 * 3600);
-/// Packets, of which a part is lost.
+/// The denominator of packet loss.
 pub const MILLION: u32 = 1_000_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fault {
     pub id: FaultId,
     pub what: What,
-    /// Who began it.
+    /// The user who started the fault.
     pub by: String,
     pub since: Timestamp,
-    /// It ends by itself then. One that only happens ends as it begins.
+    /// When the fault expires. For an instantaneous fault, this equals `since`.
     pub until: Timestamp,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum What {
-    /// Packets vanish between the node and another one, or everybody.
+    /// Network partition: drops all packets between the node and another node, or all other hosts.
     Cut {
         node: NodeId,
         from: Option<NodeId>,
@@ -40,7 +40,7 @@ pub enum What {
         node: NodeId,
         slowness: Slowness,
     },
-    /// One container has less of the processors.
+    /// Throttles one container's CPU, or freezes the container.
     Squeeze {
         node: NodeId,
         task: TaskId,
@@ -54,21 +54,21 @@ pub enum What {
     },
 }
 
-/// Of what arrives at a host and of what leaves it, each; of the latter alone the delay.
+/// Network degradation of a host. Loss and rate apply in each direction, the delay only to outgoing packets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Slowness {
     pub delay: Duration,
-    /// Packets of a [`MILLION`] that vanish.
+    /// Packets dropped per [`MILLION`].
     pub loss: u32,
-    /// Bits a second, above which packets vanish.
+    /// Bits per second, above which packets are dropped.
     pub rate: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Squeeze {
-    /// It has so much at the most, in thousand-millionths of a processor.
+    /// A CPU limit, in billionths of a core.
     Cpus(u64),
-    /// It stands still.
+    /// The container's processes are frozen.
     Frozen,
 }
 
@@ -85,7 +85,7 @@ impl Fault {
 }
 
 impl What {
-    /// Where it is carried out.
+    /// The node on which the fault is injected.
     pub fn node(&self) -> &NodeId {
         match self {
             Self::Cut { node, .. } | Self::Slow { node, .. } | Self::Squeeze { node, .. } | Self::Kill { node, .. } => {
@@ -95,7 +95,8 @@ impl What {
     }
 }
 
-/// Fits before "until ..." as well as behind "has ended:".
+/// The text fits both before "until ..." and after "has ended:". Do not change it: it is stored in events of the
+/// replicated state, which must be identical on controllers of all releases.
 impl fmt::Display for What {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -120,7 +121,7 @@ impl fmt::Display for Slowness {
     }
 }
 
-/// Bits a second, as tc(8) writes them.
+/// Formats bits per second as tc(8) does.
 #[derive(Clone, Copy, Debug)]
 pub struct Rate(pub u64);
 

@@ -1,7 +1,8 @@
-//! What a spec can ask for that daemons of earlier releases do not know.
+//! Features that daemons of earlier releases do not support.
 //!
-//! An agent says which it knows; no task that needs another one goes to its node. While a controller of an earlier
-//! release is a member, no spec that needs any is taken: in that controller's state it would be another spec.
+//! An agent reports the features that it supports, and its node gets no task that needs any other. While a controller
+//! of an earlier release is a member, specs that need any feature are rejected, because that controller would store a
+//! different spec.
 
 use std::net::IpAddr;
 
@@ -9,47 +10,47 @@ use crate::spec::{FailureAction, Mount, Names, NetworkMode, Placement, ServiceSp
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Feature {
-    /// How many replicas a service has by its load. An agent that knows it tells what its tasks use.
+    /// Scaling the replica count with the load. An agent that supports it reports its tasks' usage.
     Autoscale,
-    /// Singletons that go on without controllers.
+    /// Singletons that keep running without controllers.
     AvailableSingletons,
-    /// Building images. No spec asks for it.
+    /// Building images. No spec requires it.
     Builds,
-    /// Updates that wait for people after their first replicas. No agent needs to know.
+    /// Updates that wait for a user after their canary replicas. Agents need no support.
     Canary,
     DependsOn,
-    /// Fetching images from other nodes, and giving them to others while they arrive. No spec asks for it.
+    /// Fetching images from other nodes, and serving them to others while they arrive. No spec requires it.
     DirectImages,
-    /// Faults that end by themselves. No spec asks for it.
+    /// Faults that expire automatically. No spec requires it.
     Faults,
     /// Devices that CDI files describe.
     Gpus,
-    /// IPv6, by which hosts also ask each other whether packets arrive. No spec asks for it.
+    /// IPv6, which hosts also use to probe each other's reachability. No spec requires it.
     Ipv6,
     /// Publishing ports on a host's IPv6 address.
     Ipv6Ports,
-    /// Networks that only some containers share, and all names beside the container's own.
+    /// User-defined networks, and all name resolution settings other than the container's own hostname.
     Networks,
-    /// Reaching containers on other hosts. No spec asks for it.
+    /// Reaching containers on other hosts. No spec requires it.
     Overlay,
-    /// Which nodes a service wants. No agent needs to know.
+    /// Placement constraints and preferences. Agents need no support.
     Placement,
-    /// What becomes of updates that fail. No agent needs to know.
+    /// Failure actions of updates. Agents need no support.
     Rollback,
-    /// Jobs that run at set times. No agent needs to know.
+    /// Scheduled jobs. Agents need no support.
     Schedules,
     /// Secrets and configs.
     Secrets,
-    /// Getting images from other nodes, and learning what their names mean by now. No spec asks for it.
+    /// Fetching images from other nodes, and updating the images that their names refer to. No spec requires it.
     SharedImages,
-    /// Marks that tell a volume's data from another directory of its name. No spec asks for it.
+    /// Markers that distinguish a volume's data from another directory of the same name. No spec requires it.
     VolumeIdentity,
     /// [`Mount::Volume`]
     Volumes,
 }
 
 impl Feature {
-    /// In order of their names.
+    /// Sorted by name.
     pub const ALL: [Self; 19] = [
         Self::Autoscale,
         Self::AvailableSingletons,
@@ -72,7 +73,7 @@ impl Feature {
         Self::Volumes,
     ];
 
-    /// As it is said between daemons, and to people.
+    /// The name that is exchanged between daemons and shown to users.
     pub fn name(self) -> &'static str {
         match self {
             Self::Autoscale => "autoscale",
@@ -99,7 +100,7 @@ impl Feature {
 }
 
 impl TaskSpec {
-    /// What a node's agent must know to run it.
+    /// The features that a node's agent must support to run the task.
     pub fn features(&self) -> Vec<Feature> {
         let networks = !self.networks.is_empty()
             || self.names != Names::default()
@@ -119,7 +120,7 @@ impl TaskSpec {
 }
 
 impl ServiceSpec {
-    /// What controllers must know to keep it.
+    /// The features that controllers must support to store the spec.
     pub fn features(&self) -> Vec<Feature> {
         let mut features = self.task.features();
         features.extend((!self.depends_on.is_empty()).then_some(Feature::DependsOn));

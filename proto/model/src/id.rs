@@ -1,15 +1,15 @@
-//! Names and ids as types of their own.
+//! Newtypes for names and IDs.
 //!
-//! Every one of them ends up in file names, cgroup names or interface names, so each is checked where it enters
-//! and cannot hold a slash, a dot-dot or an empty string afterwards.
+//! They all end up in file names, cgroup names or interface names, so each is validated on construction and can never
+//! contain a slash, be `..` or be empty.
 //!
-//! Copies share their text: states, plans and views name the same few things many thousand times.
+//! Clones share their string, because states, plans and views repeat the same few names thousands of times.
 
 use std::{fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-/// A name or an id that may not be used.
+/// An invalid name or ID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{what} {value:?} is not allowed: {rule}")]
 pub struct InvalidId {
@@ -30,7 +30,7 @@ fn is_name(value: &str) -> bool {
 
 const NETWORK_RULE: &str = "use 1 to 128 letters, digits, '.', '-' or '_', beginning with a letter or digit";
 
-/// As Docker has it: a stack's name and what its file calls the network fit in.
+/// Docker's rule. It is long enough for a stack name plus the network's key in the Compose file.
 fn is_network(value: &str) -> bool {
     (1..=128).contains(&value.len())
         && value.starts_with(|c: char| c.is_ascii_alphanumeric())
@@ -39,7 +39,7 @@ fn is_network(value: &str) -> bool {
 
 const VOLUME_RULE: &str = "use 1 to 220 letters, digits, '-', '_' or '.', beginning with a letter or digit";
 
-/// An underscore begins the names that Roster gives.
+/// Names that Roster generates start with an underscore.
 fn is_volume(value: &str) -> bool {
     (1..=220).contains(&value.len())
         && value.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
@@ -115,7 +115,7 @@ name!(
     NodeId, "node name"
 );
 impl NetworkName {
-    /// What a stack's file calls `key`, where it gives it no name of its own.
+    /// The default name of the network `key` in a stack's Compose file.
     pub fn of_stack(stack: &StackName, key: &str) -> Result<Self, InvalidId> {
         Self::new(format!("{stack}_{key}"))
     }
@@ -127,8 +127,8 @@ impl NetworkName {
 }
 
 impl NodeId {
-    /// What a host is called by default: the first label of its name in lower case, with what a node's name may not
-    /// hold made a hyphen.
+    /// The default node name of a host: the first label of its hostname in lower case, with invalid characters replaced
+    /// by hyphens.
     pub fn of_host(hostname: &str) -> Self {
         let first = hostname.split('.').next().unwrap_or_default().to_ascii_lowercase();
         let allowed = |c: char| if c.is_ascii_alphanumeric() || c == '-' || c == '_' { c } else { '-' };
@@ -139,7 +139,7 @@ impl NodeId {
 }
 
 name!(
-    /// A controller, as people call it: the host's name by default. Its id in raft is a [`PeerId`].
+    /// A controller's name for users, by default the hostname. Its Raft ID is a [`PeerId`].
     ControllerName, "controller name"
 );
 name!(
@@ -151,23 +151,23 @@ name!(
     ServiceName, "service name"
 );
 name!(
-    /// One attempt to run a slot. Minted at random by the leader and never used twice.
+    /// One attempt to run a slot. Generated at random by the leader and never reused.
     TaskId, "task id"
 );
 
 name!(
-    /// A network, by its name for the whole cluster: `shop_default`, or what the file says as `name`.
+    /// The cluster-wide name of a network: `shop_default`, or the `name` in the Compose file.
     NetworkName, "network name", is_network, NETWORK_RULE
 );
 
 name!(
-    /// A volume in the whole cluster: `STACK_KEY` of a stack's file, unless that says another name.
+    /// The cluster-wide name of a volume: `STACK_KEY`, unless the Compose file sets another name.
     VolumeName, "volume name", is_volume, VOLUME_RULE
 );
 impl VolumeName {
-    /// That of a volume without a name, which each replica has for itself: the same for every task of the slot.
+    /// The name of a replica's anonymous volume, which is the same for every task of the slot.
     pub fn of_replica(service: &ServiceId, slot: &Slot, target: &std::path::Path) -> Self {
-        // FNV-1a: a path may hold what a name may not.
+        // The path is hashed with FNV-1a, because it may contain characters that a name may not.
         let path = target.as_os_str().as_encoded_bytes();
         let hash = path
             .iter()
@@ -175,35 +175,35 @@ impl VolumeName {
         Self(format!("{}{hash:016x}", Self::prefix_of_replica(service, slot)).into())
     }
 
-    /// What the names of all its own begin with, whatever their places are.
+    /// The common prefix of all anonymous volumes of a replica, regardless of their mount paths.
     pub fn prefix_of_replica(service: &ServiceId, slot: &Slot) -> String {
         format!("_{}_{}.{slot}_", service.stack, service.name)
     }
 
-    /// Whether it is a replica's own.
+    /// Whether this is a replica's anonymous volume.
     pub fn is_of_replica(&self) -> bool {
         self.0.starts_with('_')
     }
 }
 
 name!(
-    /// A secret or a config in the whole cluster: `STACK_KEY` of a stack's file, unless that says another name.
+    /// The cluster-wide name of a secret or config: `STACK_KEY`, unless the Compose file sets another name.
     FileName, "name", is_network, NETWORK_RULE
 );
 
 name!(
-    /// A fault that somebody began, in the names of what carries it out too.
+    /// An injected fault. The ID also appears in the names of the objects that implement the fault.
     FaultId, "fault id"
 );
 
 name!(
-    /// A cluster, in every certificate of its members: random, made when it is founded.
+    /// A cluster. The ID is generated at random when the cluster is created, and is in every member's certificate.
     ClusterId, "cluster id", is_cluster, CLUSTER_RULE
 );
 
 /// A service of the cluster: `stack/service`.
 ///
-/// Removing a service and applying it again brings back the same id; what tells the runs apart is the task id.
+/// A service that is removed and applied again gets the same ID. Task IDs distinguish the runs.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ServiceId {
@@ -254,7 +254,7 @@ impl From<ServiceId> for String {
     }
 }
 
-/// The numbered position of one replica, or, in global mode, a service's place on one node.
+/// The number of one replica or, in global mode, the node that the task belongs to.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Slot {
     /// Counted from 1.
@@ -288,7 +288,7 @@ impl fmt::Display for Version {
     }
 }
 
-/// A controller as raft knows it: random, never 0, and never used again once its holder has left.
+/// A controller's Raft ID: random, never 0, and never reused after the controller has left.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct PeerId(pub u64);

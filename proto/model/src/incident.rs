@@ -15,14 +15,14 @@ pub struct Incident {
     pub service: ServiceId,
     pub slot: Slot,
     pub node: Option<NodeId>,
-    /// When the controllers knew of it, by the leader's clock.
+    /// When the controllers learned of the failure, by the leader's clock.
     pub at: Timestamp,
     pub cause: Cause,
-    /// Which is up since, if any: the task itself, if it came back with its node.
+    /// The task that has been up since, if any. It is the failed task itself if that came back with its node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successor: Option<Successor>,
     pub steps: Steps,
-    /// From the failure until the replica was up, in microseconds: all steps together.
+    /// From the failure until the replica was up, in microseconds: the sum of all steps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sum: Option<u64>,
 }
@@ -33,16 +33,16 @@ pub struct Successor {
     pub node: Option<NodeId>,
 }
 
-/// In microseconds; `None` where nobody saw both ends of a step.
+/// Durations in microseconds. A step is `None` unless both its start and its end were observed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Steps {
-    /// From the failure until the controllers had it on disk.
+    /// From the failure until the controllers had persisted it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detect: Option<u64>,
-    /// From then until a plan that names the successor's node was on their disks.
+    /// From then until they had persisted a plan that names the successor's node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub decide: Option<u64>,
-    /// From then until its agent began, with all other time that messages were under way.
+    /// From then until the successor's agent started work, plus all other message transit time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub assign: Option<u64>,
     /// Until its image was ready.
@@ -51,13 +51,13 @@ pub struct Steps {
     /// Until its program ran.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start: Option<u64>,
-    /// Until its healthcheck had succeeded, where it has one, and ports led to it.
+    /// Until its healthcheck, if any, had passed and published ports were routed to it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready: Option<u64>,
 }
 
 impl Steps {
-    /// With their names, in order.
+    /// The steps with their names, in order.
     pub fn named(&self) -> [(&'static str, Option<u64>); 6] {
         [
             ("detect", self.detect),

@@ -1,6 +1,7 @@
-//! Networks as a node's containers take part in them: who else is on each, by which names and addresses.
+//! A node's view of its containers' networks: the services on each, with their names and addresses.
 //!
-//! A node is told of the networks that its own tasks are on. Which replicas run there, and how they are, it knows itself.
+//! A node receives only the networks that its own tasks are attached to. The view omits the replicas and their health,
+//! which the node already knows.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,20 +19,20 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkView {
     pub settings: NetworkSettings,
-    /// Whose replicas are found there by name. One that is missing here, as a task that runs once, has no names.
+    /// The services whose replicas have DNS names on the network. Others, such as a one-off task, have none.
     pub services: BTreeMap<ServiceId, Endpoint>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkSettings {
-    /// All that its containers' addresses lie in. More than one only while containers move to a new one, the first.
+    /// The subnets of its containers. More than one only while containers migrate to a new subnet, which comes first.
     pub subnets: Vec<Subnet>,
-    /// The host, as the containers see it; of no use to any other.
+    /// The host's address as seen from its containers. It is of no use to other hosts.
     pub gateway: Ipv4Addr,
     pub internal: bool,
-    /// `None`: that of the host's uplink.
+    /// `None`: the MTU of the host's uplink.
     pub mtu: Option<u32>,
-    /// In which its containers have IPv6 addresses as well.
+    /// The subnet from which its containers also get IPv6 addresses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ipv6: Option<Subnet6>,
 }
@@ -39,23 +40,23 @@ pub struct NetworkSettings {
 /// A service on one network.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoint {
-    /// Its virtual address; `None`: its names stand for its replicas.
+    /// The virtual IP address. `None`: the service's names resolve to its replicas.
     pub address: Option<Ipv4Addr>,
-    /// Beside its own name.
+    /// DNS names in addition to the service's own.
     pub aliases: BTreeSet<String>,
-    /// One client is always led to the same replica.
+    /// Session affinity: a client always reaches the same replica.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub affinity: bool,
 }
 
 impl NetworkSettings {
-    /// Whether it is an address of this network.
+    /// Whether the address is in one of the network's subnets.
     pub fn has(&self, address: Ipv4Addr) -> bool {
         self.subnets.iter().any(|subnet| subnet.contains(address))
     }
 }
 
-/// What is new of one network.
+/// The changes to one network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetworkDiff {
     pub network: NetworkName,
@@ -65,7 +66,7 @@ pub struct NetworkDiff {
 }
 
 impl NetworkView {
-    /// What makes `next` of this one, or of nothing.
+    /// Computes the diff from `before`, or from an empty view, to `next`.
     pub(crate) fn diff(before: Option<&Self>, name: &NetworkName, next: &Self) -> NetworkDiff {
         let had = |id: &ServiceId| before.and_then(|before| before.services.get(id));
         let gone = |id: &&ServiceId| !next.services.contains_key(*id);

@@ -21,24 +21,24 @@ pub struct Node {
     pub availability: Availability,
     /// When `state` began.
     pub since: Timestamp,
-    /// Grows whenever the set of tasks this node should run changes.
+    /// Increases whenever the set of tasks that this node should run changes.
     pub generation: Version,
-    /// Given by people; they win over the agent's own.
+    /// Labels set by users. They override the agent's own.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
-    /// Down for so long that every lease it had is over: not even a singleton can still run there.
+    /// The node has been Down for so long that all its leases have expired, so no leased singleton can still run there.
     #[serde(default)]
     pub fenced: bool,
-    /// The epoch when that was before it was kept.
+    /// When the node joined. The Unix epoch if it joined before this was recorded.
     #[serde(default)]
     pub joined: Timestamp,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub maintenance: Option<Maintenance>,
-    /// People say that the host is off, so that nothing can run there.
+    /// A user has declared the host powered off, so nothing can be running there.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub off: bool,
-    /// How much of its processors or of its memory was really in use lately, in whole quarters; 0 where that is not known.
-    /// So coarse that it seldom changes: where tasks go rests on it, and people are told that before.
+    /// Recent CPU or memory utilization, in whole quarters; 0 if unknown. It is coarse so that it rarely changes:
+    /// placement depends on it, and plans show users the placement in advance.
     #[serde(default, skip_serializing_if = "is_idle")]
     pub busy: u8,
 }
@@ -47,33 +47,33 @@ fn is_idle(busy: &u8) -> bool {
     *busy == 0
 }
 
-/// People work on the host: its agent may be silent, and what runs there stays as it is.
+/// The host is under maintenance: its agent may be unreachable, and its tasks are left alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Maintenance {
     pub since: Timestamp,
-    /// It ends by itself then.
+    /// When the maintenance expires.
     pub until: Timestamp,
 }
 
 impl Node {
-    /// A singleton of this spec may still run there, although the node does not answer.
+    /// Whether a singleton with this spec may still be running on the node although it is unreachable.
     pub fn may_still_run(&self, spec: &TaskSpec) -> bool {
         spec.singleton && !self.off && (spec.outlasts_lease || !self.fenced)
     }
 
-    /// What holds now: under maintenance nothing comes or goes, whatever is wanted of the node afterwards.
+    /// The effective availability: maintenance acts as `Pause`, whatever availability applies afterwards.
     pub fn current_availability(&self) -> Availability {
         if self.maintenance.is_some() { Availability::Pause } else { self.availability }
     }
 
-    /// What people gave it, and of the agent's own what they did not.
+    /// The agent's labels, overridden by those that users set.
     pub fn all_labels(&self) -> BTreeMap<&str, &str> {
         let all = self.description.labels.iter().chain(&self.labels);
         all.map(|(key, value)| (key.as_str(), value.as_str())).collect()
     }
 }
 
-/// What an agent says of its host when it registers.
+/// What an agent reports about its host when it registers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeDescription {
     pub hostname: String,
@@ -85,28 +85,29 @@ pub struct NodeDescription {
     /// `v1`, `hybrid` or `v2`.
     pub cgroups: String,
     pub architecture: String,
-    /// OCI runtimes that services may ask for, beside Roster's own.
+    /// OCI runtimes that services may use, in addition to Roster's own.
     #[serde(default)]
     pub runtimes: Vec<String>,
-    /// What of the host stands in the containers' way, each with what to do about it.
+    /// Host problems that affect containers, each with its remedy.
     #[serde(default)]
     pub warnings: Vec<String>,
-    /// What its agent knows of [`crate::feature::Feature`], and later ones.
+    /// Names of the [`crate::feature::Feature`]s that the agent supports, possibly including newer ones.
     #[serde(default)]
     pub features: Vec<String>,
-    /// What networks must keep clear of, sorted. Default routes claim nothing.
+    /// Addresses and routes that networks must not overlap, sorted. Default routes are excluded.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub claims: Vec<Claim>,
-    /// The same of IPv6.
+    /// IPv6 routes that networks must not overlap.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes6: Vec<Route6>,
     /// Names of the devices that CDI files describe there, sorted: `nvidia.com/gpu=0`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<String>,
-    /// Where the host takes others' packets for its containers: the address by which it speaks to the controllers.
+    /// The address at which the host receives container traffic from other nodes: the one it uses to reach the
+    /// controllers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tunnel: Option<Ipv4Addr>,
-    /// `None`: its kernel cannot encrypt.
+    /// The WireGuard public key. `None`: the kernel cannot encrypt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tunnel_key: Option<TunnelKey>,
 }
@@ -127,9 +128,9 @@ pub enum NodeState {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Availability {
-    /// Takes new tasks.
+    /// Accepts new tasks.
     Active,
-    /// Keeps what it has, takes nothing new.
+    /// Keeps its tasks, but accepts no new ones.
     Pause,
     /// Its tasks are moved away.
     Drain,

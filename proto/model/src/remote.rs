@@ -1,8 +1,8 @@
-//! What a node must know of the others, so that its containers, and whoever asks it for a published port, reach what runs
-//! there.
+//! The state of other nodes that a node needs to route traffic from its containers and published ports to their
+//! replicas.
 //!
-//! It follows from what agents report, changes with the health of every replica, and is never stored by the controllers.
-//! A session begins with nothing known; later messages say what is new.
+//! It is derived from the agents' reports, changes with the health of every replica, and is never stored by the
+//! controllers. A session starts with an empty state, and later messages are diffs.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,38 +18,38 @@ use crate::{
     network::NetworkSettings,
 };
 
-/// Beside Roster's TCP port of the same number, and clear of those that hypervisors use for the same.
+/// UDP port of the overlay. It matches Roster's TCP port and avoids the ports that hypervisors use for their tunnels.
 pub const TUNNEL_PORT: u16 = 7640;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Remote {
-    /// The cluster's state that this is of.
+    /// The version of the cluster state that this reflects.
     pub version: Version,
     pub hosts: Hosts,
-    /// Those that `replicas` are on.
+    /// The networks that `replicas` are attached to.
     pub networks: BTreeMap<NetworkName, NetworkSettings>,
-    /// Those of other nodes that have not ended.
+    /// The non-terminal tasks of other nodes.
     pub replicas: BTreeMap<TaskId, Arc<RemoteReplica>>,
-    /// Those of this node that no other one leads to any more.
+    /// This node's tasks that no other node routes to any more.
     pub forgotten: BTreeSet<TaskId>,
 }
 
-/// Where hosts take each other's packets for containers.
+/// The tunnel endpoints at which hosts receive container traffic from each other.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hosts {
-    /// `None`: this one takes no part.
+    /// This host's tunnel address. `None`: it is not part of the overlay.
     pub own: Option<Ipv4Addr>,
-    /// By which the others know this one. `None` also from controllers that do not tell.
+    /// The key that the other hosts have for this one. Also `None` if the controller does not send it.
     #[serde(default)]
     pub own_key: Option<TunnelKey>,
     pub others: BTreeMap<NodeId, Host>,
-    /// UDP, on all of them.
+    /// UDP port, the same on all hosts.
     pub port: u16,
-    /// By WireGuard.
+    /// Traffic is encrypted with WireGuard.
     pub encrypted: bool,
 }
 
-/// The public half of a host's key.
+/// A host's WireGuard public key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TunnelKey(pub [u8; 32]);
 
@@ -62,7 +62,7 @@ impl Default for Hosts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Host {
     pub address: Ipv4Addr,
-    /// The controller does not hear from it either, or it has no IPv6 to answer by.
+    /// The node is Down, or has no IPv6 with which to respond to probes.
     pub silent: bool,
     pub key: Option<TunnelKey>,
 }
@@ -76,34 +76,34 @@ pub struct RemoteReplica {
     pub addresses: BTreeMap<NetworkName, Ipv4Addr>,
     pub standing: Standing,
     pub ports: Vec<PublishedPort>,
-    /// To which of its addresses they lead.
+    /// The replica's address that the ports forward to.
     pub published_at: Option<Ipv4Addr>,
 }
 
-/// Whether names and published ports lead to a replica. It can be reached by its address all the same.
+/// Whether DNS names and published ports route to a replica. It is always reachable by its IP address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Standing {
-    /// Not running yet, about to stop, or unwell: nothing does.
+    /// Not running yet, about to stop, or unhealthy: nothing routes to it.
     Hidden,
-    /// Its healthcheck has not succeeded yet: names do where nobody is ready.
+    /// Its healthcheck has not passed yet: DNS names resolve to it only if no replica is ready.
     Starting,
-    /// Its node is not heard from: what led to it does where nobody is ready.
+    /// Its node is not responding: names and ports route to it only if no replica is ready.
     Silent,
     Ready,
 }
 
-/// Turns what was known into what is.
+/// The changes from the previous state to the current one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RemoteDiff {
     pub version: Version,
-    /// `None`: as before. They change seldom, and are few.
+    /// `None`: unchanged. Sent in full, because hosts are few and rarely change.
     pub hosts: Option<Hosts>,
     pub networks: BTreeMap<NetworkName, NetworkSettings>,
     pub left: BTreeSet<NetworkName>,
     pub replicas: BTreeMap<TaskId, Arc<RemoteReplica>>,
     pub gone: BTreeSet<TaskId>,
     pub forgotten: BTreeSet<TaskId>,
-    /// Others lead to them again, or they have ended.
+    /// Tasks to remove from `forgotten`: other nodes route to them again, or they have terminated.
     pub remembered: BTreeSet<TaskId>,
 }
 
@@ -113,7 +113,7 @@ impl Remote {
         if let Some(hosts) = diff.hosts {
             self.hosts = hosts;
         }
-        // As long as the diff, not as what is known: thousands of replicas stay as they are.
+        // The cost is proportional to the diff, not to the state, in which thousands of replicas stay unchanged.
         diff.left.iter().for_each(|name| _ = self.networks.remove(name));
         self.networks.extend(diff.networks);
         diff.gone.iter().for_each(|task| _ = self.replicas.remove(task));

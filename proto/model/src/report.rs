@@ -1,4 +1,4 @@
-//! What the controller tells people: services as they are, plans before they happen, events as they come.
+//! Reports from the controller to users: the state of services, plans and events.
 
 use std::{collections::BTreeMap, net::Ipv4Addr, path::PathBuf};
 
@@ -18,62 +18,62 @@ use crate::{
 pub struct ServiceView {
     pub id: ServiceId,
     pub spec: ServiceSpec,
-    /// Of the last change to the spec.
+    /// Version of the last change to the spec.
     pub version: Version,
-    /// Of the last change that replaces tasks.
+    /// Version of the last change that replaces tasks.
     pub spec_version: Version,
     pub ports: Vec<PublishedPort>,
-    /// Slots wanted.
+    /// Desired number of slots.
     pub wanted: u32,
     /// Slots whose current task runs, and is healthy where it has a healthcheck.
     pub up: u32,
     /// Slots whose current task runs the latest task spec.
     pub updated: u32,
-    /// Slots that ended for good, as their restart policy says.
+    /// Slots that have terminated and that the restart policy does not restart.
     pub finished: u32,
-    /// The service is being taken down.
+    /// The service is being removed.
     pub removing: bool,
-    /// Nothing is left to do for it.
+    /// The service has reached its desired state.
     pub converged: bool,
-    /// What a rollout under way waits for.
+    /// What the current rollout is waiting for.
     pub waits: Option<String>,
     pub created: Timestamp,
     pub updated_at: Timestamp,
-    /// It is a one-off task of this service of its stack.
+    /// Set for a one-off task: the service of the same stack that it was started from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub one_off: Option<ServiceName>,
-    /// Its last update failed and was taken back.
+    /// Its last update failed and was rolled back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rolled_back: Option<RolledBack>,
-    /// Of a job on a schedule.
+    /// Set for a scheduled job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runs: Option<Runs>,
-    /// The last change of its number of replicas by its load.
+    /// The autoscaler's last change to the replica count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scaled: Option<Scaled>,
-    /// Why its load, or a replica's part of it, cannot be told.
+    /// Why its load, or the load of one replica, cannot be measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unmeasured: Option<String>,
     /// Why no further replica is updated for now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hold: Option<RolloutHold>,
-    /// People took its last update back.
+    /// A user rolled back its last update.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undone: Option<Undone>,
-    /// What a replica leaves on its node when it moves, in words.
+    /// Descriptions of the data that a replica leaves behind on its node when it moves.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub local_data: Vec<String>,
-    /// A node that does not answer, for which a replica waits.
+    /// An unreachable node that a replica is waiting for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits_for_node: Option<NodeId>,
 }
 
-/// Why no further replica is updated until people resume the rollout.
+/// Why no further replica is updated until a user resumes the rollout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum RolloutHold {
     Paused(Paused),
-    /// So many replicas are updated first.
+    /// This many replicas are updated first.
     Canary {
         replicas: u32,
     },
@@ -86,7 +86,7 @@ pub struct Paused {
     pub at: Timestamp,
 }
 
-/// An update that people took back.
+/// An update that a user rolled back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Undone {
     pub version: Version,
@@ -94,10 +94,10 @@ pub struct Undone {
     pub by: String,
 }
 
-/// When a job ran last, and when it does next.
+/// The last and the next run of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Runs {
-    /// `None`: its schedule has no further moment.
+    /// `None`: the schedule has no further run.
     pub next: Option<Timestamp>,
     pub last: Option<LastRun>,
 }
@@ -113,21 +113,21 @@ pub struct LastRun {
 #[serde(rename_all = "snake_case")]
 pub enum RunState {
     Running,
-    /// Every replica has.
+    /// Every replica has succeeded.
     Succeeded,
     Failed,
 }
 
-/// A number of replicas that a service's load asked for (`x-autoscale`).
+/// A replica count that the autoscaler chose (`x-autoscale`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scaled {
     pub replicas: u32,
     pub at: Timestamp,
-    /// In words: `410 requests a second, 50 wanted for each`.
+    /// The reason for users: the total load and the target per replica.
     pub why: String,
 }
 
-/// A stack as it was applied at some moment.
+/// One applied version of a stack.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revision {
     pub stack: StackName,
@@ -135,15 +135,15 @@ pub struct Revision {
     pub at: Timestamp,
     /// Who applied it.
     pub by: String,
-    /// It is this earlier one, applied again.
+    /// Set if this revision reapplies an earlier one: the number of that revision.
     pub again: Option<u32>,
-    /// Against the one before that is kept; without slots.
+    /// Changes since the previous retained revision, without slots.
     pub changes: Vec<ServicePlan>,
-    /// A service could not be updated to it, and went back by itself.
+    /// The update of a service to this revision failed and was rolled back automatically.
     pub rolled_back: bool,
 }
 
-/// An update that was taken back, and for which task.
+/// An update that was rolled back, and the task whose failure caused that.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolledBack {
     pub version: Version,
@@ -158,13 +158,13 @@ pub struct RolledBack {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StackPlan {
     pub stack: StackName,
-    /// An apply that names this version is refused when the cluster's specs or nodes changed since.
+    /// An apply that names this version is rejected if the cluster's specs or nodes have changed since.
     pub base: Version,
     pub services: Vec<ServicePlan>,
-    /// Those that an apply would make, change or remove.
+    /// Networks that an apply would create, change or remove.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub networks: Vec<NetworkPlan>,
-    /// The same of secrets and configs.
+    /// Secrets and configs that an apply would create, change or remove.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<FilePlan>,
 }
@@ -176,11 +176,11 @@ pub struct FilePlan {
     pub action: ServiceAction,
 }
 
-/// A secret or config; never what is in it.
+/// The metadata of a secret or config, without its content.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileView {
     pub file: FileId,
-    /// Whose file declares it.
+    /// The stack whose Compose file declares it.
     pub stack: Option<StackName>,
     pub size: u64,
     pub created: Timestamp,
@@ -202,13 +202,13 @@ pub struct ServicePlan {
     pub action: ServiceAction,
     pub fields: Vec<FieldChange>,
     pub slots: Vec<SlotPlan>,
-    /// That say where its replicas can run.
+    /// Volumes that restrict where its replicas can run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<VolumePin>,
-    /// What its update will wait for after its first replicas, or altogether.
+    /// Set if the update will wait after its canary replicas, or is paused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hold: Option<RolloutHold>,
-    /// What decides how many replicas it has, where that is its load.
+    /// With autoscaling: a description of what determines the replica count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scaling: Option<String>,
     /// Bind mounts that restrict where its replicas can run.
@@ -222,19 +222,19 @@ pub struct ServicePlan {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectoryPin {
     pub source: PathBuf,
-    /// That have its data, or will.
+    /// Nodes that have its data, or will have it.
     pub nodes: Vec<NodeId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumePin {
     pub volume: VolumeName,
-    /// That have its data, or will.
+    /// Nodes that have its data, or will have it.
     pub nodes: Vec<NodeId>,
     /// It has no data yet.
     #[serde(default)]
     pub is_new: bool,
-    /// The cluster had no record of it, and takes over what is on the node's disk.
+    /// The cluster had no record of the volume, and adopts the data on the node's disk.
     #[serde(default)]
     pub is_found: bool,
 }
@@ -295,7 +295,7 @@ pub struct Event {
     pub version: Version,
     pub at: Timestamp,
     pub subject: Subject,
-    /// In words: `web.2 is Running on vm1`.
+    /// For example `web.2 is Running on vm1`.
     pub message: String,
     pub cause: Option<Cause>,
 }
@@ -324,57 +324,57 @@ pub enum Subject {
     Cluster,
 }
 
-/// A network as it is.
+/// The current state of a network.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkInfo {
     pub name: NetworkName,
     pub spec: NetworkSpec,
-    /// Whose it is; `None`: it was made by itself.
+    /// The stack that owns the network. `None`: it was created separately.
     pub stack: Option<StackName>,
     pub subnet: Subnet,
     pub gateway: Ipv4Addr,
     pub created: Timestamp,
-    /// How many there are to give to services and replicas.
+    /// Number of addresses available for services and replicas.
     pub addresses: u32,
     pub taken: u32,
-    /// Those on it, with their virtual addresses.
+    /// The services on the network, with their virtual IP addresses.
     pub services: BTreeMap<ServiceId, Option<Ipv4Addr>>,
 }
 
-/// A volume, with who uses it.
+/// A volume, with the services that use it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeView {
     pub name: VolumeName,
     pub spec: VolumeSpec,
-    /// Whose file declares it.
+    /// The stack whose Compose file declares it.
     pub stack: Option<StackName>,
     pub created: Timestamp,
-    /// That have its data.
+    /// Nodes that have its data.
     pub nodes: Vec<NodeId>,
     pub services: Vec<ServiceId>,
-    /// On the nodes that answered.
+    /// The volume on each node that responded.
     pub here: Vec<NodeVolume>,
     /// Stacks that prevent its removal with its own stack: they declare it external, or no longer declare it.
     pub kept_for: Vec<StackName>,
 }
 
 impl VolumeView {
-    /// What nodes have under its name that the cluster has no record of.
+    /// Data under the volume's name on nodes for which the cluster has no record of it.
     pub fn unknown(&self) -> impl Iterator<Item = &NodeVolume> {
         self.here.iter().filter(|here| !self.nodes.contains(&here.node))
     }
 }
 
-/// What one node has of a volume.
+/// A volume on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeVolume {
     pub name: VolumeName,
     pub node: NodeId,
-    /// Empty where its files are on another file system.
+    /// Empty if its files are on another file system.
     pub path: String,
-    /// When it was asked for.
+    /// Size, if it was requested.
     pub bytes: Option<u64>,
-    /// From its mark on disk, if it has one.
+    /// The epoch in its marker on disk, if it has one.
     pub epoch: Option<Version>,
     /// Other file systems that are mounted inside it.
     pub mount_points: Vec<String>,
@@ -403,10 +403,10 @@ pub struct LogLine {
     /// Nanoseconds since 1970.
     pub nanos: u64,
     pub stream: LogStream,
-    /// Without its line end; bytes, for a container may write anything.
+    /// Without the newline. Bytes, because a container may write anything.
     #[serde(with = "lossy")]
     pub line: Vec<u8>,
-    /// The line went on: too long to be kept in one piece.
+    /// The line was too long for one record and continues in the next.
     pub partial: bool,
 }
 

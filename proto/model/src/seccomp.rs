@@ -1,12 +1,14 @@
-//! Seccomp profiles as Docker writes them: a superset of runtime-spec's `linux.seccomp`, in which an entry may depend on
-//! the container's capabilities and on the node. Pure; the node that runs the container decides what applies.
+//! Seccomp profiles in Docker's format: a superset of runtime-spec's `linux.seccomp`, in which an entry may depend on
+//! the container's capabilities and on the node. This module is pure; the node that runs the container decides which
+//! entries apply.
 
 use serde::Deserialize;
 
-/// Bytes of a profile: Docker's own has 15 KiB without blanks. It stands in the log once for each version of a spec.
+/// Maximum bytes of a profile. Docker's default has 15 KiB without whitespace. The Raft log holds one copy per spec
+/// version.
 pub const MAX_PROFILE: usize = 64 * 1024;
 
-/// runtime-spec's, without SCMP_ACT_NOTIFY, which takes a listener.
+/// The actions of runtime-spec, except SCMP_ACT_NOTIFY, which needs a listener.
 const ACTIONS: [&str; 8] = [
     "SCMP_ACT_KILL",
     "SCMP_ACT_KILL_PROCESS",
@@ -26,7 +28,7 @@ const LAST_ARGUMENT: u64 = 5;
 pub struct Profile {
     pub default_action: String,
     pub default_errno_ret: Option<u32>,
-    /// The old format's.
+    /// Only in the old format.
     #[serde(default, deserialize_with = "or_null")]
     pub architectures: Vec<String>,
     #[serde(default, deserialize_with = "or_null")]
@@ -38,7 +40,7 @@ pub struct Profile {
     pub syscalls: Vec<Syscalls>,
 }
 
-/// On a node of the one, programs of the others run as well.
+/// A node of this architecture also runs programs of the sub-architectures.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Architecture {
@@ -53,7 +55,7 @@ pub struct Architecture {
 pub struct Syscalls {
     #[serde(default)]
     pub names: Vec<String>,
-    /// The old format's.
+    /// Only in the old format.
     #[serde(default)]
     pub name: String,
     pub action: String,
@@ -76,13 +78,13 @@ pub struct Argument {
     pub op: String,
 }
 
-/// All of `caps` and `min_kernel`, one of `arches`.
+/// Matches if all of `caps`, `min_kernel` and one of `arches` match.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Condition {
     #[serde(deserialize_with = "or_null")]
     pub caps: Vec<String>,
-    /// In Go's words: `amd64`.
+    /// Go's architecture names, such as `amd64`.
     #[serde(deserialize_with = "or_null")]
     pub arches: Vec<String>,
     pub min_kernel: Option<String>,
@@ -94,7 +96,7 @@ fn or_null<'de, T: Deserialize<'de>, D: serde::Deserializer<'de>>(from: D) -> Re
 
 impl Profile {
     /// # Errors
-    /// In words, what is wrong with it.
+    /// A message that explains why the profile is invalid.
     pub fn parse(text: &str) -> Result<Self, String> {
         if text.len() > MAX_PROFILE {
             return Err(format!("it has {} bytes; {MAX_PROFILE} are allowed", text.len()));
@@ -107,7 +109,7 @@ impl Profile {
         Ok(profile)
     }
 
-    /// What every node would refuse.
+    /// Rejects the actions, operators and argument indexes that every node would reject.
     fn check_words(&self) -> Result<(), String> {
         let actions = self.syscalls.iter().map(|calls| &calls.action).chain([&self.default_action]);
         let args = || self.syscalls.iter().flat_map(|calls| &calls.args);
@@ -125,10 +127,10 @@ impl Profile {
         }
     }
 
-    /// The same profile without blanks, for the spec; bounded after that.
+    /// Removes the whitespace from a profile, to store it in the spec. The size limit applies to the result.
     ///
     /// # Errors
-    /// As [`Self::parse`].
+    /// See [`Self::parse`].
     pub fn compact(text: &str) -> Result<String, String> {
         let value: serde_json::Value = serde_json::from_str(text).map_err(|error| format!("it is no JSON: {error}"))?;
         let text = value.to_string();

@@ -1,6 +1,6 @@
-//! What a user wants, as `rctl` read it from a Compose file. The system never edits it.
+//! The desired state, as `rctl` read it from a Compose file. The system never modifies it.
 //!
-//! Whatever lies outside [`TaskSpec`] can change without replacing a running task.
+//! Fields outside [`TaskSpec`] can change without replacing running tasks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -44,13 +44,13 @@ pub use self::{
 pub struct StackSpec {
     pub name: StackName,
     pub services: BTreeMap<ServiceName, ServiceSpec>,
-    /// The stack's own. Others that its services name must exist.
+    /// The networks that the stack owns. Other networks that its services use must already exist.
     #[serde(default, skip_serializing_if = "is_default")]
     pub networks: BTreeMap<NetworkName, NetworkSpec>,
-    /// Those that its services name.
+    /// The volumes that its services use.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<VolumeName, VolumeSpec>,
-    /// The secrets and configs that its services name.
+    /// The secrets and configs that its services use.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub files: BTreeMap<FileId, FileSource>,
 }
@@ -60,31 +60,31 @@ pub struct ServiceSpec {
     pub mode: Mode,
     pub restart: RestartPolicy,
     pub update: UpdatePolicy,
-    /// `deploy.labels`: of the service, not of its containers.
+    /// `deploy.labels`: labels of the service, not of its containers.
     pub labels: BTreeMap<String, String>,
     /// `x-*` keys of the service, each value as JSON text.
     pub extensions: BTreeMap<String, String>,
-    /// What it waits for before it starts.
+    /// The services that it waits for before it starts.
     #[serde(default, skip_serializing_if = "is_default")]
     pub depends_on: BTreeMap<ServiceName, Dependency>,
     pub task: TaskSpec,
     #[serde(default, skip_serializing_if = "is_default")]
     pub endpoint_mode: EndpointMode,
-    /// One client is always led to the same replica, as long as the replicas stay.
+    /// Session affinity: a client always reaches the same replica, as long as the set of replicas is unchanged.
     #[serde(default, skip_serializing_if = "is_default")]
     pub affinity: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     pub placement: Placement,
-    /// How an update is taken back; `None`: as updates go.
+    /// Policy for rollbacks. `None`: the update policy.
     #[serde(default, skip_serializing_if = "is_default")]
     pub rollback: Option<UpdatePolicy>,
-    /// Of a job: when it runs. `None`: once, when it is applied.
+    /// When a job runs. `None`: once, when it is applied.
     #[serde(default, skip_serializing_if = "is_default")]
     pub schedule: Option<Schedule>,
-    /// `x-canary`: so many replicas get an update first, the others once people say so. 0: all do.
+    /// `x-canary`: this many replicas are updated first, and the others once a user resumes the rollout. 0: no canary.
     #[serde(default, skip_serializing_if = "is_default")]
     pub canary: u32,
-    /// Its number of replicas follows its load; `mode` says with how many it begins.
+    /// Scales the replica count with the load. `mode` gives the initial count.
     #[serde(default, skip_serializing_if = "is_default")]
     pub autoscale: Option<Autoscale>,
     /// Its containers run to completion: `replicated-job`, `global-job`.
@@ -104,7 +104,7 @@ pub enum Mode {
     Global,
 }
 
-/// Everything an agent must know to make a container. A difference here replaces tasks.
+/// Everything an agent needs to create a container. Any change here replaces the tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskSpec {
     /// As the user wrote it: a name with tag or digest, or an image id.
@@ -114,7 +114,7 @@ pub struct TaskSpec {
     /// Replaces the image's command.
     pub command: Option<Vec<String>>,
     pub environment: BTreeMap<String, String>,
-    /// Variables that it does not have, whatever its image says.
+    /// Variables to remove from the environment, even if the image sets them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub environment_unset: BTreeSet<String>,
     pub working_dir: Option<String>,
@@ -126,12 +126,12 @@ pub struct TaskSpec {
     pub ports: Vec<Port>,
     pub mounts: Vec<Mount>,
     pub read_only: bool,
-    /// Run a small init as process 1 that reaps zombies and passes signals on.
+    /// Run a small init as PID 1 that reaps zombies and forwards signals.
     pub init: bool,
-    /// A terminal as standard input and output.
+    /// Allocate a terminal for stdin and stdout.
     #[serde(default)]
     pub tty: bool,
-    /// Standard input stays open and can be written to from outside; else it is empty.
+    /// Keep stdin open, so that clients can write to it. Otherwise it is empty.
     #[serde(default)]
     pub stdin_open: bool,
     /// A name (`SIGTERM`, `TERM`) or number; `None`: the image's, else SIGTERM.
@@ -139,24 +139,24 @@ pub struct TaskSpec {
     pub stop_grace_period: Duration,
     pub healthcheck: Option<Healthcheck>,
     pub resources: Resources,
-    /// `x-singleton`: never two at once. It ends when its node's lease does.
+    /// `x-singleton`: at most one instance runs at a time. The container is stopped when its node's lease expires.
     #[serde(default)]
     pub singleton: bool,
-    /// Of a singleton (`x-singleton: available`): it goes on when that lease is over, and another one starts only when its
-    /// node is surely off.
+    /// `x-singleton: available`: the singleton keeps running after the lease expires, and is replaced only once its
+    /// node is known to be off.
     #[serde(default, skip_serializing_if = "is_default")]
     pub outlasts_lease: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     pub rights: Rights,
     #[serde(default, skip_serializing_if = "is_default")]
     pub kernel: KernelSettings,
-    /// Another OCI runtime, by the name that the node's agent knows it by.
+    /// An external OCI runtime, by the name that is configured on the node's agent.
     #[serde(default, skip_serializing_if = "is_default")]
     pub runtime: Option<String>,
-    /// Its program begins only when somebody attaches, whose its standard input is.
+    /// The program does not start until a client attaches. That client provides its stdin.
     #[serde(default, skip_serializing_if = "is_default")]
     pub attended: bool,
-    /// In the order of their names. Only of use with [`NetworkMode::Bridge`].
+    /// Sorted by name. Only used with [`NetworkMode::Bridge`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub networks: Vec<Connection>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -172,11 +172,12 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NetworkMode {
-    /// On the networks that the spec names; without any, on one that all such containers of a host share, without names.
+    /// Attached to the spec's networks or, if there are none, to a network without DNS names that all such containers
+    /// of a host share.
     Bridge,
     Host,
     None,
-    /// That of the same replica of another service of the stack.
+    /// Shares the network namespace of the same-numbered replica of another service of the stack.
     Service(ServiceName),
 }
 
@@ -196,12 +197,12 @@ pub struct Port {
     #[serde(default, with = "host_ip")]
     pub host_ip: Option<IpAddr>,
     pub protocol: Protocol,
-    /// Compose's `mode: host`: only the hosts of its replicas answer, each with its own.
+    /// Compose's `mode: host`: published only on the hosts that run a replica, each forwarding to its local replicas.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub host_mode: bool,
 }
 
-/// An address of a host as it stands before a port: `192.0.2.1:`, `[2001:db8::1]:`.
+/// Formats a host address as the prefix of a port: `192.0.2.1:`, `[2001:db8::1]:`.
 pub fn before_port(address: IpAddr) -> String {
     match address {
         IpAddr::V4(address) => format!("{address}:"),
@@ -216,7 +217,7 @@ pub enum Mount {
         source: PathBuf,
         target: PathBuf,
         read_only: bool,
-        /// Make an empty directory at `source` where there is nothing (Compose's short form does).
+        /// Create an empty directory at `source` if it does not exist, as Compose's short syntax does.
         create_source: bool,
         propagation: Propagation,
     },
@@ -231,13 +232,13 @@ pub enum Mount {
         options: TmpfsOptions,
     },
     Volume {
-        /// `None`: the replica's own.
+        /// `None`: an anonymous volume of the replica.
         name: Option<VolumeName>,
         target: PathBuf,
         read_only: bool,
-        /// An empty volume stays so: it does not begin with the image's files.
+        /// Do not populate an empty volume with the image's files.
         no_copy: bool,
-        /// Only this folder of it, which must be there.
+        /// Mount only this subdirectory of the volume, which must exist.
         subpath: Option<PathBuf>,
     },
 }
@@ -245,13 +246,13 @@ pub enum Mount {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TmpfsOptions {
-    /// Whom its top belongs to; `None`: root.
+    /// Owner of the root directory. `None`: root.
     pub uid: Option<u32>,
     pub gid: Option<u32>,
     pub inodes: Option<u64>,
     /// Programs on it may be executed.
     pub exec: bool,
-    /// Set-user-id bits count.
+    /// Setuid bits take effect.
     pub suid: bool,
 }
 
@@ -299,12 +300,12 @@ pub struct Resources {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// In thousand-millionths of a core.
+    /// Billionths of a core.
     pub nano_cpus: Option<u64>,
     /// Bytes.
     pub memory: Option<u64>,
     pub pids: Option<u64>,
-    /// Bytes on the node's disk of all that the container writes to its own files. `None`: the node's default.
+    /// Disk space in bytes for the files that the container writes to its own file system. `None`: the node's default.
     #[serde(default, skip_serializing_if = "is_default")]
     pub disk: Option<u64>,
 }
@@ -321,9 +322,9 @@ pub struct RestartPolicy {
     /// The base of the exponential backoff. `None`: the first restart after a healthy window is immediate and the
     /// base is one second. `Some(0)`: always immediate.
     pub delay: Option<Duration>,
-    /// Give the slot up after so many restarts without a healthy window between them. `None`: never.
+    /// Give up on the slot after this many restarts without a healthy window between them. `None`: never.
     pub max_attempts: Option<u32>,
-    /// A task that ran this long was healthy: counting starts anew. `None`: ten seconds.
+    /// A task that ran this long counts as healthy, which resets the restart count. `None`: ten seconds.
     pub window: Option<Duration>,
 }
 
@@ -338,34 +339,34 @@ pub enum RestartCondition {
 pub struct UpdatePolicy {
     /// Slots replaced at a time; 0: all at once.
     pub parallelism: u32,
-    /// Between one batch being up and the next.
+    /// Delay between one batch being up and the start of the next.
     pub delay: Duration,
     pub order: UpdateOrder,
-    /// A replaced slot whose new task fails within this time holds the rollout.
+    /// If a slot's new task fails within this time, the rollout is held.
     pub monitor: Duration,
     #[serde(default, skip_serializing_if = "is_default")]
     pub failure_action: FailureAction,
-    /// So many of the service's slots may fail without that, in millionths of them.
+    /// Fraction of the slots that may fail without triggering `failure_action`, in millionths.
     #[serde(default, skip_serializing_if = "is_default")]
     pub max_failure_ratio: u32,
 }
 
-/// What becomes of an update that fails.
+/// What to do when an update fails.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FailureAction {
-    /// It is held.
+    /// Pause the rollout.
     #[default]
     Pause,
     Continue,
-    /// It is taken back.
+    /// Roll the update back.
     Rollback,
 }
 
-/// All of the slots, as [`UpdatePolicy::max_failure_ratio`] counts.
+/// 100% in the unit of [`UpdatePolicy::max_failure_ratio`].
 pub const WHOLE: u32 = 1_000_000;
 
 impl UpdatePolicy {
-    /// Whether an update goes on although so many slots fail.
+    /// Whether an update continues although `failing` of `total` slots fail.
     pub fn tolerates(&self, failing: u32, total: u32) -> bool {
         self.failure_action == FailureAction::Continue
             || u64::from(failing) * u64::from(WHOLE) <= u64::from(self.max_failure_ratio) * u64::from(total)
@@ -401,20 +402,21 @@ impl Default for UpdatePolicy {
 pub const STOP_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 impl TaskSpec {
-    /// It is on its stack's own network, like every service whose file says nothing of networks.
+    /// Whether the task is only on its stack's default network, like every service that sets no `networks`.
     pub fn is_on_default_alone(&self, stack: &StackName) -> bool {
         let is_default = |it: &Connection| it.network.is_of_stack(stack, DEFAULT_NETWORK) && it.address.is_none();
         matches!(&self.networks[..], [only] if is_default(only))
     }
 
-    /// On the host's network it has no address of its own, and still finds those on its stack's `default` by name, if there
-    /// is such a network. Not with name servers of its own choice.
+    /// The network whose DNS names a host-network container resolves: its stack's `default`, if that exists, although
+    /// the container has no address on it. `None` if the spec sets its own DNS servers.
     pub fn guest_of(&self, stack: &StackName) -> Option<NetworkName> {
         let is_guest = self.network == NetworkMode::Host && self.names.dns.is_empty();
         is_guest.then(|| NetworkName::of_stack(stack, DEFAULT_NETWORK).ok()).flatten()
     }
 
-    /// The service of the stack whose containers' namespaces this one's share: a replica goes with the same replica.
+    /// The service of the stack whose namespaces this one shares. Each replica is paired with the same-numbered
+    /// replica.
     pub fn shares_with(&self) -> Option<&ServiceName> {
         match &self.network {
             NetworkMode::Service(service) => Some(service),
@@ -422,7 +424,7 @@ impl TaskSpec {
         }
     }
 
-    /// It ends when its node's lease does.
+    /// Whether the container is stopped when its node's lease expires.
     pub fn is_leased(&self) -> bool {
         self.singleton && !self.outlasts_lease
     }
@@ -464,7 +466,7 @@ impl TaskSpec {
 }
 
 impl StackSpec {
-    /// Of these services, which need nothing beside.
+    /// A stack of these services, without networks, volumes, secrets or configs.
     pub fn of_services(name: StackName, services: BTreeMap<ServiceName, ServiceSpec>) -> Self {
         Self { name, services, networks: BTreeMap::new(), volumes: BTreeMap::new(), files: BTreeMap::new() }
     }
@@ -503,7 +505,7 @@ const PROPAGATIONS: [(Propagation, &str); 6] = [
 ];
 
 impl Propagation {
-    /// As Compose and mount(8) write it.
+    /// The name that Compose and mount(8) use.
     pub fn as_str(self) -> &'static str {
         PROPAGATIONS.iter().find(|(mode, _)| *mode == self).map_or("rprivate", |(_, text)| text)
     }

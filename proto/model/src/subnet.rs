@@ -1,4 +1,4 @@
-//! An IPv4 subnet in CIDR notation. IPv6 is absent: containers get IPv4 addresses only.
+//! An IPv4 subnet in CIDR notation. See `subnet6` for IPv6.
 
 use std::{fmt, net::Ipv4Addr, str::FromStr};
 
@@ -44,12 +44,12 @@ impl Subnet {
         self.prefix
     }
 
-    /// The host's own address there: the first of the subnet.
+    /// The host's address in the subnet: the first usable one.
     pub fn gateway(&self) -> Ipv4Addr {
         Ipv4Addr::from(u32::from(self.network) + 1)
     }
 
-    /// What containers may get: all but the network, the gateway and the broadcast address.
+    /// The first address for containers. They may get any except the network, gateway and broadcast addresses.
     pub fn first(&self) -> Ipv4Addr {
         Ipv4Addr::from(u32::from(self.network) + 2)
     }
@@ -109,7 +109,7 @@ impl From<Subnet> for String {
     }
 }
 
-/// Addresses that a host uses, or leads to, by something else than Roster's own networks.
+/// An address or route of a host that does not belong to Roster's networks.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Claim {
     pub what: ClaimKind,
@@ -127,8 +127,8 @@ pub enum ClaimKind {
 }
 
 impl Claim {
-    /// Whether packets for the subnet would go there: the kernel follows the longest prefix, so a wider one takes none,
-    /// unless it is that of an address within the subnet.
+    /// Whether this claim would capture traffic for the subnet. The kernel uses the longest prefix, so a wider claim
+    /// does not, unless it is an address inside the subnet.
     pub fn takes_from(&self, subnet: Subnet) -> bool {
         let is_within = self.what == ClaimKind::Address && subnet.contains(self.address);
         subnet.overlaps(self.address, self.prefix) && (self.prefix >= subnet.prefix || is_within)
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wider_route_takes_nothing_and_an_address_within_does() {
+    fn a_wider_route_does_not_conflict_but_an_address_inside_does() {
         let claim =
             |what, address: [u8; 4], prefix| Claim { what, address: address.into(), prefix, device: "x".into() };
         let it = subnet("10.42.0.0/16");

@@ -1,4 +1,4 @@
-//! An IPv6 subnet in which each address follows from an IPv4 address: who has one has the other.
+//! An IPv6 subnet in which each address is derived from an IPv4 address and belongs to the same holder.
 
 use std::{
     fmt,
@@ -44,9 +44,9 @@ impl Subnet6 {
         Ok(Self { network, prefix })
     }
 
-    /// A private /64 (RFC 4193) that follows from a name, and that hardly anybody else uses.
+    /// A unique local /64 (RFC 4193) that is derived from a name and unlikely to be in use elsewhere.
     pub fn named(name: &str) -> Self {
-        // FNV-1a, whose results never change.
+        // FNV-1a, because its output is stable across releases.
         let hash = name
             .bytes()
             .fold(0xcbf2_9ce4_8422_2325u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3));
@@ -57,7 +57,7 @@ impl Subnet6 {
         Ipv6Addr::from(u128::from(self.network) | u128::from(u32::from(address)))
     }
 
-    /// Whose address this is, if it is one of the subnet.
+    /// Returns the IPv4 address that an address was derived from, if it belongs to this subnet.
     pub fn whose(&self, address: Ipv6Addr) -> Option<Ipv4Addr> {
         let owner = Ipv4Addr::from(u128::from(address) as u32);
         (self.of(owner) == address).then_some(owner)
@@ -116,7 +116,7 @@ impl From<Subnet6> for String {
     }
 }
 
-/// Addresses that a host leads to by something else than Roster's own networks.
+/// An IPv6 route of a host that does not belong to Roster's networks.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Route6 {
     pub address: Ipv6Addr,
@@ -127,12 +127,13 @@ pub struct Route6 {
 }
 
 impl Route6 {
-    /// Whether a network could have such addresses: default routes, of links and of groups claim nothing.
+    /// Whether a network could use these addresses. Default, link-local and multicast routes are excluded.
     pub fn is_of_networks(&self) -> bool {
         PREFIXES.start() <= &self.prefix && is_private_or_global(self.address)
     }
 
-    /// Whether packets for the subnet would go there: the kernel follows the longest prefix, so a wider one takes none.
+    /// Whether this route would capture traffic for the subnet. The kernel uses the longest prefix, so a wider one does
+    /// not.
     pub fn takes_from(&self, subnet: &Subnet6) -> bool {
         let is_within = u128::from(self.address) & mask(subnet.prefix) == u128::from(subnet.network);
         self.prefix >= subnet.prefix && is_within
@@ -150,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_follows_from_the_other_and_back() {
+    fn ipv6_and_ipv4_addresses_map_to_each_other() {
         let subnet: Subnet6 = "fd12:3456:789a::/64".parse().unwrap();
         let address = subnet.of(Ipv4Addr::new(10, 1, 2, 3));
         assert_eq!(address, "fd12:3456:789a::a01:203".parse::<Ipv6Addr>().unwrap());
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_route_takes_what_it_leads_to_more_exactly() {
+    fn only_an_equal_or_more_specific_route_conflicts() {
         let subnet: Subnet6 = "fd12:3456:789a::/64".parse().unwrap();
         for (address, prefix, takes) in [
             ("fd12:3456:789a::", 64, true),

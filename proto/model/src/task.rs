@@ -1,4 +1,4 @@
-//! One attempt to run a slot, and what is known of it.
+//! A task, which is one attempt to run a slot, and its status.
 
 use std::{collections::BTreeMap, fmt, net::Ipv4Addr};
 
@@ -10,31 +10,31 @@ use crate::{
     time::Timestamp,
 };
 
-/// Bound to a node once, never restarted, only replaced; the replacement keeps the slot.
+/// A task is assigned to a node once. It is never restarted, only replaced, and the replacement keeps the slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
     pub id: TaskId,
     pub service: ServiceId,
     pub slot: Slot,
-    /// Which of the service's task specs it runs.
+    /// The version of the service's task spec that it runs.
     pub spec_version: Version,
     pub node: Option<NodeId>,
     pub desired: Desired,
     pub status: TaskStatus,
     pub created: Timestamp,
-    /// Not to be placed before this moment: the backoff after a failure.
+    /// The task is not placed before this time: the backoff after a failure.
     pub not_before: Option<Timestamp>,
     /// Restarts of the slot since its last healthy window.
     pub attempt: u32,
-    /// The task of the same slot that this one follows.
+    /// The previous task of the same slot.
     pub replaces: Option<TaskId>,
-    /// People want its processes to stand still.
+    /// A user has requested that its processes be paused.
     #[serde(default)]
     pub paused: bool,
     /// The task of another service, on the same node, whose namespaces it shares.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shares_with: Option<TaskId>,
-    /// On each of its networks, from when it is bound until it has ended.
+    /// Its IP address on each of its networks, from its assignment until it terminates.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub addresses: BTreeMap<NetworkName, Ipv4Addr>,
 }
@@ -49,57 +49,57 @@ pub enum Desired {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StopReason {
     ScaledDown,
-    /// A newer spec takes its place.
+    /// It is replaced by a task with a newer spec.
     Updated,
     /// Its service or stack was removed.
     Removed,
-    /// Its node is drained, down or gone and another took the slot.
+    /// Its node is drained, down or removed, and the slot moved to another node.
     Moved,
-    /// Somebody wanted it restarted.
+    /// A user requested a restart.
     Restarted,
-    /// The container whose namespaces it shares has ended, or is to end.
+    /// The container whose namespaces it shares has stopped, or is about to.
     Severed,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskStatus {
     pub state: TaskState,
-    /// When `state` began, by the clock of whoever reported it.
+    /// When `state` began, by the clock of the daemon that reported it.
     pub since: Timestamp,
-    /// Why the task is not running; `None` only while it runs or makes plain progress.
+    /// Why the task is not running. `None` only while it runs or is progressing normally.
     pub cause: Option<Cause>,
     pub health: Health,
-    /// The container's first process, in the host's pid namespace.
+    /// The container's main process, in the host's PID namespace.
     pub pid: Option<u32>,
     pub address: Option<Ipv4Addr>,
     pub started: Option<Timestamp>,
     pub finished: Option<Timestamp>,
-    /// Its processes stand still.
+    /// Its processes are paused.
     #[serde(default)]
     pub paused: bool,
 }
 
-/// Only moves forward.
+/// A task's state only moves forward, in the order of these variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum TaskState {
     New,
-    /// Waits for a node or for a moment; its cause says which.
+    /// Waiting for a node or for a point in time. The cause says which.
     Pending,
-    /// Bound to a node, whose agent has not taken it up yet.
+    /// Assigned to a node whose agent has not started on it yet.
     Assigned,
     /// The agent fetches the image.
     Preparing,
     Starting,
     Running,
-    /// Ended by itself with exit code 0.
+    /// Exited on its own with code 0.
     Complete,
-    /// Ended by itself otherwise, or became unhealthy and was stopped.
+    /// Exited on its own in any other way, or became unhealthy and was stopped.
     Failed,
-    /// Could not be made: the image, the spec or the host forbids it.
+    /// The container could not be created because of the image, the spec or the host.
     Rejected,
-    /// Ended because it was told to.
+    /// Stopped on request.
     Shutdown,
-    /// Its node is lost; whether it still runs is not known.
+    /// Its node is lost, so it is unknown whether it still runs.
     Orphaned,
 }
 
@@ -114,7 +114,7 @@ pub enum Health {
     Unhealthy,
 }
 
-/// What an agent tells of one of its tasks.
+/// An agent's report about one of its tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskReport {
     pub task: TaskId,
@@ -133,7 +133,7 @@ impl Task {
         format!("{}.{}", self.service.name, self.slot)
     }
 
-    /// Serves: running, and not known to be unwell.
+    /// Whether the task is running and is healthy or has no healthcheck.
     pub fn is_up(&self) -> bool {
         self.status.is_up()
     }

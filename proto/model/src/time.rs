@@ -1,4 +1,4 @@
-//! A moment as data. Nothing here reads a clock: the moment is taken where effects live and handed in.
+//! A point in time as plain data. This module reads no clock: callers that do I/O pass the time in.
 
 use std::{fmt, time::Duration};
 
@@ -14,7 +14,7 @@ impl Timestamp {
         Self(self.0.saturating_add(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)))
     }
 
-    /// How long after `earlier`; zero when `earlier` lies ahead, as it may between two machines' clocks.
+    /// Time since `earlier`. Zero if `earlier` is later, which can happen with the clocks of two machines.
     pub fn since(self, earlier: Timestamp) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }

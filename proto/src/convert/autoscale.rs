@@ -1,4 +1,4 @@
-//! Numbers of replicas that follow the load.
+//! Wire conversions for autoscaling.
 
 use std::time::Duration;
 

@@ -9,7 +9,7 @@ use roster_model::{
 use super::{ConvertError, address, enumeration, list, name, networks::subnet, optional, order, port, volumes};
 use crate::wire;
 
-/// A cause holds at most the one before it; deeper nesting can only be a malformed message.
+/// A cause nests at most its predecessor's cause, so deeper nesting means a malformed message.
 const MAX_NESTING: usize = 4;
 
 impl From<Cause> for wire::Cause {

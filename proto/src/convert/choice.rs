@@ -1,4 +1,4 @@
-//! Why replicas are where they are.
+//! Wire conversions for placement explanations.
 
 use roster_model::{
     choice::{Choice, ChoiceReason, Measure},

@@ -75,7 +75,7 @@ impl TryFrom<Told> for What {
     }
 }
 
-/// Without the node.
+/// The `node` field is left empty.
 impl From<Slowness> for wire::SlowFault {
     fn from(Slowness { delay, loss, rate }: Slowness) -> Self {
         Self { node: String::new(), delay: micros(delay), loss, rate: rate.unwrap_or(0) }
@@ -100,7 +100,7 @@ impl TryFrom<wire::SlowFault> for Slowness {
     }
 }
 
-/// Of a container: one of both.
+/// Validates a container fault: either a CPU limit or a freeze, not both.
 pub fn squeeze(nano_cpus: u64, freeze: bool) -> Result<Squeeze, ConvertError> {
     match (nano_cpus, freeze) {
         (0, true) => Ok(Squeeze::Frozen),

@@ -1,4 +1,4 @@
-//! Secrets and configs. The messages that carry what is in them do not show it.
+//! Wire conversions for secrets and configs. The `Debug` output of messages that carry their content is redacted.
 
 use std::{collections::BTreeMap, fmt, path::PathBuf};
 
@@ -13,7 +13,7 @@ use crate::wire;
 
 twin_enum!(wire::FileKind, FileKind, "kind", { Config <=> Config, Secret <=> Secret });
 
-/// What is in a message beside its content.
+/// Implements `Debug` with only the listed fields, so that the content is not shown.
 macro_rules! hide_content {
     ($($message:ident: $($field:ident),* ;)+) => {
         $(impl fmt::Debug for wire::$message {
@@ -42,7 +42,7 @@ fn id(kind: i32, file: &str) -> Result<FileId, ConvertError> {
     Ok(FileId { kind: self::kind(kind)?, name: name("name", file)? })
 }
 
-/// What is sealed already is the controllers' own, and stays there.
+/// Content that is already sealed (encrypted) never leaves the controllers.
 pub(super) fn to_wire(files: BTreeMap<FileId, FileSource>) -> Vec<wire::StackFile> {
     let file = |(FileId { kind, name }, source)| wire::StackFile {
         kind: wire::FileKind::from(kind).into(),
@@ -140,7 +140,7 @@ impl TryFrom<wire::FileView> for FileView {
     }
 }
 
-/// Of a call about one file that is made by hand.
+/// Parses a request to create one secret or config manually.
 pub fn created(request: wire::CreateFileRequest) -> Result<(FileId, Content, bool), ConvertError> {
     Ok((id(request.kind, &request.name)?, Content(request.content), request.replace))
 }
@@ -174,7 +174,7 @@ mod tests {
             format!("{:?}", Content(Bytes::from_static(b"geheim"))),
             format!("{:?}", wire::FilesKeyResponse { key: Some(Bytes::from_static(b"geheim")) }),
         ] {
-            // As text, and as a list of numbers.
+            // The content must appear neither as text nor as a list of bytes.
             assert!(!shown.contains("geheim") && !shown.contains("103, 101"), "{shown}");
         }
     }

@@ -1,4 +1,4 @@
-//! Failures and how long their steps took.
+//! Wire conversions for incidents and the durations of their steps.
 
 use roster_model::{
     incident::{Incident, Steps, Successor},

@@ -1,4 +1,4 @@
-//! Kernel settings and control groups.
+//! Wire conversions for kernel and cgroup settings.
 
 use std::{collections::BTreeMap, path::PathBuf};
 

@@ -47,7 +47,7 @@ fn any_address(field: &str, value: &str) -> Result<IpAddr, ConvertError> {
     value.parse().map_err(|_| ConvertError::new(field, format!("{value:?} is not an IP address")))
 }
 
-/// By the keys of a map of texts.
+/// Parses a map from names to IPv4 addresses.
 pub(super) fn addresses<K>(field: &str, values: BTreeMap<String, String>) -> Result<BTreeMap<K, Ipv4Addr>, ConvertError>
 where
     K: FromStr<Err = InvalidId> + Ord,

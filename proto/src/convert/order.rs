@@ -1,4 +1,4 @@
-//! Which services wait for which others.
+//! Wire conversions for `depends_on`.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +51,7 @@ impl From<Unmet> for wire::cause::Unmet {
     }
 }
 
-/// Of a cause that may hold others down to `depth`.
+/// Converts unmet dependencies, whose causes may nest at most `depth` levels deep.
 pub(super) fn unmet(list: Vec<wire::cause::Unmet>, depth: usize) -> Result<Vec<Unmet>, ConvertError> {
     use wire::cause::unmet::Never as Wire;
     let unmet = |unmet: wire::cause::Unmet| {

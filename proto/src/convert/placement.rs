@@ -1,4 +1,4 @@
-//! Which nodes a service wants: on the wire in the words of a spec file.
+//! Wire conversions for placement rules, which are sent in Compose file syntax.
 
 use std::str::FromStr;
 

@@ -1,4 +1,4 @@
-//! What nodes are told of each other.
+//! Wire conversions for the state that nodes receive about each other.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! What people are told: services, plans, events, images, log lines.
+//! Wire conversions for reports to users: services, plans, events, images and log lines.
 
 use roster_model::{
     id::Version,

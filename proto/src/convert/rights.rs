@@ -1,4 +1,4 @@
-//! What a container may do.
+//! Wire conversions for container privileges.
 
 use roster_model::{
     id::ServiceName,

@@ -1,4 +1,4 @@
-//! Jobs on a schedule.
+//! Wire conversions for scheduled jobs.
 
 use std::time::Duration;
 

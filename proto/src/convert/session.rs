@@ -1,4 +1,4 @@
-//! What travels between a node and the controller.
+//! Wire conversions for the assignments that the controller sends to a node.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Every domain value survives the wire; what is malformed is named.
+//! Every domain value survives a round trip over the wire, and errors name the malformed field.
 
 mod samples;
 
@@ -23,7 +23,7 @@ use self::samples::{causes, file_system, full_spec, full_stack, node, service, v
 use super::ConvertError;
 use crate::wire;
 
-/// To bytes and back, as a peer would see it.
+/// Encodes and decodes a value, as a peer would receive it.
 fn over_the_wire<D, W>(value: D) -> Result<D, ConvertError>
 where
     W: Message + Default + From<D>,
@@ -33,14 +33,14 @@ where
     D::try_from(W::decode(bytes.as_slice()).unwrap())
 }
 
-/// The controllers' log and snapshots hold them as MessagePack: what cannot be read back ends every controller.
+/// The Raft log and snapshots store causes as MessagePack. One that cannot be decoded would stop every controller.
 #[test]
 fn causes_survive_in_the_log() {
     for cause in causes() {
         let bytes = rmp_serde::to_vec_named(&cause).unwrap();
         assert_eq!(rmp_serde::from_slice::<Cause>(&bytes).map_err(|error| error.to_string()), Ok(cause));
     }
-    // As it was written before addresses were text.
+    // The format from before addresses were serialized as text.
     #[derive(serde::Serialize)]
     struct Former {
         kind: &'static str,
@@ -61,7 +61,7 @@ fn a_full_spec_survives() {
 }
 
 #[test]
-fn every_filter_of_system_calls_and_unlimited_swap_survive() {
+fn every_seccomp_setting_and_unlimited_swap_survive() {
     for seccomp in [Seccomp::Default, Seccomp::Unconfined, Seccomp::Profile(String::new())] {
         let mut spec = TaskSpec::of_image("a");
         spec.rights.seccomp = seccomp;
@@ -124,7 +124,7 @@ fn every_task_state_survives() {
     }
 }
 
-/// One that goes, one that comes and one that changes with each generation, and one that stays.
+/// With each generation, one network is removed, one is added, one changes and one stays the same.
 fn networks(generation: u64) -> BTreeMap<NetworkName, Arc<NetworkView>> {
     let address = |last| Some(Ipv4Addr::new(10, 1, 0, last));
     let endpoint = |last| Endpoint { address: address(last), aliases: ["a".into()].into(), affinity: last % 2 == 0 };

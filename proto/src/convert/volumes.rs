@@ -1,4 +1,4 @@
-//! Volumes, and where their data is.
+//! Wire conversions for volumes and the location of their data.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,7 @@ impl From<wire::VolumeSpec> for VolumeSpec {
     }
 }
 
-/// By the volumes' names.
+/// Converts a map that is keyed by volume name.
 pub(super) fn to_wire<D, W: From<D>>(volumes: BTreeMap<VolumeName, D>) -> BTreeMap<String, W> {
     volumes.into_iter().map(|(name, volume)| (name.into(), volume.into())).collect()
 }

@@ -1,5 +1,5 @@
-//! Tar archives out of arbitrary bytes: as they come, or with headers whose checksums are right, or put together from
-//! entries; then compressed, or not.
+//! Builds tar archives from fuzzer input: raw bytes, bytes with corrected header checksums, or structured entries. The
+//! result is optionally compressed.
 
 use std::io::Write;
 
@@ -8,7 +8,7 @@ use libfuzzer_sys::arbitrary::{self, Arbitrary};
 const BLOCK: usize = 512;
 const CHECKSUM: std::ops::Range<usize> = 148..156;
 const MAGIC: std::ops::Range<usize> = 257..262;
-/// Names that say something to who unpacks; few, so that entries meet.
+/// Path components that are special to an unpacker. The list is short so that entries collide.
 const PARTS: [&str; 12] = ["a", "b", "c", "d", "..", ".", "", ".wh.a", ".wh..wh..opq", ".wh.", ".wh..wh.x", "working"];
 
 #[derive(Arbitrary, Debug)]
@@ -29,7 +29,7 @@ enum Packed {
     Plain,
     Gzip,
     Zstd,
-    /// One after the other.
+    /// Two concatenated gzip streams.
     TwoGzips(u16),
 }
 
@@ -41,12 +41,12 @@ struct Entry {
     mode: u16,
     owner: u32,
     content: Vec<u8>,
-    /// Other than the content's.
+    /// A size that differs from the content's.
     size: Option<u16>,
     device: (u8, u8),
     mtime: i64,
     extended: Vec<(Key, Vec<u8>)>,
-    /// What the header has elsewhere.
+    /// Overwrites one byte of the header: offset and value.
     patch: Option<(u16, u8)>,
 }
 
@@ -97,7 +97,7 @@ impl Archive {
                 if *has_end {
                     all.extend([0; 2 * BLOCK]);
                 }
-                // Mostly nothing.
+                // Usually zero.
                 let cut = usize::from(*cut).saturating_sub(60_000);
                 all.truncate(all.len().saturating_sub(cut));
                 all
@@ -202,7 +202,7 @@ impl Key {
     }
 }
 
-/// Every block that looks like a header gets the checksum of one.
+/// Gives every block that looks like a header a valid checksum.
 fn sealed(mut bytes: Vec<u8>) -> Vec<u8> {
     for block in bytes.chunks_exact_mut(BLOCK).filter(|block| block[MAGIC] == *b"ustar") {
         block[CHECKSUM].fill(b' ');

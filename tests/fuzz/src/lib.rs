@@ -1,4 +1,4 @@
-//! What several targets need: a place of their own, and archives that are worth reading.
+//! Helpers shared by the fuzz targets: a private file system, and a generator of plausible archives.
 
 pub mod archive;
 mod place;

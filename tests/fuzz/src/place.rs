@@ -1,4 +1,4 @@
-//! A small file system in memory that only this process sees.
+//! A small tmpfs that only this process sees.
 
 use std::{
     fs,
@@ -11,13 +11,13 @@ use nix::{
     sched::{CloneFlags, unshare},
 };
 
-/// What is to stay as it is, beside the directory that is written to.
+/// A file next to the working directory that must not change.
 const CANARY: &str = "canary";
 const WORKING: &str = "working";
-/// An archive that unpacks to more than it should fills this, not the machine.
+/// An archive that unpacks to more than it should fills this tmpfs, not the machine.
 const SIZE: &str = "size=64m,nr_inodes=20k";
 
-/// Mounted on `/mnt` of a mount namespace of the process's own.
+/// Mounted on `/mnt` in a private mount namespace.
 #[derive(Debug)]
 pub struct Place;
 
@@ -35,7 +35,7 @@ impl Place {
         Path::new("/mnt").join(name)
     }
 
-    /// An empty directory, the same each time.
+    /// Returns an empty directory, at the same path each time.
     pub fn empty(&self) -> PathBuf {
         let working = Self::path(WORKING);
         if working.exists() {
@@ -45,7 +45,8 @@ impl Place {
         working
     }
 
-    /// Nothing was made or changed outside of the working directory, and nothing in it that opens a device.
+    /// Asserts that nothing outside the working directory was created or changed, and that it contains no usable
+    /// device.
     pub fn check(&self) {
         let mut names: Vec<_> =
             fs::read_dir("/mnt").expect("listed").map(|entry| entry.expect("entry").file_name()).collect();
@@ -69,7 +70,7 @@ fn check_devices(dir: &Path) {
         let path = entry.expect("entry").path();
         let metadata = fs::symlink_metadata(&path).expect("looked at");
         let kind = metadata.file_type();
-        // A whiteout is the character device 0/0, which nobody can open.
+        // A whiteout is the character device 0/0, which cannot be opened.
         let is_device = kind.is_block_device() || kind.is_char_device() && metadata.rdev() != 0;
         assert!(!is_device && !kind.is_socket(), "{} is a device", path.display());
         if kind.is_dir() {

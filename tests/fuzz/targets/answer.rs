@@ -1,4 +1,4 @@
-//! HTTP answers as a load generator reads them: the same, in whatever pieces they arrive.
+//! The load generator's HTTP response parser gives the same result however the input is split.
 
 #![no_main]
 

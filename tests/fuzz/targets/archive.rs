@@ -1,4 +1,4 @@
-//! An archive of images is loaded: of `docker save`, or with an OCI layout. Loaded is what the store then has.
+//! Loads an image archive in `docker save` or OCI layout format. The store must then hold exactly the loaded images.
 
 #![no_main]
 
@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 use tokio::runtime::{Builder, Runtime};
 
 static PLACE: LazyLock<Place> = LazyLock::new(Place::new);
-/// Loading blocks on threads of it.
+/// Loading runs on this runtime's blocking threads.
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Builder::new_current_thread().build().expect("a runtime"));
 
 #[derive(Arbitrary, Debug)]
@@ -24,14 +24,14 @@ enum Input {
     Images(Images),
 }
 
-/// Documents that refer to each other by their digests, which no mutation would hit.
+/// Documents that refer to each other by digest, which random mutation would never produce.
 #[derive(Arbitrary, Debug)]
 struct Images {
     layers: Vec<Archive>,
-    /// Beside the layers that it lists.
+    /// The image configuration, apart from its list of layers.
     config: String,
-    /// Places of `{0}`, `{1}`, … get the digests of blobs by their number: the layers, then the configuration, then the
-    /// manifests so far; `{s0}` their sizes.
+    /// The placeholders `{0}`, `{1}`, … are replaced by the digests of the blobs with these numbers: the layers, then
+    /// the configuration, then the manifests so far. `{s0}`, `{s1}`, … are replaced by their sizes.
     documents: Vec<(Document, String)>,
 }
 
@@ -41,7 +41,7 @@ enum Document {
     Index,
     Layout,
     DockerManifest,
-    /// The usual ones.
+    /// Well-formed default documents.
     PlainManifest,
     PlainIndex,
     PlainLayout,

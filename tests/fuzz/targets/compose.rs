@@ -1,5 +1,5 @@
-//! A Compose file, whose documents are merged like several files: refused with what is wrong, or read; and what `rctl
-//! config` and `rctl inspect --compose` would print of it reads back as the same stack.
+//! A Compose file, whose YAML documents are merged like several files, is either rejected with a message or loaded.
+//! What `rctl config` and `rctl inspect --compose` would print for it must load as the same stack.
 
 #![no_main]
 
@@ -23,7 +23,7 @@ fuzz_target!(|text: &[u8]| {
         Err(problems) => return assert!(!problems.to_string().is_empty()),
     };
     let mut documents = vec![resolved.document];
-    // Of volumes, `inspect` prints what the cluster says.
+    // For volumes, `inspect` prints the cluster's state, which is not available here.
     if resolved.stack.volumes.is_empty() {
         let services = resolved.stack.services.iter().map(|(name, spec)| (name.as_str(), spec));
         documents.push(spec::file(resolved.stack.name.as_str(), services, &[], &resolved.stack.networks));

@@ -1,4 +1,4 @@
-//! A config.json, through all of the runtime that judges it without making anything.
+//! Runs a config.json through all of the runtime's validation that has no side effects.
 
 #![no_main]
 
@@ -20,7 +20,7 @@ fuzz_target!(|text: &[u8]| {
             assert!(!error.to_string().is_empty());
         }
     }
-    // As it is kept beside the container, and read by every later command.
+    // The runtime stores the configuration with the container, and every later command reads it back.
     let kept = serde_json::to_vec(&spec).expect("written");
     let again = config::parse(&kept).expect("read again");
     assert_eq!(serde_json::to_value(&again).expect("written"), serde_json::to_value(&spec).expect("written"));

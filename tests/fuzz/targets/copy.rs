@@ -1,4 +1,4 @@
-//! An archive that `rctl cp` brings is unpacked, where something lies in the way already.
+//! Unpacks an archive from `rctl cp` into a directory that already has conflicting entries.
 
 #![no_main]
 
@@ -16,11 +16,11 @@ static PLACE: LazyLock<Place> = LazyLock::new(Place::new);
 #[derive(Arbitrary, Debug)]
 struct Copying {
     archive: Archive,
-    /// Symbolic links are followed within the root, or not at all.
+    /// Whether symlinks are not followed at all, instead of being resolved within the root.
     strict: bool,
     within: bool,
     contents: bool,
-    /// Of the target.
+    /// Selects the target path.
     path: u8,
 }
 

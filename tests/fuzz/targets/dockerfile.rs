@@ -1,4 +1,5 @@
-//! A Dockerfile, and behind its first zero byte a `.dockerignore`: refused with a line that there is, or turned into steps.
+//! A Dockerfile, with a `.dockerignore` after the first NUL, is either rejected with a valid line number or turned into
+//! steps.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! A layer of an image is unpacked. Whatever it is, nothing outside its directory changes, and no device comes of it.
+//! Unpacks an image layer. Whatever it contains, nothing outside its directory changes and no device is created.
 
 #![no_main]
 

@@ -1,4 +1,5 @@
-//! An agent's memory of before, torn and damaged: what is believed of it once is believed the next time too.
+//! An agent's ledger with torn and corrupt files: what is recovered from it once is recovered the same way the next
+//! time.
 
 #![no_main]
 
@@ -23,7 +24,7 @@ struct Files {
 #[derive(Arbitrary, Debug)]
 enum File {
     Raw(Vec<u8>),
-    /// With the checksum that it is believed by.
+    /// With a valid checksum.
     Sealed(String),
 }
 

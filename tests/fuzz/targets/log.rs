@@ -1,5 +1,5 @@
-//! A container's log: what it writes comes back, whatever that is and in whatever pieces; and files that are torn or
-//! were written by nobody are read to their end, with the same answer however it is asked for.
+//! A container's log returns whatever was written, however it was split. Torn or arbitrary log files are read to the
+//! end, with consistent results for all queries.
 
 #![no_main]
 
@@ -44,7 +44,7 @@ fn read(directory: &Path, query: LogQuery) -> Vec<LogLine> {
     joined(lines.expect("read").concat())
 }
 
-/// A line that is too long comes in parts, between which the other stream's lines may be.
+/// Joins the parts of long lines, between which lines of the other stream may appear.
 fn joined(lines: Vec<LogLine>) -> Vec<LogLine> {
     let mut whole: Vec<LogLine> = Vec::new();
     let mut begun: [Vec<u8>; 2] = Default::default();
@@ -84,7 +84,7 @@ fn written(directory: &Path, pieces: &[(bool, &[u8], u8)], long: Option<(u8, u16
                 said.push(b'\n');
             }
         }
-        // The last line may have had no end.
+        // The last line may have had no newline.
         let expected = &expected[stream as usize];
         let same = said == *expected || said.strip_suffix(b"\n") == Some(&expected[..]);
         assert!(same, "{stream:?}: {} came back as {}", expected.escape_ascii(), said.escape_ascii());
@@ -100,13 +100,13 @@ fn found(directory: &Path, since: Option<u64>, until: Option<u64>, tail: u64) {
     let (since, until) = (since.map(Timestamp), until.map(Timestamp));
     let some = read(directory, LogQuery { since, until, ..LogQuery::default() });
     let wanted = |line: &&LogLine| since.is_none_or(|since| line.nanos >= since.0.saturating_mul(1000));
-    // Up to the first that is later: what follows it is later too, in a log that was written by somebody.
+    // Stop at the first line after `until`: in a real log, all following lines are later too.
     let early =
         |line: &&LogLine| until.is_none_or(|until| line.nanos <= until.0.saturating_mul(1000).saturating_add(999));
     let expected: Vec<LogLine> = all.iter().take_while(early).filter(wanted).cloned().collect();
     assert_eq!(some, expected);
     let last = read(directory, LogQuery { tail: Some(tail), ..LogQuery::default() });
     assert!(all.ends_with(&last), "the last {tail} are none of the last: {last:?} of {all:?}");
-    // By halves, which takes lines in order: no more than that it ends.
+    // This uses binary search, which assumes ordered lines, so only check that it terminates.
     read(directory, LogQuery { since, until, tail: Some(tail), follow: false });
 }

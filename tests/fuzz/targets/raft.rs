@@ -1,4 +1,4 @@
-//! Raft's messages, as another controller sends them: what is taken for one is one.
+//! Raft messages from another controller: whatever decodes successfully survives a round trip.
 
 #![no_main]
 
@@ -8,7 +8,8 @@ use roster_controller::raft::{Message, decode, encode};
 fuzz_target!(|bytes: &[u8]| {
     if let Ok(message) = decode::<Message>(bytes) {
         let again = decode::<Message>(&encode(&message)).expect("it was read before");
-        // By their words: two messages differ for protobuf where one has forgotten unknown fields and the other had none.
+        // Compare the debug output: protobuf's equality distinguishes a message that dropped unknown fields from one
+        // that had none.
         assert_eq!(format!("{again:?}"), format!("{message:?}"));
     }
 });

@@ -1,4 +1,4 @@
-//! What is said between an agent, its shims and the first processes of containers, and the records they leave.
+//! The messages between an agent, its shims and the containers' init processes, and the records that they write.
 
 #![no_main]
 
@@ -45,7 +45,7 @@ fuzz_target!(|said: Said<'_>| {
     }
 });
 
-/// What is understood can be said, and means the same then.
+/// A message that can be parsed survives a round trip.
 fn same_again<T: serde::Serialize + serde::de::DeserializeOwned>(text: &[u8]) {
     let Ok(understood) = serde_json::from_slice::<T>(text) else { return };
     let said = serde_json::to_string(&understood).expect("written");
@@ -57,14 +57,14 @@ fn word(packet: &[u8], descriptor: bool) {
     let descriptor = descriptor.then(|| OwnedFd::from(File::open("/dev/null").expect("opened")));
     let Ok(Some(word)) = Word::parse(packet, descriptor) else { return };
     let (one, other) = Channel::pair().expect("a pair");
-    // What is longer than a packet may be is an error of saying it.
+    // A message that exceeds the packet size fails when it is sent.
     if one.say(&word).is_ok() {
         let heard = other.hear().expect("heard").expect("a word");
         assert_eq!(std::mem::discriminant(&heard), std::mem::discriminant(&word));
     }
 }
 
-/// A record that makes no sense is as good as none.
+/// A corrupt record is treated as missing.
 fn record(file: u8, text: &[u8]) {
     let directory = PLACE.empty();
     let bundle = BundleDir(directory.join("one"));
@@ -75,7 +75,7 @@ fn record(file: u8, text: &[u8]) {
     bundle.running().expect("read");
     bundle.ended().expect("read");
     bundle.foreign().expect("read");
-    // Nobody waits for what is not there, and what cannot be understood is told.
+    // A missing file must not block, and an invalid one must produce an error message.
     let _ = bundle.spec().map_err(|error| assert!(!error.to_string().is_empty()));
     let container = Store::new(directory).find("one").expect("there");
     let _ = container.record().map_err(|error| assert!(!error.to_string().is_empty()));

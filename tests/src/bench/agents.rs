@@ -1,7 +1,7 @@
-//! A thousand agents that carry everything out at once, against one real group of controllers.
+//! A thousand simulated agents that execute everything instantly, against one real group of controllers.
 //!
-//! They speak the agents' protocol on the leader's socket and report every task as running as soon as they are told of
-//! it. What is measured is the controllers' part: placing, sending, taking in the reports.
+//! They use the agent protocol on the leader's socket and report every task as running as soon as it is assigned. This
+//! measures the controllers' part: placement, dispatch and processing the reports.
 
 use std::{
     collections::BTreeMap,
@@ -42,37 +42,37 @@ use crate::{
 };
 
 const AGENTS: usize = 1_000;
-/// Many sessions share a connection, as they never do outside of a benchmark: this machine has two cores.
+/// Many sessions share a connection, which real agents never do, because the test machine has two cores.
 const CONNECTIONS: usize = 20;
-/// Of two services, each as large as may be.
+/// Two services, each of the maximum size.
 const TASKS: usize = 20_000;
 const PATIENCE: Duration = Duration::from_secs(120);
 const LOOK_EVERY: Duration = Duration::from_millis(5);
-/// The agents stand still while rctl is waited for.
+/// The agents are blocked while the benchmark waits for rctl.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 const QUEUE: usize = 64;
 
-/// What came out.
+/// The benchmark's results.
 #[derive(Debug)]
 pub struct Figures {
     /// Seconds from the apply to the last report's acknowledgement.
     pub placed: f64,
-    /// Seconds from an agent's silence to the last of its tasks running elsewhere.
+    /// Seconds from an agent's failure until the last of its tasks runs elsewhere.
     pub replaced: f64,
-    /// Milliseconds: no plan that was made meanwhile took longer.
+    /// Upper bound on the duration of any plan in that time, in milliseconds.
     pub longest_plan: f64,
-    /// Of the leader, MiB.
+    /// The leader's resident memory, in MiB.
     pub memory: f64,
 }
 
-/// How many tasks run, by what the controllers have acknowledged.
+/// Number of running tasks, according to the controllers' acknowledgements.
 pub(super) type Running = Arc<AtomicUsize>;
 
 pub(super) struct Agent {
     node: String,
     set: AssignmentSet,
     reported: BTreeMap<TaskId, TaskState>,
-    /// What each batch that is under way adds.
+    /// Number of started tasks in each unacknowledged batch.
     pending: BTreeMap<u64, usize>,
     next_batch: u64,
     mine: usize,
@@ -81,7 +81,7 @@ pub(super) struct Agent {
 }
 
 impl Drop for Agent {
-    /// One that dies takes its tasks along.
+    /// The tasks of a dead agent no longer count as running.
     fn drop(&mut self) {
         self.running.fetch_sub(self.mine, Ordering::Relaxed);
     }
@@ -207,7 +207,7 @@ fn hello(node: &str, description: NodeDescription) -> wire::Hello {
     }
 }
 
-/// In a lab whose controllers run and have no agents.
+/// Expects a lab with running controllers and no agents.
 pub fn measure(trial: &Trial) -> Result<Figures, String> {
     let text = |error: crate::lab::Error| error.to_string();
     let leader = trial.lab.host(&trial.leader()).map_err(text)?.clone();
@@ -254,7 +254,7 @@ pub fn measure(trial: &Trial) -> Result<Figures, String> {
     })
 }
 
-/// The agents go on working while it is waited for; one that fails ends the benchmark.
+/// Polls `done` while the agents keep working. An agent that fails aborts the benchmark.
 async fn until(
     what: &str,
     every: Duration,
@@ -267,7 +267,7 @@ async fn until(
             return Err(format!("waited {PATIENCE:?} for {what}"));
         }
         while let Some(ended) = agents.try_join_next() {
-            // A join that fails is of the one that was told to die.
+            // A join error comes from the agent that was aborted on purpose.
             if let Ok(Err(error)) = ended {
                 return Err(error);
             }
@@ -277,7 +277,7 @@ async fn until(
     Ok(())
 }
 
-/// Upper bounds of the histogram's buckets, with how many plans took at most so long.
+/// The plan duration histogram: each bucket's upper bound, with its cumulative count.
 fn plans(netns: &Netns) -> Result<Vec<(f64, u64)>, String> {
     let text = netns.get("http://127.0.0.1:9640/metrics")?;
     let buckets = text.lines().filter_map(|line| {
@@ -289,7 +289,7 @@ fn plans(netns: &Netns) -> Result<Vec<(f64, u64)>, String> {
     if found.is_empty() { Err("the controller's metrics have no plan_seconds".to_owned()) } else { Ok(found) }
 }
 
-/// The bound of the highest bucket into which a plan fell between two looks.
+/// The upper bound of the highest bucket that got a plan between two samples.
 fn longest_since(before: &[(f64, u64)], after: &[(f64, u64)]) -> f64 {
     // The counts are cumulative: the first bucket that has all of the new ones is the highest that got any.
     let new: Vec<u64> = before.iter().zip(after).map(|((_, before), (_, after))| after - before).collect();

@@ -1,5 +1,5 @@
-//! The floor beneath all runtimes: the system calls that the benchmark's bundle asks for, on cgroup v1, made by a process
-//! that is there already. No program is loaded for it, nothing is read, checked, written down or hidden.
+//! The lower bound for all runtimes: only the syscalls that the benchmark's bundle requires, on cgroup v1, made by an
+//! already running process. No runtime binary is loaded, and nothing is read, validated, recorded or masked.
 
 use std::{
     fs, io,
@@ -17,13 +17,13 @@ use roster_runtime::{
     sys::{self, CapabilitySets},
 };
 
-/// Per controller, as [`super::runtimes`] has them in config.json.
+/// Limits per cgroup controller, the same as in the config.json of [`super::runtimes`].
 const LIMITS: [(&str, &[(&str, &str)]); 3] = [
     ("pids", &[("pids.max", "100")]),
     ("memory", &[("memory.limit_in_bytes", "268435456")]),
     ("cpu", &[("cpu.cfs_period_us", "100000"), ("cpu.cfs_quota_us", "100000")]),
 ];
-/// Those that config-linux.md of the standard has in every container.
+/// The default devices of the OCI runtime spec (config-linux.md).
 const DEVICES: [(&str, u64, u64); 6] =
     [("null", 1, 3), ("zero", 1, 5), ("full", 1, 7), ("random", 1, 8), ("urandom", 1, 9), ("tty", 5, 0)];
 const LINKS: [(&str, &str); 5] = [
@@ -37,7 +37,7 @@ const LINKS: [(&str, &str); 5] = [
 #[derive(Debug)]
 pub struct Bare {
     pub root: PathBuf,
-    /// A set of them, bit N for capability number N.
+    /// A bit mask: bit N is capability number N.
     pub capabilities: u64,
     pub filter: Filter,
 }

@@ -1,4 +1,4 @@
-//! The benchmarks of whole clusters: each system in a lab of its own, one after the other, on the same disk.
+//! Benchmarks of whole clusters. Each system runs in its own lab, one after the other, on the same disk.
 
 use super::{
     agents,
@@ -14,12 +14,12 @@ use super::{
 };
 use crate::lab::trial::Trial;
 
-/// How often each thing is measured.
+/// Number of rounds for each measurement.
 #[derive(Clone, Copy, Debug)]
 pub struct Effort {
     pub kills: usize,
     pub cuts: usize,
-    /// Swarm takes long to come back.
+    /// Rounds for Swarm, which takes long to recover.
     pub peer: usize,
     pub with_peers: bool,
 }
@@ -29,7 +29,7 @@ impl Effort {
         Self { kills: 20, cuts: 5, peer: 5, with_peers }
     }
 
-    /// Fewer rounds, to see whether the benchmark works at all.
+    /// Limits the rounds, for a smoke test of the benchmark.
     pub fn at_most(self, rounds: usize) -> Self {
         let [kills, cuts, peer] = [self.kills, self.cuts, self.peer].map(|all| all.min(rounds));
         Self { kills, cuts, peer, ..self }
@@ -82,7 +82,7 @@ pub fn cut(effort: Effort) -> Result<Vec<Row>, String> {
     Ok(rows)
 }
 
-/// Writes by clients that do nothing else.
+/// Write throughput and latency, with clients that do nothing else.
 pub fn writes(effort: Effort) -> Result<Vec<Row>, String> {
     let measure = |measure: &dyn Fn(usize) -> Result<Load, String>| -> Result<Vec<Load>, String> {
         writes::CLIENTS.iter().map(|clients| measure(*clients)).collect()
@@ -124,10 +124,10 @@ pub fn agents() -> Result<Vec<Row>, String> {
     ])
 }
 
-/// The network between hosts, without encryption. All take turns.
+/// The overlay network, without encryption. The measurements of all paths are interleaved.
 pub fn overlay(effort: Effort) -> Result<Vec<Row>, String> {
     const TURNS: usize = 15;
-    // The ways, in their order.
+    // Indexes of the network paths.
     const VETH: usize = 0;
     const INSIDE: usize = 1;
     const BY_SERVICE: usize = 2;
@@ -185,7 +185,7 @@ pub fn overlay(effort: Effort) -> Result<Vec<Row>, String> {
     Ok(rows)
 }
 
-/// Whether anybody is turned away while all replicas are replaced.
+/// Counts the requests that fail while all replicas are replaced.
 pub fn rolling(effort: Effort, rarer: u32) -> Result<Vec<Row>, String> {
     let count = in_lab_of(3, 1, Trial::up, |trial| rolling::roster(trial, REPLICAS, effort.cuts, rarer))?;
     let row = |metric, value, unit, aim| Row::new("rolling", metric, (value, unit), None, aim);
@@ -203,14 +203,14 @@ pub fn rolling(effort: Effort, rarer: u32) -> Result<Vec<Row>, String> {
     Ok(rows)
 }
 
-/// A large image on five hosts, beside one. Each gets it by a link of its own.
+/// Distributes a large image to five hosts, compared with one. Each host has its own link.
 pub fn spread(effort: Effort) -> Result<Vec<Row>, String> {
     let [one, all] = in_lab_of(HOSTS + 1, 1, Trial::up, |trial| spread::measure(trial, effort.cuts))?;
     let metric = "500 MB to 5 hosts with 1 Gbit/s, running";
     Ok(vec![Row::in_turns("spread", metric, (&all, "s"), ("1 host", &one), Better::Less, 1.0 / 1.5)])
 }
 
-/// How soon a new container is found by name on every host.
+/// How soon a new container's name resolves on every host.
 pub fn names(effort: Effort) -> Result<Vec<Row>, String> {
     let mut took = in_lab_of(50, 1, Trial::up, |trial| overlay::found_by_name(trial, effort.kills))?;
     took.sort_by(f64::total_cmp);
@@ -218,7 +218,7 @@ pub fn names(effort: Effort) -> Result<Vec<Row>, String> {
     Ok(vec![Row::new("names", "running to found by name, 50 hosts, p99", (*p99, "s"), None, Aim::AtMost(0.3))])
 }
 
-/// What one host among 250 has to do when a service changes.
+/// The work of one host among 250 when a service changes.
 pub fn routes() -> Result<Vec<Row>, String> {
     let change = in_lab_of(1, 1, Trial::up, overlay::change)?;
     let row = |metric, value, unit, most| Row::new("routes", metric, (value, unit), None, Aim::AtMost(most));
@@ -228,7 +228,7 @@ pub fn routes() -> Result<Vec<Row>, String> {
     ])
 }
 
-/// How long the network between hosts takes to be right again, at worst.
+/// Worst-case time for the overlay network to recover.
 pub fn repair(effort: Effort) -> Result<Vec<Row>, String> {
     use Event::{InRouter, Joins, Leaves, LongCut, NewAddress, OnHost, Random};
     // The events of a series follow each other in every round.
@@ -263,7 +263,7 @@ pub fn repair(effort: Effort) -> Result<Vec<Row>, String> {
     })
 }
 
-/// In this process: how one plan grows with the cluster.
+/// How the planning time grows with the cluster, measured in this process.
 pub fn plan() -> Result<Vec<Row>, String> {
     const NAMES: [&str; 6] = [
         "a node lost of 10, 200 tasks",

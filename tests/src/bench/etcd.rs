@@ -1,4 +1,4 @@
-//! The other peer: Debian's etcd, one member on each host of a lab.
+//! The second system for comparison: Debian's etcd, with one member on each host of a lab.
 
 use std::process::{Child, Command, Stdio};
 
@@ -55,7 +55,8 @@ impl<'a> Etcd<'a> {
         self.trial.lab.hosts.iter().map(|host| format!("{}:{CLIENTS}", host.address)).collect()
     }
 
-    /// A member without a leader keeps a write waiting for seconds; a client that is in a hurry asks again sooner.
+    /// Uses short timeouts, because a member without a leader blocks a write for seconds and an impatient client
+    /// retries sooner.
     fn etcdctl(&self, endpoints: &[String], arguments: &[&str]) -> Result<String, String> {
         let operator = self.trial.lab.operator().map_err(|error| error.to_string())?;
         let endpoints = format!("--endpoints={}", endpoints.join(","));
@@ -66,7 +67,7 @@ impl<'a> Etcd<'a> {
             .args(arguments))
     }
 
-    /// By any member but this one.
+    /// Writes through any member except `not_by`.
     pub fn put(&self, not_by: Option<usize>, value: &str) -> bool {
         let mut endpoints = self.endpoints();
         if let Some(number) = not_by {
@@ -75,7 +76,7 @@ impl<'a> Etcd<'a> {
         self.etcdctl(&endpoints, &["put", "key", value]).is_ok()
     }
 
-    /// Which member leads.
+    /// Returns the index of the leader.
     pub fn leader(&self) -> Result<usize, String> {
         let found = wait_for(|| {
             let text = self.etcdctl(&self.endpoints(), &["endpoint", "status", "-w", "json"]).ok()?;

@@ -1,4 +1,4 @@
-//! How long a cluster takes no writes when its leader dies, and how long a lost host's tasks are missing.
+//! How long a cluster accepts no writes after its leader dies, and how long a lost host's tasks are missing.
 
 use std::{
     collections::BTreeSet,
@@ -16,10 +16,10 @@ use crate::{
     lab::{Daemon, trial::Trial},
 };
 
-/// Between two attempts of a client whose write was refused.
+/// Delay before a client retries a rejected write.
 const RETRY: Duration = Duration::from_millis(10);
 
-/// Seconds of each round.
+/// The duration of each round, in seconds.
 #[derive(Debug)]
 pub struct Rounds(pub Vec<f64>);
 
@@ -45,7 +45,7 @@ fn until_written(began: Instant, mut write: impl FnMut() -> bool) -> Result<f64,
     written.ok_or_else(|| "no write was acknowledged any more".to_owned())
 }
 
-/// By `rctl apply`, as a user makes a change.
+/// Writes with `rctl apply`, as a user would.
 pub fn roster(trial: &Trial, rounds: usize) -> Result<Rounds, String> {
     let text = |error: crate::lab::Error| error.to_string();
     let mut times = Vec::new();
@@ -74,7 +74,7 @@ fn all_reachable(trial: &Trial) -> bool {
     !controllers.is_empty() && controllers.iter().all(|controller| controller["reachable"] == true)
 }
 
-/// By `docker service update` on a manager that is left.
+/// Writes with `docker service update` on a remaining manager.
 pub fn swarm(swarms: &mut Swarms, rounds: usize) -> Result<Rounds, String> {
     swarms.create("770020", 1)?;
     let mut times = Vec::new();
@@ -91,7 +91,7 @@ pub fn swarm(swarms: &mut Swarms, rounds: usize) -> Result<Rounds, String> {
     Ok(Rounds(times))
 }
 
-/// By `etcdctl put` to the members that are left.
+/// Writes with `etcdctl put` to the remaining members.
 pub fn etcd(etcd: &mut Etcd, rounds: usize) -> Result<Rounds, String> {
     let mut times = Vec::new();
     for round in 0..rounds {
@@ -105,7 +105,7 @@ pub fn etcd(etcd: &mut Etcd, rounds: usize) -> Result<Rounds, String> {
     Ok(Rounds(times))
 }
 
-/// From the moment a host is cut off until as many processes as before run on the others. Those on the host run on.
+/// Time from cutting off a host until as many processes as before run on the others. Those on the host keep running.
 fn until_elsewhere(trial: &Trial, name: &str, marker: &str, replicas: usize) -> Result<f64, String> {
     let text = |error: crate::lab::Error| error.to_string();
     let host = trial.lab.host(name).map_err(text)?;
@@ -139,7 +139,7 @@ pub fn roster_cut(trial: &Trial, marker: &str, replicas: usize, rounds: usize) -
         trial.heal();
         wait_for(|| (trial.nodes("Ready").len() == hosts).then_some(())).ok_or("the host did not come back")?;
         wait_for_count(marker, replicas)?;
-        // What is there stays where it is; a fresh start spreads it again.
+        // Running tasks stay where they are, so restart the service to spread it again.
         run(&mut trial.rctl_command(&["scale", "s=0"]))?;
         wait_for_count(marker, 0)?;
         run(&mut trial.rctl_command(&["scale", &format!("s={replicas}")]))?;

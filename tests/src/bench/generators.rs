@@ -1,5 +1,5 @@
-//! Load generators: how many requests a second each makes of one processor that it shares with the server, and how
-//! exactly roster-load sends. They take turns, so that what else the machine does meets all alike.
+//! Load generators: the requests per second that each achieves on one CPU that it shares with the server, and how
+//! punctually roster-load sends. The runs are interleaved, so that background load affects all equally.
 
 use std::{path::Path, process::Command};
 
@@ -17,7 +17,7 @@ const PROCESSOR: usize = 0;
 const CONNECTIONS: &str = "50";
 const SECONDS: u32 = 3;
 const ROUNDS: usize = 7;
-/// Debian has the first; the second comes by `cargo install oha`.
+/// Debian packages the first. The second is installed with `cargo install oha`.
 const PEERS: [&str; 2] = ["wrk", "oha"];
 
 pub fn measure(with_peers: bool, rounds: Option<usize>) -> Result<Vec<Row>, String> {
@@ -51,7 +51,7 @@ pub fn measure(with_peers: bool, rounds: Option<usize>) -> Result<Vec<Row>, Stri
     if rows.is_empty() {
         rows.push(Row::new("load", metric, (median(rates).unwrap_or(f64::NAN), "/s"), None, Aim::Stated));
     }
-    // Whatever else takes the processor away makes it longer: the quietest round tells of the generator.
+    // Other load on the CPU only adds delay, so the best round reflects the generator itself.
     let late = late.into_iter().fold(f64::NAN, f64::min);
     rows.push(Row::new("load", "sent late at half of that rate, p99", (late, "ms"), None, Aim::AtMost(0.2)));
     Ok(rows)
@@ -63,7 +63,7 @@ fn on_one_processor(program: &Path) -> Command {
     command
 }
 
-/// How many requests were answered, and what the generator says of itself.
+/// Returns the number of responses and the generator's final report.
 fn load(program: &Path, url: &str, rate: &str) -> Result<(u64, End), String> {
     let span = format!("{SECONDS}s");
     let mut command = on_one_processor(program);

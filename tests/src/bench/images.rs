@@ -1,5 +1,5 @@
-//! Building an application of three stages, and unpacking a large layer, beside dockerd and its containerd. They take
-//! turns, so that what else the machine does meets all alike.
+//! Builds a three-stage application and unpacks a large layer, compared with dockerd and its containerd. The runs are
+//! interleaved, so that background load affects all equally.
 
 use std::{
     fs::{self, File},
@@ -44,23 +44,23 @@ CMD [\"/app/app\"]
 ";
 const PACKAGES: usize = 2000;
 const SOURCES: usize = 200;
-/// Bytes of each of those files.
+/// Size of each of those files, in bytes.
 const FILE: usize = 10_000;
-/// Bytes of the large layer, packed.
+/// Compressed size of the large layer, in bytes.
 const LAYER: u64 = 300_000_000;
 
 fn failed(what: &str) -> impl Fn(io::Error) -> String + '_ {
     move |error| format!("{what}: {error}")
 }
 
-/// Seconds.
+/// Runs the command and returns its duration in seconds.
 fn timed(command: &mut Command) -> Result<f64, String> {
     let began = Instant::now();
     run(command)?;
     Ok(began.elapsed().as_secs_f64())
 }
 
-/// With BuildKit, which is in dockerd; Debian's own client needs no more programs for that.
+/// Uses the BuildKit in dockerd, for which Debian's client needs no plugin.
 fn docker_build(docker: &Dockerd, folder: &Path) -> Command {
     let mut command = docker.command("/usr/bin/docker");
     command.env("DOCKER_BUILDKIT", "1").args(["build", "-q", "--network=none", "-t", "app"]).arg(folder);
@@ -87,7 +87,7 @@ fn application() -> Result<TempDir, String> {
     made().map_err(failed("cannot write an application"))
 }
 
-/// Other sources and packages each time, so that nothing that was kept helps.
+/// Writes different sources and packages in each round, so that no cache helps.
 fn renew(folder: &Path, round: usize) -> Result<(), String> {
     let written = || -> io::Result<()> {
         for number in 0..SOURCES {
@@ -133,7 +133,7 @@ pub fn build(docker: Option<&Dockerd>, rounds: Option<usize>) -> Result<Vec<Row>
     for round in 0..rounds.unwrap_or(BUILDS).min(BUILDS) {
         for (what, (mine, others)) in took.iter_mut().enumerate() {
             change(round, what)?;
-            // Whoever is first finds files that were just written.
+            // Alternate the order, because the first builder reads files that were just written.
             if round % 2 == 0 {
                 mine.push(ours()?);
                 others.push(theirs()?);
@@ -158,7 +158,7 @@ pub fn build(docker: Option<&Dockerd>, rounds: Option<usize>) -> Result<Vec<Row>
     ])
 }
 
-/// An image whose one layer has this host's own programs and libraries, packed with gzip.
+/// Creates an image with one gzip-compressed layer of this host's own programs and libraries.
 fn large_image(folder: &Path) -> Result<PathBuf, String> {
     let made = || -> io::Result<PathBuf> {
         let packed = folder.join("layer.tar.gz");

@@ -1,4 +1,4 @@
-//! The network between hosts: how much it carries, how soon all know who is there, and what a large cluster costs a host.
+//! The overlay network: its throughput, how fast changes propagate, and what a large cluster costs one host.
 
 use std::{
     collections::BTreeMap,
@@ -34,19 +34,20 @@ use crate::{
 const PORT: u16 = 9000;
 const LINK: &str = "plain0";
 const LENGTH: Duration = Duration::from_secs(1);
-/// At once, each with one request under way.
+/// Number of concurrent clients, each with one request in flight.
 const CLIENTS: usize = 8;
 const REQUEST: usize = 100;
 const BLOCK: usize = 128 * 1024;
-/// Between two looks whether it is over.
+/// Interval for checking whether the benchmark is over.
 const SELDOM: Duration = Duration::from_millis(200);
 
-/// TCP's congestion control, which is chosen because it decides more than the network does. Linux's default.
+/// Linux's default TCP congestion control. It is set explicitly because it affects the result more than the network
+/// does.
 pub const CUBIC: &str = "cubic";
-/// Paces its packets by a timer, which in a virtual machine takes a third of the sender's time.
+/// Paces packets with a timer, which in a virtual machine takes a third of the sender's time.
 pub const BBR: &str = "bbr";
 
-/// From one place to another, by an address that leads there.
+/// A network path from one namespace to another, through the given address.
 #[derive(Debug)]
 pub struct Way {
     from: Netns,
@@ -60,7 +61,7 @@ pub fn is_available(algorithm: &str) -> bool {
 }
 
 impl Way {
-    /// Gbit a second, by one connection.
+    /// Throughput of one connection, in Gbit/s.
     pub fn data(&self, algorithm: &str) -> Result<f64, String> {
         let send = || {
             let mut stream = self.connect(1, algorithm)?.remove(0);
@@ -70,14 +71,14 @@ impl Way {
                 sent += BLOCK;
             }
             stream.shutdown(std::net::Shutdown::Write)?;
-            // The other side ends once it has all.
+            // The server closes the connection once it has received everything.
             stream.read_to_end(&mut Vec::new())?;
             Ok(sent as f64 * 8.0 / 1e9 / began.elapsed().as_secs_f64())
         };
         send().map_err(|error: io::Error| format!("to {}: {error}", self.address))
     }
 
-    /// A second, each answered before its client sends the next.
+    /// Requests per second. Each client waits for the response before it sends the next request.
     pub fn requests(&self) -> Result<f64, String> {
         let failed = |error: io::Error| format!("to {}: {error}", self.address);
         let streams = self.connect(CLIENTS, CUBIC).map_err(failed)?;
@@ -90,16 +91,16 @@ impl Way {
         Ok(count.into_inner() as f64 / began.elapsed().as_secs_f64())
     }
 
-    /// The clients' ends of connections that are served at the other.
+    /// Opens connections, serves them at the other end, and returns the client sockets.
     fn connect(&self, count: usize, algorithm: &str) -> io::Result<Vec<TcpStream>> {
         let listener = self.to.within(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)))?;
-        // Before they connect: one that began with BBR goes on pacing.
+        // Set before connecting, because a connection that started with BBR keeps pacing.
         setsockopt(&listener, TcpCongestion, &algorithm.into())?;
         let one = |_| {
             let made = self.from.within(|| socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None));
             let client = TcpStream::from(made?);
             setsockopt(&client, TcpCongestion, &algorithm.into())?;
-            // Counts for connecting, too.
+            // The timeout also applies to connect.
             client.set_write_timeout(Some(Duration::from_secs(5)))?;
             connect(client.as_raw_fd(), &SockaddrStorage::from(self.address))?;
             let (server, _) = listener.accept()?;
@@ -110,7 +111,7 @@ impl Way {
     }
 }
 
-/// Answers requests. To larger blocks there is no answer.
+/// Echoes requests. Larger blocks get no response.
 fn serve(mut stream: TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let mut buffer = vec![0; BLOCK];
@@ -134,7 +135,7 @@ fn ask(mut stream: TcpStream, began: Instant, count: &AtomicUsize) -> io::Result
     Ok(())
 }
 
-/// Two places with nothing but a pair of interfaces between them.
+/// Two namespaces that are connected only by a veth pair.
 pub fn plain() -> Result<Way, String> {
     let failed = |error: io::Error| format!("a network namespace: {error}");
     let (one, other) = (Netns::new().map_err(failed)?, Netns::new().map_err(failed)?);
@@ -147,9 +148,10 @@ pub fn plain() -> Result<Way, String> {
     Ok(Way { from: one, to: other, address: ([10, 0, 0, 2], PORT).into() })
 }
 
-/// Between containers on two hosts, by the container's address and by the service's, and from outside through the host that has no replica.
+/// Three paths: between containers on two hosts by the container's address, the same by the service's address, and from
+/// outside through the host that has no replica.
 pub fn roster(trial: &Trial) -> Result<[Way; 3], String> {
-    // Swarm does not encrypt unless it is asked to.
+    // Swarm does not encrypt by default.
     trial.ok(&["cluster", "set", "overlay-encryption=off"]);
     trial.apply(
         "name: bench\nservices:\n  client: &s {image: roster-hello, command: [sleep, inf], stop_grace_period: 0s, \
@@ -194,13 +196,13 @@ fn containers(trial: &Trial) -> Result<BTreeMap<String, Netns>, String> {
     trial.tasks().iter().filter(|task| is_running(task)).map(of).collect()
 }
 
-/// Short beside what is measured.
+/// Short compared with the time that is measured.
 const BETWEEN_QUESTIONS: Duration = Duration::from_millis(5);
 
-/// How long after a container has begun those of each host find it by name, in seconds.
+/// Seconds from a container's start until the containers of each host resolve its name.
 pub fn found_by_name(trial: &Trial, rounds: usize) -> Result<Vec<f64>, String> {
     const MARKER: &str = "770031";
-    // Nobody outside is asked for a name that is not there yet.
+    // The network is internal, so that a name that does not exist yet is not forwarded to an external DNS server.
     trial.apply(&format!(
         "name: bench\nservices:\n  asker: {{image: roster-hello, command: [sleep, inf], stop_grace_period: 0s, \
          deploy: {{mode: global}}}}\n  s: {{image: roster-hello, command: [sleep, '{MARKER}'], stop_grace_period: 0s}}\n\
@@ -226,29 +228,29 @@ pub fn found_by_name(trial: &Trial, rounds: usize) -> Result<Vec<f64>, String> {
                 took.extend(is_known.then(|| began.elapsed().as_secs_f64()));
                 !is_known
             });
-            // The hosts share the processors with whoever asks them.
+            // The hosts share the CPUs with this polling loop.
             thread::sleep(BETWEEN_QUESTIONS);
         }
     }
     Ok(took)
 }
 
-/// Of others, with as many replicas of as many services.
+/// Number of simulated hosts. The following constants give the services and their replicas.
 const HOSTS: usize = 250;
 const SERVICES: usize = 250;
 const REPLICAS: usize = 20;
 const CHANGES: usize = 20;
 
-/// What a host among many does for each change of one service.
+/// The cost of one change to one service, for one host among many.
 #[derive(Debug)]
 pub struct Change {
-    /// Milliseconds from the news to names and ports leading there.
+    /// Milliseconds from receiving the change until names and ports route accordingly.
     pub took: f64,
-    /// Of its agent, MiB.
+    /// The agent's resident memory, in MiB.
     pub memory: f64,
 }
 
-/// Of one real host; the others are simulated.
+/// Measures one real host. The others are simulated.
 pub fn change(trial: &Trial) -> Result<Change, String> {
     let text = |error: crate::lab::Error| error.to_string();
     let host = &trial.lab.hosts[0];
@@ -273,7 +275,7 @@ pub fn change(trial: &Trial) -> Result<Change, String> {
     })
 }
 
-/// The other hosts, until it is over.
+/// Simulates the other hosts until the benchmark is over.
 async fn simulate(host: &Host, is_over: &AtomicBool) -> Result<(), String> {
     let running = Running::default();
     let mut agents = JoinSet::new();
@@ -312,7 +314,7 @@ fn follow(trial: &Trial, host: &Host, spec: &str) -> Result<f64, String> {
 }
 
 fn description(number: usize) -> NodeDescription {
-    // Hosts that have no IPv6 are not asked whether they are there.
+    // Hosts without IPv6 are not probed for reachability.
     let features = Feature::ALL.into_iter().filter(|feature| *feature != Feature::Ipv6);
     let address = u32::from(Ipv4Addr::new(10, 77, 1, 0)) + number as u32;
     NodeDescription {
@@ -322,14 +324,14 @@ fn description(number: usize) -> NodeDescription {
     }
 }
 
-/// To how many containers of other hosts the host leads.
+/// Number of containers on other hosts to which this host has a route.
 fn ways(host: &Host) -> Result<usize, String> {
     let router = Netns::open(&host.agent_run().join("router/netns")).map_err(|error| error.to_string())?;
     let router = router.ok_or("the host has no router")?;
     Ok(run(router.command("ip").args(["route", "show", "dev", "rst0"]))?.lines().count())
 }
 
-/// How long the agent has spent on making names and ports lead to containers, and how often it did.
+/// Total time that the agent has spent updating DNS records and published ports, and the number of updates.
 fn updates(host: &Host) -> Result<(f64, f64), String> {
     let text = host.here().map_err(|error| error.to_string())?.get("http://127.0.0.1:9641/metrics")?;
     let value = |name: &str| {

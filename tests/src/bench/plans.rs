@@ -1,4 +1,4 @@
-//! How long one plan takes, by the number of nodes: pure, in this process.
+//! Planning time by number of nodes. The planner is pure and runs in this process.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -19,24 +19,24 @@ use roster_model::{
 
 use super::median;
 
-/// Nodes, and the tasks on each: as many as a cluster may have at most.
+/// Number of nodes and tasks per node, up to the maximum that a cluster may have.
 pub const SIZES: [(usize, usize); 6] = [(10, 20), (100, 20), (500, 20), (1_000, 20), (2_500, 20), (5_000, 10)];
 const ROUNDS: usize = 9;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Took {
-    /// Nothing is to be done; milliseconds.
+    /// Milliseconds for a plan with nothing to do.
     pub at_rest: f64,
-    /// A node is lost and its tasks are placed elsewhere; milliseconds.
+    /// Milliseconds for a plan that places a lost node's tasks elsewhere.
     pub node_lost: f64,
-    /// For each task, when all are new; microseconds.
+    /// Microseconds per task when all tasks are new.
     pub placing: f64,
 }
 
 #[derive(Debug, Default)]
 struct World {
     state: ClusterState,
-    /// As the leader has it.
+    /// The plan cache that the leader keeps.
     memory: Memory,
     seed: u64,
 }
@@ -56,10 +56,11 @@ impl World {
         (plan.changes, plan.base, began.elapsed().as_secs_f64() * 1000.0)
     }
 
-    /// Until there is nothing to do, with agents that carry everything out at once. How long planning took, in seconds.
+    /// Plans until nothing is left to do, with agents that execute everything instantly. Returns the planning time in
+    /// seconds.
     fn settle(&mut self) -> Result<f64, String> {
         let mut all = 0.0;
-        // A plan is cut short at some thousand changes.
+        // A plan is limited to a few thousand changes.
         for _ in 0..1_000 {
             let (changes, base, took) = self.plan();
             all += took / 1000.0;
@@ -92,7 +93,7 @@ fn node_id(number: usize) -> NodeId {
     NodeId::new(format!("n{number}")).expect("a name")
 }
 
-/// With the microseconds that it took to place each task.
+/// Builds a cluster. Also returns the placement time per task, in microseconds.
 fn world(nodes: usize, tasks_per_node: usize) -> Result<(World, f64), String> {
     let mut world = World::default();
     let capacity = Capacity { nano_cpus: 8_000_000_000, memory: 16 << 30 };
@@ -106,7 +107,7 @@ fn world(nodes: usize, tasks_per_node: usize) -> Result<(World, f64), String> {
         node.id = node_id(number);
         world.state.nodes.insert(node.id.clone(), node.into());
     }
-    // Several services, as a cluster of that size has.
+    // Several services, as in a real cluster of that size.
     let replicas = tasks_per_node * nodes;
     let each = u32::try_from(replicas.div_ceil(10)).map_err(|error| error.to_string())?;
     let services = (0..10).map(|number| {

@@ -1,5 +1,5 @@
-//! How soon the network between hosts is right again: on every host the routes, rules and names are what the controller says,
-//! and a published port answers. The times include one look at all of that.
+//! How soon the overlay network recovers: on every host the routes, rules and names match the controller's state, and a
+//! published port responds. The times include one check of all that.
 
 use std::{
     collections::BTreeSet,
@@ -21,13 +21,13 @@ use crate::{
 };
 
 pub const HOSTS: u8 = 5;
-/// To which all happens that is not random. The first host has the controller and the replicas that are scaled.
+/// The target of all events that are not random. The first host runs the controller and the replicas that are scaled.
 const VICTIM: &str = "h3";
 const OTHER_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 99);
 const PORT: u16 = 8080;
 const TO_CONNECT: Duration = Duration::from_millis(100);
 const LONG_CUT: Duration = Duration::from_secs(30);
-/// An agent looks less often while its work is undone again and again.
+/// Wait between events, because an agent checks less often while its work is repeatedly undone.
 const CALM: Duration = Duration::from_millis(2500);
 
 const SPEC: &str = "name: bench
@@ -42,17 +42,17 @@ services:
 
 #[derive(Clone, Copy, Debug)]
 pub enum Event {
-    /// A command in the host's router.
+    /// Runs a command in the host's router namespace.
     InRouter(&'static str),
     OnHost(&'static str),
     NewAddress,
-    /// From its end.
+    /// Timed from the end of the partition.
     LongCut,
-    /// From `rctl node rm`.
+    /// Timed from `rctl node rm`.
     Leaves,
-    /// From its boot.
+    /// Timed from the host's boot.
     Joins,
-    /// A cut of up to three seconds or a killed agent, or neither; from its end.
+    /// A partition of up to three seconds, a killed agent, or neither. Timed from its end.
     Random,
 }
 
@@ -61,7 +61,7 @@ pub struct Repairs<'a> {
     trial: &'a Trial,
     dice: Dice,
     replicas: usize,
-    /// The victim's, while it is on.
+    /// The victim's address, while it is powered on.
     address: Option<Ipv4Addr>,
 }
 
@@ -71,7 +71,7 @@ impl<'a> Repairs<'a> {
         Self { trial, dice: Dice::seeded(0x5eed), replicas: 1, address: Some(trial.host(VICTIM).address) }
     }
 
-    /// In seconds.
+    /// Triggers the event and returns the recovery time in seconds.
     pub fn after(&mut self, event: Event) -> Result<f64, String> {
         self.until_right().map_err(|why| format!("before {event:?}: {why}"))?;
         if !matches!(event, Event::Random) {
@@ -82,7 +82,7 @@ impl<'a> Repairs<'a> {
         Ok(began.elapsed().as_secs_f64())
     }
 
-    /// Returns from when the time counts.
+    /// Triggers the event and returns the start time of the measurement.
     fn cause(&mut self, event: Event) -> Result<Instant, String> {
         let (trial, began) = (self.trial, Instant::now());
         let victim = trial.host(VICTIM);
@@ -142,7 +142,7 @@ impl<'a> Repairs<'a> {
         Instant::now()
     }
 
-    /// To another number, which is news for every host.
+    /// Changes the replica count, which every host must learn of.
     fn scale(&mut self) {
         self.replicas = (self.replicas + self.dice.roll(5)) % 6 + 1;
         self.trial.ok(&["scale", "--detach", &format!("web={}", self.replicas)]);

@@ -6,11 +6,11 @@ use super::median;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Aim {
-    /// So many times better than the peer.
+    /// This many times better than the peer.
     Times(f64),
-    /// At most so much.
+    /// At most this value.
     AtMost(f64),
-    /// Nothing: it is only stated.
+    /// No target: the value is only reported.
     Stated,
 }
 
@@ -31,12 +31,12 @@ pub struct Row {
     /// How many times better than the peer.
     pub ratio: Option<f64>,
     pub aim: String,
-    /// `None`: the aim is a ratio and the peer is absent, or there is none.
+    /// `None`: there is no target, or it is a ratio and the peer is absent.
     pub met: Option<bool>,
 }
 
 impl Row {
-    /// For a metric of which less is better.
+    /// A row for a metric where lower is better.
     pub fn new(
         bench: &'static str,
         metric: &'static str,
@@ -63,7 +63,7 @@ impl Row {
         }
     }
 
-    /// For a metric of which more is better, to be so many times the peer's.
+    /// A row for a metric where higher is better. The target is `times` the peer's value.
     pub fn more(
         bench: &'static str,
         metric: &'static str,
@@ -76,8 +76,8 @@ impl Row {
         Self { ratio, met, ..Self::new(bench, metric, measured, peer, Aim::Times(times)) }
     }
 
-    /// Of what was measured in turns: `values` and the peer's are medians, and so is how many times one is the other in the
-    /// same turn.
+    /// A row for interleaved measurements. Both values are medians, and the ratio is the median of the ratios within
+    /// each round.
     pub fn in_turns(
         bench: &'static str,
         metric: &'static str,
@@ -96,12 +96,12 @@ impl Row {
         Self { ratio: Some(ratio), met: Some(ratio >= times), ..row }
     }
 
-    /// The same, only stated.
+    /// The same row without a target.
     pub fn without_aim(self) -> Self {
         Self { aim: "-".to_owned(), met: None, ..self }
     }
 
-    /// The same beside a peer's value; whether an absolute aim is met does not change.
+    /// The same row with a peer's value. This does not change whether an absolute target is met.
     pub fn beside(&self, peer: &'static str, value: f64) -> Self {
         Self { peer: Some(peer), peer_value: Some(value), ratio: Some(value / self.value), ..self.clone() }
     }

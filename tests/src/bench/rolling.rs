@@ -1,4 +1,4 @@
-//! Requests through every host while a service is updated.
+//! Sends requests through every host while a service is updated.
 
 use std::{
     io::{self, Read, Write},
@@ -11,26 +11,26 @@ use std::{
 use super::{swarms::Swarms, wait_for};
 use crate::{drive::Drive, lab::trial::Trial, wait};
 
-/// For each host, 200 requests a second together. One that is late catches up.
+/// Clients per host, which together send 200 requests per second. A client that is late catches up.
 const CLIENTS: u32 = 10;
 const PACE: Duration = Duration::from_millis(50);
-/// Less than TCP waits before it repeats a first packet that was lost.
+/// Shorter than TCP's initial retransmission timeout, so that a lost SYN counts as a failure.
 const TO_CONNECT: Duration = Duration::from_millis(900);
 const TO_ANSWER: Duration = Duration::from_secs(5);
-/// As web servers do, it finishes its answers before it ends.
+/// Like real web servers, it completes its responses before it exits.
 const SERVE: &str = "serve & trap 'while netstat -tn | grep -q ESTABLISHED; do sleep 0.1; done; exit' TERM; wait";
 
 #[derive(Debug)]
 pub struct Count {
     pub sent: usize,
     pub failed: usize,
-    /// A second, through each host.
+    /// Requests per second through each host.
     pub rate: f64,
 }
 
-/// `rarer`: so many times fewer requests and health checks than usual.
+/// `rarer` divides the rate of requests and health checks.
 pub fn roster(trial: &Trial, replicas: usize, updates: usize, rarer: u32) -> Result<Count, String> {
-    // As Swarm.
+    // No encryption, like Swarm.
     trial.ok(&["cluster", "set", "overlay-encryption=off"]);
     let apply = |version| {
         let file = trial.spec(&spec(replicas, version, rarer));

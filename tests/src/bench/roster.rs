@@ -1,13 +1,13 @@
-//! Our side of each benchmark: a cluster as the tests make it, with the binaries beside this one.
+//! Roster's side of each benchmark: a test cluster that runs the binaries in this program's directory.
 
 use std::time::{Duration, Instant};
 
 use super::{Census, kill_to_replacement, median, run, wait_for, wait_for_count};
 use crate::{cluster::Cluster, drive::Drive};
 
-/// Without a network of its own.
+/// Without a network.
 pub const ALONE: &str = "    network_mode: none\n";
-/// On the stack's network, with names.
+/// On the stack's network, with DNS names.
 pub const NETWORKED: &str = "";
 
 fn spec(marker: &str, replicas: usize, extra: &str) -> String {
@@ -29,7 +29,7 @@ fn remove(cluster: &Cluster, marker: &str) -> Result<(), String> {
     wait_for_quiet(cluster, 0)
 }
 
-/// From the command's start to so many running containers, in seconds.
+/// Seconds from the start of the command until `replicas` containers run.
 pub fn apply_to_running(
     cluster: &Cluster,
     marker: &str,
@@ -66,7 +66,7 @@ pub fn scale(cluster: &Cluster, marker: &str, from: usize, to: usize, rounds: us
     median(times).ok_or_else(|| "no rounds".to_owned())
 }
 
-/// From an apply with another command to that one's running in all replicas, and the one before in none.
+/// Time from applying a new command until all replicas run it and none runs the old one.
 pub fn update(
     cluster: &Cluster,
     markers: [&str; 2],
@@ -99,7 +99,8 @@ pub fn update(
     median(times).ok_or_else(|| "no rounds".to_owned())
 }
 
-/// Starting one more service, alone and beside so many others, each with a replica on one network.
+/// Time to start one more service, alone and alongside `others` services that each have one replica on the same
+/// network.
 pub fn one_more(cluster: &Cluster, marker: &str, others: usize, rounds: usize) -> Result<(f64, f64), String> {
     let alone = apply_to_running(cluster, marker, 1, NETWORKED, rounds)?;
     let services: String = (0..others)
@@ -128,7 +129,7 @@ pub fn one_more(cluster: &Cluster, marker: &str, others: usize, rounds: usize) -
     Ok((alone, median(times).ok_or("no rounds")?))
 }
 
-/// Until the last round's containers are cleared away, as Swarm's rounds begin too: no round pays for another.
+/// Waits until the previous round's containers are cleaned up, as Swarm's rounds do, so that no round pays for another.
 fn wait_for_quiet(cluster: &Cluster, containers: usize) -> Result<(), String> {
     let entries = |folder: &str| std::fs::read_dir(cluster.path(folder)).map_or(0, Iterator::count);
     wait_for(|| (entries("agent/containers") == containers && entries("agent/trash") == 0).then_some(()))
@@ -146,7 +147,7 @@ pub fn restart(cluster: &Cluster, marker: &str, rounds: usize) -> Result<f64, St
     median(times).ok_or_else(|| "no rounds".to_owned())
 }
 
-/// The first failure of a service with all defaults, whose task has run for a healthy window.
+/// The first failure of a service with default settings, whose task has run for a full healthy window.
 pub fn first_restart(cluster: &Cluster, marker: &str) -> Result<f64, String> {
     let file = cluster.spec(&format!(
         "name: bench\nservices:\n  s: {{image: roster-hello, network_mode: none, command: [sleep, '{marker}'], \
@@ -160,7 +161,7 @@ pub fn first_restart(cluster: &Cluster, marker: &str) -> Result<f64, String> {
     Ok(took)
 }
 
-/// From the moment the probe would fail to the replacement's running.
+/// Time from when the probe starts to fail until the replacement runs.
 pub fn health(cluster: &Cluster, marker: &str, flag: &std::path::Path, rounds: usize) -> Result<f64, String> {
     let folder = flag.parent().ok_or("the flag lies in a folder")?;
     let extra = format!(
@@ -176,7 +177,7 @@ pub fn health(cluster: &Cluster, marker: &str, flag: &std::path::Path, rounds: u
     took
 }
 
-/// The flag is removed as soon as the sick container is gone, so that its replacement is well.
+/// Removes the flag as soon as the unhealthy container is gone, so that its replacement is healthy.
 pub fn sick_to_replaced(
     marker: &str,
     flag: &std::path::Path,

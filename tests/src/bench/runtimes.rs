@@ -1,9 +1,10 @@
-//! One container that runs `/bin/true`: roster-runtime beside Debian's runc and crun, and beside the bare system calls.
+//! One container that runs `/bin/true`: roster-runtime compared with Debian's runc and crun, and with the bare
+//! syscalls.
 //!
-//! The same bundle for all of them: five namespaces, limits of pids, memory and cpu, the default seccomp profile. They
-//! take turns, so that what else the machine does meets all alike, and what is compared is of the same turn: a machine may
-//! be half as fast again a minute later. But they do so by series: what one does to the caches and to the kernel's locks
-//! (moving a process between cgroups of v1 warms them for a while) is not to be another's gain or loss.
+//! All use the same bundle: five namespaces, pids, memory and CPU limits, and the default seccomp profile. The runs are
+//! interleaved and compared within a round, so that background load affects all equally: a machine's speed can change
+//! by half within a minute. Each runtime runs a whole series at a time, so that its effect on caches and kernel locks
+//! does not help or hurt another. (Moving a process between v1 cgroups keeps those locks warm for a while.)
 
 use std::{
     fs,
@@ -26,15 +27,16 @@ use tempfile::TempDir;
 
 use super::{bare::Bare, wait_for};
 
-/// What the kernel still does after a container (its network is taken apart by a worker) is done in less.
+/// Longer than the kernel's deferred cleanup after a container, in which a worker tears down the network namespace.
 const SETTLING: Duration = Duration::from_millis(100);
-/// Back to back: each start but the first, which is not counted, follows one of its own kind.
+/// Number of back-to-back series. The first start of a series is not counted, so each counted start follows one of the
+/// same runtime.
 const SERIES: usize = 30;
 const IN_A_SERIES: usize = 10;
-/// The kernel's locks for moving processes between cgroups go cold in less.
+/// Longer than it takes the kernel's cgroup migration locks to go cold.
 const IDLE: Duration = Duration::from_millis(120);
 const IDLE_ROUNDS: usize = 40;
-/// Containers made by some at the same time.
+/// Number of containers that concurrent workers create.
 const MANY: usize = 200;
 const WORKERS: usize = 8;
 const RATES: usize = 7;
@@ -42,21 +44,21 @@ const HELD: [Capability; 5] =
     [Capability::Chown, Capability::Kill, Capability::NetBindService, Capability::Setgid, Capability::Setuid];
 const PEERS: [&str; 2] = ["runc", "crun"];
 
-/// Milliseconds a start, of each turn.
+/// Milliseconds per start, for each round.
 #[derive(Clone, Debug, Default)]
 pub struct Starts {
     pub back_to_back: Vec<f64>,
     pub after_idling: Vec<f64>,
 }
 
-/// Of one runtime.
+/// The results of one runtime.
 #[derive(Clone, Debug)]
 pub struct Took {
     pub name: &'static str,
     pub starts: Starts,
-    /// Containers a second with [`WORKERS`], of each turn.
+    /// Containers per second with [`WORKERS`], for each round.
     pub rates: Vec<f64>,
-    /// Of the process, in MB.
+    /// Peak memory of the runtime process, in MB.
     pub peak_memory: f64,
 }
 
@@ -64,9 +66,9 @@ pub struct Took {
 pub struct Measured {
     pub ours: Took,
     pub peers: Vec<Took>,
-    /// Of the bare system calls.
+    /// The results of the bare syscalls.
     pub floor: Starts,
-    /// Of roster-runtime when it makes no container: what being a program costs it. Back to back.
+    /// Back-to-back runs of roster-runtime that create no container: its process startup cost.
     pub idle: Vec<f64>,
 }
 
@@ -135,7 +137,7 @@ fn timed(work: impl FnOnce() -> Result<(), String>) -> Result<f64, String> {
     Ok(began.elapsed().as_secs_f64() * 1000.0)
 }
 
-/// Without pipes, which would be made, read and closed in each of the times that are measured.
+/// Runs the command without pipes, whose creation, reading and closing would add to every measured time.
 fn ended(command: &mut Command) -> Result<(), String> {
     let status = command.status().map_err(|error| format!("cannot start {command:?}: {error}"))?;
     if status.success() { Ok(()) } else { Err(format!("{command:?}: {status}")) }
@@ -147,7 +149,7 @@ fn own_mounts() -> Result<(), String> {
     cut_off.map_err(|error| format!("cannot make a mount namespace: {error}"))
 }
 
-/// crun refuses a host with both kinds of hierarchies: it, and with it all the others, is shown only those of v1.
+/// crun rejects a host with both cgroup v1 and v2 hierarchies, so all runtimes see only the v1 ones.
 fn hide_unified_hierarchy() -> Result<(), String> {
     let unified = "/sys/fs/cgroup/unified";
     if !Path::new(unified).exists() {
@@ -182,7 +184,7 @@ impl Bundle {
             }
             fs::copy("/bin/busybox", bin.join("true"))?;
             fs::hard_link(bin.join("true"), bin.join("sleep"))?;
-            // As /run is, where all of them keep it by default.
+            // A tmpfs like /run, where all runtimes keep their state by default.
             let state = folder.path().join("state");
             fs::create_dir(&state)?;
             mount(Some("tmpfs"), &state, Some("tmpfs"), MsFlags::empty(), None::<&str>)?;
@@ -192,15 +194,15 @@ impl Bundle {
         made().map_err(|error| format!("cannot make a bundle: {error}"))
     }
 
-    /// A copy, as an installation makes it. How a file was written, and how long ago, decides in pieces of what size the
-    /// kernel keeps it: a linker's output is in single pages, which take three times as long to map.
+    /// Copies the program, as an installation would. How and when a file was written determines its folio size in the
+    /// page cache: a linker's output is in single pages, which take three times as long to map.
     fn installed(&self, name: &str, program: &Path) -> Result<PathBuf, String> {
         let copy = self.folder.path().join(name);
         fs::copy(program, &copy).map_err(|error| format!("cannot copy {}: {error}", program.display()))?;
         Ok(copy)
     }
 
-    /// A configuration is of one container: its cgroup has its own name.
+    /// Each container needs its own configuration, because its cgroup has its own name.
     fn config(&self, id: &str, args: &[&str]) -> Value {
         let profile = profile();
         let mount = |destination: &str, kind: &str, options: &[&str]| json!({ "destination": destination, "type": kind, "source": kind, "options": options });
@@ -259,7 +261,7 @@ impl Bundle {
         Ok(Bare { root: self.folder.path().join("rootfs"), capabilities, filter })
     }
 
-    /// Containers a second.
+    /// Returns containers per second.
     fn many(&self, program: &Path) -> Result<f64, String> {
         let bundles =
             (0..WORKERS).map(|worker| self.prepared(&format!("worker-{worker}"))).collect::<Result<Vec<_>, _>>()?;
@@ -283,13 +285,13 @@ impl Bundle {
         Ok(MANY as f64 / began.elapsed().as_secs_f64())
     }
 
-    /// Of the process that stays with a container, by its own high-water mark: what a process used before exec does not
-    /// count there.
+    /// Peak memory (VmHWM) of the runtime process that stays with a container. Memory that was used before exec does
+    /// not count.
     fn peak_memory(&self, program: &Path) -> Result<f64, String> {
         let bundle = self.prepared_with("memory", &["/bin/sleep", "1000"])?;
         let mut staying = self.command(program, &bundle, "memory");
         let mut staying = staying.spawn().map_err(|error| format!("cannot start {}: {error}", program.display()))?;
-        // A runtime of several threads starts it from any of them.
+        // A multithreaded runtime may start the container from any thread.
         let threads = format!("/proc/{}/task", staying.id());
         let runs = || {
             let threads = fs::read_dir(&threads).into_iter().flatten().flatten();
@@ -313,10 +315,10 @@ impl Bundle {
 
 impl Drop for Bundle {
     fn drop(&mut self) {
-        // Else its folder stays. The mount ends with this process as well.
+        // Without this, the directory cannot be removed. The mount itself also disappears with this process.
         let _ = umount2(&self.folder.path().join("state"), MntFlags::MNT_DETACH);
         for root in fs::read_dir("/sys/fs/cgroup").into_iter().flatten().flatten() {
-            // Absent where there was nothing to make.
+            // The cgroup does not exist in hierarchies that were not used.
             let _ = fs::remove_dir(root.path().join(self.cgroup.trim_start_matches('/')));
         }
     }

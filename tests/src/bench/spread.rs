@@ -1,4 +1,5 @@
-//! How soon several hosts run what needs a large image, beside one host. All share this machine's processors and disk.
+//! How soon several hosts run a service with a large image, compared with one host. All share this machine's CPUs and
+//! disk.
 
 use std::{
     fs::{self, File},
@@ -15,13 +16,13 @@ use crate::{
 
 const MARKER: &str = "770041";
 const NAME: &str = "bench:big";
-/// What cannot be packed, in bytes.
+/// Number of layers. Each has `LAYER` bytes of incompressible data.
 const LAYERS: usize = 5;
 const LAYER: u64 = 100_000_000;
-/// Of each host's link.
+/// Bandwidth of each host's link.
 const RATE: &str = "1gbit";
 
-/// Seconds for one host, and for all but the first one, which has the image.
+/// Returns the seconds for one host, and for all hosts except the first, which has the image.
 pub fn measure(trial: &Trial, rounds: usize) -> Result<[Vec<f64>; 2], String> {
     let [first, others @ ..] = &trial.lab.hosts[..] else { return Err("no hosts".to_owned()) };
     make(trial, &first.name).map_err(|error| format!("an image of random bytes: {error}"))?;
@@ -58,7 +59,7 @@ fn make(trial: &Trial, host: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// From applying to a replica on each of these hosts, which lack the image again after it.
+/// Time from apply until a replica runs on each of these hosts. Removes the image from them afterwards.
 fn run(trial: &Trial, hosts: &[&str]) -> Result<Duration, String> {
     let others = trial.lab.hosts.iter().map(|host| host.name.as_str()).filter(|name| !hosts.contains(name));
     let constraints: Vec<String> = others.map(|host| format!("'node.hostname != {host}'")).collect();

@@ -1,4 +1,4 @@
-//! The peer: Docker Swarm on a dockerd of its own.
+//! The system for comparison: Docker Swarm on a private dockerd.
 
 use std::{process::Command, time::Instant};
 
@@ -6,14 +6,14 @@ use super::{Census, kill_to_replacement, median, roster::sick_to_replaced, run, 
 pub use crate::dockerd::is_installed;
 use crate::{cluster::repository, dockerd::Dockerd};
 
-/// The quickest that Swarm has.
+/// Swarm's fastest network mode.
 pub const HOST: &str = "host";
 const OVERLAY: &str = "bench";
 
 #[derive(Debug)]
 pub struct Swarm {
     docker: Dockerd,
-    /// By tag Swarm asks a registry for every task.
+    /// The image ID, because with a tag Swarm contacts a registry for every task.
     image: String,
 }
 
@@ -58,7 +58,7 @@ impl Swarm {
             .ok_or_else(|| "containers are left over".to_owned())
     }
 
-    /// A network with names, as Swarm has them.
+    /// Creates a Swarm overlay network, which has DNS names.
     pub fn overlay(&self) -> Result<&'static str, String> {
         self.docker(&["network", "create", "--driver=overlay", "--subnet=10.201.0.0/16", OVERLAY]).map(|_| OVERLAY)
     }
@@ -82,7 +82,7 @@ impl Swarm {
         median(times).ok_or_else(|| "no rounds".to_owned())
     }
 
-    /// As [`roster::update`](super::roster::update).
+    /// Swarm's counterpart of [`roster::update`](super::roster::update).
     pub fn update(
         &self,
         [old, new]: [&str; 2],
@@ -164,7 +164,7 @@ impl Swarm {
 
 impl Drop for Swarm {
     fn drop(&mut self) {
-        // What cannot be removed politely goes with dockerd.
+        // Whatever cannot be removed cleanly is removed with dockerd.
         let _ = self.docker(&["swarm", "leave", "--force"]);
     }
 }

@@ -1,4 +1,4 @@
-//! The peer on many hosts: one dockerd on each host of a lab, all in one Swarm.
+//! Docker Swarm on several hosts: one dockerd on each host of a lab, all in one swarm.
 
 use std::{
     collections::BTreeSet,
@@ -16,11 +16,11 @@ use crate::{
 
 const PORT: u16 = 2377;
 const OVERLAY: &str = "bench";
-/// A manager without a leader may take long to say so; whoever has others to ask does not wait for it.
+/// Timeout in seconds. A manager without a leader can take long to report that, so the client tries the others instead.
 const ANSWER: &str = "2";
 const ROLLOUT: &str = "900";
 
-/// Whether Swarm can publish a port on all hosts, for which it needs IPVS. Says so where it cannot.
+/// Whether Swarm can publish a port on all hosts, which needs IPVS. Prints a note if it cannot.
 pub fn has_ingress() -> bool {
     let is_there = || std::path::Path::new("/proc/net/ip_vs").exists();
     let has = is_there() || (run(Command::new("modprobe").arg("ip_vs")).is_ok() && is_there());
@@ -44,7 +44,7 @@ impl<'a> Swarms<'a> {
         Self::with_iptables(trial, false)
     }
 
-    /// With them is Docker's default. Without, it publishes no port and its containers do not reach the outside.
+    /// Docker uses iptables by default. Without it, Docker publishes no ports and containers have no outside access.
     pub fn with_iptables(trial: &'a Trial, iptables: bool) -> Result<Self, String> {
         let mut swarms =
             Self { trial, daemons: trial.lab.hosts.iter().map(|_| None).collect(), image: String::new(), iptables };
@@ -110,7 +110,7 @@ impl<'a> Swarms<'a> {
         found.ok_or_else(|| "Swarm has no leader".to_owned())
     }
 
-    /// Whether every node is Ready and every manager takes part.
+    /// Whether every node is Ready and every manager is reachable.
     pub fn is_whole(&self) -> bool {
         let format = "--format={{.Status}} {{.ManagerStatus}}";
         let text = self.docker(0, &["node", "ls", format]).unwrap_or_default();
@@ -119,7 +119,7 @@ impl<'a> Swarms<'a> {
             && lines.iter().all(|line| line.starts_with("Ready") && !line.contains("Unreachable"))
     }
 
-    /// dockerd and the containerd it started.
+    /// Kills dockerd and the containerd that it started.
     pub fn kill(&mut self, number: usize) -> Result<(), String> {
         let Some(mut child) = self.daemons[number].take() else { return Ok(()) };
         child.kill().map_err(|error| format!("kill dockerd: {error}"))?;
@@ -133,7 +133,7 @@ impl<'a> Swarms<'a> {
         Ok(())
     }
 
-    /// A change by any manager but this one.
+    /// Makes a change through any manager except `not_by`.
     pub fn write(&self, not_by: usize, value: &str) -> bool {
         let label = format!("--label-add=n={value}");
         let managers = (0..self.daemons.len()).filter(|number| self.trial.lab.hosts[*number].has_controller);
@@ -151,14 +151,14 @@ impl<'a> Swarms<'a> {
         wait_for_count(marker, replicas)
     }
 
-    /// A container on each host, all on one network, with its process and its address there.
+    /// Starts a container on each host, all on one overlay network. Returns the PID and address of each.
     pub fn on_overlay(&self) -> Result<Vec<(u32, Ipv4Addr)>, String> {
         let create = ["network", "create", "--driver=overlay", "--attachable", "--subnet=10.201.0.0/16", OVERLAY];
         self.docker(0, &create)?;
         let start = |number: usize| {
             let network = format!("--network={OVERLAY}");
             let run = || self.docker(number, &["run", "--detach", &network, &self.image, "sleep", "inf"]);
-            // Docker gives up after 20 s, which the first time on a slow machine takes.
+            // Retry once: Docker times out after 20 s, which the first start can exceed on a slow machine.
             let id = run().or_else(|_| run())?;
             let format = "--format={{.State.Pid}} {{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}";
             let told = self.docker(number, &["inspect", format, id.trim()])?;
@@ -169,7 +169,7 @@ impl<'a> Swarms<'a> {
         (0..self.daemons.len()).map(start).collect()
     }
 
-    /// One replica on the last host, behind a port of all. Its process.
+    /// Starts one replica on the last host, behind a port that all hosts publish. Returns its PID.
     pub fn behind_port(&self, port: u16) -> Result<u32, String> {
         let last = self.daemons.len() - 1;
         let (port, place) = (format!("--publish={port}:{port}"), &self.trial.lab.hosts[last].name);
@@ -179,14 +179,14 @@ impl<'a> Swarms<'a> {
         told.trim().parse().map_err(|_| format!("docker inspect says {told:?}"))
     }
 
-    /// Makes a service, and waits until it runs.
+    /// Creates a service and waits until it runs.
     pub fn serve(&self, name: &str, options: &[&str], command: &[&str]) -> Result<(), String> {
         let create = ["service", "create", "--quiet", "--no-resolve-image", "--name", name];
         run(self.docker_command(ROLLOUT, 0).args(create).args(options).arg(&self.image).args(command))?;
         self.trial.lab.hosts.iter().try_for_each(let_ingress_forward)
     }
 
-    /// Replaces all of its replicas, and waits for that.
+    /// Replaces all replicas of the service and waits until that is done.
     pub fn update(&self, name: &str, version: usize) -> Result<(), String> {
         let update = ["service", "update", "--quiet", &format!("--env-add=VERSION={version}"), name];
         run(self.docker_command(ROLLOUT, 0).args(update)).map(drop)
@@ -198,7 +198,8 @@ impl<'a> Swarms<'a> {
     }
 }
 
-/// Docker counts on the namespace of its published ports to inherit that. It does so from this machine, not from the host.
+/// Docker expects its ingress namespace to inherit IP forwarding, but it inherits from this machine, not from the lab
+/// host.
 fn let_ingress_forward(host: &Host) -> Result<(), String> {
     let path = host.run.join("docker/netns/ingress_sbox");
     let failed = |error| format!("{}: {error}", path.display());
@@ -215,7 +216,7 @@ fn listen(host: &Host) -> String {
 }
 
 impl Drop for Swarms<'_> {
-    /// What the daemons leave behind goes when the lab's hosts lose their power.
+    /// Whatever the daemons leave behind is removed when the lab's hosts are powered off.
     fn drop(&mut self) {
         for number in 0..self.daemons.len() {
             if let Err(error) = self.kill(number) {

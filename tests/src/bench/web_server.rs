@@ -1,4 +1,4 @@
-//! An HTTP server that does next to nothing, so that what is measured is whoever asks it.
+//! A minimal HTTP server, so that the benchmark measures the client.
 
 use std::{
     collections::BTreeMap,
@@ -20,10 +20,10 @@ use nix::{
 
 const ANSWER: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhello";
 const LISTENER: u64 = u64::MAX;
-/// Milliseconds between two looks at whether it is over.
+/// Interval in milliseconds for checking whether to stop.
 const LOOK_EVERY: u8 = 100;
 
-/// On one processor, until it is dropped.
+/// Runs on one CPU until it is dropped.
 #[derive(Debug)]
 pub struct WebServer {
     pub address: SocketAddr,
@@ -94,7 +94,7 @@ fn accept(listener: &TcpListener, epoll: &Epoll, connections: &mut BTreeMap<u64,
     }
 }
 
-/// Whether the connection stays. Requests are short and come one by one: what arrives at once is one.
+/// Returns whether the connection stays open. Requests are short and not pipelined, so each read is one request.
 fn answer(connection: &mut TcpStream) -> bool {
     let mut request = [0; 4096];
     match connection.read(&mut request) {

@@ -1,4 +1,4 @@
-//! What daemons and shims weigh, from `/proc` (proc_pid_smaps_rollup(5), proc_pid_stat(5)).
+//! Memory and CPU usage of daemons and shims, from `/proc` (proc_pid_smaps_rollup(5), proc_pid_stat(5)).
 
 use std::{
     fs,
@@ -13,18 +13,18 @@ fn rollup(pid: u32, field: &str) -> Option<f64> {
     line.split_whitespace().next()?.parse::<f64>().ok().map(|kib| kib * 1024.0 / MIB)
 }
 
-/// Resident memory of these processes together, in MiB.
+/// Total resident memory of these processes, in MiB.
 pub fn rss(pids: &[u32]) -> f64 {
     pids.iter().filter_map(|pid| rollup(*pid, "Rss")).sum()
 }
 
-/// Proportional memory per process, in MiB.
+/// Mean proportional set size (PSS) per process, in MiB.
 pub fn pss_each(pids: &[u32]) -> Option<f64> {
     let each: Vec<f64> = pids.iter().filter_map(|pid| rollup(*pid, "Pss")).collect();
     (!each.is_empty()).then(|| each.iter().sum::<f64>() / each.len() as f64)
 }
 
-/// Processes by the name of their program.
+/// Finds processes by program name.
 pub fn named(name: &str) -> Vec<u32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     entries
@@ -42,7 +42,7 @@ fn ticks(pid: u32) -> Option<u64> {
     Some(fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?)
 }
 
-/// The share of one core, in percent, that these processes use over so long a time.
+/// CPU usage of these processes during `over`, in percent of one core.
 pub fn cpu_percent(pids: &[u32], over: Duration) -> f64 {
     const USER_HZ: f64 = 100.0;
     let total = || pids.iter().filter_map(|pid| ticks(*pid)).sum::<u64>();

@@ -1,4 +1,4 @@
-//! Clients that speak gRPC themselves: starting a program for each call would be most of what is measured.
+//! In-process gRPC clients, because starting a program for each call would dominate the measurement.
 
 use std::{
     path::Path,
@@ -13,27 +13,27 @@ use crate::netns::Netns;
 
 const CONNECT: Duration = Duration::from_secs(10);
 
-/// To a controller's socket.
+/// Connects to a controller's Unix socket.
 pub async fn unix(socket: &Path) -> Result<Channel, String> {
     let path = socket.to_owned();
     let connector = tower::service_fn(move |_| {
         let path = path.clone();
         async move { UnixStream::connect(path).await.map(TokioIo::new) }
     });
-    // The name is never looked up.
+    // The host name is never resolved.
     let endpoint = Endpoint::from_static("http://controller").connect_timeout(CONNECT);
     let connected = endpoint.connect_with_connector(connector).await;
     connected.map_err(|error| format!("cannot connect to {}: {error}", socket.display()))
 }
 
-/// From the network namespace of the calling thread.
+/// Connects from the network namespace of the calling thread.
 pub async fn tcp(address: &str) -> Result<Channel, String> {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| error.to_string())?;
     let endpoint = endpoint.connect_timeout(CONNECT).tcp_nodelay(true);
     endpoint.connect().await.map_err(|error| format!("cannot connect to {address}: {error}"))
 }
 
-/// Runs a client on a thread of its own in a network namespace.
+/// Runs a client on a separate thread in a network namespace.
 pub fn inside<T: Send>(netns: &Netns, client: impl AsyncFnOnce() -> Result<T, String> + Send) -> Result<T, String> {
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| {
@@ -45,7 +45,7 @@ pub fn inside<T: Send>(netns: &Netns, client: impl AsyncFnOnce() -> Result<T, St
     })
 }
 
-/// What clients that call without a pause got done.
+/// Throughput and latency of clients that call without pausing.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
     pub per_second: f64,
@@ -53,7 +53,7 @@ pub struct Load {
     pub p99: f64,
 }
 
-/// Each client makes its calls one after the other until the time is over.
+/// Each client makes sequential calls until the time is up.
 pub async fn load<C, F>(clients: Vec<C>, length: Duration, call: F) -> Result<Load, String>
 where
     C: Send + 'static,

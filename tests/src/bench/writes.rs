@@ -1,6 +1,6 @@
-//! Acknowledged writes of 256 bytes, three voters on one disk: `SetNodeLabels` here, `Put` in etcd.
+//! Acknowledged writes of 256 bytes, with three voters on one disk: `SetNodeLabels` in Roster, `Put` in etcd.
 //!
-//! Every client has a connection of its own to the leader: by its socket here, by TCP without TLS there.
+//! Every client has its own connection to the leader: through the Unix socket for Roster, and TCP without TLS for etcd.
 
 use std::time::Duration;
 
@@ -17,12 +17,12 @@ use crate::lab::trial::Trial;
 
 pub const CLIENTS: [usize; 3] = [1, 16, 128];
 const LENGTH: Duration = Duration::from_secs(10);
-/// As long as a label's value may be.
+/// The maximum length of a label value.
 const VALUE: usize = 256;
-/// A node has room for 64 labels, so the clients share out the nodes.
+/// A node can have 64 labels, so the clients are spread over the nodes.
 const LABELS: usize = 60;
 
-/// Different each time: the same again would change nothing.
+/// Differs on every call, because writing the same value again would change nothing.
 fn value(number: u64) -> String {
     format!("{number:0>VALUE$}")
 }
@@ -48,7 +48,7 @@ pub fn roster(trial: &Trial, clients: usize) -> Result<Load, String> {
     })
 }
 
-/// `etcdserverpb.PutRequest`, as far as it is used.
+/// The fields of `etcdserverpb.PutRequest` that are used here.
 #[derive(Clone, PartialEq, Message)]
 struct PutRequest {
     #[prost(bytes = "vec", tag = "1")]

@@ -1,4 +1,4 @@
-//! `deploy/bench`: runs the benchmarks and prints what came out beside the aims.
+//! `deploy/bench`: runs the benchmarks and prints the results next to their targets.
 
 use std::{process::ExitCode, time::Duration};
 
@@ -41,29 +41,29 @@ const BENCHES: [&str; 22] = [
     "plan",
     "load",
 ];
-/// The first so many need one host only.
+/// This many benchmarks at the start of the list need only one host.
 const ON_ONE_HOST: usize = 7;
-/// The peer gets one where it takes seconds.
+/// Rounds for Roster. The peer gets only one round where it takes seconds.
 const ROUNDS: usize = 5;
 const ONE_ROUNDS: usize = 7;
 const RESTARTS: usize = 20;
 
-/// Roster's benchmarks, beside Docker Swarm where dockerd is installed
+/// Roster's benchmarks, compared with Docker Swarm if dockerd is installed
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// Which of them [default: all]
+    /// Benchmarks to run [default: all]
     #[arg(value_parser = BENCHES)]
     names: Vec<String>,
-    /// One JSON object a line
+    /// Print one JSON object per line
     #[arg(long)]
     json: bool,
-    /// Leave the peers out
+    /// Do not compare with other systems
     #[arg(long)]
     no_peers: bool,
-    /// At most so many rounds of what concerns clusters, to see that it works
+    /// Run at most N rounds of the cluster benchmarks, as a smoke test
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     rounds: Option<u16>,
-    /// For a slow machine: `rolling` with so many times fewer requests and health checks
+    /// For a slow machine: divide the rate of requests and health checks in `rolling` by TIMES
     #[arg(long, value_name = "TIMES", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
     rarer: u32,
 }
@@ -125,7 +125,7 @@ fn dockerd(arguments: &Arguments) -> Result<Option<Dockerd>, String> {
     if arguments.no_peers || !swarm::is_installed() { Ok(None) } else { Dockerd::start().map(Some) }
 }
 
-/// How often it must be as fast as each peer.
+/// How many times as fast as each peer roster-runtime must be.
 const TIMES: [(&str, f64); 2] = [("runc", 6.0), ("crun", 3.5)];
 const RATE_TIMES: [(&str, f64); 2] = [("runc", 5.0), ("crun", 3.0)];
 
@@ -175,7 +175,7 @@ fn on_host(names: &[&str], arguments: &Arguments) -> Result<(), String> {
         eprintln!("bench: {name}");
         rows.extend(one(name, &cluster, peer.as_ref())?);
     }
-    // First what was measured: taking everything down may fail.
+    // Print the results first, because the teardown may fail.
     print(&rows, arguments.json);
     cluster.down();
     Ok(())
@@ -215,7 +215,7 @@ fn apply(cluster: &Cluster, peer: Option<&Swarm>) -> Result<Vec<Row>, String> {
     .collect()
 }
 
-/// Where services find each other by name.
+/// Benchmarks on a network with DNS names.
 fn network(cluster: &Cluster, peer: Option<&Swarm>) -> Result<Vec<Row>, String> {
     let ours = roster::apply_to_running(cluster, "770012", 100, roster::NETWORKED, ROUNDS)?;
     let theirs = beside(peer, |swarm| swarm.create_to_running("770013", 100, swarm.overlay()?, 1))?;
@@ -233,7 +233,7 @@ fn scale(cluster: &Cluster, peer: Option<&Swarm>) -> Result<Vec<Row>, String> {
     Ok(vec![Row::new("scale", "10 to 100 replicas", (ours, "s"), theirs, Aim::Times(10.0))])
 }
 
-/// Batch by batch, with the same settings.
+/// Rolling updates, with the same settings for both systems.
 fn update(cluster: &Cluster, peer: Option<&Swarm>) -> Result<Vec<Row>, String> {
     [
         ("20 replicas, 5 at a time, start-first", "start-first", ["770015", "770016"], ["770017", "770018"]),
@@ -275,7 +275,7 @@ fn weigh(cluster: &Cluster, peer: Option<&Swarm>) -> Result<Vec<Row>, String> {
     cluster.ok(&["apply", "--quiet", &file.to_string_lossy()]);
     wait_for_count("770010", REPLICAS)?;
     let daemons: Vec<u32> = cluster.controller_pid().into_iter().chain(cluster.agent_pid()).collect();
-    // What the apply stirred up must settle before idling is measured.
+    // Let the activity from the apply settle before measuring idle usage.
     std::thread::sleep(Duration::from_secs(3));
     let rss = weight::rss(&daemons);
     let cpu = weight::cpu_percent(&daemons, Duration::from_secs(20));

@@ -1,4 +1,4 @@
-//! `deploy/lab`: a whole cluster on one machine, and the faults to try on it.
+//! `deploy/lab`: a whole cluster on one machine, with faults to inject into it.
 
 use std::{
     os::unix::process::CommandExt,
@@ -29,12 +29,12 @@ Examples:
   deploy/lab down                   remove everything
   ROSTER_LAB=two deploy/lab up 3    a second lab beside the first";
 
-/// A whole cluster on this machine: every host is a network namespace with an address, data and a cgroup of its own
+/// A whole cluster on this machine: every host is a network namespace with its own address, data and cgroup
 #[derive(Debug, Parser)]
 #[command(name = "deploy/lab", bin_name = "deploy/lab", after_help = AFTER_HELP, max_term_width = 100)]
 #[command(disable_help_subcommand = true)]
 struct Arguments {
-    /// Which lab
+    /// Name of the lab
     #[arg(long, global = true, env = "ROSTER_LAB", default_value = "lab", value_name = "NAME")]
     name: String,
     #[command(subcommand)]
@@ -43,57 +43,57 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Make the hosts, start the daemons, form the cluster; may be run again
+    /// Create the hosts, start the daemons and form the cluster; safe to run again
     Up {
         #[arg(default_value_t = DEFAULT_HOSTS)]
         hosts: u8,
-        /// How many of them have a controller [default: 3 of 3 or more, else 1]
+        /// Number of hosts that run a controller [default: 3 with 3 or more hosts, else 1]
         #[arg(long)]
         controllers: Option<u8>,
-        /// Make the hosts small virtual machines with a kernel and a disk of their own (qemu, on kvm or emulated)
+        /// Use small virtual machines with their own kernel and disk as hosts (qemu, with kvm or emulated)
         #[arg(long)]
         vm: bool,
     },
-    /// End everything and remove it; what containers wrote to this machine's folders by bind mounts stays
+    /// Stop and remove everything; files that containers wrote to this machine through bind mounts remain
     Down,
-    /// Which hosts there are, what runs on them, and who is cut off
+    /// Show the hosts, what runs on them, and which are cut off
     Status,
-    /// Pull the plug of a host: every process ends at once. Or kill -9 one of its daemons
+    /// Cut a host's power, which kills every process at once, or kill -9 one of its daemons
     Kill { host: String, daemon: Option<Part> },
-    /// Shut a host down in order, or one of its daemons
+    /// Shut down a host cleanly, or stop one of its daemons
     Stop { host: String, daemon: Option<Part> },
-    /// Boot a host that is off, or start a daemon that does not run
+    /// Boot a host that is off, or start a daemon that is not running
     Start { host: String, daemon: Option<Part> },
-    /// Cut a host off from all others, or from one; packets vanish silently
+    /// Cut a host off from all others, or from one; packets are dropped silently
     Cut { host: String, from: Option<String> },
-    /// End every cut and slowness
+    /// Remove all cuts and slowdowns
     Heal,
     /// Make a host's link slow and lossy, in both directions
     Slow {
         host: String,
-        /// As tc(8) writes it [default: 100ms unless something else is given]
+        /// Delay in tc(8) syntax [default: 100ms if no other option is given]
         #[arg(long, value_name = "TIME")]
         delay: Option<String>,
-        /// As tc(8) writes it [default: 10mbit unless something else is given]
+        /// Rate limit in tc(8) syntax [default: 10mbit if no other option is given]
         #[arg(long, value_name = "RATE")]
         rate: Option<String>,
-        /// Percent of the packets
+        /// Packet loss in percent
         #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(1..=100))]
         loss: Option<u8>,
     },
-    /// A shell on a host, or a command there; for `-`, on the lab's network but on no host
+    /// Open a shell or run a command on a host; with `-`, on the lab's network outside any host
     Shell {
         host: String,
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         command: Vec<String>,
     },
-    /// rctl as this lab's administrator
+    /// Run rctl as this lab's administrator
     #[command(disable_help_flag = true)]
     Rctl {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// For `eval`: from then on this shell's rctl is the lab's
+    /// Print shell code for `eval` that points this shell's rctl at the lab
     Env,
 }
 
@@ -168,7 +168,7 @@ fn begin(arguments: Arguments) -> Result<()> {
         Verb::Shell { host, command } => shell(&lab, &host, &command),
         Verb::Rctl { arguments } => Err(replace_by(lab.rctl_command()?.args(arguments))),
         Verb::Env => {
-            // A function, for the machines of a lab are not on this machine's network.
+            // A shell function, because a lab's virtual machines are not on this machine's network.
             let program = lab.place.bin.join("roster-lab");
             println!("rctl() {{ {}'{}' --name '{}' rctl \"$@\"; }}", sudo(), program.display(), lab.place.name);
             Ok(())
@@ -176,7 +176,7 @@ fn begin(arguments: Arguments) -> Result<()> {
     }
 }
 
-/// Who had to say it for this command has to say it for the next ones too.
+/// A user who needed sudo for this command needs it for the next ones too.
 fn sudo() -> &'static str {
     std::env::var_os("SUDO_USER").map_or("", |_| "sudo ")
 }
@@ -282,7 +282,7 @@ fn eprintln_on_terminal(text: &str) {
     }
 }
 
-/// Returns only when it failed.
+/// Replaces this process with the command. Returns only on failure.
 fn replace_by(command: &mut Command) -> Error {
     let source = command.exec();
     Error::Start { command: command.get_program().to_string_lossy().into_owned(), source }

@@ -1,4 +1,4 @@
-//! How a lab's hosts become a cluster: as a user does it, with `rctl` on each host.
+//! Forms a cluster from a lab's hosts as a user would, with `rctl` on each host.
 
 use std::{
     fs,
@@ -11,23 +11,24 @@ use serde_json::Value;
 
 use super::{Daemon, Error, Host, Lab, Result, run};
 
-/// Daemons start, elect and enrol in far less; a busy machine takes its time, and an emulated one five times as long.
+/// Daemons normally start, elect and enroll in far less time. This allows for a busy machine; virtual machines get five
+/// times as long.
 const PATIENCE: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 impl Lab {
-    /// Every host on, in one cluster, and Ready. What is so already stays as it is.
+    /// Brings every host up, into one cluster and to Ready. Steps that are already done are skipped.
     pub fn up(&self, mut say: impl FnMut(&str)) -> Result<()> {
         self.found(&mut say)?;
         self.join_agents(&mut say)
     }
 
-    /// Every host on, and the controllers in one cluster.
+    /// Powers on every host and joins the controllers into one cluster.
     pub fn found(&self, mut say: impl FnMut(&str)) -> Result<()> {
         if self.size.machines {
             self.place.images().ensure(&self.place.bin, &mut say)?;
         }
-        // All at once, for a machine takes its time.
+        // Boot all at once, because a virtual machine boots slowly.
         for host in &self.hosts {
             self.power(host)?;
         }
@@ -52,7 +53,7 @@ impl Lab {
                 say(&format!("{}: rctl cluster join TOKEN --controller", host.name));
                 let token = self.token(first, "controller")?;
                 self.until(&format!("{} to join", host.name), || {
-                    // A join whose answer was lost is one all the same.
+                    // The join may have succeeded although its response was lost.
                     if self.is_member(host)? {
                         return Ok(String::new());
                     }
@@ -63,7 +64,7 @@ impl Lab {
         Ok(())
     }
 
-    /// As a person gets in who has no shell on any host.
+    /// Creates credentials, as for an administrator who has no shell on any host.
     fn make_administrator(&self, first: &Host) -> Result<()> {
         let inside = "/run/admin.json";
         self.until("the lab's administrator to be known", || {
@@ -97,7 +98,7 @@ impl Lab {
         self.hosts.first().ok_or(Error::Size)
     }
 
-    /// `rctl` on a host, which must succeed.
+    /// Runs `rctl` on a host. Fails if it does not succeed.
     pub fn rctl(&self, host: &Host, arguments: &[&str]) -> Result<String> {
         run(host.command(host.bin.join("rctl"))?.args(arguments).env("NO_COLOR", "1"))
     }
@@ -119,7 +120,8 @@ impl Lab {
         if ready >= self.hosts.len() { Ok(()) } else { Err(Error::Late(format!("all nodes to be Ready:\n{text}"))) }
     }
 
-    /// Tries until it works. The first failure is told, for the last may be only what it led to.
+    /// Retries until the attempt succeeds. The error includes the first failure, because the last may only be its
+    /// consequence.
     fn until<T>(&self, what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
         let patience = if self.size.machines { PATIENCE * 5 } else { PATIENCE };
         let deadline = Instant::now() + patience;

@@ -1,8 +1,8 @@
-//! One host of a lab: its folders, its environment, its processes.
+//! One host of a lab: its directories, environment and processes.
 //!
-//! A host is a network namespace of this machine, or a [virtual machine](super::machine). One that is on has a pinned
-//! namespace, or a process of qemu; one that is off has none, no run folder and no process. What runs on it is asked of
-//! the kernel: whatever is in its network namespace, or in a cgroup below its parent.
+//! A host is a network namespace of this machine, or a [virtual machine](super::machine). A host that is on has a
+//! pinned namespace or a qemu process. One that is off has neither, and no run directory or processes. Its processes
+//! are read from the kernel: all that are in its network namespace or in a cgroup below its parent.
 
 use std::{
     collections::BTreeSet,
@@ -31,7 +31,7 @@ use super::{
 };
 use crate::netns::Netns;
 
-/// What processes that were sent SIGKILL may take, and daemons that were asked to stop.
+/// Timeout for processes to exit after SIGKILL, and for daemons to stop on request.
 const ENDING: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(2);
 pub const PORT: u16 = 7640;
@@ -46,19 +46,19 @@ pub enum Daemon {
 pub struct Host {
     pub name: String,
     pub address: Ipv4Addr,
-    /// Whether a controller belongs on it beside the agent.
+    /// Whether the host runs a controller in addition to the agent.
     pub has_controller: bool,
-    /// What a reboot keeps.
+    /// Directory that survives a reboot.
     pub data: PathBuf,
-    /// What a reboot loses.
+    /// Directory that is lost on reboot.
     pub run: PathBuf,
     pub cgroup_parent: String,
     pub bin: PathBuf,
-    /// All of these paths are then inside.
+    /// If set, the paths above are inside this virtual machine.
     pub machine: Option<Machine>,
 }
 
-/// This process's PATH, with the programs of Roster first.
+/// This process's PATH, with Roster's programs first.
 pub fn path_with(bin: &Path) -> OsString {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::iter::once(bin.to_owned()).chain(std::env::split_paths(&path));
@@ -83,7 +83,7 @@ impl Host {
         self.run.join("netns")
     }
 
-    /// Of a host that is on and a namespace.
+    /// The host's network namespace. `None` if the host is off or is a virtual machine.
     pub fn netns(&self) -> Result<Option<Netns>> {
         if self.machine.is_some() {
             return Ok(None);
@@ -127,7 +127,7 @@ impl Host {
         log.unwrap_or_else(|error| error.to_string())
     }
 
-    /// Whether one of its files is there.
+    /// Whether a file exists on the host.
     pub fn has(&self, path: &Path) -> Result<bool> {
         if self.machine.is_none() {
             return Ok(path.exists());
@@ -140,13 +140,13 @@ impl Host {
         format!("{}:{PORT}", self.address)
     }
 
-    /// A machine is also spoken to where no fault of the lab's network reaches.
+    /// A virtual machine also listens on the management link, which the lab's network faults do not affect.
     fn listen_address(&self) -> String {
         if self.machine.is_some() { format!("0.0.0.0:{PORT}") } else { self.peer_address() }
     }
 
-    /// What makes the programs of Roster this host's, as /etc/roster does on a real one. Also where no controller belongs:
-    /// without these, `rctl` there would speak to this machine's own cluster.
+    /// The variables that configure Roster's programs for this host, like /etc/roster on a real one. They are set even
+    /// on a host without a controller, where `rctl` would otherwise contact this machine's own cluster.
     pub fn environment(&self) -> Vec<(&'static str, OsString)> {
         vec![
             ("ROSTER_NODE", self.name.clone().into()),
@@ -162,7 +162,7 @@ impl Host {
         ]
     }
 
-    /// A command that will run on this host, under its name.
+    /// Builds a command that runs on this host, with its hostname.
     pub fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Result<Command> {
         if let Some(machine) = &self.machine {
             return machine.command(&self.environment(), program.as_ref());
@@ -202,7 +202,7 @@ impl Host {
         }
         let started = command.spawn();
         let mut child = started.map_err(|source| Error::Start { command: program.display().to_string(), source })?;
-        // So that one that ends while this process lives is not taken for one that still runs.
+        // Reap the child, so that a daemon that exits is not mistaken for a running one.
         std::thread::spawn(move || child.wait());
         Ok(())
     }
@@ -212,7 +212,7 @@ impl Host {
         Ok(found.map(|process| process.pid))
     }
 
-    /// Sends a daemon a signal, and waits for its end where that is what the signal asks for.
+    /// Sends a signal to a daemon. For SIGKILL and SIGTERM, waits until it has exited.
     pub fn signal(&self, daemon: Daemon, signal: Signal) -> Result<()> {
         let Some(pid) = self.pid(daemon)? else { return Ok(()) };
         self.send(pid, signal)?;
@@ -220,7 +220,7 @@ impl Host {
             let what = || format!("{} (process {pid}) on {} to end on {signal}", daemon.program(), self.name);
             wait_until(what, || Ok(self.pid(daemon)? != Some(pid)))?;
             if daemon == Daemon::Controller && self.machine.is_none() {
-                // Of a killed process, some threads may live for a moment longer, and with them its socket.
+                // Some threads of a killed process may live a moment longer and keep its socket open.
                 let what = || format!("the socket of the controller on {} to be closed", self.name);
                 wait_until(what, || Ok(UnixStream::connect(self.socket()).is_err()))?;
             }
@@ -228,7 +228,7 @@ impl Host {
         Ok(())
     }
 
-    /// One that has gone already is fine.
+    /// It is no error if the process has already exited.
     fn send(&self, pid: u32, signal: Signal) -> Result<()> {
         if self.machine.is_none() {
             return send(pid, signal);
@@ -237,12 +237,12 @@ impl Host {
         run(self.command("sh")?.args(["-c", send, &(signal as i32).to_string(), &pid.to_string()])).map(drop)
     }
 
-    /// Below which the steps of image builds run.
+    /// The cgroup parent of image build steps.
     pub(super) fn builds_parent(&self) -> String {
         format!("{}-builds", self.cgroup_parent)
     }
 
-    /// Daemons, shims, containers, shells; on a machine everything.
+    /// The host's daemons, shims, containers and shells. On a virtual machine: all processes.
     pub fn processes(&self) -> Result<Vec<Process>> {
         let netns = self.netns()?;
         let here = |seen: &Seen| {
@@ -260,12 +260,12 @@ impl Host {
         Ok(self.seen()?.into_iter().filter(contained).map(|seen| seen.process).collect())
     }
 
-    /// The tasks of which a process runs.
+    /// The tasks that have a running process.
     pub fn running(&self) -> Result<BTreeSet<String>> {
         Ok(self.seen()?.iter().filter_map(|seen| seen.task(&self.cgroup_parent)).collect())
     }
 
-    /// More than this host's own, where hosts are namespaces.
+    /// If hosts are namespaces, this includes the processes of other hosts.
     fn seen(&self) -> Result<Vec<Seen>> {
         match &self.machine {
             None => Ok(processes::of_this_machine()),
@@ -274,7 +274,7 @@ impl Host {
         }
     }
 
-    /// As when the power goes: daemons first, so that none of them sees a container end and writes it down.
+    /// Simulates a power cut. Daemons are killed first, so that none sees a container exit and records it.
     pub fn kill_all(&self) -> Result<()> {
         let first = |process: &Process| {
             [Daemon::Agent, Daemon::Controller].iter().any(|daemon| daemon.is(process)) || process.comm == "roster-shim"
@@ -299,7 +299,7 @@ impl Host {
         Ok(())
     }
 
-    /// What a shutdown does to what still runs: asks it, waits a little, and says no more.
+    /// Sends SIGTERM to the remaining containers and waits briefly, as a shutdown does. Survivors are no error.
     pub fn ask_containers_to_stop(&self, patience: Duration) -> Result<()> {
         for process in self.contained()? {
             self.send(process.pid, Signal::SIGTERM)?;
@@ -312,7 +312,7 @@ impl Host {
     }
 }
 
-/// One that has gone already is fine.
+/// It is no error if the process has already exited.
 fn send(pid: u32, signal: Signal) -> Result<()> {
     match kill(Pid::from_raw(pid.cast_signed()), signal) {
         Ok(()) | Err(Errno::ESRCH) => Ok(()),

@@ -1,8 +1,8 @@
-//! A host that is a small virtual machine: its process, its disk, and the way in.
+//! A host that is a small virtual machine: its process, its disk and its management link.
 //!
-//! qemu runs in the switch's network namespace. One of the machine's links is plugged into the bridge that is cut and
-//! slowed; by another, on a bridge of its own, the lab speaks to the machine over ssh. Inside, everything lies where a
-//! real host has it. A power cut is qemu's SIGKILL, and what the machine never synced is lost with its page cache.
+//! qemu runs in the switch's network namespace. One of the machine's links is attached to the bridge on which faults
+//! are injected. The other is on a separate bridge, over which the lab connects with ssh. Paths inside are the same as
+//! on a real host. A power cut is a SIGKILL to qemu, and unsynced data is lost with the machine's page cache.
 
 use std::{
     fs,
@@ -26,21 +26,22 @@ use super::{
 };
 use crate::cluster::repository;
 
-/// Where Roster's programs lie inside.
+/// Location of Roster's programs inside the machine.
 pub(super) const BIN: &str = "/usr/local/bin";
 pub(super) const DATA: &str = "/var/lib/roster";
 pub(super) const RUN: &str = "/run/roster";
-/// An agent, a controller and some containers; a plain Debian's page cache is not needed.
+/// Enough for an agent, a controller and some containers. The page cache of a full Debian is not needed.
 const MEMORY: &str = "512M";
-/// An emulated machine boots in ten seconds, on a busy one in a minute.
+/// An emulated machine boots in ten seconds, or in a minute on a busy host.
 const BOOTING: Duration = Duration::from_secs(180);
-/// A guest that KVM runs at all says so in one or two.
+/// Timeout in seconds. If KVM works at all, the guest reports within one or two.
 const PROBING: &str = "10";
-/// What `deploy/vm/image` ends with when a package or a kernel cannot be had.
+/// Exit code of `deploy/vm/image` when a package or kernel is unavailable.
 const CANNOT_BE_HAD: i32 = 3;
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// Puts a command's words in quotes, for ssh hands one line to a shell. `$1` is the lab's images, `$2` the address.
+/// Quotes a command's arguments, because ssh passes a single line to a shell. `$1` is the lab's image directory, `$2`
+/// the address.
 pub(super) const BY_SSH: &str = r#"
 words=("${@:3}")
 terminal=-T
@@ -52,19 +53,19 @@ HOME=$1/home exec dbclient "$terminal" -K 60 -i "$1/key" "root@$2" "${words[*]@Q
 pub struct Machine {
     pub name: String,
     pub number: u8,
-    /// The disk and what the console said.
+    /// Directory with the disk and the console log.
     pub folder: PathBuf,
     pub run: PathBuf,
     pub images: Images,
     pub switch_file: PathBuf,
 }
 
-/// What all machines of a lab boot from.
+/// The directory of boot images that all machines of a lab share.
 #[derive(Clone, Debug)]
 pub struct Images(pub PathBuf);
 
 impl Images {
-    /// Makes them where they are not there yet.
+    /// Builds the images unless they exist.
     pub(super) fn ensure(&self, programs: &Path, say: &mut dyn FnMut(&str)) -> Result<()> {
         let complete = self.0.join("complete");
         if complete.exists() {
@@ -90,7 +91,7 @@ impl Images {
         fs::write(&complete, accelerator).map_err(Error::io("write", &complete))
     }
 
-    /// /dev/kvm may be there and yet boot nothing, where this machine is itself a guest.
+    /// Picks the accelerator. /dev/kvm may exist but fail to boot anything if this machine is itself a guest.
     fn probe(&self) -> Result<&'static str> {
         if !Path::new("/dev/kvm").exists() {
             return Ok("tcg");
@@ -119,7 +120,7 @@ impl Machine {
         self.run.join("qemu.pid")
     }
 
-    /// Its own side of the link by which the lab speaks to it.
+    /// The machine's address on the management link.
     pub(super) fn back_address(&self) -> Ipv4Addr {
         Ipv4Addr::new(10, 78, 0, self.number)
     }
@@ -130,13 +131,13 @@ impl Machine {
 
     pub(super) fn pid(&self) -> Option<u32> {
         let pid = fs::read_to_string(self.pid_file()).ok()?.trim().parse().ok()?;
-        // Another process may have the number by now.
+        // The PID may have been reused by another process.
         let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
         let ours = String::from_utf8_lossy(&command).contains(&*self.folder.to_string_lossy());
         (ours && is_alive(pid)).then_some(pid)
     }
 
-    /// Power, without waiting until it answers.
+    /// Powers the machine on, without waiting until it responds.
     pub(super) fn boot(&self, switch: &Switch, address: Ipv4Addr) -> Result<()> {
         for folder in [&self.folder, &self.run] {
             fs::create_dir_all(folder).map_err(Error::io("make", folder))?;
@@ -185,7 +186,7 @@ impl Machine {
         }
     }
 
-    /// The end of what the console said.
+    /// The last lines of the console log.
     fn console(&self) -> String {
         let text = fs::read(self.folder.join("console.log")).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
@@ -193,7 +194,7 @@ impl Machine {
         lines[lines.len().saturating_sub(10)..].join("\n")
     }
 
-    /// A command that will run inside; its words may still be added to.
+    /// Builds a command that runs inside the machine. More arguments can be added.
     pub(super) fn command(
         &self,
         environment: &[(&'static str, std::ffi::OsString)],
@@ -213,7 +214,7 @@ impl Machine {
         Ok(command)
     }
 
-    /// The plug.
+    /// Cuts the power.
     pub(super) fn kill(&self, switch: Option<&Switch>) -> Result<()> {
         if let Some(pid) = self.pid() {
             let end = kill(Pid::from_raw(pid.cast_signed()), Signal::SIGKILL);
@@ -228,10 +229,10 @@ impl Machine {
         Ok(())
     }
 
-    /// What an orderly shutdown ends with: everything is on the disk.
+    /// The last step of a clean shutdown: syncs the disk and powers off.
     pub(super) fn power_off(&self) -> Result<()> {
         let Some(pid) = self.pid() else { return Ok(()) };
-        // A connection that ends with the machine ends for nobody else: this one is given a second to be closed.
+        // The client would not notice a connection that dies with the machine, so allow a second for it to close.
         let script = "sync; setsid sh -c 'sleep 1; poweroff -f' < /dev/null > /dev/null 2>&1 &";
         let mut command = self.command(&[], "sh".as_ref())?;
         command.args(["-c", script]).output().map(drop).map_err(Error::io("shut down", &self.folder))?;

@@ -1,8 +1,8 @@
-//! What /proc says of processes, of this machine's own or of a virtual one's.
+//! Process information from /proc, of this machine or of a virtual one.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
-/// Prints what [`printed`] reads. One that ended meanwhile is nobody's.
+/// Prints the input for [`printed`]. Processes that exit in the meantime are ignored.
 pub(super) const PRINT: &str = "grep -s '' /proc/[0-9]*/stat /proc/[0-9]*/cgroup; true";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub(super) struct Seen {
 }
 
 impl Seen {
-    /// The task in whose cgroup it is.
+    /// The task whose cgroup contains the process.
     pub(super) fn task(&self, parent: &str) -> Option<String> {
         let (_, below) = self.groups.split_once(&format!("/{parent}/"))?;
         below.split(['/', '\n']).next().map(str::to_owned)
@@ -56,12 +56,12 @@ pub(super) fn printed(text: &str) -> Vec<Seen> {
     stats.into_iter().filter_map(seen).collect()
 }
 
-/// A zombie is not: it has ended and only its parent has not asked yet.
+/// A zombie is not alive: it has exited and is only waiting to be reaped.
 pub fn is_alive(pid: u32) -> bool {
     fs::read_to_string(Path::new("/proc").join(pid.to_string()).join("stat")).is_ok_and(|stat| comm(&stat).is_some())
 }
 
-/// `None` when it has ended.
+/// The program name, or `None` if the process has exited.
 fn comm(stat: &str) -> Option<String> {
     let (head, rest) = stat.trim_end().rsplit_once(") ")?;
     let comm = head.split_once(" (")?.1.to_owned();

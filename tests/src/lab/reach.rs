@@ -1,4 +1,4 @@
-//! Whom the containers of each host reach, by what its kernel has, beside who runs.
+//! Compares the containers that each host can reach, according to its kernel, with those that run.
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
@@ -9,8 +9,9 @@ use crate::{
 };
 
 impl Trial {
-    /// Whether every host that has containers on networks leads to exactly those that run, by their own addresses and by
-    /// their services'. All services of the cluster are on networks, or on none.
+    /// Checks that every host with networked containers routes to exactly the running containers, by their own
+    /// addresses and by their services'. Assumes that every service of the cluster is on networks or has no network at
+    /// all.
     pub fn all_reach_all(&self) -> Result<(), String> {
         let tasks = self.tasks();
         let address = |task: &serde_json::Value| task["address"].as_str()?.parse::<Ipv4Addr>().ok();
@@ -21,10 +22,10 @@ impl Trial {
             let router = Netns::open(&host.agent_run().join("router/netns")).map_err(|error| error.to_string())?;
             let router = router.ok_or_else(|| format!("{} has no router", host.name))?;
             let list = |program, words: &[&str]| run(router.command(program).args(words)).map_err(|it| it.to_string());
-            // One route each; those of whole subnets have a prefix.
+            // One route per container. Subnet routes have a prefix and are skipped.
             let routes = list("ip", &["route"])?;
             let routed = routes.lines().filter_map(|line| line.split(' ').next()?.parse().ok());
-            // Whoever is behind a service's address may meet itself there.
+            // Every backend of a service address is in this set, because it may be load-balanced to itself (hairpin).
             let behind = list("nft", &["list", "set", "ip", "roster", "self"])?;
             let served = behind.split([' ', ',', '\n']).filter_map(|word| word.parse().ok());
             for (how, found) in [("has ways to", routed.collect::<BTreeSet<_>>()), ("serves", served.collect())] {

@@ -1,8 +1,8 @@
-//! The lab's own network namespace: a bridge that every host is plugged into, and the faults of that network.
+//! The lab's own network namespace: a bridge that connects all hosts, and the faults of that network.
 //!
-//! Cuts and losses are rules of one nftables table of the bridge family; what is cut is asked of the kernel, never
-//! remembered. A cut drops packets silently, as a broken switch does: nobody sees a carrier go. Deliberately absent: any
-//! link to the machine's own network.
+//! Partitions and packet loss are rules in one nftables table of the bridge family. The active partitions are read from
+//! the kernel, never stored. A partition drops packets silently, like a broken switch: no host sees its carrier go
+//! down. Deliberately absent: any link to the machine's own network.
 
 use std::{
     io::Write,
@@ -16,21 +16,21 @@ use serde_json::Value;
 use super::{Error, Host, Result, describe, run};
 use crate::netns::{Netns, unpin};
 
-/// Whoever runs the lab is on the network too, at its last address.
+/// The lab's operator is also on the network, at its last address.
 pub const OPERATOR: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 254);
 const BRIDGE: &str = "lab0";
-/// By this one the lab speaks to hosts that are machines; no fault reaches it.
+/// The management bridge, over which the lab reaches virtual machines. Faults do not affect it.
 const BACK: &str = "back0";
 const BACK_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 78, 0, 254);
 const TABLE: &str = "roster_lab";
 const CALLS_IPTABLES: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
-/// Of every host, on its own side.
+/// The interface name inside every host.
 pub const LINK: &str = "eth0";
 
-/// A slow link lets a tick's worth of bytes pass at once, as tc-tbf(8) asks. With less, the processors would cut up and time
-/// each packet, which is the work of a host's network card.
+/// A rate-limited link allows a burst of one tick's worth of bytes, as tc-tbf(8) requires. With less, the CPUs would
+/// segment and pace each packet, which a real host's network card does.
 const TICKS: u64 = 250;
-/// Some whole packets.
+/// A few full-size packets.
 const LEAST_BURST: u64 = 4096;
 
 type Tc<'a> = dyn Fn() -> Result<Command> + 'a;
@@ -64,16 +64,16 @@ pub(super) struct Switch {
     file: PathBuf,
 }
 
-/// How slow a host's link is made, in tc(8)'s words.
+/// Degradation of a host's link, in tc(8) syntax.
 #[derive(Clone, Debug)]
 pub struct Slowness {
     pub delay: Option<String>,
     pub rate: Option<String>,
-    /// Of a hundred packets.
+    /// Packet loss in percent.
     pub loss: Option<u8>,
 }
 
-/// From whom a host is cut off.
+/// A network partition of one host.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cut {
     FromAll(String),
@@ -81,7 +81,7 @@ pub enum Cut {
 }
 
 impl Switch {
-    /// Opens what is pinned there, or makes it.
+    /// Opens the namespace that is pinned at `file`, or creates it.
     pub(super) fn ensure(file: &Path) -> Result<Self> {
         if let Some(switch) = Self::open(file)? {
             return Ok(switch);
@@ -92,7 +92,7 @@ impl Switch {
         switch.ip(&["address", "add", &format!("{OPERATOR}/24"), "dev", BRIDGE])?;
         switch.ip(&["link", "set", BRIDGE, "up"])?;
         switch.nft(RULES)?;
-        // A switch knows nothing of IP. Where br_netfilter is loaded, that costs a twentieth of what hosts can exchange.
+        // A switch does not inspect IP. If br_netfilter is loaded, doing so costs 5% of the throughput between hosts.
         match switch.netns.within(|| std::fs::write(CALLS_IPTABLES, "0")) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             written => written.map_err(Error::io("turn off", Path::new(CALLS_IPTABLES)))?,
@@ -109,20 +109,20 @@ impl Switch {
         unpin(&self.file).map_err(Error::io("remove", &self.file))
     }
 
-    /// Joins a host's namespace to the bridge, by a port of the host's name.
+    /// Connects a host's namespace to the bridge, through a port named after the host.
     pub(super) fn plug(&self, host: &str, address: Ipv4Addr, netns: &Netns, file: &Path) -> Result<()> {
         let file = file.display().to_string();
         self.ip(&["link", "add", host, "type", "veth", "peer", "name", LINK, "netns", &file])?;
         self.ip(&["link", "set", host, "master", BRIDGE, "up"])?;
         run(netns.command("ip").args(["address", "add", &format!("{address}/24"), "dev", LINK]))?;
-        // The same at every boot, as a real card's: the others remember whom they spoke to.
+        // The MAC address is the same on every boot, like a real card's, because the other hosts cache it.
         let [_, b, c, d] = address.octets();
         let card = format!("02:00:00:{b:02x}:{c:02x}:{d:02x}");
         run(netns.command("ip").args(["link", "set", LINK, "address", &card, "up"]))?;
         run(netns.command("ip").args(["route", "add", "default", "via", &OPERATOR.to_string()])).map(drop)
     }
 
-    /// Two links for qemu to take: one is the network, the other the lab's own way in.
+    /// Creates two tap devices for qemu: one for the lab's network and one for management.
     pub(super) fn plug_machine(&self, name: &str, back: &str) -> Result<()> {
         if !self.has_port(BACK)? {
             self.ip(&["link", "add", BACK, "type", "bridge", "forward_delay", "0"])?;
@@ -137,7 +137,7 @@ impl Switch {
         Ok(())
     }
 
-    /// The cable goes, with both of its ends.
+    /// Deletes the host's link, with both of its ends.
     pub(super) fn unplug(&self, host: &str) -> Result<()> {
         if self.has_port(host)? { self.ip(&["link", "delete", host]) } else { Ok(()) }
     }
@@ -157,7 +157,7 @@ impl Switch {
         })
     }
 
-    /// Ends every cut and loss. The hosts' links are made fast again by [`hasten`](Self::hasten).
+    /// Removes all partitions and packet loss. [`hasten`](Self::hasten) removes delays and rate limits.
     pub(super) fn heal(&self) -> Result<()> {
         self.nft(&format!(
             "flush set bridge {TABLE} alone\nflush set bridge {TABLE} pairs\nflush chain bridge {TABLE} lossy\n"
@@ -169,7 +169,7 @@ impl Switch {
         let alone = self.elements("alone")?.iter().map(|element| Cut::FromAll(text(element))).collect::<Vec<_>>();
         let pairs = self.elements("pairs")?;
         let pairs = pairs.iter().map(|element| (text(&element["concat"][0]), text(&element["concat"][1])));
-        // Each is there in both directions.
+        // Each pair is listed in both directions.
         Ok(alone.into_iter().chain(pairs.filter(|(a, b)| a < b).map(|(a, b)| Cut::Between(a, b))).collect())
     }
 
@@ -180,12 +180,12 @@ impl Switch {
         Ok(sets.filter_map(|entry| entry["set"]["elem"].as_array()).flatten().cloned().collect())
     }
 
-    /// Both directions. What this kernel cannot do is returned in words.
+    /// Degrades the link in both directions. Returns notes about what this kernel cannot do.
     pub(super) fn slow(&self, host: &Host, slowness: &Slowness) -> Result<Vec<String>> {
         let mut notes = Vec::new();
         let name = &host.name;
         if let Some(loss) = slowness.loss {
-            // Compared so that all of a hundred can be said too.
+            // Compare with `<=`, so that 100% loss can be expressed.
             let last = loss.max(1) - 1;
             let rule = |which| {
                 format!("add rule bridge {TABLE} lossy {which}ifname \"{name}\" numgen random mod 100 <= {last} drop\n")
@@ -218,7 +218,7 @@ impl Switch {
         is_shaped(&|| Ok(self.netns.command("tc")), host)
     }
 
-    /// Both ends of a host's link, each with how tc(8) is run there.
+    /// Both ends of a host's link, each with a function that runs tc(8) there.
     fn ends<'a>(&'a self, host: &'a Host) -> [(Box<Tc<'a>>, &'a str); 2] {
         [(Box::new(|| Ok(self.netns.command("tc"))), &host.name), (Box::new(|| host.command("tc")), LINK)]
     }
@@ -232,7 +232,7 @@ impl Switch {
     }
 }
 
-/// netem does all of it; without it, tbf can at least limit the rate.
+/// netem does both delay and rate. Without it, tbf can at least limit the rate.
 fn shape(tc: &Tc<'_>, link: &str, slowness: &Slowness) -> Result<Option<String>> {
     let replace = || {
         let mut command = tc()?;
@@ -254,14 +254,14 @@ fn shape(tc: &Tc<'_>, link: &str, slowness: &Slowness) -> Result<Option<String>>
     let Some(rate) = &slowness.rate else { return Err(Error::NoNetem) };
     let limit =
         |burst: u64| run(replace()?.args(["tbf", "rate", rate, "burst", &burst.to_string(), "latency", "400ms"]));
-    // tc reads the rate, in whichever unit it is.
+    // Set the rate once so that tc parses its unit, then read it back to compute the burst.
     limit(LEAST_BURST)?;
     limit(LEAST_BURST.max(bytes_a_second(tc, link)? / TICKS))?;
     let note = "this kernel has no netem (sch_netem): packets are not delayed, only the rate is limited";
     Ok(slowness.delay.is_some().then(|| note.to_owned()))
 }
 
-/// Of a link that tbf limits.
+/// The rate of a link that tbf limits.
 fn bytes_a_second(tc: &Tc<'_>, link: &str) -> Result<u64> {
     let text = run(tc()?.args(["-j", "qdisc", "show", "dev", link, "root"]))?;
     let queues: Value = serde_json::from_str(&text).map_err(|error| Error::unreadable("tc", error))?;
@@ -279,7 +279,7 @@ fn run_with(command: &mut Command, input: &str) -> Result<()> {
     let failed = |source| Error::Start { command: name.clone(), source };
     let mut child = command.spawn().map_err(failed)?;
     let mut stdin = child.stdin.take().expect("it was asked for as a pipe");
-    // What refuses its input says why; that counts for more than a broken pipe.
+    // A command that rejects its input explains why, which is more useful than a broken pipe error.
     let written = stdin.write_all(input.as_bytes());
     drop(stdin);
     let output = child.wait_with_output().map_err(failed)?;

@@ -1,7 +1,7 @@
-//! A lab of a test's own: in folders of its own, gone when it is dropped, also when the test failed.
+//! A lab for one test: in its own directories, and removed on drop, even if the test failed.
 //!
-//! What runs is asked of the kernel ([`Trial::running`]), what should run of `rctl`. Every verb panics when it fails,
-//! with the daemons' logs when the test ends so.
+//! What actually runs is read from the kernel ([`Trial::running`]), and what should run from `rctl`. Every operation
+//! panics on failure, and a test that panics prints the daemons' logs.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,9 +24,9 @@ use crate::{
     leftovers, wait,
 };
 
-/// A tmpfs wherever Linux runs, also where a container or an image has none on /run.
+/// A tmpfs on every Linux system, even in a container or image whose /run is not one.
 const SHARED_MEMORY: &str = "/dev/shm";
-/// The end of each log is what explains a failure; whole ones of many hosts nobody reads.
+/// Only the end of each log explains a failure, and full logs of many hosts are too long to read.
 const LOG_LINES: usize = 60;
 
 static TRIALS: AtomicU32 = AtomicU32::new(0);
@@ -35,21 +35,21 @@ static TURN: Mutex<()> = Mutex::new(());
 #[derive(Debug)]
 pub struct Trial {
     pub lab: Lab,
-    /// Removed when they are dropped, after the lab.
+    /// Removed on drop, after the lab.
     folders: [TempDir; 2],
     is_down: bool,
-    /// Dropped last, when nothing runs any more.
+    /// Dropped last, once nothing runs any more.
     turn: Option<MutexGuard<'static, ()>>,
 }
 
-/// One host's own view: `rctl` there, by the controller of that host alone.
+/// Runs `rctl` on one host, against only that host's controller.
 #[derive(Clone, Copy, Debug)]
 pub struct Seat<'a> {
     trial: &'a Trial,
     host: &'a Host,
 }
 
-/// The folder of the programs that were built with this test.
+/// The directory of the programs that were built with this test.
 pub fn programs() -> PathBuf {
     bin("rctl").parent().expect("programs lie in a folder").to_owned()
 }
@@ -72,7 +72,7 @@ impl Trial {
         Self { lab, folders, is_down: false, turn: None }
     }
 
-    /// Hosts that are on, with no daemon yet.
+    /// Hosts that are powered on, without daemons.
     #[track_caller]
     pub fn hosts(hosts: u8, controllers: u8) -> Self {
         Self::hosts_of(hosts, controllers, &programs())
@@ -87,7 +87,7 @@ impl Trial {
         trial
     }
 
-    /// The same as [`up`](Self::up) of virtual machines, or why there can be none here.
+    /// Like [`up`](Self::up) with virtual machines. The error explains why they cannot run here.
     #[track_caller]
     pub fn machines(hosts: u8, controllers: u8) -> Result<Self, String> {
         let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
@@ -102,14 +102,14 @@ impl Trial {
         Ok(trial)
     }
 
-    /// A cluster of Ready hosts that all have the example image. One at a time in a process: two would take each
-    /// other's processor time, and hosts count as dead after seconds.
+    /// Starts a cluster of Ready hosts that all have the example image. Only one runs at a time per process: two would
+    /// compete for CPU time, and hosts count as dead after a few seconds.
     #[track_caller]
     pub fn up(hosts: u8, controllers: u8) -> Self {
         Self::up_of(hosts, controllers, &programs())
     }
 
-    /// The same with the programs of another folder.
+    /// Like `up`, with the programs in another directory.
     #[track_caller]
     pub fn up_of(hosts: u8, controllers: u8, bin: &Path) -> Self {
         let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
@@ -119,7 +119,7 @@ impl Trial {
         trial
     }
 
-    /// A cluster of controllers alone.
+    /// A cluster of controllers only.
     #[track_caller]
     pub fn without_agents(hosts: u8, controllers: u8) -> Self {
         let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
@@ -129,7 +129,7 @@ impl Trial {
         trial
     }
 
-    /// More hosts, or more of them with a controller.
+    /// Adds hosts, or controllers on existing hosts.
     #[track_caller]
     pub fn grow(&mut self, hosts: u8, controllers: u8) {
         let size = self.done(Size::new(hosts, controllers));
@@ -143,7 +143,7 @@ impl Trial {
         self.load_image();
     }
 
-    /// On every node, for tests that count on it.
+    /// Loads the example image on every node, for tests that rely on that.
     #[track_caller]
     pub fn load_image(&self) {
         let (archive, nodes) = (self.image(), self.nodes("Ready"));
@@ -151,7 +151,7 @@ impl Trial {
         self.ok(&["image", "load", &archive].into_iter().chain(named).collect::<Vec<_>>());
     }
 
-    /// An archive with the example image.
+    /// Builds an archive of the example image.
     #[track_caller]
     pub fn image(&self) -> String {
         let archive = self.folders[0].path().join("hello.tar");
@@ -216,7 +216,7 @@ impl Trial {
         if output.code == 0 { serde_json::from_str(&output.stdout).ok() } else { None }
     }
 
-    /// The host whose controller leads, as somebody who answers believes.
+    /// The leader's host, according to any controller that responds.
     #[track_caller]
     pub fn leader(&self) -> String {
         wait::until("a leader", || {
@@ -242,7 +242,7 @@ impl Trial {
         });
     }
 
-    /// Tasks whose processes run, with the host of each, as the kernel has it.
+    /// The tasks that have running processes, with the hosts of each, according to the kernel.
     pub fn running(&self) -> BTreeMap<String, Vec<String>> {
         let mut found: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for host in &self.lab.hosts {
@@ -253,7 +253,7 @@ impl Trial {
         found
     }
 
-    /// Waits until no container that is gone has left anything on any host that is on.
+    /// Waits until removed containers have left nothing behind on any host that is on.
     #[track_caller]
     pub fn until_no_traces(&self) {
         wait::until("no trace of a container on any host", || {
@@ -269,7 +269,7 @@ impl Trial {
         found.into_iter().map(|trace| format!("{}: {trace}", host.name)).collect()
     }
 
-    /// Everything goes; panics on what is left.
+    /// Removes everything, and panics on leftovers.
     #[track_caller]
     pub fn down(mut self) {
         self.is_down = true;
@@ -304,7 +304,7 @@ impl Drop for Trial {
 }
 
 impl Drive for Trial {
-    /// By whichever controller answers.
+    /// Uses any controller that responds.
     fn rctl_command(&self, arguments: &[&str]) -> Command {
         let mut command = self.done(self.lab.rctl_command());
         command.args(arguments).env("NO_COLOR", "1").stdin(Stdio::null());

@@ -1,6 +1,6 @@
-//! Random faults for a while, with somebody writing all the time. In the end every acknowledged apply is there, every
-//! service is at its count, no task runs twice, every host leads to exactly those that run, and nothing is left on any
-//! host. A singleton never runs twice at all.
+//! Injects random faults for a while, with a client that writes continuously. At the end, every acknowledged apply is
+//! present, every service has its replica count, no task runs twice, every host routes to exactly the running tasks,
+//! and nothing is left on any host. A singleton never runs twice at any time.
 
 use std::{
     collections::BTreeSet,
@@ -27,9 +27,9 @@ const HOSTS: u8 = 5;
 const CONTROLLERS: u8 = 3;
 const REPLICAS: usize = 10;
 const SINGLETON: &str = "880002";
-/// `ROSTER_CHAOS_SECONDS` makes it longer; by hand half an hour.
+/// `ROSTER_CHAOS_SECONDS` overrides this. Manual runs use half an hour.
 const SECONDS: u64 = 180;
-/// After the last fault the machine has some catching up to do.
+/// Time to recover after the last fault.
 const AFTERWARDS: Duration = Duration::from_secs(120);
 
 #[derive(Debug)]
@@ -77,7 +77,7 @@ impl Fault {
                 let contained: Vec<u32> = contained.map(|process| process.pid).collect();
                 if !contained.is_empty() {
                     let pid = *dice.pick(&contained);
-                    // It may end by itself just now.
+                    // The process may exit on its own right now.
                     if is_alive(pid) {
                         let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid.cast_signed()), Signal::SIGKILL);
                     }
@@ -97,7 +97,7 @@ impl Fault {
     }
 }
 
-/// Applies one stack after the other and remembers which were acknowledged.
+/// Applies one stack after another and records which were acknowledged.
 fn write(trial: &Trial, stop: &AtomicBool, acknowledged: &Mutex<Vec<String>>) {
     for number in 0.. {
         if stop.load(Ordering::Relaxed) {
@@ -110,12 +110,12 @@ fn write(trial: &Trial, stop: &AtomicBool, acknowledged: &Mutex<Vec<String>>) {
         if output.code == 0 {
             acknowledged.lock().expect("nobody panics with it").push(stack);
         }
-        // Slower than it could: the log of a long run must not be all that the test measures.
+        // Throttled, so that a long run does not only test a large Raft log.
         std::thread::sleep(Duration::from_millis(100));
     }
 }
 
-/// Looks all the time; the most it ever saw.
+/// Polls continuously and returns the highest number of instances that it saw.
 fn watch_singleton(stop: &AtomicBool) -> usize {
     let mut most = 0;
     while !stop.load(Ordering::Relaxed) {
@@ -138,7 +138,7 @@ fn torment(trial: &Trial, dice: &mut Dice, length: Duration) {
         for fault in &faults {
             fault.end(trial);
         }
-        // Sometimes the next comes before this one is got over.
+        // Sometimes the next fault starts before the cluster has recovered from this one.
         if dice.roll(3) > 0 {
             std::thread::sleep(Duration::from_millis(500 * dice.roll(8) as u64));
         }
@@ -199,7 +199,7 @@ fn nothing_acknowledged_is_lost_and_nothing_is_left_over() {
     trial.down();
 }
 
-/// What rctl says runs is what the kernel runs, each task on one host.
+/// Checks that the tasks that rctl reports match the kernel's processes, with each task on one host.
 fn whole(trial: &Trial) -> Result<(), (Vec<Value>, String)> {
     let tasks = trial.tasks();
     let running = trial.running();

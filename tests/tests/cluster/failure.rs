@@ -1,4 +1,4 @@
-//! Hosts and controllers that die, vanish and come back.
+//! Hosts and controllers that crash, become unreachable and return.
 
 use std::time::Duration;
 
@@ -57,7 +57,7 @@ fn a_killed_leader_loses_nothing_and_no_node_counts_as_down() {
     for round in 0..3 {
         let leader = trial.leader();
         trial.signal(&leader, Daemon::Controller, Signal::SIGKILL);
-        // Acknowledged by the two that are left.
+        // Acknowledged by the two remaining controllers.
         let file = trial.spec(&sleepers(&format!("round{round}"), 1));
         trial.ok(&["apply", "--detach", &file.to_string_lossy()]);
         trial.until_running(6 + round);
@@ -92,7 +92,7 @@ fn a_host_cut_off_keeps_its_tasks_and_stops_them_before_it_is_ready_again() {
         if !trial.nodes("Ready").contains("h5") {
             return Err("Down".to_owned());
         }
-        // From the first moment on in which it counts as Ready.
+        // This must hold from the first moment at which it is Ready.
         let running = trial.running();
         assert!(!old.iter().any(|task| running.contains_key(task)), "Ready with tasks of before: {running:?}");
         Ok(())
@@ -115,7 +115,7 @@ fn a_singleton_never_runs_twice() {
     trial.apply(&spec);
     for _ in 0..2 {
         let host = node(&trial.until_running(1)[0]);
-        // Its agent cannot even see that it is cut off: what holds the container stops it by itself.
+        // The stopped agent cannot even notice the partition: the shim stops the container on its own.
         trial.signal(&host, Daemon::Agent, Signal::SIGSTOP);
         trial.cut(&host);
         let mut most = 0;
@@ -151,7 +151,7 @@ fn an_available_singleton_goes_on_without_controllers_and_moves_only_when_its_ho
     let host = node(&trial.until_running(1)[0]);
     trial.cut(&host);
     trial.until_nodes("Down", &[&host]);
-    // Every lease is over by then, so that one with `x-singleton: true` would have moved.
+    // By then every lease has expired, so a task with `x-singleton: true` would have moved.
     wait::until("the lease to be over", || {
         let events = trial.ok(&["events"]);
         if events.contains(&format!("every lease of node {host} has expired")) { Ok(()) } else { Err(events) }
@@ -180,7 +180,7 @@ fn when_most_nodes_vanish_at_once_nothing_moves_until_the_brake_is_released() {
     let trial = Trial::up(5, 3);
     trial.apply(&sleepers("a", 10));
     let before: Vec<String> = trial.until_running(10).iter().map(id).collect();
-    // Two controllers stay together, so that there is somebody to decide.
+    // Two controllers stay connected, so that the cluster keeps its quorum.
     for name in ["h3", "h4", "h5"] {
         trial.cut(name);
     }

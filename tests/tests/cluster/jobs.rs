@@ -1,11 +1,11 @@
-//! Jobs on a schedule, by the real clock.
+//! Scheduled jobs, with the real clock.
 
 use std::time::Duration;
 
 use roster_tests::{drive::Drive, lab::trial::Trial, wait};
 use serde_json::Value;
 
-/// At every minute, and once a year.
+/// One job runs every minute, and one once a year.
 const SPEC: &str = r#"
 name: shop
 services:
@@ -18,7 +18,7 @@ services:
     x-schedule: {cron: "@yearly", time_zone: Europe/Berlin}
 "#;
 
-/// A minute, and what it takes to start.
+/// One minute plus the startup time.
 const PATIENCE: Duration = Duration::from_secs(90);
 
 fn runs(trial: &Trial, name: &str) -> Value {
@@ -45,7 +45,7 @@ fn a_job_runs_at_its_time_and_when_it_is_told_to() {
     let failed = trial.rctl(&["restart", "yearly"]);
     assert_eq!(failed.code, 3, "{failed:?}");
     assert_eq!(runs(&trial, "yearly")["last"]["state"], "failed");
-    // How it went is no matter to whoever applies the file again.
+    // The failed run does not make another apply of the file fail.
     trial.apply(SPEC);
     trial.down();
 }

@@ -16,7 +16,7 @@ use roster_tests::{
 };
 use serde_json::Value;
 
-/// Sleepers: what runs is then easy to find among the kernel's processes.
+/// A stack of `sleep` containers, which are easy to find among the kernel's processes.
 fn sleepers(stack: &str, replicas: usize) -> String {
     format!(
         "name: {stack}\nservices:\n  s:\n    image: roster-hello\n    init: true\n    command: sleep inf\n    \
@@ -50,7 +50,7 @@ fn pids(tasks: &[Value]) -> BTreeSet<u32> {
     tasks.iter().map(pid).collect()
 }
 
-/// Until so many tasks run, none of them on these nodes, and the kernel agrees.
+/// Waits until `count` tasks run, none on these nodes, and the kernel's process list agrees.
 #[track_caller]
 fn until_running_elsewhere(trial: &Trial, count: usize, not_on: &[&str]) -> Vec<Value> {
     wait::until(&format!("{count} tasks to run, none on {not_on:?}"), || {

@@ -1,4 +1,4 @@
-//! Who belongs to the cluster: joining, leaving, a majority lost for good, a cluster restored.
+//! Cluster membership: joining, leaving, permanent loss of quorum, and restoring from a backup.
 
 use std::{collections::BTreeSet, fs};
 
@@ -43,7 +43,7 @@ fn a_node_that_joins_gets_its_part() {
     trial.down();
 }
 
-/// The agent may have found the controller of its host before there is a cluster, or just as it begins.
+/// The agent may connect to its host's controller before the cluster exists, or just as it is created.
 #[test]
 fn a_cluster_begins_under_the_agent_of_its_first_host() {
     let trial = Trial::hosts(1, 1);
@@ -61,7 +61,7 @@ fn a_cluster_begins_under_the_agent_of_its_first_host() {
         trial.done(host.start(Daemon::Agent, &[&controller]));
         match alone {
             true => until_ready(),
-            // `init` takes up no agent that was never there.
+            // `init` only enrolls an agent that has run before.
             false => wait::until("the agent's folder", || if host.agent_data().is_dir() { Ok(()) } else { Err(()) }),
         }
         if round < 4 {
@@ -104,11 +104,11 @@ fn one_controller_becomes_three_and_a_dead_one_is_removed() {
     trial.kill("h3");
     trial.ok(&["cluster", "remove", "h3", "--yes"]);
     until_voters(&trial, &["h1", "h2"]);
-    // The leader too can be taken out; it hands over.
+    // The leader can be removed too. It transfers leadership first.
     let leader = trial.leader();
     let other = if leader == "h1" { "h2" } else { "h1" };
     trial.on(&leader).ok(&["cluster", "leave", "--yes"]);
-    // The one that left waits to be told what to be, and knows nothing.
+    // The controller that left has no state and waits for init or join.
     let stays = trial.on(other);
     until_voters(&stays, &[other]);
     let after = wait::until("the dead host's task to run elsewhere", || {
@@ -153,7 +153,7 @@ fn a_backup_brings_a_lost_cluster_back_under_the_running_tasks() {
     trial.ok(&["cluster", "backup", file]);
     assert_eq!(fs::metadata(file).expect("it is written").len().min(1), 1);
 
-    // Every controller's disk is gone; the agents and their tasks live on.
+    // Every controller's disk is lost. The agents and their tasks keep running.
     for name in ["h1", "h2", "h3"] {
         trial.signal(name, Daemon::Controller, Signal::SIGKILL);
         fs::remove_dir_all(trial.host(name).data.join("controller")).expect("it was there");
@@ -168,7 +168,7 @@ fn a_backup_brings_a_lost_cluster_back_under_the_running_tasks() {
     trial.until_nodes("Ready", &["h1", "h2", "h3", "h4"]);
     assert_eq!(pids(&trial.until_running(8)), before, "no task was touched");
 
-    // The others join anew.
+    // The other controllers join again.
     trial.done(trial.lab.up(|what| eprintln!("lab: {what}")));
     until_voters(&trial, &["h1", "h2", "h3"]);
     trial.apply(&sleepers("b", 1));
@@ -176,7 +176,7 @@ fn a_backup_brings_a_lost_cluster_back_under_the_running_tasks() {
     trial.down();
 }
 
-/// `rctl cluster status` of one controller.
+/// One controller's entry in `rctl cluster status`.
 fn controller(trial: &Trial, name: &str) -> Value {
     let status = trial.status().unwrap_or_default();
     let all = status["controllers"].as_array().cloned().unwrap_or_default();
@@ -223,7 +223,7 @@ fn a_controller_with_another_address_is_found_again() {
     trial.signal("h3", Daemon::Controller, Signal::SIGKILL);
     let old = trial.host("h3").address;
     let new = std::net::Ipv4Addr::new(10, 77, 0, 103);
-    // In this order: with an address goes what was added beside it.
+    // Delete first, because deleting a primary address also deletes its secondary addresses.
     for words in [["del", &format!("{old}/24")], ["add", &format!("{new}/24")]] {
         let mut ip = trial.done(trial.host("h3").command("ip"));
         trial.done(roster_tests::lab::run(ip.arg("address").args(words).args(["dev", roster_tests::lab::LINK])));
@@ -235,7 +235,7 @@ fn a_controller_with_another_address_is_found_again() {
         let right = h3["address"] == format!("{new}:7640") && h3["reachable"] == true && h3["role"] == "voter";
         if right { Ok(()) } else { Err(h3) }
     });
-    // It counts: with another one gone, two are still a majority.
+    // Its vote counts: with another controller down, the two still form a quorum.
     trial.signal("h1", Daemon::Controller, Signal::SIGKILL);
     trial.on("h3").ok(&["apply", "--detach", &trial.spec(&sleepers("a", 1)).to_string_lossy()]);
     trial.down();

@@ -1,4 +1,4 @@
-//! What an operator does to a cluster that goes on working.
+//! Operator actions on a cluster that keeps serving.
 
 use nix::sys::signal::Signal;
 use roster_tests::{
@@ -41,7 +41,7 @@ fn every_daemon_is_restarted_in_turn_and_no_task_notices() {
         }
         trial.signal(&host.name, Daemon::Agent, Signal::SIGTERM);
         trial.start_daemon(&host.name, Daemon::Agent);
-        // Changes go on being taken in the middle of it.
+        // The cluster keeps accepting changes during the restarts.
         let file = trial.spec(&sleepers(&format!("turn{number}"), 1));
         trial.ok(&["apply", "--detach", &file.to_string_lossy()]);
         wait::until(&format!("{} to be back", host.name), || {

@@ -1,4 +1,4 @@
-//! Work on hosts while the cluster is used: maintenance, and drains under load.
+//! Work on hosts while the cluster is in use: maintenance, and drains under load.
 
 use std::thread;
 
@@ -12,7 +12,7 @@ use roster_tests::{
 
 use super::{by_node, id, of_stack, pids, sleepers, until_running_elsewhere};
 
-/// Its replicas end their connections before they end themselves.
+/// Its replicas finish their connections before they exit.
 const WEB: &str = r#"
 name: shop
 services:
@@ -41,7 +41,7 @@ fn under_maintenance_nothing_is_replaced_though_the_agent_is_stopped() {
     trial.signal("h2", Daemon::Agent, Signal::SIGTERM);
     // Three heartbeats have been missed by then.
     trial.until_nodes("Down", &["h2"]);
-    // The planner has been at work since, and has placed all of this elsewhere.
+    // This shows that the planner has run since: it places the whole new stack on other nodes.
     trial.apply(&sleepers("b", 4));
     let tasks = trial.tasks();
     assert!(of_stack(&tasks, "b").iter().all(|task| task["node"] != "h2"), "{tasks:#?}");
@@ -58,7 +58,7 @@ fn under_maintenance_nothing_is_replaced_though_the_agent_is_stopped() {
     trial.ok(&["node", "activate", "h2"]);
     assert_eq!(pids(&of_a(&trial.until_running(10))), pids(&before));
 
-    // It ends by itself; then a node that does not answer is like any other.
+    // Maintenance expires automatically. An unreachable node is then treated like any other.
     trial.ok(&["rm", "b"]);
     trial.ok(&["node", "maintenance", "h3", "--for", "8s"]);
     trial.signal("h3", Daemon::Agent, Signal::SIGTERM);
@@ -77,7 +77,7 @@ fn two_nodes_are_drained_at_once_and_no_request_fails() {
     wait::until("every host to know all containers", || trial.all_reach_all());
     let clients = Outsiders { trial: &trial, hosts: &["h1"], service: "web", port: 8080 };
     let said = clients.throughout("two drains", || {
-        // By two people, who do not know of each other.
+        // Two users drain concurrently, without coordination.
         thread::scope(|scope| {
             let trial = &trial;
             ["h2", "h3"].map(|node| scope.spawn(move || trial.rctl(&["node", "drain", node]))).map(|drain| drain.join())

@@ -1,4 +1,4 @@
-//! Images made of containers.
+//! Images created from containers (`rctl commit`).
 
 use roster_tests::{cluster::Cluster, drive::Drive, lab::trial::Trial};
 
@@ -33,7 +33,7 @@ fn what_a_container_wrote_is_in_its_image() {
     let more = ["-c", "USER www", "-c", "LABEL made.by=us", "-c", "EXPOSE 80", "-m", "a message", "-a", "ann"];
     let said = cluster.ok(&[&["commit"][..], &changes, &more, &["web.1", "web:fixed"]].concat());
     assert!(said.starts_with("sha256:") && said.contains(" on vm"), "{said}");
-    // It goes on as before.
+    // The container keeps running.
     assert_eq!(cluster.until_running(1)[0]["restarts"].as_u64(), Some(0));
     assert_eq!(cluster.ok(&["exec", "web", "cat", "/www/only"]), "new\n");
 
@@ -61,7 +61,7 @@ fn what_a_container_wrote_is_in_its_image() {
     assert_eq!(root("cat /etc/passwd"), "www:x:33:33::/www:/bin/sh\n");
     assert!(cluster.rctl(&["exec", "-u", "0", "o", "test", "-e", "/bin/md5sum"]).code != 0);
 
-    // One made on it, though the name means another image by now.
+    // Commit a container whose image name has since moved to another image.
     cluster.ok(&["exec", "-u", "0", "o", "sh", "-c", "echo second > /second; rm /srv/hard"]);
     cluster.ok(&["commit", "--no-pause", "o", "web:fixed"]);
     cluster.ok(&["exec", "-u", "0", "o", "sh", "-c", "echo third > /third"]);
@@ -101,14 +101,14 @@ fn what_cannot_be_is_refused_and_leaves_nothing() {
         let said = cluster.rctl(arguments);
         assert!(said.code == 1 && said.stderr.contains(words), "{arguments:?}: {said:?}");
     }
-    // A name that would mean in a layer that something is gone.
+    // In a layer, this file name would be a whiteout.
     cluster.ok(&["exec", "web", "touch", "/.wh.bin"]);
     let said = cluster.rctl(&["commit", "web", "web:x"]);
     assert!(said.code == 1 && said.stderr.contains("cannot be in an image"), "{said:?}");
     assert_eq!(cluster.json(&["image", "ls", "-o", "json"]).len(), before);
     let left = std::fs::read_dir(cluster.path("agent").join("images/staging")).expect("the store's").count();
     assert_eq!(left, 0);
-    // One that was paused stays so, and can be committed.
+    // A paused container can be committed, and stays paused.
     cluster.ok(&["exec", "web", "rm", "/.wh.bin"]);
     cluster.ok(&["pause", "web"]);
     cluster.ok(&["commit", "web", "web:paused"]);
@@ -119,7 +119,7 @@ fn what_cannot_be_is_refused_and_leaves_nothing() {
 }
 
 #[test]
-fn another_host_keeps_it_whatever_that_lacks() {
+fn a_committed_image_is_copied_to_a_host_that_lacks_its_base() {
     let trial = Trial::up(3, 1);
     for host in ["h1", "h3"] {
         trial.ok(&["node", "drain", host]);
@@ -133,7 +133,7 @@ fn another_host_keeps_it_whatever_that_lacks() {
     let said = trial.ok(&["commit", "web", "made"]);
     assert!(said.contains(" on h1, h2\n") || said.contains(" on h2, h3\n"), "{said}");
 
-    // The one that has made it may go, and the one that has not got it runs it all the same.
+    // The host that created the image can fail, and a host that lacks the image can still run it.
     trial.ok(&["rm", "made"]);
     trial.until_no_traces();
     trial.kill("h2");

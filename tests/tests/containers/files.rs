@@ -62,14 +62,14 @@ fn diff_and_export_show_what_a_container_made_of_its_files() {
     assert!(!to.join("bin/vi").exists() && !to.join("www/cgi-bin").exists());
     assert_eq!(fs::metadata(to.join("huge")).expect("it is there").len(), 1 << 40);
     assert_eq!(fs::read_dir(to.join("proc")).expect("a mount point").count(), 0);
-    // What the container itself says of its root, file by file, without what is mounted there.
+    // Compare with the container's own root, file by file, without crossing mount points.
     let task = cluster.until_running(2).into_iter().find(|task| task["name"] == "s.1").expect("the slot");
     let root = format!("/proc/{}/root/", pid(&task));
     let find = |root: &str| {
         let prune = ["-xdev", "-mindepth", "1", "-printf", "%P %m %U %G %y\\n"];
         let output = Command::new("find").arg(root).args(prune).output().expect("find runs");
         let mut lines: Vec<String> = String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect();
-        // What is mounted over a path is described there, not what is below it.
+        // For a mount point, find describes the mounted file system, not the path underneath.
         let mounted = ["dev", "proc", "sys", "scratch", "etc/hosts", "etc/hostname", "etc/resolv.conf"];
         lines.retain(|line| !mounted.iter().any(|path| line.split(' ').next() == Some(path)));
         lines.sort();
@@ -79,7 +79,7 @@ fn diff_and_export_show_what_a_container_made_of_its_files() {
     let differing: Vec<_> = inside.iter().filter(|line| !outside.contains(line)).collect();
     assert!(differing.is_empty() && inside.len() > 250, "{} files, differing: {differing:#?}", inside.len());
 
-    // To a pipe, and to one that is not read to its end.
+    // Export to a pipe, whose reader does not read to the end.
     let listed = Command::new("sh")
         .args(["-c", "\"$@\" | tar -t | grep -c .", "sh"])
         .args(arguments(&cluster, &["export", "s.2"]))
@@ -109,7 +109,7 @@ fn arguments(cluster: &Cluster, arguments: &[&str]) -> Vec<std::ffi::OsString> {
 #[test]
 fn an_export_that_breaks_off_leaves_no_archive() {
     let mut cluster = Cluster::start();
-    // Of random data, so that it takes a while.
+    // Random data, so that the export takes a while.
     let script = "dd if=/dev/urandom of=/big bs=1M count=200 2>/dev/null; echo done; exec sleep inf";
     cluster.apply(&shell("s", "init: true", script));
     until_logged(&cluster, "s", "done");
@@ -123,7 +123,7 @@ fn an_export_that_breaks_off_leaves_no_archive() {
     cluster.kill_agent();
     let ended = export.wait().expect("it ends");
     assert!(!part.exists(), "nothing half is left");
-    // It may just have been fast enough.
+    // The export may have finished before the agent was killed.
     assert_eq!(ended.success(), archive.exists());
     cluster.start_agent();
     wait::until("another try", || {

@@ -9,7 +9,7 @@ use super::{shell, until_logged};
 #[test]
 fn a_signal_reaches_the_program_and_what_ends_follows_the_restart_policy() {
     let cluster = Cluster::start();
-    // Process 1 itself: it gets only what it has a trap for.
+    // The script is PID 1, so it receives only the signals that it traps.
     let script = "trap 'echo heard' USR1; echo ready; while true; do usleep 20000; done";
     cluster.apply(&shell("s", "deploy: {replicas: 2, restart_policy: {delay: 0s}}", script));
     let before = cluster.until_running(2);
@@ -21,13 +21,13 @@ fn a_signal_reaches_the_program_and_what_ends_follows_the_restart_policy() {
     assert_eq!(told, format!("s.2 ({})\n", id("s.2").as_str().expect("an id")));
     until_logged(&cluster, "s.2", "heard");
     assert!(!cluster.ok(&["logs", "s.1"]).contains("heard"), "the other one was not meant");
-    // The whole service; as a number, and twice the same container.
+    // Signal the whole service, by signal number, with targets that name the same container twice.
     let told = cluster.ok(&["kill", "--signal", "10", "s", "c/s", "s.1"]);
     assert_eq!(told.lines().count(), 2, "{told}");
     until_logged(&cluster, "s.1", "heard");
     assert_eq!(cluster.until_running(2), cluster.tasks(), "nothing was replaced");
 
-    // Without a signal it is the end, and the policy says what follows.
+    // The default signal kills the container, and the restart policy applies.
     cluster.ok(&["kill", "s.1"]);
     let new = wait::until("the replacement", || {
         let tasks = cluster.tasks();

@@ -21,7 +21,7 @@ fn logs_between_two_moments() {
     assert_eq!(logs(&["--until", &fourth, "--tail", "2"]), "line 3\nline 4\n");
     assert_eq!(logs(&["--until", "1h"]), "", "nothing is an hour old");
     assert_eq!(logs(&["--since", "1h", "-n", "1"]), "end\n");
-    // A follower whose moment has come has nothing to wait for, and one whose moment comes ends with it.
+    // With `--follow`, an `--until` in the past returns at once, and one in the future ends the stream at that time.
     assert_eq!(logs(&["--follow", "--until", &second]), "line 1\nline 2\n");
     let soon = in_a_second();
     assert!(logs(&["--follow", "--until", &soon]).ends_with("end\n"));
@@ -36,7 +36,7 @@ fn logs_between_two_moments() {
 #[test]
 fn long_lines_are_one_line_with_one_prefix_and_one_time() {
     let cluster = Cluster::start();
-    // A stack trace in JSON for instance: far more than a pipe takes at once.
+    // Like a stack trace in JSON: far larger than the pipe buffer.
     let long = "head -c 200000 /dev/zero | tr '\\0' x; echo END";
     let script = format!("echo before; {long}; echo after; {long}; echo over; exec sleep inf");
     cluster.apply(&shell("long", "init: true\n    deploy: {replicas: 2}", &script));
@@ -82,7 +82,7 @@ fn the_last_lines_are_the_replicas_not_those_of_each_container_it_had() {
     cluster.down();
 }
 
-/// As RFC 3339.
+/// The time one second from now, in RFC 3339 format.
 fn in_a_second() -> String {
     let date = std::process::Command::new("date").args(["-u", "-d", "+1 second", "+%Y-%m-%dT%H:%M:%S.%NZ"]).output();
     String::from_utf8(date.expect("date runs").stdout).expect("a moment").trim().to_owned()

@@ -12,7 +12,8 @@ use super::{shell, until_logged};
 #[test]
 fn top_shows_a_container_from_within() {
     let cluster = Cluster::start();
-    // An argument with an escape code, a newline and a byte that is no UTF-8; a user of the image; a host's view differs.
+    // An argument with an escape code, a newline and an invalid UTF-8 byte. The user comes from the image, so the
+    // host's view differs.
     let script = "sleep 1000 & exec sh -c 'read x < /dev/zero' \"$(printf 'a\\033[2Jb\\nc\\377')\"";
     cluster.apply(&shell("t", "user: www\n    deploy: {replicas: 2}", script));
     let running = cluster.until_running(2);
@@ -28,7 +29,7 @@ fn top_shows_a_container_from_within() {
     assert_eq!(first[1]["command"], "sleep 1000", "{processes:#?}");
     let odd = first[0]["command"].as_str().expect("text");
     assert!(odd.ends_with("a\\u{1b}[2Jb\\nc\\xff"), "{odd}");
-    // It spins: the kernel's count and ours agree.
+    // The process spins, and the reported CPU time agrees with the kernel's.
     let busy = wait::until("time of processors", || {
         let found = cluster.json(&["top", "-o", "json", "t.1"]);
         let busy = found.iter().find(|one| one["pid"] == 1).cloned().unwrap_or_default();
@@ -51,7 +52,7 @@ fn top_shows_a_container_from_within() {
     cluster.down();
 }
 
-/// Of its own, by proc_pid_stat(5); the kernel counts a hundred in a second.
+/// The process's own CPU time from proc_pid_stat(5), in ticks of 10 ms.
 fn ticks(pid: u32) -> u64 {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("it runs");
     let fields: Vec<u64> =
@@ -89,7 +90,7 @@ fn stats_are_what_the_kernel_counts() {
     let of = |stats: &[Value], name: &str| {
         stats.iter().find(|one| one["name"] == name).unwrap_or_else(|| panic!("{stats:#?}")).clone()
     };
-    // Other tests share the processors, so the loop gets what is left: as much as the kernel says.
+    // Other tests share the CPUs, so compare with what the kernel reports for the loop, not with a fixed value.
     let looping = pid(running.iter().find(|task| task["name"] == "busy.1").expect("the slot"));
     let busy = wait::until("a rate like the kernel's", || {
         let (began, before) = (std::time::Instant::now(), ticks(looping));
@@ -124,7 +125,7 @@ fn stats_are_what_the_kernel_counts() {
     assert!(table.lines().count() == 3 && table.contains("busy.1") && table.contains("64 MiB"), "{table}");
     assert!(cluster.rctl(&["stats", "nothing"]).stderr.contains("there is no service"));
 
-    // As long as it is looked at, again each second; Ctrl-C ends it.
+    // Streaming mode prints every second until Ctrl-C.
     let out = cluster.path("stats");
     let file = std::fs::File::create(&out).expect("the folder is ours");
     let mut stream = cluster.rctl_command(&["stats", "busy"]).stdout(file).spawn().expect("rctl starts");

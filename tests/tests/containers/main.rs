@@ -1,4 +1,4 @@
-//! What people do with containers that run, driven by `rctl` on the real kernel.
+//! Operations on running containers, driven by `rctl` on the real kernel.
 
 mod commit;
 mod files;
@@ -20,7 +20,7 @@ fn shell(name: &str, extra: &str, script: &str) -> String {
     )
 }
 
-/// The program says something for the first time.
+/// Waits until the target's log contains `words`.
 #[track_caller]
 fn until_logged(cluster: &Cluster, target: &str, words: &str) -> String {
     roster_tests::wait::until(&format!("{words:?} in the log of {target}"), || {

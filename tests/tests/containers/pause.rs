@@ -7,12 +7,12 @@ use serde_json::Value;
 
 use super::{shell, until_logged};
 
-/// Counts in a file, and says when it is told to end.
+/// Counts in a file, and logs the signals that it receives.
 const COUNTING: &str = "trap 'echo bye; exit 0' TERM; trap 'echo heard' USR1; i=0; while true; do i=$((i+1)); echo $i > /count; usleep 5000; done";
 
 fn count(task: &Value) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{}/root/count", pid(task))).unwrap_or_default();
-    // Between being emptied and being written there is no number.
+    // The file is empty between truncation and write.
     text.trim().parse().unwrap_or(0)
 }
 
@@ -20,7 +20,7 @@ fn named(tasks: &[Value], name: &str) -> Value {
     tasks.iter().find(|task| task["name"] == name).unwrap_or_else(|| panic!("no {name}: {tasks:#?}")).clone()
 }
 
-/// The one makes no progress while the other makes a lot.
+/// Asserts that `still` makes no progress while `other` makes a lot.
 #[track_caller]
 fn stands_still(still: &Value, other: &Value) {
     let at = count(still);
@@ -47,12 +47,12 @@ fn a_paused_container_stands_still_and_goes_on() {
     let shown = cluster.ok(&["ps"]);
     assert!(shown.contains("Running (paused, healthy)") && shown.contains("Running (healthy)"), "{shown}");
     assert_eq!(named(&cluster.tasks(), "s.2")["paused"], true);
-    // A signal waits for it; a second pause changes nothing.
+    // A signal stays pending while the container is paused. A second pause changes nothing.
     cluster.ok(&["kill", "-s", "USR1", "s.2"]);
     cluster.ok(&["pause", "s.2"]);
     stands_still(&two, &one);
 
-    // The agent dies and comes back: nothing is thawed, probed, or started again.
+    // After an agent crash and restart, the container is not thawed, probed or restarted.
     cluster.kill_agent();
     stands_still(&two, &one);
     cluster.start_agent();
@@ -79,20 +79,20 @@ fn what_is_paused_can_be_stopped_replaced_and_killed() {
     let spec = |mode: &str| {
         let extra =
             format!("environment: {{MODE: {mode}}}\n    deploy: {{replicas: 3, restart_policy: {{delay: 0s}}}}");
-        // Far longer than a stop of what can hear its signal takes.
+        // Far longer than it takes to stop a container that receives its signal.
         shell("s", &extra, COUNTING).replace("stop_grace_period: 1s", "stop_grace_period: 10m")
     };
     cluster.apply(&spec("one"));
     let first = cluster.until_running(3);
     cluster.ok(&["pause", "s"]);
 
-    // Scaled down: it hears its signal.
+    // When it is scaled down, the paused container receives its stop signal.
     cluster.ok(&["scale", "s=2"]);
     let third = named(&first, "s.3")["id"].as_str().expect("an id").to_owned();
     let log = cluster.path("agent").join("logs").join(third).join("0.log");
     let said = std::fs::read_to_string(log).expect("its log outlives it");
     assert!(said.trim_end().ends_with("stdout F bye"), "{said}");
-    // Replaced by an update; what comes in its place runs.
+    // When it is replaced by an update, the replacement is not paused.
     cluster.apply(&spec("two").replace("replicas: 3", "replicas: 2"));
     let second = cluster.until_running(2);
     assert!(second.iter().all(|task| task["paused"] == false), "{second:#?}");
@@ -114,7 +114,7 @@ fn what_is_paused_can_be_stopped_replaced_and_killed() {
 }
 
 #[test]
-fn ports_lead_around_what_is_paused() {
+fn published_ports_skip_paused_replicas() {
     let cluster = Cluster::start();
     cluster.apply(
         "name: p\nservices:\n  web: {image: roster-hello, init: true, ports: ['8080:8080'], stop_grace_period: 1s, \

@@ -23,7 +23,7 @@ fn a_service_restarts_one_by_one_and_a_replica_alone() {
     cluster.apply(&spec);
     let before = pids(&cluster, 4);
 
-    // What runs is looked at all the while, in the kernel and not in what is said of it.
+    // Watch the running containers throughout, in the kernel rather than through rctl.
     let done = AtomicBool::new(false);
     let fewest = std::thread::scope(|scope| {
         let watcher = scope.spawn(|| {
@@ -54,7 +54,7 @@ fn a_service_restarts_one_by_one_and_a_replica_alone() {
         alone.iter().filter(|(name, pid)| after[*name] != **pid).map(|(name, _)| name).collect();
     assert_eq!(changed, ["s.2"]);
 
-    // By the id of a task, without waiting.
+    // Restart by task ID, without waiting.
     let id = cluster.until_running(4)[0]["id"].as_str().expect("an id").to_owned();
     let told = cluster.ok(&["restart", "--detach", &id]);
     assert!(told.contains("Accepted as version"), "{told}");
@@ -68,7 +68,7 @@ fn a_service_restarts_one_by_one_and_a_replica_alone() {
 }
 
 #[test]
-fn what_has_ended_begins_anew() {
+fn a_finished_task_can_be_restarted() {
     let cluster = Cluster::start();
     cluster.apply(&shell("job", "restart: on-failure", "echo done"));
     let first = cluster.tasks().remove(0);
@@ -83,7 +83,7 @@ fn what_has_ended_begins_anew() {
     cluster.down();
 }
 
-/// Containers of the cluster with a process in them.
+/// Number of the cluster's container cgroups that contain a process.
 fn leaf_groups(name: &str) -> usize {
     let roots = ["/sys/fs/cgroup/pids", "/sys/fs/cgroup"].map(|root| std::path::Path::new(root).join(name));
     let groups = roots.iter().find_map(|root| std::fs::read_dir(root).ok()).into_iter().flatten().flatten();

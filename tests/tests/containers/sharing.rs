@@ -47,7 +47,7 @@ fn two_services_share_processes_and_queues_and_end_together() {
         assert!(cluster.ok(&["top", &db]).contains("sleep 1000"));
     }
 
-    // Killed from outside, again and again: its failures are counted, those of the other are none.
+    // Kill db repeatedly from outside: its failures are counted, but those of app are not.
     let alone = pid(&running(&cluster, "app.2").expect("runs"));
     for _ in 0..2 {
         let before = (pid(&running(&cluster, "db.1").expect("runs")), pid(&running(&cluster, "app.1").expect("runs")));
@@ -65,7 +65,7 @@ fn two_services_share_processes_and_queues_and_end_together() {
     assert_eq!(told.matches("the container whose namespaces it shares ended").count(), 2, "{told}");
     assert_eq!(pid(&running(&cluster, "app.2").expect("runs")), alone);
 
-    // While no agent looks.
+    // Kill db while no agent runs.
     let before = pid(&running(&cluster, "app.2").expect("runs"));
     cluster.kill_agent();
     signal(pid(&running(&cluster, "db.2").expect("runs")), Signal::SIGKILL);
@@ -76,7 +76,7 @@ fn two_services_share_processes_and_queues_and_end_together() {
     });
     assert_eq!(running(&cluster, "app.2").expect("runs")["restarts"], 0);
 
-    // One more than there are to share with waits, and says for whom.
+    // A replica that has no partner to share with waits, and reports which one it waits for.
     cluster.ok(&["scale", "db=1", "--detach"]);
     wait::until("app.2 to wait", || {
         let tasks = cluster.tasks();

@@ -22,7 +22,7 @@ fn expect(cluster: &Cluster, context: &Path, instructions: &str, command: &str, 
     built(cluster, context, &[]);
 }
 
-/// An archive of root's entries: `name/` is a directory, `name>target` a link, anything else an empty file.
+/// An archive of entries owned by root: `name/` is a directory, `name>target` a symlink, anything else an empty file.
 fn archive(entries: &[&str]) -> Vec<u8> {
     let mut archive = tar::Builder::new(Vec::new());
     for entry in entries {
@@ -45,7 +45,7 @@ fn archive(entries: &[&str]) -> Vec<u8> {
     archive.into_inner().expect("in memory")
 }
 
-/// Answers every request with a User-Agent, on the cluster's loopback, with this body. Returns the server's URL.
+/// Serves this body on the cluster's loopback to every request that has a User-Agent. Returns the server's URL.
 fn serve(cluster: &Cluster, body: Vec<u8>) -> String {
     let listener = cluster.netns.within(|| TcpListener::bind("127.0.0.1:0")).expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("bound"));

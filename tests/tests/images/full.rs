@@ -1,4 +1,4 @@
-//! Disks that fill up while images come.
+//! Disks that fill up while images are written.
 
 use std::{
     fs::{self, File},
@@ -14,11 +14,11 @@ use super::{
     registry::{REGISTRY, Registry},
 };
 
-/// An image with more bytes than the disk has.
+/// Creates an image that is larger than the disk.
 fn large_image(folder: &Path) -> String {
     let root = folder.join("root");
     fs::create_dir(&root).expect("made");
-    // Nothing that compresses: the packed layer is as large.
+    // Random data, so that the compressed layer is just as large.
     let mut random = File::open("/dev/urandom").expect("there");
     let mut file = File::create(root.join("large")).expect("made");
     std::io::copy(&mut std::io::Read::take(&mut random, 100 << 20), &mut file).expect("written");
@@ -39,7 +39,7 @@ fn a_disk_with_no_byte_left_can_be_freed() {
     built(&cluster, folder.path(), &["-t", "large"]);
     let rest = cluster.path("agent/rest");
     let mut file = File::create(&rest).expect("a new file");
-    // To the last byte.
+    // Fill the disk to the last byte.
     while file.write_all(&[1]).is_ok() || file.write_all(&[1; 4096]).is_ok() {
         while file.write_all(&[1; 1 << 16]).is_ok() {}
     }
@@ -54,7 +54,7 @@ fn a_disk_with_no_byte_left_can_be_freed() {
 }
 
 #[test]
-fn what_does_not_fit_costs_nothing_that_was_there() {
+fn an_image_that_does_not_fit_damages_no_existing_image() {
     let cluster = Cluster::start_on_a_small_disk("agent", "64m");
     let folder = folder(&[("Dockerfile", "FROM roster-hello\nRUN echo kept > /kept\n")]);
     built(&cluster, folder.path(), &["-t", "kept"]);
@@ -103,7 +103,7 @@ fn what_does_not_fit_costs_nothing_that_was_there() {
         assert_eq!(images(), there, "{arguments:?}");
         no_traces(&cluster);
     }
-    // A layer is packed on the disk before it is pushed.
+    // A layer is compressed to disk before it is pushed.
     let (pushed, rest) = (format!("{REGISTRY}/kept"), cluster.path("agent/rest"));
     cluster.ok(&["image", "tag", "kept", &pushed]);
     let mut file = File::create(&rest).expect("a new file");
@@ -114,7 +114,7 @@ fn what_does_not_fit_costs_nothing_that_was_there() {
     fs::remove_file(rest).expect("there");
     cluster.ok(&["push", &pushed]);
     assert_eq!(images(), there);
-    // All that was there is whole, and there is room again.
+    // The existing images are intact, and there is free space again.
     cluster.apply(&format!("name: f\nservices:\n{}{}", service("one"), service("two")));
     let after = cluster.until_running(2);
     assert!(after.iter().any(|task| task["id"] == before[0]["id"]), "the first one went on");

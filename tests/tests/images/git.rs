@@ -1,4 +1,4 @@
-//! Building from git repositories, which a server in the cluster's network has.
+//! Builds from git repositories on a server in the cluster's network.
 
 use std::{
     fs,
@@ -12,18 +12,18 @@ use super::{built, folder, no_traces};
 
 const SERVER: &str = "git://127.0.0.1/";
 
-/// Ended with this value.
+/// Killed on drop.
 struct Server(Child);
 
 impl Server {
     fn start(cluster: &Cluster, folder: &Path) -> Self {
-        // Not by git itself, which would leave it behind.
+        // Run git-daemon directly, because killing `git daemon` would leave it behind.
         let programs = Command::new("git").arg("--exec-path").output().expect("git").stdout;
         let programs = String::from_utf8(programs).expect("text");
         let mut daemon = cluster.netns.command(Path::new(programs.trim()).join("git-daemon"));
         daemon.args(["--reuseaddr", "--listen=127.0.0.1", "--export-all"]);
         daemon.arg(format!("--base-path={}", folder.display())).stderr(Stdio::null());
-        // Root serves what may belong to another one here.
+        // The daemon runs as root, but the repositories may belong to another user.
         daemon.env("GIT_CONFIG_COUNT", "1").env("GIT_CONFIG_KEY_0", "safe.directory").env("GIT_CONFIG_VALUE_0", "*");
         let server = Self(daemon.spawn().expect("git"));
         wait::until("the repositories' server", || {
@@ -37,7 +37,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It has ended already, or does now.
+        // Errors are ignored, because it may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -50,7 +50,7 @@ fn git(repository: &Path, arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).expect("text").trim().to_owned()
 }
 
-/// Everything that is there, as a new commit.
+/// Commits all files and tags the commit.
 fn commit(repository: &Path, tag: &str) -> String {
     git(repository, &["add", "."]);
     git(repository, &["commit", "--quiet", "--message", tag]);
@@ -105,7 +105,7 @@ fn repositories_are_built_from_and_added() {
     assert_eq!(said.code, 0, "{said:?}");
     let seen = run("added", "cat /one/web/text /two/text; stat -c ' %u:%g' /two/text; ls -dA /*/.git");
     assert_eq!(seen, "onetwo 7:8\n/git/.git\n");
-    // Nothing has changed there, then one of them has.
+    // First with unchanged repositories, then after a new commit.
     let again = build(&adds).stderr;
     assert_eq!(again.matches("as before").count(), 3, "{again}");
     fs::write(app.join("web/text"), "three").expect("written");

@@ -30,7 +30,7 @@ fn files_of_a_container_become_an_image() {
     assert!(cluster.ok(&["image", "inspect", "made:1", "--format", "{{.Config.Cmd}}"]).contains("/marked"));
     assert!(cluster.ok(&["image", "history", "made:1"]).contains("rctl image import"));
 
-    // Packed, from standard input, without a name.
+    // A compressed archive from stdin, without a name.
     let mut packed = std::process::Command::new("gzip").args(["-c", &path("c.tar")]).stdout(Stdio::piped()).spawn();
     let packed = packed.as_mut().expect("gzip");
     let mut import = cluster.rctl_command(&["image", "import", "-"]);

@@ -1,4 +1,4 @@
-//! Builds on an image of a registry that limits anonymous pulls.
+//! Builds with a base image from a registry that limits anonymous pulls.
 
 use std::{
     fs,
@@ -19,7 +19,8 @@ use super::{built, folder};
 /// "ann:secret".
 const LOGIN: &str = "YW5uOnNlY3JldA==";
 
-/// Serves an image without layers to ann. Like Docker Hub, it gives a token to everyone, and answers 429 to anonymous ones.
+/// Serves an image without layers to ann. Like Docker Hub, it issues a token to anyone, and responds 429 to anonymous
+/// tokens.
 fn serve(cluster: &Cluster) -> String {
     let listener = cluster.netns.within(|| TcpListener::bind("127.0.0.1:0")).expect("a free port");
     let address = listener.local_addr().expect("bound").to_string();

@@ -1,4 +1,4 @@
-//! Logins to Debian's registry, which sends people to a server of tokens.
+//! Logins to Debian's registry, which redirects clients to a token server.
 
 use std::{
     fs::{self, File},
@@ -21,7 +21,7 @@ const TOKENS: &str = "127.0.0.1:5002";
 /// "ann:secret".
 const ANN: &str = "Basic YW5uOnNlY3JldA==";
 
-/// Makes `issuer.pem`, and prints a token of its for the repository `shop`: a JSON Web Token (RFC 7519).
+/// Creates `issuer.pem` and prints a JSON Web Token (RFC 7519) that it signed for the repository `shop`.
 const SIGN: &str = r#"
 openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=issuer -keyout issuer.key -out issuer.pem 2> /dev/null
 encode() { base64 -w0 | tr +/ -_ | tr -d =; }
@@ -33,7 +33,7 @@ claims=$(printf '{"iss":"issuer","sub":"ann","aud":"registry","nbf":%s,"exp":%s,
 printf %s "$head.$claims.$(printf %s "$head.$claims" | openssl dgst -sha256 -sign issuer.key | encode)"
 "#;
 
-/// Keeps one login in a file beside itself, by the protocol of Docker's credential helpers.
+/// A Docker credential helper that stores one login in a file next to itself.
 const HELPER: &str = r#"#!/bin/sh
 case $1 in
     store) cat > "$0.kept" ;;
@@ -42,7 +42,7 @@ case $1 in
 esac
 "#;
 
-/// Gives ann her token, and nobody else one.
+/// Issues a token to ann only.
 fn serve_tokens(cluster: &Cluster, folder: &Path) {
     let token = run(Command::new("sh").current_dir(folder).args(["-ec", SIGN])).expect("openssl signs");
     let listener = cluster.netns.within(|| TcpListener::bind(TOKENS)).expect("the port is free");
@@ -104,7 +104,7 @@ fn a_login_opens_the_registry_until_the_logout() {
         says(1, "rctl login", rctl(&["push", &name], "right"));
         says(1, "rctl login", rctl(&["image", "pull", &name], "right"));
     }
-    // What docker-credential-pass 0.6 answers when it has no login.
+    // This is the response of docker-credential-pass 0.6 when it has no login.
     fs::write(home.join("docker-credential-test.kept"), r#"{"Username": "", "Secret": ""}"#).expect("ours");
     says(1, "requires a login", rctl(&["image", "pull", &name], "right"));
     says(0, "there was no login", rctl(&["logout", REGISTRY], "right"));

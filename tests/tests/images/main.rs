@@ -1,4 +1,4 @@
-//! Images that are built here, by `rctl` on the real kernel.
+//! Image builds, driven by `rctl` on the real kernel.
 
 mod files;
 mod full;
@@ -57,7 +57,7 @@ fn folder(files: &[(&str, &str)]) -> TempDir {
     folder
 }
 
-/// What is shown of the build.
+/// Runs a build that must succeed and returns its output.
 fn built(cluster: &impl Drive, folder: &Path, more: &[&str]) -> String {
     let said = cluster.rctl(&[&["build", &*folder.to_string_lossy()], more].concat());
     assert_eq!(said.code, 0, "{said:?}");
@@ -86,7 +86,7 @@ fn what_is_built_runs_and_only_what_changed_is_built_again() {
     assert!(said.contains("[build 2/4] COPY . .: ") && said.contains("built app:1 ("), "{said}");
     assert!(!said.contains("unused") && !said.contains("as before"), "{said}");
 
-    // The same again, though every file is younger.
+    // The same build is fully cached, although every file has a newer mtime.
     let touched = Command::new("find").arg(folder.path()).args(["-exec", "touch", "{}", "+"]).status().expect("find");
     assert!(touched.success());
     let again = built(&cluster, folder.path(), &all);
@@ -109,7 +109,7 @@ fn what_is_built_runs_and_only_what_changed_is_built_again() {
         "7:7 644\n0:0 755\n7\n"
     );
 
-    // One file changed: what comes before it stays, and what others did not change has the same content still.
+    // After one file changed, the earlier steps are cached, and so are steps whose inputs have the same content.
     fs::write(folder.path().join("main.c"), "2").expect("written");
     let changed = built(&cluster, folder.path(), &all);
     assert!(changed.contains("WORKDIR /src: as before") && !changed.contains("COPY . .: as before"), "{changed}");
@@ -287,7 +287,7 @@ fn every_host_has_what_one_built() {
         assert_eq!(trial.ok(&["exec", host, "sh", "-c", "cat /a/b/c; ls /bin/md5sum 2>/dev/null || true"]), "here\n");
     }
 
-    // Both keep it for the one replica, wherever that may go.
+    // Both hosts keep the image for the single replica, because it may move to either.
     trial.apply(
         "name: m\nservices:\n  m:\n    image: made\n    command: sleep inf\n    init: true\n    network_mode: none\n    \
          stop_grace_period: 1s\n",
@@ -367,7 +367,7 @@ fn services_are_built_and_only_those_that_changed_are_replaced() {
     assert_eq!(named(), old, "a plan gives no names");
     cluster.ok(&["apply", &file]);
     assert_eq!(cluster.ok(&["exec", "web", "cat", "/page"]), "two");
-    // What the earlier revision needs is not pruned, though it has lost its name.
+    // The earlier revision's image is not pruned, although it has lost its name.
     cluster.ok(&["image", "prune"]);
     cluster.ok(&["rollback", "shop"]);
     assert_eq!(cluster.ok(&["exec", "web", "cat", "/page"]), "one");
@@ -394,7 +394,7 @@ fn images_are_named_saved_looked_into_and_cleared_away() {
         2
     );
 
-    // The base's layers too, though another program packed them.
+    // The base image's layers are saved too, although another program created them.
     let archive = folder.path().join("shop.tar").to_string_lossy().into_owned();
     cluster.ok(&["image", "save", "-o", &archive, "shop:1"]);
     let id = |cluster: &Cluster| cluster.ok(&["image", "inspect", "registry.example/shop:2", "--format", "{{.Id}}"]);
@@ -403,7 +403,7 @@ fn images_are_named_saved_looked_into_and_cleared_away() {
     cluster.ok(&["image", "load", &archive]);
     assert_eq!(id(&cluster), before);
 
-    // The next build takes the tags' place only of what it names; what has no tag then goes.
+    // The next build takes over the tags that it names. Prune then removes the untagged image.
     fs::write(folder.path().join("a"), "b").expect("written");
     built(&cluster, folder.path(), &["-t", "shop:1", "-t", "registry.example/shop:2"]);
     let pruned = cluster.ok(&["image", "prune"]);

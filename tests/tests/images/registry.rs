@@ -1,4 +1,4 @@
-//! Images in registries, found by `rctl search`, and waited for.
+//! Images in registries: `rctl search`, and retries.
 
 use std::{
     fs,
@@ -17,7 +17,7 @@ use roster_tests::{cluster::Cluster, drive::Drive, wait};
 
 pub(super) const REGISTRY: &str = "127.0.0.1:5000";
 
-/// Debian's, in the cluster's network; ended with this value.
+/// Debian's docker-registry in the cluster's network. Killed on drop.
 pub(super) struct Registry(Child);
 
 impl Registry {
@@ -25,7 +25,7 @@ impl Registry {
         Self::start_with(cluster, folder, "")
     }
 
-    /// `more` of its configuration.
+    /// `more` is appended to the registry's configuration.
     pub(super) fn start_with(cluster: &Cluster, folder: &Path, more: &str) -> Self {
         let config = folder.join("registry.yml");
         let data = folder.join("registry");
@@ -42,7 +42,7 @@ impl Registry {
 
 impl Drop for Registry {
     fn drop(&mut self) {
-        // It has ended already, or does now.
+        // Errors are ignored, because it may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -75,7 +75,7 @@ fn what_was_pushed_is_found() {
 /// The status with further headers, and the body.
 type Response = (&'static str, &'static str);
 
-/// A proxy for the registry, on port 5001. `intercept` sees each GET and HEAD request, and may answer it.
+/// A proxy for the registry, on port 5001. `intercept` sees each GET and HEAD request, and may respond to it.
 fn gateway(cluster: &Cluster, intercept: impl Fn(&str) -> Option<Response> + Clone + Send + 'static) {
     let listener = cluster.netns.within(|| TcpListener::bind("127.0.0.1:5001")).expect("the port is free");
     let netns = cluster.netns.clone();
@@ -103,7 +103,7 @@ fn gateway(cluster: &Cluster, intercept: impl Fn(&str) -> Option<Response> + Clo
     });
 }
 
-/// Gives everybody a token, and refuses anonymous downloads of the manifests of `limited`.
+/// Issues a token to anyone, and rejects anonymous downloads of the manifests of `limited`.
 fn rate_limit(request: &str) -> Option<Response> {
     let has = |header: &str| request.to_ascii_lowercase().contains(header);
     if request.starts_with("GET /token") {
@@ -125,7 +125,7 @@ fn apply_uses_the_login_when_anonymous_pulls_are_over_the_limit() {
     let _registry = Registry::start(&cluster, home.path());
     wait::until("the registry", || cluster.netns.within(|| TcpStream::connect(REGISTRY)));
     gateway(&cluster, rate_limit);
-    // By the third, the node knows of the limit and does not even look the tag up anonymously.
+    // By the third image, the node knows of the limit and does not even resolve the tag anonymously.
     for (image, takes_login) in [("open:1", false), ("limited:1", true), ("other:1", true)] {
         cluster.ok(&["image", "tag", "roster-hello", &format!("{REGISTRY}/{image}")]);
         cluster.ok(&["push", &format!("{REGISTRY}/{image}")]);
@@ -141,7 +141,7 @@ fn apply_uses_the_login_when_anonymous_pulls_are_over_the_limit() {
 }
 
 #[test]
-fn a_registry_that_fails_for_a_while_is_waited_for_aloud() {
+fn retries_of_a_failing_registry_are_reported() {
     const NAME: &str = "127.0.0.1:5001/shop:1";
     let cluster = Cluster::start();
     let (data, context) = (super::folder(&[]), super::folder(&[("Dockerfile", &format!("FROM {NAME}\n"))]));
@@ -164,7 +164,7 @@ fn a_registry_that_fails_for_a_while_is_waited_for_aloud() {
     assert_eq!(outlasts(1, &["image", "pull", NAME]), format!("pulled {NAME} on vm1\n"), "without its other names");
     outlasts(1, &["build", "--pull", &context.path().to_string_lossy()]);
 
-    // A base by its digest, a file by its address, and a copy that is linked.
+    // A base image by digest, a file by URL, and `COPY --link`.
     let digest = pushed.split(['(', ')']).nth(1).expect("a digest");
     let text = format!(
         "FROM {REGISTRY}/shop@{digest} AS a\nADD http://{REGISTRY}/v2/_catalog /in/\n\

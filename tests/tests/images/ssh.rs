@@ -6,7 +6,7 @@ use roster_tests::{cluster::Cluster, drive::Drive};
 
 use super::{built, folder};
 
-/// Copies a program of this host with its libraries to where it finds them.
+/// Copies a program of this host and its libraries to the same paths below `root`.
 fn bring(program: &str, root: &Path) {
     let libraries = Command::new("ldd").arg(program).output().expect("ldd");
     let libraries = String::from_utf8_lossy(&libraries.stdout).into_owned();
@@ -47,7 +47,7 @@ RUN --mount=type=ssh,id=deploy,uid=7,target=/agent /usr/bin/ssh-add -l && ! /usr
     let public = fs::read_to_string(key.with_extension("pub")).expect("there");
     assert_eq!(cluster.ok(&["exec", "s", "cat", "/keys"]), format!("{public}/run/buildkit/ssh_agent.0\nno agent\n"));
     assert_eq!(cluster.ok(&["exec", "s", "sh", "-c", "ls -d /agent /run/buildkit 2>/dev/null || true"]), "");
-    // Neither in the image nor anywhere else.
+    // The private key is neither in the image nor anywhere else on the node.
     let secret = fs::read_to_string(&key).expect("there");
     let secret = secret.lines().nth(2).expect("it has some lines");
     let found = Command::new("grep").args(["-rlF", secret]).arg(cluster.path("agent")).output().expect("grep");

@@ -1,4 +1,4 @@
-//! What a build finds beside its own folder, by flags and by a Compose file.
+//! Build inputs other than the main context directory, set by flags and by a Compose file.
 
 use roster_tests::{cluster::Cluster, drive::Drive};
 
@@ -95,7 +95,7 @@ secrets:
     assert_eq!(cluster.ok(&["exec", "app", "sh", "-c", FOUND]), found);
     let planned = cluster.ok(&["plan", &spec]);
     assert!(planned.contains("Nothing to do: stack s is as the file says."), "{planned}");
-    // What is built only for a plan has no name.
+    // An image that is built only for a plan gets no name.
     std::fs::write(folder.path().join("base/Dockerfile"), "FROM roster-hello\nRUN echo new > /base\n").expect("ours");
     let planned = cluster.rctl(&["plan", &spec]).stdout;
     assert!(planned.ends_with("Plan: 0 to start, 2 to replace, 0 to stop, 0 to keep.\n"), "{planned}");

@@ -1,5 +1,5 @@
-//! Clients of the public API: each asks one thing after the other, of whichever controller the dice say, again under
-//! the same request id until it is answered, or gives up and leaves open what became of it.
+//! Clients of the public API. Each sends one request at a time to a random controller, and retries with the same
+//! request ID until it gets a response, or gives up with the outcome unknown.
 
 use std::{
     error::Error as _,
@@ -26,20 +26,20 @@ use tonic::{
 
 use super::history::{History, What};
 
-/// As many as share a register, about.
+/// Approximate number of clients that share a register.
 const CLIENTS_PER_KEY: usize = 3;
-/// Registers in use at a time ...
+/// Number of registers in use at a time.
 const KEYS: usize = 2;
-/// ... and for how many questions, about.
+/// Approximate number of requests for which a register stays in use.
 const QUESTIONS_PER_KEY: usize = 24;
-/// Between two questions of a client, at most.
+/// Maximum pause between two requests of a client.
 const PAUSE_MILLIS: usize = 60;
-/// A controller that is stopped takes a call and says nothing.
+/// Timeout of one attempt, because a stopped controller accepts a call and never responds.
 const ATTEMPT: Duration = Duration::from_secs(1);
 const BETWEEN_ATTEMPTS: Duration = Duration::from_millis(20);
-/// Far longer than any fault and what follows from it.
+/// Far longer than any fault and its recovery.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// One in so many gives up a write that may or may not have been done.
+/// One in this many writes is abandoned if its outcome is unknown.
 const IMPATIENT: usize = 3;
 const LABEL: &str = "value";
 
@@ -54,17 +54,17 @@ pub(crate) struct Client {
     dice: Dice,
 }
 
-/// What became of a question.
+/// The outcome of a request.
 enum Outcome<T> {
     Answered(T),
-    /// It may have been done, or may still be.
+    /// It may have taken effect, or may still do so.
     Open,
-    /// It was not done, and never will be.
+    /// It has not taken effect and never will.
     Undone,
 }
 
 impl Client {
-    /// Connects when it has something to ask.
+    /// Connects lazily, on the first request.
     pub(crate) fn new(sockets: &[PathBuf], dice: &mut Dice) -> Self {
         let connect = |socket: &PathBuf| {
             let endpoint = Endpoint::from_shared(format!("unix://{}", socket.display())).expect("a path");
@@ -73,7 +73,7 @@ impl Client {
         Self { controllers: sockets.iter().map(connect).collect(), dice: dice.another() }
     }
 
-    /// Until it is answered; `None` when nobody is to know whether it was done.
+    /// Retries until there is a response. Unless `patient`, gives up as soon as the outcome is unknown.
     async fn try_write(&mut self, key: &str, value: u64, patient: bool) -> Result<Outcome<What>, String> {
         let mut service = ServiceSpec::of_image("register", 0);
         service.labels.insert(LABEL.to_owned(), value.to_string());
@@ -105,12 +105,12 @@ impl Client {
         }
     }
 
-    /// What the controller has, without asking the others.
+    /// Reads the controller's local state, without it contacting the others.
     pub(crate) async fn read_stale(&mut self, key: &str) -> Result<What, Status> {
         read(&self.controllers[0], key, true).await
     }
 
-    /// `None` when there is no answer in the time of an attempt.
+    /// `None` if there is no response within one attempt's timeout.
     pub(crate) async fn read_once(&mut self, key: &str) -> Option<What> {
         timeout(ATTEMPT, read(&self.controllers[0], key, false)).await.ok()?.ok()
     }
@@ -166,7 +166,7 @@ async fn read(controller: &ControlClient<Channel>, key: &str, stale: bool) -> Re
     }
 }
 
-/// A status that no controller sent has the failure of the connection as its source.
+/// A status that no controller sent has the transport error as its source.
 fn again(status: &Status) -> Again {
     match status.source() {
         Some(error) => Again::of_transport(error),
@@ -174,15 +174,15 @@ fn again(status: &Status) -> Again {
     }
 }
 
-/// All of them, each on a thread of its own.
+/// All clients, each on its own thread.
 #[derive(Debug)]
 pub(crate) struct Clients<'a> {
     history: &'a History,
     sockets: Vec<PathBuf>,
     dice: Vec<Dice>,
-    /// Questions so far: they say which registers are in use.
+    /// Number of requests so far, which determines the registers in use.
     questions: AtomicUsize,
-    /// The next process, and the next value to be written: none is taken twice.
+    /// The next process ID and the next value to write. Neither is ever reused.
     process: AtomicUsize,
     value: AtomicU64,
 }
@@ -199,7 +199,7 @@ impl<'a> Clients<'a> {
         }
     }
 
-    /// Until they are told to stop.
+    /// Runs the clients until `stop` is set.
     pub(crate) fn run(&self, stop: &AtomicBool) -> Result<(), String> {
         thread::scope(|scope| {
             let ask = |dice: &Dice| {
@@ -234,7 +234,7 @@ impl<'a> Clients<'a> {
         Ok(())
     }
 
-    /// Asks every controller for every register once more, when all is well again.
+    /// Reads every register from every controller once more, after the cluster has recovered.
     pub(crate) fn look_again(&self) -> Result<(), String> {
         let process = self.process.fetch_add(1, Ordering::Relaxed);
         let mut dice = self.dice[0].clone();

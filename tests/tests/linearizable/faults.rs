@@ -1,4 +1,4 @@
-//! What befalls the controllers, one thing at a time, most often the leader.
+//! Faults for the controllers, one at a time, most often for the leader.
 
 use std::{
     thread,
@@ -14,9 +14,9 @@ use roster_tests::{
 #[derive(Debug)]
 enum Fault {
     Killed(String),
-    /// The whole host, with what was in its memory.
+    /// Kills the whole host, which loses its state in memory.
     PowerCut(String),
-    /// It goes on later as if no time had passed, and may believe that it still leads.
+    /// SIGSTOP: the controller later resumes as if no time had passed, and may believe that it is still the leader.
     Stopped(String),
     CutFromAll(String),
     CutBetween(String, String),
@@ -61,18 +61,18 @@ impl Fault {
     }
 }
 
-/// In the end, all are well.
+/// Injects random faults for `length`. All controllers are healthy afterwards.
 pub(crate) fn torment(trial: &Trial, dice: &mut Dice, length: Duration) {
     let began = Instant::now();
     while began.elapsed() < length {
         let fault = Fault::roll(dice, trial);
-        // Some end before anybody noticed, others outlast an election and what comes after it.
+        // Some faults end before they are detected, and others outlast an election and its aftermath.
         let lasting = Duration::from_millis(100 * (1 + dice.roll(25) as u64));
         eprintln!("{:6.1} s  {fault:?} for {lasting:?}", began.elapsed().as_secs_f64());
         fault.begin(trial);
         thread::sleep(lasting);
         fault.end(trial);
-        // Sometimes the next comes before this one is got over.
+        // Sometimes the next fault starts before the cluster has recovered from this one.
         thread::sleep(Duration::from_millis(100 * dice.roll(10) as u64));
     }
 }

@@ -1,4 +1,4 @@
-//! What was asked and told, in the order of time, and the question whether it can be explained.
+//! The history of requests and responses in time order, and its linearizability check.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +13,7 @@ use stateright::semantics::{
     register::{Register, RegisterOp, RegisterRet},
 };
 
-/// Short histories take the checker milliseconds.
+/// Timeout for the checker, which needs milliseconds for short histories.
 const CHECKING: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,19 +23,19 @@ pub(crate) enum What {
     Written {
         version: u64,
     },
-    /// A register that was never written is not there, and the answer has no version.
+    /// A register that was never written does not exist, and the response has no version.
     Found {
         value: Option<u64>,
         version: Option<u64>,
     },
-    /// What was asked was not done, and never will be.
+    /// The request has not taken effect and never will.
     Withdrawn,
 }
 
 #[derive(Clone, Debug)]
 struct Event {
-    /// Asks one thing after the other. Whoever was not answered asks on as another: the old question may still have its
-    /// effect, at any time.
+    /// A process sends one request at a time. A client that got no response continues as a new process, because the old
+    /// request may still take effect at any time.
     process: usize,
     key: String,
     what: What,
@@ -44,13 +44,13 @@ struct Event {
 #[derive(Debug, Default)]
 pub(crate) struct History(Mutex<Vec<Event>>);
 
-/// How much there was to check.
+/// Size of the checked history.
 #[derive(Debug, Default)]
 pub(crate) struct Answers {
     pub(crate) registers: usize,
     pub(crate) writes: usize,
     pub(crate) reads: usize,
-    /// Writes of which nobody knows whether they were done.
+    /// Writes whose outcome is unknown.
     pub(crate) open: usize,
 }
 
@@ -61,7 +61,7 @@ pub(crate) struct Violation {
 }
 
 impl History {
-    /// Before the question is sent, and after its answer has come.
+    /// Call this before a request is sent, and after its response has arrived.
     pub(crate) fn note(&self, process: usize, key: &str, what: What) {
         self.0.lock().expect("nobody panics with it").push(Event { process, key: key.to_owned(), what });
     }
@@ -94,7 +94,7 @@ impl History {
     }
 }
 
-/// Without the questions that had no effect: those withdrawn, and reads that nobody answered.
+/// Drops the requests that had no effect: withdrawn ones, and reads without a response.
 fn settled(events: &[Event]) -> Vec<Event> {
     let mut settled: Vec<Option<Event>> = Vec::with_capacity(events.len());
     let mut asked: BTreeMap<usize, usize> = BTreeMap::new();
@@ -117,8 +117,8 @@ fn settled(events: &[Event]) -> Vec<Event> {
     settled.into_iter().flatten().collect()
 }
 
-/// The versions are the cluster's, over all registers: none is given twice, and whoever asks after one was told gets a
-/// later one, or for a read the same.
+/// Versions are cluster-wide, across all registers. None is assigned twice, and a request that starts after a version
+/// was returned gets a later one, or the same one for a read.
 fn check_versions(events: &[Event]) -> Result<(), Violation> {
     let violation = |what: String| Err(Violation { what, events: Vec::new() });
     let (mut told, mut given) = (0, BTreeSet::new());
@@ -148,12 +148,12 @@ fn check_versions(events: &[Event]) -> Result<(), Violation> {
     Ok(())
 }
 
-/// By a thread that is left behind should the search not end.
+/// Runs the search on a thread that is abandoned on timeout.
 fn check_register(events: Vec<Event>) -> Result<(), Violation> {
     let (tell, outcome) = mpsc::channel();
     let searched = events.clone();
     thread::spawn(move || {
-        // Nobody may be listening any more.
+        // The receiver may have timed out.
         let _ = tell.send(is_linearizable(&searched));
     });
     let what = match outcome.recv_timeout(CHECKING) {
@@ -231,7 +231,7 @@ mod tests {
         then(&[2, 1, 1]).unwrap();
         then(&[1, 1]).unwrap();
         then(&[2, 1, 2]).unwrap_err();
-        // Nothing was done, so nobody may see it.
+        // The write had no effect, so no read may see it.
         check(&[(0, Write(1)), (0, Withdrawn), (1, Read), (1, found(1))]).unwrap_err();
     }
 

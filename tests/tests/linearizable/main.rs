@@ -1,9 +1,9 @@
-//! Whether what clients see of the real controllers, while these are killed, stopped and cut off, could have been seen
-//! of a single one that does one thing after the other.
+//! Checks that what clients observe is linearizable while the real controllers are killed, stopped and partitioned: a
+//! single sequential controller could have produced the same results.
 //!
-//! Clients write and read registers (a label of a service, one stack each) by all controllers, as `rctl` does it: with
-//! request ids, and again elsewhere when an answer fails to come. What they asked and were told is then given to
-//! stateright's checker. Its search is exponential at worst, so no register is used for long.
+//! Clients write and read registers (a service label, one stack each) through all controllers, as `rctl` does: with
+//! request IDs, and with retries at another controller when there is no response. The history is then passed to
+//! stateright's checker. Its search is exponential in the worst case, so no register is used for long.
 
 mod clients;
 mod faults;
@@ -22,12 +22,12 @@ use history::{History, What};
 use roster_tests::{dice::Dice, lab::trial::Trial, wait};
 
 const CONTROLLERS: u8 = 3;
-/// `ROSTER_LINEARIZABLE_SECONDS` makes it longer.
+/// `ROSTER_LINEARIZABLE_SECONDS` overrides this.
 const SECONDS: u64 = 20;
-/// A history in which little happens proves little.
+/// A short history proves little.
 const LEAST_ANSWERS: usize = 200;
 
-/// Only once all vote may one of them be missing.
+/// The cluster tolerates the loss of a controller only once all three are voters.
 fn all_voting() -> Trial {
     let trial = Trial::without_agents(CONTROLLERS, CONTROLLERS);
     wait::until("all controllers to vote", || {
@@ -62,7 +62,7 @@ fn what_clients_see_under_faults_is_linearizable() {
     trial.down();
 }
 
-/// The checker sees one when there is one; and a controller that is cut off gives such an answer only when asked to.
+/// The checker detects a stale read, and a partitioned controller serves one only on request.
 #[test]
 fn a_stale_read_is_found_out() {
     let trial = all_voting();

@@ -1,4 +1,4 @@
-//! Watching a container's own program, and typing to it.
+//! `rctl attach`: the output and input of a container's main process.
 
 use std::{
     io::{Read, Write},
@@ -36,7 +36,7 @@ fn a_terminal_is_shared_left_and_found_again() {
     first.type_in(b"stty size; echo sum $((40 + 2))\n");
     first.until("30 90\r\nsum 42\r\n");
     assert!(!first.is_as_before());
-    // A key of the sequence alone is the program's.
+    // A single key of the detach sequence goes to the program.
     first.type_in(b"echo one\x10\n");
     first.until("one");
     first.type_in(b"\x10");
@@ -53,7 +53,7 @@ fn a_terminal_is_shared_left_and_found_again() {
         if one.contains("seen 3") && other.contains("seen 3") { Ok(()) } else { Err((one, other)) }
     });
     assert_eq!(pid(&cluster.until_running(1)[0]), before, "nobody harmed it");
-    // What is shown is logged too.
+    // The terminal's output is logged too.
     assert!(cluster.ok(&["logs", "s"]).contains("seen 3"));
     first.type_in(b"exit 5\n");
     assert_eq!((first.rctl.code(), second.rctl.code()), (Some(5), Some(5)));
@@ -72,12 +72,12 @@ fn an_open_input_is_fed_and_stays_open() {
         let mut said = vec![0; word.len() + 1];
         child.0.stdout.as_mut().expect("a pipe").read_exact(&mut said).expect("the echo");
         assert_eq!(said, format!("{word}\n").as_bytes());
-        // Neither the end of the input nor rctl's is the program's.
+        // Neither the end of the input nor rctl's exit terminates the program.
         drop(input);
         child.0.kill().expect("SIGKILL");
     }
     assert_eq!(cluster.until_running(1).len(), 1);
-    // Only watching, rctl alone is interrupted; else the program is.
+    // Without signal proxying, only rctl is interrupted. Otherwise the signal goes to the program.
     let mut watcher = Running::quiet(cluster.rctl_command(&["attach", "--no-stdin", "--sig-proxy=false", "s"]));
     let mut other = Running::quiet(cluster.rctl_command(&["attach", "s"]));
     let signal = |child: &mut Running, signal| {
@@ -110,12 +110,12 @@ fn until_it_catches(child: &Running, signal: Signal) {
 }
 
 #[test]
-fn a_container_that_is_paused_holds_nobody_who_wants_to_go() {
+fn a_client_can_leave_a_paused_container() {
     let cluster = running("command: sleep inf");
     let mut watcher = Running::start(cluster.rctl_command(&["attach", "s"]).stderr(Stdio::piped()));
     until_it_catches(&watcher, Signal::SIGTERM);
     cluster.ok(&["pause", "s"]);
-    // As by timeout(1).
+    // As timeout(1) would.
     kill(Pid::from_raw(watcher.0.id().cast_signed()), Signal::SIGTERM).expect("our child");
     assert_eq!(watcher.code(), Some(1));
     let mut said = String::new();
@@ -123,21 +123,21 @@ fn a_container_that_is_paused_holds_nobody_who_wants_to_go() {
     assert!(said.contains("the container is paused"), "{said}");
     let refused = cluster.rctl(&["attach", "s"]);
     assert!(refused.code == 1 && refused.stderr.contains("the container is paused"), "{refused:?}");
-    // The signal was not kept for it.
+    // The signal was not left pending for the container.
     cluster.ok(&["unpause", "s"]);
     assert_eq!(cluster.ok(&["exec", "s", "echo", "alive"]), "alive\n");
     cluster.down();
 }
 
 #[test]
-fn who_does_not_read_holds_nobody_up_for_long() {
+fn a_client_that_does_not_read_blocks_the_container_only_briefly() {
     let cluster = running("command: ['sh', '-c', 'while :; do seq 1 10000; touch /tmp/alive; done']");
     let mut command = cluster.rctl_command(&["attach", "s"]);
     let mut child = Running::start(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
     let mut output = child.0.stdout.take().expect("a pipe");
     let mut first = [0];
     output.read_exact(&mut first).expect("it writes");
-    // Held back at first, as by a terminal, it goes on without the one who sleeps.
+    // The program is blocked at first, as by a terminal, and then continues without the stalled client.
     let age = || cluster.ok(&["exec", "s", "stat", "-c", "%Y", "/tmp/alive"]);
     let (mut last, mut alike) = (String::new(), 0);
     wait::until("the program to be held back", || {

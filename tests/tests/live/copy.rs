@@ -1,4 +1,4 @@
-//! Files into running containers and out of them.
+//! Copying files into and out of running containers.
 
 use std::{
     fs::{self, File},
@@ -30,7 +30,7 @@ fn refused(cluster: &Cluster, from: &str, to: &str, words: &str) {
 }
 
 #[test]
-fn files_and_directories_go_both_ways_as_they_are() {
+fn files_and_directories_are_copied_both_ways_unchanged() {
     let cluster = started(1);
     let here = tempfile::tempdir().expect("a folder");
     let tree = here.path().join("tree");
@@ -50,7 +50,7 @@ fn files_and_directories_go_both_ways_as_they_are() {
     assert_eq!(listed, "750 33:33 1000000000 /tmp/tree/script\n755 0:0 1000000000 /tmp/tree/sub\n");
     assert_eq!(cluster.ok(&["exec", "web", "readlink", "/tmp/tree/sub/link"]), "../script\n");
     assert_eq!(cluster.ok(&["exec", "-u", "www", "web", "/tmp/tree/sub/link"]), "ran\n");
-    // Under a new name, only what is in it, and one file over another.
+    // Copy under a new name, copy only the contents, and overwrite a file.
     cp(&cluster, &text(&tree), "live/web.1:/tmp/new");
     cp(&cluster, &format!("{}/.", text(&tree)), "web.1:/www");
     cp(&cluster, &text(tree.join("script")), "web:/tmp/new/sub/deep/n");
@@ -71,7 +71,7 @@ fn files_and_directories_go_both_ways_as_they_are() {
     cluster.ok(&["cp", "-L", "web:/tmp/tree/sub/link", &text(here.path().join("followed"))]);
     assert_eq!(fs::read(here.path().join("followed")).expect("made"), fs::read(tree.join("script")).expect("made"));
 
-    // Archives by standard output and input.
+    // Archives through standard output and input.
     let mut command = cluster.rctl_command(&["cp", "web:/tmp/tree", "-"]);
     let mut from = Running::start(command.stdout(Stdio::piped()));
     let archive = from.0.stdout.take().expect("a pipe");
@@ -88,7 +88,7 @@ fn files_and_directories_go_both_ways_as_they_are() {
     names.sort_unstable();
     assert_eq!(names, ["tree", "tree/script", "tree/sub", "tree/sub/deep", "tree/sub/deep/n", "tree/sub/link"]);
 
-    // Large ones, there and back.
+    // Round trip of a large file.
     let large: Vec<u8> = (0..LARGE).map(|at| (at >> 10) as u8).collect();
     fs::write(here.path().join("large"), &large).expect("made");
     cp(&cluster, &text(here.path().join("large")), "web:/tmp/large");
@@ -98,7 +98,7 @@ fn files_and_directories_go_both_ways_as_they_are() {
 }
 
 #[test]
-fn what_cannot_be_copied_is_told_and_nothing_is_half_there() {
+fn a_failed_copy_is_reported_and_leaves_no_partial_files() {
     let cluster = started(1);
     let here = tempfile::tempdir().expect("a folder");
     fs::write(here.path().join("file"), "x").expect("made");
@@ -116,11 +116,11 @@ fn what_cannot_be_copied_is_told_and_nothing_is_half_there() {
     refused(&cluster, &file, "web:/proc/sys/kernel/x", "/proc/sys/kernel");
     assert_eq!(fs::read_dir(here.path()).expect("ours").count(), 1);
 
-    // An archive that is none, that is cut off, and that leads out.
+    // Archives that are invalid, truncated, or escape the destination.
     let put = |bytes: &[u8]| {
         let mut command = cluster.rctl_command(&["cp", "-", "web:/tmp"]);
         let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("rctl starts");
-        // It may be refused before all is written.
+        // The archive may be refused before all of it is written.
         let _ = std::io::Write::write_all(&mut child.stdin.take().expect("a pipe"), bytes);
         let output = child.wait_with_output().expect("rctl ends");
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
@@ -134,7 +134,7 @@ fn what_cannot_be_copied_is_told_and_nothing_is_half_there() {
     assert!(code == Some(1) && said.contains("ends too early"), "{said}");
     let (code, said) = put(&tar(&["-P", "-c", "--transform", "s,file,../../../escaped,", "file"]));
     assert!(code == Some(1) && said.contains("leads out"), "{said}");
-    // A name that begins at the root begins where it is unpacked, as with tar.
+    // An absolute name is taken as relative to the destination, as with tar.
     let (code, said) = put(&tar(&["-P", "-c", "--transform", "s,file,/absolute,", "file"]));
     assert_eq!(code, Some(0), "{said}");
     let found = cluster.rctl(&["exec", "web", "ls", "/escaped", "/absolute", "/tmp/absolute"]);
@@ -142,7 +142,7 @@ fn what_cannot_be_copied_is_told_and_nothing_is_half_there() {
     cluster.down();
 }
 
-/// The container replaces directories by links to the host's, while files are copied through them.
+/// The container replaces directories with symlinks to host directories while files are copied through them.
 #[test]
 fn a_container_that_swaps_links_reaches_no_file_of_the_host() {
     let cluster = started(1);
@@ -150,7 +150,7 @@ fn a_container_that_swaps_links_reaches_no_file_of_the_host() {
     fs::write(here.path().join("secret"), "the host's").expect("made");
     fs::write(here.path().join("file"), "ours").expect("made");
     let away = text(here.path());
-    // A link that is there is looked up from the container's root, where the host's folder is not.
+    // An existing symlink is resolved from the container's root, where the host directory does not exist.
     cluster.ok(&["exec", "web", "ln", "-s", &away, "/tmp/away"]);
     refused(&cluster, "web:/tmp/away/secret", &text(here.path().join("stolen")), "there is no /tmp/away/secret");
     refused(&cluster, &text(here.path().join("file")), "web:/tmp/away/planted", "there is no directory");
@@ -164,7 +164,7 @@ fn a_container_that_swaps_links_reaches_no_file_of_the_host() {
     let _swapping = Running::quiet(cluster.rctl_command(&["exec", "web", "sh", "-c", &script]));
     crate::until_inside(&cluster, "the swapping", |found| found.iter().any(|line| line.contains("mkdir")));
     for round in 0..40 {
-        // They may find what they look for, or not; the host's they never do.
+        // These copies may succeed or fail, but they must never reach the host's files.
         cluster.rctl(&["cp", &text(here.path().join("file")), &format!("web:/tmp/d/planted-{round}")]);
         cluster.rctl(&["cp", "web:/tmp/d/secret", &text(here.path().join("stolen"))]);
     }
@@ -174,7 +174,7 @@ fn a_container_that_swaps_links_reaches_no_file_of_the_host() {
     cluster.down();
 }
 
-/// What a container hands out cannot write past where it was meant to go.
+/// A copy out of a container cannot write outside the destination.
 #[test]
 fn a_copy_from_a_hostile_container_stays_in_its_place() {
     let cluster = started(1);
@@ -182,7 +182,7 @@ fn a_copy_from_a_hostile_container_stays_in_its_place() {
     let to = here.path().join("to");
     fs::create_dir(&to).expect("made");
     fs::create_dir(here.path().join("precious")).expect("made");
-    // A link first, then, at the next copy, a directory under its name.
+    // First a symlink, then, in the next copy, a directory with the same name.
     cluster.ok(&["exec", "web", "sh", "-c", &format!("mkdir /tmp/t; ln -s {}/precious /tmp/t/d", text(here.path()))]);
     cp(&cluster, "web:/tmp/t/.", &text(&to));
     assert!(to.join("d").is_symlink());

@@ -1,4 +1,4 @@
-//! Programs without a terminal: what they print, how they end, what is piped through them.
+//! `rctl exec` without a terminal: output, exit codes and piped data.
 
 use std::{
     fs,
@@ -18,26 +18,26 @@ use roster_tests::{cluster::Cluster, drive::Drive, wait};
 
 use crate::{Running, inside, sleepers, started, until_inside};
 
-/// Through a pipe into a container and through another one out of it.
+/// Number of bytes that are piped into a container, and out of it.
 const GIGABYTES: usize = 256 << 20;
-/// Of any process on the way, whatever flows through it: 64 MiB above what it had.
+/// Allowed memory growth of each process on the path, however much data flows through it: 64 MiB.
 const GROWTH: u64 = 64 << 20;
 
 #[test]
-fn a_program_runs_in_the_container_and_ends_as_it_says() {
+fn a_program_runs_in_the_container_and_its_exit_code_is_returned() {
     let cluster = started(2);
     let exec = |arguments: &[&str]| cluster.rctl(&[&["exec"], arguments].concat());
 
     let said = exec(&["web.2", "sh", "-c", "echo out; echo err >&2; hostname; exit 7"]);
     assert_eq!((said.code, said.stdout.as_str(), said.stderr.as_str()), (7, "out\nweb-2\n", "err\n"));
-    // Of a service the first replica, which is said; a -- changes nothing.
+    // A service name selects the first replica, and rctl reports that; `--` changes nothing.
     let said = exec(&["web", "--", "hostname"]);
     assert_eq!((said.code, said.stdout.as_str()), (0, "web-1\n"));
     assert_eq!(said.stderr, "using web.1, the first of 2 replicas\n");
     let id = cluster.tasks()[0]["id"].as_str().expect("an id").to_owned();
     assert_eq!(exec(&[&id, "hostname"]).code, 0);
 
-    // Exit codes, as a shell has them.
+    // Exit codes follow the shell's conventions.
     for (command, code, words) in [
         ("true", 0, ""),
         ("/no/such/program", 127, "no such program"),
@@ -51,7 +51,7 @@ fn a_program_runs_in_the_container_and_ends_as_it_says() {
     assert_eq!(exec(&["web.1", "sh", "-c", "kill -KILL $$"]).code, 137);
     assert_eq!(exec(&["web.1", "sh", "-c", "kill -TERM $$"]).code, 143);
 
-    // The container's environment, identity and confinement, and what is said instead.
+    // The container's environment, user and confinement apply, unless flags override them.
     let said = exec(&[
         "web.1",
         "sh",
@@ -70,7 +70,7 @@ fn a_program_runs_in_the_container_and_ends_as_it_says() {
     let said = exec(&["web.1", "cat", "/proc/self/cgroup"]);
     assert!(said.stdout.contains("live-"), "a cgroup of its own: {said:?}");
 
-    // Standard input is nobody's unless it is asked for.
+    // Standard input is not connected unless requested.
     let mut command = cluster.rctl_command(&["exec", "web.1", "cat"]);
     let mut child = Running::start(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
     assert_eq!(child.code(), Some(0));
@@ -79,7 +79,7 @@ fn a_program_runs_in_the_container_and_ends_as_it_says() {
 }
 
 #[test]
-fn what_cannot_be_is_refused_with_the_reason() {
+fn invalid_requests_are_refused_with_the_reason() {
     let cluster = started(1);
     let refused = |arguments: &[&str], words: &str| {
         let said = cluster.rctl(&[&["exec"], arguments].concat());
@@ -112,14 +112,14 @@ fn tasks_that_do_not_run_say_why() {
         assert_eq!(said.code, 1);
         assert!(said.stderr.contains("is Failed: exited with code 3"), "{said:?}");
     }
-    // One that is paused, which holds nobody up.
+    // A paused container is refused without blocking.
     cluster.ok(&["pause", "web"]);
     let said = cluster.rctl(&["exec", "web", "true"]);
     assert!(said.code == 1 && said.stderr.contains("the container is paused: `rctl unpause` it first"), "{said:?}");
     cluster.ok(&["unpause", "web"]);
     assert_eq!(cluster.rctl(&["exec", "web", "true"]).code, 0);
 
-    // An agent that is away.
+    // The agent is down.
     let mut cluster = cluster;
     cluster.kill_agent();
     wait::until("the session's end", || {
@@ -134,7 +134,7 @@ fn tasks_that_do_not_run_say_why() {
     cluster.down();
 }
 
-/// Bytes that are not all alike, the same at every run.
+/// Deterministic pseudo-random bytes.
 fn noise(seed: usize) -> Vec<u8> {
     let mut state = seed as u64 | 1;
     let step = |_| {
@@ -151,7 +151,7 @@ fn resident(pid: u32) -> u64 {
 }
 
 #[test]
-fn gigabytes_flow_through_in_bounded_memory() {
+fn large_streams_flow_through_in_bounded_memory() {
     let cluster = started(1);
     let daemons = [cluster.controller_pid().expect("it runs"), cluster.agent_pid().expect("it runs")];
     let before = daemons.map(resident);
@@ -175,7 +175,7 @@ fn gigabytes_flow_through_in_bounded_memory() {
     assert_eq!(read(&mut child), read(&mut sum));
     assert_eq!((child.code(), sum.code()), (Some(0), Some(0)));
 
-    // Out of it again, to a reader that begins only when all stands still.
+    // The other direction, with a reader that starts only once the writer is blocked.
     let script = "for i in $(seq 256); do head -c 1048576 /dev/zero; echo $i > /tmp/progress; done";
     let mut command = cluster.rctl_command(&["exec", "web", "sh", "-c", script]);
     let mut child = Running::start(command.stdout(Stdio::piped()));
@@ -204,7 +204,7 @@ fn gigabytes_flow_through_in_bounded_memory() {
 #[test]
 fn signals_get_through_whatever_is_stuck() {
     let cluster = started(1);
-    // It reads nothing, and its input is full to the brim.
+    // The program reads nothing, so its input buffers fill up.
     let script = "trap 'exit 42' USR1; echo ready; while :; do sleep 0.05; done";
     let mut command = cluster.rctl_command(&["exec", "-i", "web", "sh", "-c", script]);
     let mut child = Running::start(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
@@ -231,7 +231,7 @@ fn signals_get_through_whatever_is_stuck() {
     assert_eq!(child.code(), Some(42));
     writer.join().expect("the pipe breaks");
 
-    // What the user interrupts here is interrupted there; a program that does not listen is left, and ends so.
+    // SIGINT is forwarded. If the program ignores it, rctl eventually disconnects, which kills the program.
     let mut child = Running::quiet(cluster.rctl_command(&["exec", "web", "sleep", "1001"]));
     until_inside(&cluster, "sleep", |found| found.contains("sleep 1001"));
     kill(Pid::from_raw(child.0.id().cast_signed()), Signal::SIGINT).expect("our child");
@@ -249,13 +249,13 @@ fn signals_get_through_whatever_is_stuck() {
 }
 
 #[test]
-fn who_goes_away_leaves_no_process() {
+fn a_killed_client_leaves_no_process() {
     let mut cluster = started(1);
     let script = "sleep 1003 & (setsid sleep 1004 &) & sleep 1005";
     let three =
         |found: &std::collections::BTreeSet<String>| (1003..=1005).all(|n| found.contains(&format!("sleep {n}")));
     let mut child = Running::quiet(cluster.rctl_command(&["exec", "web", "sh", "-c", script]));
-    // Another one beside it is not harmed.
+    // A concurrent exec is not affected.
     let mut other = Running::quiet(cluster.rctl_command(&["exec", "web", "sleep", "1006"]));
     until_inside(&cluster, "all of them", |found| three(found) && found.contains("sleep 1006"));
     child.0.kill().expect("SIGKILL");
@@ -264,13 +264,13 @@ fn who_goes_away_leaves_no_process() {
     });
     assert!(inside(&cluster.name).contains("sleep 1006"));
 
-    // The agent's end is the program's, and is told. The container notices nothing.
+    // Killing the agent kills the program, and rctl reports that. The container is not affected.
     cluster.kill_agent();
     assert_eq!(other.code(), Some(1));
     until_inside(&cluster, "nothing but the service", |found| found.len() == 2);
     cluster.start_agent();
 
-    // What ends by itself may leave something behind, as with Docker, in the container's own cgroup.
+    // A program that exits normally may leave processes behind, as with Docker. They move to the container's cgroup.
     wait::until("a program that leaves another one", || {
         let said = cluster.rctl(&["exec", "web", "sh", "-c", "sleep 1007 & echo left"]);
         if (said.code, said.stdout.as_str()) == (0, "left\n") { Ok(()) } else { Err(said) }
@@ -285,9 +285,9 @@ fn who_goes_away_leaves_no_process() {
 }
 
 #[test]
-fn who_goes_away_leaves_no_zombie() {
+fn a_killed_client_leaves_no_zombie() {
     let cluster = Cluster::start();
-    // Its main program reaps nobody.
+    // The main process does not reap children.
     cluster.apply(&sleepers(1).replace("    init: true\n", ""));
     cluster.until_running(1);
     for terminal in [&[][..], &["-t"]] {
@@ -313,7 +313,7 @@ fn nothing_that_was_written_is_lost_at_the_end() {
         assert_eq!(said.code, 137, "round {round}");
         assert_eq!((last(&said.stdout), last(&said.stderr)), (Some("5000".to_owned()), Some("100".to_owned())));
     }
-    // Its container ends: so does it, and rctl says so with the code.
+    // When the container stops, the program is killed and rctl returns its exit code.
     let mut child = Running::quiet(cluster.rctl_command(&["exec", "web", "sleep", "1008"]));
     until_inside(&cluster, "sleep", |found| found.contains("sleep 1008"));
     cluster.ok(&["rm", "live"]);
@@ -323,7 +323,7 @@ fn nothing_that_was_written_is_lost_at_the_end() {
 }
 
 #[test]
-fn what_is_begun_detached_goes_on_without_rctl() {
+fn a_detached_program_keeps_running_without_rctl() {
     let cluster = started(1);
     let exec = |arguments: &[&str]| cluster.rctl(&[&["exec", "-d"], arguments].concat());
     let until_said = |file: &str, words: &str| {
@@ -332,7 +332,7 @@ fn what_is_begun_detached_goes_on_without_rctl() {
             if said.stdout == words { Ok(()) } else { Err(said) }
         });
     };
-    // More than a pipe and a terminal hold, with one and without.
+    // More output than a pipe or a terminal buffers, with and without a terminal.
     let script =
         "[ -t 1 ] && echo terminal > $0 || echo none > $0; seq 1 200000 && echo x >&2 && echo over >> $0; sleep $1";
     let said = exec(&["web.1", "sh", "-c", script, "/tmp/without", "1016"]);
@@ -343,7 +343,7 @@ fn what_is_begun_detached_goes_on_without_rctl() {
     until_said("/tmp/with", "terminal\nover\n");
     until_inside(&cluster, "both", |found| found.contains("sleep 1016") && found.contains("sleep 1017"));
 
-    // What does not begin is told.
+    // A failure to start is reported.
     let said = exec(&["web.1", "/no/such/program"]);
     assert!(said.code == 127 && said.stderr.contains("no such program"), "{said:?}");
     let said = exec(&["-it", "web.1", "sh", "-c", "sleep 1018"]);

@@ -1,4 +1,4 @@
-//! From any machine, by any controller, as whom it is open to.
+//! `rctl exec` from any machine, through any controller, subject to the user's role.
 
 use std::{io::Write, process::Stdio};
 
@@ -21,7 +21,7 @@ fn a_program_runs_by_way_of_a_follower_and_not_for_a_viewer() {
         let said = trial.on(follower).rctl(&["exec", task, "sh", "-c", "hostname; exit 5"]);
         assert_eq!((said.code, said.stdout), (5, format!("{}\n", task.replace('.', "-"))), "{}", said.stderr);
     }
-    // Both ways at once, through two controllers.
+    // Full duplex, through two controllers.
     let mut command = trial.on(follower).rctl_command(&["exec", "-i", "web.2", "cat"]);
     let mut child = Running::start(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
     let mut input = child.0.stdin.take().expect("a pipe");
@@ -33,7 +33,7 @@ fn a_program_runs_by_way_of_a_follower_and_not_for_a_viewer() {
     writer.join().expect("a thread").expect("it is all taken");
     assert_eq!(child.code(), Some(0));
 
-    // Many that nobody reads, by the same follower, hold nothing else up.
+    // Many unread streams through the same follower do not block other calls.
     let stuck: Vec<Running> = (0..12)
         .map(|_| {
             let mut command = trial.on(follower).rctl_command(&["exec", "web.1", "yes"]);
@@ -51,7 +51,7 @@ fn a_program_runs_by_way_of_a_follower_and_not_for_a_viewer() {
         let file = folder.path().join(format!("{role}.json"));
         trial.ok(&["user", "add", role, "--role", role, "--out", &file.to_string_lossy()]);
         let said = wait::until("an answer", || {
-            // By TLS from a host that is not the leader's; its socket would make everybody root.
+            // Use TLS from a host other than the leader's; the local socket would give every caller admin access.
             let arguments = ["--credentials", &file.to_string_lossy(), "exec", "web.1", "echo", "in"];
             let mut command = trial.on(follower).rctl_command(&arguments);
             let said = Output::from(command.env_remove("ROSTER_ENDPOINT").output().expect("rctl starts"));
@@ -64,7 +64,7 @@ fn a_program_runs_by_way_of_a_follower_and_not_for_a_viewer() {
         }
     }
 
-    // The controller that leads goes away: what ran by it ends, and that is said.
+    // The leader is killed: sessions that ran through it end, and rctl reports that.
     let mut command = trial.on(follower).rctl_command(&["exec", "web.3", "sleep", "1009"]);
     let mut child = Running::start(command.stderr(Stdio::piped()));
     wait::until("sleep to run", || {

@@ -1,4 +1,4 @@
-//! What people do in running containers, by `rctl` as they do it.
+//! Interaction with running containers through `rctl`, as a user does it.
 
 mod attach;
 mod copy;
@@ -15,7 +15,7 @@ use std::{
 
 use roster_tests::{cluster::Cluster, drive::Drive, wait};
 
-/// Sleepers with an init, so that whatever else runs in the container was put there.
+/// Containers that only run an init and `sleep`, so any other process in them was started by the test.
 fn sleepers(replicas: usize) -> String {
     format!(
         "name: live\nservices:\n  web:\n    image: roster-hello\n    init: true\n    command: sleep inf\n    \
@@ -52,7 +52,7 @@ fn until_inside(cluster: &Cluster, what: &str, is_so: impl Fn(&BTreeSet<String>)
     });
 }
 
-/// Ended when the test is, whatever became of it.
+/// A child process that is killed when the test ends, whatever the outcome.
 struct Running(Child);
 
 impl Running {
@@ -60,7 +60,7 @@ impl Running {
         Self(command.spawn().expect("rctl starts"))
     }
 
-    /// With its output thrown away.
+    /// Starts the command with its output discarded.
     fn quiet(mut command: Command) -> Self {
         Self::start(command.stdout(Stdio::null()).stderr(Stdio::null()))
     }
@@ -74,7 +74,7 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // One that has ended is not killed again.
+        // A child that has already exited is not killed again.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

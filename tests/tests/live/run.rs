@@ -1,4 +1,4 @@
-//! What runs once beside a service.
+//! One-off tasks (`rctl run`).
 
 use std::{
     fs,
@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::{Running, terminal::Terminal};
 
-/// Of what is printed at once and piped through: far more than any pipe or window holds.
+/// Size of the output and piped input: far more than any pipe or flow-control window holds.
 const MUCH: usize = 8 << 20;
 
 fn started() -> Cluster {
@@ -25,7 +25,7 @@ fn started() -> Cluster {
     cluster
 }
 
-/// What there is beside the service.
+/// The tasks that do not belong to the service.
 fn one_offs(cluster: &Cluster) -> Vec<Value> {
     cluster.tasks().into_iter().filter(|task| task["service"] != "web").collect()
 }
@@ -51,7 +51,7 @@ fn run(cluster: &Cluster, arguments: &[&str]) -> roster_tests::drive::Output {
 }
 
 #[test]
-fn it_runs_once_beside_its_service_and_ends_as_it_says() {
+fn a_one_off_task_runs_once_and_its_exit_code_is_returned() {
     let cluster = started();
     let script = "echo $KEPT $CHANGED $ROSTER_SERVICE; id -u; pwd; echo err >&2; exit 7";
     let told = ["--rm", "-e", "CHANGED=after", "-u", "www", "-w", "/tmp", "web", "sh", "-c", script];
@@ -62,7 +62,7 @@ fn it_runs_once_beside_its_service_and_ends_as_it_says() {
     assert_eq!(lines.collect::<Vec<_>>(), ["33", "/tmp"]);
     assert_eq!(one_offs(&cluster), Vec::<Value>::new(), "forgotten when rctl says so");
 
-    // Exit codes, as a shell has them.
+    // Exit codes follow the shell's conventions.
     for (command, code, words) in [
         ("true", 0, ""),
         ("/no/such/program", 127, "no such program"),
@@ -77,7 +77,7 @@ fn it_runs_once_beside_its_service_and_ends_as_it_says() {
     assert_eq!(run(&cluster, &["--rm", "--entrypoint", "echo 'one two'", "web"]).stdout, "one two\n");
     assert_eq!(run(&cluster, &["--rm", "--entrypoint", "echo", "web", "three"]).stdout, "three\n");
 
-    // Without --rm it stays as it ended, is never begun anew, and no apply touches it.
+    // Without --rm the task stays in its final state, is never restarted, and `apply` ignores it.
     let said = run(&cluster, &["--name", "job", "web", "sh", "-c", "echo done; exit 3"]);
     assert_eq!((said.code, said.stdout.as_str()), (3, "done\n"), "{said:?}");
     let task = until_one(&cluster, "its end", |task| task["state"] == "Failed");
@@ -107,7 +107,7 @@ fn it_runs_once_beside_its_service_and_ends_as_it_says() {
     cluster.ok(&["rm", "job"]);
     until_none(&cluster);
 
-    // Detached, it begins by itself; removing the stack takes it along.
+    // A detached task starts without waiting for a client; removing the stack removes it too.
     let name = cluster.ok(&["run", "-d", "web", "sleep", "inf"]);
     let task = one_offs(&cluster).pop().expect("it is there");
     assert!(task["state"] == "Running" && task["cause"].is_null(), "rctl returns when it runs: {task:#}");
@@ -132,9 +132,9 @@ fn it_runs_once_beside_its_service_and_ends_as_it_says() {
 }
 
 #[test]
-fn nothing_it_prints_is_missed_and_nothing_it_reads() {
+fn no_output_or_input_is_lost() {
     let cluster = started();
-    // What ends at once, again and again.
+    // Repeatedly run a program that exits immediately.
     for round in 0..25 {
         let word = format!("round {round}");
         let said = run(&cluster, &["--rm", "web", "echo", &word]);
@@ -152,7 +152,7 @@ fn nothing_it_prints_is_missed_and_nothing_it_reads() {
     let own = Command::new("md5sum").arg(&sent).output().expect("coreutils");
     let digest = |text: &[u8]| String::from_utf8_lossy(text).split_whitespace().next().map(str::to_owned);
     assert_eq!(digest(&said.stdout), digest(&own.stdout), "{}", String::from_utf8_lossy(&said.stderr));
-    // Without -i there is nothing to read, whatever rctl has.
+    // Without -i the program has no input, whatever rctl's standard input is.
     let mut command = cluster.rctl_command(&["run", "--rm", "web", "cat"]);
     let mut child = Running::start(command.stdin(Stdio::piped()));
     assert_eq!(child.code(), Some(0));
@@ -161,7 +161,7 @@ fn nothing_it_prints_is_missed_and_nothing_it_reads() {
 }
 
 #[test]
-fn what_is_read_late_arrives_though_it_has_ended_long_before() {
+fn output_that_is_read_after_the_exit_still_arrives() {
     let cluster = started();
     let mut child =
         Running::start(cluster.rctl_command(&["run", "web", "seq", "1", "100000000"]).stdout(Stdio::piped()));
@@ -175,7 +175,7 @@ fn what_is_read_late_arrives_though_it_has_ended_long_before() {
         seen = now;
         if alike > 30 { Ok(()) } else { Err(alike) }
     });
-    // Its end waits for nobody.
+    // The task's exit does not wait for the reader.
     cluster.ok(&["kill", "-s", "KILL", id]);
     until_one(&cluster, "its end", |task| task["state"] == "Failed");
     let mut said = String::new();
@@ -188,7 +188,7 @@ fn what_is_read_late_arrives_though_it_has_ended_long_before() {
 }
 
 #[test]
-fn a_terminal_is_left_and_found_again() {
+fn a_terminal_can_be_detached_and_reattached() {
     let cluster = started();
     let command = cluster.rctl_command(&["run", "--rm", "-it", "--name", "shell", "web", "sh"]);
     let mut terminal = Terminal::start(command, 30, 90);
@@ -203,13 +203,13 @@ fn a_terminal_is_left_and_found_again() {
     again.type_in(b"echo again $((1 + 1)); exit 5\n");
     again.until("again 2");
     assert_eq!(again.rctl.code(), Some(5));
-    // Nobody of those who made it is there any more.
+    // The task is removed although the rctl that created it has exited.
     until_none(&cluster);
     cluster.down();
 }
 
 #[test]
-fn it_is_forgotten_though_rctl_was_killed() {
+fn a_one_off_task_is_removed_although_rctl_was_killed() {
     let cluster = started();
     let mut command = cluster.rctl_command(&["run", "--rm", "-i", "web", "sh", "-c", "echo begun; cat; echo over"]);
     let mut child = Running::start(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
@@ -219,11 +219,11 @@ fn it_is_forgotten_though_rctl_was_killed() {
     child.0.stdout.as_mut().expect("a pipe").read_exact(&mut said).expect("the echo");
     assert_eq!(&said, b"begun\nword\n");
     child.0.kill().expect("SIGKILL");
-    // Its input ends with rctl, and by that the program.
+    // The program's input closes when rctl dies, so the program exits.
     until_one(&cluster, "its end", |task| task["state"] == "Complete");
     until_none(&cluster);
 
-    // A signal is the program's.
+    // Signals are forwarded to the program.
     let mut child = Running::quiet(cluster.rctl_command(&["run", "--rm", "web", "sleep", "inf"]));
     until_one(&cluster, "it to run", |task| task["state"] == "Running" && task["cause"].is_null());
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(child.0.id().cast_signed()), nix::sys::signal::Signal::SIGTERM)
@@ -234,7 +234,7 @@ fn it_is_forgotten_though_rctl_was_killed() {
 }
 
 #[test]
-fn what_it_waits_for_is_told_and_nobody_waits_for_ever() {
+fn the_reason_for_waiting_is_reported_and_the_wait_times_out() {
     let mut cluster = started();
     let spec = "name: large\nservices:\n  big:\n    image: roster-hello\n    deploy:\n      replicas: 0\n      resources: \
                 {reservations: {memory: 100000G}}\n";
@@ -250,7 +250,7 @@ fn what_it_waits_for_is_told_and_nobody_waits_for_ever() {
     assert_eq!(child.code(), Some(130));
     assert_eq!(one_offs(&cluster), Vec::<Value>::new());
 
-    // One whose rctl is gone before it begins says so, and then that nobody came.
+    // If rctl dies before the task starts, the task reports that it waits for a client, then that none attached.
     cluster.stop_agent();
     let mut child = Running::quiet(cluster.rctl_command(&["run", "web", "touch", "/begun"]));
     until_one(&cluster, "it to be placed", |task| task["state"] == "Assigned");

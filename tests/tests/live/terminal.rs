@@ -1,4 +1,4 @@
-//! Programs with a terminal, from a terminal.
+//! Programs with a terminal, run from a terminal.
 
 use std::{
     fs::File,
@@ -21,11 +21,11 @@ use roster_tests::{cluster::Cluster, drive::Drive, wait};
 
 use crate::{Running, started, until_inside};
 
-/// rctl at a terminal of its own, whose other end is here.
+/// rctl on its own pseudo-terminal, whose master side the test holds.
 pub(crate) struct Terminal {
     pub(crate) rctl: Running,
     master: File,
-    /// rctl's end, to look at.
+    /// The slave side, which rctl uses; kept to inspect its settings.
     end: OwnedFd,
     shown: Arc<Mutex<String>>,
 }
@@ -47,7 +47,7 @@ impl Terminal {
         let rctl = Running::start(&mut command);
         let (master, shown) = (File::from(master), Arc::new(Mutex::new(String::new())));
         let (mut reader, into) = (master.try_clone().expect("a second handle"), shown.clone());
-        // Ends when both ends of the terminal are closed.
+        // The thread exits when both sides of the terminal are closed.
         std::thread::spawn(move || {
             let mut buffer = [0; 4096];
             while let Ok(length @ 1..) = reader.read(&mut buffer) {
@@ -81,7 +81,7 @@ impl Terminal {
         assert_eq!(set, 0, "the terminal is there");
     }
 
-    /// Line by line and with echo, as it was made.
+    /// Whether the terminal is in its initial mode: canonical, with echo.
     pub(crate) fn is_as_before(&self) -> bool {
         tcgetattr(&self.end).expect("a terminal").local_flags.contains(LocalFlags::ICANON | LocalFlags::ECHO)
     }
@@ -101,7 +101,7 @@ fn a_shell_has_a_terminal_that_follows_this_one() {
         let shown = terminal.shown();
         if shown.contains("40 120\r\n") { Ok(()) } else { Err(shown) }
     });
-    // Ctrl-C is for what runs in the foreground there, not for the shell and not for rctl.
+    // Ctrl-C goes to the foreground process in the container, not to the shell or to rctl.
     terminal.type_in(b"sleep 1010\n");
     until_inside(&cluster, "sleep", |found| found.contains("sleep 1010"));
     terminal.type_in(&[3]);
@@ -115,7 +115,7 @@ fn a_shell_has_a_terminal_that_follows_this_one() {
 }
 
 #[test]
-fn the_terminal_is_put_back_whatever_ends_rctl() {
+fn the_terminal_is_restored_however_rctl_exits() {
     let mut cluster = started(1);
     let begun = |cluster: &roster_tests::cluster::Cluster, seconds: u32| {
         let script = format!("trap '' INT TERM; echo ready; sleep {seconds}");
@@ -151,14 +151,14 @@ fn the_terminal_is_put_back_whatever_ends_rctl() {
 }
 
 #[test]
-fn what_is_left_by_the_keys_goes_on_and_nothing_holds_it_up() {
+fn a_program_keeps_running_unblocked_after_the_detach_keys() {
     let mut cluster = started(1);
-    // What it writes once it was left is more than a terminal holds.
+    // After the detach, the script writes more than a terminal buffers.
     let script = "echo ready; read said; echo $said > /tmp/said; until [ -e /tmp/go ]; do sleep 0.05; done; \
                   seq 1 200000; echo over > /tmp/over; echo $$ > /tmp/pid; exec sleep 1014";
     let mut terminal = Terminal::start(cluster.rctl_command(&["exec", "-it", "web", "sh", "-c", script]), 24, 80);
     terminal.until("ready");
-    // What was typed before the keys arrives, though all come at once.
+    // Input typed before the detach keys is delivered, even if both arrive together.
     terminal.type_in(b"words\n\x10\x11");
     assert_eq!(terminal.rctl.code(), Some(0));
     terminal.until("detached from web.1; the program keeps running, and `rctl top web.1` shows it");
@@ -173,14 +173,14 @@ fn what_is_left_by_the_keys_goes_on_and_nothing_holds_it_up() {
     cluster.ok(&["exec", "web", "touch", "/tmp/go"]);
     until_file(&cluster, "/tmp/over", "over\n");
 
-    // Nor does it need the agent; what ended it leaves nothing behind.
+    // The program survives an agent restart, and leaves nothing behind when it is killed.
     cluster.kill_agent();
     cluster.start_agent();
     until_file(&cluster, "/tmp/over", "over\n");
     cluster.ok(&["exec", "web", "sh", "-c", "kill $(cat /tmp/pid)"]);
     until_inside(&cluster, "nothing but the service", |found| found.len() == 2);
 
-    // By other keys; the others are the program's. It ends with its container.
+    // With custom detach keys, the default keys go to the program. The program stops with its container.
     let arguments =
         ["exec", "--detach-keys", "ctrl-a,d", "-it", "web", "sh", "-c", "stty raw; echo raw; head -c 2; sleep 1015"];
     let mut terminal = Terminal::start(cluster.rctl_command(&arguments), 24, 80);
@@ -196,7 +196,7 @@ fn what_is_left_by_the_keys_goes_on_and_nothing_holds_it_up() {
 }
 
 #[test]
-fn a_build_shows_what_goes_on_and_leaves_only_its_lines() {
+fn a_build_shows_progress_and_leaves_only_its_final_lines() {
     let cluster = Cluster::start();
     let folder = tempfile::tempdir().expect("a folder");
     std::fs::write(folder.path().join("Dockerfile"), "FROM roster-hello\nRUN sleep 2\n").expect("ours");
@@ -205,7 +205,7 @@ fn a_build_shows_what_goes_on_and_leaves_only_its_lines() {
     terminal.until("[stage-0 1/1] RUN sleep 2: 1 s");
     assert_eq!(terminal.rctl.code(), Some(0));
     terminal.until("built slow");
-    // What went on has been taken off again: up a line, and erased.
+    // The progress line was removed: cursor up one line, then erase.
     let shown = terminal.shown();
     let (before, after) = shown.rsplit_once("\x1b[1A\x1b[J").expect("erased");
     assert!(before.contains("RUN sleep 2: 1 s") && after.starts_with("[stage-0 1/1] RUN sleep 2: 2."), "{shown}");

@@ -1,11 +1,11 @@
-//! Why a controller is not to be had, where that is known.
+//! Explains why a cgroup controller is unavailable, if the cause is known.
 
 use std::fs;
 
-/// A kernel that was started with `cgroup_disable=memory`, as Raspberry Pi OS does it, has that controller nowhere.
-/// `otherwise` is what to do about a missing controller of any other kernel.
+/// A kernel booted with `cgroup_disable=memory`, as on Raspberry Pi OS, lacks that controller entirely. `otherwise` is
+/// the advice for a controller that is missing for any other reason.
 pub(super) fn reason(controller: &str, otherwise: String) -> String {
-    // Without /proc nobody knows.
+    // Without /proc the cause cannot be determined.
     let parameters = fs::read_to_string("/proc/cmdline").unwrap_or_default();
     if !is_disabled(controller, &parameters) {
         return otherwise;
@@ -17,7 +17,7 @@ pub(super) fn reason(controller: &str, otherwise: String) -> String {
     )
 }
 
-/// The last word counts.
+/// The last matching kernel parameter wins.
 fn is_disabled(controller: &str, parameters: &str) -> bool {
     let about = |parameter: &str| {
         let (name, controllers) = parameter.split_once('=')?;

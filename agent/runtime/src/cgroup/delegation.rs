@@ -1,8 +1,8 @@
-//! Making the controllers work in a group on v2.
+//! Enables controllers for a cgroup on v2.
 //!
-//! A controller works in a group only if every group above hands it down: written in `cgroup.subtree_control`, which
-//! the kernel refuses of a group (other than the root) with processes of its own. Handing down waits for groups that
-//! are being removed nearby, so it is done only where it is not done yet.
+//! A controller works in a cgroup only if every ancestor enables it in `cgroup.subtree_control`. The kernel rejects
+//! that for a non-root cgroup that has processes of its own. The write waits for nearby cgroups that are being removed,
+//! so only missing controllers are written.
 //!
 //! Source: the kernel's Documentation/admin-guide/cgroup-v2.rst, "Controllers".
 
@@ -14,21 +14,21 @@ use std::{
 use super::{absent, roots::ALWAYS};
 use crate::error::{StartError, Step};
 
-/// A group above, and what it hands down already.
+/// An ancestor cgroup and the controllers that it already enables for its children.
 struct Above {
     path: PathBuf,
     handed: String,
 }
 
-/// What a group's `cgroup.subtree_control` lacks.
+/// The controllers missing from a cgroup's `cgroup.subtree_control`.
 #[derive(Debug, PartialEq, Eq)]
 struct HandDown {
     path: PathBuf,
     lacking: Vec<String>,
 }
 
-/// For a group that is there: all controllers that the kernel offers are to work in it, for its programs and for those
-/// who read its figures. Those that are `asked` for, and [`ALWAYS`], must; the rest may be refused by a group above.
+/// Enables all available controllers for an existing cgroup, for its programs and for tools that read its metrics. The
+/// `asked` ones and [`ALWAYS`] are required; an ancestor may reject the others.
 pub(super) fn enable(root: &Path, group: &Path, asked: &[&str]) -> Result<(), StartError> {
     let offered = read(&root.join("cgroup.controllers"))?;
     let there = read(&group.join("cgroup.controllers"))?;
@@ -46,7 +46,7 @@ pub(super) fn enable(root: &Path, group: &Path, asked: &[&str]) -> Result<(), St
     Ok(())
 }
 
-/// From the root down.
+/// The writes to make, ordered from the root down.
 fn plan(offered: &str, above: Vec<Above>, asked: &[&str]) -> Result<Vec<HandDown>, StartError> {
     if let Some(name) = lacking(asked, offered).first() {
         let otherwise =
@@ -62,7 +62,7 @@ fn plan(offered: &str, above: Vec<Above>, asked: &[&str]) -> Result<Vec<HandDown
     Ok(above.into_iter().filter_map(hand_down).collect())
 }
 
-/// One write where the kernel takes all of them, as it does but for special groups.
+/// Uses a single write if the kernel accepts all controllers, which it does except in special cgroups.
 fn hand_down(path: &Path, lacking: &[String], asked: &[&str]) -> Result<(), StartError> {
     let write = |names: &[&String]| {
         let value = names.iter().map(|name| format!("+{name}")).collect::<Vec<_>>().join(" ");
@@ -76,7 +76,7 @@ fn hand_down(path: &Path, lacking: &[String], asked: &[&str]) -> Result<(), Star
     if !needed.is_empty() {
         write(&needed)?;
     }
-    // Nobody asked for these, and a group above may have none of them to hand down.
+    // These are optional, and an ancestor may not have them available.
     rest.into_iter().for_each(|name| drop(write(&[name])));
     Ok(())
 }
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_not_handed_down_yet_is_from_the_root_down() {
+    fn only_missing_controllers_are_enabled_from_the_root_down() {
         let above = above(&[("/c", "cpu io memory pids"), ("/c/roster", "memory"), ("/c/roster/web", "")]);
         let plan = plan("cpu io memory pids\n", above, &["pids", "memory"]).unwrap();
         let expected =
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_controller_that_the_root_does_not_offer_is_missed_by_who_asks_for_it() {
+    fn a_controller_missing_at_the_root_is_an_error_only_if_requested() {
         let error = plan("cpu memory\n", above(&[("/c", "")]), &["memory", "pids"]).unwrap_err().to_string();
         assert!(error.contains("cgroup controller pids"), "{error}");
         assert_eq!(plan("cpu pids\n", above(&[("/c", "cpu pids")]), &["pids"]), Ok(Vec::new()));

@@ -1,9 +1,9 @@
-//! Device rules as a program for the kernel's BPF machine: v2 asks it at every opening and making of a node. Pure.
+//! Compiles device rules to an eBPF program, which cgroup v2 runs on every open and mknod of a device. Pure.
 //!
-//! The rules are asked from the last to the first. The bits of access that no rule has decided yet stay in a register:
-//! a rule that denies one of them ends the program with "no"; one that allows some takes them out, and ends it with
-//! "yes" when none is left. What no rule decides is allowed, as it is in a group without a program; rules that begin by
-//! denying everything leave nothing undecided. Programs of the groups above are asked too, and each must agree.
+//! Rules are evaluated from last to first. A register holds the access bits that no rule has decided yet. A rule that
+//! denies one of them returns "deny"; a rule that allows some clears them, and returns "allow" when none is left.
+//! Undecided access is allowed, as in a cgroup without a program; a rule list that starts with deny-all leaves nothing
+//! undecided. The programs of ancestor cgroups run too, and all must allow the access.
 //!
 //! Sources: the kernel's Documentation/bpf/standardization/instruction-set.rst; `struct bpf_cgroup_dev_ctx` in bpf(2)'s
 //! header linux/bpf.h.
@@ -13,7 +13,7 @@ use crate::sys::Instruction;
 
 /// `BPF_LDX | BPF_MEM | BPF_W`: target = the u32 at source + offset.
 const LOAD: u8 = 0x61;
-/// `BPF_ALU | BPF_AND | BPF_K`, on 32 bits as all that follow.
+/// `BPF_ALU | BPF_AND | BPF_K`. This and the following operations are 32-bit.
 const AND: u8 = 0x54;
 /// `BPF_ALU | BPF_RSH | BPF_K`.
 const SHIFT_RIGHT: u8 = 0x74;
@@ -28,7 +28,7 @@ const JUMP_IF_EQUAL: u8 = 0x16;
 /// `BPF_JMP | BPF_EXIT`: returns register 0.
 const EXIT: u8 = 0x95;
 
-/// Registers: the answer, the context; then what was asked for.
+/// Registers: the return value, the context, then the fields of the request.
 const ANSWER: u8 = 0;
 const CONTEXT: u8 = 1;
 const UNDECIDED: u8 = 2;
@@ -46,7 +46,7 @@ fn kind_number(kind: Kind) -> i32 {
 }
 
 pub fn program(rules: &[Rule]) -> Vec<Instruction> {
-    // The context: kind in the low and access in the high half of a word; major; minor.
+    // Context layout: a word with the device type (low half) and the access (high half); major; minor.
     let mut program = vec![
         load(UNDECIDED, 0),
         copy(KIND, UNDECIDED),
@@ -57,7 +57,7 @@ pub fn program(rules: &[Rule]) -> Vec<Instruction> {
     ];
     for rule in rules.iter().rev() {
         if rule.is_whole() {
-            // The verifier refuses what can never be reached.
+            // The verifier rejects unreachable code.
             program.extend(answer(rule.allow));
             return program;
         }
@@ -80,7 +80,7 @@ fn ask(rule: &Rule) -> Vec<Instruction> {
         (MAJOR, rule.major.map(|major| major as i32)),
         (MINOR, rule.minor.map(|minor| minor as i32)),
     ];
-    // From the last, for each jumps over those behind it as well.
+    // Built in reverse, because each condition also jumps over the conditions that follow it.
     let mut block = decide;
     for (register, wanted) in conditions.into_iter().rev() {
         if let Some(wanted) = wanted {
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
     use crate::{cgroup::devices::rules, sys};
 
-    /// What is asked of the kernel.
+    /// A device access request.
     struct Question {
         kind: Kind,
         access: u32,
@@ -123,7 +123,7 @@ mod tests {
         minor: u32,
     }
 
-    /// The part of the machine that [`program`] uses.
+    /// Interprets the subset of eBPF that [`program`] uses.
     fn run(program: &[Instruction], question: &Question) -> bool {
         let context = [question.access << 16 | kind_number(question.kind) as u32, question.major, question.minor];
         let mut registers = [0u32; 7];

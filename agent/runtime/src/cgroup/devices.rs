@@ -1,11 +1,10 @@
-//! Which devices a container may use: the rules of `linux.resources.devices`, and their form for v1. Pure.
+//! Device access rules from `linux.resources.devices`, and their cgroup v1 form. Pure.
 //!
-//! A later rule wins over an earlier one. v1 keeps a list of exceptions instead, from which a rule only removes what is
-//! exactly like it, and ignores others without a word; such rules are refused here.
+//! A later rule overrides an earlier one. v1 instead keeps a list of exceptions, from which a rule removes only an
+//! exact match; it silently ignores other rules, so those are rejected here.
 //!
-//! What every container may use, as the runtime specification lists it, is allowed after the rule that denies
-//! everything and before the next that denies anything, so that a config's own rules win and come first. So is making
-//! nodes, by which nothing can be opened.
+//! The default devices of the OCI runtime spec are allowed after the deny-all rule and before the next deny rule, so
+//! that the config's own rules come first and take precedence. mknod is allowed there too, because it opens nothing.
 //!
 //! Sources: the kernel's Documentation/admin-guide/cgroup-v1/devices.rst; the runtime specification, "Default Devices".
 
@@ -14,7 +13,7 @@ use oci_spec::runtime::{LinuxDeviceCgroup, LinuxDeviceType};
 use super::resources::{Absent, Write};
 use crate::error::StartError;
 
-/// `None` is any.
+/// A device rule. `None` is a wildcard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rule {
     pub allow: bool,
@@ -30,7 +29,7 @@ pub enum Kind {
     Char,
 }
 
-/// A set of the bits below, with the kernel's values for programs (`BPF_DEVCG_ACC_*`).
+/// A set of the bits below, with the kernel's eBPF values (`BPF_DEVCG_ACC_*`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Access(pub u32);
 
@@ -47,7 +46,7 @@ impl Access {
 }
 
 impl Rule {
-    /// Says it of every device, so that nothing before it counts.
+    /// Whether the rule covers all access to all devices, which makes earlier rules irrelevant.
     pub fn is_whole(&self) -> bool {
         self.is_like(&Rule { allow: self.allow, kind: None, major: None, minor: None, access: Access::ALL })
             && self.access == Access::ALL
@@ -57,7 +56,7 @@ impl Rule {
         (self.kind, self.major, self.minor) == (other.kind, other.major, other.minor)
     }
 
-    /// Whether some opening of some device is meant by both.
+    /// Whether both rules match some read or write access to the same device.
     fn meets(&self, other: &Rule) -> bool {
         fn meet<T: PartialEq>(one: Option<T>, other: Option<T>) -> bool {
             one.is_none() || other.is_none() || one == other
@@ -79,7 +78,7 @@ impl Rule {
     }
 }
 
-/// In the config's order, with the defaults. None for a config without rules: everything is as in the group above.
+/// The config's rules in order, plus the defaults. Empty if the config has none: the parent cgroup's rules apply.
 pub fn rules(config: &[LinuxDeviceCgroup]) -> Result<Vec<Rule>, StartError> {
     let mut rules = config.iter().map(rule).collect::<Result<Vec<_>, _>>()?;
     if let Some(last) = rules.iter().rposition(Rule::is_whole)
@@ -126,7 +125,7 @@ fn rule(config: &LinuxDeviceCgroup) -> Result<Rule, StartError> {
         Some(LinuxDeviceType::C) => Some(Kind::Char),
         Some(other) => return Err(bad(format!("a rule's type is a, b or c, not {:?}", other.as_str()))),
     };
-    // Many programs write -1 for any.
+    // Many programs write -1 as the wildcard.
     let number = |number: Option<i64>| match number {
         None | Some(..0) => Ok(None),
         Some(number) => u32::try_from(number).map(Some).map_err(|_| bad(format!("{number} is no device's number"))),
@@ -144,7 +143,7 @@ fn rule(config: &LinuxDeviceCgroup) -> Result<Rule, StartError> {
     Ok(Rule { allow: config.allow(), kind, major: number(config.major())?, minor: number(config.minor())?, access })
 }
 
-/// What v1 is told, in order.
+/// The cgroup v1 writes for the rules, in order.
 pub fn v1_writes(rules: &[Rule]) -> Result<Vec<Write>, StartError> {
     refuse_what_v1_ignores(rules)?;
     let mut writes = Vec::new();
@@ -156,7 +155,7 @@ pub fn v1_writes(rules: &[Rule]) -> Result<Vec<Write>, StartError> {
     Ok(writes)
 }
 
-/// v1 takes "any kind" for "everything", whatever follows.
+/// Splits wildcard-type rules into block and char, because v1 treats type `a` as all devices and ignores the rest.
 fn split_kinds(rules: &[Rule]) -> Vec<Rule> {
     let mut split = Vec::new();
     for rule in rules {
@@ -253,7 +252,7 @@ mod tests {
         assert!(error.contains(r#"cannot take "c 10:200 rw" back out of "c 10:* rw""#), "{error}");
         let same = r#"[{"allow": false}, {"allow": false, "type": "c", "major": 1, "minor": 3, "access": "w"}]"#;
         assert_eq!(lines(same).unwrap().last().unwrap(), "devices.deny c 1:3 w");
-        // Making nodes is allowed for all; that it stays so for these opens nothing.
+        // mknod is allowed for all devices; that it stays allowed for these grants no access.
         let made = r#"[{"allow": false}, {"allow": false, "type": "c", "major": 10, "minor": 200}]"#;
         assert_eq!(lines(made).unwrap().last().unwrap(), "devices.deny c 10:200 rwm");
     }

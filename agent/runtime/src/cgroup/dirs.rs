@@ -1,10 +1,10 @@
-//! A container's control groups as directories: joined, watched, emptied and removed.
+//! A container's cgroups as plain directories: join, monitor, kill and remove.
 //!
-//! Works alike on v1, hybrid and v2, with plain file operations, for those who know a group's directories only, not
-//! where the hierarchies are. Making groups and setting limits is up to [`super::Hierarchies`].
+//! Works the same on v1, hybrid and v2, with plain file operations, for callers that know only a cgroup's directories
+//! and not the hierarchies' mount points. [`super::Hierarchies`] creates cgroups and sets limits.
 //!
-//! On v1 a process joins by writing `0` to `tasks` while it has one thread: moving it from outside through
-//! `cgroup.procs` waits for a grace period of the kernel (milliseconds). On v2 it is cloned into its group.
+//! On v1 a single-threaded process joins by writing `0` to `tasks`, because moving it from outside through
+//! `cgroup.procs` waits for a kernel grace period (milliseconds). On v2 it is cloned into its cgroup.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -19,34 +19,34 @@ use nix::{sys::signal, unistd::Pid};
 
 use crate::rootfs::Hierarchy;
 
-/// How long processes that were sent SIGKILL may take to be gone.
+/// Timeout for processes to exit after SIGKILL.
 const EMPTYING_DEADLINE: Duration = Duration::from_secs(20);
-/// The longest pause between two looks at a group that is not empty yet.
+/// Maximum interval between polls of a cgroup that is not empty yet.
 const LONGEST_PAUSE: Duration = Duration::from_millis(20);
-/// Above this a v1 memory limit is the kernel's "none", which is rounded down to pages.
+/// A v1 memory limit above this means unlimited: the kernel rounds that value down to whole pages.
 const NO_LIMIT: u64 = i64::MAX as u64 - 65536;
 
-/// The directories of one container, one for each hierarchy; a single one on v2.
+/// The cgroup directories of one container, one per hierarchy; a single one on v2.
 ///
-/// The first is the one that kills go by: it is joined before any other.
+/// The first is used for killing, so it is joined before the others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CgroupDirs(pub Vec<PathBuf>);
 
-/// What the kernel counted of running out of memory.
+/// The kernel's out-of-memory (OOM) counters for a cgroup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutOfMemory {
     /// Processes killed.
     pub kills: u64,
-    /// Bytes; `None`: the group has no limit of its own.
+    /// The memory limit in bytes; `None` if the cgroup has no limit of its own.
     pub limit: Option<u64>,
 }
 
-/// Open descriptors through which one process joins, even after its view of the file system has changed.
+/// Open file descriptors with which a process joins its cgroups, even after its view of the file system has changed.
 #[derive(Debug, Default)]
 pub struct Door {
-    /// Of v1: written to by the process itself.
+    /// cgroup v1: `tasks` files, which the process writes to itself.
     pub(super) tasks: Vec<(PathBuf, File)>,
-    /// Of v2: given to clone3.
+    /// cgroup v2: the directory passed to clone3.
     pub(super) directory: Option<OwnedFd>,
 }
 
@@ -65,9 +65,9 @@ impl CgroupDirs {
         Ok(door)
     }
 
-    /// Where one more process can live beside the container's first one. On v2 a group that hands controllers down may
-    /// hold none: a container that sorts its processes into groups of its own has its first one in one of them. Nor is
-    /// a group there any more that was removed after its processes had been moved elsewhere.
+    /// The cgroups for an additional process next to the container's init process. On v2 a cgroup that enables
+    /// controllers for its children cannot hold processes, so a container that creates child cgroups has its init in
+    /// one of them. The original cgroup may also have been removed after its processes were moved elsewhere.
     pub fn beside(&self, first: u32) -> io::Result<Self> {
         let group = &self.0[0];
         let handed = group.join("cgroup.subtree_control");
@@ -76,14 +76,14 @@ impl CgroupDirs {
         if root.is_none() || handed_down.is_some_and(|names| names.trim().is_empty()) {
             return Ok(self.clone());
         }
-        // Of one that has ended by now nothing can be read, nor can anything live beside it.
+        // If init has exited there is nothing to read, and no process can join it anyway.
         let text = fs::read_to_string(format!("/proc/{first}/cgroup")).unwrap_or_default();
         let own = text.lines().find_map(|line| line.strip_prefix("0::/"));
         let home = root.zip(own).map(|(root, own)| root.join(own));
         Ok(Self(vec![home.unwrap_or_else(|| group.clone())]))
     }
 
-    /// For showing the container its groups.
+    /// The hierarchies and cgroups to mount inside the container.
     pub(crate) fn hierarchies(&self) -> Vec<Hierarchy> {
         let is_v2 = self.is_v2();
         let of = |group: &PathBuf| {
@@ -94,12 +94,12 @@ impl CgroupDirs {
         self.0.iter().filter_map(of).collect()
     }
 
-    /// A group below the first one, so that what joins it can be killed apart from the rest.
+    /// Creates a child of the first cgroup, so that its processes can be killed separately from the rest.
     pub fn child(&self, name: &str) -> io::Result<Self> {
         let dir = self.0[0].join(name);
         fs::create_dir(&dir).map_err(|e| at(&dir, e))?;
         if let Err(error) = make_usable(&dir) {
-            // What is of no use is nobody's to remove.
+            // Remove the unusable cgroup here, because no caller will.
             let _ = fs::remove_dir(&dir);
             return Err(error);
         }
@@ -107,7 +107,7 @@ impl CgroupDirs {
         Ok(Self(std::iter::once(dir).chain(rest).collect()))
     }
 
-    /// Every process in it, also in groups below.
+    /// All processes in the cgroups and their descendants.
     pub fn processes(&self) -> io::Result<Vec<i32>> {
         let mut found = Vec::new();
         for dir in &self.0 {
@@ -118,15 +118,15 @@ impl CgroupDirs {
         Ok(found)
     }
 
-    /// Those that a group of another hierarchy, `dir`, does not have.
+    /// The processes that are not in `dir`, a cgroup of another hierarchy.
     pub(super) fn missing_from(&self, dir: &Path) -> io::Result<Vec<i32>> {
         let mut there = Vec::new();
         processes_below(dir, &mut there)?;
         Ok(self.processes()?.into_iter().filter(|pid| !there.contains(pid)).collect())
     }
 
-    /// Moves all processes into a group of another hierarchy, until none is missing: a process that is not moved yet
-    /// may have made another.
+    /// Moves all processes into a cgroup of another hierarchy. Repeats until none is missing, because a process may
+    /// fork before it is moved.
     pub(super) fn gather_into(&self, dir: &Path, deadline: Instant) -> io::Result<()> {
         let path = dir.join("cgroup.procs");
         loop {
@@ -147,9 +147,9 @@ impl CgroupDirs {
         }
     }
 
-    /// SIGKILL to everything in it, until nothing is left, also where it is frozen.
+    /// Sends SIGKILL to all processes until the cgroup is empty, even if it is frozen.
     ///
-    /// Ends even against a fork bomb: the pids limit holds, and a container's processes all die with its first one.
+    /// Terminates even with a fork bomb: the pids limit applies, and all of a container's processes die with its init.
     pub fn kill(&self) -> io::Result<()> {
         let deadline = Instant::now() + EMPTYING_DEADLINE;
         let mut pause = Duration::from_micros(100);
@@ -173,7 +173,7 @@ impl CgroupDirs {
         if at_once.exists() {
             match fs::write(&at_once, "1") {
                 Err(error) if is_threaded(&error) => {}
-                // Whoever was making the container may have removed the group meanwhile.
+                // The process that was creating the container may have removed the cgroup meanwhile.
                 written => return if_present(written).map(|_| ()).map_err(|e| at(&at_once, e)),
             }
         }
@@ -186,7 +186,7 @@ impl CgroupDirs {
         self.thaw()
     }
 
-    /// On v1 a frozen process dies only once it is not; every group there but the root has a state.
+    /// On v1 a frozen process dies only after it is thawed. Every freezer cgroup except the root has a state file.
     fn thaw(&self) -> io::Result<()> {
         for state in self.0.iter().map(|dir| dir.join("freezer.state")).filter(|state| state.exists()) {
             if_present(fs::write(&state, "THAWED")).map_err(|e| at(&state, e))?;
@@ -194,7 +194,7 @@ impl CgroupDirs {
         Ok(())
     }
 
-    /// Kills what is in it and removes its directories. One that is gone already is fine.
+    /// Kills all processes and removes the directories. Succeeds if they are already gone.
     pub fn remove(&self) -> io::Result<()> {
         let deadline = Instant::now() + EMPTYING_DEADLINE;
         let mut pause = Duration::from_micros(50);
@@ -207,14 +207,14 @@ impl CgroupDirs {
             if Instant::now() > deadline {
                 return Err(busy);
             }
-            // A process that is exiting keeps its group busy a little after it has left the list.
+            // An exiting process keeps its cgroup busy for a moment after it has left the process list.
             self.kill()?;
             thread::sleep(pause);
             pause = (pause * 2).min(LONGEST_PAUSE);
         }
     }
 
-    /// What `memory.oom_control` (v1) or `memory.events` (v2) says; zero where there is no memory controller.
+    /// Reads `memory.oom_control` (v1) or `memory.events` (v2); zero without a memory controller.
     pub fn out_of_memory(&self) -> OutOfMemory {
         let read = |name: &str| self.0.iter().find_map(|dir| fs::read_to_string(dir.join(name)).ok());
         let counter = |text: &str| {
@@ -230,12 +230,12 @@ impl CgroupDirs {
 }
 
 impl Door {
-    /// Into which the process is to be cloned.
+    /// The cgroup v2 directory to clone the process into.
     pub fn directory(&self) -> Option<BorrowedFd<'_>> {
         self.directory.as_ref().map(AsFd::as_fd)
     }
 
-    /// Moves the calling process into the other groups; it must have one thread.
+    /// Moves the calling process into the v1 cgroups. It must be single-threaded.
     pub fn enter(self) -> io::Result<()> {
         self.tasks.into_iter().try_for_each(|(path, mut file)| file.write_all(b"0").map_err(|e| at(&path, e)))
     }
@@ -253,7 +253,7 @@ impl Door {
     }
 }
 
-/// Where the hierarchy of a group, which may be gone, is mounted: above its root it has no such file.
+/// The mount point of a cgroup's hierarchy: the topmost ancestor with `cgroup.procs`. The cgroup itself may be gone.
 fn root_of(group: &Path) -> Option<&Path> {
     let is_group = |dir: &&Path| dir.join("cgroup.procs").exists();
     let mut above = group.ancestors();
@@ -261,7 +261,7 @@ fn root_of(group: &Path) -> Option<&Path> {
     above.take_while(is_group).last().or(Some(nearest))
 }
 
-/// A group that was made below one with threaded groups (v2) takes no process until it is threaded as well.
+/// A new v2 cgroup whose parent has threaded children accepts no processes until it is made threaded too.
 fn make_usable(dir: &Path) -> io::Result<()> {
     let kind = dir.join("cgroup.type");
     match if_present(fs::read_to_string(&kind)).map_err(|e| at(&kind, e))? {
@@ -270,7 +270,7 @@ fn make_usable(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// What a threaded group (v2) says to whatever is about processes.
+/// Whether this is the error that a threaded v2 cgroup returns for process-level operations.
 fn is_threaded(error: &io::Error) -> bool {
     error.raw_os_error() == Some(nix::libc::EOPNOTSUPP)
 }
@@ -291,14 +291,14 @@ fn processes_below(dir: &Path, found: &mut Vec<i32>) -> io::Result<()> {
     Ok(())
 }
 
-/// The line of `cgroup.procs` for one of `cgroup.threads`; `None`: it has ended.
+/// Maps a line of `cgroup.threads` to the matching line of `cgroup.procs`; `None` if the thread has exited.
 fn process_of(thread: &str) -> Option<String> {
     let status = fs::read_to_string(format!("/proc/{thread}/status")).ok()?;
     status.lines().find_map(|line| line.strip_prefix("Tgid:")).map(|process| format!("{}\n", process.trim()))
 }
 
 fn remove_below(dir: &Path) -> io::Result<()> {
-    // The common case, a group without children, is one system call.
+    // The common case, a cgroup without children, takes one syscall.
     match fs::remove_dir(dir) {
         Ok(()) => return Ok(()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -323,7 +323,7 @@ fn subdirectories(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// A group may be removed between being listed and being read: ENOENT, or ENODEV for a file opened in time.
+/// A cgroup may be removed between listing and reading: ENOENT, or ENODEV if the file was already open.
 pub(super) fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),

@@ -1,10 +1,10 @@
-//! Stopping all of a container's processes at once, and letting them go on.
+//! The cgroup freezer: pauses and resumes all of a container's processes at once.
 //!
-//! v2 can freeze every group. v1 has a hierarchy of its own for it, in which a container gets its group when it is
-//! first frozen, as most never are. The group stays until the container's are removed: [`Hierarchies::dirs`] names it
-//! from then on, also to those who join.
+//! v2 can freeze any cgroup. v1 has a separate freezer hierarchy, in which a container gets a cgroup only when it is
+//! first frozen, because most never are. That cgroup stays until the container's others are removed:
+//! [`Hierarchies::dirs`] includes it from then on, also for processes that join.
 //!
-//! SIGKILL ends frozen processes at once on v2; on v1 when they are thawed, which [`CgroupDirs::kill`] does.
+//! SIGKILL kills frozen processes immediately on v2; on v1 only when they are thawed, which [`CgroupDirs::kill`] does.
 //!
 //! Sources: the kernel's Documentation/admin-guide/cgroup-v1/freezer-subsystem.rst and cgroup-v2.rst.
 
@@ -27,7 +27,7 @@ use crate::error::{StartError, Step};
 const LONGEST_PAUSE: Duration = Duration::from_millis(10);
 
 impl Hierarchies {
-    /// Returns when every process stands still. When some cannot within `patience`, all go on.
+    /// Returns when all processes are frozen. If that takes longer than the timeout `patience`, thaws them all.
     pub fn freeze(&self, path: &Path, patience: Duration) -> Result<(), StartError> {
         let home = CgroupDirs(vec![self.home(path)?]);
         let freezer = self.freezer(path)?;
@@ -41,7 +41,7 @@ impl Hierarchies {
         frozen.step(|| format!("freeze {}", freezer.dir().display()))
     }
 
-    /// Nothing to do for a container that is not frozen, or gone.
+    /// Does nothing if the container is not frozen or is gone.
     pub fn thaw(&self, path: &Path) -> Result<(), StartError> {
         let freezer = self.freezer(path)?;
         freezer.thaw().step(|| format!("thaw {}", freezer.dir().display()))
@@ -52,7 +52,7 @@ impl Hierarchies {
         freezer.is_frozen().step(|| format!("see whether {} is frozen", freezer.dir().display()))
     }
 
-    /// A container in a group that is frozen would never begin.
+    /// Rejects a frozen cgroup, because a container would never start in it.
     pub(super) fn refuse_frozen(&self, path: &Path) -> Result<(), StartError> {
         let freezer = match &self.layout {
             Layout::V2(root) => Freezer::V2(root.join(path)),
@@ -79,7 +79,7 @@ impl Hierarchies {
     }
 }
 
-/// The directory by which a container is frozen.
+/// The cgroup directory through which a container is frozen.
 enum Freezer {
     V1(PathBuf),
     V2(PathBuf),
@@ -92,7 +92,7 @@ impl Freezer {
         }
     }
 
-    /// The group that was told to freeze: on v2 all below it stand still too.
+    /// The cgroup on which the freeze was requested: on v2 its descendants are frozen too.
     fn culprit(self) -> Self {
         let is_told = |dir: &&Path| fs::read_to_string(dir.join("cgroup.freeze")).is_ok_and(|told| told.trim() == "1");
         match self {
@@ -106,7 +106,7 @@ impl Freezer {
         let mut pause = Duration::from_micros(50);
         loop {
             match self {
-                // Each time: a process may have joined by a door that was opened before there was a freezer.
+                // On every attempt: a process may have joined through handles opened before the freezer existed.
                 Freezer::V1(dir) => home.gather_into(dir, deadline)?,
                 Freezer::V2(_) => {}
             }
@@ -131,7 +131,7 @@ impl Freezer {
         }
     }
 
-    /// The file that freezes and thaws, and what to write there.
+    /// The file that freezes or thaws the cgroup, and the value to write.
     fn switch(&self, frozen: bool) -> (PathBuf, &'static str) {
         match self {
             Freezer::V1(dir) => (dir.join("freezer.state"), if frozen { "FROZEN" } else { "THAWED" }),
@@ -141,7 +141,7 @@ impl Freezer {
 
     fn thaw(&self) -> io::Result<()> {
         let (file, value) = self.switch(false);
-        // Not made where it is missing, as the kernel would refuse that less clearly.
+        // Do not create a missing file: the kernel would reject that with a less clear error.
         if_present(
             fs::OpenOptions::new().write(true).open(file).and_then(|mut file| file.write_all(value.as_bytes())),
         )?;
@@ -149,7 +149,7 @@ impl Freezer {
     }
 
     fn is_frozen(&self) -> io::Result<bool> {
-        // Between being told to and standing still, v1 says FREEZING and v2 still `frozen 0`.
+        // While freezing is in progress, v1 reports FREEZING and v2 still reports `frozen 0`.
         let (file, line) = match self {
             Freezer::V1(dir) => (dir.join("freezer.state"), "FROZEN"),
             Freezer::V2(dir) => (dir.join("cgroup.events"), "frozen 1"),

@@ -1,4 +1,4 @@
-//! Where the kernel's hierarchies are, and making, changing, finding and listing groups in them.
+//! Finds the cgroup hierarchies, and creates, updates, finds and lists cgroups in them.
 
 use std::{
     fs::{self, File},
@@ -23,10 +23,10 @@ use crate::{
     sys,
 };
 
-/// How long moving a container's processes may take: each one waits for a grace period of the kernel.
+/// Timeout for moving a container's processes: each move waits for a kernel grace period.
 const GATHERING_DEADLINE: Duration = Duration::from_secs(20);
 
-/// A container's group is named by a path below the root of each hierarchy, such as `/roster/web-1`.
+/// The host's cgroup hierarchies. A container's cgroup is a path below the root of each, such as `/roster/web-1`.
 #[derive(Debug)]
 pub struct Hierarchies {
     pub(super) layout: Layout,
@@ -57,9 +57,8 @@ impl Hierarchies {
         }
     }
 
-    /// The group's directories: those that every container has, whether they are there or not, and those others that
-    /// are there. A container that was ever frozen on v1 has one more than when it was made; who kills or removes it
-    /// asks here again.
+    /// The cgroup's directories: those that every container has, even if missing, plus the optional ones that exist. On
+    /// v1 a container gains one when it is first frozen, so call this again before killing or removing it.
     pub fn dirs(&self, path: &Path) -> Result<CgroupDirs, StartError> {
         let path = below_root(path)?;
         let roots = match &self.layout {
@@ -76,7 +75,7 @@ impl Hierarchies {
         Ok(CgroupDirs(dirs))
     }
 
-    /// Names of all groups under `parent`.
+    /// Names of all cgroups under `parent`.
     pub fn list(&self, parent: &Path) -> Result<Vec<String>, StartError> {
         let parent = below_root(parent)?;
         let dirs = match &self.layout {
@@ -103,10 +102,10 @@ impl Hierarchies {
         Ok(names)
     }
 
-    /// Makes the group with its limits. It may be there, but not with processes in it: they would be another's. `shown`:
-    /// the container's programs see its groups.
+    /// Creates the cgroup with its limits. It may already exist, but must be empty, because any processes would belong
+    /// to another container. `shown`: the cgroups are mounted in the container.
     ///
-    /// Leaves no group behind that it made when it fails.
+    /// On failure, removes the cgroups that it created.
     pub fn create(&self, path: &Path, resources: &LinuxResources, shown: bool) -> Result<CgroupDirs, StartError> {
         let path = below_root(path)?;
         let rules = devices::rules(resources.devices().as_deref().unwrap_or_default())?;
@@ -121,7 +120,7 @@ impl Hierarchies {
         };
         let created = created.and_then(|dirs| self.refuse_frozen(path).map(|()| dirs));
         created.map_err(|error| {
-            // A group that was there is another's, and so is what is reserved for it.
+            // A cgroup that already existed is not ours, and neither is its real-time reservation.
             let is_new = |roots: &Roots| roots.get("cpu").is_some_and(|root| made.contains(&root.join(path)));
             let released = match &self.layout {
                 Layout::V1(roots) if is_new(roots) => self.release(path),
@@ -135,7 +134,7 @@ impl Hierarchies {
         })
     }
 
-    /// What is reserved for a group in those above it, before it is removed.
+    /// Releases the real-time budget reserved for a cgroup in its ancestors. Call this before removing it.
     pub fn release(&self, path: &Path) -> Result<(), StartError> {
         match &self.layout {
             Layout::V1(roots) => {
@@ -145,10 +144,10 @@ impl Hierarchies {
         }
     }
 
-    /// Changes limits of a group that [`Self::create`] made, also to ones by controllers it did not need until now.
+    /// Updates the limits of a cgroup created by [`Self::create`], including limits of controllers not used so far.
     ///
-    /// Device rules are not limits: those from the beginning stay. What bounds each other is to be said together,
-    /// memory with swap and a quota with its period; what is not said stays.
+    /// Device rules are not updated. Values that constrain each other must be given together: memory with swap, and a
+    /// quota with its period. Omitted values stay unchanged.
     pub fn update(&self, path: &Path, resources: &LinuxResources) -> Result<(), StartError> {
         let home = self.home(path)?;
         let path = below_root(path)?;
@@ -170,12 +169,12 @@ impl Hierarchies {
         }
     }
 
-    /// Whether there is such a group.
+    /// Whether the cgroup exists.
     pub fn has(&self, path: &Path) -> bool {
         self.home(path).is_ok()
     }
 
-    /// The first of the group's directories, which says whether there is such a group, and which processes it has.
+    /// The cgroup's first directory, which determines whether the cgroup exists and which processes it has.
     pub(super) fn home(&self, path: &Path) -> Result<PathBuf, StartError> {
         let path = below_root(path)?;
         let home = match &self.layout {
@@ -187,9 +186,9 @@ impl Hierarchies {
     }
 }
 
-/// Those that set no limit here. Docker reads the figures of whichever group a container is in, be it the host's; a
-/// config that speaks of blocks, without a limit perhaps, is one whose maker reads them. Java, where it sees groups,
-/// believes no limit at all unless that of its processors is among them.
+/// The v1 controllers to join even without a limit. Docker reads the metrics of whichever cgroup a container is in,
+/// even the host's; a config with a `blockIO` section, even an empty one, comes from a caller that reads those metrics.
+/// Java ignores all limits if it sees cgroups but no cpuset among them.
 fn unlimited(roots: &Roots, resources: &LinuxResources, shown: bool) -> Vec<&'static str> {
     let blocks = resources.block_io().as_ref().map(|_| BLOCKS);
     let all = [Some(CPU_TIME), shown.then_some(CPU_SET), blocks];
@@ -238,7 +237,7 @@ pub(super) fn restrict_devices(group: &Path, rules: &[Rule]) -> Result<(), Start
     sys::attach_device_program(program, File::open(group).step(step)?).step(step)
 }
 
-/// A group that is new to the container gets its processes once its limits are set.
+/// Processes are moved into a newly created cgroup only after its limits are set.
 fn update_v1(roots: &Roots, path: &Path, writes: &[Write], home: &CgroupDirs) -> Result<(), StartError> {
     let controllers: Vec<&str> = writes.iter().map(|write| write.controller.as_str()).collect();
     let dirs = CgroupDirs(v1_dirs(roots, &controllers, path)?);
@@ -268,12 +267,12 @@ fn limit_v1(roots: &Roots, path: &Path, writes: &[Write]) -> Result<(), StartErr
         if limited.is_ok() || tries == realtime::TRIES {
             return limited.and_then(|()| realtime::give_back(root, OWN_PARENT, path));
         }
-        // Another may have taken the room.
+        // Another container may have taken the real-time budget meanwhile.
         tries += 1;
     }
 }
 
-/// Controllers that have a limit to set. Files that begin with `cgroup.` are every group's.
+/// The controllers that have a limit to set. Files that start with `cgroup.` exist in every cgroup.
 fn asked_v2(writes: &[Write]) -> Vec<&str> {
     let mut asked = Vec::new();
     for write in writes {
@@ -288,7 +287,7 @@ fn make_all(dirs: &CgroupDirs, made: &mut Vec<PathBuf>) -> Result<(), StartError
     for dir in &dirs.0 {
         make(dir, made)?;
     }
-    // What was not made was there.
+    // Some of the directories already existed.
     if made.len() < dirs.0.len() {
         let processes = dirs.processes().step(|| format!("look into the cgroup {}", dirs.0[0].display()))?;
         if !processes.is_empty() {
@@ -323,7 +322,7 @@ fn remove_made(made: Vec<PathBuf>, error: StartError) -> StartError {
     }
 }
 
-/// A new v1 cpuset has no processors and no memory, and nothing can join it: it and those above get what is above them.
+/// A new v1 cpuset has no CPUs or memory nodes and cannot be joined: fill it and its ancestors from their parents.
 fn fill_cpuset(roots: &Roots, path: &Path, dirs: &CgroupDirs) -> Result<(), StartError> {
     let Some(root) = roots.get("cpuset") else { return Ok(()) };
     if !dirs.0.contains(&root.join(path)) {
@@ -347,7 +346,7 @@ fn fill_cpuset(roots: &Roots, path: &Path, dirs: &CgroupDirs) -> Result<(), Star
     Ok(())
 }
 
-/// Without repetition, as controllers may share a mount.
+/// The directories without duplicates, because controllers may share a mount.
 fn v1_dirs(roots: &Roots, controllers: &[&str], path: &Path) -> Result<Vec<PathBuf>, StartError> {
     let mut dirs = Vec::new();
     for controller in controllers {
@@ -359,7 +358,7 @@ fn v1_dirs(roots: &Roots, controllers: &[&str], path: &Path) -> Result<Vec<PathB
     Ok(dirs)
 }
 
-/// Without the leading slash; never the root itself, nor outside of it.
+/// Strips the leading slash. Rejects the root itself and paths outside it.
 pub(super) fn below_root(path: &Path) -> Result<&Path, StartError> {
     let relative = path.strip_prefix("/").unwrap_or(path);
     let plain = relative.components().all(|part| matches!(part, Component::Normal(_)));

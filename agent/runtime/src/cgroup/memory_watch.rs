@@ -1,4 +1,4 @@
-//! Being told when a group runs out of memory: the kernel's cgroup-v1/memory.rst, "OOM Control", and cgroup-v2.rst.
+//! Out-of-memory (OOM) notifications for a cgroup: the kernel's cgroup-v1/memory.rst, "OOM Control", and cgroup-v2.rst.
 
 use std::{
     fs::{self, File},
@@ -14,7 +14,7 @@ use nix::{
 
 use super::CgroupDirs;
 
-/// To be polled for [`MemoryWatch::events`]; then [`MemoryWatch::has_run_out`] says what it was.
+/// Poll this for [`MemoryWatch::events`], then call [`MemoryWatch::has_run_out`] to check whether it was an OOM event.
 #[derive(Debug)]
 pub struct MemoryWatch(Kind);
 
@@ -25,7 +25,7 @@ enum Kind {
 }
 
 impl CgroupDirs {
-    /// `None` where the kernel counts no memory for it.
+    /// Returns `None` if the cgroup has no memory accounting.
     pub fn watch_memory(&self) -> io::Result<Option<MemoryWatch>> {
         for group in &self.0 {
             if let Ok(events) = File::open(group.join("memory.events")) {
@@ -59,16 +59,16 @@ impl MemoryWatch {
         }
     }
 
-    /// Whether it has since the last time.
+    /// Whether the cgroup ran out of memory since the last call.
     pub fn has_run_out(&mut self) -> io::Result<bool> {
         match &mut self.0 {
-            // The group's removal is told in the same way, once.
+            // Removing the cgroup also signals the eventfd, once.
             Kind::V1 { event, group } => match event.read() {
                 Ok(count) => Ok(count > 1 || group.exists()),
                 Err(nix::Error::EAGAIN) => Ok(false),
                 Err(error) => Err(error.into()),
             },
-            // Limits that were only met are told as well.
+            // The file also changes when a limit is reached without a kill.
             Kind::V2 { events, kills } => {
                 let mut text = String::new();
                 events.rewind()?;

@@ -1,5 +1,4 @@
-//! How much of the processors' time a group may have, read and written in place: `cpu.max` on v2, `cpu.cfs_quota_us` on
-//! v1.
+//! Reads and writes a cgroup's CPU quota: `cpu.max` on v2, `cpu.cfs_quota_us` on v1.
 //!
 //! Source: the kernel's Documentation/scheduler/sched-bwc.rst and cgroup-v2.rst.
 
@@ -10,20 +9,20 @@ use std::{
 
 use super::CgroupDirs;
 
-/// The kernel takes no smaller one.
+/// The smallest quota that the kernel accepts, in microseconds.
 const LEAST: u64 = 1_000;
 const NANO: u128 = 1_000_000_000;
 
-/// Microseconds.
+/// A CPU quota, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quota {
-    /// In each period, of all processors together; `None`: no limit.
+    /// CPU time per period, across all CPUs; `None`: no limit.
     pub time: Option<u64>,
     pub period: u64,
 }
 
 impl Quota {
-    /// So many thousand-millionths of a processor.
+    /// The quota for `nano_cpus` billionths of a CPU.
     pub fn of(nano_cpus: u64, period: u64) -> Self {
         let time = u128::from(nano_cpus) * u128::from(period) / NANO;
         Self { time: Some(u64::try_from(time).unwrap_or(u64::MAX).max(LEAST)), period }
@@ -49,7 +48,7 @@ impl CgroupDirs {
         }
     }
 
-    /// Within the same period as before.
+    /// Sets the quota and keeps the current period.
     pub fn set_quota(&self, quota: Quota) -> io::Result<()> {
         let time = quota.time.map(|time| time.to_string());
         match self.quota_file()? {

@@ -1,11 +1,11 @@
-//! cgroup v1's real-time budgets: so many microseconds (`cpu.rt_runtime_us`) of each period (`cpu.rt_period_us`).
+//! cgroup v1 real-time budgets: `cpu.rt_runtime_us` microseconds per period (`cpu.rt_period_us`).
 //!
-//! A new group has none, and a group's children together must have no more than it has; the kernel tells either by
-//! EINVAL alone. The groups above a container that are this runtime's own get what those below them need, and give back
-//! what they no longer do. Others are their makers' to grant, who may want none there.
+//! A new cgroup has no budget, and the sum of its children's budgets must not exceed its own; the kernel reports both
+//! cases as a bare EINVAL. Ancestors that belong to this runtime are raised to what their descendants need, and lowered
+//! again afterwards. Other ancestors are left to their owners, who may not want a budget there.
 //!
-//! Nothing is locked: the kernel refuses what does not fit, and who lost to another begins again ([`TRIES`]).
-//! Source: the kernel's Documentation/scheduler/sched-rt-group.rst.
+//! There is no locking: the kernel rejects what does not fit, and the loser of a race retries ([`TRIES`]). Source: the
+//! kernel's Documentation/scheduler/sched-rt-group.rst.
 
 use std::{
     fs, io,
@@ -19,16 +19,16 @@ use crate::error::{StartError, Step};
 
 pub(super) const RUNTIME: &str = "cpu.rt_runtime_us";
 const PERIOD: &str = "cpu.rt_period_us";
-/// More than others are likely to be at it at the same moment.
+/// Maximum attempts: more than the likely number of concurrent callers.
 pub(super) const TRIES: u32 = 16;
-/// Of a whole period, as the kernel counts shares of it.
+/// A whole period, in the kernel's fixed-point unit for shares.
 const WHOLE: i128 = 1 << 20;
 
 pub(super) fn is_about(write: &Write) -> bool {
     [RUNTIME, PERIOD].contains(&write.file.as_str())
 }
 
-/// For the budget that `writes` give the group at `path`, in the groups above it that are `ours`, or below that.
+/// Raises the budgets of the ancestors, up to and including `ours`, to fit the one that `writes` set at `path`.
 pub(super) fn make_room(root: &Path, ours: &str, path: &Path, writes: &[Write]) -> Result<(), StartError> {
     let wanted = |file| writes.iter().find(|write| write.file == file).and_then(|write| write.value.parse().ok());
     let (runtime, period): (Option<i128>, Option<i128>) = (wanted(RUNTIME), wanted(PERIOD));
@@ -39,7 +39,7 @@ pub(super) fn make_room(root: &Path, ours: &str, path: &Path, writes: &[Write]) 
     let step = || format!("make room for real-time work in {}", ours.display());
     let runtime = runtime.map_or_else(|| read(&group.join(RUNTIME)), Ok).step(step)?;
     let period = period.map_or_else(|| read(&group.join(PERIOD)), Ok).step(step)?;
-    // The kernel refuses it by itself.
+    // The kernel rejects this case itself.
     if runtime > period {
         return Ok(());
     }
@@ -55,14 +55,14 @@ pub(super) fn make_room(root: &Path, ours: &str, path: &Path, writes: &[Write]) 
         needs = needs.max(share(budget, period));
         group = parent;
     }
-    // From the top down: each must fit into the one above it.
+    // Top down, because each budget must fit into its parent's.
     for (group, needed) in raises.iter().rev() {
         fs::write(group.join(RUNTIME), needed.to_string()).map_err(|error| no_room(group, *needed, error))?;
     }
     Ok(())
 }
 
-/// Before the group at `path` is removed: until long after that the kernel counts what it had.
+/// Call this before removing the cgroup at `path`: the kernel counts its budget until long after the removal.
 pub(super) fn release(root: &Path, ours: &str, path: &Path) -> Result<(), StartError> {
     let group = root.join(path);
     if !group.starts_with(root.join(ours.trim_start_matches('/'))) {
@@ -72,7 +72,7 @@ pub(super) fn release(root: &Path, ours: &str, path: &Path) -> Result<(), StartE
     give_back(root, ours, path)
 }
 
-/// When the group at `path` needs less than it did.
+/// Lowers the ancestors' budgets after the cgroup at `path` has reduced its own.
 pub(super) fn give_back(root: &Path, ours: &str, path: &Path) -> Result<(), StartError> {
     let ours = root.join(ours.trim_start_matches('/'));
     let group = root.join(path);
@@ -87,7 +87,7 @@ pub(super) fn give_back(root: &Path, ours: &str, path: &Path) -> Result<(), Star
 
 fn tolerate(settled: io::Result<()>, group: &Path) -> Result<(), StartError> {
     match settled {
-        // A kernel without such budgets; or the group has just been removed, is still in use, or given to another.
+        // The kernel has no real-time budgets, or the cgroup was just removed, is still in use, or was reassigned.
         Err(error)
             if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENODEV | libc::EINVAL | libc::EBUSY)) =>
         {
@@ -99,7 +99,7 @@ fn tolerate(settled: io::Result<()>, group: &Path) -> Result<(), StartError> {
 
 fn settle(group: &Path) -> io::Result<()> {
     let budget = read(&group.join(RUNTIME))?;
-    // What is rarely asked for must cost those who do not ask little.
+    // Real-time budgets are rare, so keep this cheap for containers without one.
     if budget <= 0 {
         return Ok(());
     }
@@ -107,7 +107,7 @@ fn settle(group: &Path) -> io::Result<()> {
     if needed < budget { fs::write(group.join(RUNTIME), needed.to_string()) } else { Ok(()) }
 }
 
-/// What the kernel's refusal of such a budget, or such a period, for the group means.
+/// Explains why the kernel rejected this budget or period for the cgroup.
 pub(super) fn refused(group: &Path, write: &Write, error: io::Error) -> StartError {
     let value = write.value.parse().unwrap_or(0);
     let (budget, period) = match (write.file.as_str(), read(&group.join(RUNTIME)), read(&group.join(PERIOD))) {
@@ -122,7 +122,7 @@ pub(super) fn refused(group: &Path, write: &Write, error: io::Error) -> StartErr
     StartError::impossible(what, format!("a budget of {budget} is more than the whole period, which is {period}"))
 }
 
-/// In the groups above it.
+/// The error for a budget that does not fit into the cgroup's ancestors.
 fn no_room(group: &Path, budget: i128, error: io::Error) -> StartError {
     let file = |dir: &Path| dir.join(RUNTIME);
     let above = group.ancestors().skip(1).map(file).map_while(|file| Some((read(&file).ok()?, file)));
@@ -143,7 +143,7 @@ fn no_room(group: &Path, budget: i128, error: io::Error) -> StartError {
     StartError::impossible(format!("writing {budget} to {}", group.join(RUNTIME).display()), reason)
 }
 
-/// What the parent's other children have.
+/// The sum of the shares of the parent's children, except `but`.
 fn others(parent: &Path, but: Option<&Path>) -> io::Result<i128> {
     let mut sum = 0;
     for entry in fs::read_dir(parent)? {
@@ -153,7 +153,7 @@ fn others(parent: &Path, but: Option<&Path>) -> io::Result<i128> {
         }
         match budget(&dir) {
             Ok((runtime, period)) => sum += share(runtime, period),
-            // It has just been removed.
+            // The cgroup was just removed.
             Err(error)
                 if matches!(error.kind(), io::ErrorKind::NotFound) || error.raw_os_error() == Some(libc::ENODEV) => {}
             Err(error) => return Err(error),
@@ -162,7 +162,7 @@ fn others(parent: &Path, but: Option<&Path>) -> io::Result<i128> {
     Ok(sum)
 }
 
-/// Rounded down, as the kernel does before it adds them up; a negative budget is no bound.
+/// Rounded down, as the kernel does before it sums shares. A negative budget means unlimited.
 fn share(runtime: i128, period: i128) -> i128 {
     match runtime {
         ..0 => WHOLE,
@@ -170,7 +170,7 @@ fn share(runtime: i128, period: i128) -> i128 {
     }
 }
 
-/// The budget that has the share.
+/// The smallest budget that yields this share.
 fn for_share(share: i128, period: i128) -> i128 {
     (share * period + WHOLE - 1) / WHOLE
 }

@@ -1,12 +1,12 @@
-//! Which file of a group gets which value for a config's `linux.resources`. Pure.
+//! Maps a config's `linux.resources` to cgroup files and values. Pure.
 //!
-//! Guarantees that a limit is either in the table or refused with a reason. The exceptions are those for which a config
-//! loses nothing, or that every engine tolerates:
-//! - `memory.kernel` is obsolete and ignored: kernels since 5.16 have no such limit, and runc ignores it as well.
-//!   `memory.useHierarchy` is what every kernel since 5.11 does;
-//! - zero means "not said" for processes, memory, shares, quotas and periods, as in the Go types from which most configs
-//!   are written: Docker's `update` says it of everything that it leaves alone;
-//! - the limit of swap is skipped where the kernel does not count swap.
+//! Guarantees that every limit is either in the table or rejected with a reason. The exceptions are harmless, or
+//! tolerated by every engine:
+//! - `memory.kernel` is obsolete and ignored, as in runc: kernels since 5.16 have no such limit;
+//! - `memory.useHierarchy` is ignored: it is always on since 5.11;
+//! - zero means "unset" for pids, memory, shares, quotas and periods, as in the Go types that produce most configs:
+//!   `docker update` sends zero for everything that it does not change;
+//! - the swap limit is skipped if the kernel has no swap accounting.
 //!
 //! Devices have rules instead of values: see [`super::devices`].
 //! Sources: the kernel's Documentation/admin-guide/cgroup-v1 and cgroup-v2.rst; the runtime specification.
@@ -25,7 +25,7 @@ use oci_spec::runtime::{LinuxHugepageLimit, LinuxNetwork, LinuxRdma, LinuxResour
 use super::Version;
 use crate::error::StartError;
 
-/// One value for one file of a group.
+/// One value to write to one cgroup file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
     pub controller: String,
@@ -34,20 +34,20 @@ pub struct Write {
     pub absent: Absent,
 }
 
-/// What to do in a group without the file.
+/// What to do if the cgroup does not have the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Absent {
     Refuse,
     Skip,
-    /// The same limit under another name.
+    /// Write the same limit to an alternative file.
     Instead {
         file: String,
         value: String,
     },
 }
 
-/// In the order in which they are best written. Where the right order depends on the values that are there, the kernel
-/// refuses the wrong one, and [`super::write`] comes back to it.
+/// The writes in their preferred order. Where the right order depends on the current values, the kernel rejects the
+/// wrong one, and [`super::write`] retries it.
 pub fn writes(resources: &LinuxResources, version: Version) -> Result<Vec<Write>, StartError> {
     let mut table = Table { version, writes: Vec::new() };
     if let Some(pids) = resources.pids().as_ref().filter(|pids| pids.limit() != 0) {
@@ -93,7 +93,7 @@ impl Table {
     }
 }
 
-/// What one version of control groups does not have.
+/// The error for a limit that exists only in cgroup v1.
 fn only_v1(field: &str) -> StartError {
     StartError::impossible(
         format!("limiting {field}"),
@@ -105,7 +105,7 @@ fn bad(field: &str, reason: impl Into<String>) -> StartError {
     StartError::impossible(format!("limiting by linux.resources.{field}"), reason)
 }
 
-/// Pages that are reserved but never touched count where the kernel can count them (since 5.7).
+/// Also limits huge pages that are reserved but untouched, if the kernel accounts for them (since 5.7).
 fn add_huge_pages(limit: &LinuxHugepageLimit, table: &mut Table) -> Result<(), StartError> {
     let size = limit.page_size();
     let digits = size.trim_start_matches(|c: char| c.is_ascii_digit());
@@ -151,7 +151,7 @@ fn add_rdma(devices: &HashMap<String, LinuxRdma>, table: &mut Table) -> Result<(
     Ok(())
 }
 
-/// Written after everything else, so that it wins. A file with one line a device takes one of them at a time.
+/// Written last, so that these values win. A file with one line per device accepts one line per write.
 fn add_unified(files: &HashMap<String, String>, table: &mut Table) -> Result<(), StartError> {
     if table.version == Version::V1 && !files.is_empty() {
         let reason = "it names files of control groups v2, which this host does not use: say it with the other fields";

@@ -1,4 +1,4 @@
-//! Where the controllers of cgroup v1 are mounted.
+//! The mount points of the cgroup v1 controllers.
 
 use std::{
     fs,
@@ -12,10 +12,10 @@ use nix::sys::statfs::{CGROUP_SUPER_MAGIC, statfs};
 use super::absent;
 use crate::error::StartError;
 
-/// Every container has these, where the kernel does: kills go by pids, so it is first, and no host may lack it; lack of
-/// memory is counted by memory.
+/// Controllers that every container joins, if the kernel has them. pids is used for killing, so it is first and
+/// required on every host; memory counts OOM kills.
 pub(super) const ALWAYS: [&str; 3] = ["pids", "memory", "cpu"];
-/// Those in which a container may have a group as well.
+/// Optional controllers, in which a container may also have a cgroup.
 pub(super) const MAYBE: [&str; 9] =
     [CPU_TIME, CPU_SET, BLOCKS, "devices", "hugetlb", "net_cls", "net_prio", "rdma", FREEZER];
 /// Mounted together with cpu on most hosts.
@@ -24,12 +24,12 @@ pub(super) const CPU_SET: &str = "cpuset";
 pub(super) const BLOCKS: &str = "blkio";
 pub(super) const FREEZER: &str = "freezer";
 
-/// By controller, each looked for when it is asked for: most containers have groups in a few. Several may share a root.
+/// The mount point of each controller, looked up lazily because most containers use only a few. Several may share one.
 #[derive(Debug)]
 pub(super) struct Roots {
     known: [(&'static str, OnceLock<Option<PathBuf>>); ALWAYS.len() + MAYBE.len()],
-    /// All mounts, where the controllers are not where systemd and other inits put them. There may be hundreds, on a host
-    /// of containers, and this is done for each container.
+    /// All mounts; read only if the controllers are not where systemd and other init systems put them, because a
+    /// container host may have hundreds and this runs for every container.
     mounts: Option<Vec<Mountinfo>>,
 }
 
@@ -50,7 +50,7 @@ impl Roots {
         Self { known, mounts }
     }
 
-    /// Those of [`ALWAYS`] that the host has.
+    /// The controllers of [`ALWAYS`] that the host has.
     pub(super) fn always(&self) -> Vec<&'static str> {
         ALWAYS.into_iter().filter(|controller| self.get(controller).is_some()).collect()
     }
@@ -64,9 +64,9 @@ impl Roots {
         root.get_or_init(find).as_deref()
     }
 
-    /// A group's directory, if there is one.
+    /// A cgroup's directory, if it exists.
     pub(super) fn group(&self, controller: &str, path: &Path) -> Option<PathBuf> {
-        // Most groups are not there, which takes one look to see where the root itself takes more.
+        // Most cgroups do not exist. One syscall shows that, while finding the mount point takes more.
         let usual = || Path::new(UNIFIED_MOUNTPOINT).join(controller).join(path);
         if self.mounts.is_none() && !usual().exists() {
             return None;
@@ -85,7 +85,7 @@ impl Roots {
     }
 }
 
-/// A directory of the controller's name, or, where several share a mount, a link of that name to it.
+/// The usual mount point: a directory named after the controller, or a symlink of that name to a shared mount.
 fn usual(controller: &str) -> Option<PathBuf> {
     let path = Path::new(UNIFIED_MOUNTPOINT).join(controller);
     let is_root = statfs(&path).is_ok_and(|there| there.filesystem_type() == CGROUP_SUPER_MAGIC);

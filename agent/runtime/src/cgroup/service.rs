@@ -1,8 +1,9 @@
-//! Out of the caller's systemd service, on v1 and hybrid hosts.
+//! Moves a container out of the caller's systemd service, on v1 and hybrid hosts.
 //!
-//! systemd ends the processes of a service that is stopped by their group in a hierarchy of its own: `name=systemd`, and on
-//! hybrid hosts the unified one. On v2 a container leaves the service as it enters its own group; on v1 it would stay,
-//! and end with whatever service had made it. One group for all containers will do: no service has its name.
+//! When a service stops, systemd kills the processes in its cgroup in systemd's own hierarchy: `name=systemd`, and on
+//! hybrid hosts the unified one. On v2 a container leaves the service by joining its own cgroup; on v1 it would stay,
+//! and be killed with the service that created it. One cgroup for all containers is enough, because no service has its
+//! name.
 
 use std::{
     fs, io,
@@ -14,19 +15,19 @@ use cgroups_rs::hierarchies::UNIFIED_MOUNTPOINT;
 use super::{CgroupDirs, Door, Hierarchies, OWN_PARENT, Version, hierarchies::make};
 use crate::error::{StartError, Step};
 
-/// Both below the place where all hierarchies are mounted.
+/// systemd's two hierarchies, relative to the directory in which all hierarchies are mounted.
 const OF_V1: &str = "systemd";
 const OF_V2: &str = "unified";
 
 impl Hierarchies {
-    /// As [`CgroupDirs::door`], for a process that is to outlive the service it is started from.
+    /// Like [`CgroupDirs::door`], for a process that must outlive the service that starts it.
     pub fn door(&self, dirs: &CgroupDirs) -> Result<Door, StartError> {
         let mut door = dirs.door().step(|| "open the container's cgroup".to_owned())?;
         if self.version() == Version::V1 {
             let own = fs::read_to_string("/proc/self/cgroup").step(|| "see which service this is in".to_owned())?;
             for (hierarchy, version) in in_service(&own) {
                 let root = Path::new(UNIFIED_MOUNTPOINT).join(hierarchy);
-                // Mounted elsewhere, or hidden, it is no systemd's.
+                // A hierarchy that is hidden or mounted elsewhere does not belong to a running systemd.
                 if root.join("cgroup.procs").exists() {
                     leave(&root, version, &mut door)?;
                 }
@@ -46,7 +47,7 @@ fn leave(root: &Path, version: Version, door: &mut Door) -> Result<(), StartErro
     opened.step(|| "leave the service that this was started from".to_owned())
 }
 
-/// The hierarchies in which a process with this `/proc/PID/cgroup` is in a group that systemd may end.
+/// The hierarchies in which a process with this `/proc/PID/cgroup` is in a cgroup that systemd may kill.
 fn in_service(own: &str) -> Vec<(&'static str, Version)> {
     let is_in = |line: &str| match line.split_once(':')?.1.split_once(':')? {
         (_, "/" | OWN_PARENT) => None,

@@ -1,8 +1,8 @@
-//! What a container uses, in the JSON shape of `runc events --stats` (its `data`), which monitoring tools read.
+//! A container's resource usage, in the JSON format of `runc events --stats` (its `data`), which monitoring tools read.
 //!
-//! A figure whose file the kernel or the container's groups do not have is absent. On v1 the time of processors needs
-//! the controller cpuacct, which a container has where it is mounted together with cpu, as systemd does. Absent from
-//! runc's shape as well: the network's counters, the settings of cpusets, and Intel RDT.
+//! A metric is omitted if the kernel or the container's cgroups lack its file. On v1, CPU time needs the cpuacct
+//! controller, which a container has if it is mounted together with cpu, as systemd does. Also omitted from runc's
+//! format: network counters, cpuset settings and Intel RDT.
 
 #[cfg(test)]
 mod tests;
@@ -21,7 +21,7 @@ pub struct Stats {
     pub memory: Memory,
     pub pids: Pids,
     pub blkio: Blkio,
-    /// By the page's size.
+    /// Keyed by page size.
     pub hugetlb: BTreeMap<String, Entry>,
 }
 
@@ -33,7 +33,7 @@ pub struct Cpu {
     pub psi: Option<Pressure>,
 }
 
-/// Nanoseconds.
+/// CPU time in nanoseconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct CpuUsage {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -50,7 +50,7 @@ pub struct CpuUsage {
     pub user: Option<u64>,
 }
 
-/// Counts of periods, and nanoseconds.
+/// CPU throttling: numbers of periods, and time in nanoseconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Throttling {
@@ -62,7 +62,7 @@ pub struct Throttling {
     pub throttled_time: Option<u64>,
 }
 
-/// Bytes. Swap is counted together with memory, on v2 too.
+/// Memory usage in bytes. `swap` includes memory, on v2 too.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Memory {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -80,7 +80,7 @@ pub struct Memory {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Entry {
-    /// The kernel's greatest number where there is none.
+    /// The kernel's maximum value if there is no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -95,7 +95,7 @@ pub struct Entry {
 pub struct Pids {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub current: Option<u64>,
-    /// Absent where there is none.
+    /// Omitted if there is no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit: Option<u64>,
 }
@@ -119,14 +119,15 @@ pub struct BlkioEntry {
     pub value: u64,
 }
 
-/// How long some or all processes waited for a resource: the kernel's Documentation/accounting/psi.rst.
+/// Pressure stall information (PSI): how long some or all processes waited for a resource. See the kernel's
+/// Documentation/accounting/psi.rst.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Pressure {
     pub some: PressureShare,
     pub full: PressureShare,
 }
 
-/// Percent of the last seconds, and microseconds.
+/// Percentages over the last 10, 60 and 300 seconds, and the total in microseconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct PressureShare {
     pub avg10: f64,
@@ -144,7 +145,7 @@ impl CgroupDirs {
         stats
     }
 
-    /// For which there are files, such as `hugetlb.2MB.max`.
+    /// The huge page sizes that have files, such as `hugetlb.2MB.max`.
     fn page_sizes(&self) -> Vec<String> {
         let names = self.0.iter().filter_map(|dir| fs::read_dir(dir).ok()).flatten().flatten();
         let size = |name: &str| {
@@ -158,7 +159,7 @@ impl CgroupDirs {
     }
 }
 
-/// A group's files by their names, which are different in every controller.
+/// Reads a cgroup's files by name; names are unique across controllers.
 struct Files<'a> {
     read: &'a dyn Fn(&str) -> Option<String>,
     page_sizes: Vec<String>,
@@ -173,7 +174,7 @@ impl Files<'_> {
         self.text(file)?.trim().parse().ok()
     }
 
-    /// Of `max`, the greatest number.
+    /// Parses a limit; `max` becomes `u64::MAX`.
     fn limit(&self, file: &str) -> Option<u64> {
         let text = self.text(file)?;
         if text.trim() == "max" { Some(u64::MAX) } else { text.trim().parse().ok() }
@@ -183,7 +184,7 @@ impl Files<'_> {
         self.text(file)?.split_ascii_whitespace().map(|number| number.parse().ok()).collect()
     }
 
-    /// Lines of a key and a number.
+    /// Parses lines that consist of a key and a number.
     fn table(&self, file: &str) -> Option<BTreeMap<String, u64>> {
         let text = self.text(file)?;
         let row = |line: &str| {
@@ -204,7 +205,7 @@ impl Files<'_> {
                 total: field(line, "total=")?,
             })
         };
-        // Of the processors, older kernels have no `full`.
+        // Older kernels have no `full` line for the CPU.
         Some(Pressure { some: share("some ")?, full: share("full ").unwrap_or_default() })
     }
 }

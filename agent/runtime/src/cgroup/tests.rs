@@ -1,4 +1,4 @@
-//! With the kernel's control groups: each test in groups of its own, below one that has the test's name.
+//! Tests against real cgroups. Each test uses its own, below a cgroup named after the test.
 
 use std::{
     fs,
@@ -18,7 +18,7 @@ use super::{
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Removed with all that is in it, also when its test fails.
+/// A test cgroup. It is removed with all its processes, even if the test fails.
 struct Group {
     hierarchies: Hierarchies,
     top: PathBuf,
@@ -65,7 +65,7 @@ fn start(dirs: &CgroupDirs, script: &str) -> Child {
     let mut command = Command::new("/bin/sh");
     command.stdin(Stdio::null()).stderr(Stdio::null());
     if dirs.is_v2() {
-        // It goes on at the end of its input, which comes once it is in.
+        // The shell continues at EOF on its input, which is closed once it is in the cgroup.
         let script = format!("read line; {script}");
         let mut child = command.args(["-c", &script]).stdin(Stdio::piped()).spawn().unwrap();
         fs::write(dirs.0[0].join("cgroup.procs"), child.id().to_string()).unwrap();
@@ -155,7 +155,7 @@ fn a_limit_below_what_is_used_is_refused_when_asked_to_check() {
 }
 
 #[test]
-fn a_set_of_processors_can_be_joined_also_when_it_is_asked_for_later() {
+fn a_cpuset_can_be_joined_even_if_requested_later() {
     let group = Group::named("cpuset");
     let mut child = start(&group.create("{}"), "exec sleep 60");
     group.update(r#"{"cpu": {"cpus": "0"}}"#).unwrap();
@@ -195,7 +195,7 @@ fn a_group_whose_limits_cannot_be_set_is_not_left_behind() {
 const REALTIME: &str = r#"{"cpu": {"realtimeRuntime": 20000, "realtimePeriod": 1000000}}"#;
 
 #[test]
-fn a_real_time_budget_that_cannot_be_says_what_is_in_its_way() {
+fn an_impossible_real_time_budget_names_the_cause() {
     let group = Group::named("realtime");
     let refusal =
         |resources: &str| group.hierarchies.create(&group.path, &parse(resources), false).unwrap_err().to_string();
@@ -223,7 +223,7 @@ fn a_real_time_budget_that_cannot_be_says_what_is_in_its_way() {
 }
 
 #[test]
-fn above_a_group_of_the_runtimes_own_there_is_as_much_real_time_as_below() {
+fn runtime_owned_ancestors_get_the_real_time_budget_of_their_children() {
     let group = Group::named("room");
     let Layout::V1(roots) = &group.hierarchies.layout else { return };
     let root = roots.get("cpu").unwrap();
@@ -244,7 +244,7 @@ fn above_a_group_of_the_runtimes_own_there_is_as_much_real_time_as_below() {
     assert_eq!(budget(&top), 0, "nobody asked");
     ask("between/container", REALTIME).unwrap();
     assert_eq!((budget(&top.join("between/container")), budget(&top.join("between"))), (20_000, 20_000));
-    // Another period; as many as fit, whatever order they come in.
+    // With a different period: any budgets that fit are accepted, in any order.
     ask("container", r#"{"cpu": {"realtimeRuntime": 5000, "realtimePeriod": 100000}}"#).unwrap();
     assert!((69_999..=70_000).contains(&budget(&top)), "{}", budget(&top));
     ask("container", r#"{"cpu": {"realtimePeriod": 50000}}"#).unwrap();
@@ -254,7 +254,7 @@ fn above_a_group_of_the_runtimes_own_there_is_as_much_real_time_as_below() {
     realtime::give_back(root, ours, group.path.strip_prefix("/").unwrap()).unwrap();
     assert!((39_999..=40_000).contains(&budget(&top)), "{}", budget(&top));
 
-    // The host keeps something for itself.
+    // The host reserves part of the period for itself.
     let error = ask("container", r#"{"cpu": {"realtimeRuntime": 49500}}"#).unwrap_err().to_string();
     assert!(error.contains(&format!("{} is ", root.join(realtime::RUNTIME).display())), "{error}");
     assert_eq!(budget(&top.join("container")), 1000);
@@ -286,7 +286,7 @@ fn devices_that_are_not_allowed_cannot_be_opened() {
     assert!(!opens("/dev/kmsg"));
 }
 
-/// A group of v2 without controllers, for what needs none; on hybrid hosts too.
+/// A v2 cgroup without controllers, for tests that need none; also works on hybrid hosts.
 fn unified(test: &str) -> Option<(Group, CgroupDirs)> {
     let root = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].map(PathBuf::from);
     let root = root.into_iter().find(|root| root.join("cgroup.controllers").exists())?;
@@ -312,7 +312,7 @@ fn freeze_and_thaw(group: &Group) {
     let Group { hierarchies, path, .. } = group;
     assert!(!hierarchies.is_frozen(path).unwrap());
     hierarchies.thaw(path).unwrap();
-    // Makes processes all the time.
+    // Forks continuously.
     let mut child = start(&group.dirs(), "while :; do /bin/true; done");
     for _ in 0..3 {
         hierarchies.freeze(path, PATIENCE).unwrap();
@@ -331,7 +331,7 @@ fn freeze_and_thaw(group: &Group) {
 }
 
 #[test]
-fn a_frozen_container_stands_still_goes_on_and_can_be_removed() {
+fn a_frozen_container_can_be_thawed_and_removed() {
     let group = Group::named("frozen");
     group.create("{}");
     freeze_and_thaw(&group);
@@ -343,7 +343,7 @@ fn a_group_of_v2_is_frozen_by_itself() {
     freeze_and_thaw(&group);
 }
 
-/// Where a container has made some, a group for one more program must be of their kind.
+/// If a container has created threaded cgroups, the cgroup for an exec must be threaded too.
 #[test]
 fn below_a_group_with_threaded_ones_a_child_can_be_used() {
     let Some((_removed, dirs)) = unified("threaded") else { return };

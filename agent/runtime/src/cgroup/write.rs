@@ -1,8 +1,8 @@
-//! Carries out a table of [`Write`]s.
+//! Applies a list of [`Write`]s.
 //!
-//! Some limits bound each other: memory and swap together must hold memory alone, a quota its burst. Which of two has
-//! to move first depends on what is there, and the kernel refuses the wrong order with EINVAL. So what is refused like
-//! that is tried again after the rest, for as long as that gets anywhere.
+//! Some limits constrain each other: memory plus swap must be at least memory, and a quota at least its burst. Which
+//! one must change first depends on the current values, and the kernel rejects the wrong order with EINVAL. Such writes
+//! are retried after the others, for as long as there is progress.
 
 use std::{
     fs::{File, OpenOptions},
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::error::{StartError, Step};
 
-/// `dir` says where a controller's files are.
+/// `dir` returns the directory of a controller's files.
 pub(super) fn apply(writes: &[Write], dir: impl Fn(&str) -> Result<PathBuf, StartError>) -> Result<(), StartError> {
     let mut open = LastOpen::default();
     let mut left: Vec<&Write> = writes.iter().collect();
@@ -59,7 +59,7 @@ fn failed(dir: &Path, write: &Write, error: io::Error) -> StartError {
     Err::<(), _>(error).step(|| format!("write {:?} to {}", write.value, path.display())).unwrap_err()
 }
 
-/// Device rules go to one file dozens at a time.
+/// Caches the last opened file, because dozens of device rules go to the same one.
 #[derive(Default)]
 struct LastOpen(Option<(PathBuf, File)>);
 
@@ -76,7 +76,7 @@ impl LastOpen {
 
     fn write(&mut self, path: PathBuf, value: &str) -> io::Result<()> {
         if self.0.as_ref().is_none_or(|(open, _)| *open != path) {
-            // Only opened: the kernel makes these files.
+            // Never create the file: the kernel provides it.
             let file = OpenOptions::new().write(true).open(&path)?;
             self.0 = Some((path, file));
         }

@@ -1,4 +1,4 @@
-//! `events`: a container's figures, once or at intervals, and when it runs out of memory: a JSON document a line.
+//! `events`: prints a container's statistics, once or periodically, and its OOM events, as one JSON document per line.
 
 use std::{
     io::Write,
@@ -21,15 +21,15 @@ pub(super) struct Events {
     /// The container
     #[arg(value_name = "ID")]
     id: String,
-    /// Once, not until the container ends
+    /// Print the statistics once instead of until the container exits
     #[arg(long)]
     stats: bool,
-    /// Between two
+    /// Interval between statistics
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = interval)]
     interval: Duration,
 }
 
-/// With its fields in runc's order: people look for them as text.
+/// The fields are in runc's order, because users match them as text.
 #[derive(Serialize)]
 struct Event<'e> {
     #[serde(rename = "type")]
@@ -39,7 +39,7 @@ struct Event<'e> {
     data: Option<Stats>,
 }
 
-/// As containerd's callers write it, 5s or 500ms, or in seconds.
+/// Parses an interval as containerd's callers write it (5s, 500ms), or as a number of seconds.
 fn interval(text: &str) -> Result<Duration, String> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let milliseconds = match &text[digits.len()..] {
@@ -56,7 +56,7 @@ fn interval(text: &str) -> Result<Duration, String> {
 pub(super) fn events(context: &Context, events: &Events) -> Outcome {
     let (_, record) = context.found(&events.id, "watch", &[Status::Created, Status::Running, Status::Paused])?;
     let dirs = context.hierarchies.dirs(&record.cgroup)?;
-    // Before the figures: what happens after them is told.
+    // Start watching before printing the statistics, so that no later event is missed.
     let watch =
         if events.stats { None } else { dirs.watch_memory().doing(|| "watch the container's memory".to_owned())? };
     print_stats(&events.id, &dirs)?;

@@ -1,4 +1,4 @@
-//! `exec`: one more program in a container.
+//! `exec`: runs an additional program in a container.
 
 use std::{
     collections::HashSet,
@@ -28,43 +28,43 @@ pub(super) struct Exec {
     /// The container
     #[arg(value_name = "ID")]
     id: String,
-    /// The program and its arguments, unless --process says
+    /// The program and its arguments, unless --process is given
     #[arg(value_name = "COMMAND", trailing_var_arg = true, allow_hyphen_values = true)]
     command: Vec<String>,
     /// A JSON file with the `process` object of config.json
     #[arg(short, long, value_name = "FILE", conflicts_with = "command")]
     process: Option<PathBuf>,
-    /// Return when the program runs
+    /// Return once the program is running
     #[arg(short, long)]
     detach: bool,
-    /// Give it a terminal
+    /// Allocate a terminal
     #[arg(short, long)]
     tty: bool,
     /// Send the terminal's master to this unix socket
     #[arg(long, value_name = "SOCKET")]
     console_socket: Option<PathBuf>,
-    /// Send a descriptor of its process to this unix socket
+    /// Send a pidfd of the process to this unix socket
     #[arg(long, value_name = "SOCKET")]
     pidfd_socket: Option<PathBuf>,
-    /// Write its process id to this file
+    /// Write the process ID to this file
     #[arg(long, value_name = "FILE")]
     pid_file: Option<PathBuf>,
     /// Working directory
     #[arg(long, value_name = "DIR")]
     cwd: Option<PathBuf>,
-    /// NAME=VALUE, once for each
+    /// Set an environment variable: NAME=VALUE (repeatable)
     #[arg(short, long, value_name = "VARIABLE")]
     env: Vec<String>,
     /// UID[:GID]
     #[arg(short, long, value_name = "USER")]
     user: Option<String>,
-    /// A supplementary group, once for each
+    /// Add a supplementary group (repeatable)
     #[arg(short = 'g', long, value_name = "GID")]
     additional_gids: Vec<u32>,
-    /// A capability to add, once for each
+    /// Add a capability (repeatable)
     #[arg(short, long, value_name = "CAPABILITY")]
     cap: Vec<String>,
-    /// It can gain no privileges
+    /// Prevent the process from gaining privileges
     #[arg(long)]
     no_new_privs: bool,
     /// AppArmor profile
@@ -73,17 +73,17 @@ pub(super) struct Exec {
     /// SELinux label
     #[arg(long, value_name = "LABEL")]
     process_label: Option<String>,
-    /// Hand the program this many descriptors beyond standard error
+    /// Pass this many additional file descriptors to the program, after standard error
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     preserve_fds: u32,
-    /// Also in a paused container: it runs when that is resumed
+    /// Allow a paused container: the program runs when the container is resumed
     #[arg(long)]
     ignore_paused: bool,
-    /// Run it in a group below the container's, which must exist: PATH, or CONTROLLER[,CONTROLLER]...:PATH for each
-    /// hierarchy of cgroup v1
+    /// Run in an existing child of the container's cgroup: PATH, or CONTROLLER[,CONTROLLER]...:PATH for each cgroup v1
+    /// hierarchy
     #[arg(long, value_name = "GROUP")]
     cgroup: Vec<String>,
-    /// Accepted for other runtimes' callers
+    /// Accepted for compatibility with other runtimes
     #[arg(long, hide = true)]
     no_subreaper: bool,
 }
@@ -140,7 +140,7 @@ pub(super) fn exec(context: &Context, exec: Exec) -> Outcome {
     }
     // SAFETY: this program never starts a thread.
     let entered = unsafe { enter(entry) }?;
-    // Left behind, it would be a zombie of the container's first process, which may never look after it.
+    // Kill and reap it on error, or it would become a zombie of the container's init, which may never reap it.
     let master = begin(&exec, &entered, signals.as_ref()).map_err(|error| make::end(&entered.pidfd, error))?;
     match signals {
         Some(signals) => foreground::stay(&entered.pidfd, master, None, signals),
@@ -148,7 +148,7 @@ pub(super) fn exec(context: &Context, exec: Exec) -> Outcome {
     }
 }
 
-/// Returns once the program runs, with its terminal, where nobody else has that.
+/// Returns once the program is running, with its terminal master unless that was sent to the console socket.
 fn begin(exec: &Exec, entered: &Entered, signals: Option<&foreground::Signals>) -> Result<Option<OwnedFd>, Error> {
     if let Some(file) = &exec.pid_file {
         make::write_pid(file, entered.pid)?;
@@ -247,7 +247,7 @@ impl Exec {
             };
             let (bounding, effective, permitted) = (with(all.bounding()), with(all.effective()), with(all.permitted()));
             all.set_bounding(bounding).set_effective(effective).set_permitted(permitted);
-            // Where the config lets it be inherited, a program that is not root's gets it by being ambient.
+            // If the config makes the capability inheritable, a non-root program gets it through the ambient set.
             if all.inheritable().as_ref().is_some_and(|set| set.contains(&capability)) {
                 let ambient = with(all.ambient());
                 all.set_ambient(ambient);

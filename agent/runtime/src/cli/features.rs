@@ -1,4 +1,4 @@
-//! `features`: what this runtime supports, as the standard has it (features.md of the runtime-spec).
+//! `features`: what this runtime supports, in the format of the OCI runtime spec (features.md).
 
 use oci_spec::runtime::Capability;
 use serde_json::{Value, json};
@@ -42,7 +42,7 @@ fn document() -> Value {
     })
 }
 
-/// By the names that config.json may have.
+/// The capability names that config.json may use.
 fn capabilities() -> Vec<String> {
     let known = |name: &String| serde_json::from_value::<Capability>(json!(name)).is_ok();
     let mut all: Vec<_> = caps::all().into_iter().map(|capability| capability.to_string()).filter(known).collect();

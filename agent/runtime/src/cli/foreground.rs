@@ -1,4 +1,4 @@
-//! Staying with a program: signals are passed on, and between its terminal and the caller's all that is written.
+//! Foreground mode: forwards signals to the program, and relays data between its terminal and the caller's.
 
 use std::{
     io,
@@ -21,22 +21,22 @@ use nix::{
 use super::{Doing, Error, Outcome, make::has_terminal, systemd::Notices, warn};
 use crate::sys;
 
-/// Read at a time; nothing more is read from the caller until the program has taken it. Not of the stack, of which all
-/// pages would be touched where there is no terminal as well.
+/// Bytes per read; no more is read from the caller until the program has consumed them. The buffer is on the heap,
+/// because on the stack all its pages would be touched even without a terminal.
 const BUFFER: usize = 32 * 1024;
 
-/// By default these end nothing.
+/// Signals whose default action does not terminate a process.
 const HARMLESS: [libc::c_int; 7] =
     [libc::SIGCHLD, libc::SIGCONT, libc::SIGTSTP, libc::SIGTTIN, libc::SIGTTOU, libc::SIGURG, libc::SIGWINCH];
 
-/// The caller's signals, from before the program exists: none is lost.
+/// The runtime's signals, blocked before the program exists so that none is lost.
 #[derive(Debug)]
 pub(super) struct Signals(SignalFd);
 
 impl Signals {
     pub(super) fn block() -> Result<Self, Error> {
         let mut set = SigSet::all();
-        // Of a fault of this program's own, or of a write to somebody who is gone.
+        // Signals caused by a fault in this process, or by its write to a closed pipe.
         for own in [Signal::SIGSEGV, Signal::SIGBUS, Signal::SIGILL, Signal::SIGFPE, Signal::SIGPIPE] {
             set.remove(own);
         }
@@ -45,8 +45,8 @@ impl Signals {
         SignalFd::with_flags(&set, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK).map(Self).doing(doing)
     }
 
-    /// Returns once `awaited` is ready for these events, or hung up. What would end a program ends the waiting: there is
-    /// none yet to pass it on to.
+    /// Waits until `awaited` has these events or hangs up. A terminating signal aborts the wait, because there is no
+    /// program yet to forward it to.
     pub(super) fn await_ready(&self, awaited: BorrowedFd<'_>, events: PollFlags) -> Result<(), Error> {
         let doing = || "wait for the container's process".to_owned();
         loop {
@@ -70,7 +70,7 @@ impl Signals {
     }
 }
 
-/// Returns the program's exit code, as a shell counts, once it has ended.
+/// Waits for the program to exit, and returns its exit code in the shell's convention.
 pub(super) fn stay(
     program: &OwnedFd,
     terminal: Option<OwnedFd>,
@@ -115,7 +115,7 @@ fn watch(
             pass_on(signals, program, relay)?;
         }
         if let Some(notices) = notices.filter(|_| notified) {
-            // This process is the one that systemd watches already.
+            // No MAINPID: systemd already watches this process.
             if let Err(error) = notices.pass_on(None) {
                 warn(&format!("cannot pass on to systemd what the container says: {error}"));
             }
@@ -125,7 +125,7 @@ fn watch(
                 reads = terminal.read(&mut to_program)?;
             }
             terminal.feed(&mut to_program)?;
-            // Nobody has it open any more: nor will what is typed be read.
+            // No process has the terminal open any more, so further input would not be read either.
             if shows && terminal.show()? == Shown::End {
                 relay = None;
             }
@@ -143,7 +143,7 @@ fn pass_on(signals: &Signals, program: &OwnedFd, relay: Option<&Relay>) -> io::R
             (libc::SIGCHLD, _) => {}
             (libc::SIGWINCH, Some(relay)) => relay.resize()?,
             (signal, _) => match sys::pidfd_send_signal(program, signal) {
-                // It has ended meanwhile.
+                // The program has exited meanwhile.
                 Err(error) if error.raw_os_error() == Some(libc::ESRCH) => {}
                 sent => sent?,
             },
@@ -152,7 +152,7 @@ fn pass_on(signals: &Signals, program: &OwnedFd, relay: Option<&Relay>) -> io::R
     Ok(())
 }
 
-// SAFETY: the standard streams are open as long as the process is.
+// SAFETY: the standard streams stay open for the lifetime of the process.
 const STDIN: BorrowedFd<'static> = unsafe { BorrowedFd::borrow_raw(libc::STDIN_FILENO) };
 // SAFETY: as above.
 const STDOUT: BorrowedFd<'static> = unsafe { BorrowedFd::borrow_raw(libc::STDOUT_FILENO) };
@@ -164,10 +164,10 @@ enum Shown {
     End,
 }
 
-/// Between the caller's standard streams and the program's terminal.
+/// Relays data between the caller's standard streams and the program's terminal.
 struct Relay {
     master: OwnedFd,
-    /// The caller's terminal as it was.
+    /// The original settings of the caller's terminal.
     before: Option<Termios>,
 }
 
@@ -192,7 +192,7 @@ impl Relay {
         }
     }
 
-    /// What one read gives. The other end hanging up is an error of reading, EIO.
+    /// Copies one read from the terminal to standard output. A hangup shows as EIO.
     fn show(&self) -> io::Result<Shown> {
         let mut bytes = vec![0; BUFFER];
         match unistd::read(&self.master, &mut bytes) {
@@ -203,12 +203,12 @@ impl Relay {
         }
     }
 
-    /// Whether there may be more.
+    /// Reads the caller's input. Returns false at EOF.
     fn read(&self, into: &mut Vec<u8>) -> io::Result<bool> {
         let mut bytes = vec![0; BUFFER];
         match unistd::read(STDIN, &mut bytes) {
             Ok(0) => {
-                // What a terminal says for the end of the input.
+                // On a terminal, EOF is signalled by Ctrl-D.
                 into.push(END_OF_TRANSMISSION);
                 Ok(false)
             }
@@ -245,7 +245,7 @@ const END_OF_TRANSMISSION: u8 = 4;
 impl Drop for Relay {
     fn drop(&mut self) {
         if let Some(before) = &self.before {
-            // Nothing is left to be done about a terminal that is gone.
+            // Nothing can be done if the terminal is gone.
             let _ = tcsetattr(STDIN, SetArg::TCSANOW, before);
         }
     }

@@ -1,4 +1,4 @@
-//! What a caller wants to hold itself, sent to a unix socket of its own: one message, a name and a descriptor.
+//! Sends a file descriptor to a caller's unix socket, as one message with a name.
 
 use std::{
     io::{self, IoSlice},
@@ -13,12 +13,12 @@ use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 
 use super::{Doing, Error};
 
-/// The master of the program's terminal.
+/// Sends the master side of the program's terminal.
 pub(super) fn terminal(master: &OwnedFd, socket: &Path) -> Result<(), Error> {
     send(master, b"/dev/ptmx", socket).doing(|| format!("send the terminal to {}", socket.display()))
 }
 
-/// A process that can be signalled and waited for without its number: pidfd_open(2).
+/// Sends a pidfd, with which a process can be signalled and waited for without its pid: pidfd_open(2).
 pub(super) fn process(pidfd: &OwnedFd, socket: &Path) -> Result<(), Error> {
     send(pidfd, b"pidfd", socket).doing(|| format!("send the process to {}", socket.display()))
 }

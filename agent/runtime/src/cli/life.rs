@@ -1,4 +1,4 @@
-//! What is done with a container once it is made.
+//! Lifecycle commands for an existing container.
 
 use std::{
     borrow::Cow,
@@ -26,13 +26,13 @@ use crate::{
     sys,
 };
 
-/// A process in the middle of a slow call to the kernel is frozen after it.
+/// Timeout for freezing: a process in a slow syscall is frozen only after it returns.
 const FREEZING: Duration = Duration::from_secs(10);
-/// How long whoever makes a container, or stays with it, may take to remove it once it is killed.
+/// How long the `create` or `run` process that owns a container may take to remove it after it is killed.
 const ATTENDING: Duration = Duration::from_secs(10);
-/// Between two looks whether they have.
+/// Interval between checks for that removal.
 const PAUSE: Duration = Duration::from_millis(2);
-/// How long what was half made may take to end.
+/// Timeout for a killed or partially created container's process to exit.
 const ENDING: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
@@ -50,7 +50,7 @@ pub(super) struct Kill {
     /// A signal's name or number; 0 only tests whether the container runs
     #[arg(value_name = "SIGNAL", default_value = "SIGTERM")]
     signal: String,
-    /// To every process of the container; SIGKILL goes to all in any case
+    /// Signal every process of the container; SIGKILL always goes to all
     #[arg(short, long)]
     all: bool,
 }
@@ -60,7 +60,7 @@ pub(super) struct Delete {
     /// The container
     #[arg(value_name = "ID")]
     id: String,
-    /// Kill it first when it still runs; one that does not exist is fine
+    /// Kill the container first if it is running; succeed if it does not exist
     #[arg(short, long)]
     force: bool,
 }
@@ -70,7 +70,7 @@ pub(super) struct Ps {
     /// The container
     #[arg(value_name = "ID")]
     id: String,
-    /// How to print it
+    /// Output format
     #[arg(short, long, value_name = "FORMAT", default_value = "table")]
     format: Format,
     /// Arguments for the host's ps
@@ -80,10 +80,10 @@ pub(super) struct Ps {
 
 #[derive(Debug, Args)]
 pub(super) struct List {
-    /// How to print it
+    /// Output format
     #[arg(short, long, value_name = "FORMAT", default_value = "table")]
     format: Format,
-    /// Only the ids
+    /// Print only container IDs
     #[arg(short, long)]
     quiet: bool,
 }
@@ -94,7 +94,7 @@ pub(super) enum Format {
     Json,
 }
 
-/// The standard's state, and what other runtimes add to it.
+/// The OCI state, plus the fields that other runtimes add.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Shown {
@@ -143,7 +143,7 @@ pub(super) fn list(context: &Context, list: &List) -> Outcome {
         return Ok(0);
     }
     let shown = |container| match shown(context, container) {
-        // Gone since they were listed, or not quite there yet.
+        // Removed since it was listed, or not fully created yet.
         Err(Error::Store(StoreError::NotFound(_))) => None,
         shown => Some(shown),
     };
@@ -165,7 +165,7 @@ pub(super) fn start(context: &Context, id: &str) -> Outcome {
     let gone = || Error::Refused(format!("cannot start container {id}: its first process is gone"));
     let notices = Notices::listen(&container)?;
     let channel = container.knock()?.ok_or_else(gone)?;
-    // No other call may knock from now on; the process listens once only.
+    // No other `start` may connect from now on: the process accepts only one connection.
     container.started()?;
     await_exec(&channel, |words| warn(&words))?;
     after_start(&container, &record, &container.spec()?);
@@ -175,7 +175,7 @@ pub(super) fn start(context: &Context, id: &str) -> Outcome {
     Ok(0)
 }
 
-/// Hooks that come too late to stop the container: what goes wrong with them is only said, as the standard has it.
+/// Runs the poststart hooks. They are too late to stop the container, so failures are only warnings, per the OCI spec.
 pub(super) fn after_start(container: &Container, record: &Record, spec: &Spec) {
     warn_of_hooks(container, record, spec, "poststart", ContainerState::Running);
 }
@@ -200,12 +200,12 @@ pub(super) fn kill(context: &Context, kill: &Kill) -> Outcome {
     let doing = || format!("send signal {number} to container {}", kill.id);
     let container = context.store.find(&kill.id)?;
     if kill.all {
-        // Also of a container whose first process has ended: in a shared pid namespace the others go on.
+        // Also works after init has exited: in a shared pid namespace the other processes keep running.
         let Some(record) = container.record()? else { return Ok(0) };
         signal_all(&context.hierarchies.dirs(&record.cgroup)?, number).doing(doing)?;
         return Ok(0);
     }
-    // Of the first process of a pid namespace the others die too; of another, they would be left behind.
+    // Killing a pid namespace's init kills all its processes; without a new namespace they would be left behind.
     if number == libc::SIGKILL
         && !Namespaces::of(&container.spec()?)?.is_new(LinuxNamespaceType::Pid)
         && let Some(record) = container.record()?
@@ -220,7 +220,7 @@ pub(super) fn kill(context: &Context, kill: &Kill) -> Outcome {
     let gone = || Error::Refused(format!("cannot kill container {}: container not running", kill.id));
     let init = record.init()?.ok_or_else(gone)?;
     sys::pidfd_send_signal(init, number).doing(doing)?;
-    // A paused container's processes do not even die.
+    // A paused container's processes do not die until they are thawed.
     if number == libc::SIGKILL && context.hierarchies.is_frozen(&record.cgroup)? {
         context.hierarchies.thaw(&record.cgroup)?;
     }
@@ -231,7 +231,7 @@ fn signal_all(dirs: &CgroupDirs, number: i32) -> std::io::Result<()> {
     for pid in dirs.processes()? {
         // SAFETY: plain integers.
         match Errno::result(unsafe { libc::kill(pid, number) }) {
-            // It ended meanwhile.
+            // The process has exited meanwhile.
             Ok(_) | Err(Errno::ESRCH) => {}
             Err(error) => return Err(error.into()),
         }
@@ -246,11 +246,11 @@ pub(super) fn delete(context: &Context, delete: &Delete) -> Outcome {
     };
     let deadline = Instant::now() + ATTENDING;
     loop {
-        // Asked first: what nobody attends to does not change after it was read.
+        // Check the lock first: without an owning process, the record cannot change after it is read.
         let attended = container.is_attended()? && Instant::now() < deadline;
         let record = container.record()?;
         if record.is_none() && !container.dir.exists() {
-            // By whoever attended to it.
+            // The owning process has removed it.
             return Ok(0);
         }
         let status = context.status(&container, record.as_ref())?;
@@ -275,7 +275,7 @@ pub(super) fn delete(context: &Context, delete: &Delete) -> Outcome {
     }
 }
 
-/// Kills its first process, which may not be in its cgroup yet, and all that is.
+/// Kills the init process, which may not have joined its cgroup yet, and all processes in the cgroup.
 fn end(context: &Context, record: &Record) -> Result<(), std::io::Error> {
     let dirs = context.hierarchies.dirs(&record.cgroup).map_err(std::io::Error::other)?;
     match record.init.pidfd()?.map_or(Ok(()), |init| sys::pidfd_send_signal(init, libc::SIGKILL)) {
@@ -284,7 +284,7 @@ fn end(context: &Context, record: &Record) -> Result<(), std::io::Error> {
     }
 }
 
-/// The same, and waits for its first process: where that was moved out of the cgroup, removing the group ends it not.
+/// Like `end`, but also waits for init: if it was moved out of the cgroup, removing the cgroup does not wait for it.
 fn end_first(context: &Context, record: &Record) -> Result<(), std::io::Error> {
     let init = record.init.pidfd()?;
     end(context, record)?;
@@ -294,8 +294,8 @@ fn end_first(context: &Context, record: &Record) -> Result<(), std::io::Error> {
     }
 }
 
-/// Ends whatever is left of it, and removes every trace; goes on past errors and returns them all. Its spec is read
-/// where the caller has none.
+/// Kills the container's remaining processes and removes all its state. Continues after errors and returns them all.
+/// Reads the spec if the caller passes none.
 pub(super) fn remove(
     context: &Context,
     container: &Container,
@@ -309,13 +309,13 @@ pub(super) fn remove(
             Err(error) => Err(error.to_string()),
         };
         errors.extend(emptied.err());
-        // What ended it is told to the hooks once it is gone, and before nothing is known of it.
+        // poststop hooks run after the processes are gone and before the state is removed.
         match spec.map_or_else(|| container.spec().map(Cow::Owned), |spec| Ok(Cow::Borrowed(spec))) {
             Ok(spec) => warn_of_hooks(container, record, &spec, "poststop", ContainerState::Stopped),
             Err(error) => errors.push(error.to_string()),
         }
     } else if let Ok(spec) = container.spec() {
-        // One that cannot be read was being written, and groups come after it.
+        // An unreadable config was still being written, and cgroups are created only after that.
         let removed = cgroup_path(&spec, &container.id).and_then(|cgroup| remove_half_made(context, &cgroup));
         errors.extend(removed.err().map(|error| error.to_string()));
     }
@@ -328,12 +328,13 @@ pub(super) fn remove(
     }
 }
 
-/// Who made it was killed before there was a record. Its group may be another's, who has processes in it.
+/// Cleans up after a `create` that was killed before it wrote the record. The cgroup may belong to another container
+/// and contain its processes.
 fn remove_half_made(context: &Context, cgroup: &Path) -> Result<(), Error> {
     let dirs = context.hierarchies.dirs(cgroup)?;
     let doing = || format!("remove the cgroup {}", cgroup.display());
     for pid in dirs.processes().doing(doing)? {
-        // A first process that finds its maker gone ends at once.
+        // An init process exits immediately when it finds its parent gone.
         let ended = u32::try_from(pid).is_ok_and(|pid| match sys::pidfd_open(pid) {
             Ok(process) => sys::wait_readable(&process, ENDING).unwrap_or(false),
             Err(_) => true,
@@ -384,7 +385,7 @@ pub(super) fn ps(context: &Context, ps: &Ps) -> Outcome {
     Ok(0)
 }
 
-/// The heading, and the rows of these processes.
+/// The header line, and the rows of these processes.
 fn rows_of(table: &str, pids: &[i32]) -> Option<String> {
     let mut lines = table.lines();
     let heading = lines.next()?;

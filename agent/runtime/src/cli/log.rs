@@ -1,7 +1,7 @@
-//! Errors for whoever called: a line on standard error, and one in the log file. Warnings go to standard error only where
-//! there is no log: that is also the program's.
+//! Error reporting: one line on standard error and one in the log file. Warnings go to standard error only if there is
+//! no log file, because the container's program shares that stream.
 //!
-//! containerd and dockerd read the last error of a JSON log to tell their users.
+//! containerd and dockerd show their users the last error of a JSON log.
 
 use std::{fs::OpenOptions, io::Write, path::PathBuf, sync::OnceLock};
 
@@ -14,7 +14,7 @@ pub(super) enum Format {
     Json,
 }
 
-/// The file, as long as this process lives.
+/// The log file, set once per process.
 static FILE: OnceLock<(PathBuf, Format)> = OnceLock::new();
 
 pub(super) fn write_to(file: Option<PathBuf>, format: Format) {
@@ -29,25 +29,25 @@ pub(super) fn error(words: &str) {
     append("error", words);
 }
 
-/// Of what does not stop a command.
+/// Reports a problem that does not stop the command.
 pub(super) fn warn(words: &str) {
     if !append("warning", words) {
         tell(&format!("warning: {words}"));
     }
 }
 
-/// On standard error, where somebody may have stopped listening: that ends nothing.
+/// Writes to standard error. Failure is ignored, because the reader may be gone.
 fn tell(words: &str) {
     let _ = writeln!(std::io::stderr(), "roster-runtime: {words}");
 }
 
-/// Whether there is a log that has it now.
+/// Returns whether the line was written to a log file.
 fn append(level: &str, words: &str) -> bool {
     let Some((path, format)) = FILE.get() else { return false };
     let line = line(*format, level, words, Timestamp::now());
     let written = OpenOptions::new().create(true).append(true).open(path).and_then(|mut file| file.write_all(&line));
     if let Err(error) = &written {
-        // The last place there is to say it.
+        // Standard error is the only place left to report this.
         tell(&format!("cannot write {}: {error}", path.display()));
     }
     written.is_ok()

@@ -1,4 +1,4 @@
-//! `create` and `run`: from a bundle to a process.
+//! `create` and `run`: turn a bundle into a container process.
 
 use std::{
     borrow::Cow,
@@ -37,7 +37,7 @@ use crate::{
     sysctl::Setting,
 };
 
-/// How long a process may take to die.
+/// Timeout for a killed process to exit.
 const ENDING: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
@@ -45,22 +45,22 @@ pub(super) struct Making {
     /// The container's name, unique below --root
     #[arg(value_name = "ID")]
     id: String,
-    /// Folder with config.json
+    /// Directory that contains config.json
     #[arg(short, long, value_name = "DIR", default_value = ".")]
     bundle: PathBuf,
-    /// Write the first process's id to this file
+    /// Write the init process's ID to this file
     #[arg(long, value_name = "FILE")]
     pid_file: Option<PathBuf>,
     /// Send the terminal's master to this unix socket
     #[arg(long, value_name = "SOCKET")]
     console_socket: Option<PathBuf>,
-    /// Send a descriptor of the first process to this unix socket
+    /// Send a pidfd of the init process to this unix socket
     #[arg(long, value_name = "SOCKET")]
     pidfd_socket: Option<PathBuf>,
-    /// Hand the program this many descriptors beyond standard error, and beyond the sockets that systemd hands over
+    /// Pass this many additional file descriptors to the program, after standard error and systemd's sockets
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     preserve_fds: u32,
-    /// Change the root without pivot_root(2), for a host whose root is an initramfs; safer not
+    /// Do not use pivot_root(2); less secure, only for hosts whose root is an initramfs
     #[arg(long)]
     no_pivot: bool,
     /// Keep the caller's session keyring
@@ -69,7 +69,7 @@ pub(super) struct Making {
 }
 
 impl Making {
-    /// How many of the caller's, beyond the standard ones, the program gets.
+    /// The number of the caller's file descriptors that the program inherits after the standard three.
     fn descriptors(&self) -> u32 {
         self.preserve_fds.saturating_add(systemd::sockets())
     }
@@ -85,13 +85,13 @@ pub(super) struct Create {
 pub(super) struct Run {
     #[command(flatten)]
     making: Making,
-    /// Return when the program runs
+    /// Return once the program is running
     #[arg(short, long)]
     detach: bool,
-    /// Do not remove the container when it has ended
+    /// Do not remove the container after it exits
     #[arg(long)]
     keep: bool,
-    /// Accepted for other runtimes' callers
+    /// Accepted for compatibility with other runtimes
     #[arg(long, hide = true)]
     no_subreaper: bool,
 }
@@ -107,7 +107,7 @@ pub(super) fn create(context: &Context, create: Create) -> Outcome {
 
 pub(super) fn run(context: &Context, run: Run) -> Outcome {
     let making = run.making;
-    // Before anything is opened here: none of ours may be taken for one of the caller's.
+    // Check before opening anything, so that none of our file descriptors is mistaken for one of the caller's.
     first_foreign(making.descriptors())?;
     let mut bundle = Bundle::open(&making.bundle)?;
     if bundle.spec.process().is_none() {
@@ -125,12 +125,12 @@ pub(super) fn run(context: &Context, run: Run) -> Outcome {
     if !run.keep {
         life::remove(context, &made.container, Some((&made.record, Some(&bundle.spec))))?;
     }
-    // This process ends: giving memory back, piece by piece, would only take time.
+    // This process is about to exit, so freeing the memory would only waste time.
     mem::forget(bundle);
     code
 }
 
-/// A terminal needs somebody at its other end, and a socket needs a terminal.
+/// A detached container with a terminal needs a console socket, and a console socket needs a terminal.
 pub(super) fn check_terminal(spec: &Spec, socket: Option<&Path>, detached: bool) -> Result<(), Error> {
     let terminal = spec.process().as_ref().and_then(|process| process.terminal()) == Some(true);
     match (terminal, socket) {
@@ -144,7 +144,7 @@ pub(super) fn check_terminal(spec: &Spec, socket: Option<&Path>, detached: bool)
     }
 }
 
-/// A bundle as it is when the container is made.
+/// A snapshot of the bundle at container creation.
 struct Bundle {
     path: PathBuf,
     config: Vec<u8>,
@@ -167,12 +167,12 @@ struct Made {
     container: Container,
     record: Record,
     init: OwnedFd,
-    /// Its master, when nobody else was given it.
+    /// The terminal master, unless it was sent to the console socket.
     terminal: Option<OwnedFd>,
     notices: Option<Notices>,
 }
 
-/// With `signals`, they end it as long as there is no program.
+/// Creates the container. With `signals`, a terminating signal aborts this until the program runs.
 fn make(
     context: &Context,
     making: &Making,
@@ -184,7 +184,7 @@ fn make(
     let cgroup = cgroup_path(&bundle.spec, &making.id)?;
     let container = context.store.reserve(&making.id, &bundle.config)?;
     let result = systemd::make_room(&container, &mut bundle.spec).and_then(|()| {
-        // One that waits has its socket from whoever starts it.
+        // For a container that waits to be started, `start` opens the notify socket.
         let notices = if wait { None } else { Notices::listen(&container)? };
         let maker = Maker { context, making, bundle, signals, namespaces, cgroup, container: &container };
         Ok((maker.make(wait)?, notices))
@@ -192,7 +192,7 @@ fn make(
     match result {
         Ok(((record, init, terminal), notices)) => Ok(Made { container, record, init, terminal, notices }),
         Err(error) => {
-            // What cannot be cleaned up is said beside the first error.
+            // A cleanup failure is reported together with the original error.
             let removed = container.remove();
             match removed {
                 Ok(()) => Err(error),
@@ -202,7 +202,7 @@ fn make(
     }
 }
 
-/// Below each hierarchy's root.
+/// The container's cgroup path, relative to the root of each hierarchy.
 pub(super) fn cgroup_path(spec: &Spec, id: &str) -> Result<PathBuf, Error> {
     let path = spec.linux().as_ref().and_then(|linux| linux.cgroups_path().clone());
     let Some(path) = path.filter(|path| !path.as_os_str().is_empty()) else {
@@ -247,7 +247,7 @@ impl Maker<'_> {
         }
     }
 
-    /// Where the container has no mounts of its own.
+    /// Mounts the root on the host if the container has no mount namespace.
     fn mount_on_host(&self) -> Result<(), Error> {
         if self.namespaces.has(LinuxNamespaceType::Mount) {
             return Ok(());
@@ -268,7 +268,7 @@ impl Maker<'_> {
         if let Some(root) = self.namespaces.host_root(&self.bundle.spec) {
             own_pipes(root)?;
         }
-        // The process has another id than the one they are handed to.
+        // Read before the fork: the child's pid no longer matches LISTEN_PID.
         let (preserved, sockets) = (self.making.descriptors(), systemd::sockets());
         match self.clone_first((channel, process), &door)? {
             Crossed::Process(sysctls, process) => {
@@ -367,7 +367,7 @@ impl Maker<'_> {
         Ok((record, terminal))
     }
 
-    /// Does the maker's part, until the process waits or executes the program.
+    /// Runs the parent's side of the protocol until the process waits to be started or executes the program.
     fn converse(&self, child: u32, channel: &Channel, wait: bool) -> Result<Option<OwnedFd>, Error> {
         let spec = &self.bundle.spec;
         let step = || "talk to the container's process".to_owned();
@@ -379,7 +379,7 @@ impl Maker<'_> {
         if asks == 0 {
             self.say_filter(channel)?;
             if !wait {
-                // Nothing that is said wants an answer.
+                // None of the remaining messages needs a reply.
                 self.attend(channel, PollFlags::empty())?;
                 has_ended = true;
             }
@@ -415,7 +415,7 @@ impl Maker<'_> {
         }
     }
 
-    /// Until a word can be heard, or, without events, all of them can.
+    /// Waits until a message can be received or, with empty `events`, until the channel is closed.
     fn attend(&self, channel: &Channel, events: PollFlags) -> Result<(), Error> {
         match self.signals {
             Some(signals) => signals.await_ready(channel.as_fd(), events),
@@ -426,20 +426,20 @@ impl Maker<'_> {
         }
     }
 
-    /// Beside the making of the namespaces.
+    /// Compiles and sends the seccomp filter while the child creates its namespaces.
     fn say_filter(&self, channel: &Channel) -> Result<(), StartError> {
         let Some(profile) = self.bundle.spec.linux().as_ref().and_then(|linux| linux.seccomp().as_ref()) else {
             return Ok(());
         };
         match channel.say(&Word::Filter(seccomp::compile(profile)?)) {
-            // It has ended, and said why, or was killed.
+            // The process has exited and reported why, or was killed.
             Err(error) if is_gone(&error) => Ok(()),
             said => said.step(|| "give the container's process its seccomp filter".to_owned()),
         }
     }
 }
 
-/// Ends a process that will run no program. It may be waiting for us, or for nobody any more.
+/// Kills and reaps a process that will not run its program. It may still be blocked waiting for its parent.
 pub(super) fn end(process: &OwnedFd, error: Error) -> Error {
     let ended =
         sys::pidfd_send_signal(process, libc::SIGKILL).and_then(|()| match sys::wait_readable(process, ENDING)? {
@@ -464,14 +464,14 @@ fn is_gone(error: &io::Error) -> bool {
     matches!(error.kind(), BrokenPipe | ConnectionRefused | ConnectionReset)
 }
 
-/// For the children born from now on.
+/// Joins a pid namespace; this affects only children forked afterwards.
 fn join_pid_namespace(path: &Path) -> Result<(), Error> {
     let step = || format!("enter the pid namespace {}", path.display());
     let file = fs::File::open(path).step(step)?;
     Ok(nix::sched::setns(file, CloneFlags::CLONE_NEWPID).step(step)?)
 }
 
-/// Whole or not at all: whoever waits for the file reads it at once.
+/// Writes the pid file atomically, because a caller that waits for it reads it immediately.
 pub(super) fn write_pid(file: &Path, pid: u32) -> Result<(), Error> {
     let doing = || format!("write the process id to {}", file.display());
     let name = file.file_name().ok_or(io::ErrorKind::InvalidInput).map_err(io::Error::from).doing(doing)?;
@@ -479,7 +479,7 @@ pub(super) fn write_pid(file: &Path, pid: u32) -> Result<(), Error> {
     fs::write(&temporary, pid.to_string()).and_then(|()| fs::rename(&temporary, file)).doing(doing)
 }
 
-/// Whether the caller's own terminal can be handed through.
+/// Whether the caller has a terminal that can be passed through.
 pub(super) fn has_terminal() -> bool {
     io::stdin().is_terminal()
 }

@@ -1,10 +1,11 @@
-//! The runtime's own file, out of a container's reach.
+//! Protects the runtime's own executable from containers.
 //!
-//! A process on its way into a container still is this program: what executes `/proc/self/exe` there, or opens it, has
-//! the host's file, and root could write to it once it is not running. So whatever becomes such a process is executed
-//! anew through a read-only mount that is nowhere in the tree of mounts: nobody can make it writable again.
+//! A process that is entering a container still runs this program. Anything there that executes or opens
+//! `/proc/self/exe` gets the host's file, which root could overwrite once it is not running. So such a process first
+//! re-executes itself through a read-only mount that is not attached to the mount tree, and that therefore cannot be
+//! remounted writable.
 //!
-//! Where it can be, that was done before the program got here (`src/entry.rs`), and only what failed there is left.
+//! Where possible, `src/entry.rs` has already done this; this module handles the cases in which that failed.
 
 use std::{
     convert::Infallible,
@@ -29,13 +30,13 @@ const OWN_FILE: &str = "/proc/self/exe";
 /// The commands that put processes into containers.
 const PUTTING_IN: [&str; 3] = ["create", "run", "exec"];
 
-/// Goes on in a process that cannot give this program's file away. Nothing may have been opened yet, and to save time
-/// nothing is understood: a container of such a name costs other commands a little.
+/// Continues in a process that cannot expose the executable. Must run before anything is opened. To save time the
+/// arguments are not parsed, so a container named like one of these commands makes other commands slightly slower.
 pub(super) fn protect(mut arguments: impl Iterator<Item = OsString>) -> Result<(), StartError> {
     let puts_in = arguments.any(|argument| PUTTING_IN.iter().any(|command| argument == *command));
     let step = || "protect the runtime's own file".to_owned();
     match is_protected() {
-        // By the descriptor's number it was executed with.
+        // After the re-exec, the process is named after the file descriptor's number.
         Ok(true) => return sys::set_process_name(c"roster-runtime").step(step),
         Err(error) if puts_in => return Err(error).step(step),
         _ if !puts_in => return Ok(()),
@@ -55,6 +56,6 @@ fn execute_anew() -> Result<Infallible, StartError> {
     sys::set_mount_attributes(&mount, sys::MOUNT_ATTR_RDONLY | sys::MOUNT_ATTR_NODEV, 0, false).step(step)?;
     let arguments: Result<Vec<_>, _> = std::env::args_os().map(|text| CString::new(text.into_vec())).collect();
     let path = CString::new(format!("/proc/self/fd/{}", mount.as_raw_fd()));
-    // Closed by it, when the kernel has found the program.
+    // exec closes the descriptor after the kernel has found the program.
     execv(&path.step(step)?, &arguments.step(step)?).step(step)
 }

@@ -1,4 +1,4 @@
-//! A config.json to start from.
+//! `spec`: writes an example config.json.
 
 use std::{fs, io, path::PathBuf};
 
@@ -10,7 +10,7 @@ use crate::config::NEWEST;
 
 #[derive(Debug, Args)]
 pub(super) struct Write {
-    /// The bundle's folder
+    /// The bundle directory
     #[arg(short, long, value_name = "DIR", default_value = ".")]
     bundle: PathBuf,
 }
@@ -24,7 +24,7 @@ pub(super) fn write(write: &Write) -> Outcome {
     Ok(0)
 }
 
-/// A shell in a terminal, with little rights.
+/// A shell in a terminal, with few privileges.
 fn example() -> serde_json::Value {
     let capabilities = json!(["CAP_AUDIT_WRITE", "CAP_KILL", "CAP_NET_BIND_SERVICE"]);
     let namespaces = ["pid", "network", "ipc", "uts", "mount", "cgroup"].map(|kind| json!({ "type": kind }));

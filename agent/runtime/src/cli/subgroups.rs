@@ -1,11 +1,11 @@
-//! `exec --cgroup`: groups that somebody made below a container's own.
+//! `exec --cgroup`: existing child cgroups of a container's cgroup.
 
 use std::path::{Component, Path, PathBuf};
 
 use super::Error;
 use crate::cgroup::CgroupDirs;
 
-/// The container's groups, with those below them that are asked for in their places. `/` is the container's own.
+/// The container's cgroups, with the requested children substituted. `/` is the container's own cgroup.
 pub(super) fn below(dirs: &CgroupDirs, wanted: &[String]) -> Result<CgroupDirs, Error> {
     let refused = |text: &str, why: &str| Error::Refused(format!("--cgroup {text}: {why}"));
     let mut below = dirs.0.clone();
@@ -43,7 +43,7 @@ pub(super) fn below(dirs: &CgroupDirs, wanted: &[String]) -> Result<CgroupDirs, 
     }
 }
 
-/// Whether a group of v1 is in this controller's hierarchy, which is mounted by its controllers' names.
+/// Whether a v1 cgroup is in this controller's hierarchy, whose mount point is named after its controllers.
 fn has(group: &Path, controller: &str) -> bool {
     let root = group.ancestors().take_while(|dir| dir.join("cgroup.procs").exists()).last();
     let name = root.and_then(Path::file_name).and_then(|name| name.to_str()).unwrap_or_default();

@@ -1,8 +1,8 @@
-//! Between systemd and a service that is a container: the sockets it listens on for it, sd_listen_fds(3), and the
-//! container's word that it is ready, sd_notify(3).
+//! systemd integration for a container that runs as a service: socket activation, sd_listen_fds(3), and readiness
+//! notification, sd_notify(3).
 //!
-//! The container has a socket of its own, as the service manager's would show it the host. What comes there is passed on
-//! by who stays with the container; otherwise up to its being ready, for which `start` and `run --detach` wait.
+//! The container gets its own notify socket, because systemd's would expose the host. A foreground `run` forwards all
+//! messages; `start` and `run --detach` forward them until the container is ready, and wait for that.
 
 use std::{
     env,
@@ -32,32 +32,32 @@ use oci_spec::runtime::{MountBuilder, Spec};
 use super::{Doing, Error};
 use crate::{store::Container, sys};
 
-/// In the container's folder on the host, and below /run in the container.
+/// Name of the socket's directory: in the container's state directory on the host, and below /run in the container.
 const FOLDER: &str = "notify";
 const SOCKET: &str = "notify.sock";
-/// Of a message; longer ones are cut.
+/// Maximum message size; longer messages are truncated.
 const LONGEST: usize = 4096;
-/// How long systemd may take to see who sent it a message.
+/// How long systemd may take to identify the sender of a message.
 const SEEING: Duration = Duration::from_secs(5);
-/// What only the host can say, or is of no use without the descriptor that comes with it.
+/// Fields that are not forwarded: only the host can set them, or they need an accompanying file descriptor.
 const HOSTS_OWN: [&str; 5] = ["MAINPID=", "MAINPIDFDID=", "BARRIER=", "FDSTORE=", "FDNAME="];
 
-/// Sockets that the caller listens on for this process, its first descriptors beyond the standard ones.
+/// The number of socket-activation sockets, which are the first file descriptors after the standard three.
 pub(super) fn sockets() -> u32 {
     let number = |name| env::var(name).ok().and_then(|value| value.parse::<u32>().ok());
     match number("LISTEN_FDS") {
-        // Otherwise they are a service's that started this one, and closed by now.
+        // Otherwise the sockets belonged to a service that started this process, and are closed by now.
         Some(count) if number("LISTEN_PID") == Some(std::process::id()) => count,
         _ => 0,
     }
 }
 
-/// Where systemd wants to be told, when this process is part of a service that tells it.
+/// systemd's notify socket, if this process is part of a service that sends notifications.
 fn manager() -> Option<String> {
     env::var("NOTIFY_SOCKET").ok().filter(|path| !path.is_empty())
 }
 
-/// Gives a container that is being made a place for its socket.
+/// Adds the mount and the environment variable for the notify socket to a new container.
 pub(super) fn make_room(container: &Container, spec: &mut Spec) -> Result<(), Error> {
     if manager().is_none() {
         return Ok(());
@@ -79,7 +79,7 @@ pub(super) fn make_room(container: &Container, spec: &mut Spec) -> Result<(), Er
     Ok(())
 }
 
-/// From a container to systemd.
+/// Forwards notifications from a container to systemd.
 #[derive(Debug)]
 pub(super) struct Notices {
     container: UnixDatagram,
@@ -87,14 +87,15 @@ pub(super) struct Notices {
 }
 
 impl Notices {
-    /// Before the program runs. `None`: systemd is not to be told, or the container was made without a place for it.
+    /// Call this before the program runs. `None`: systemd expects no notifications, or the container has no mount for
+    /// the socket.
     pub(super) fn listen(container: &Container) -> Result<Option<Self>, Error> {
         let Some(manager) = manager() else { return Ok(None) };
         let folder = match File::open(container.dir.join(FOLDER)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             folder => folder.doing(|| "open the folder of the container's socket for systemd".to_owned())?,
         };
-        // However long the folder's path is.
+        // Works for a directory path of any length.
         let path = format!("/proc/self/fd/{}/{SOCKET}", folder.as_raw_fd());
         let container = UnixDatagram::bind(&path)
             .and_then(|socket| socket.set_nonblocking(true).map(|()| socket))
@@ -108,8 +109,8 @@ impl Notices {
         self.container.as_fd()
     }
 
-    /// Passes on one message, if there is one. Says whether it was that the container is ready; `main` is the process that
-    /// systemd is to watch from then on.
+    /// Forwards one message, if there is one, and returns whether it reported readiness. `main` is the process that
+    /// systemd should watch from then on.
     pub(super) fn pass_on(&self, main: Option<u32>) -> io::Result<bool> {
         let mut message = [0; LONGEST];
         let length = match self.container.recv(&mut message) {
@@ -129,7 +130,7 @@ impl Notices {
         Ok(ready)
     }
 
-    /// Returns once the container has said that it is ready, and systemd has heard it; or when it has ended.
+    /// Returns once the container has reported readiness and systemd has processed it, or the container has exited.
     pub(super) fn await_ready(&self, init: &OwnedFd, pid: u32) -> Result<(), Error> {
         let doing = || "tell systemd that the container is ready".to_owned();
         loop {
@@ -149,7 +150,7 @@ impl Notices {
         }
     }
 
-    /// systemd looks up the sender of a message, which must not have ended by then: sd_notify_barrier(3).
+    /// systemd looks up the sender of a message, which must still be running by then: sd_notify_barrier(3).
     fn await_seen(&self) -> io::Result<()> {
         let (ours, theirs) = pipe2(OFlag::O_CLOEXEC)?;
         let descriptors = [theirs.as_raw_fd()];
@@ -157,12 +158,12 @@ impl Notices {
         let text = [IoSlice::new(b"BARRIER=1")];
         sendmsg::<()>(self.manager.as_raw_fd(), &text, &control, MsgFlags::MSG_NOSIGNAL, None)?;
         drop(theirs);
-        // One that does not know of it keeps the descriptor for longer, or closes it at once.
+        // A systemd without barrier support keeps the descriptor for longer, or closes it immediately.
         sys::wait_readable(&ours, SEEING).map(drop)
     }
 }
 
-/// An absolute path, or a name that begins with @ and is in no file system.
+/// Connects to an absolute path, or to an abstract socket name that starts with @.
 fn connect(path: &str) -> io::Result<UnixDatagram> {
     let address = match path.strip_prefix('@') {
         Some(name) => SocketAddr::from_abstract_name(name)?,
@@ -173,7 +174,7 @@ fn connect(path: &str) -> io::Result<UnixDatagram> {
     Ok(socket)
 }
 
-/// The lines of a message that are for systemd, and whether one is that the service is ready.
+/// The lines of a message to forward to systemd, and whether one of them reports readiness.
 fn passed_on(message: &str) -> (String, bool) {
     let is_passed_on = |line: &&str| !line.is_empty() && !HOSTS_OWN.iter().any(|own| line.starts_with(own));
     let lines: Vec<_> = message.lines().filter(is_passed_on).collect();

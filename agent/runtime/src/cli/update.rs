@@ -1,4 +1,4 @@
-//! `update`: other limits for a container that exists.
+//! `update`: changes the limits of an existing container.
 
 use std::{
     fs,
@@ -23,54 +23,54 @@ pub(super) struct Update {
     /// A JSON file with the `linux.resources` object of config.json; - for standard input
     #[arg(short, long, value_name = "FILE")]
     resources: Option<PathBuf>,
-    /// Microseconds of each CPU period; -1: no limit
+    /// CPU time per period; -1: no limit
     #[arg(long, value_name = "MICROSECONDS", allow_hyphen_values = true)]
     cpu_quota: Option<i64>,
     /// Length of a CPU period
     #[arg(long, value_name = "MICROSECONDS")]
     cpu_period: Option<u64>,
-    /// Microseconds that it may use above its quota when it left as many unused before
+    /// CPU time that may be used above the quota, if as much was left unused before
     #[arg(long, value_name = "MICROSECONDS")]
     cpu_burst: Option<u64>,
-    /// Microseconds of each real-time period
+    /// Real-time CPU time per real-time period
     #[arg(long, value_name = "MICROSECONDS", allow_hyphen_values = true)]
     cpu_rt_runtime: Option<i64>,
     /// Length of a real-time period
     #[arg(long, value_name = "MICROSECONDS")]
     cpu_rt_period: Option<u64>,
-    /// Part of the CPU relative to other containers; 1024 is the default
+    /// CPU weight relative to other containers; 1024 is the default
     #[arg(long, alias = "cpu-shares", value_name = "SHARES")]
     cpu_share: Option<u64>,
-    /// 1: only what others leave of the CPU; 0: as others
+    /// 1: use only idle CPU time; 0: normal scheduling
     #[arg(long, value_name = "0|1", value_parser = clap::value_parser!(i64).range(0..=1))]
     cpu_idle: Option<i64>,
-    /// CPUs it may use, as 0-2,4
+    /// CPUs to allow, such as 0-2,4
     #[arg(long, value_name = "LIST")]
     cpuset_cpus: Option<String>,
-    /// Memory nodes it may use
+    /// Memory nodes to allow
     #[arg(long, value_name = "LIST")]
     cpuset_mems: Option<String>,
-    /// Memory, in bytes or as 64M, 1.5G; -1: no limit
+    /// Memory limit, in bytes or with a unit (64M, 1.5G); -1: no limit
     #[arg(long, value_name = "SIZE", allow_hyphen_values = true, value_parser = size)]
     memory: Option<i64>,
-    /// Memory that it is left when memory is short
+    /// Memory that the container keeps under memory pressure (soft limit)
     #[arg(long, value_name = "SIZE", allow_hyphen_values = true, value_parser = size)]
     memory_reservation: Option<i64>,
     /// Memory and swap together; -1: no limit
     #[arg(long, value_name = "SIZE", allow_hyphen_values = true, value_parser = size)]
     memory_swap: Option<i64>,
-    /// Part of the disks relative to other containers
+    /// Block I/O weight relative to other containers
     #[arg(long, value_name = "WEIGHT", value_parser = clap::value_parser!(u16).range(10..=1000))]
     blkio_weight: Option<u16>,
-    /// Processes; -1: no limit
+    /// Maximum number of processes; -1: no limit
     #[arg(long, value_name = "COUNT", allow_hyphen_values = true)]
     pids_limit: Option<i64>,
-    /// Accepted for other runtimes' callers: the kernel has no such limits any more
+    /// Accepted for compatibility with other runtimes: the kernel no longer has these limits
     #[arg(long, alias = "kernel-memory-tcp", hide = true, action = ArgAction::Append, allow_hyphen_values = true)]
     kernel_memory: Vec<String>,
 }
 
-/// As other runtimes take it: each letter is 1024 times the one before, whether `iB`, `B` or nothing follows it.
+/// Parses a size as other runtimes do: units are powers of 1024, with the suffix `iB`, `B` or none.
 fn size(text: &str) -> Result<i64, String> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let unit = text[digits.len()..].to_ascii_lowercase();
@@ -82,7 +82,7 @@ fn size(text: &str) -> Result<i64, String> {
     let bytes = power.map(|power| 1024_i64.pow(power)).and_then(|unit| match digits.trim_end() {
         "-1" if unit == 1 => Some(-1),
         whole if whole.chars().all(|c| c.is_ascii_digit()) => whole.parse::<i64>().ok()?.checked_mul(unit),
-        // Of a byte there are no parts.
+        // A fraction needs a unit larger than a byte.
         part if unit > 1 && part.chars().all(|c| c.is_ascii_digit() || c == '.') => {
             Some((part.parse::<f64>().ok()? * unit as f64) as i64).filter(|bytes| *bytes < i64::MAX)
         }
@@ -98,7 +98,7 @@ pub(super) fn update(context: &Context, update: &Update) -> Outcome {
     Ok(0)
 }
 
-/// Keys count in any case, as in config.json; what is no key at all is warned of.
+/// Keys are case-insensitive, as in config.json. Unknown keys produce a warning.
 fn resources_of(json: &[u8], mut warn: impl FnMut(&str)) -> serde_json::Result<LinuxResources> {
     let mut unknown = |key: &str| warn(&format!("there is no limit {key:?}: it changes nothing"));
     serde_json::from_value(correct(serde_json::from_slice(json)?, &[RESOURCES], &mut unknown))
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_count_in_any_case_and_unknown_ones_are_warned_of() {
+    fn keys_are_case_insensitive_and_unknown_ones_warn() {
         let mut warned = Vec::new();
         let mut read = |json: Value| resources_of(json.to_string().as_bytes(), |words| warned.push(words.to_owned()));
         let usual = json!({ "cpu": { "cpus": "1" }, "blockIO": { "weight": 10 }, "unified": { "memory.high": "9" } });
@@ -186,7 +186,7 @@ mod tests {
         assert_eq!(warned, ["there is no limit \"memroy\": it changes nothing"]);
     }
 
-    /// A key that is missing there would be warned of, and left out where its case is another.
+    /// A key missing from the table would produce a warning, and be ignored if written in a different case.
     #[test]
     fn every_key_of_the_standard_is_known() {
         let device = json!([{ "major": 8, "minor": 0, "rate": 1 }]);

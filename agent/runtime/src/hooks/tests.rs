@@ -20,7 +20,7 @@ fn state() -> State {
     .unwrap()
 }
 
-/// Runs the hooks in a process with one thread; why that failed.
+/// Runs the hooks in a single-threaded process, and returns the error text.
 fn outcome(hooks: &[Hook], state: &State) -> String {
     in_child(|| failure(run(hooks, "prestart", state, Surroundings::default())))
 }
@@ -30,7 +30,7 @@ fn written(place: &Path) -> String {
 }
 
 #[test]
-fn a_hook_reads_the_state_and_its_end() {
+fn a_hook_reads_the_state_up_to_eof() {
     let place = tempfile::tempdir().unwrap();
     let hook = shell(&format!("cat > {}/out", place.path().display()));
     assert_eq!(outcome(&[hook], &state()), "");
@@ -51,7 +51,7 @@ fn a_large_state_reaches_a_hook_and_does_not_hold_up_one_that_does_not_read() {
 fn arguments_and_a_given_environment_are_passed_on_exactly() {
     let place = tempfile::tempdir().unwrap();
     let out = place.path().join("out");
-    // The shell adds variables of its own to its environment: the kernel's record has only what was given.
+    // The shell adds its own variables to its environment; /proc shows only those that were passed.
     let script = format!("tr '\\0' '|' < /proc/$$/environ > {0}; echo \"$0 $*\" >> {0}", out.display());
     let given = serde_json::json!({
         "path": "/bin/sh", "args": ["other name", "-c", script, "zero", "one", "two"],
@@ -95,7 +95,7 @@ fn a_hook_begins_in_its_stages_directory_unless_that_is_gone() {
 }
 
 #[test]
-fn a_failing_hook_is_named_with_its_last_words_and_ends_the_stage() {
+fn a_failing_hook_reports_its_output_and_aborts_the_stage() {
     let place = tempfile::tempdir().unwrap();
     let later = shell(&format!("echo > {}/out", place.path().display()));
     let error = outcome(&[shell("echo bad weather >&2; exit 3"), later], &state());
@@ -105,7 +105,7 @@ fn a_failing_hook_is_named_with_its_last_words_and_ends_the_stage() {
 }
 
 #[test]
-fn of_much_output_the_end_is_kept() {
+fn only_the_tail_of_long_output_is_kept() {
     let error = outcome(&[shell("i=0; while [ $i -lt 20000 ]; do echo line $i; i=$((i+1)); done; exit 1")], &state());
     assert!(error.ends_with("line 19999"), "{error}");
     assert!(error.len() < TAIL + 200);
@@ -133,7 +133,7 @@ fn what_a_hook_leaves_running_is_not_waited_for() {
     nix::unistd::mkfifo(&fifo, nix::sys::stat::Mode::S_IRWXU).unwrap();
     let hook = shell(&format!("/bin/cat {} & exit 4", fifo.display()));
     assert!(outcome(&[hook], &state()).contains("exit code 4"));
-    // Still there, as there was nothing to read; this lets it go.
+    // The background process is still blocked on the FIFO; this releases it.
     drop(fs::OpenOptions::new().write(true).open(&fifo).unwrap());
 }
 
@@ -155,7 +155,7 @@ fn a_hook_that_cannot_be_run_says_why() {
 fn a_hook_inherits_no_descriptor_and_no_signal_setting() {
     let place = tempfile::tempdir().unwrap();
     let secret = place.path().join("secret");
-    // What the shell starts inherits what the shell did.
+    // The shell's children inherit what the shell inherited.
     let hook = shell("PATH=/bin:/usr/bin; ls -l /proc/self/fd; grep -E '^Sig(Blk|Ign)' /proc/self/status; exit 1");
     let seen = in_child(|| {
         let kept = File::create(&secret).unwrap();

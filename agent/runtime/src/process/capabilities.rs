@@ -1,7 +1,7 @@
-//! Capabilities as numbers and sets: which of those asked for a process can be given. Pure; capabilities(7).
+//! Capabilities as numbers and sets, and which of the requested ones a process can get. Pure; capabilities(7).
 //!
-//! A capability that the kernel does not know, or that the runtime does not have itself, is left out and told of: the
-//! specification wants a warning and no failure. Names that no kernel has are refused when the configuration is read.
+//! A capability that the kernel does not know, or that the runtime itself lacks, is omitted with a warning, as the OCI
+//! spec requires. Names that no kernel has are dropped, also with a warning, when the config is parsed.
 
 use std::{collections::HashSet, fmt};
 
@@ -18,7 +18,7 @@ pub struct Sets {
 }
 
 impl Sets {
-    /// No capabilities in the configuration are none for the process.
+    /// The requested sets. A config without capabilities gives the process none.
     pub fn wanted(capabilities: Option<&LinuxCapabilities>) -> Self {
         let mask = |choose| names(capabilities, choose).fold(0, |mask, name| mask | 1 << number(name));
         Self {
@@ -30,7 +30,7 @@ impl Sets {
         }
     }
 
-    /// The most of `self` that the kernel lets a process with the sets `held` give itself.
+    /// The largest subset of `self` that the kernel lets a process with the sets `held` give itself.
     pub fn granted_to(self, held: Self) -> Self {
         let bounding = self.bounding & held.bounding;
         let permitted = self.permitted & held.permitted;
@@ -45,7 +45,7 @@ impl Sets {
     }
 }
 
-/// Capabilities that were asked for in one set and cannot be given: for the log.
+/// Requested capabilities of one set that cannot be granted; used for a warning.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeftOut {
     set: &'static str,
@@ -60,7 +60,7 @@ impl fmt::Display for LeftOut {
     }
 }
 
-/// What of the sets asked for is not in those granted.
+/// The requested capabilities that were not granted.
 pub fn left_out(wanted: Option<&LinuxCapabilities>, granted: Sets) -> Vec<LeftOut> {
     const NOT_OURS: &str = "the kernel does not know them, or the runtime does not have them itself";
     let left_out = |set, choose, granted: u64, why| {
@@ -87,7 +87,7 @@ fn names(capabilities: Option<&LinuxCapabilities>, choose: Choose) -> impl Itera
     capabilities.and_then(|capabilities| choose(capabilities).as_ref()).into_iter().flatten().copied()
 }
 
-/// Every one that is known, in the order of their numbers.
+/// All known capabilities, ordered by number.
 pub const ALL: [Capability; 41] = [
     Capability::Chown,
     Capability::DacOverride,
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_those_that_another_list_has_too() {
+    fn numbers_match_the_caps_crate() {
         for capability in caps::all() {
             let name = capability.to_string();
             let ours: Capability = serde_json::from_value(name.clone().into()).unwrap();

@@ -1,4 +1,4 @@
-//! For tests: does something to a process that cannot be undone, in a child, and hands back what it saw.
+//! Test helper: runs code that changes a process irreversibly in a child, and returns its result.
 
 use std::{
     fs::File,
@@ -12,7 +12,7 @@ use nix::{
     unistd::{ForkResult, fork, pipe},
 };
 
-/// What `work` answers in a child of its own, where it is the only thread.
+/// Runs `work` in a single-threaded child process and returns its result.
 pub(crate) fn in_child(work: impl FnOnce() -> String) -> String {
     let (reader, writer) = pipe().expect("a pipe");
     // SAFETY: libc's fork leaves its allocator usable in the child; the child touches no lock of another thread.
@@ -21,7 +21,7 @@ pub(crate) fn in_child(work: impl FnOnce() -> String) -> String {
             drop(reader);
             let answer = catch_unwind(AssertUnwindSafe(work));
             let written = answer.is_ok_and(|answer| File::from(writer).write_all(answer.as_bytes()).is_ok());
-            // SAFETY: ends the process; nothing of the tests' own is to be run or flushed in the copy.
+            // SAFETY: exits the child without running the test harness's exit handlers or flushing its buffers.
             unsafe { libc::_exit(i32::from(!written)) }
         }
         ForkResult::Parent { child } => {
@@ -41,7 +41,7 @@ pub(crate) fn status(field: &str) -> String {
     value.expect("the field").split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// The error's text; an empty one for none.
+/// The error's text, or an empty string on success.
 pub(crate) fn failure<T>(result: Result<T, impl std::fmt::Display>) -> String {
     result.err().map(|error| error.to_string()).unwrap_or_default()
 }

@@ -1,9 +1,9 @@
-//! AppArmor profile and SELinux label: what the next exec puts the process under.
+//! Sets the AppArmor profile and SELinux label for the next exec.
 //!
-//! To be called by the process that will execute the program, or by the one that forks it, while its root is still the
-//! host's: the image could offer anything as `/proc` ([`procfs`]). The kernel keeps the wish over fork, and takes it
-//! back at the first exec; a hook that is run in between would use its copy of it for itself. The wish needs no
-//! privilege but what the module's policy asks, so that it may come this early.
+//! Call this in the process that will execute the program, or in the one that forks it, while the root is still the
+//! host's: the image could provide a fake `/proc` ([`procfs`]). The kernel preserves the setting across fork and clears
+//! it on the first exec; a hook that runs in between applies its own inherited copy. The setting needs no privileges
+//! beyond the security module's policy, so it can be made this early.
 
 use std::{fs, io, path::Path};
 
@@ -13,10 +13,10 @@ use super::procfs;
 use crate::error::{StartError, Step};
 
 const APPARMOR_ENABLED: &str = "/sys/module/apparmor/parameters/enabled";
-/// The kernel makes this directory only where SELinux is enabled.
+/// The kernel creates this directory only if SELinux is enabled.
 const SELINUX: &str = "/sys/fs/selinux";
 
-/// What is asked for where the host has no such module is refused: the process would run without its confinement.
+/// Fails if the host lacks the requested security module, because the process would run unconfined.
 pub fn take_on_exec(process: &Process) -> Result<(), StartError> {
     if let Some(label) = asked(process.selinux_label()) {
         if !Path::new(SELINUX).exists() {
@@ -44,12 +44,12 @@ fn absent(what: &str, label: &str, place: &str) -> StartError {
     StartError::impossible(format!("running under the {what} {label}"), reason)
 }
 
-/// AppArmor has a file of its own since Linux 5.8; before, the one that all modules share.
+/// AppArmor has its own file since Linux 5.8; older kernels have one shared by all security modules.
 fn take_on_profile(profile: &str) -> Result<(), StartError> {
     let wish = format!("exec {profile}");
     let what = || format!("take on the AppArmor profile {profile}");
     match procfs::write_own("attr/apparmor/exec", &wish) {
-        // Also what a profile gives that is not loaded: then the second file says so again.
+        // A profile that is not loaded also gives ENOENT; the second file then reports it again.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         result => return result.step(what),
     }

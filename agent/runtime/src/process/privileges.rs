@@ -1,9 +1,8 @@
-//! Becoming the user of a process, with its capabilities and no others: credentials(7), capabilities(7),
-//! user_namespaces(7).
+//! Switches to the process's user, with exactly its capabilities: credentials(7), capabilities(7), user_namespaces(7).
 //!
-//! In two phases, because loading a seccomp filter needs either CAP_SYS_ADMIN or that new privileges are forbidden.
-//! With `noNewPrivileges` the filter may come last: [`take_on`], [`forbid_new_privileges`], filter. Without, it must
-//! come before [`take_on`] and let that through.
+//! There are two phases, because loading a seccomp filter needs either CAP_SYS_ADMIN or no_new_privs. With
+//! `noNewPrivileges` the filter can come last: [`take_on`], [`forbid_new_privileges`], filter. Without it, the filter
+//! must be loaded before [`take_on`] and allow its syscalls.
 
 use std::io;
 
@@ -24,34 +23,34 @@ use crate::{
     sys::{self, CapabilitySets},
 };
 
-/// More than any kernel has; the kernel says where its own end.
+/// More than any kernel has; the kernel reports the end of its range with EINVAL.
 const MOST_CAPABILITIES: u32 = 64;
 
-/// Identity, umask and capabilities, for good. Answers what the process should have had and cannot have: for the log.
+/// Permanently sets identity, umask and capabilities. Returns the capabilities that could not be granted, for logging.
 ///
-/// The process may become undumpable by this, and forgets its parent-death signal: prctl(2).
+/// This may make the process non-dumpable, and clears its parent-death signal: prctl(2).
 pub fn take_on(ids: &Ids, process: &Process) -> Result<Vec<LeftOut>, StartError> {
     let asked = process.capabilities().as_ref();
     let wanted = Sets::wanted(asked);
     let granted = wanted.granted_to(held(wanted.bounding)?);
-    // While there still is CAP_SETPCAP, which dropping needs.
+    // Do this first, because dropping from the bounding set needs CAP_SETPCAP.
     bound(granted.bounding)?;
     become_user(ids)?;
     let Sets { effective, permitted, inheritable, .. } = granted;
     sys::set_capabilities(CapabilitySets { effective, permitted, inheritable })
         .step(|| "set the capabilities".to_owned())?;
-    // Last, for these must be permitted and inheritable already.
+    // Last, because ambient capabilities must already be permitted and inheritable.
     set_ambient(granted.ambient)?;
     Ok(left_out(asked, granted))
 }
 
-/// Afterwards the process can gain nothing, not even by executing a set-user-id program.
+/// Sets no_new_privs: afterwards the process cannot gain privileges, not even through a setuid program.
 pub fn forbid_new_privileges() -> Result<(), StartError> {
     sys::prctl(libc::PR_SET_NO_NEW_PRIVS, 1).step(|| "forbid new privileges".to_owned())
 }
 
-/// Of the bounding set, for which each capability takes a system call, only what is wanted. The ambient set is not asked
-/// for: it is replaced whatever it is.
+/// The runtime's own sets. Only the `wanted` part of the bounding set is read, because each capability takes a syscall.
+/// The ambient set is not read, because it is always replaced.
 fn held(wanted: u64) -> Result<Sets, StartError> {
     let step = || "read the runtime's own capabilities".to_owned();
     let CapabilitySets { effective, permitted, inheritable } = sys::capabilities().step(step)?;
@@ -62,7 +61,7 @@ fn held(wanted: u64) -> Result<Sets, StartError> {
     Ok(Sets { bounding, permitted, effective, inheritable, ambient: 0 })
 }
 
-/// One that the kernel does not know nobody has.
+/// A capability that the kernel does not know counts as not held.
 fn is_held(number: u32) -> io::Result<bool> {
     match sys::in_bounding_set(number) {
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => Ok(false),
@@ -70,15 +69,16 @@ fn is_held(number: u32) -> io::Result<bool> {
     }
 }
 
-/// Leaves only these in the bounding set. By number, so that a capability newer than this program is dropped, too.
+/// Drops all others from the bounding set. Iterates by number, so that capabilities newer than this code are dropped
+/// too.
 fn bound(keep: u64) -> Result<(), StartError> {
     for number in numbers(!keep) {
         let step = || format!("drop capability {number} from the bounding set");
         match sys::prctl(libc::PR_CAPBSET_DROP, number.into()) {
             Ok(()) => {}
-            // There are no more.
+            // Past the kernel's last capability.
             Err(error) if error.raw_os_error() == Some(libc::EINVAL) => break,
-            // Who may drop none may still have none to drop.
+            // Lacking permission to drop is fine if the capability is not held.
             Err(error) if error.raw_os_error() == Some(libc::EPERM) && !is_held(number).step(step)? => {}
             Err(error) => return Err(error).step(step),
         }
@@ -96,23 +96,23 @@ fn numbers(mask: u64) -> impl Iterator<Item = u32> {
     (0..MOST_CAPABILITIES).filter(move |number| mask & 1 << number != 0)
 }
 
-/// Groups before the user: another user may not set them.
+/// Sets the groups before the user, because a non-root user may not set them.
 fn become_user(ids: &Ids) -> Result<(), StartError> {
     umask(Mode::from_bits_truncate(ids.umask));
     set_groups(&ids.groups)?;
     let gid = Gid::from_raw(ids.gid);
     setresgid(gid, gid, gid).map_err(|error| cannot_become("group", ids.gid, error))?;
     let uid = Uid::from_raw(ids.uid);
-    // Without this the kernel empties the permitted set of who leaves root, and there is nothing left to keep.
+    // Without this, the kernel clears the permitted set when the process leaves root.
     let keep = |keep| sys::prctl(libc::PR_SET_KEEPCAPS, keep).step(|| "keep capabilities".to_owned());
     keep(1)?;
     setresuid(uid, uid, uid).map_err(|error| cannot_become("user", ids.uid, error))?;
-    // Only exec would end it otherwise, and an init goes on without one.
+    // Otherwise only exec would clear the flag, and the built-in init never executes.
     keep(0)
 }
 
-/// A user namespace may deny setgroups(2) to all. Then there are no groups to be had, which is not told to who wants
-/// none: those the runtime came with stay, as whoever made the namespace has them anyway.
+/// A user namespace may deny setgroups(2). That is an error only if groups are requested; otherwise the runtime's
+/// groups stay, which the creator of the namespace has anyway.
 fn set_groups(groups: &[u32]) -> Result<(), StartError> {
     let gids: Vec<Gid> = groups.iter().copied().map(Gid::from_raw).collect();
     match setgroups(&gids) {
@@ -130,7 +130,7 @@ fn set_groups(groups: &[u32]) -> Result<(), StartError> {
     }
 }
 
-/// With CAP_SETGID it is the namespace that denies: whoever is without must really have no groups.
+/// With CAP_SETGID, EPERM comes from the namespace. Without it, the process must really have no groups.
 fn nothing_to_drop() -> Result<bool, StartError> {
     let step = || "look at the supplementary groups".to_owned();
     let may_set = sys::capabilities().step(step)?.effective & 1 << number(Capability::Setgid) != 0;

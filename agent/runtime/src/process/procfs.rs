@@ -1,10 +1,10 @@
-//! Writing to the host's procfs, and to nothing that only looks like it.
+//! Writes to the host's real procfs, and never to an imitation.
 //!
-//! A write that takes a security label on, or sets a kernel parameter, is harmful when it lands in another file: it
-//! seems done and is not, or it changes the host (CVE-2019-16884, CVE-2023-28642, CVE-2025-52881). So it is checked
-//! that `/proc` is the root of a procfs, and the way from there to the file may cross no mount and leave by no link.
+//! A write that sets a security label or a sysctl is harmful if it lands in another file: it appears to succeed without
+//! effect, or it changes the host (CVE-2019-16884, CVE-2023-28642, CVE-2025-52881). So `/proc` must be the root of a
+//! procfs, and the path from there must not cross a mount or leave it through a symlink.
 //!
-//! Everything here is for a process whose root is still the host's.
+//! All functions here require that the process's root is still the host's.
 
 use std::{
     fs::File,
@@ -21,15 +21,15 @@ use nix::{
     },
 };
 
-/// Of the top directory of every procfs: a bind mount of a part of one is none.
+/// The inode of every procfs root; a bind mount of a subdirectory has a different one.
 const ROOT_INODE: u64 = 1;
 
-/// Writes all of `text` at once, which is what the kernel wants, to a file below `/proc` without links on the way.
+/// Writes `text` in a single write, as the kernel requires, to a file below `/proc`. Follows no symlinks.
 pub fn write(path: &str, text: &str) -> io::Result<()> {
     write_below(Path::new("/proc"), path, text, ResolveFlag::RESOLVE_NO_SYMLINKS)
 }
 
-/// As [`write`], to a file of the calling thread's own, whichever pid namespace it is in.
+/// Like [`write`], for a file of the calling thread, whichever pid namespace it is in.
 pub fn write_own(path: &str, text: &str) -> io::Result<()> {
     write_below(Path::new("/proc"), &format!("thread-self/{path}"), text, ResolveFlag::empty())
 }
@@ -67,12 +67,12 @@ mod tests {
     #[test]
     fn a_part_of_procfs_is_not_taken_for_the_whole() {
         let error = write_below(Path::new("/proc/self/task"), "1/comm", "x", ResolveFlag::empty());
-        // `/proc/self` may be a link on the way: only the last part must not be one.
+        // `/proc/self` may be a symlink in the path: only the last component must not be one.
         assert!(error.unwrap_err().to_string().contains("is not the kernel's procfs"));
     }
 
     #[test]
-    fn links_lead_out_of_procfs_for_nobody() {
+    fn symlinks_cannot_escape_procfs() {
         assert_eq!(write("self/comm", "x").unwrap_err().raw_os_error(), Some(Errno::ELOOP as i32));
         assert_eq!(write_own("root/etc/x", "x").unwrap_err().raw_os_error(), Some(Errno::ELOOP as i32));
         assert_eq!(write("../etc/x", "x").unwrap_err().raw_os_error(), Some(Errno::EXDEV as i32));

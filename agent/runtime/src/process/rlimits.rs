@@ -1,8 +1,8 @@
 //! Resource limits: getrlimit(2).
 //!
-//! To be set late, for they hold for the runtime too from then on, but before [`super::privileges::take_on`]: raising
-//! one above the runtime's own needs CAP_SYS_RESOURCE. The kernel wants it in the first user namespace, so that a
-//! container with a user namespace of its own must have the limits set before it enters that.
+//! Set them late, because they then apply to the runtime too, but before [`super::privileges::take_on`], because
+//! raising one above the runtime's own needs CAP_SYS_RESOURCE. The kernel checks that in the initial user namespace, so
+//! a container with its own must have the limits set before entering it.
 
 use std::collections::HashSet;
 
@@ -14,7 +14,7 @@ use oci_spec::runtime::{PosixRlimit, PosixRlimitType};
 
 use crate::error::{StartError, Step};
 
-/// Whether the limits can be meant as they are. Pure.
+/// Validates the limits. Pure.
 pub fn check(limits: &[PosixRlimit]) -> Result<(), StartError> {
     let mut seen = HashSet::new();
     for limit in limits {
@@ -103,7 +103,7 @@ mod tests {
             "RTTIME",
         ];
         let seen = in_child(|| {
-            // A little less than the present ones: low limits would end this test.
+            // Only slightly below the current limits: low limits would kill this test.
             let mut text = String::new();
             for name in names {
                 let typ = format!("RLIMIT_{name}");
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_that_cannot_be_meant_is_refused() {
+    fn an_inconsistent_limit_is_refused() {
         let twice = limits(serde_json::json!([
             {"type": "RLIMIT_CORE", "soft": 0, "hard": 0},
             {"type": "RLIMIT_CORE", "soft": 1, "hard": 1},

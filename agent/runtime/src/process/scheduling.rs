@@ -1,9 +1,9 @@
-//! How the kernel schedules a process: policy, disk priority, CPUs, personality, and who dies first without memory.
+//! Scheduling settings of a process: policy, I/O priority, CPU affinity, personality and OOM score.
 //!
-//! Each is for the calling thread, inherited by fork and kept by exec. They need capabilities in the first user
-//! namespace: a container with one of its own must have them set before it enters that. A `SCHED_DEADLINE` process may
-//! not fork unless `SCHED_RESET_ON_FORK` is set, so that the policy is best set last. Seccomp filters often forbid
-//! these calls, and must come later.
+//! Each applies to the calling thread and is preserved across fork and exec. They need capabilities in the initial user
+//! namespace, so a container with its own must have them set before entering it. A `SCHED_DEADLINE` process cannot fork
+//! without `SCHED_RESET_ON_FORK`, so set the policy last. Seccomp filters often forbid these syscalls and must be
+//! loaded later.
 
 use nix::libc;
 use oci_spec::runtime::{
@@ -28,7 +28,7 @@ pub fn set_scheduler(scheduler: &Scheduler) -> Result<(), StartError> {
     let result = sys::set_scheduler(&attributes(scheduler)?);
     let realtime = matches!(scheduler.policy(), LinuxSchedulerPolicy::SchedFifo | LinuxSchedulerPolicy::SchedRr);
     match result {
-        // A kernel that schedules real-time work by groups says no more.
+        // A kernel with real-time group scheduling gives no more detail than EPERM.
         Err(error) if realtime && error.raw_os_error() == Some(libc::EPERM) => Err(StartError::impossible(
             format!("setting the scheduler {}", scheduler.policy()),
             "its cgroup has no real-time budget (linux.resources.cpu.realtimeRuntime), or the runtime no CAP_SYS_NICE",
@@ -55,19 +55,19 @@ pub fn set_personality(personality: &LinuxPersonality) -> Result<(), StartError>
     sys::set_personality(persona).step(|| format!("set the personality {}", personality.domain()))
 }
 
-/// `process.execCPUAffinity`, both of its lists: sched_setaffinity(2).
+/// Applies either list of `process.execCPUAffinity`: sched_setaffinity(2).
 pub fn set_cpu_affinity(cpus: &str) -> Result<(), StartError> {
     sys::set_cpu_affinity(&cpu_mask(cpus)?).step(|| format!("run on the CPUs {cpus}"))
 }
 
-/// Lets the calling process run wherever its cgroup does: what keeps its maker to some CPUs, systemd's `CPUAffinity=` or
-/// taskset(1), is not about the container.
+/// Lets the calling process run on all CPUs of its cgroup. The parent's affinity, from systemd's `CPUAffinity=` or
+/// taskset(1), is not meant for the container.
 pub fn reset_cpu_affinity() -> Result<(), StartError> {
     const ALL: [u64; (MOST_CPUS / u64::BITS) as usize] = [u64::MAX; (MOST_CPUS / u64::BITS) as usize];
     sys::set_cpu_affinity(&ALL).step(|| "run on all CPUs".to_owned())
 }
 
-/// While the root is still the host's. Lowering it needs CAP_SYS_RESOURCE.
+/// Call this while the root is still the host's. Lowering the score needs CAP_SYS_RESOURCE.
 pub fn set_oom_score_adj(score: i32) -> Result<(), StartError> {
     let what = || format!("set oom_score_adj to {score}");
     if !(-1000..=1000).contains(&score) {
@@ -76,7 +76,7 @@ pub fn set_oom_score_adj(score: i32) -> Result<(), StartError> {
     procfs::write_own("oom_score_adj", &score.to_string()).step(what)
 }
 
-/// The kernel clamps or ignores some of what it cannot follow; here that is refused.
+/// The kernel clamps or ignores some invalid values; they are rejected here.
 fn attributes(scheduler: &Scheduler) -> Result<libc::sched_attr, StartError> {
     let policy = scheduler.policy();
     let impossible = |reason: &str| Err(StartError::impossible(format!("the scheduler {policy}"), reason));
@@ -153,7 +153,7 @@ fn io_priority(priority: &LinuxIOPriority) -> Result<libc::c_int, StartError> {
     Ok(class << CLASS_SHIFT | level)
 }
 
-/// `0-3,7`, as cpuset(7) lists CPUs.
+/// Parses a CPU list such as `0-3,7`, cpuset(7).
 pub(crate) fn cpu_mask(cpus: &str) -> Result<Vec<u64>, StartError> {
     let impossible =
         || StartError::impossible(format!("the CPUs {cpus:?}"), "they are not a list of numbers such as 0-3,7");

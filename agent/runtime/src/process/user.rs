@@ -1,8 +1,9 @@
-//! Who a process runs as: by numbers, or as `user[:[group][,group...]]` by the container's own passwd and group files.
+//! The user of a process: numeric ids, or `user[:[group][,group...]]` resolved in the container's passwd and group
+//! files.
 //!
-//! Names are not in the specification for Linux; an engine that sets `process.user.username` leaves the looking up to
-//! us. It needs the container's root as the process's root, so that links in `/etc` lead nowhere else. The files are
-//! the image's and may be anything: only regular ones of a bounded size are read.
+//! The OCI spec has no user names on Linux; an engine that sets `process.user.username` leaves the lookup to us. The
+//! container's root must be the process's root, so that symlinks in `/etc` cannot escape. The files come from the image
+//! and are untrusted: only regular files are read, up to a size limit.
 
 use std::{
     borrow::Cow,
@@ -16,12 +17,12 @@ use oci_spec::runtime::User;
 
 use crate::error::{StartError, Step};
 
-/// Bytes of a passwd or group file that are looked at.
+/// Maximum bytes read from a passwd or group file.
 const LARGEST_FILE: u64 = 8 << 20;
 const PASSWD: &str = "/etc/passwd";
 const GROUP: &str = "/etc/group";
 
-/// The usual one, whatever the runtime was started with.
+/// The default umask, regardless of the runtime's.
 const UMASK: u32 = 0o022;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +35,7 @@ pub struct Ids {
 }
 
 impl Ids {
-    /// Reads files only where there is a name to look up.
+    /// Reads files only if there is a name to look up.
     pub fn of(user: &User) -> Result<Self, StartError> {
         let mut ids = match user.username().as_deref().filter(|name| !name.is_empty()) {
             Some(name) => look_up(name)?,
@@ -45,8 +46,7 @@ impl Ids {
         ids.checked()
     }
 
-    /// For `HOME`, where the environment has none. That is a courtesy: a passwd file that cannot be read is as good as
-    /// one without the user.
+    /// The default for `HOME`. Best effort: an unreadable passwd file is treated like one without the user.
     pub fn home(&self) -> Cow<'_, str> {
         match &self.home {
             Some(home) => Cow::Borrowed(home),
@@ -54,7 +54,7 @@ impl Ids {
         }
     }
 
-    /// The highest id is "leave it as it is" to the kernel: asked for by mistake, it would leave the runtime's own.
+    /// Rejects the highest id, which means "unchanged" to the kernel and would leave the runtime's own id in place.
     fn checked(self) -> Result<Self, StartError> {
         let mut ids = [self.uid, self.gid].into_iter().chain(self.groups.iter().copied());
         if ids.any(|id| id == u32::MAX) {
@@ -77,7 +77,7 @@ fn look_up(user: &str) -> Result<Ids, StartError> {
 }
 
 fn read_regular(path: &str) -> io::Result<String> {
-    // O_NONBLOCK: a FIFO must not hold us.
+    // O_NONBLOCK: opening a FIFO must not block.
     let file = match OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY).open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(String::new()),
@@ -98,11 +98,11 @@ struct Account<'a> {
     home: &'a str,
 }
 
-/// Docker's rules: a number needs no entry; without a group the user's own and all it is a member of.
+/// Follows Docker: a numeric id needs no entry; without a group, the user's primary and supplementary groups apply.
 fn resolve(user: &str, passwd: &str, group: &str) -> Result<Ids, StartError> {
     let impossible = |reason: String| StartError::impossible(format!("running as user {user:?}"), reason);
     let (name, all) = user.split_once(':').unwrap_or((user, ""));
-    // The first is the user's own, those after it are added.
+    // The first group is the primary one; the others are supplementary.
     let mut names = all.split(',');
     let group_name = names.next().filter(|group| !group.is_empty());
     let number = number(name);
@@ -140,7 +140,7 @@ fn home_of(uid: u32, passwd: &str) -> String {
     account.map_or("/", |account| account.home).to_owned()
 }
 
-/// An id; the highest one means "unchanged" to the kernel and is none.
+/// Parses an id. The highest one means "unchanged" to the kernel and is invalid.
 fn number(text: &str) -> Option<u32> {
     text.parse().ok().filter(|id| *id != u32::MAX)
 }
@@ -220,7 +220,7 @@ mod tests {
 
     #[test]
     fn additional_groups_are_added_to_those_of_a_name() {
-        // Every machine's files have root, which is all that is looked up here.
+        // Every host's passwd file has root, the only name that is looked up here.
         let user = of(serde_json::json!({"uid": 7, "username": "root:123", "additionalGids": [9]})).unwrap();
         assert_eq!((user.uid, user.gid, user.groups), (0, 123, vec![9]));
     }

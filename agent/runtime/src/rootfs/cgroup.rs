@@ -1,8 +1,8 @@
 //! The container's view of its cgroups, for mounts of the types `cgroup` and `cgroup2`.
 //!
-//! With cgroup v1 it is a tmpfs with a directory for each hierarchy, on which the container's own group is bound:
-//! what is above its group it does not see, with or without a cgroup namespace. With cgroup v2 it is a mount of the
-//! one hierarchy, of which a cgroup namespace shows the container's own part.
+//! With cgroup v1 it is a tmpfs with one directory per hierarchy, onto which the container's own cgroup is
+//! bind-mounted, so ancestors are hidden with or without a cgroup namespace. With cgroup v2 it is a mount of the single
+//! hierarchy, which a cgroup namespace restricts to the container's subtree.
 
 use std::{
     io,
@@ -31,11 +31,11 @@ use crate::{
 /// One of the host's cgroup hierarchies.
 #[derive(Clone, Debug)]
 pub struct Hierarchy {
-    /// The controllers of a v1 hierarchy as `/proc/self/cgroup` has them, `cpu,cpuacct` or `name=systemd`; empty for v2.
+    /// The controllers of a v1 hierarchy as in `/proc/self/cgroup` (`cpu,cpuacct`, `name=systemd`); empty for v2.
     pub name: String,
-    /// Where the host has it mounted.
+    /// The mount point on the host.
     pub mount_point: PathBuf,
-    /// The directory of the container's own group.
+    /// The directory of the container's own cgroup.
     pub group: PathBuf,
 }
 
@@ -44,7 +44,7 @@ impl Hierarchy {
         self.name.is_empty()
     }
 
-    /// The directory's name in the container: the host's, which programs look for.
+    /// The directory's name in the container: the same as on the host, because programs look for that.
     fn directory(&self) -> io::Result<&Path> {
         self.mount_point.file_name().map(Path::new).ok_or_else(|| io::ErrorKind::InvalidInput.into())
     }
@@ -78,7 +78,7 @@ pub(super) fn mount(
     Ok(())
 }
 
-/// What the directory of hierarchies says it is.
+/// The mount for the directory of hierarchies, with `tmpfs` as its source.
 fn tmpfs(of: &Mount) -> Mount {
     let mut mount = of.clone();
     mount.set_source(Some("tmpfs".into()));
@@ -90,12 +90,12 @@ fn unified(maker: &Maker<'_>, mount: &Mount, options: &MountOptions<'_>) -> io::
         Err(error) if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::ResourceBusy) => error,
         made => return made,
     };
-    // A user namespace without power over its cgroup namespace.
+    // The user namespace has no privileges over its cgroup namespace.
     let Some(hierarchy) = maker.options.cgroups.iter().find(|hierarchy| hierarchy.is_v2()) else {
         return Err(refused);
     };
     let own = maker.options.has_cgroup_namespace;
-    // With what the host has mounted below: a user namespace may not take that away, mount_namespaces(7).
+    // Recursive, because a user namespace may not separate the host's submounts, mount_namespaces(7).
     let tree = sys::clone_mount(if own { &hierarchy.group } else { &hierarchy.mount_point }, true)?;
     restrict(&tree, options.of_new_mount(), true)?;
     Ok(tree)
@@ -109,7 +109,7 @@ fn bind(directory: &OwnedFd, hierarchy: &Hierarchy, attributes: u64) -> io::Resu
     let tree = sys::clone_mount(&hierarchy.group, false)?;
     restrict(&tree, attributes, false)?;
     sys::attach_mount(&tree, &target)?;
-    // Controllers that share a hierarchy are each found by their own name.
+    // Controllers that share a hierarchy each get a symlink with their own name.
     for controller in hierarchy.name.split(',').filter(|_| hierarchy.name.contains(',')) {
         if Path::new(controller) != name {
             symlinkat(name, directory, controller)?;

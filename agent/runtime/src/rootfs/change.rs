@@ -1,4 +1,4 @@
-//! From the host's root to the container's.
+//! Switches from the host's root to the container's: pivot_root, chroot, or a move mount.
 
 use std::{
     ffi::OsString,
@@ -27,7 +27,7 @@ fn step() -> String {
     "change the root".to_owned()
 }
 
-/// Puts the old root under the new one and takes it off again: no directory for it is needed, pivot_root(2).
+/// Stacks the old root on the new one and detaches it, so that no directory is needed for it: pivot_root(2).
 pub(super) fn pivot(root: &OwnedFd) -> Result<(), StartError> {
     fchdir(root).step(step)?;
     pivot_root(".", ".").step(step)?;
@@ -35,23 +35,22 @@ pub(super) fn pivot(root: &OwnedFd) -> Result<(), StartError> {
     std::env::set_current_dir("/").step(step)
 }
 
-/// Whoever has CAP_SYS_CHROOT can get out of it again.
+/// A process with CAP_SYS_CHROOT can escape from this.
 pub(crate) fn chroot_into(root: &OwnedFd) -> Result<(), StartError> {
     fchdir(root).step(step)?;
     chroot(".").step(step)?;
     std::env::set_current_dir("/").step(step)
 }
 
-/// For a host whose root pivot_root(2) cannot leave, an initramfs: moves the new root over the old one.
+/// Moves the new root over the old one, for a host whose root is an initramfs, where pivot_root(2) fails.
 ///
-/// The old root stays beneath, where `..` does not lead: from the top of a file system it goes through all that is
-/// mounted there. But its mounts would be there for a container with its own user namespace to justify new mounts of
-/// procfs and sysfs by, without what is masked in the container's; so all that can be is unmounted, and what is locked
-/// is covered.
+/// The old root stays underneath, but `..` cannot reach it: at the top of a file system it resolves through all mounts
+/// stacked there. However, its mounts would let a container with its own user namespace mount a new procfs or sysfs
+/// without the container's masks. So everything possible is unmounted, and locked mounts are covered.
 pub(super) fn move_over(root: &OwnedFd) -> Result<(), StartError> {
     let path = fs::read_link(format!("/proc/self/fd/{}", root.as_raw_fd())).step(step)?;
     let places = mount_points().step(step)?;
-    // The latest first: what is mounted below something comes after it.
+    // Newest first, because a submount is listed after its parent.
     for place in places.iter().rev().filter(|place| !path.starts_with(place) && !place.starts_with(&path)) {
         remove(place).step(|| format!("unmount {} of the host", place.display()))?;
     }
@@ -64,9 +63,9 @@ pub(super) fn move_over(root: &OwnedFd) -> Result<(), StartError> {
 
 fn remove(place: &Path) -> Result<(), Errno> {
     match umount2(place, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
-        // Gone with another, or below one that hides it.
+        // Already unmounted with another mount, or hidden by one.
         Ok(()) | Err(Errno::ENOENT) => Ok(()),
-        // Locked by the user namespace, mount_namespaces(7); or below one that is gone by now.
+        // Locked by the user namespace, mount_namespaces(7); or below a mount that is gone by now.
         Err(Errno::EINVAL | Errno::EPERM) if place.starts_with("/proc") || place.starts_with("/sys") => {
             match nix::mount::mount(None::<&str>, place, Some("tmpfs"), MsFlags::MS_RDONLY, None::<&str>) {
                 Err(Errno::ENOENT | Errno::ENOTDIR) => Ok(()),

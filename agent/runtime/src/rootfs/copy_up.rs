@@ -1,9 +1,8 @@
-//! A copy of a directory of the image: what a new tmpfs begins with (`tmpcopyup`), or a volume.
+//! Copies a directory of the image into a new tmpfs (`tmpcopyup`) or a volume.
 //!
-//! What is copied is the image's and may be changed by others meanwhile. So every file is first opened as a mere place
-//! (`O_PATH`), and only what then is a regular file or directory is opened to be read. Devices and sockets are left
-//! out: a container has no use for either. Owners, modes and times are kept; extended attributes and hard
-//! links are not.
+//! The source is untrusted and may change concurrently. So every file is first opened with `O_PATH`, and reopened for
+//! reading only if it is a regular file or a directory. Devices and sockets are skipped: a container needs neither.
+//! Owners, modes and times are preserved; extended attributes and hard links are not.
 
 use std::{
     fs::File,
@@ -22,10 +21,10 @@ use nix::{
     unistd::{Gid, Uid, fchown, fchownat, symlinkat},
 };
 
-/// Each level of directories holds a few descriptors.
+/// Maximum directory depth, because each level holds a few file descriptors.
 const DEEPEST: u32 = 128;
 
-/// Copies what is in `from` into `to`, and gives `to` its owner.
+/// Copies the contents of `from` into `to`, and gives `to` the owner of `from`.
 pub fn copy(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
     let to = readable(to, OFlag::O_DIRECTORY)?;
     let of = fstat(from)?;
@@ -81,7 +80,7 @@ fn copy_entry(from: &OwnedFd, to: &OwnedFd, name: &std::ffi::CStr, deepest: u32)
     }
 }
 
-/// Owner first: chown(2) takes the set-user-ID bits away.
+/// Copies owner, mode and times. The owner comes first, because chown(2) clears the setuid bits.
 fn keep(made: impl AsFd, of: &FileStat) -> io::Result<()> {
     fchown(&made, Some(Uid::from_raw(of.st_uid)), Some(Gid::from_raw(of.st_gid)))?;
     fchmod(&made, Mode::from_bits_truncate(of.st_mode))?;
@@ -96,7 +95,7 @@ fn modified(of: &FileStat) -> TimeSpec {
     TimeSpec::new(of.st_mtime, of.st_mtime_nsec)
 }
 
-/// Opens for reading what is open as a place. The host's `/proc` is still the process's.
+/// Reopens an `O_PATH` descriptor for reading. The process still sees the host's `/proc`.
 fn readable(place: &OwnedFd, flags: OFlag) -> io::Result<OwnedFd> {
     let path = format!("/proc/self/fd/{}", place.as_raw_fd());
     Ok(nix::fcntl::open(Path::new(&path), flags | OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty())?)

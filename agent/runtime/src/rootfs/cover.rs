@@ -1,8 +1,8 @@
-//! `maskedPaths` and `readonlyPaths`: what the container shall not see, and what it shall not change.
+//! `maskedPaths` and `readonlyPaths`: paths that the container must not see or must not change.
 //!
-//! Nothing is there to be covered is no error; anything else that hinders it is. Paths below `/proc` and `/sys` are
-//! looked up on the mounts there themselves, so what is covered lies on them (see [`super::root`]). What covers is
-//! the host's `/dev/null`, by its number, never the container's.
+//! A missing path is not an error; any other failure is. Paths below `/proc` and `/sys` are resolved on those mounts
+//! directly, so the masked files are really on them (see [`super::root`]). Files are masked with the host's
+//! `/dev/null`, verified by device number, never with the container's.
 
 use std::{
     io,
@@ -20,7 +20,7 @@ use crate::{
 };
 
 impl Root {
-    /// Read-only paths first: a masked path may lie on one.
+    /// Applies read-only paths first, because a masked path may be inside one.
     pub(super) fn cover(&self, spec: &Spec) -> Result<(), StartError> {
         let Some(linux) = spec.linux() else { return Ok(()) };
         for path in linux.readonly_paths().iter().flatten() {
@@ -33,7 +33,7 @@ impl Root {
         Ok(())
     }
 
-    /// With what is mounted below it, which stays as it is.
+    /// Submounts are kept and stay unchanged.
     fn make_read_only(&self, path: &str) -> io::Result<()> {
         let Some(target) = self.existing(Path::new(path))? else { return Ok(()) };
         let tree = sys::clone_tree_of(target.as_fd())?;
@@ -50,13 +50,13 @@ impl Root {
             None => new()?,
         };
         self.attach(&cover, &target)?;
-        // Copied from where it is attached: before Linux 6.15 a detached mount cannot be.
+        // Clone it only once it is attached: before Linux 6.15 a detached mount cannot be cloned.
         known.get_or_insert(cover);
         Ok(())
     }
 }
 
-/// The first of each kind, of which the others are copies.
+/// The first mask mount of each kind; the others are clones of it.
 #[derive(Default)]
 struct Covers {
     directory: Option<OwnedFd>,

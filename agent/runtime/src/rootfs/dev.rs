@@ -1,9 +1,9 @@
-//! The container's devices and the usual links in `/dev`.
+//! The container's device nodes and the standard symlinks in `/dev`.
 //!
-//! A device is made with mknod(2) where its node may be opened. Where it may not, on a `nodev` mount or in a user
-//! namespace, the host's node of the same number is bound, read-only: the container's root could otherwise chmod(2) the
-//! host's. Reading and writing a device are not affected by that. A container whose `/dev` is `nodev` and that may make
-//! nodes (Docker's default capabilities let it) still cannot open one that it made.
+//! A device is created with mknod(2) where the node can be opened. Where it cannot, on a `nodev` mount or in a user
+//! namespace, the host's node with the same number is bind-mounted, read-only so that the container's root cannot
+//! chmod(2) it. That does not affect reading and writing the device. A container whose `/dev` is `nodev` cannot open
+//! nodes that it creates itself (Docker's default capabilities allow mknod).
 //!
 //! Deliberately absent: `/dev/console`, which belongs to the terminal.
 
@@ -41,13 +41,13 @@ const LINKS: [(&str, &str); 5] = [
     ("pts/ptmx", "ptmx"),
 ];
 
-/// Its pseudo-terminals are the container's own, never those of the host's node: one of [`LINKS`].
+/// A symlink from [`LINKS`] to the container's own devpts, never the host's device node.
 const PTMX: &str = "/dev/ptmx";
 
-/// A device as it is to be.
+/// A device node to create.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Device {
-    /// In the container, and where the host's is looked for.
+    /// The path in the container, and also where the host's node is looked up.
     path: PathBuf,
     kind: SFlag,
     number: u64,
@@ -60,14 +60,14 @@ struct Device {
 pub(super) struct Devices {
     defaults: Vec<Device>,
     wanted: Vec<Device>,
-    /// Nodes made in a user namespace cannot be opened, and mostly not be made.
+    /// Bind-mount the host's nodes: in a user namespace, nodes usually cannot be created, and never opened.
     bound: bool,
 }
 
 impl Devices {
     pub(super) fn of(spec: &Spec, bound: bool) -> Result<Self, StartError> {
         let wanted = spec.linux().as_ref().and_then(|linux| linux.devices().as_deref()).unwrap_or_default();
-        // Engines name all of the host's for a privileged container.
+        // For a privileged container, engines list all of the host's devices.
         let wanted = wanted.iter().filter(|device| device.path() != Path::new(PTMX));
         let wanted = wanted.map(device).collect::<Result<Vec<_>, _>>()?;
         let defaults = DEFAULTS
@@ -85,7 +85,7 @@ impl Devices {
         Ok(Self { defaults, wanted, bound })
     }
 
-    /// Fills a `/dev`. It must be attached: before Linux 6.15 nothing can be mounted on a detached mount.
+    /// Populates a `/dev`. It must be attached: before Linux 6.15 nothing can be mounted on a detached mount.
     pub(super) fn fill(&self, dev: &OwnedFd) -> Result<(), StartError> {
         let bound = self.bound || is_nodev(dev).step(|| "look at /dev".to_owned())?;
         for device in &self.defaults {
@@ -94,7 +94,7 @@ impl Devices {
         let core = Path::new("/proc/kcore").exists().then_some(("/proc/kcore", "core"));
         for (to, name) in LINKS.into_iter().chain(core) {
             match symlinkat(to, dev, name) {
-                // What the image has there is as good.
+                // An existing entry from the image is acceptable.
                 Ok(()) | Err(Errno::EEXIST) => {}
                 Err(error) => return Err(error).step(|| format!("make the link /dev/{name}")),
             }
@@ -102,7 +102,7 @@ impl Devices {
         Ok(())
     }
 
-    /// Makes those that the spec names.
+    /// Creates the devices that the spec lists.
     pub(super) fn make(&self, root: &Root) -> Result<(), StartError> {
         for device in &self.wanted {
             let parent = device.path.parent().unwrap_or(Path::new("/"));
@@ -157,11 +157,11 @@ impl Device {
     }
 
     fn supply(&self, parent: &OwnedFd, bound: bool) -> Result<(), StartError> {
-        // A FIFO is no device: it works everywhere.
+        // A FIFO is not a device and works on any mount.
         if bound && self.kind != SFlag::S_IFIFO { self.bind(parent) } else { self.node(parent) }
     }
 
-    /// An open place beside which nothing is followed.
+    /// Opens the device's path with `O_PATH`, without following a symlink.
     fn place(&self, parent: &OwnedFd) -> io::Result<OwnedFd> {
         let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         Ok(openat(parent, self.name(), flags, Mode::empty())?)
@@ -192,7 +192,7 @@ impl Device {
         fchownat(&made, "", uid, gid, AtFlags::AT_EMPTY_PATH).step(step)
     }
 
-    /// Binds the host's node on an empty file.
+    /// Bind-mounts the host's node onto an empty file.
     fn bind(&self, parent: &OwnedFd) -> Result<(), StartError> {
         let step = || self.describe();
         let flags = OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
@@ -200,7 +200,7 @@ impl Device {
             Err(Errno::EEXIST) => {
                 let place = self.place(parent).step(step)?;
                 let there = fstat(&place).step(step)?;
-                // A file that an earlier container with the same root was given its device on.
+                // An empty file may be the mount point left by an earlier container with the same root.
                 let earlier = file_type(&place).step(step)? == SFlag::S_IFREG && there.st_size == 0;
                 if !earlier && !self.is(&there) {
                     return Err(self.taken());
@@ -212,7 +212,7 @@ impl Device {
         sys::attach_mount(self.hosts()?, target).step(step)
     }
 
-    /// The host's node, at the same path or by its number where udev has put that.
+    /// The host's node, found at the same path or by number under udev's `/dev/block` or `/dev/char`.
     fn hosts(&self) -> Result<OwnedFd, StartError> {
         let (major, minor) = (nix::libc::major(self.number), nix::libc::minor(self.number));
         let kind = if self.kind == SFlag::S_IFBLK { "block" } else { "char" };

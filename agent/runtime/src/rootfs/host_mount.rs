@@ -1,8 +1,8 @@
-//! The root of a container that has no mount namespace of its own: a copy of its directory's mount, put on that directory
-//! on the host. All that the container mounts lies below it and goes with it.
+//! The root of a container without its own mount namespace: a clone of its directory's mount, attached to that
+//! directory on the host. All of the container's mounts are below it and are removed with it.
 //!
-//! It is known by its number, which is to be written down before it is there: what is taken off later must be it, not
-//! what somebody else has mounted in the same place.
+//! It is identified by its mount id, which must be recorded before it is attached, so that cleanup never unmounts
+//! another mount at the same path.
 
 use std::{
     fs, io,
@@ -23,11 +23,11 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostMount {
     path: PathBuf,
-    /// The first field in mountinfo.
+    /// The mount id: the first field in mountinfo.
     id: u64,
 }
 
-/// One that is mounted nowhere yet.
+/// A root mount that is not attached yet.
 #[derive(Debug)]
 pub struct Prepared {
     pub mount: HostMount,
@@ -45,7 +45,7 @@ impl HostMount {
         Ok(Prepared { mount: Self { path: sources::root_path(spec, bundle)?, id }, tree })
     }
 
-    /// Takes it off with all that is mounted below; fine when it is gone, or never was there.
+    /// Unmounts it with all submounts. Succeeds if it is gone or was never attached.
     pub fn remove(&self) -> io::Result<()> {
         let text = fs::read("/proc/self/mountinfo")?;
         let id = format!("{} ", self.id);

@@ -1,7 +1,7 @@
-//! Mounts that show other owners than their file systems have: mount_setattr(2), "ID-mapped mounts".
+//! ID-mapped mounts, which show different owners than the file system stores: mount_setattr(2).
 //!
-//! The kernel takes the map from a user namespace. One is made for each different map by a child that does nothing
-//! else and is gone at once; the namespace lives on in its descriptor.
+//! The kernel takes the mapping from a user namespace. A short-lived child creates one for each distinct mapping; its
+//! file descriptor keeps the namespace alive.
 
 use std::{
     fs::{self, File},
@@ -20,7 +20,7 @@ use crate::{
 
 type Maps<'a> = (&'a [LinuxIdMapping], &'a [LinuxIdMapping]);
 
-/// The user namespaces made so far: many mounts have the same map.
+/// Caches the user namespaces created so far, because many mounts have the same mapping.
 #[derive(Default)]
 pub(super) struct IdMaps {
     made: Vec<(Vec<LinuxIdMapping>, Vec<LinuxIdMapping>, OwnedFd)>,
@@ -72,7 +72,7 @@ fn joined_namespace(spec: &Spec) -> Option<&std::path::Path> {
     path.filter(|path| !path.as_os_str().is_empty())
 }
 
-/// The mount's maps, or else the container's; None for those of the user namespace that it joins.
+/// The mount's mappings, or else the container's; `None` to use those of the user namespace that it joins.
 fn own_maps<'a>(mount: &'a Mount, spec: &'a Spec) -> Result<Option<Maps<'a>>, &'static str> {
     match (mount.uid_mappings(), mount.gid_mappings()) {
         (Some(uids), Some(gids)) => return Ok(Some((uids, gids))),
@@ -93,14 +93,15 @@ fn user_namespace(uids: &[LinuxIdMapping], gids: &[LinuxIdMapping]) -> io::Resul
     // SAFETY: the processes of this crate that make containers have one thread.
     match unsafe { sys::fork_into(libc::CLONE_NEWUSER, None) }? {
         sys::Forked::Child => loop {
-            // Killed by its maker, and should that be killed first, with it. In vain only if it is gone already.
+            // The parent kills this child; if the parent dies first, so does the child. This fails only if the parent
+            // is already gone.
             if sys::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as libc::c_ulong).is_err() {
                 std::process::exit(1);
             }
             nix::unistd::pause();
         },
         sys::Forked::Parent { pidfd, .. } => {
-            // Not by the number that forking returned: /proc may be of another pid namespace.
+            // Do not use the pid that fork returned: /proc may belong to another pid namespace.
             let namespace = sys::pid_of(&pidfd).and_then(|child| map(child, uids, gids));
             sys::pidfd_send_signal(&pidfd, libc::SIGKILL)?;
             sys::wait(&pidfd)?;
@@ -115,7 +116,7 @@ fn map(child: u32, uids: &[LinuxIdMapping], gids: &[LinuxIdMapping]) -> io::Resu
     Ok(File::open(format!("/proc/{child}/ns/user"))?.into())
 }
 
-/// user_namespaces(7): an ID inside, the ID outside that it is, how many.
+/// One line per range: id inside, id outside, count. See user_namespaces(7).
 fn lines(mappings: &[LinuxIdMapping]) -> String {
     mappings.iter().map(|map| format!("{} {} {}\n", map.container_id(), map.host_id(), map.size())).collect()
 }

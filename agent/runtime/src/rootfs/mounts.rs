@@ -1,4 +1,4 @@
-//! One entry of the spec's `mounts`: from words to a mount on its place.
+//! Mounts one entry of the spec's `mounts`.
 
 use std::{
     io,
@@ -26,12 +26,12 @@ use crate::{
     sys::{self, FsContext},
 };
 
-/// File systems of the kernel's own, of which many mounts may show the same instance: only the mount is ever made
-/// read-only, not what others may be writing to.
+/// Kernel file systems whose instance may be shared by many mounts. Only the mount is made read-only, not the
+/// superblock, which others may be writing to.
 const ONE_INSTANCE: [&str; 8] = ["cgroup", "cgroup2", "devpts", "mqueue", "proc", "sysfs", "tmpfs", "overlay"];
-/// These cannot be labelled.
+/// File systems that cannot have an SELinux label.
 const UNLABELLED: [&str; 5] = ["cgroup", "cgroup2", "mqueue", "proc", "sysfs"];
-/// What may be mounted on in a procfs: files that lxcfs and its like show in the kernel's stead.
+/// The only allowed mount points in a procfs: files that lxcfs and similar tools emulate.
 const PROC_FILES: [&str; 11] = [
     "/proc/cpuinfo",
     "/proc/diskstats",
@@ -46,7 +46,7 @@ const PROC_FILES: [&str; 11] = [
     "/proc/uptime",
 ];
 
-/// The SELinux label for new file systems, which only a host with SELinux can give.
+/// The SELinux label for new file systems. It requires SELinux on the host.
 pub(super) fn label(spec: &Spec) -> Result<Option<&str>, StartError> {
     let label = spec.linux().as_ref().and_then(|linux| linux.mount_label().as_deref()).filter(|text| !text.is_empty());
     if label.is_some() && !Path::new("/sys/fs/selinux/enforce").exists() {
@@ -55,7 +55,7 @@ pub(super) fn label(spec: &Spec) -> Result<Option<&str>, StartError> {
     Ok(label)
 }
 
-/// What all mounts are made with.
+/// Settings shared by all mounts.
 pub(super) struct Maker<'a> {
     pub(super) options: &'a Options,
     pub(super) label: Option<&'a str>,
@@ -85,7 +85,7 @@ impl Maker<'_> {
             "cgroup" | "cgroup2" => cgroup::mount(self, root, mount, options),
             "tmpfs" => self.tmpfs(root, &place, mount, options),
             _ => {
-                // Nodes and directories are still to be made in it.
+                // Device nodes and directories still have to be created in it.
                 let sealed = place == Path::new("/dev") && options.take_read_only();
                 let target = root.directory(&place).step(step)?;
                 let made = self.file_system(kind, mount, &options).step(step)?;
@@ -94,7 +94,7 @@ impl Maker<'_> {
         }
     }
 
-    /// A new file system, mounted nowhere yet.
+    /// Creates a file system as a detached mount.
     pub(super) fn file_system(&self, kind: &str, mount: &Mount, options: &MountOptions<'_>) -> io::Result<OwnedFd> {
         let context = FsContext::open(kind)?;
         self.create(&context, kind, mount, options).map_err(|error| {
@@ -124,7 +124,7 @@ impl Maker<'_> {
         }
         let attributes = options.of_new_mount();
         if attributes & sys::MOUNT_ATTR_RDONLY != 0 && !ONE_INSTANCE.contains(&kind) {
-            // So that nothing is written to its device, not even by mounting it.
+            // Prevents any write to the device, even by the mount operation itself.
             context.set_flag("ro")?;
         }
         let made = context.mount(attributes)?;
@@ -135,7 +135,7 @@ impl Maker<'_> {
         Ok(made)
     }
 
-    /// A procfs or sysfs. Its place must be what it seems: the container's programs trust in these names.
+    /// Mounts a procfs or sysfs. The mount point must be a real directory, because programs trust these paths.
     fn kernels_own(
         &self,
         root: &mut Root,
@@ -147,7 +147,7 @@ impl Maker<'_> {
         let kind = mount.typ().as_deref().unwrap_or_default();
         let target = root.ordinary_directory(place)?;
         let made = match self.file_system(kind, mount, options) {
-            // A user namespace without power over its network namespace, whose devices a sysfs shows.
+            // The user namespace has no privileges over its network namespace, whose devices sysfs shows.
             Err(error) if kind == "sysfs" && error.kind() == io::ErrorKind::PermissionDenied => hosts_sysfs(options),
             made => made,
         };
@@ -157,7 +157,7 @@ impl Maker<'_> {
     fn tmpfs(&self, root: &mut Root, place: &Path, mount: &Mount, options: MountOptions<'_>) -> Result<(), StartError> {
         let step = || describe(mount);
         let covered = root.existing(place).step(step)?;
-        // A private directory of the image does not become everybody's by being covered.
+        // Keep the mode, so that a private directory of the image does not become world-accessible.
         let mode = match &covered {
             Some(covered) if options.value("mode").is_none() => Some(mode_of(covered).step(step)?),
             _ => None,
@@ -187,7 +187,7 @@ fn mode_of(directory: &OwnedFd) -> io::Result<String> {
 
 fn bind(root: &mut Root, mount: &Mount, tree: OwnedFd, options: &MountOptions<'_>) -> Result<(), StartError> {
     let step = || describe(mount);
-    // Words for a file system have none to go to: it is there already, as for mount(2).
+    // File system options are ignored, as in mount(2), because the file system already exists.
     set_attributes(&tree, options).step(step)?;
     let directory = is_directory(&tree).step(step)?;
     let place = mount.destination();
@@ -195,7 +195,7 @@ fn bind(root: &mut Root, mount: &Mount, tree: OwnedFd, options: &MountOptions<'_
     put(root, mount, &target, tree, false)
 }
 
-/// Attaches what was made for `mount`, unless that would hide the kernel's own files from those who trust in them.
+/// Attaches the mount, unless it would hide procfs files that programs trust.
 pub(super) fn put(
     root: &mut Root,
     mount: &Mount,
@@ -210,7 +210,7 @@ pub(super) fn put(
     } else if place.starts_with("/proc") {
         !PROC_FILES.iter().any(|file| place == Path::new(file))
     } else {
-        // By a link of the image.
+        // A symlink in the image may point into /proc.
         is_proc(target).step(step)?
     };
     if forbidden {
@@ -237,7 +237,7 @@ fn is_proc(file: impl AsFd) -> io::Result<bool> {
     Ok(fstatfs(file)?.filesystem_type() == PROC_SUPER_MAGIC)
 }
 
-/// Changes the attributes of the mount that is on `place` already.
+/// Changes the attributes of the existing mount at `place`.
 fn remount(root: &Root, place: &Path, options: &MountOptions<'_>) -> io::Result<()> {
     if !options.words.is_empty() {
         return Err(io::Error::other("the file system's own options cannot be changed by remounting it"));
@@ -246,7 +246,7 @@ fn remount(root: &Root, place: &Path, options: &MountOptions<'_>) -> io::Result<
     set_attributes(&mount, options)
 }
 
-/// The host's `/sys` with all that is mounted there, read-only.
+/// A read-only clone of the host's `/sys` with all submounts.
 fn hosts_sysfs(options: &MountOptions<'_>) -> io::Result<OwnedFd> {
     let tree = sys::clone_mount(Path::new("/sys"), true)?;
     restrict(&tree, options.of_new_mount() | sys::MOUNT_ATTR_RDONLY, true)?;

@@ -1,11 +1,12 @@
-//! What the words of a mount's `options` mean. Pure.
+//! Parses a mount's `options`. Pure.
 //!
-//! One sorted table holds every word that the runtime knows itself; `features` lists the same. Every other word is the
-//! file system's own. Of opposites the last one counts, and a word for a whole tree (`rro`) counts after one for its
-//! top (`ro`). Sources: config.md of the runtime-spec ("Linux mount options"), mount(8), mount_setattr(2).
+//! One sorted table holds every option that the runtime handles itself; `features` lists the same. All other options go
+//! to the file system. Among opposites the last one wins, and a recursive option (`rro`) is applied after the
+//! non-recursive one (`ro`). Sources: config.md of the runtime-spec ("Linux mount options"), mount(8),
+//! mount_setattr(2).
 //!
-//! `iversion`, `silent` and their opposites are known but do nothing: the mount API by descriptor has no words for
-//! them. File systems with change counters keep them always, and what the kernel has to say goes to the descriptor.
+//! `iversion`, `silent` and their opposites are accepted but ignored, because the new mount API has no equivalent. File
+//! systems with change counters always maintain them, and kernel messages go to the file descriptor.
 
 use nix::mount::MsFlags;
 
@@ -14,13 +15,13 @@ use crate::sys::{
     MOUNT_ATTR_NOSUID, MOUNT_ATTR_NOSYMFOLLOW, MOUNT_ATTR_RDONLY, MOUNT_ATTR_RELATIME, MOUNT_ATTR_STRICTATIME,
 };
 
-/// Every mount option that means something to the runtime, for the `features` document.
+/// Every mount option that the runtime recognizes, for the `features` document.
 pub const MOUNT_OPTIONS: &[&str] = &names();
 
 #[derive(Clone, Copy)]
 enum Meaning {
     Nothing,
-    /// The kernel knows it for every file system, which is told like one of its own words.
+    /// A generic kernel option, which is passed to the file system like one of its own.
     Word,
     Set(Reach, u64),
     Clear(Reach, u64),
@@ -33,7 +34,7 @@ enum Meaning {
     CopyUp,
 }
 
-/// Whether a word is about one mount or also about those below it.
+/// Whether an option applies to one mount or recursively to its submounts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reach {
     Top,
@@ -128,7 +129,7 @@ fn meaning(option: &str) -> Option<Meaning> {
     TABLE.binary_search_by_key(&option, |(name, _)| name).ok().map(|index| TABLE[index].1)
 }
 
-/// Which mounts learn of a mount made below this one: mount_namespaces(7).
+/// Mount propagation: which other mounts see a mount made below this one, mount_namespaces(7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Propagation {
     pub(super) kind: MsFlags,
@@ -136,7 +137,7 @@ pub(super) struct Propagation {
 }
 
 impl Propagation {
-    /// Also the values of `linux.rootfsPropagation`.
+    /// Parses a propagation option or a value of `linux.rootfsPropagation`.
     pub(super) fn named(name: &str) -> Option<Self> {
         match meaning(name)? {
             Propagate(propagation) => Some(propagation),
@@ -145,7 +146,7 @@ impl Propagation {
     }
 }
 
-/// `MOUNT_ATTR_*` to put on a mount and to take off it.
+/// The `MOUNT_ATTR_*` bits to set and to clear.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Attributes {
     set: u64,
@@ -164,7 +165,7 @@ impl Attributes {
         self.clear |= bit;
     }
 
-    /// Not to have one way of keeping access times is to have the kernel's default, unless another was asked for.
+    /// Negating an atime mode selects the kernel's default, unless another mode was requested.
     fn not_atime(&mut self, mode: u64) {
         if self.atime.is_none_or(|present| present == mode) {
             self.atime = Some(MOUNT_ATTR_RELATIME);
@@ -179,13 +180,13 @@ impl Attributes {
         self.set | self.atime.unwrap_or_default()
     }
 
-    /// A new way of keeping access times replaces the old: mount_setattr(2) wants all its bits cleared.
+    /// A new atime mode replaces the old one: mount_setattr(2) requires clearing all atime bits.
     pub(super) fn to_clear(self) -> u64 {
         self.clear | self.atime.map_or(0, |_| MOUNT_ATTR_ATIME)
     }
 }
 
-/// A mount's options, understood.
+/// A mount's parsed options.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct MountOptions<'a> {
     pub(super) top: Attributes,
@@ -195,7 +196,7 @@ pub(super) struct MountOptions<'a> {
     pub(super) id_map: Option<Reach>,
     pub(super) remount: bool,
     pub(super) copy_up: bool,
-    /// For the file system itself.
+    /// Options passed to the file system.
     pub(super) words: Vec<&'a str>,
 }
 
@@ -211,7 +212,7 @@ impl<'a> MountOptions<'a> {
                 Some(Atime(reach, mode)) => all.attributes(reach).atime = Some(mode),
                 Some(NotAtime(reach, mode)) => all.attributes(reach).not_atime(mode),
                 Some(Propagate(propagation)) => all.propagation = Some(propagation),
-                // Callers write both, in either order, and mean the larger one.
+                // Callers pass both `bind` and `rbind`, in either order, and mean `rbind`.
                 Some(Bind(reach)) => all.bind = Some(if all.bind == Some(Tree) { Tree } else { reach }),
                 Some(IdMap(reach)) => all.id_map = Some(reach),
                 Some(Remount) => all.remount = true,
@@ -228,14 +229,14 @@ impl<'a> MountOptions<'a> {
         }
     }
 
-    /// What a mount with nothing below it is to have.
+    /// The attributes for a mount without submounts.
     pub(super) fn of_new_mount(&self) -> u64 {
         let (top, tree) = (self.top, self.tree);
         let atime = tree.atime.or(top.atime).unwrap_or_default();
         (top.set & !tree.clear) | tree.set | atime
     }
 
-    /// Whether the top is to be read-only; from now on these options no longer say so.
+    /// Removes the read-only flag from the options, and returns whether the top mount had it.
     pub(super) fn take_read_only(&mut self) -> bool {
         let read_only = self.of_new_mount() & MOUNT_ATTR_RDONLY != 0;
         self.top.set &= !MOUNT_ATTR_RDONLY;
@@ -243,7 +244,7 @@ impl<'a> MountOptions<'a> {
         read_only
     }
 
-    /// The value of a file system's own `key=value`, the last one where there are several.
+    /// The value of a file system option `key=value`; the last one if it is repeated.
     pub(super) fn value(&self, key: &str) -> Option<&'a str> {
         self.words.iter().rev().find_map(|word| word.strip_prefix(key)?.strip_prefix('='))
     }
@@ -273,14 +274,14 @@ mod tests {
     }
 
     #[test]
-    fn a_word_for_the_tree_counts_after_one_for_its_top() {
+    fn a_recursive_option_overrides_a_plain_one() {
         assert_eq!(of(&["rro", "rw"]).of_new_mount(), MOUNT_ATTR_RDONLY);
         assert_eq!(of(&["rrw", "ro"]).of_new_mount(), 0);
         assert_eq!(of(&["rnoatime", "strictatime"]).of_new_mount(), MOUNT_ATTR_NOATIME);
     }
 
     #[test]
-    fn a_way_of_keeping_access_times_replaces_the_other() {
+    fn an_atime_mode_replaces_the_previous_one() {
         assert_eq!(of(&["noatime", "strictatime"]).top.to_set(), MOUNT_ATTR_STRICTATIME);
         assert_eq!(of(&["noatime", "norelatime"]).top.to_set(), MOUNT_ATTR_NOATIME);
         let back = of(&["noatime", "atime"]).top;
@@ -297,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn read_only_can_be_put_off() {
+    fn read_only_can_be_deferred() {
         let mut options = of(&["rro", "nosuid"]);
         assert!(options.take_read_only());
         assert_eq!(options.of_new_mount(), MOUNT_ATTR_NOSUID);
@@ -305,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn binding_and_mapping_reach_as_far_as_their_words_say() {
+    fn bind_and_idmap_are_recursive_only_with_the_r_prefix() {
         assert_eq!(of(&["bind", "rbind"]).bind, Some(Tree));
         assert_eq!(of(&["rbind", "bind"]).bind, Some(Tree));
         assert_eq!(of(&["bind"]).bind, Some(Top));

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::error::{StartError, Step};
 
-/// Mounts the layers on `target`, a directory of the host.
+/// Mounts the layers on the host directory `target`.
 pub(super) fn mount(mount: &Mount, target: &Path, label: Option<&str>) -> Result<OwnedFd, StartError> {
     if mount.typ().as_deref() != Some("overlay") {
         return Err(StartError::impossible("the mount on /", "only an overlay can be the container's root"));
@@ -60,7 +60,7 @@ impl Overlay {
         Ok(Self { lower: all(lower)?, upper: one(upper)?, work: one(work)? })
     }
 
-    /// `volatile`: nothing of a container is meant to survive the host, so unmounting need not flush the disk.
+    /// `volatile`: a container's data need not survive a host crash, so unmounting does not have to sync the disk.
     fn data(&self, options: &MountOptions<'_>, label: Option<&str>) -> String {
         let path = |file: &File| format!("/proc/self/fd/{}", file.as_raw_fd());
         let lower: Vec<_> = self.lower.iter().map(path).collect();
@@ -75,7 +75,7 @@ impl Overlay {
             data.push_str(word);
         }
         if let Some(label) = label {
-            // Quoted for its commas.
+            // Quoted because the label contains commas.
             data.push_str(&format!(",context=\"{label}\""));
         }
         data

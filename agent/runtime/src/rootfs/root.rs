@@ -1,11 +1,11 @@
-//! The container's root while it is being made, and how anything beneath it is reached.
+//! The container's root during setup, and safe path resolution beneath it.
 //!
-//! The image is a stranger's: any path in it may be a link, and another container with the same files may change it
-//! at any time. So nothing beneath the root is ever named to mount(2); it is opened with openat2(2) below the root,
-//! where even an absolute link stays inside, and mounts are attached to what was opened.
+//! The image is untrusted: any path may be a symlink, and another container that shares the files may change it at any
+//! time. So no path beneath the root is passed to mount(2). Paths are opened with openat2(2), which keeps even absolute
+//! symlinks inside the root, and mounts are attached to the file descriptor.
 //!
-//! What lies below `/proc` or `/sys` is looked up from the mount there and not from the root. So it does not matter
-//! what becomes of the directory that it is mounted on: a path below `/proc` is on the container's procfs.
+//! Paths below `/proc` or `/sys` are resolved from those mounts, not from the root. So a path below `/proc` is always
+//! on the container's procfs, whatever happens to its mount point.
 
 use std::{
     io,
@@ -24,16 +24,16 @@ use crate::{
     sys,
 };
 
-/// Links that are followed in turn while a missing mount target is made.
+/// Maximum number of symlinks followed while creating a missing mount point.
 const MOST_LINKS: u32 = 16;
 
-/// The mounted root, before it is anybody's.
+/// The mounted root, before any process has switched to it.
 #[derive(Debug)]
 pub struct Root {
     pub(super) top: OwnedFd,
-    /// The mounts on `/proc` and `/sys`: of one place, the last is uppermost.
+    /// The mounts on `/proc` and `/sys`. For the same path, the last one is on top.
     pub(super) kernels_own: Vec<(PathBuf, OwnedFd)>,
-    /// Mounts that become read-only when the container is complete: others still have to find places in them.
+    /// Mounts that are made read-only at the end, because later mounts still need mount points in them.
     pub(super) sealed_at_last: Vec<(PathBuf, OwnedFd)>,
 }
 
@@ -42,12 +42,12 @@ impl Root {
         Self { top, kernels_own: Vec::new(), sealed_at_last: Vec::new() }
     }
 
-    /// Opens what `path` is within this root. Magic links are not followed.
+    /// Opens `path` within this root. Magic links are not followed.
     pub fn open(&self, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
         Ok(self.resolve(&without_dots(path), flags, ResolveFlag::empty())?)
     }
 
-    /// What `path` is, or `None` where there is nothing.
+    /// Opens `path` with `O_PATH`; `None` if it does not exist.
     pub(super) fn existing(&self, path: &Path) -> io::Result<Option<OwnedFd>> {
         match self.resolve(&without_dots(path), OFlag::O_PATH, ResolveFlag::empty()) {
             Ok(target) => Ok(Some(target)),
@@ -56,23 +56,23 @@ impl Root {
         }
     }
 
-    /// The directory at `path`, or whatever else is there; made with all its parents where there is nothing.
+    /// Opens whatever is at `path`. If it is missing, creates a directory and its parents.
     pub fn directory(&self, path: &Path) -> io::Result<OwnedFd> {
         self.open_or_make(&without_dots(path), true, MOST_LINKS)
     }
 
-    /// As [`Self::directory`], but makes an empty file.
+    /// Like [`Self::directory`], but creates an empty file.
     pub fn file(&self, path: &Path) -> io::Result<OwnedFd> {
         self.open_or_make(&without_dots(path), false, MOST_LINKS)
     }
 
-    /// As [`Self::directory`], but neither it nor any of its parents may be a link.
+    /// Like [`Self::directory`], but no component of the path may be a symlink.
     pub(super) fn ordinary_directory(&self, path: &Path) -> Result<OwnedFd, StartError> {
         let path = without_dots(path);
         let step = || format!("open {}", path.display());
         let open = || self.resolve(&path, OFlag::O_PATH, ResolveFlag::RESOLVE_NO_SYMLINKS);
         let opened = match open() {
-            // Looked at again: what is there by then must be no link either.
+            // Open it again after creating it: it must not be a symlink then either.
             Err(Errno::ENOENT) => self.directory(&path).step(step).and_then(|_| open().step(step)),
             Err(Errno::ELOOP) => {
                 Err(StartError::impossible(step(), "it is or lies behind a symbolic link of the image"))
@@ -93,7 +93,7 @@ impl Root {
         sys::attach_mount(mount, target)
     }
 
-    /// `path` has no dots.
+    /// `path` must not contain `.` or `..`.
     fn resolve(&self, path: &Path, flags: OFlag, how: ResolveFlag) -> Result<OwnedFd, Errno> {
         let own = self.kernels_own.iter().rev();
         let (from, path) = own
@@ -106,14 +106,14 @@ impl Root {
             .resolve(how | ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
         loop {
             match openat2(from, path, how) {
-                // A rename on the host happened meanwhile, and a path went through `..`: openat2(2).
+                // A rename on the host raced with a `..` in the path: openat2(2).
                 Err(Errno::EAGAIN | Errno::EINTR) => {}
                 result => return result,
             }
         }
     }
 
-    /// Makes the missing parts: directories, and at the end a directory or an empty file.
+    /// Creates the missing components: parent directories, and finally a directory or an empty file.
     fn open_or_make(&self, path: &Path, directory: bool, links: u32) -> io::Result<OwnedFd> {
         match self.resolve(path, OFlag::O_PATH, ResolveFlag::empty()) {
             Err(Errno::ENOENT) => {}
@@ -131,10 +131,10 @@ impl Root {
         };
         match made {
             Ok(()) => Ok(self.resolve(path, OFlag::O_PATH, ResolveFlag::empty())?),
-            // A link to nowhere: make what it points to.
+            // A dangling symlink: create its target.
             Err(Errno::EEXIST) if links > 0 => {
                 let link = match nix::fcntl::readlinkat(&parent_fd, name) {
-                    // Not a link: somebody else made it first.
+                    // Not a symlink: another process created it first.
                     Err(Errno::EINVAL) => return Ok(self.resolve(path, OFlag::O_PATH, ResolveFlag::empty())?),
                     link => link?,
                 };
@@ -145,7 +145,7 @@ impl Root {
     }
 }
 
-/// Absolute and without `.` and `..`, the latter taken by name as a shell would: these paths come from the spec.
+/// Makes a path from the spec absolute, and resolves `.` and `..` lexically, as a shell would.
 pub(super) fn without_dots(path: &Path) -> PathBuf {
     let mut plain = PathBuf::from("/");
     for component in path.components() {

@@ -1,8 +1,8 @@
-//! What the mounts are made of and lies on the host: the image's files, and the sources of bind mounts.
+//! Mount sources on the host: the image's files, and the sources of bind mounts.
 //!
-//! Each is a detached copy of the host's mounts. One that is to be `shared` is made before this process's own mounts are
-//! cut off from the host's, whose peer it is to stay. Others are copied when their turn comes: mountinfo lists mounts in
-//! the order they were made in, and those who look there for the spec's order find it.
+//! Each is a detached clone of a host mount. A `shared` one is cloned before this process's mounts become slaves, so
+//! that it stays a peer of the host's. The others are cloned in turn, because mountinfo lists mounts in creation order
+//! and some programs expect the spec's order there.
 
 use std::{
     io,
@@ -27,26 +27,25 @@ use crate::{
     sys,
 };
 
-/// What must be opened before the mounts' propagation changes.
-///
+/// The sources that must be opened before mount propagation changes.
 #[derive(Debug)]
 pub struct Sources {
-    /// None where the first mount is the root.
+    /// `None` if the first mount is the root.
     pub(super) root: Option<OwnedFd>,
-    /// For each mount of the spec; None for what is made when its turn comes.
+    /// One per mount of the spec; `None` if it is created later, in turn.
     pub(super) mounts: Vec<Option<OwnedFd>>,
 }
 
 impl Sources {
-    /// For each mount of the spec, one that only the host can open: its owners are mapped (`idmap`), which takes power
-    /// over its source's file system; or there is a user namespace, whose root may not get through the directories above
-    /// the source. They are inherited: detached mounts may be attached in another mount namespace.
+    /// For each mount of the spec, opens the source if only the host can: an ID-mapped mount (`idmap`) needs privileges
+    /// over the source's file system, and a user namespace's root may not be able to traverse the source's parents. The
+    /// child inherits them: detached mounts can be attached in another mount namespace.
     pub fn mapped(spec: &Spec, bundle: &Path) -> Result<Vec<Option<OwnedFd>>, StartError> {
         let mut id_maps = IdMaps::default();
         let has_users = has_user_namespace(spec);
         let source = |mount| {
             let mapped = is_mapped(mount, &options(mount));
-            // What lies in the container's root may have been mounted there by then, and is opened when its turn comes.
+            // A source inside the container's root may come from an earlier mount, so it is opened later, in turn.
             match has_users && mapped || (has_users || mapped) && !lies_inside(mount, bundle, spec)? {
                 true => bind_source(mount, bundle, spec, &mut id_maps),
                 false => Ok(None),
@@ -68,7 +67,7 @@ impl Sources {
     }
 }
 
-/// A mount's own source, as it was opened or opened now.
+/// A mount's source, either opened earlier or opened now.
 pub(super) fn source(
     mount: &Mount,
     opened: Option<OwnedFd>,
@@ -78,13 +77,13 @@ pub(super) fn source(
     let own = || bind_source(mount, bundle, spec, &mut IdMaps::default());
     let Some(tree) = opened else { return own() };
     if has_user_namespace(spec) && !is_mapped(mount, &options(mount)) {
-        // Rather from within, where that can be: of such a copy the kernel lets nobody lift what the host's mount denies,
-        // be it writing or devices.
+        // Prefer cloning inside the user namespace: the kernel then locks the host mount's restrictions, such as
+        // read-only and nodev.
         if let Ok(own) = own() {
             return Ok(own);
         }
     }
-    // Before Linux 6.15 what is mounted nowhere cannot be copied.
+    // Before Linux 6.15 a detached mount cannot be cloned.
     Ok(Some(sys::clone_tree_of(tree.as_fd()).unwrap_or(tree)))
 }
 
@@ -116,7 +115,7 @@ pub(super) fn options(mount: &Mount) -> MountOptions<'_> {
     MountOptions::of(mount.options().iter().flatten().map(String::as_str))
 }
 
-/// How far a bind mount reaches, if it is one.
+/// Whether a bind mount is recursive; `None` for other mounts.
 pub(super) fn binds(mount: &Mount, options: &MountOptions<'_>) -> Option<Reach> {
     options.bind.or_else(|| (mount.typ().as_deref() == Some("bind")).then_some(Reach::Top))
 }
@@ -136,7 +135,7 @@ pub(super) fn root_path(spec: &Spec, bundle: &Path) -> Result<PathBuf, StartErro
     Ok(bundle.join(root.path()))
 }
 
-/// Opens the root directory, which must not be a link.
+/// Opens the root directory, which must not be a symlink.
 pub(super) fn root_directory(path: &Path) -> Result<OwnedFd, StartError> {
     let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     open(path, flags, Mode::empty()).map_err(io::Error::from).map_err(|error| {
@@ -153,9 +152,9 @@ pub(super) fn root_tree(spec: &Spec, bundle: &Path) -> Result<OwnedFd, StartErro
     let path = root_path(spec, bundle)?;
     let directory = root_directory(&path)?;
     let step = || format!("copy the mount of the root file system {}", path.display());
-    // Not by its path: a link could be there by now.
+    // Clone by descriptor: the path could be a symlink by now.
     let tree = sys::clone_tree_of(directory.as_fd()).step(step)?;
-    // The host's peer it must not stay: all that is mounted in the container would be mounted there too.
+    // It must not stay a peer of the host's mount, or the container's mounts would propagate to the host.
     let follows = rootfs_propagation(spec)?.filter(|wanted| wanted.kind == MsFlags::MS_SLAVE);
     let kind = follows.map_or(MsFlags::MS_PRIVATE, |wanted| wanted.kind);
     let change = sys::MountChange { propagation: kind.bits(), ..sys::MountChange::default() };
@@ -189,7 +188,7 @@ fn bind_source(mount: &Mount, bundle: &Path, spec: &Spec, id_maps: &mut IdMaps) 
     }
     let step = || format!("set the propagation of {}", what());
     if has_user_namespace(spec) {
-        // The host's peer it would be otherwise, on whose side a user namespace's root has no right to mount.
+        // Otherwise it would be a peer of the host's mount, where a user namespace's root must not mount anything.
         let change = sys::MountChange { propagation: MsFlags::MS_SLAVE.bits(), ..sys::MountChange::default() };
         sys::change_mount(&tree, change, true).step(step)?;
     }
@@ -197,8 +196,8 @@ fn bind_source(mount: &Mount, bundle: &Path, spec: &Spec, id_maps: &mut IdMaps) 
     Ok(Some(tree))
 }
 
-/// Nothing that is mounted in the container may appear on the host unless that is asked for. So what lies below a
-/// mount that is to be private, slave or unbindable becomes no less cut off than itself.
+/// Container mounts must not propagate to the host unless requested. So the submounts of a private, slave or unbindable
+/// mount are isolated at least as much as the mount itself.
 fn set_propagation(tree: &OwnedFd, wanted: Option<Propagation>) -> io::Result<()> {
     let set = |kind: MsFlags, recursive| {
         let change = sys::MountChange { propagation: kind.bits(), ..sys::MountChange::default() };
@@ -215,7 +214,7 @@ fn set_propagation(tree: &OwnedFd, wanted: Option<Propagation>) -> io::Result<()
     }
 }
 
-/// Puts the attributes that the options ask for on a copy of existing mounts.
+/// Sets the requested attributes on a clone of existing mounts.
 pub(super) fn set_attributes(tree: &OwnedFd, options: &MountOptions<'_>) -> io::Result<()> {
     let set = |attributes: Attributes, recursive| {
         if attributes.is_empty() {
@@ -228,11 +227,11 @@ pub(super) fn set_attributes(tree: &OwnedFd, options: &MountOptions<'_>) -> io::
     set(options.tree, true)
 }
 
-/// Puts the attributes of a new mount on a private copy of the host's.
+/// Sets the attributes of a new mount on a clone of a host mount, and makes it private.
 pub(super) fn restrict(tree: &OwnedFd, attributes: u64, recursive: bool) -> io::Result<()> {
     let change = sys::MountChange {
         set: attributes,
-        // One way of keeping access times replaces another.
+        // A new atime mode replaces the old one.
         clear: if attributes & sys::MOUNT_ATTR_ATIME == 0 { 0 } else { sys::MOUNT_ATTR_ATIME },
         propagation: MsFlags::MS_PRIVATE.bits(),
         ..sys::MountChange::default()

@@ -1,11 +1,11 @@
-//! Container roots made on the real kernel, each by a child of the test in its own mount namespace.
+//! Tests on the real kernel. Each builds a container root in a child process with its own mount namespace.
 
 mod containers;
 mod devices;
 mod hostile;
 mod mounting;
 
-/// All that is understood of a config before anything is mounted.
+/// Runs all config parsing that happens before anything is mounted.
 pub(crate) fn understand(spec: &oci_spec::runtime::Spec) {
     use super::{dev::Devices, mounts, sources};
     for mount in sources::mounts(spec) {

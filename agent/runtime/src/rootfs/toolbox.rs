@@ -1,8 +1,8 @@
-//! The host's programs in the hands of somebody who looks into a container, which may have none of its own.
+//! Provides the host's programs for debugging a container, which may have none of its own.
 //!
-//! A dynamically linked program finds its interpreter and its libraries by absolute paths, so it works only where
-//! `/usr`, `/bin`, `/lib` and their like are those of its own host. But whoever looks into a container wants to say
-//! `cat /etc/passwd` and mean the container's. So neither of the two is the root, but a third one that nobody else has:
+//! A dynamically linked program finds its interpreter and libraries by absolute path, so it needs the host's `/usr`,
+//! `/bin`, `/lib` and so on. But the user expects `cat /etc/passwd` to show the container's file. So the process gets a
+//! third, private root that combines both:
 //!
 //! ```text
 //! /usr /bin /sbin /lib*       the host's programs and libraries, read-only
@@ -10,17 +10,16 @@
 //! /container                  the container's whole root, where its own /usr is too
 //! ```
 //!
-//! It is made in a mount namespace of its own, by a process that the container's processes cannot name yet: it is not
-//! born into their pid namespace.
+//! The root is built in a separate mount namespace, by a process that the container cannot see yet, because it is not
+//! in the container's pid namespace.
 //!
-//! Guarantees: of the host nothing is shown but these directories, without what is mounted below them (so neither
-//! /etc nor /var nor /run nor /root); nothing can be written to them, by no capability: they are shown through an
-//! overlay that has no upper layer, so that even a mount made writable again leads to no file of the host's. Nothing is
-//! made, mounted or changed in the container. No path of the container is followed: what is at its top is opened
-//! without links, by descriptor.
+//! Guarantees: only these host directories are exposed, without their submounts (so not /etc, /var, /run or /root). No
+//! capability allows writing to them: they are exposed through an overlay without an upper layer, so even a writable
+//! remount reaches no host file. Nothing is created, mounted or changed in the container. No container path is
+//! followed: top-level entries are opened by descriptor, without following symlinks.
 //!
-//! While somebody looks, processes of the container that may trace his can see the host's programs through them.
-//! Absent: names that appear at the top of the container's root later; they are below /container.
+//! During a session, container processes that may ptrace its processes can see the host's programs through them.
+//! Entries added to the top of the container's root later appear only below /container.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -45,31 +44,31 @@ use crate::{
     sys::{self, FsContext, MountChange},
 };
 
-/// Where programs and their libraries are, on hosts with one /usr and on others.
+/// The directories with programs and libraries, on hosts with and without a merged /usr.
 const PLACES: [&str; 7] = ["usr", "bin", "sbin", "lib", "lib32", "lib64", "libx32"];
-/// Where the shell may be.
+/// Possible paths of the shell.
 const SHELLS: [&str; 2] = ["/usr/bin/sh", "/bin/sh"];
-/// Of the container's root.
+/// The mount point of the container's root.
 const CONTAINER: &str = "container";
-/// Entries at the top of a container's root that are shown.
+/// Maximum number of top-level entries of the container's root that are exposed.
 const MOST: usize = 1000;
-/// What programs of the host are looked for in.
+/// The search path for the host's programs.
 pub const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 #[derive(Debug)]
 enum Place {
-    /// As `bin` on a host where it leads to `usr/bin`.
+    /// A symlink, such as `bin` on a host where it points to `usr/bin`.
     Link(PathBuf),
-    /// A mount that is attached nowhere yet.
+    /// A detached mount.
     Directory(OwnedFd),
 }
 
-/// Taken from the host, to be entered in a container.
+/// The host's program directories, opened on the host for use in a container.
 #[derive(Debug)]
 pub struct Toolbox(Vec<(&'static str, Place)>);
 
 impl Toolbox {
-    /// To be called on the host. `empty` is a directory with nothing in it: an overlay needs two layers.
+    /// Call this on the host. `empty` is an empty directory, because an overlay needs two layers.
     pub fn of_host(empty: &Path) -> Result<Self, StartError> {
         if !SHELLS.iter().any(|shell| Path::new(shell).exists()) {
             let places = SHELLS.join(" nor ");
@@ -100,15 +99,15 @@ impl Toolbox {
     pub(crate) fn enter(self) -> Result<(), StartError> {
         let step = || "make a root with the host's programs".to_owned();
         unshare(CloneFlags::CLONE_NEWNS).step(|| "leave the container's mount namespace".to_owned())?;
-        // What is mounted here from now on is nobody else's.
+        // Later mounts must not propagate to other namespaces.
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>).step(step)?;
         let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
         let container = open("/", flags, Mode::empty()).step(step)?;
         let tmpfs = FsContext::open("tmpfs").step(step)?;
         tmpfs.set("mode", "755").step(step)?;
         let root = tmpfs.mount(sys::MOUNT_ATTR_NOSUID | sys::MOUNT_ATTR_NODEV).step(step)?;
-        // Before anything is attached to it: what is attached nowhere can have nothing attached to it on older kernels.
-        // Its copies are taken first, or they would show it.
+        // Attach the new root before mounting on it: older kernels cannot mount on a detached mount. Clone the
+        // container's entries first, or the clones would include the new root.
         let entries = entries(&container).step(|| "read the top of the container's root".to_owned())?;
         let whole = sys::clone_tree_of(container.as_fd()).step(step)?;
         sys::attach_mount(&root, &container).step(step)?;
@@ -122,7 +121,7 @@ impl Toolbox {
         attach_directory(&root, OsStr::new(CONTAINER), whole).step(step)?;
         for (name, entry) in entries {
             match show(&root, &name, entry) {
-                // Removed since it was copied: an empty place is left of it.
+                // Removed since it was cloned: only an empty mount point remains.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 shown => shown.step(|| format!("show {:?} of the container", Path::new("/").join(&name)))?,
             }
@@ -133,7 +132,7 @@ impl Toolbox {
     }
 }
 
-/// One directory of the host's, as an overlay that cannot be written to.
+/// A host directory as a read-only overlay.
 fn read_only(path: &Path, empty: &Path) -> io::Result<OwnedFd> {
     let (top, empty) = (File::open(path)?, File::open(empty)?);
     let context = FsContext::open("overlay")?;
@@ -147,10 +146,10 @@ fn read_only(path: &Path, empty: &Path) -> io::Result<OwnedFd> {
     })
 }
 
-/// What lies at the top of the container's root, but for what the host's programs stand in the place of.
+/// A top-level entry of the container's root, except those that the host's directories replace.
 enum Entry {
     Link(OsString),
-    /// A mount that is attached nowhere yet, and whether it is a directory.
+    /// A detached mount, and whether it is a directory.
     Mount(OwnedFd, bool),
 }
 
@@ -161,7 +160,7 @@ fn entries(container: &OwnedFd) -> io::Result<Vec<(OsString, Entry)>> {
     for name in names.filter(|name| !ours(name)).take(MOST) {
         match entry(container, &name) {
             Ok(entry) => found.push((name, entry)),
-            // Gone again, or another by now: it is below /container, whatever it is.
+            // Removed or replaced meanwhile; it is still available below /container.
             Err(Errno::ENOENT | Errno::ELOOP | Errno::EINVAL) => {}
             Err(error) => return Err(error.into()),
         }

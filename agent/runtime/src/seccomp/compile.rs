@@ -1,15 +1,15 @@
-//! What a profile means: from `linux.seccomp` to the answer to every system call's number. Pure.
+//! Compiles `linux.seccomp` into a verdict for every syscall number. Pure.
 //!
-//! The OCI specification leaves open what rules mean together; this is what runc makes of it with libseccomp:
-//! - besides the native convention of calls those of `architectures` may be used that this machine has, and get the same
-//!   answers; a name that one of them does not have is skipped there, as profiles are written for many;
-//! - a rule whose action is the default action adds nothing;
-//! - the conditions of a rule must all hold, unless two are on the same argument: then each is a rule of its own;
-//! - a rule without conditions beats those with, and an earlier one beats a later one;
-//! - where the default action is a refusal, numbers beyond the last that the profile names get ENOSYS: their author
-//!   could not know them, and a C library asks new calls first and falls back only on that error.
+//! The OCI spec does not define how rules combine; this follows runc with libseccomp:
+//! - besides the native ABI, those in `architectures` that this machine supports are allowed, with the same verdicts; a
+//!   name that an ABI lacks is skipped there, because profiles are written for many;
+//! - a rule whose action is the default action has no effect;
+//! - all conditions of a rule must hold, unless two test the same argument: then each is a separate rule;
+//! - a rule without conditions overrides those with conditions, and an earlier rule overrides a later one;
+//! - if the default action denies, numbers above the profile's highest get ENOSYS: its author could not know them, and
+//!   C libraries try new syscalls first and fall back only on that error.
 //!
-//! A 64-bit program's arguments are compared in all of their bits, whatever the kernel then takes of them.
+//! Arguments of 64-bit programs are compared in all 64 bits, even if the kernel uses fewer.
 
 use nix::libc;
 use oci_spec::runtime::{
@@ -23,7 +23,7 @@ use super::{
 };
 use crate::error::StartError;
 
-/// Those that [`action`] knows.
+/// The actions that [`action`] supports.
 pub(super) const ACTIONS: [LinuxSeccompAction; 8] = [
     LinuxSeccompAction::ScmpActKill,
     LinuxSeccompAction::ScmpActKillThread,
@@ -35,7 +35,7 @@ pub(super) const ACTIONS: [LinuxSeccompAction; 8] = [
     LinuxSeccompAction::ScmpActAllow,
 ];
 
-/// Those that [`operator`] knows: all there are.
+/// The operators that [`operator`] supports: all of them.
 pub(super) const OPERATORS: [LinuxSeccompOperator; 7] = [
     LinuxSeccompOperator::ScmpCmpNe,
     LinuxSeccompOperator::ScmpCmpLt,
@@ -46,26 +46,26 @@ pub(super) const OPERATORS: [LinuxSeccompOperator; 7] = [
     LinuxSeccompOperator::ScmpCmpMaskedEq,
 ];
 
-/// What the kernel is told for each flag. There is one thread, so there are none to synchronize.
+/// The kernel flag for each OCI flag. TSYNC is not needed, because there is only one thread.
 pub(super) const FLAGS: [(LinuxSeccompFilterFlag, libc::c_ulong); 3] = [
     (LinuxSeccompFilterFlag::SeccompFilterFlagTsync, 0),
     (LinuxSeccompFilterFlag::SeccompFilterFlagLog, libc::SECCOMP_FILTER_FLAG_LOG),
     (LinuxSeccompFilterFlag::SeccompFilterFlagSpecAllow, libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW),
 ];
 
-/// The number -1: a tracer puts it in place of a call that is not to be made.
+/// Syscall number -1, which a tracer substitutes to skip a syscall.
 const NO_CALL: u32 = u32::MAX;
 
 const EPERM: u32 = libc::EPERM as u32;
-/// The kernel's MAX_ERRNO, to which it would cut a larger one down.
+/// The kernel's MAX_ERRNO, to which it would clamp larger values.
 const MOST_ERRNO: u32 = 4095;
 
-/// One of the profile's, for all the calls that it names.
+/// One entry of the profile's `syscalls`, shared by all syscalls that it names.
 struct Entry {
     answer: Answer,
-    /// None without conditions.
+    /// Empty if the entry has no conditions.
     rules: Vec<SeccompRule>,
-    /// It says what holds anyhow.
+    /// The entry's action equals the default action.
     is_redundant: bool,
 }
 
@@ -73,7 +73,7 @@ pub(super) fn refused(field: &str, reason: impl Into<String>) -> StartError {
     StartError::impossible(format!("`linux.seccomp.{field}` in config.json"), reason)
 }
 
-/// As runc, which asks for fast memory loads unless the profile has a list of flags, be it an empty one.
+/// Like runc, defaults to SPEC_ALLOW (speculative store bypass) unless the profile has a flag list, even an empty one.
 pub(super) fn flags(profile: &LinuxSeccomp) -> Result<libc::c_ulong, StartError> {
     let Some(wanted) = profile.flags() else { return Ok(libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW) };
     wanted.iter().try_fold(0, |flags, wanted| {
@@ -115,7 +115,7 @@ fn entry(entry: &LinuxSyscall, default: &SeccompAction, width: &SeccompCmpArgLen
     Ok(Entry { answer: Answer::from(action), rules, is_redundant })
 }
 
-/// Each call with each entry that names it, in the order of their numbers.
+/// Pairs of syscall number and index of an entry that names it, sorted by number.
 fn named(profile: &LinuxSeccomp, convention: &Convention, with_x32: bool) -> Vec<(u32, usize)> {
     let names = profile.syscalls().iter().flatten().map(|entry| entry.names().len());
     let mut named = Vec::with_capacity(names.sum());
@@ -147,7 +147,7 @@ fn table(
     };
     let mut ranges = Vec::new();
     extend(&mut ranges, 0, Verdict::Answer(otherwise));
-    // A call that only redundant entries name is known to the profile all the same. Most are in long rows of one entry.
+    // A syscall named only by redundant entries still counts as known. Most form long runs that share one entry.
     let mut calls = named.chunk_by(|(one, _), (other, _)| one == other).peekable();
     while let Some(of_one) = calls.next() {
         let (mut number, at) = of_one[0];
@@ -160,7 +160,7 @@ fn table(
     Ok(Table { architecture: convention.audit, mask: u32::MAX, ranges })
 }
 
-/// What the entries say of a call that they name.
+/// The verdict for a syscall, from the entries that name it.
 fn verdict<'a>(entries: impl Iterator<Item = &'a Entry> + Clone, otherwise: Answer) -> Verdict {
     let telling = entries.filter(|entry| !entry.is_redundant);
     if let Some(always) = telling.clone().find(|entry| entry.rules.is_empty()) {
@@ -173,7 +173,7 @@ fn verdict<'a>(entries: impl Iterator<Item = &'a Entry> + Clone, otherwise: Answ
     Verdict::ByArguments { rules: telling.flat_map(with_answer).collect(), otherwise }
 }
 
-/// From the number `from` on, which is no lower than any before it, calls get this verdict.
+/// Sets the verdict for all numbers from `from` on. `from` must not be lower than in earlier calls.
 fn extend(ranges: &mut Vec<Range>, from: u32, verdict: Verdict) {
     ranges.pop_if(|last| last.from == from);
     if ranges.last().is_none_or(|last| last.verdict != verdict) {
@@ -181,13 +181,13 @@ fn extend(ranges: &mut Vec<Range>, from: u32, verdict: Verdict) {
     }
 }
 
-/// Whether a call may happen all the same.
+/// Whether the action may let the syscall run.
 fn permits(action: &SeccompAction) -> bool {
     matches!(action, SeccompAction::Allow | SeccompAction::Log | SeccompAction::Trace(_))
 }
 
 fn action(field: &str, action: LinuxSeccompAction, errno: Option<u32>) -> Result<SeccompAction, StartError> {
-    // Beyond, the kernel would take another value than the profile says.
+    // Above the maximum, the kernel would use a different value than the profile specifies.
     let within = |most: u32| match errno.unwrap_or(EPERM) {
         errno if errno <= most => Ok(errno),
         errno => Err(refused(field, format!("{action} cannot return {errno}: give it at most {most}"))),
@@ -210,7 +210,7 @@ fn action(field: &str, action: LinuxSeccompAction, errno: Option<u32>) -> Result
     }
 }
 
-/// None if there are no conditions.
+/// Empty if there are no conditions.
 fn rules(args: &[LinuxSeccompArg], width: &SeccompCmpArgLen) -> Result<Vec<SeccompRule>, StartError> {
     if args.is_empty() {
         return Ok(Vec::new());
@@ -232,7 +232,7 @@ fn condition(arg: &LinuxSeccompArg, width: &SeccompCmpArgLen) -> Result<SeccompC
         .map_err(|_| refused("syscalls.args", format!("system calls have no argument {}, only 0 to 5", arg.index())))
 }
 
-/// How to compare, and with what.
+/// The comparison operator and its operand.
 fn operator(arg: &LinuxSeccompArg) -> (SeccompCmpOp, u64) {
     let plain = match arg.op() {
         LinuxSeccompOperator::ScmpCmpNe => SeccompCmpOp::Ne,

@@ -1,8 +1,8 @@
-//! In which ways programs may call this machine's kernel, and what numbers system calls have there.
+//! The syscall ABIs of this machine, and the syscall numbers in each.
 //!
-//! Besides the native one there is that of 32-bit programs, whose calls come with an architecture of their own. And on
-//! x86-64 there is x32, whose calls come with the native one and a bit in their numbers: without it they are the native
-//! ones, but for some that have numbers of their own.
+//! Besides the native ABI there is the 32-bit one, whose syscalls carry their own audit architecture. x86-64 also has
+//! x32, whose syscalls carry the native architecture and an extra bit in the number. Without that bit the numbers are
+//! the native ones, except for some x32-specific syscalls.
 //!
 //! Sources: the tables of system calls in the kernel's arch/x86/entry/syscalls and arch/arm/tools.
 
@@ -14,13 +14,13 @@ use syscalls::Sysno;
 
 #[derive(Debug)]
 pub(super) struct Convention {
-    /// As profiles call it.
+    /// The architecture's name in profiles.
     pub(super) arch: Arch,
-    /// The kernel's `AUDIT_ARCH_*`, with which its calls come.
+    /// The kernel's `AUDIT_ARCH_*` value for syscalls of this ABI.
     pub(super) audit: u32,
-    /// Numbers from here on are its own; the others are given to new calls one after the other.
+    /// Numbers from here on are ABI-specific; lower ones are assigned to new syscalls sequentially.
     pub(super) own: u32,
-    /// How much of an argument counts.
+    /// The width of an argument.
     pub(super) width: SeccompCmpArgLen,
     find: fn(&str) -> Option<u32>,
 }
@@ -31,7 +31,7 @@ pub(super) const NATIVE: Convention = native(Arch::ScmpArchX86_64);
 pub(super) const NATIVE: Convention = native(Arch::ScmpArchAarch64);
 
 const fn native(arch: Arch) -> Convention {
-    // The number is at the same time the kernel's.
+    // The enum's discriminant is also the kernel's audit value.
     Convention { arch, audit: arch as u32, own: X32_OWN, width: SeccompCmpArgLen::Qword, find: find_native }
 }
 
@@ -57,19 +57,19 @@ pub(super) const OTHER: Convention = Convention {
 
 pub(super) const X32_BIT: u32 = 0x4000_0000;
 const X32_OWN: u32 = 512;
-/// The native numbers of the calls whose arguments lie in memory otherwise than a 64-bit program's, in the order of their
-/// own numbers: from `rt_sigaction` to `pwritev2`.
+/// The native numbers of the syscalls whose argument layout differs on x32, in the order of their x32 numbers: from
+/// `rt_sigaction` to `pwritev2`.
 const X32: [u32; 36] = [
     13, 15, 16, 19, 20, 45, 46, 47, 59, 101, 127, 128, 129, 131, 222, 244, 246, 247, 273, 274, 278, 279, 295, 296, 297,
     299, 307, 310, 311, 54, 55, 206, 209, 322, 327, 328,
 ];
 
-/// What the crate `syscalls` lacks of 32-bit ARM: the calls of that architecture alone, and another name.
+/// 32-bit ARM syscalls that the `syscalls` crate lacks: ARM-private ones, and one alias.
 #[cfg(target_arch = "aarch64")]
 const ARM: [(&str, u32); 4] =
     [("sync_file_range2", 341), ("breakpoint", 0xf_0001), ("cacheflush", 0xf_0002), ("set_tls", 0xf_0005)];
 
-/// What it lacks of every architecture: newer calls, and two that it names otherwise than the kernel.
+/// Other syscalls that the `syscalls` crate lacks: newer ones, and two that it names differently from the kernel.
 pub(super) const UNLISTED: &[(&str, u32)] = &[
     #[cfg(target_arch = "x86_64")]
     ("uretprobe", 335),
@@ -86,18 +86,18 @@ pub(super) const UNLISTED: &[(&str, u32)] = &[
     ("file_getattr", 468),
     ("file_setattr", 469),
 ];
-/// From here on calls have the same numbers everywhere.
+/// From this number on, syscalls have the same number on all architectures.
 const COMMON: u32 = 424;
 
 impl Convention {
-    /// Without its bit.
+    /// The syscall's number, without the x32 bit.
     pub(super) fn number(&self, name: &str) -> Option<u32> {
         let newer = || UNLISTED.iter().find(|(unlisted, number)| *unlisted == name && *number >= COMMON);
         (self.find)(name).or_else(|| newer().map(|(_, number)| *number))
     }
 }
 
-/// Of a call with this native number, where it has another one. Without the bit.
+/// The x32-specific number of a native syscall, if it has one, without the x32 bit.
 pub(super) fn x32_number(native: u32) -> Option<u32> {
     X32.iter().zip(X32_OWN..).find(|(of, _)| **of == native).map(|(_, number)| number)
 }

@@ -1,17 +1,16 @@
-//! The default profile: which system calls a container may make whose configuration says nothing else.
+//! The default seccomp profile, for containers whose configuration specifies none.
 //!
-//! A list of what is allowed, equal in effect to Docker's default but for `socketcall`; all else is refused with EPERM,
-//! or with ENOSYS where it is newer than this list (see `compile.rs`). What takes a capability is allowed to
-//! containers that have it: the kernel checks that capability itself, and the filter keeps its code out of reach of
-//! those that lack it.
+//! An allowlist equivalent to Docker's default, except for `socketcall`. All other syscalls get EPERM, or ENOSYS if
+//! they are newer than this list (see `compile.rs`). A syscall that needs a capability is allowed for containers that
+//! have it: the kernel checks the capability itself, and the filter keeps that kernel code unreachable for all others.
 //!
-//! Refused to everybody, for these reasons:
-//! - `add_key`, `keyctl`, `request_key`: keyrings belong to users, not to containers;
-//! - `io_uring_*`: has its own path to files and sockets, past every filter, and a history of holes;
-//! - `userfaultfd`: stops the kernel in the middle of a copy, which makes its races easy to win;
-//! - `kexec_*`, `swapon`, `swapoff`, `nfsservctl`, `pivot_root`: are the host's affair;
-//! - `migrate_pages`, `move_pages`: reach into the memory of others;
-//! - `create_module`, `uselib`, `ustat`, `sysfs`, `_sysctl` and the like: obsolete, used by nothing alive.
+//! Always denied:
+//! - `add_key`, `keyctl`, `request_key`: keyrings are per user, not per container;
+//! - `io_uring_*`: accesses files and sockets past any filter, and has a history of vulnerabilities;
+//! - `userfaultfd`: pauses the kernel in the middle of a copy, which makes kernel races easy to exploit;
+//! - `kexec_*`, `swapon`, `swapoff`, `nfsservctl`, `pivot_root`: host administration;
+//! - `migrate_pages`, `move_pages`: affect the memory of other processes;
+//! - `create_module`, `uselib`, `ustat`, `sysfs`, `_sysctl` and similar: obsolete and unused.
 
 use std::collections::HashSet;
 
@@ -23,7 +22,7 @@ use oci_spec::runtime::{
 
 use super::architectures;
 
-/// Harmless, or checked by the kernel against the caller's own rights. Every list is of names between spaces.
+/// Syscalls that are harmless, or that the kernel checks against the caller's privileges. Each list is space-separated.
 const ALLOWED: &[&str] = &[
     FILES,
     DIRECTORIES,
@@ -62,7 +61,7 @@ const ATTRIBUTES: &str = "\
 const WAITING: &str = "\
     epoll_create epoll_create1 epoll_ctl epoll_ctl_old epoll_pwait epoll_pwait2 epoll_wait epoll_wait_old eventfd \
     eventfd2 fanotify_mark inotify_add_watch inotify_init inotify_init1 inotify_rm_watch poll ppoll pselect6 select";
-/// The old kind, which works through the caller's own descriptors like read and write.
+/// Legacy AIO, which uses the caller's own file descriptors like read and write.
 const ASYNCHRONOUS: &str = "io_cancel io_destroy io_getevents io_pgetevents io_setup io_submit";
 const MEMORY: &str = "\
     brk madvise map_shadow_stack membarrier mincore mlock mlock2 mlockall mmap mprotect mremap mseal msync munlock \
@@ -82,7 +81,7 @@ const LIMITS: &str = "getrlimit getrusage prlimit64 setrlimit";
 const SIGNALS: &str = "\
     kill pause pidfd_send_signal rt_sigaction rt_sigpending rt_sigprocmask rt_sigqueueinfo rt_sigreturn \
     rt_sigsuspend rt_sigtimedwait rt_tgsigqueueinfo sigaltstack signalfd signalfd4 tgkill tkill";
-/// adjtimex and clock_adjtime also read; to write they take CAP_SYS_TIME.
+/// adjtimex and clock_adjtime are also used for reading; writing needs CAP_SYS_TIME.
 const TIME: &str = "\
     adjtimex alarm clock_adjtime clock_getres clock_gettime clock_nanosleep getitimer gettimeofday nanosleep \
     setitimer time timer_create timer_delete timer_getoverrun timer_gettime timer_settime timerfd_create \
@@ -91,20 +90,20 @@ const IPC: &str = "\
     futex futex_requeue futex_wait futex_waitv futex_wake mq_getsetattr mq_notify mq_open mq_timedreceive \
     mq_timedsend mq_unlink msgctl msgget msgrcv msgsnd pipe pipe2 semctl semget semop semtimedop shmat shmctl shmdt \
     shmget";
-/// But for `socket` itself: see [`families`].
+/// Without `socket` itself: see [`families`].
 const SOCKETS: &str = "\
     accept accept4 bind connect getpeername getsockname getsockopt listen recvfrom recvmmsg recvmsg sendmmsg sendmsg \
     sendto setsockopt shutdown socketpair";
-/// By which a process takes rights from itself.
+/// Syscalls with which a process restricts itself.
 const CONFINEMENT: &str = "landlock_add_rule landlock_create_ruleset landlock_restrict_self prctl seccomp";
 const SYSTEM: &str = "getrandom sysinfo uname";
-/// Until Linux 4.8 a tracer could change a system call after the filter had seen it; we need a newer one anyway.
+/// Before Linux 4.8 a tracer could change a syscall after the filter had checked it; we need a newer kernel anyway.
 const TRACING: &str = "process_vm_readv process_vm_writev ptrace";
-/// Of x86, and of 32-bit ARM.
+/// Syscalls specific to x86 and 32-bit ARM.
 const MACHINE: &str = "\
     arch_prctl modify_ldt uretprobe arm_fadvise64_64 arm_sync_file_range breakpoint cacheflush set_tls \
     sync_file_range2";
-/// What 32-bit programs call in place of others in these lists, or besides them.
+/// Syscalls that 32-bit programs use instead of, or in addition to, those in the other lists.
 const OF_32_BITS: &str = "\
     _llseek _newselect chown32 clock_adjtime64 clock_getres_time64 clock_gettime64 clock_nanosleep_time64 \
     fadvise64_64 fchown32 fcntl64 fstat64 fstatat64 fstatfs64 ftruncate64 futex_time64 getegid32 geteuid32 getgid32 \
@@ -114,7 +113,7 @@ const OF_32_BITS: &str = "\
     setgid32 setgroups32 setregid32 setresgid32 setresuid32 setreuid32 setuid32 sigprocmask sigreturn stat64 statfs64 \
     timer_gettime64 timer_settime64 timerfd_gettime64 timerfd_settime64 truncate64 ugetrlimit utimensat_time64 waitpid";
 
-/// What a container with the capability may call besides.
+/// Additional syscalls allowed for a container with the capability.
 const BY_CAPABILITY: &[(Capability, &str)] = &[
     (Capability::Bpf, "bpf"),
     (Capability::DacReadSearch, "open_by_handle_at"),
@@ -132,14 +131,14 @@ const BY_CAPABILITY: &[(Capability, &str)] = &[
     (Capability::Syslog, "syslog"),
 ];
 
-/// Mounts, namespaces, and what else the kernel puts under CAP_SYS_ADMIN. In a user namespace of its own any process
-/// has that, with much code to attack: so without it, no namespace may be made.
+/// Mounts, namespaces and other syscalls that need CAP_SYS_ADMIN. Any process gets that capability in a new user
+/// namespace, which exposes much kernel code, so creating namespaces is denied without it.
 const ADMINISTRATION: &str = "\
     bpf clone clone3 fanotify_init fsconfig fsmount fsopen fspick lookup_dcookie lsm_get_self_attr lsm_list_modules \
     lsm_set_self_attr mount mount_setattr move_mount open_tree perf_event_open quotactl quotactl_fd setdomainname \
     sethostname setns syslog umount umount2 unshare";
 
-/// CLONE_NEWTIME is not among them: clone(2) has its bit in the exit signal.
+/// CLONE_NEWTIME is not included: in clone(2) its bit is part of the exit signal.
 const NAMESPACES: libc::c_int = libc::CLONE_NEWCGROUP
     | libc::CLONE_NEWIPC
     | libc::CLONE_NEWNET
@@ -148,15 +147,15 @@ const NAMESPACES: libc::c_int = libc::CLONE_NEWCGROUP
     | libc::CLONE_NEWUSER
     | libc::CLONE_NEWUTS;
 
-/// AF_MCTP, the last of the kernel's include/linux/socket.h.
+/// AF_MCTP, the last address family in the kernel's include/linux/socket.h.
 const LAST_FAMILY: libc::c_int = 45;
 
-/// What a program may add to its personality: that of 32-bit Linux, and UNAME26, a version number for old programs. Others
-/// weaken the layout of memory: personality(2).
+/// The allowed personality bits: 32-bit Linux, and UNAME26, a fake version number for old programs. Others weaken the
+/// memory layout protections: personality(2).
 const PERSONALITY: u64 = 0x8 | 0x2_0000;
 const WHICH_PERSONALITY: u64 = 0xffff_ffff;
 
-/// The profile for a container whose bounding set is this.
+/// The profile for a container with this bounding set.
 pub fn default_profile(capabilities: &HashSet<Capability>) -> LinuxSeccomp {
     let granted = BY_CAPABILITY.iter().filter(|(capability, _)| capabilities.contains(capability));
     let lists = ALLOWED.iter().chain(granted.map(|(_, names)| names));
@@ -178,14 +177,14 @@ pub fn default_profile(capabilities: &HashSet<Capability>) -> LinuxSeccomp {
     profile
 }
 
-/// Sockets of all families but two: AF_ALG, the kernel's cryptography, which programs have libraries for and whose
-/// bugs have made root of users; and AF_VSOCK, which talks to the hypervisor past every network namespace.
+/// Allows sockets of all families except two: AF_ALG, the kernel's crypto API, which libraries can replace and whose
+/// bugs have allowed privilege escalation; and AF_VSOCK, which reaches the hypervisor regardless of network namespace.
 ///
-/// The family is an int to the kernel and 64 bits to the filter: those above are listed one by one, as "greater than"
-/// would let AF_VSOCK pass with a high bit set.
+/// The family is an int for the kernel but 64 bits for the filter. Higher families are listed individually, because
+/// "greater than" would let AF_VSOCK pass with a high bit set.
 ///
-/// On 32-bit x86 there is `socketcall` as well, whose family lies in memory, where a filter cannot see it. Any program can
-/// call it, so it is refused to all.
+/// 32-bit x86 also has `socketcall`, which passes the family in memory, where a filter cannot read it. Any program can
+/// call it, so it is always denied.
 fn families() -> impl Iterator<Item = LinuxSyscall> {
     let below = arg(0, LinuxSeccompOperator::ScmpCmpLt, libc::AF_ALG as u64);
     let others = [libc::AF_NFC].into_iter().chain(libc::AF_VSOCK + 1..=LAST_FAMILY);
@@ -193,13 +192,13 @@ fn families() -> impl Iterator<Item = LinuxSyscall> {
     conditions.map(|condition| allow_if("socket", condition))
 }
 
-/// The flags of clone3 lie in memory, where a filter cannot see them: C libraries fall back to clone at ENOSYS.
+/// clone3 passes its flags in memory, where a filter cannot read them. On ENOSYS, C libraries fall back to clone.
 fn threads_only() -> [LinuxSyscall; 2] {
     let no_namespace = arg(0, LinuxSeccompOperator::ScmpCmpMaskedEq, NAMESPACES as u64);
     [allow_if("clone", no_namespace), unknown("clone3")]
 }
 
-/// As on a kernel without that call: C libraries then use another.
+/// Returns ENOSYS, like a kernel without that syscall, so that C libraries use a fallback.
 fn unknown(name: &str) -> LinuxSyscall {
     let mut call = LinuxSyscall::default();
     call.set_names(vec![name.to_owned()])

@@ -1,6 +1,6 @@
-//! From answers by number to BPF: the search of the number is ours, the checks of arguments are seccompiler's.
+//! Assembles verdicts into BPF. The search by syscall number is generated here, the argument checks by seccompiler.
 //!
-//! Pure, and blind to what profiles mean. Source: the kernel's Documentation/userspace-api/seccomp_filter.rst.
+//! Pure, and independent of profile semantics. Source: the kernel's Documentation/userspace-api/seccomp_filter.rst.
 
 use std::mem::offset_of;
 
@@ -10,45 +10,45 @@ use seccompiler::{BpfProgram, SeccompRule};
 /// What a filter returns to the kernel: `SECCOMP_RET_*` with data.
 pub(super) type Answer = u32;
 
-/// What a call gets.
+/// The filter's decision for a syscall.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Answer(Answer),
-    /// The answer of the first rule that its arguments obey.
+    /// The action of the first rule that the arguments match.
     ByArguments {
         rules: Vec<(SeccompRule, Answer)>,
         otherwise: Answer,
     },
 }
 
-/// Calls with numbers from `from` to the next range's.
+/// The syscall numbers from `from` up to the start of the next range.
 #[derive(Debug)]
 pub(super) struct Range {
     pub(super) from: u32,
     pub(super) verdict: Verdict,
 }
 
-/// What calls of one architecture get.
+/// The verdicts for one architecture.
 #[derive(Debug)]
 pub(super) struct Table {
     /// The kernel's `AUDIT_ARCH_*`.
     pub(super) architecture: u32,
-    /// What counts of a number.
+    /// The mask applied to the syscall number.
     pub(super) mask: u32,
-    /// Ascending, the first from 0.
+    /// Ascending; the first starts at 0.
     pub(super) ranges: Vec<Range>,
 }
 
 #[derive(Debug)]
 pub(super) struct Plan {
-    /// The answer to a call of an architecture that is not among them.
+    /// The action for a syscall of an architecture without a table.
     pub(super) foreign: Answer,
-    /// The most usual first.
+    /// The most common architecture first.
     pub(super) tables: Vec<Table>,
 }
 
-/// Written from its end: how far a jump leads is known once what it leads over is there. Instructions are named by their
-/// place in that order.
+/// A program built backwards, so that each jump distance is known when the jump is emitted. Instructions are identified
+/// by their index in this reversed order.
 #[derive(Default)]
 struct Reversed(Vec<sock_filter>);
 
@@ -76,23 +76,23 @@ impl Reversed {
         self.0.len() - 1
     }
 
-    /// How many instructions lie between the next one to be put and this one.
+    /// The number of instructions between the next one to be emitted and `to`.
     fn distance(&self, to: usize) -> usize {
         self.0.len() - 1 - to
     }
 
-    /// What is put next runs on into `to`.
+    /// Ensures that the next emitted instruction continues at `to`.
     fn lead_to(&mut self, to: usize) {
         if self.distance(to) > 0 {
             self.put(jump(libc::BPF_JA, self.distance(to) as u32, 0, 0));
         }
     }
 
-    /// Only the unconditional jump reaches farther than a byte.
+    /// Emits a conditional jump. Its offsets are one byte, so far targets need an extra unconditional jump.
     fn branch(&mut self, condition: u32, k: u32, yes: usize, no: usize) -> usize {
         const FARTHEST: usize = u8::MAX as usize - 1;
         let near = [yes, no].map(|to| match self.distance(to) {
-            // The other one may still need a jump of its own in between.
+            // The margin allows for an extra jump that the other target may still need.
             0..=FARTHEST => to,
             far => self.put(jump(libc::BPF_JA, far as u32, 0, 0)),
         });
@@ -100,7 +100,7 @@ impl Reversed {
         self.put(jump(condition, k, yes, no))
     }
 
-    /// One that is there already, where it is near.
+    /// Emits a return instruction, or reuses a nearby identical one.
     fn answer(&mut self, value: Answer) -> usize {
         let end = answer(value);
         let is_same = |there: &sock_filter| there.code == end.code && there.k == end.k;
@@ -111,7 +111,7 @@ impl Reversed {
         }
     }
 
-    /// A binary tree of numbers.
+    /// Emits a binary search over the ranges.
     fn search(&mut self, ranges: &[Range]) -> usize {
         if let [range] = ranges {
             return self.verdict(&range.verdict);
@@ -129,7 +129,7 @@ impl Reversed {
             Verdict::ByArguments { rules, otherwise } => {
                 let mut start = self.put(answer(*otherwise));
                 for (rule, value) in rules.iter().rev() {
-                    // Runs on into the answer if the arguments obey, and past it if they do not.
+                    // The checks fall through to the return if the arguments match, and skip it otherwise.
                     self.put(answer(*value));
                     let checks = BpfProgram::from(rule.clone()).into_iter().rev().map(for_kernel);
                     self.0.extend(checks);
@@ -141,7 +141,7 @@ impl Reversed {
     }
 }
 
-/// The same struct by another name.
+/// Converts seccompiler's struct to the identical libc one.
 fn for_kernel(instruction: seccompiler::sock_filter) -> sock_filter {
     let seccompiler::sock_filter { code, jt, jf, k } = instruction;
     sock_filter { code, jt, jf, k }

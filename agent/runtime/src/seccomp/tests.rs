@@ -1,4 +1,4 @@
-//! The filter's meaning on a BPF machine of the tests' own, and its effect in the kernel.
+//! Tests of the filter's semantics in a small BPF interpreter, and of its effect in the kernel.
 
 mod default;
 mod effect;
@@ -24,7 +24,7 @@ fn filter(json: serde_json::Value) -> Filter {
     compile(&profile(json)).unwrap()
 }
 
-/// Why a profile is refused.
+/// The error with which a profile is rejected.
 fn refusal(json: serde_json::Value) -> String {
     let error = compile(&profile(json)).unwrap_err();
     assert!(matches!(error, StartError::Impossible { .. }), "{error}");
@@ -40,7 +40,7 @@ fn errno(number: i32) -> u32 {
 }
 
 impl Filter {
-    /// What the kernel would get for a native call.
+    /// The filter's return value for a native syscall.
     fn answer(&self, number: u32, args: [u64; 6]) -> u32 {
         run(&self.program, NATIVE.audit, number, args)
     }
@@ -50,7 +50,7 @@ impl Filter {
     }
 }
 
-/// The kernel's machine, as far as filters use it: bpf_check_classic in the kernel's net/core/filter.c.
+/// Interprets the subset of classic BPF that filters use: bpf_check_classic in the kernel's net/core/filter.c.
 fn run(program: &[sock_filter], arch: u32, number: u32, args: [u64; 6]) -> u32 {
     let mut data = vec![number, arch, 0, 0];
     data.extend(args.iter().flat_map(|arg| [*arg as u32, (arg >> 32) as u32]));

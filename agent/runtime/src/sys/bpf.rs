@@ -1,4 +1,4 @@
-//! Programs and maps of the kernel's BPF machine: bpf(2), with the numbers of linux/bpf.h.
+//! eBPF programs and maps: bpf(2), with the constants of linux/bpf.h.
 
 use std::{
     io,
@@ -9,7 +9,7 @@ use nix::libc;
 
 use super::{check, descriptor};
 
-/// The kernel's encoding: operation, registers (target low, source high), jump distance, constant.
+/// An instruction in the kernel's encoding: opcode, registers (target low, source high), jump offset, immediate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(C)]
 pub struct Instruction {
@@ -19,7 +19,7 @@ pub struct Instruction {
     pub immediate: i32,
 }
 
-/// What a program decides about.
+/// The eBPF program type.
 #[derive(Clone, Copy, Debug)]
 pub enum ProgramKind {
     /// `BPF_PROG_TYPE_SCHED_CLS`
@@ -34,7 +34,7 @@ pub enum MapKind {
     LruHash = 9,
 }
 
-/// It stays for as long as a program uses it.
+/// Creates a map, which lives for as long as a program uses it.
 pub fn create_map(kind: MapKind, key_size: u32, value_size: u32, entries: u32) -> io::Result<OwnedFd> {
     const BPF_MAP_CREATE: libc::c_int = 0;
     let create = [kind as u32, key_size, value_size, entries];
@@ -42,9 +42,9 @@ pub fn create_map(kind: MapKind, key_size: u32, value_size: u32, entries: u32) -
     descriptor(unsafe { libc::syscall(libc::SYS_bpf, BPF_MAP_CREATE, create.as_ptr(), size_of_val(&create)) })
 }
 
-/// Gives the kernel a program, which it checks.
+/// Loads a program into the kernel, which verifies it.
 pub fn load_program(kind: ProgramKind, program: &[Instruction]) -> io::Result<OwnedFd> {
-    /// The beginning of union bpf_attr for BPF_PROG_LOAD; the kernel takes the rest for zero.
+    /// The start of union bpf_attr for BPF_PROG_LOAD; the kernel treats the rest as zero.
     #[repr(C)]
     struct Load {
         program_type: u32,
@@ -58,7 +58,7 @@ pub fn load_program(kind: ProgramKind, program: &[Instruction]) -> io::Result<Ow
         flags: u32,
     }
     const BPF_PROG_LOAD: libc::c_int = 5;
-    // None of the kernel's functions that these programs call asks for a certain one.
+    // None of the helpers that these programs call requires a particular license.
     let license = c"Apache-2.0";
     let load = Load {
         program_type: kind as u32,
@@ -76,7 +76,7 @@ pub fn load_program(kind: ProgramKind, program: &[Instruction]) -> io::Result<Ow
     descriptor(unsafe { libc::syscall(libc::SYS_bpf, BPF_PROG_LOAD, &raw const load, size_of::<Load>()) })
 }
 
-/// Has `program` asked for the processes of the cgroup v2 directory `group`, beside programs that are there already.
+/// Attaches `program` to the cgroup v2 directory `group`, in addition to any existing programs.
 pub fn attach_device_program(program: impl AsFd, group: impl AsFd) -> io::Result<()> {
     /// The beginning of union bpf_attr for BPF_PROG_ATTACH.
     #[repr(C)]
@@ -99,7 +99,7 @@ pub fn attach_device_program(program: impl AsFd, group: impl AsFd) -> io::Result
     check(unsafe { libc::syscall(libc::SYS_bpf, BPF_PROG_ATTACH, &raw const attach, size_of::<Attach>()) }).map(drop)
 }
 
-/// Which packets of an interface a program sees.
+/// The direction of the packets that a program sees.
 #[derive(Clone, Copy, Debug)]
 pub enum PacketHook {
     /// `BPF_TCX_INGRESS`
@@ -108,8 +108,8 @@ pub enum PacketHook {
     Egress = 47,
 }
 
-/// Shows `program` the packets of an interface of this thread's namespace, after programs that are there already, for as long
-/// as the result is open. Needs Linux 6.6.
+/// Attaches `program` to an interface in this thread's network namespace, after any existing programs, for as long as
+/// the returned link is open. Needs Linux 6.6.
 pub fn link_packet_program(program: impl AsFd, interface: u32, hook: PacketHook) -> io::Result<OwnedFd> {
     const BPF_LINK_CREATE: libc::c_int = 28;
     let link = [program.as_fd().as_raw_fd().cast_unsigned(), interface, hook as u32];
@@ -117,7 +117,7 @@ pub fn link_packet_program(program: impl AsFd, interface: u32, hook: PacketHook)
     descriptor(unsafe { libc::syscall(libc::SYS_bpf, BPF_LINK_CREATE, link.as_ptr(), size_of_val(&link)) })
 }
 
-/// Ends a link at once. Closing it does not while another process has it open, as a child does until it executes.
+/// Detaches a link immediately. Closing it is not enough while another process has it open, as a child does until exec.
 pub fn detach_link(link: impl AsFd) -> io::Result<()> {
     const BPF_LINK_DETACH: libc::c_int = 34;
     let link = link.as_fd().as_raw_fd().cast_unsigned();

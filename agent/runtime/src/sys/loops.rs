@@ -1,4 +1,4 @@
-//! Files as block devices: loop(4).
+//! Loop devices: loop(4).
 
 use std::{
     io,
@@ -11,9 +11,9 @@ use super::check;
 
 const LOOP_CTL_GET_FREE: libc::Ioctl = 0x4c82 as libc::Ioctl;
 const LOOP_CONFIGURE: libc::Ioctl = 0x4c0a as libc::Ioctl;
-/// The device lets go of the file when nobody has it open or mounted any more.
+/// The device detaches from the file when it is no longer open or mounted.
 const LO_FLAGS_AUTOCLEAR: u32 = 4;
-/// Past the host's page cache, which has the content once already: of the file system on the device.
+/// Bypasses the page cache for the backing file, because the file system on the device already caches the content.
 const LO_FLAGS_DIRECT_IO: u32 = 16;
 
 #[repr(C)]
@@ -28,7 +28,7 @@ struct LoopInfo {
     encrypt_type: u32,
     encrypt_key_size: u32,
     flags: u32,
-    /// 64 bytes of a name, 64 of a cipher's, 32 of a key.
+    /// The file name (64 bytes), the cipher name (64) and the key (32).
     names: [[u64; 4]; 5],
     init: [u64; 2],
 }
@@ -42,14 +42,14 @@ struct LoopConfig {
     reserved: [u64; 8],
 }
 
-/// The number of a device that nobody uses just now, made when there is none. `control`: /dev/loop-control.
+/// The number of a free loop device, which is created if there is none. `control` is /dev/loop-control.
 pub fn free_loop_device(control: impl AsFd) -> io::Result<libc::c_int> {
     // SAFETY: this request has no argument.
     let number = check(unsafe { libc::ioctl(control.as_fd().as_raw_fd(), LOOP_CTL_GET_FREE) }.into())?;
     libc::c_int::try_from(number).map_err(io::Error::other)
 }
 
-/// Shows `file` as the device, until nobody uses that any more. EBUSY: somebody else was faster. Linux 5.8.
+/// Attaches `file` to the device until it is no longer used. EBUSY: another process took the device. Needs Linux 5.8.
 pub fn attach_loop_device(device: impl AsFd, file: impl AsFd) -> io::Result<()> {
     let file = u32::try_from(file.as_fd().as_raw_fd()).map_err(io::Error::other)?;
     let info = LoopInfo { flags: LO_FLAGS_AUTOCLEAR | LO_FLAGS_DIRECT_IO, ..LoopInfo::default() };

@@ -33,7 +33,7 @@ const OPEN_TREE_CLONE: libc::c_uint = 1;
 const MOVE_MOUNT_F_EMPTY_PATH: libc::c_uint = 0x4;
 const MOVE_MOUNT_T_EMPTY_PATH: libc::c_uint = 0x40;
 
-/// A file system in the making: configured by key and value, then turned into a mount that is attached nowhere yet.
+/// A file system context: configured by key and value, then turned into a detached mount.
 #[derive(Debug)]
 pub struct FsContext(OwnedFd);
 
@@ -53,21 +53,21 @@ impl FsContext {
         self.configure(FSCONFIG_SET_FLAG, Some(&c_string(key)?), None)
     }
 
-    /// Makes the file system and its detached mount with the given `MOUNT_ATTR_*`.
+    /// Creates the file system and its detached mount with the given `MOUNT_ATTR_*`.
     pub fn mount(&self, attributes: u64) -> io::Result<OwnedFd> {
         self.configure(FSCONFIG_CMD_CREATE, None, None)?;
         // SAFETY: plain integers.
         descriptor(unsafe { libc::syscall(libc::SYS_fsmount, self.0.as_raw_fd(), FSMOUNT_CLOEXEC, attributes) })
     }
 
-    /// What the kernel said about this context since the last time, one message a line: fsopen(2).
+    /// The kernel's messages for this context since the last call, one per line: fsopen(2).
     pub fn messages(&self) -> String {
         let mut lines = Vec::new();
         let mut message = [0; 512];
         // Each read gives one message, and fails when there is none.
         while let Ok(length) = nix::unistd::read(&self.0, &mut message) {
             let text = String::from_utf8_lossy(&message[..length]);
-            // How grave it is comes first: a letter.
+            // Each message starts with a letter for its severity.
             let words = ["e ", "w ", "i "].into_iter().find_map(|level| text.strip_prefix(level));
             lines.push(words.unwrap_or(&text).trim().to_owned());
         }
@@ -84,25 +84,25 @@ impl FsContext {
     }
 }
 
-/// A detached copy of the mount at `path`, with all below it when `recursive`.
+/// A detached clone of the mount at `path`, including submounts if `recursive`.
 pub fn clone_mount(path: &Path, recursive: bool) -> io::Result<OwnedFd> {
     open_tree(None, path, recursive)
 }
 
-/// As [`clone_mount`], of what an open descriptor shows.
+/// Like [`clone_mount`], for an open file descriptor.
 pub fn clone_mount_of(fd: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     open_tree(Some(fd), Path::new(""), false)
 }
 
-/// A detached copy of the mount of one device, which lets nobody change the node itself: a container's root may
-/// otherwise chmod(2) the host's. Reading and writing the device are not affected by `ro`.
+/// A detached read-only mount of one device node, so that a container's root cannot chmod(2) the host's node. `ro` does
+/// not affect reading and writing the device.
 pub fn clone_device(path: &Path) -> io::Result<OwnedFd> {
     let mount = clone_mount(path, false)?;
     set_mount_attributes(&mount, MOUNT_ATTR_RDONLY, 0, false)?;
     Ok(mount)
 }
 
-/// The host's `/dev/null` for reading and writing, through such a mount: fchmod(2) works on any descriptor.
+/// Opens the host's `/dev/null` read-write through a read-only mount, because fchmod(2) works on any descriptor.
 pub fn open_null() -> io::Result<File> {
     let mount = clone_device(Path::new("/dev/null"))?;
     File::options().read(true).write(true).open(format!("/proc/self/fd/{}", mount.as_raw_fd()))
@@ -123,7 +123,7 @@ fn open_tree(at: Option<BorrowedFd<'_>>, path: &Path, recursive: bool) -> io::Re
     })?
 }
 
-/// Attaches a detached mount onto what `target` shows.
+/// Attaches a detached mount onto `target`.
 pub fn attach_mount(mount: impl AsFd, target: impl AsFd) -> io::Result<()> {
     // SAFETY: both paths are empty terminated strings; the descriptors are borrowed for the call.
     check(unsafe {
@@ -147,14 +147,14 @@ struct MountAttr {
     userns_fd: u64,
 }
 
-/// What mount_setattr(2) may do to a mount at once.
+/// The changes that one mount_setattr(2) call can make.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MountChange<'a> {
     pub set: u64,
     pub clear: u64,
     /// `MS_PRIVATE`, `MS_SLAVE`, `MS_SHARED`, `MS_UNBINDABLE`, or 0 to leave it.
     pub propagation: u64,
-    /// The user namespace through which owners are seen.
+    /// The user namespace whose id mapping the mount uses.
     pub id_map: Option<BorrowedFd<'a>>,
 }
 
@@ -180,7 +180,7 @@ pub fn change_mount(mount: impl AsFd, change: MountChange<'_>, recursive: bool) 
     .map(drop)
 }
 
-/// As [`clone_mount_of`], with all that is mounted below.
+/// Like [`clone_mount_of`], including submounts.
 pub fn clone_tree_of(fd: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     open_tree(Some(fd), Path::new(""), true)
 }

@@ -1,4 +1,4 @@
-//! What a process may do and how it is scheduled: capget(2), prctl(2), sched_setattr(2), ioprio_set(2), seccomp(2).
+//! Privileges and scheduling of a process: capget(2), prctl(2), sched_setattr(2), ioprio_set(2), seccomp(2).
 
 use std::io;
 
@@ -14,7 +14,7 @@ pub struct CapabilitySets {
     pub inheritable: u64,
 }
 
-/// `_LINUX_CAPABILITY_VERSION_3`: two words a set, capget(2).
+/// `_LINUX_CAPABILITY_VERSION_3`: two words per set, capget(2).
 const CAPABILITY_VERSION: u32 = 0x2008_0522;
 
 #[repr(C)]
@@ -58,7 +58,7 @@ pub fn set_capabilities(sets: CapabilitySets) -> io::Result<()> {
     check(unsafe { libc::syscall(libc::SYS_capset, &raw mut header, words.as_ptr()) }).map(drop)
 }
 
-/// EINVAL for a number the kernel has no capability for.
+/// Fails with EINVAL for a capability number that the kernel does not know.
 pub fn in_bounding_set(capability: u32) -> io::Result<bool> {
     // SAFETY: plain integers.
     let answer = unsafe { libc::prctl(libc::PR_CAPBSET_READ, libc::c_ulong::from(capability), 0, 0, 0) };
@@ -75,9 +75,9 @@ pub fn raise_ambient(capability: u32) -> io::Result<()> {
     check(unsafe { libc::prctl(libc::PR_CAP_AMBIENT, raise, capability, 0, 0) }.into()).map(drop)
 }
 
-/// For the calling thread, as are the three that follow.
+/// Applies to the calling thread, like the next three functions.
 pub fn set_scheduler(attributes: &libc::sched_attr) -> io::Result<()> {
-    // SAFETY: the struct says its own size and outlives the call.
+    // SAFETY: the struct contains its own size and outlives the call.
     check(unsafe { libc::syscall(libc::SYS_sched_setattr, 0, std::ptr::from_ref(attributes), 0) }).map(drop)
 }
 
@@ -87,7 +87,7 @@ pub fn set_io_priority(priority: libc::c_int) -> io::Result<()> {
     check(unsafe { libc::syscall(libc::SYS_ioprio_set, WHO_PROCESS, 0, priority) }).map(drop)
 }
 
-/// Bit N of the words, counted through, is CPU N. Unlike libc's `cpu_set_t`, not bounded at 1024 of them.
+/// Bit N of the mask, counted across words, is CPU N. Unlike libc's `cpu_set_t`, it is not limited to 1024 CPUs.
 pub fn set_cpu_affinity(mask: &[u64]) -> io::Result<()> {
     // SAFETY: the size is that of the slice, which outlives the call.
     check(unsafe { libc::syscall(libc::SYS_sched_setaffinity, 0, size_of_val(mask), mask.as_ptr()) }).map(drop)
@@ -98,8 +98,8 @@ pub fn set_personality(persona: libc::c_ulong) -> io::Result<()> {
     check(unsafe { libc::personality(persona) }.into()).map(drop)
 }
 
-/// Puts a filter before every further system call of the calling thread and of what it executes, for good:
-/// seccomp(2). `flags` are `SECCOMP_FILTER_FLAG_*` that return no descriptor and no thread number.
+/// Permanently installs a seccomp filter for the calling thread and what it executes: seccomp(2). `flags` are
+/// `SECCOMP_FILTER_FLAG_*` values that return neither a descriptor nor a thread id.
 pub fn set_seccomp_filter(program: &[libc::sock_filter], flags: libc::c_ulong) -> io::Result<()> {
     let len = u16::try_from(program.len()).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
     let program = libc::sock_fprog { len, filter: program.as_ptr().cast_mut() };

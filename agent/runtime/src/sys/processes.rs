@@ -10,7 +10,7 @@ use nix::libc;
 
 use super::{check, descriptor};
 
-/// Who returned from [`fork_into`].
+/// Which process returned from [`fork_into`].
 #[derive(Debug)]
 pub enum Forked {
     Parent { child: u32, pidfd: OwnedFd },
@@ -32,7 +32,7 @@ pub unsafe fn fork_into(flags: libc::c_int, cgroup: Option<BorrowedFd<'_>>) -> i
         pidfd: (&raw mut pidfd) as u64,
         child_tid: 0,
         parent_tid: 0,
-        // A sibling's is the caller's own, clone(2).
+        // With CLONE_PARENT the child inherits the caller's exit signal, clone(2).
         exit_signal: if flags & libc::CLONE_PARENT as u64 == 0 { libc::SIGCHLD as u64 } else { 0 },
         stack: 0,
         stack_size: 0,
@@ -41,7 +41,7 @@ pub unsafe fn fork_into(flags: libc::c_int, cgroup: Option<BorrowedFd<'_>>) -> i
         set_tid_size: 0,
         cgroup: cgroup.map_or(0, |fd| fd.as_raw_fd() as u64),
     };
-    // SAFETY: without a stack and without CLONE_VM this is fork(2); the caller has one thread; `args` is whole.
+    // SAFETY: without a stack and without CLONE_VM this is fork(2); the caller has one thread; `args` is initialized.
     let child = check(unsafe { libc::syscall(libc::SYS_clone3, &raw mut args, size_of::<libc::clone_args>()) })?;
     if child == 0 {
         return Ok(Forked::Child);
@@ -51,16 +51,17 @@ pub unsafe fn fork_into(flags: libc::c_int, cgroup: Option<BorrowedFd<'_>>) -> i
     Ok(Forked::Parent { child: u32::try_from(child).map_err(io::Error::other)?, pidfd })
 }
 
-/// As [`fork_into`] with neither, by clone(2): a seccomp filter cannot look into what clone3 is given, and many deny it.
+/// Like [`fork_into`] without flags or cgroup, but uses clone(2): seccomp filters cannot inspect the arguments of
+/// clone3, and many deny it.
 ///
 /// # Safety
-/// As there.
+/// The calling process must have one thread only.
 pub unsafe fn fork() -> io::Result<Forked> {
     let mut pidfd: RawFd = -1;
     let flags = (libc::CLONE_PIDFD | libc::SIGCHLD) as libc::c_ulong;
     let none = 0usize;
     // SAFETY: without a stack and without CLONE_VM this is fork(2); the caller has one thread. The kernel stores the
-    // descriptor where it would otherwise store the parent's number.
+    // pidfd through the `parent_tid` argument.
     let child = check(unsafe { libc::syscall(libc::SYS_clone, flags, none, &raw mut pidfd, none, none) })?;
     if child == 0 {
         return Ok(Forked::Child);
@@ -78,10 +79,10 @@ pub fn pidfd_open(pid: u32) -> io::Result<OwnedFd> {
     descriptor(unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) })
 }
 
-/// The process's number in the pid namespace that `/proc` shows: proc_pid_fdinfo(5).
+/// The process's pid in the pid namespace of `/proc`: proc_pid_fdinfo(5).
 pub fn pid_of(pidfd: impl AsFd) -> io::Result<u32> {
     let text = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", pidfd.as_fd().as_raw_fd()))?;
-    // -1 for one that has ended.
+    // The field is -1 if the process has exited.
     let pid = text.lines().find_map(|line| line.strip_prefix("Pid:")?.trim().parse().ok());
     pid.ok_or_else(|| io::Error::from_raw_os_error(libc::ESRCH))
 }
@@ -103,13 +104,13 @@ pub fn prctl(option: libc::c_int, argument: libc::c_ulong) -> io::Result<()> {
     check(unsafe { libc::prctl(option, argument, 0, 0, 0) }.into()).map(drop)
 }
 
-/// What `ps` shows as the process's name: at most 15 bytes.
+/// Sets the process name that `ps` shows: at most 15 bytes.
 pub fn set_process_name(name: &CStr) -> io::Result<()> {
     // SAFETY: PR_SET_NAME reads a terminated string.
     check(unsafe { libc::prctl(libc::PR_SET_NAME, name.as_ptr(), 0, 0, 0) }.into()).map(drop)
 }
 
-/// What `/proc/PID/cmdline` shows. The arguments the process was started with are overwritten.
+/// Sets `/proc/PID/cmdline` by overwriting the process's original arguments.
 ///
 /// A last byte other than NUL tells the kernel that the area holds a title, of which it shows the part up to the first
 /// NUL: get_mm_cmdline() in fs/proc/base.c.
@@ -133,7 +134,7 @@ pub fn set_command_line(title: &CStr) -> io::Result<()> {
     Ok(())
 }
 
-/// A new, empty session keyring: the container must not see its maker's keys.
+/// Joins a new, empty session keyring: the container must not see its parent's keys.
 pub fn new_session_keyring() -> io::Result<()> {
     let name: *const libc::c_char = std::ptr::null();
     // SAFETY: a null name asks for an anonymous keyring.
@@ -149,7 +150,7 @@ pub unsafe fn close_range(first: RawFd, last: RawFd) -> io::Result<()> {
     check(unsafe { libc::close_range(first as libc::c_uint, last as libc::c_uint, 0) }.into()).map(drop)
 }
 
-/// How a child ended.
+/// How a child terminated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WaitStatus {
     Code(i32),
@@ -157,7 +158,7 @@ pub enum WaitStatus {
 }
 
 impl WaitStatus {
-    /// What a shell makes of it.
+    /// The exit code in the shell's convention: 128 plus the number for a signal.
     pub fn shell_code(self) -> i32 {
         match self {
             WaitStatus::Code(code) => code,
@@ -165,7 +166,7 @@ impl WaitStatus {
         }
     }
 
-    /// For a pipe between two processes; the kernel gives both numbers a byte, wait(2).
+    /// Encodes the status for a pipe; an exit code and a signal number each fit in a byte, wait(2).
     pub fn to_bytes(self) -> [u8; 2] {
         match self {
             WaitStatus::Code(code) => [b'c', code as u8],
@@ -195,13 +196,13 @@ pub fn wait(pidfd: impl AsFd) -> io::Result<WaitStatus> {
     }
 }
 
-/// Moves `fd` to the number `target`, where it survives exec.
+/// Duplicates `fd` to the number `target`, where it survives exec.
 pub fn place_at(fd: impl AsFd, target: RawFd) -> io::Result<()> {
     // SAFETY: dup2 onto a standard stream's number, whose old descriptor no Rust value owns.
     check(unsafe { libc::dup2(fd.as_fd().as_raw_fd(), target) }.into()).map(drop)
 }
 
-/// Past libc, which keeps two real-time signals to itself: ignored ones of those would be inherited too.
+/// Bypasses libc, which reserves two real-time signals: if ignored, those would be inherited too.
 pub fn set_default_disposition(signal: i32) -> io::Result<()> {
     if signal == libc::SIGKILL || signal == libc::SIGSTOP {
         return Ok(());
@@ -229,7 +230,7 @@ pub fn wait_for_signal() -> io::Result<i32> {
     .and_then(|signal| i32::try_from(signal).map_err(io::Error::other))
 }
 
-/// Waits for a pidfd's process to end; `false` at the timeout.
+/// Waits until `fd` is readable, which for a pidfd means that the process has exited; `false` on timeout.
 pub fn wait_readable(fd: impl AsFd, timeout: std::time::Duration) -> io::Result<bool> {
     use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
     let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX);
@@ -243,9 +244,9 @@ pub fn wait_readable(fd: impl AsFd, timeout: std::time::Duration) -> io::Result<
     }
 }
 
-/// Marks every descriptor from `first` on as to be closed by exec.
+/// Marks every file descriptor from `first` on as close-on-exec.
 pub fn close_on_exec_from(first: libc::c_uint) -> io::Result<()> {
-    // SAFETY: nothing is closed here; exec ends this program and all that it owns.
+    // SAFETY: nothing is closed here; exec replaces this program and every value that owns a descriptor.
     let result = unsafe { libc::close_range(first, libc::c_uint::MAX, libc::CLOSE_RANGE_CLOEXEC as libc::c_int) };
     check(result.into()).map(drop)
 }

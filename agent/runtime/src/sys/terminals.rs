@@ -9,7 +9,7 @@ use nix::libc;
 
 use super::{check, descriptor};
 
-/// The other end of a terminal, without a path that somebody could have replaced: ioctl_tty(2).
+/// Opens the slave side of a pseudo-terminal without using a path, which could have been replaced: ioctl_tty(2).
 pub fn open_peer(master: impl AsFd) -> io::Result<OwnedFd> {
     let unlocked: libc::c_int = 0;
     // SAFETY: TIOCSPTLCK reads an int, which outlives the call.
@@ -19,7 +19,7 @@ pub fn open_peer(master: impl AsFd) -> io::Result<OwnedFd> {
     descriptor(unsafe { libc::ioctl(master.as_fd().as_raw_fd(), libc::TIOCGPTPEER, flags) }.into())
 }
 
-/// Makes the terminal the calling session's own.
+/// Makes the terminal the controlling terminal of the caller's session.
 pub fn take_terminal(terminal: impl AsFd) -> io::Result<()> {
     // SAFETY: plain integers.
     check(unsafe { libc::ioctl(terminal.as_fd().as_raw_fd(), libc::TIOCSCTTY, 0) }.into()).map(drop)

@@ -1,5 +1,5 @@
-//! A container's groups and their limits, also where they are not as usual, on v1 and v2; what only one of them has is
-//! tried there.
+//! A container's cgroups and limits, including unusual setups, on v1 and v2. Version-specific tests run only on that
+//! version.
 
 use std::{
     fs,
@@ -18,7 +18,7 @@ fn is_v2() -> bool {
     fs::exists(format!("{ROOT}/cgroup.controllers")).expect("it is looked for")
 }
 
-/// A shell that may write to its groups, and says in a file that it has done so.
+/// Starts a shell that runs `script` with writable cgroups, and waits for its marker file.
 fn sorting(script: &str) -> Bundle {
     let mut bundle = Bundle::new(&[]);
     let options = ["nosuid", "noexec", "nodev"];
@@ -30,7 +30,7 @@ fn sorting(script: &str) -> Bundle {
     bundle
 }
 
-/// As do systemd as a container's init, and Docker in Docker.
+/// systemd as a container's init does this, and so does Docker in Docker.
 #[test]
 fn a_container_that_sorts_its_processes_into_groups_can_be_entered() {
     if !is_v2() {
@@ -41,7 +41,7 @@ fn a_container_that_sorts_its_processes_into_groups_can_be_entered() {
     bundle.ok(&["delete", "--force", "one"]);
 }
 
-/// As a host's own manager does that sorts processes by itself.
+/// A process manager on the host may move processes to other cgroups.
 #[test]
 fn a_container_that_was_moved_out_of_its_group_can_be_entered() {
     if !is_v2() {
@@ -72,7 +72,7 @@ fn a_container_with_threaded_groups_is_removed() {
     assert!(!Path::new("/proc").join(pid.to_string()).exists());
 }
 
-/// Docker and cAdvisor read the figures of each, and programs inside hand them on.
+/// Docker and cAdvisor read the metrics of each controller, and programs in the container delegate them further.
 #[test]
 fn all_controllers_of_v2_work_in_a_container() {
     if !is_v2() {
@@ -84,7 +84,7 @@ fn all_controllers_of_v2_work_in_a_container() {
     assert_eq!(bundle.ok(&["run", "one"]), fs::read_to_string(format!("{ROOT}/cgroup.controllers")).expect("read"));
 }
 
-/// On a kernel that was started with cgroup_disable=memory, as Raspberry Pi OS does it.
+/// Runs only on a kernel booted with cgroup_disable=memory, as on Raspberry Pi OS.
 #[test]
 fn without_the_memory_controller_only_limits_of_memory_are_refused() {
     let controllers = fs::read_to_string("/proc/cgroups").expect("read");
@@ -116,7 +116,7 @@ fn a_frozen_group_is_refused() {
         fs::write(&switch, thawed).expect("thawed");
     }
     if is_v2() {
-        // All below it stand still as well.
+        // Freezing a cgroup also freezes its descendants.
         let above = Path::new(&group).parent().expect("a group").join(file);
         fs::write(&above, frozen).expect("frozen");
         let refused = bundle.refused(&["run", "one"]);
@@ -126,7 +126,7 @@ fn a_frozen_group_is_refused() {
     bundle.ok(&["run", "one"]);
 }
 
-/// systemd ends whatever is in the group of a service that it stops: of its own hierarchy, or of the unified one.
+/// When systemd stops a service, it kills everything in the service's cgroup, in its own hierarchy or the unified one.
 #[test]
 fn a_container_outlives_the_service_that_made_it() {
     let systemds: Vec<PathBuf> = ["systemd", "unified"].iter().map(|name| Path::new(ROOT).join(name)).collect();
@@ -155,7 +155,7 @@ fn a_container_outlives_the_service_that_made_it() {
         fs::remove_dir(service).expect("nothing is in it");
     }
     bundle.ok(&["delete", "--force", "one"]);
-    // What all containers share stays on a host. Others may be in it, where the tests themselves run in a service.
+    // The cgroup shared by all containers normally stays. It may be in use if the tests themselves run in a service.
     systemds.iter().for_each(|root| drop(fs::remove_dir(root.join("roster-runtime"))));
 }
 
@@ -213,13 +213,13 @@ fn running_out_of_memory_is_an_event() {
     until("the event", || events().len() > 1);
     bundle.ok(&["delete", "--force", "one"]);
     assert!(watcher.wait().expect("it ends").success());
-    // On v1 the kernel tells of it once more when memory runs out again before the program is gone.
+    // On v1 the kernel reports another event if memory runs out again before the program is gone.
     let told = &events()[1..];
     assert!(told.iter().all(|event| event == "{\"type\":\"oom\",\"id\":\"one\"}\n"), "{told:?}");
 }
 
 #[test]
-fn a_later_program_runs_in_a_group_below_the_containers() {
+fn exec_runs_in_a_child_cgroup() {
     let bundle = Bundle::new(&["/bin/sleep", "1000"]);
     assert_eq!(bundle.detached(&["run", "-d", "one"]).code, 0);
     let path = bundle.config["linux"]["cgroupsPath"].as_str().expect("a path").to_owned();
@@ -247,7 +247,7 @@ fn a_later_program_runs_in_a_group_below_the_containers() {
 }
 
 #[test]
-fn limits_are_set_changed_and_told() {
+fn limits_are_set_updated_and_reported() {
     let bundle = Bundle::new(&["/bin/sleep", "1000"]);
     assert_eq!(bundle.detached(&["run", "-d", "one"]).code, 0);
     let limit = || {
@@ -271,7 +271,7 @@ fn limits_are_set_changed_and_told() {
     assert_eq!(limit().0, Some(16));
 }
 
-/// Where the kernel schedules real-time work by groups, and where it does not.
+/// Covers kernels with and without real-time group scheduling.
 #[test]
 fn real_time_work_runs_within_its_groups_budget() {
     let mut bundle = Bundle::new(&[]);
@@ -294,9 +294,9 @@ fn real_time_work_runs_within_its_groups_budget() {
     assert!(bundle.ok(&["list", "-q"]).is_empty());
 }
 
-/// Java, for one, believes no limit where that of its processors is not among what it sees.
+/// Java, for example, ignores all limits if it sees no cpuset cgroup.
 #[test]
-fn where_groups_are_seen_they_are_the_containers_own() {
+fn mounted_cgroups_are_the_containers_own() {
     let mut bundle = Bundle::new(&[]);
     bundle.shell(
         "cd /sys/fs/cgroup; cat cpuset/cpuset.cpus cpuset.cpus.effective 2> /dev/null; grep -c /one /proc/self/cgroup",

@@ -1,4 +1,4 @@
-//! Ways out of a container, as an image or a program in it tries them.
+//! Container escapes that an image or a program in the container might attempt.
 
 use std::{
     fs,
@@ -11,13 +11,13 @@ use serde_json::json;
 
 use crate::harness::{Bundle, until};
 
-/// The program to run is the runtime itself, as `/proc/self/exe` is to one on its way in. Held open, its file could be
-/// written to as soon as it does not run.
+/// The program to execute is `/proc/self/exe`, which for a process entering the container is the runtime. An attacker
+/// that holds the file open could overwrite it once it is no longer running.
 #[test]
 fn the_runtimes_own_file_cannot_be_written() {
     let mut bundle = Bundle::new(&[]);
     bundle.program = bundle.file("runtime");
-    // By a process of its own: a file that another thread's child still has open for writing cannot be executed.
+    // Copy in a separate process: a file that another thread's child still has open for writing cannot be executed.
     let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_roster-runtime")).arg(&bundle.program).status();
     assert!(copied.expect("it runs").success());
     fs::create_dir(bundle.image("trap")).expect("made");
@@ -49,7 +49,7 @@ fn the_runtimes_own_file_cannot_be_written() {
     assert!(same, "nothing was written");
 }
 
-/// By a descriptor of the runtime's that shows the host, if one were still open when the directory is entered.
+/// An escape would be possible if a host file descriptor of the runtime were still open when the directory is entered.
 #[test]
 fn no_working_directory_and_no_program_lies_outside() {
     let mut bundle = Bundle::new(&["/bin/sleep", "1000"]);
@@ -72,9 +72,9 @@ fn no_working_directory_and_no_program_lies_outside() {
     }
 }
 
-/// What the runtime writes to procfs for the container (sysctls, labels, limits) must reach the kernel's own.
+/// The runtime's procfs writes for the container (sysctls, labels, limits) must reach the real procfs.
 #[test]
-fn an_image_with_a_procfs_of_its_own_is_told_nothing() {
+fn a_fake_procfs_in_the_image_is_never_written() {
     let mut bundle = Bundle::new(&["/bin/cat", "/real/sys/net/ipv4/ip_unprivileged_port_start"]);
     let files = [
         "proc/sys/net/ipv4/ip_unprivileged_port_start",
@@ -102,7 +102,7 @@ fn an_image_with_a_procfs_of_its_own_is_told_nothing() {
     for file in files {
         assert_eq!(fs::read_to_string(bundle.image(file)).expect("there"), "fake", "{file}");
     }
-    // Nor is anything else taken for it.
+    // No other file system is accepted as /proc either.
     bundle.mount(json!({ "destination": "/proc", "type": "tmpfs", "source": "tmpfs" }));
     assert!(bundle.refused(&["run", "one"]).contains("nothing but a procfs may be on /proc"));
 }
@@ -169,7 +169,7 @@ fn other_containers_cannot_be_traced_signalled_or_read() {
            print join(" ", grep {{ /^\d/ }} readdir $all), "\n""#
     ));
     let mut command = bundle.command(&["run", "attacker"]);
-    // Signals to the group, which go across pid namespaces, must not find the caller. Not this test either.
+    // Signals to the process group cross pid namespaces; they must reach neither the caller nor this test.
     std::os::unix::process::CommandExt::process_group(&mut command, 0);
     let attacker = crate::harness::said(command.stdin(Stdio::null()).output().expect("it runs"));
     assert_eq!((attacker.code, attacker.out.as_str()), (0, "1\n"), "it sees nobody but itself: {attacker:?}");
@@ -177,7 +177,7 @@ fn other_containers_cannot_be_traced_signalled_or_read() {
     assert_eq!(bundle.pid("victim"), victim);
 }
 
-/// Keys go by the session, not by the namespace.
+/// Keyrings are per session, not per namespace.
 #[test]
 fn the_callers_keys_are_not_the_containers() {
     let mut bundle = Bundle::new(&[]);

@@ -1,4 +1,4 @@
-//! Programs that take all they can get, and programs that do not want to end.
+//! Programs that exhaust resources or refuse to exit.
 
 use std::{
     fs,
@@ -63,7 +63,7 @@ fn what_ignores_sigterm_is_killed() {
     bundle.ok(&["delete", "one"]);
 }
 
-/// In a pid namespace it dies with the first process; where there is none of the container's own it has to be found.
+/// In its own pid namespace a daemon dies with init; without one, the runtime has to find it.
 #[test]
 fn a_daemon_does_not_outlive_its_container() {
     let mut bundle = Bundle::new(&[]);
@@ -94,7 +94,7 @@ fn a_daemon_does_not_outlive_its_container() {
 }
 
 #[test]
-fn ten_thousand_zombies_are_in_nobodys_way() {
+fn ten_thousand_zombies_block_no_command() {
     let mut bundle = Bundle::new(&[]);
     bundle.perl(&format!(
         r#"for (1..{ZOMBIES}) {{ my $child = fork // die "fork: $!"; kill 9, $$ unless $child }}

@@ -1,4 +1,4 @@
-//! A bundle of its own for each test, with its own state folder and cgroup parent, all gone at the end.
+//! Test harness: each test gets its own bundle, state directory and cgroup parent, all removed afterwards.
 
 use std::{
     fs,
@@ -14,19 +14,19 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
-/// Who the root of a user namespace is on the host.
+/// The host uid of root in a user namespace.
 pub(crate) const USERS: u32 = 200_000;
 static NEXT: AtomicU32 = AtomicU32::new(1);
 
 pub(crate) struct Bundle {
     folder: TempDir,
-    /// The runtime.
+    /// The path of the runtime binary.
     pub(crate) program: PathBuf,
     pub(crate) config: Value,
     cgroup: String,
 }
 
-/// What a call said.
+/// The exit code and output of a runtime call.
 #[derive(Debug)]
 pub(crate) struct Said {
     pub(crate) code: i32,
@@ -35,7 +35,7 @@ pub(crate) struct Said {
 }
 
 impl Bundle {
-    /// With a busybox that has all its names, and a config.json that does little.
+    /// Creates a bundle with busybox, its symlinks, and a minimal config.json.
     pub(crate) fn new(args: &[&str]) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let bin = folder.path().join("bundle/rootfs/bin");
@@ -106,7 +106,7 @@ impl Bundle {
         self.set("/process/args", json!(["/bin/sh", "-c", script]));
     }
 
-    /// With the host's perl, which makes any system call.
+    /// Runs the script with the host's perl, which can make arbitrary syscalls.
     pub(crate) fn perl(&mut self, script: &str) {
         let root = self.path().join("rootfs");
         if !root.join("lib").is_symlink() {
@@ -122,13 +122,13 @@ impl Bundle {
         self.set("/process/args", json!(["/usr/bin/perl", "-e", script]));
     }
 
-    /// For a container beside others of this bundle.
+    /// Uses another cgroup, for a second container from this bundle.
     pub(crate) fn cgroup(&mut self, name: &str) {
         let path = format!("{}/{name}", self.cgroup);
         self.set("/linux/cgroupsPath", json!(path));
     }
 
-    /// In the hierarchy of the limit on processes.
+    /// The number of processes in the cgroup, in the pids hierarchy.
     pub(crate) fn processes(&self, name: &str) -> usize {
         let below = |root: &str| PathBuf::from(format!("{root}{}/{name}/cgroup.procs", self.cgroup));
         let text = fs::read_to_string(below("/sys/fs/cgroup/pids"));
@@ -140,7 +140,7 @@ impl Bundle {
         self.set("/process/capabilities", json!({ "bounding": names, "effective": names, "permitted": names }));
     }
 
-    /// With a user namespace of its own, whose root has the container's files and gets as far as them.
+    /// Adds a user namespace whose root owns the container's files and can reach them.
     pub(crate) fn own_users(&mut self) {
         let range = json!([{ "containerID": 0, "hostID": USERS, "size": 65536 }]);
         self.set("/linux/uidMappings", range.clone());
@@ -152,7 +152,7 @@ impl Bundle {
         chown(self.image(""), Some(USERS), Some(USERS)).expect("given away");
     }
 
-    /// A new one, or that behind a path.
+    /// Adds a new namespace, or joins the one at `path`.
     pub(crate) fn namespace(&mut self, kind: &str, path: Option<&str>) {
         let all = self.config["linux"]["namespaces"].as_array_mut().expect("namespaces");
         all.retain(|namespace| namespace["type"] != kind);
@@ -182,7 +182,8 @@ impl Bundle {
         command
     }
 
-    /// With pipes for its standard streams, which a container that goes on keeps open: those get /dev/null instead.
+    /// Calls the runtime with pipes for its output. A container that outlives the call would keep them open: use
+    /// `detached`.
     pub(crate) fn call(&self, args: &[&str]) -> Said {
         said(self.command(args).stdin(Stdio::null()).output().expect("it runs"))
     }
@@ -200,7 +201,7 @@ impl Bundle {
         said.err
     }
 
-    /// Of a container that outlives the call: what it writes goes to a file.
+    /// Calls the runtime with output to files, for a container that outlives the call.
     pub(crate) fn detached(&self, args: &[&str]) -> Said {
         let (out, err) = (self.file("out"), self.file("err"));
         let create = |path: &Path| fs::File::create(path).expect("a file");
@@ -258,7 +259,7 @@ impl Drop for Bundle {
         }
         let roots = fs::read_dir("/sys/fs/cgroup").into_iter().flatten().flatten();
         for root in roots.map(|entry| entry.path()).chain([PathBuf::from("/sys/fs/cgroup")]) {
-            // Absent where there was nothing to make.
+            // The cgroup does not exist in unused hierarchies.
             let _ = fs::remove_dir(root.join(self.cgroup.trim_start_matches('/')));
         }
     }

@@ -1,4 +1,4 @@
-//! Hooks of every stage, with what they are told.
+//! Hooks of every stage, and the state that they receive.
 
 use std::{collections::HashSet, fs, os::unix::fs::PermissionsExt, process::Stdio};
 
@@ -69,7 +69,7 @@ fn a_hook_that_fails_stops_what_is_not_yet_running() {
     assert!(said.err.contains("warning") && said.err.contains("poststop"), "{said:?}");
 }
 
-/// Their programs are the image's: what its container is denied, it must not get by them.
+/// These hooks come from the image, so they must not get privileges that the container is denied.
 #[test]
 fn start_container_hooks_are_confined_as_the_program_is() {
     let mut bundle = Bundle::new(&["/look"]);
@@ -110,7 +110,7 @@ pwd
     }
 }
 
-/// As runc's: hooks look for programs in PATH, and for their files beside config.json.
+/// As with runc, hooks can find programs in PATH and their files next to config.json.
 #[test]
 fn hooks_without_an_environment_have_the_runtimes_and_begin_in_the_bundle() {
     let mut bundle = Bundle::new(&["/bin/true"]);

@@ -1,4 +1,4 @@
-//! A container's states, and which command fits which.
+//! The container lifecycle: states, and the commands allowed in each.
 
 use std::{
     fs,
@@ -87,7 +87,7 @@ fn run_passes_on_streams_signals_and_the_exit_code() {
     assert_eq!(ended.code, 137, "as a shell says for SIGKILL: {ended:?}");
 }
 
-/// Nobody else would end them: it is no pid namespace's first process that is killed.
+/// The killed process is not the init of a pid namespace, so the kernel does not kill the others.
 #[test]
 fn sigkill_ends_all_where_the_pid_namespace_is_the_hosts() {
     let mut bundle = Bundle::new(&["/bin/sleep", "1000"]);
@@ -110,9 +110,9 @@ fn sigkill_ends_all_where_the_pid_namespace_is_the_hosts() {
     }
 }
 
-/// Else what the runtime opens next is taken for its standard output, and the container's.
+/// Otherwise the next file that the runtime opens would become its standard output, and the container's.
 #[test]
-fn closed_standard_streams_are_nobodys() {
+fn closed_standard_streams_become_dev_null() {
     let mut bundle = Bundle::new(&[]);
     bundle.shell("for fd in 0 1 2; do leads=$(readlink /proc/$$/fd/$fd); echo $leads >> /streams; done");
     let runtime = bundle.command(&["run", "one"]);
@@ -142,13 +142,13 @@ fn a_container_is_paused_and_goes_on() {
     until("more dots", || dots() > before);
     bundle.ok(&["pause", "one"]);
     let still = bundle.processes("one");
-    // Its process, which stands still, would keep a pipe open.
+    // Use a file: the frozen process would keep a pipe open.
     let err = bundle.file("err");
     let mut call = bundle.command(&["exec", "--ignore-paused", "one", "true"]);
     let call = call.stdin(Stdio::null()).stderr(fs::File::create(&err).expect("a file"));
     let mut waiting = call.spawn().expect("it runs");
     until("exec to wait for the container", || bundle.processes("one") > still);
-    // SAFETY: a child's pid, which nobody has waited for.
+    // SAFETY: the pid of a child that has not been reaped.
     assert_eq!(unsafe { libc::kill(waiting.id() as i32, libc::SIGTERM) }, 0);
     assert_eq!(waiting.wait().expect("it ends").code(), Some(255));
     let err = fs::read_to_string(&err).expect("written");
@@ -183,11 +183,11 @@ fn a_created_container_ends_by_sigterm() {
 }
 
 #[test]
-fn what_is_not_made_yet_ends_by_a_signal_and_leaves_nothing() {
+fn a_signal_aborts_creation_and_leaves_nothing() {
     let mut bundle = Bundle::new(&["/bin/true"]);
     let held = bundle.file("held");
     let hook = bundle.script("hook", &format!("touch {}; exec sleep 1000", held.display()));
-    // Run by the container's process, for which its maker waits.
+    // The container's process runs this hook while its parent waits.
     bundle.set("/hooks", json!({ "createContainer": [{ "path": hook }] }));
     let mut call = bundle.command(&["run", "one"]);
     let making = call.stdin(Stdio::null()).stderr(Stdio::piped()).spawn().expect("it runs");
@@ -201,7 +201,7 @@ fn what_is_not_made_yet_ends_by_a_signal_and_leaves_nothing() {
 }
 
 #[test]
-fn what_cannot_run_is_said_and_leaves_nothing() {
+fn start_failures_are_reported_and_leave_nothing() {
     let mut bundle = Bundle::new(&["/bin/none"]);
     for verb in ["create", "run"] {
         let said = bundle.refused(&[verb, "one"]);
@@ -234,9 +234,9 @@ fn what_cannot_run_is_said_and_leaves_nothing() {
     assert!(String::from_utf8_lossy(&output.stderr).contains("config.json is not understood"));
 }
 
-/// The maker has sent it the filter by then, which it has not heard.
+/// By then the parent has sent the seccomp filter, which the process has not read.
 #[test]
-fn what_fails_in_the_process_is_said_under_a_filter_too() {
+fn init_failures_are_reported_with_a_seccomp_filter_too() {
     let mut bundle = Bundle::new(&["/bin/true"]);
     let hook = bundle.script("hook", "exit 0");
     bundle.set("/linux/seccomp", json!({ "defaultAction": "SCMP_ACT_ALLOW" }));
@@ -285,7 +285,7 @@ fn errors_are_logged_as_containerd_reads_them() {
     assert!(bundle.ok(&["--version"]).starts_with("roster-runtime version "));
 }
 
-/// Whoever makes it takes back what there is, and whoever deletes it waits for that.
+/// `create` rolls back what it has done, and `delete` waits for that.
 #[test]
 fn a_container_is_deleted_while_it_is_being_made() {
     let mut bundle = Bundle::new(&["/bin/sleep", "1000"]);
@@ -297,13 +297,13 @@ fn a_container_is_deleted_while_it_is_being_made() {
     for delay in 0..30 {
         let mut making = create(&bundle);
         until("the container to be known", || state.join("config.json").exists());
-        // At another moment each time.
+        // Vary the timing on each iteration.
         (0..delay * 20).for_each(|_| drop(fs::metadata(&state)));
         bundle.ok(&["delete", "--force", "one"]);
         making.wait().expect("it ends");
         assert!(!state.exists() && bundle.processes("one") == 0, "after delay {delay}");
     }
-    // However fast the machine is: a hook holds the making up until the first process is dead.
+    // Independent of machine speed: a hook blocks the creation until the init process is dead.
     let held = bundle.file("held");
     let script = format!(
         "state=$(cat); pid=${{state#*\\\"pid\\\":}}; pid=${{pid%%[!0-9]*}}; echo > {}; tries=0\n\
@@ -316,10 +316,10 @@ fn a_container_is_deleted_while_it_is_being_made() {
     until("the hook to run", || held.exists());
     bundle.ok(&["delete", "--force", "one"]);
     assert!(!making.wait().expect("it ends").success() && !state.exists() && bundle.processes("one") == 0);
-    // One that `run` stays with is removed by that, with its hooks run once.
+    // A foreground `run` removes its container itself, and runs the hooks once.
     let log = bundle.file("log");
     let hook = bundle.script("hook", &format!("echo gone >> {}", log.display()));
-    // Its state says "running" a moment before its program is executed.
+    // The state is "running" a moment before the program is executed.
     let begun = bundle.file("begun");
     let tells = bundle.script("tells", &format!("echo > {}", begun.display()));
     bundle.set("/hooks", json!({ "poststart": [{ "path": tells }], "poststop": [{ "path": hook }] }));
@@ -331,7 +331,7 @@ fn a_container_is_deleted_while_it_is_being_made() {
     assert!(!state.exists());
 }
 
-/// For callers that do not want to rely on its number.
+/// A pidfd is for callers that do not want to rely on the pid.
 #[test]
 fn the_descriptor_of_a_process_is_handed_to_the_caller() {
     let bundle = Bundle::new(&["/bin/sleep", "1000"]);
@@ -347,7 +347,7 @@ fn the_descriptor_of_a_process_is_handed_to_the_caller() {
             ControlMessageOwned::ScmRights(all) => all.first().copied(),
             _ => None,
         });
-        // SAFETY: the kernel just made it for us.
+        // SAFETY: the kernel just created the descriptor for us.
         let pidfd = unsafe { OwnedFd::from_raw_fd(fd.expect("a descriptor")) };
         assert!(sys::pid_of(&pidfd).is_ok(), "{id}");
         pidfd
@@ -363,7 +363,7 @@ fn the_descriptor_of_a_process_is_handed_to_the_caller() {
 }
 
 #[test]
-fn what_keeps_the_runtime_to_a_cpu_does_not_keep_the_container() {
+fn the_container_does_not_inherit_the_runtimes_cpu_affinity() {
     let bundle = Bundle::new(&["/bin/cat", "/proc/self/status"]);
     let cpus = |status: &str| status.lines().find(|line| line.starts_with("Cpus_allowed:")).map(str::to_owned);
     let own = cpus(&fs::read_to_string("/proc/self/status").expect("readable"));
@@ -378,7 +378,7 @@ fn what_keeps_the_runtime_to_a_cpu_does_not_keep_the_container() {
     assert_eq!(kept(&["exec", "one", "cat", "/proc/self/status"]), own);
 }
 
-/// Its maker was killed before there was a record of it.
+/// Simulates a `create` that was killed before it wrote the record.
 #[test]
 fn what_was_half_made_is_removed_with_its_groups() {
     let bundle = Bundle::new(&["/bin/true"]);

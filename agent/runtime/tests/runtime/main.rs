@@ -1,4 +1,4 @@
-//! `roster-runtime` by its command line, on the real kernel: needs root, busybox-static and perl.
+//! Tests of the `roster-runtime` CLI on the real kernel. They need root, busybox-static and perl.
 
 mod cgroups;
 mod escapes;

@@ -1,4 +1,4 @@
-//! Ways to more rights than were given.
+//! Privilege escalation attempts.
 
 use std::{
     collections::HashSet,
@@ -17,7 +17,7 @@ use crate::harness::Bundle;
 fn a_setuid_program_gives_nothing_where_no_new_privileges_are() {
     let mut bundle = Bundle::new(&[]);
     bundle.perl("");
-    // Of a copy, for it is the bit of the file that counts.
+    // Use a copy, because the setuid bit must be set on the file.
     fs::copy("/usr/bin/perl", bundle.image("bin/setuid")).expect("copied");
     chown(bundle.image("bin/setuid"), Some(0), Some(0)).expect("given to root");
     fs::set_permissions(bundle.image("bin/setuid"), fs::Permissions::from_mode(0o6755)).expect("the bit set");
@@ -45,7 +45,7 @@ fn under_the_default_profile_there_are_no_new_namespaces_and_no_mounts() {
     let script: String = calls
         .iter()
         .map(|(name, call, args)| {
-            // Each in a child, for one that works changes what follows.
+            // Each runs in a child, because a successful one would affect the others.
             let attempt = format!("syscall({call}, {args}) < 0 ? \"{name}: $!\" : \"{name} works\"");
             format!("unless (fork) {{ print {attempt}, \"\\n\"; exit }} wait;\n")
         })
@@ -58,7 +58,7 @@ fn under_the_default_profile_there_are_no_new_namespaces_and_no_mounts() {
     let capabilities = HashSet::from([Capability::SysChroot, Capability::Mknod, Capability::Chown]);
     bundle.set("/linux/seccomp", serde_json::to_value(default_profile(&capabilities)).expect("JSON"));
     assert_eq!(bundle.ok(&["run", "one"]), refused);
-    // As another user, and by a later program.
+    // Repeat as another user, and through exec.
     bundle.set("/process/user", json!({ "uid": 1000, "gid": 1000 }));
     assert_eq!(bundle.ok(&["run", "one"]), refused);
     let script = bundle.config["process"]["args"][2].as_str().expect("the script").to_owned();

@@ -1,4 +1,4 @@
-//! What a program finds in its container, also one that comes later.
+//! The environment of a container's program and of exec processes.
 
 use std::{
     fs,
@@ -58,14 +58,14 @@ fn a_seccomp_profile_holds_for_the_program_and_for_later_ones() {
     }
 }
 
-/// `exit(42)` in the machine language of i386.
+/// An i386 executable that calls `exit(42)`.
 #[cfg(target_arch = "x86_64")]
 fn program_of_i386() -> Vec<u8> {
     const START: u32 = 0x0804_8000;
     const HEADERS: u32 = 52 + 32;
     let code = [0xb8, 1, 0, 0, 0, 0xbb, 42, 0, 0, 0, 0xcd, 0x80];
     let size = HEADERS + code.len() as u32;
-    // elf(5): a file's header, of an executable for EM_386; then that of the one segment, to be read and executed.
+    // elf(5): the file header of an EM_386 executable, then the program header of one readable, executable segment.
     let mut elf = b"\x7fELF\x01\x01\x01\0\0\0\0\0\0\0\0\0\x02\0\x03\0".to_vec();
     for word in [1, START + HEADERS, 52, 0, 0, 32 << 16 | 52, 1, 0, 1, 0, START, START, size, size, 5, 0x1000] {
         elf.extend(u32::to_le_bytes(word));
@@ -103,7 +103,7 @@ fn exec_joins_the_container() {
     assert!(lines[0].ends_with(" yes too") && lines[0] != "1 yes too", "{lines:?}");
     assert_eq!(lines[1..], ["box", "/etc", "7", "8 9", "got a line"]);
 
-    // By containerd's way: a process file, detached, with its id in a file.
+    // As containerd does it: a process file, detached, with a pid file.
     let process = json!({
         "args": ["/bin/sh", "-c", "echo done > /done"], "cwd": "/", "env": ["PATH=/bin"], "user": { "uid": 0, "gid": 0 }
     });
@@ -118,7 +118,7 @@ fn exec_joins_the_container() {
     crate::harness::until("the programs to be gone", || bundle.processes("one") == 1);
     let refused = bundle.refused(&["exec", "one", "none"]);
     assert!(refused.contains("executable file not found in PATH=/bin"), "{refused}");
-    // Not even a zombie, which is the first process's to look after.
+    // Not even a zombie remains, which the container's init would have to reap.
     assert_eq!(bundle.processes("one"), 1);
     assert!(bundle.refused(&["exec", "--cwd", "etc", "one", "id"]).contains("no absolute path"));
     assert!(bundle.refused(&["exec", "one"]).contains("nothing to execute"));
@@ -177,7 +177,7 @@ fn no_descriptor_leaks_but_those_that_are_given() {
     bundle.shell("ls /proc/self/fd; cat <&3");
     let given = bundle.file("given");
     fs::write(&given, "given\n").expect("written");
-    // The shell itself opens no descriptor but for ls.
+    // The shell itself opens no descriptor except for ls.
     let call = |count: &str| {
         let file = fs::File::open(&given).expect("a file");
         let mut command = std::process::Command::new("/bin/sh");
@@ -197,15 +197,15 @@ fn no_descriptor_leaks_but_those_that_are_given() {
         said(command.output().expect("it runs"))
     };
     let one = call("1");
-    // 4 is the listing's own.
+    // Descriptor 4 belongs to ls.
     assert_eq!(one.out, "0\n1\n2\n3\n4\ngiven\n", "{one:?}");
     assert!(call("0").err.contains("3"), "it is not there");
     assert!(call("9").err.contains("is not open"));
-    // Nor is one of the runtime's own taken for a gift.
+    // The runtime's own descriptors are not mistaken for the caller's either.
     assert!(bundle.refused(&["run", "--preserve-fds", "1", "one"]).contains("3 is not open"));
 }
 
-/// Somebody may wait for a lock to be given back, or for a pipe's end.
+/// Another process may be waiting for a lock to be released, or for EOF on a pipe.
 #[test]
 fn a_process_that_waits_to_be_started_keeps_nothing_of_the_callers_open() {
     let bundle = Bundle::new(&["/bin/true"]);
@@ -257,7 +257,7 @@ fn without_namespaces_of_its_own_it_has_the_hosts_and_leaves_no_mount_there() {
     bundle.ok(&["delete", "--force", "one"]);
     assert_eq!(mounts(), 0);
 
-    // Nor when it fails, and never one that was there before.
+    // A failed start leaves no mount either, and does not remove an existing one.
     bundle.set("/process/cwd", json!("/bin/sh"));
     let rootfs = bundle.path().join("rootfs");
     let bind = nix::mount::MsFlags::MS_BIND;
@@ -278,7 +278,7 @@ fn without_namespaces_of_its_own_it_has_the_hosts_and_leaves_no_mount_there() {
     assert!(bundle.refused(&["run", "two"]).contains("the runtime's own, whose root would be changed"));
 }
 
-/// It is there only once the mounts before it are.
+/// The source exists only after the earlier mounts.
 #[test]
 fn a_mount_shows_what_an_earlier_one_has_put_into_the_root() {
     let mut bundle = Bundle::new(&[]);
@@ -330,7 +330,7 @@ fn a_capability_that_cannot_be_had_is_warned_of_once() {
             let warning = format!("warning: left out of the {set} capabilities: CAP_AUDIT_WRITE");
             assert_eq!(ended.err.matches(&warning).count(), 1, "{ended:?}");
         }
-        // Where there is a log, nothing is mixed with what the program says.
+        // With a log file, warnings are not mixed into the program's output.
         let log = bundle.file("log");
         let mut without = bundle.command(&["--log", log.to_str().expect("text"), "run", "one"]);
         // SAFETY: as above.

@@ -1,4 +1,4 @@
-//! Images that change while a container is made of them: another container may share them.
+//! Images that change during container creation, which is possible because another container may share them.
 
 use std::{
     ffi::CString,
@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::harness::{Bundle, Said, until};
 
-/// Enough for a race to be won that can be won at all in this way.
+/// Long enough to win any race that can be won this way.
 const TRIED: Duration = Duration::from_secs(3);
 
 /// Exchanges two names as fast as it can until `body` returns.
@@ -40,7 +40,7 @@ fn swapping<T>(one: PathBuf, other: PathBuf, body: impl FnOnce() -> T) -> T {
         let _ends = Ends(&done);
         let swapper = scope.spawn(|| {
             let mut even = true;
-            // Ends as it began.
+            // Always swap an even number of times.
             while !done.load(Ordering::Relaxed) || !even {
                 exchange();
                 even = !even;
@@ -53,7 +53,7 @@ fn swapping<T>(one: PathBuf, other: PathBuf, body: impl FnOnce() -> T) -> T {
     })
 }
 
-/// Runs the bundle again and again, at least until a container was made.
+/// Runs the bundle repeatedly, at least until one container was created.
 fn runs(bundle: &Bundle, mut check: impl FnMut(&Said)) {
     let begin = Instant::now();
     let mut made = false;
@@ -101,8 +101,7 @@ fn a_mount_target_that_becomes_a_link_does_not_lead_out() {
     assert_eq!(fs::read_dir(&outside).expect("there").count(), 0, "nothing was made outside");
 }
 
-/// What is masked is covered with `/dev/null`, and a terminal is bound on `/dev/console`: the host's, and the
-/// container's own, not what the image has there.
+/// Masks must use the host's `/dev/null`, and `/dev/console` the container's own terminal, never files of the image.
 #[test]
 fn masks_and_the_console_do_not_go_by_the_images_dev() {
     let mut bundle = Bundle::new(&[]);
@@ -124,7 +123,7 @@ fn masks_and_the_console_do_not_go_by_the_images_dev() {
         runs(&bundle, &check);
     });
 
-    // Standing links, of which each is the image's choice.
+    // Static symlinks, which the image can place at any of these names.
     let victim = bundle.file("victim");
     fs::write(&victim, "untouched").expect("written");
     for name in ["null", "console", "zero", "ptmx"] {

@@ -1,4 +1,4 @@
-//! What a container has of the service that it is.
+//! Containers that run as systemd services.
 
 use std::{fs, os::unix::net::UnixDatagram, process::Stdio};
 
@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::harness::{Bundle, DEADLINE, said};
 
-/// A service that systemd starts when somebody connects.
+/// Socket activation: systemd starts the service when a client connects.
 #[test]
 fn sockets_that_systemd_listens_on_are_the_programs() {
     let mut bundle = Bundle::new(&[]);
@@ -23,7 +23,7 @@ fn sockets_that_systemd_listens_on_are_the_programs() {
         said(command.output().expect("it runs"))
     };
     assert_eq!(call(&bundle, "$$").out, "1 1 1 web\ngiven\n");
-    // Another process's.
+    // Sockets that are meant for another process.
     assert_eq!(call(&bundle, "1").out, "1\n");
     let namespaces = bundle.config["linux"]["namespaces"].as_array_mut().expect("namespaces");
     namespaces.retain(|namespace| namespace["type"] != "pid");
@@ -32,11 +32,11 @@ fn sockets_that_systemd_listens_on_are_the_programs() {
     assert!(words[0] != "1" && words[0] == words[1] && words[4] == "given", "{out}");
 }
 
-/// A service of `Type=notify`, which is up once it says so.
+/// A `Type=notify` service, which is up once it reports readiness.
 #[test]
 fn a_container_tells_systemd_that_it_is_ready() {
     let mut bundle = Bundle::new(&[]);
-    // A datagram to an address of AF_UNIX.
+    // Sends a datagram to an AF_UNIX address.
     bundle.perl(
         r#"socket(my $socket, 1, 2, 0) or die $!;
         send($socket, "MAINPID=1\nSTATUS=up\nREADY=1", 0, pack("S a* x", 1, $ENV{NOTIFY_SOCKET})) or die $!;
@@ -67,7 +67,7 @@ fn a_container_tells_systemd_that_it_is_ready() {
     assert!(starts.try_wait().expect("looked").is_none(), "it waits until it was heard");
     assert_eq!(heard(), "BARRIER=1");
     assert!(starts.wait().expect("it ends").success());
-    // One that ends without a word is not waited for.
+    // The runtime stops waiting if the container exits without a notification.
     bundle.ok(&["delete", "--force", "one"]);
     bundle.set("/process/args", json!(["/bin/true"]));
     assert!(spawn(&bundle, &["run", "-d", "one"]).wait().expect("it ends").success());

@@ -1,4 +1,4 @@
-//! Terminals: handed to a console socket, and passed through.
+//! Terminals: sent to a console socket, or passed through.
 
 use std::{
     fs,
@@ -17,7 +17,7 @@ use serde_json::json;
 
 use crate::harness::Bundle;
 
-/// What somebody sends to the socket, as containerd receives it.
+/// Receives a terminal from the console socket, as containerd does.
 fn receive(listener: &UnixListener) -> fs::File {
     let (stream, _) = listener.accept().expect("a connection");
     let mut bytes = [0; 64];
@@ -28,11 +28,11 @@ fn receive(listener: &UnixListener) -> fs::File {
         ControlMessageOwned::ScmRights(descriptors) => descriptors.first().copied(),
         _ => None,
     });
-    // SAFETY: the kernel just made it for this process.
+    // SAFETY: the kernel just created the descriptor for this process.
     unsafe { OwnedFd::from_raw_fd(fd.expect("a descriptor")) }.into()
 }
 
-/// Up to these words, or the hanging up of the other end.
+/// Reads until this text appears or the other end hangs up.
 fn read_until(mut master: &fs::File, words: &str) -> String {
     let (mut said, mut buffer) = (Vec::new(), [0; 1024]);
     loop {
@@ -62,7 +62,7 @@ fn a_terminal_is_handed_to_the_console_socket() {
     assert_eq!(bundle.detached(&["create", "--console-socket", &socket, "one"]).code, 0);
     let mut master = receive(&listener);
     bundle.ok(&["start", "one"]);
-    // Typed earlier, it would be shown in the midst of what the program says.
+    // Earlier input would be echoed in the middle of the program's output.
     let before = read_until(&master, "console\n");
     master.write_all(b"typed\n").expect("written");
     assert_eq!(before + &read(&master), "/dev/pts/0\n33 101\nconsole\ntyped\ngot typed\n");
@@ -106,7 +106,7 @@ fn a_container_is_removed_though_nobody_reads_its_terminal_any_more() {
 }
 
 #[test]
-fn a_container_is_removed_though_nobody_hears_a_warning_any_more() {
+fn a_container_is_removed_even_if_stderr_is_closed() {
     let mut bundle = Bundle::new(&["/bin/true"]);
     let fails = bundle.script("fails", "exit 1");
     bundle.set("/hooks", json!({ "poststop": [{ "path": fails }] }));

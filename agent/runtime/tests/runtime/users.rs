@@ -1,4 +1,4 @@
-//! User namespaces: new, joined, and beside others that exist already.
+//! User namespaces: new, joined, and combined with other existing namespaces.
 
 use std::{
     fs,
@@ -19,7 +19,7 @@ fn a_user_namespace_maps_its_root_to_nobody_of_the_hosts() {
     let volume = bundle.file("volume");
     fs::create_dir(&volume).expect("made");
     fs::write(volume.join("file"), "").expect("written");
-    // What root has there is the container's root's here, which only the host's could arrange.
+    // Files of the host's root appear as owned by the container's root; only the host's root can set that up.
     let map = json!([{ "containerID": 0, "hostID": USERS, "size": 10 }]);
     bundle.mount(json!({ "destination": "/volume", "type": "bind", "source": volume, "options": ["bind", "idmap"],
                          "uidMappings": map, "gidMappings": map }));
@@ -30,7 +30,7 @@ fn a_user_namespace_maps_its_root_to_nobody_of_the_hosts() {
     assert_eq!(fs::metadata(bundle.image("made")).expect("made").uid(), USERS);
 }
 
-/// As the containers of a Kubernetes pod with its own users do, and of dockerd's `userns-remap` with another's network.
+/// Used by Kubernetes pods with a user namespace, and by dockerd's `userns-remap` with another container's network.
 #[test]
 fn the_user_namespace_of_another_container_is_joined_with_others_beside_it() {
     let mut bundle = Bundle::new(&["/bin/sleep", "1000"]);
@@ -54,7 +54,7 @@ fn the_user_namespace_of_another_container_is_joined_with_others_beside_it() {
     }
     assert_eq!(fs::metadata(bundle.image("made")).expect("made").uid(), USERS);
 
-    // Its processes too, and a program that comes later.
+    // Also join the pid namespace, and test exec.
     bundle.namespace("pid", Some(&format!("/proc/{pod}/ns/pid")));
     bundle.set("/process/args", json!(["/bin/sleep", "999"]));
     assert_eq!(bundle.detached(&["run", "-d", "two"]).code, 0);
@@ -62,7 +62,7 @@ fn the_user_namespace_of_another_container_is_joined_with_others_beside_it() {
     assert!(seen.contains("sleep 1000") && seen.contains("sleep 999"), "{seen}");
 }
 
-/// By CNI, or by `ip netns`: it is the host's.
+/// A network namespace created by CNI or `ip netns` is owned by the host's user namespace.
 #[test]
 fn a_new_user_namespace_takes_a_network_that_was_made_before() {
     let mut bundle = Bundle::new(&["/bin/ls", "-l", "/proc/self/ns/net"]);
@@ -98,7 +98,7 @@ fn clocks_are_offset_with_a_user_namespace_and_without() {
     }
 }
 
-/// `docker run -v /root/data:/data`: the container's root may not enter /root, nor must it.
+/// `docker run -v /root/data:/data`: the container's root cannot enter /root, and must not need to.
 #[test]
 fn what_lies_below_a_closed_directory_is_bound_all_the_same() {
     let mut bundle = Bundle::new(&[]);
@@ -110,7 +110,7 @@ fn what_lies_below_a_closed_directory_is_bound_all_the_same() {
     let bind = |source: &std::path::Path, to: &str, options: &[&str]| json!({ "destination": to, "source": source, "options": options });
     bundle.mount(bind(&closed.join("data"), "/data", &["bind"]));
     bundle.mount(bind(&closed.join("data/file"), "/file", &["rbind", "ro", "rshared"]));
-    // And what an earlier mount puts into the container's own root.
+    // Also bind a source that an earlier mount creates inside the container's root.
     bundle.mount(json!({ "destination": "/made", "type": "tmpfs", "source": "tmpfs", "options": ["mode=750"] }));
     bundle.mount(bind(std::path::Path::new("rootfs/made"), "/again", &["bind"]));
     bundle.shell("cat /data/file /file; echo x > /made/x; cat /again/x; echo y > /file");

@@ -26,7 +26,7 @@ fn link(path: &str, to: &str) -> ContextFile {
     ContextFile { link: to.as_bytes().to_vec().into(), ..entry(path, 0o120_777, "") }
 }
 
-/// What had to be sent, and where it all is.
+/// Returns the indexes of the files that had to be uploaded, and the context's directory.
 fn deliver(contexts: &Path, files: &[ContextFile], bytes: &str) -> Result<(Vec<u32>, PathBuf), String> {
     let list: Vec<u8> = files.iter().flat_map(|file| file.encode_length_delimited_to_vec()).collect();
     let (digest, aside) = (Digest::of(&list), contexts.join(".new"));
@@ -46,7 +46,7 @@ fn only_what_changed_is_sent_again() {
     let looks = |path: &Path| path.symlink_metadata().map(|it| (it.permissions().mode(), it.mtime())).unwrap();
     assert_eq!((looks(&first.join("a")), looks(&first.join("a/b/one"))), ((0o040_750, 7), (0o100_644, 7)));
 
-    // One file is new, one has moved, one is to look otherwise.
+    // One file has new content, one has moved, and one has a different mode.
     files[2] = file("a/b/one", "three");
     files.push(file("moved", "1"));
     files.push(entry("run", 0o100_755, "22"));
@@ -61,7 +61,7 @@ fn only_what_changed_is_sent_again() {
 }
 
 #[test]
-fn equal_files_stay_files_of_their_own() {
+fn identical_files_are_not_hard_linked() {
     let contexts = tempfile::tempdir().unwrap();
     let mut files = vec![file("a", ""), file("b", ""), file("c", "1")];
     let own = |dir: &Path| {
@@ -70,7 +70,7 @@ fn equal_files_stay_files_of_their_own() {
     };
     own(&deliver(contexts.path(), &files, "1").unwrap().1);
     for number in 2..5 {
-        // Others come between, as where a file has several services.
+        // Other contexts are built in between, as with a Compose file that has several services.
         deliver(contexts.path(), &[file("other", &number.to_string())], &number.to_string()).unwrap();
         files.push(file(&format!("b{number}"), ""));
         files[2] = file("c", &format!("{number}!"));
@@ -98,7 +98,7 @@ fn what_is_not_as_it_was_announced_is_refused() {
         assert!(problem.starts_with(words), "{problem}");
         assert_eq!(fs::read_dir(&contexts).unwrap().count(), 0, "nothing stays of it");
     }
-    // A link leads nowhere but to what is inside.
+    // Symlinks resolve within the context.
     deliver(&contexts, &[link("up", "../../.."), file("up/a", "1")], "1").unwrap();
     assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 1);
     let error = Delivery::begin(&contexts, Digest::of(b"x"), &contexts.join("y"), &mut &b""[..]).unwrap_err();

@@ -17,7 +17,7 @@ fn at(seconds: u64) -> BootTime {
     BootTime(Duration::from_secs(seconds))
 }
 
-/// Feeds `+` and `-` at one a second from second 1 on, and tells the health after each.
+/// Feeds one probe per second (`+` passes, `-` fails), starting at second 1, and returns the health after each.
 fn healths(check: &Check, probes: &str) -> String {
     let mut verdict = Verdict::new(at(0));
     let letter = |health| match health {
@@ -49,7 +49,7 @@ fn probes_add_up_to_a_health() {
 }
 
 #[test]
-fn the_last_failure_is_told() {
+fn the_last_failure_is_reported() {
     let mut verdict = Verdict::new(at(0));
     for second in 1..=2 {
         verdict.observe(&check(2, 0), Finding { passed: false, output: format!("at {second}") }, at(second));

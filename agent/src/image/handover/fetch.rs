@@ -1,4 +1,4 @@
-//! The half of the node that needs an image.
+//! The client side: the node that needs an image.
 
 use std::{io, sync::Arc};
 
@@ -21,15 +21,15 @@ use crate::image::{
     store::Store,
 };
 
-/// What has arrived of an image, for the next node to go on from there.
+/// The layers received so far, so that a transfer from the next node can resume.
 #[derive(Debug)]
 pub(in crate::image) struct Partial {
     import: Import,
     image: Pending,
 }
 
-/// Brings the image into the store. `partial` is used where the other node has the same one, and holds afterwards what has
-/// arrived until it went wrong.
+/// Fetches the image into the store. Resumes from `partial` if the other node has the same image. On failure, `partial`
+/// holds what has been received.
 pub(in crate::image) async fn fetch(
     store: &Arc<Store>,
     identity: &Identity,
@@ -89,7 +89,7 @@ async fn begin(
     let (store, place) = (store.clone(), place.to_owned());
     let mut begun = blocking(move || {
         let layers = ParsedConfig::parse(&head.config, &place, &store.limits)?.diff_ids.len();
-        // Whether people brought it, those know who got it first.
+        // No origin is recorded: only the nodes that got the image first know whether a user supplied it.
         let import = Import::begin(store, None)?;
         let image = import.image(head.config.into(), layers, &place)?;
         Ok(Partial { import, image })
@@ -100,7 +100,7 @@ async fn begin(
     Ok(begun)
 }
 
-/// Of one layer.
+/// Streams the chunks of one layer.
 fn pieces<S: AsyncRead + AsyncWrite + Unpin>(talk: &mut Talk<S>) -> impl Stream<Item = Result<Bytes, ImageError>> {
     stream::unfold(Some(talk), async |talk| {
         let talk = talk?;

@@ -1,4 +1,4 @@
-//! The half of the node that has an image, or is getting it.
+//! The server side: the node that has an image or is fetching it.
 
 use std::{
     collections::HashMap,
@@ -34,24 +34,24 @@ use crate::{
     membership::Membership,
 };
 
-/// Connections at the same time; more wait.
+/// Maximum number of concurrent connections. Further ones wait.
 const CONNECTIONS: usize = 64;
-/// For TLS's handshake.
+/// Timeout of the TLS handshake.
 const SHAKING_WITHIN: Duration = Duration::from_secs(5);
-/// Between looks whether this node has joined a cluster, and tries to listen.
+/// Interval between checks whether this node has joined a cluster, and between attempts to listen.
 const LOOK: Duration = Duration::from_secs(1);
-/// After an error of the listener's, as when there are no descriptors left.
+/// Delay after a failed `accept`, for example when file descriptors run out.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Sent at a time.
+/// Size of a chunk.
 const PIECE: usize = 256 << 10;
-/// Between the disk and the network.
+/// Number of chunks buffered between the disk and the network.
 const PIECES: usize = 4;
 
-/// Who may come for which image.
+/// The open tickets: which node may fetch which image.
 #[derive(Debug, Default)]
 pub(in crate::image) struct Offers {
     open: Mutex<HashMap<String, Offer>>,
-    /// Where they come; 0: nowhere.
+    /// The listening port, or 0 if this node is not listening.
     port: AtomicU16,
 }
 
@@ -61,7 +61,7 @@ struct Offer {
     reference: String,
 }
 
-/// While it is held, the offer stands.
+/// A guard that keeps a ticket valid until it is dropped.
 #[derive(Debug)]
 pub struct Offered {
     store: Arc<ImageStore>,
@@ -75,15 +75,15 @@ impl Drop for Offered {
     }
 }
 
-/// An image that is sent.
+/// The image being sent: complete, or still arriving.
 enum Sent {
     Here(Saving),
     Coming(Arc<Journey>),
 }
 
 impl ImageStore {
-    /// Has the image ready for that node, which shows the ticket. `None`: it is neither here nor expected, or no node can
-    /// come here.
+    /// Allows `node` to fetch the image with `ticket`. Returns `None` if the image is neither present nor being
+    /// fetched, or if this node is not listening.
     pub fn offer(
         self: &Arc<Self>,
         reference: &str,
@@ -99,7 +99,7 @@ impl ImageStore {
         Ok(Some(Offered { store: self.clone(), ticket, port }))
     }
 
-    /// Lets other nodes come for images, once this one has joined a cluster.
+    /// Serves images to other nodes, once this node has joined a cluster.
     pub async fn serve(self: Arc<Self>, port: u16, membership: Arc<Membership>) -> std::convert::Infallible {
         let listener = listen(port, &membership).await;
         self.attend(listener, membership).await
@@ -149,7 +149,7 @@ impl ImageStore {
                 Trouble::Refused(reason) => reason.clone(),
                 other => Chain(other).to_string(),
             };
-            // It may have gone, or be what is the trouble.
+            // Ignore errors: the peer may have disconnected, or may itself be the cause.
             _ = talk.say(&answer(Answer::Refused(reason))).await;
         }
         sent
@@ -178,16 +178,17 @@ impl ImageStore {
         Ok(())
     }
 
-    /// The image as it is here, or as it comes.
+    /// Finds the image in the store, or among those being fetched.
     async fn sent(&self, reference: &str) -> Result<Option<Sent>, ImageError> {
         loop {
-            // Before the store is asked: what arrives in between is found in one of the two.
+            // Subscribe before checking the store, so that an image that completes in between is not missed.
             let expected = self.store.expected(reference).and_then(|expected| Some(expected.upgrade()?.watch()));
             if self.store.find(&self.store.index(), reference)?.is_some() {
                 return Ok(Some(Sent::Here(self.saving(reference, "", &[], true).await?)));
             }
             let Some(mut journey) = expected else { return Ok(None) };
-            // Fails when nobody looks for it any more: it may have come in a way that nobody can follow.
+            // Fails when the fetch is over. The image may have arrived by a path that cannot be streamed, so check
+            // again.
             if let Ok(journey) = journey.wait_for(Option::is_some).await {
                 return Ok(journey.clone().map(Sent::Coming));
             }
@@ -195,7 +196,8 @@ impl ImageStore {
     }
 }
 
-/// Says why it cannot, once for each reason.
+/// Binds the port once this node is a cluster member, retrying until it succeeds. Logs an error only when its kind
+/// changes.
 async fn listen(port: u16, membership: &Membership) -> TcpListener {
     let mut told = None;
     loop {
@@ -236,7 +238,7 @@ impl Sent {
     }
 }
 
-/// Tells the other node now and then that it is still worth waiting.
+/// Awaits `work` while sending keepalives to the other node.
 async fn waiting<S: AsyncRead + AsyncWrite + Unpin, T>(
     talk: &mut Talk<S>,
     work: impl Future<Output = T>,

@@ -1,7 +1,7 @@
-//! Which layers of an image its registry has already, as those of other images: its base, or an earlier version.
+//! Finds layers that the target registry already has as part of other images: the base image or an earlier version.
 //!
-//! A node keeps layers unpacked, and packs them otherwise than whoever pushed them first. So the blobs' digests are read from
-//! the manifests of related images that are here under a name of that registry.
+//! A node stores layers unpacked, and recompressing one gives a different blob than the original push did. So the blob
+//! digests are read from the manifests of related local images that are named after that registry.
 
 use std::{cmp::Reverse, sync::Arc};
 
@@ -16,7 +16,7 @@ use crate::image::{
     store::Store,
 };
 
-/// Registries count each manifest as a pull.
+/// Maximum number of manifests fetched, because registries count each one as a pull.
 const MOST_ASKED: usize = 4;
 
 /// The blobs of the image's lowest layers, and the repository that has them.
@@ -27,7 +27,7 @@ pub(super) struct Related {
 }
 
 impl Related {
-    /// The blob of this layer and its size, if the target's repository has it now.
+    /// Mounts the layer's blob if necessary. Returns its digest and size if the target repository now has it.
     pub(super) async fn mount(
         &self,
         registries: &Registries,
@@ -43,7 +43,8 @@ impl Related {
     }
 }
 
-/// As many as can be found. Whatever goes wrong only means that more is sent.
+/// Finds the related image that shares the most layers. Errors are ignored, because they only cause more to be
+/// uploaded.
 pub(super) async fn find(store: &Arc<Store>, registries: &Registries, target: &Name, image: Digest) -> Related {
     let mut best = Related::default();
     for (shared, name) in candidates(&store.index(), target, image) {
@@ -59,11 +60,11 @@ pub(super) async fn find(store: &Arc<Store>, registries: &Registries, target: &N
     best
 }
 
-/// One name of each repository beside the target itself, with how many layers it shares; those with most first.
+/// Returns the target and one name per other repository, each with its number of shared layers, most shared first.
 fn candidates(index: &Index, target: &Name, image: Digest) -> Vec<(usize, Name)> {
     let mut all: Vec<(usize, Name)> = Vec::new();
     for (name, id) in &index.names {
-        // What is built is also named by its id, which no registry knows.
+        // Built images also have a `name@id` name, which no registry knows.
         let is_there = |name: &Name| name.registry == target.registry && name.version != NameVersion::Digest(*id);
         all.extend(Name::parse(name).ok().filter(is_there).map(|name| (shared(index, image, *id), name)));
     }
@@ -74,7 +75,7 @@ fn candidates(index: &Index, target: &Name, image: Digest) -> Vec<(usize, Name)>
     all
 }
 
-/// By the image that the name means at the registry, which may be another one than here.
+/// Returns the shared blobs of the image that `name` resolves to at the registry, which may differ from the local one.
 async fn blobs_of(
     store: &Arc<Store>,
     registries: &Registries,
@@ -87,7 +88,7 @@ async fn blobs_of(
     by_gzip.map(|layer| digest_of(layer, &place)).collect()
 }
 
-/// How many of their lowest layers are the same.
+/// The number of bottom layers that two images share.
 fn shared(index: &Index, one: Digest, other: Digest) -> usize {
     let layers = |id| index.images.get(&id).into_iter().flat_map(|image| &image.layers);
     layers(one).zip(layers(other)).take_while(|(one, other)| one.chain == other.chain).count()

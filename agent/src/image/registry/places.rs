@@ -1,5 +1,4 @@
-//! What this host's operator says of registries: which have no certificate that counts, and where others' images are
-//! copied.
+//! The operator's registry settings for this host: insecure registries, mirrors and additional CA certificates.
 
 use std::{collections::BTreeSet, path::PathBuf, str::FromStr};
 
@@ -21,14 +20,14 @@ pub struct BadAuthority {
     problem: String,
 }
 
-/// A registry that is asked first for another one's images: `docker.io=https://mirror.lan:5000`.
+/// A registry that is tried first for another registry's images: `docker.io=https://mirror.lan:5000`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mirror {
     of: String,
     registry: Registry,
-    /// What stands before `/v2` in its URLs: empty, or `/PATH`.
+    /// The URL path prefix before `/v2`: empty, or `/PATH`.
     root: String,
-    /// What stands before the repositories' names, such as a project of Harbor: empty, or `PATH/`.
+    /// The prefix of repository names, such as a Harbor project: empty, or `PATH/`.
     namespace: String,
 }
 
@@ -44,7 +43,7 @@ impl Mirror {
     }
 }
 
-/// `HOST[:PORT]`, as image names begin with it.
+/// `HOST[:PORT]`, as at the start of an image name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registry {
     host: String,
@@ -59,7 +58,7 @@ impl Places {
         Self { insecure, mirrors: mirrors.to_vec(), authorities: Vec::new() }
     }
 
-    /// The certificates of these PEM files count for registries, beside the host's own.
+    /// Trusts the CA certificates in these PEM files for registries, in addition to the host's own.
     pub fn trusting(mut self, files: &[PathBuf]) -> Result<Self, BadAuthority> {
         for path in files {
             let bad = |problem| BadAuthority { path: path.clone(), problem };
@@ -72,7 +71,7 @@ impl Places {
         Ok(self)
     }
 
-    /// `is_insecure`: for a registry that may have any certificate.
+    /// With `is_insecure`, the client accepts any certificate and uses no proxy.
     pub(super) fn client(&self, is_insecure: bool) -> ClientBuilder {
         let builder = ClientBuilder::new().user_agent(concat!("roster-agent/", env!("CARGO_PKG_VERSION")));
         match is_insecure {
@@ -85,7 +84,7 @@ impl Places {
         self.insecure.contains(registry)
     }
 
-    /// Whether an address is on such a registry.
+    /// Whether the URL belongs to an insecure registry.
     pub(super) fn has_insecure(&self, url: &Url) -> bool {
         let host = url.host_str().unwrap_or_default();
         match url.port() {
@@ -146,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mirrors_are_told_in_several_ways() {
+    fn mirrors_can_be_written_in_several_ways() {
         let hosts = |mirrors: &[&str], of: &str| -> Vec<String> {
             let mirrors: Vec<Mirror> = mirrors.iter().map(|mirror| mirror.parse().expect("a mirror")).collect();
             Places::new(&[], &mirrors).mirrors_of(of).map(|mirror| mirror.registry.host.clone()).collect()
@@ -174,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn insecure_is_what_was_called_so_and_mirrors_by_http() {
+    fn listed_registries_and_http_mirrors_are_insecure() {
         let mirror = "http://mirror.lan:5000".parse().expect("a mirror");
         let places = Places::new(&["registry.lan".parse().expect("a registry")], &[mirror]);
         let is_insecure = |url: &str| places.has_insecure(&url.parse().expect("an address"));

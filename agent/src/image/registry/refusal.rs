@@ -1,4 +1,4 @@
-//! What a registry says when it does not do what it was asked.
+//! Error responses of registries.
 
 use std::time::Duration;
 
@@ -8,12 +8,12 @@ use serde::Deserialize;
 use super::{WORDS_BYTES, busy, failed, read};
 use crate::image::{error::ImageError, reference::Name};
 
-/// Statuses of a server that is overloaded or broken, not of one that says no.
+/// Whether the status is transient: the server is overloaded or failing, rather than refusing the request.
 pub(super) fn may_pass(status: StatusCode) -> bool {
     status.is_server_error() || matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS)
 }
 
-/// The specification's form of an error.
+/// An error body as defined by the distribution specification.
 #[derive(Default, Deserialize)]
 struct Words {
     #[serde(default)]
@@ -31,7 +31,7 @@ struct Word {
 /// `hint` is appended to the message.
 pub(super) async fn refusal(name: &Name, response: Response, hint: &str) -> ImageError {
     let (status, rest) = (response.status(), rest_asked_for(&response).unwrap_or_default());
-    // What cannot be read or is not of that form says nothing more than the status does.
+    // If the body is unreadable or in another format, only the status is reported.
     let bytes = read(name, response, WORDS_BYTES).await.unwrap_or_default();
     let words: Words = serde_json::from_slice(&bytes).unwrap_or_default();
     let has = |codes: &[&str]| words.errors.iter().any(|word| codes.contains(&word.code.as_str()));
@@ -51,7 +51,7 @@ pub(super) fn rest_asked_for(response: &Response) -> Option<Duration> {
     rest_of(response.headers().get(RETRY_AFTER)?.to_str().ok()?)
 }
 
-/// Of a Retry-After header: seconds, or a date (RFC 9110, 10.2.3).
+/// Parses a Retry-After header: seconds, or a date (RFC 9110, 10.2.3).
 fn rest_of(header: &str) -> Option<Duration> {
     let header = header.trim();
     if let Ok(seconds) = header.parse() {
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rest_is_given_in_seconds_or_until_a_date() {
+    fn retry_after_is_given_in_seconds_or_as_a_date() {
         assert_eq!(rest_of("120"), Some(Duration::from_secs(120)));
         assert_eq!(rest_of("Fri, 01 Jan 2021 00:00:00 GMT"), Some(Duration::ZERO));
         let soon = jiff::Timestamp::now() + Duration::from_secs(100);

@@ -1,5 +1,4 @@
-//! What registries have. Docker Hub searches itself, by an interface of its own; others only list their repositories,
-//! if they do.
+//! Image search. Docker Hub has its own search API; other registries at most list their repositories.
 
 use std::time::Duration;
 
@@ -14,12 +13,12 @@ use crate::image::{
 };
 
 const DOCKER_HUB: &str = "https://index.docker.io/v1/search";
-/// It takes no more.
+/// The maximum number of results that Docker Hub allows.
 const HUB_LIMIT: usize = 100;
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Of one answer.
+/// Maximum size of one response.
 const ANSWER_BYTES: usize = 4 << 20;
-/// Names in one answer, and answers that are asked for.
+/// Names per catalog page, and the maximum number of pages requested.
 const PAGE: usize = 1000;
 const PAGES: usize = 100;
 
@@ -32,7 +31,7 @@ pub struct Found {
 }
 
 impl ImageStore {
-    /// `term`: `WORDS` on Docker Hub, or `REGISTRY/WORDS`.
+    /// `term` is `WORDS` for Docker Hub, or `REGISTRY/WORDS`.
     pub async fn search(
         &self,
         term: &str,
@@ -77,7 +76,7 @@ impl Registries {
         Ok(found.take(limit).collect())
     }
 
-    /// Those repositories whose names hold the words.
+    /// Returns the repositories in the catalog whose names contain `words`.
     async fn catalog(&self, registry: &str, words: &str, limit: usize) -> Result<Vec<Found>, ImageError> {
         #[derive(Deserialize)]
         struct Answer {
@@ -117,7 +116,7 @@ impl Registries {
     }
 }
 
-/// Of some repository, for the registry's own address.
+/// A placeholder name, for requests that only need the registry's address.
 fn any_of(registry: &str) -> Result<Name, ImageError> {
     Name::parse(&format!("{registry}/library/any"))
 }
@@ -128,7 +127,7 @@ async fn parsed<T: DeserializeOwned>(name: &Name, answer: Response) -> Result<T,
         .map_err(|error| failed(name, format!("{} answers what cannot be read: {error}", name.registry), false))
 }
 
-/// `Link: </v2/_catalog?last=x&n=1000>; rel="next"`, only on the same registry.
+/// The next page from `Link: </v2/_catalog?last=x&n=1000>; rel="next"`, if it is on the same registry.
 fn following(answer: &Response) -> Option<Url> {
     let link = answer.headers().get(LINK)?.to_str().ok()?;
     let (address, relation) = link.trim_start().strip_prefix('<')?.split_once('>')?;

@@ -1,4 +1,4 @@
-//! How a registry wants to be asked (RFC 9110, 11.6.1), and the token that its token server gives for it.
+//! A registry's authentication challenge (RFC 9110, 11.6.1), and the bearer token that its token server issues.
 //!
 //! The protocol: distribution, "Token Authentication Specification".
 
@@ -10,9 +10,9 @@ use reqwest::{
 };
 use serde::Deserialize;
 
-/// The specification's, for a token that does not say.
+/// The specification's default lifetime in seconds, for a token without `expires_in`.
 const USUAL_LIFETIME: u64 = 60;
-/// Not used so shortly before its end.
+/// A token is not used within this time of its expiry.
 const MARGIN: Duration = Duration::from_secs(5);
 
 /// What a request is for, which decides the scope of its token.
@@ -24,7 +24,7 @@ pub(super) enum Purpose {
     Search,
 }
 
-/// Where to get a token, and for what.
+/// A Bearer challenge: where to get a token, and for which service and scope.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Challenge {
     pub(super) realm: String,
@@ -33,7 +33,7 @@ pub(super) struct Challenge {
 }
 
 impl Challenge {
-    /// `None`: it wants something else than a token.
+    /// Returns `None` if the registry offers no Bearer challenge.
     pub(super) fn of(headers: GetAll<'_, HeaderValue>) -> Option<Self> {
         headers.iter().find_map(|header| {
             let challenges = http_auth::parse_challenges(header.to_str().ok()?).ok()?;
@@ -49,7 +49,7 @@ impl Challenge {
     /// The scopes are those that Docker asks for. Some token servers refuse a repository that the user may not push
     /// to, or create it, so a login names none. Others grant `pull` on a new repository only together with `push`.
     pub(super) fn url(&self, mut realm: Url, repository: &str, purpose: Purpose) -> Url {
-        // To mount a blob takes two.
+        // Mounting a blob needs two scopes.
         let mut scopes: Vec<&str> = self.scope.iter().flat_map(|scope| scope.split_whitespace()).collect();
         let prefix = format!("repository:{repository}:");
         let (pull, push) = (format!("{prefix}pull"), format!("{prefix}pull,push"));
@@ -71,7 +71,7 @@ impl Challenge {
     }
 }
 
-/// The same question for who has an identity token: the server's address, and the form to be sent there.
+/// Turns a token URL into the equivalent request for an identity token: the server's URL, and the form to POST to it.
 pub(super) fn exchange(mut url: Url, identity_token: &str) -> (Url, String) {
     let mut form = url.clone();
     form.query_pairs_mut()

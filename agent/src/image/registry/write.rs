@@ -1,7 +1,7 @@
-//! The writing half: blobs and manifests go to a registry.
+//! Uploads blobs and manifests to a registry.
 //!
-//! A blob is sent whole, which all registries take; one whose proxy refuses that gets it in pieces. What a busy registry
-//! refuses is sent again. An upload that broke off goes on where the registry says that it is, or else begins anew.
+//! A blob is uploaded in one request, which all registries support, or in chunks if a proxy rejects that. Requests to a
+//! busy registry are retried. An interrupted upload resumes at the offset that the registry reports, or else restarts.
 
 use std::{fs::File, io, path::Path, time::Duration};
 
@@ -17,32 +17,32 @@ use super::{
 };
 use crate::image::{digest::Digest, error::ImageError, reference::Name};
 
-/// For one blob.
+/// Timeout for uploading one blob.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(3600);
 pub(super) const TRIES: u32 = 5;
-/// Before the second try; doubled for each.
+/// Backoff before the first retry, doubled for each further one.
 const DELAY: Duration = Duration::from_millis(500);
-/// More than this some registries refuse in one piece.
+/// Maximum chunk size. Some registries reject larger chunks.
 const MAX_PIECE: u64 = 4 << 20;
-/// A piece that a proxy refuses is halved, down to this size. nginx allows 1 MiB by default.
+/// A chunk that a proxy rejects is halved, down to this size. nginx allows 1 MiB by default.
 const MIN_PIECE: u64 = 64 << 10;
 
 type MakeRequest<'a> = &'a (dyn Fn(&Client, Url) -> io::Result<RequestBuilder> + Sync);
 
-/// A file on its way.
+/// A blob upload in progress.
 struct Upload<'a> {
     name: &'a Name,
     digest: Digest,
     path: &'a Path,
     size: u64,
-    /// Where the next request goes.
+    /// The URL for the next request.
     place: Url,
-    /// The size of the next pieces.
+    /// The current chunk size.
     piece: u64,
 }
 
 impl Registries {
-    /// Whether the credentials count there.
+    /// Checks that the registry accepts the credentials.
     pub(in crate::image) async fn verify(&self, name: &Name) -> Result<(), ImageError> {
         let address = format!("{}/v2/", self.base(name, TLS_TIMEOUT).await?);
         let get = |client: &Client, url| Ok(client.get(url));
@@ -66,7 +66,7 @@ impl Registries {
         }
     }
 
-    /// Lets the repository have a blob of another one. False: the registry does not do that, or not for us.
+    /// Mounts a blob from another repository. Returns false if the registry does not support or allow it.
     pub(in crate::image) async fn mount_blob(
         &self,
         name: &Name,
@@ -92,7 +92,8 @@ impl Registries {
             };
             let Err(error) = sent else { return Ok(()) };
             tries += 1;
-            // Some registries tell how far they are, and then do not go on from there.
+            // Some registries report an offset but then refuse to resume from it, so a failed resume is retried from
+            // the start.
             if tries >= TRIES || (!error.is_transient() && arrived.is_none()) {
                 return Err(error);
             }
@@ -104,12 +105,12 @@ impl Registries {
         }
     }
 
-    /// How many bytes the registry has kept; `None`: none, or it does not say.
+    /// Returns how many bytes the registry has received, or `None` if none or unknown.
     async fn arrived(&self, upload: &mut Upload<'_>) -> Result<Option<u64>, ImageError> {
         let answer = self.send(upload.name, upload.place.clone(), &|client, url| Ok(client.get(url))).await?;
         let range = answer.headers().get(RANGE).filter(|_| answer.status().is_success());
         let last = range.and_then(|range| range.to_str().ok()?.split_once('-')?.1.parse::<u64>().ok());
-        // `0-0` is also what it says of nothing.
+        // An empty upload is also reported as `0-0`.
         let Some(last) = last.filter(|last| (1..upload.size).contains(last)) else { return Ok(None) };
         if answer.headers().contains_key(LOCATION) {
             upload.place = self.next_place(upload.name, answer).await?;
@@ -181,7 +182,7 @@ impl Registries {
         self.next_place(name, answer).await
     }
 
-    /// Where the upload goes on.
+    /// Returns the upload URL for the next request, from the `Location` header.
     async fn next_place(&self, name: &Name, answer: Response) -> Result<Url, ImageError> {
         if !answer.status().is_success() {
             return Err(self.refused(name, answer, Purpose::Push).await);
@@ -196,12 +197,13 @@ impl Registries {
         url(name, &format!("{base}/v2/{}/{path}", name.repository))
     }
 
-    /// With what allows it; again, as long as that may help. What is returned may be a refusal.
+    /// Sends a request with authorization, retrying transient failures. The response may have an error status.
     async fn send(&self, name: &Name, url: Url, make: MakeRequest<'_>) -> Result<Response, ImageError> {
         self.send_at_most(TRIES, Purpose::Push, name, url, make).await
     }
 
-    /// What has content is not simply repeated: a part of it may have arrived.
+    /// Like `send`, with at most `most` attempts. Uploads of data must not simply be repeated, because a part may have
+    /// arrived.
     pub(super) async fn send_at_most(
         &self,
         most: u32,
@@ -211,14 +213,14 @@ impl Registries {
         make: MakeRequest<'_>,
     ) -> Result<Response, ImageError> {
         let is_trusted = self.is_trusted_at(&url);
-        // The usual one gives up when nothing is answered for a while, as during a long upload.
+        // Use a separate client: the usual one has a read timeout, which would expire during a long upload.
         let builder = self.places.client(is_trusted).connect_timeout(CONNECT_TIMEOUT).timeout(UPLOAD_TIMEOUT);
         let client = builder.build().map_err(|error| unreachable(name, &error))?;
         let (mut tries, mut is_authorized) = (0, false);
         loop {
             self.rest(name).await?;
             let mut request = make(&client, url.clone()).map_err(|error| failed(name, error.to_string(), false))?;
-            // An upload may go elsewhere, by an address that says enough itself.
+            // An upload may go to another host with a pre-signed URL, which must not get the credentials.
             let registry = Url::parse(&self.base(name, TLS_TIMEOUT).await?).ok();
             let is_registry = registry.is_some_and(|registry| registry.origin() == url.origin());
             if let Some(authorization) = self.authorization(name, purpose).filter(|_| is_registry) {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::image::{digest::Digest, platform::host_architecture};
 
-/// A tar stream under construction. Names are written as they are given, sensible or not.
+/// A tar stream under construction. Names are written verbatim, even invalid ones.
 #[derive(Clone, Default)]
 pub(super) struct Tar(Vec<u8>);
 
@@ -22,7 +22,7 @@ pub(super) struct Entry<'e> {
     pub(super) mtime: u64,
     pub(super) device: (u32, u32),
     pub(super) data: &'e [u8],
-    /// What the header says, where it lies.
+    /// Overrides the size in the header, to make it wrong.
     pub(super) size: Option<u64>,
     pub(super) pax: Vec<(&'e [u8], &'e [u8])>,
 }
@@ -107,7 +107,7 @@ impl Tar {
         self.entry(Entry { kind: b'1', path: path.as_bytes(), link: target.as_bytes(), ..Entry::default() })
     }
 
-    /// With the two blocks of zeros at its end.
+    /// Appends the two zero blocks that end an archive.
     pub(super) fn finish(mut self) -> Vec<u8> {
         self.0.resize(self.0.len() + 1024, 0);
         self.0
@@ -176,7 +176,7 @@ impl ImageSource {
     }
 }
 
-/// As `docker save` before version 25: a directory for each layer, then configuration and manifest.
+/// The format of `docker save` before version 25: a directory for each layer, then configuration and manifest.
 pub(super) fn docker_archive(images: &[ImageSource]) -> Vec<u8> {
     docker_archive_packed(images, <[u8]>::to_vec)
 }

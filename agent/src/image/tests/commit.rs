@@ -1,4 +1,4 @@
-//! Images made of containers, as the stores make and take them.
+//! Tests of committing containers to images, and of loading the result.
 
 use std::{io, path::PathBuf};
 
@@ -51,7 +51,7 @@ fn archive(staged: &Staged) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn it_goes_without_the_layers_that_its_readers_have() {
+async fn a_commit_archive_omits_the_base_layers() {
     let (here, there) = (Fixture::new(), Fixture::new());
     let base = hello(&here).await;
     let words = |values: &[&str]| wire::StringList { values: values.iter().map(ToString::to_string).collect() };
@@ -70,7 +70,7 @@ async fn it_goes_without_the_layers_that_its_readers_have() {
     drop(staged);
     assert_eq!(std::fs::read_dir(here.root().join("staging")).unwrap().count(), 0);
 
-    // Where the base is not, it is refused, and leaves nothing.
+    // A store without the base image rejects the archive and keeps nothing of it.
     let error = there.refuses(&archive).await;
     assert!(error.describe().contains("lacks of-the-base/"), "{}", error.describe());
     hello(&there).await;
@@ -87,19 +87,19 @@ async fn it_goes_without_the_layers_that_its_readers_have() {
         assert_eq!(config.exposed_ports().as_deref(), Some(&["80/tcp".to_owned()][..]));
         assert_eq!(config.labels().as_ref().unwrap()["kind"], "made");
         assert_eq!((made.config.author().as_deref(), made.healthcheck.is_some()), (Some("ann"), true));
-        // A container of it is found by its layers, whatever its name means by then.
+        // A container's image is found by its layers, even if the name now refers to another image.
         let layers: Vec<PathBuf> = made.layers.iter().rev().cloned().collect();
         assert_eq!(fixture.store.under("hello", &layers).await.unwrap().id, made.id);
     }
 }
 
 #[tokio::test]
-async fn what_cannot_be_made_leaves_nothing() {
+async fn a_failed_commit_leaves_nothing() {
     let fixture = Fixture::with_limits(Limits { commit_bytes: 4096, layers: 1, ..Limits::default() });
     let base = hello(&fixture).await;
     let before = fixture.contents();
     let refused = |wanted: &Wanted, text: &str| stage(&fixture, &base, wanted, text).expect_err("it cannot be");
-    // As many layers as there may be.
+    // The base already has the maximum number of layers.
     assert!(refused(&wanted("made", Vec::new()), "").describe().contains("layers"));
     for name in ["UPPER", "made@sha256:0000000000000000000000000000000000000000000000000000000000000000", ""] {
         assert_eq!(refused(&wanted(name, Vec::new()), "").kind(), ErrorKind::Invalid, "{name}");
@@ -111,7 +111,7 @@ async fn what_cannot_be_made_leaves_nothing() {
     let before = fixture.contents();
     let error = stage(&fixture, &base, &wanted("made", Vec::new()), &"x".repeat(8192)).expect_err("it is too large");
     assert!(matches!(&error, ImageError::TooLarge { limit: 4096, .. }), "{}", error.describe());
-    // One whose writing fails.
+    // Writing the layer fails.
     let error = fixture.store.stage(&base, &wanted("made", Vec::new()), |_| Err(io::Error::other("torn")));
     assert!(error.expect_err("it failed").describe().contains("torn"));
     assert_eq!(fixture.contents(), before);

@@ -1,4 +1,4 @@
-//! Images made of archives of files.
+//! Tests of importing a tar of files as an image.
 
 use roster_proto::wire::{self, image_change::Change};
 
@@ -30,7 +30,7 @@ async fn files_become_an_image_of_one_layer_however_they_are_packed() {
         assert_eq!(std::fs::read(made.layers[0].join("bin/hello")).unwrap(), b"hello");
         assert_eq!(made.config.config().as_ref().unwrap().cmd().as_deref(), Some(&["/bin/hello".to_owned()][..]));
         assert_eq!(std::fs::read_dir(fixture.root().join("staging")).unwrap().count(), 0);
-        // The same again, under another name or none.
+        // Importing again, under another name or none, gives the same image.
         assert_eq!(fixture.store.import(wanted("made:two"), &archive[..]).await.unwrap().names.len(), 2);
         assert_eq!(fixture.store.import(wanted(""), &archive[..]).await.unwrap().id, made.id);
         ids.push(made.id);

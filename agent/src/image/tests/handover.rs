@@ -1,4 +1,4 @@
-//! Images that nodes get from each other.
+//! Tests of direct image transfer between nodes.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -43,7 +43,7 @@ impl Node {
         Self { store, identity, dir }
     }
 
-    /// As the leader arranges it.
+    /// Issues a ticket, as the leader would.
     async fn offer(&self, reference: &str, to: &Identity) -> (Offered, Source) {
         let ticket = format!("for {}", name(to));
         let mut offered = None;
@@ -85,7 +85,7 @@ async fn until(mut is_so: impl FnMut() -> bool) {
     waited.await.expect("it should have come to this by now");
 }
 
-/// A node that sends the image as the test wants it. It says how many layers it was told to leave out.
+/// A mock node that sends the scripted pieces. Its task returns the number of layers that it was told to skip.
 async fn play(identity: &Identity, image: &ImageSource, pieces: Vec<Piece>) -> (Source, JoinHandle<u32>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let source = at(identity, listener.local_addr().unwrap().to_string(), String::new());
@@ -114,7 +114,7 @@ async fn play(identity: &Identity, image: &ImageSource, pieces: Vec<Piece>) -> (
                 }
             }
         }
-        // Until the other one has gone.
+        // Wait until the peer disconnects.
         _ = talk.hear::<wire::LayersRequest>().await;
         present
     });
@@ -128,11 +128,11 @@ enum Piece {
 }
 
 async fn say<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(talk: &mut Talk<S>, answer: Answer) {
-    // One that has heard enough hangs up.
+    // The peer may disconnect early.
     _ = talk.say(&wire::LayersAnswer { answer: Some(answer) }).await;
 }
 
-/// Bytes of the largest file below that is no reserve: the one that is being written.
+/// The size of the largest file under `dir`, other than the ballast file. That is the file being written.
 fn largest(dir: &Path) -> u64 {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     entries
@@ -168,7 +168,7 @@ async fn a_node_passes_on_what_it_is_still_getting() {
     let (source, playing) = play(&first, &image, pieces).await;
     let (second, third, fourth) = (Node::start(second).await, Node::start(third).await, Node::start(fourth).await);
     let watched = async {
-        // The last one has the beginning before the first one has sent the rest.
+        // The last node receives the start of the layer before the first node has sent the rest.
         until(|| largest(fourth.dir.path()) > 1_000_000).await;
         go_on.send(()).unwrap();
     };
@@ -223,13 +223,13 @@ fn a_disk_that_gets_full_loses_nothing_that_was_there() {
         let Trouble::Image(ImageError::Io { source, .. }) = &trouble else { panic!("{trouble}") };
         assert_eq!(source.kind(), std::io::ErrorKind::StorageFull);
         drop((partial, store));
-        // Also for the next agent.
+        // The existing image also survives an agent restart.
         let store = ImageStore::open(&dir.join("store")).unwrap();
         let image = store.resolve("small:1").await.unwrap().unwrap();
         assert_eq!(std::fs::read(image.layers[0].join("bin/hello")).unwrap(), b"small:1");
         assert!(largest(dir) < 100_000);
     };
-    // The disk is this thread's and those that it begins: the runtime's.
+    // The mount is visible only to this thread and the runtime threads that it spawns.
     let thread = std::thread::spawn(move || {
         let dir = tempfile::tempdir().unwrap();
         unshare(CloneFlags::CLONE_NEWNS).unwrap();
@@ -253,7 +253,7 @@ async fn only_the_node_that_the_leader_names_gets_the_image() {
     assert!(refused(third.fetch(&source, &mut None).await.unwrap_err()));
     let stranger = Node::start(stranger).await;
     assert!(matches!(stranger.fetch(&source, &mut None).await.unwrap_err(), Trouble::Unreachable(_)));
-    // Who answers must be the node that is meant.
+    // The server's certificate must belong to the expected node.
     let other = Source { node: "n3".to_owned(), ..source.clone() };
     assert!(matches!(second.fetch(&other, &mut None).await.unwrap_err(), Trouble::Unreachable(_)));
 

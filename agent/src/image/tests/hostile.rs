@@ -1,4 +1,4 @@
-//! Archives that attack, lie or are damaged: refused with words, and nothing is left of them.
+//! Malicious, inconsistent and corrupt archives must be rejected with a clear error and leave nothing behind.
 
 use proptest::prelude::*;
 use serde_json::json;
@@ -12,7 +12,7 @@ use super::{
 };
 use crate::image::{ErrorKind, ImageError, digest::Digest, limits::Limits};
 
-/// Small enough to reach in a test.
+/// Limits that are small enough to reach in a test.
 fn tight() -> Limits {
     Limits {
         unpacked_bytes: 1 << 20,
@@ -36,7 +36,7 @@ fn long_path(path: &[u8]) -> Vec<u8> {
     Tar::new().entry(Entry { pax: vec![(b"path", path)], ..Entry::default() }).finish()
 }
 
-/// Each layer, and a word its refusal must contain.
+/// Each case has a description, a layer, and text that its error must contain.
 fn hostile_layers() -> Vec<(&'static str, Vec<u8>, &'static str)> {
     let deep = "d/".repeat(30);
     vec![
@@ -154,7 +154,7 @@ async fn a_bomb_is_refused_however_it_is_packed() {
     assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
 }
 
-/// Archives whose layers are well, but what describes them is not.
+/// Archives with valid layers but invalid metadata.
 fn hostile_archives() -> Vec<(&'static str, Vec<u8>, &'static str)> {
     let good = ImageSource::hello("hello:latest");
     let config = good.config_bytes();
@@ -337,7 +337,7 @@ async fn every_truncation_is_refused_and_leaves_nothing() {
     for archive in
         [docker_archive(images), oci_archive(&two, gzip), gzip(&docker_archive(images)), zstd(&oci_archive(&two, zstd))]
     {
-        // Both around every block's border and at odd places.
+        // Cut around every block boundary, and at arbitrary offsets.
         let step = (archive.len() / 60).max(1);
         let offsets =
             (0..archive.len()).step_by(step).chain((1..archive.len() / 512).flat_map(|n| [n * 512 - 1, n * 512]));
@@ -411,7 +411,7 @@ fn mutate(mut bytes: Vec<u8>, mutations: &[Mutation]) -> Vec<u8> {
     bytes
 }
 
-/// A layer with one of everything, unpacked without any digest to protect it.
+/// A layer with many kinds of entries, to be unpacked without digest verification.
 fn rich_layer() -> Vec<u8> {
     Tar::new()
         .dir("bin")
@@ -433,8 +433,8 @@ fn rich_layer() -> Vec<u8> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 150, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Whatever becomes of a valid archive, a load does not panic, makes nothing outside the store, and leaves it
-    /// either as it was or with whole images.
+    /// However a valid archive is mutated, a load does not panic, creates nothing outside the store, and leaves the
+    /// store unchanged or with complete images.
     #[test]
     fn a_mutated_archive_never_breaks_the_store(changes in mutations(), oci in any::<bool>()) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
@@ -456,7 +456,7 @@ proptest! {
         });
     }
 
-    /// The same for the unpacking itself, whose digest would hide most mutations from it.
+    /// Fuzzes the unpacker directly, because the digest check would reject most mutations first.
     #[test]
     fn a_mutated_layer_stays_in_its_directory(changes in mutations()) {
         let dir = tempfile::tempdir().unwrap();
@@ -465,7 +465,7 @@ proptest! {
         let layer = mutate(rich_layer(), &changes);
         let limits = tight();
         let mut budget = limits.unpacked_bytes;
-        // Either way is right: only what it touches counts.
+        // Success and failure are both fine: the test only checks which paths were touched.
         let _ = crate::image::unpack::unpack(&layer[..], "a layer", &target, &[], &mut budget, &limits, None);
         let names = |path: &std::path::Path| std::fs::read_dir(path).unwrap().count();
         assert_eq!((names(dir.path()), names(&dir.path().join("outer"))), (1, 1));

@@ -1,4 +1,4 @@
-//! What a layer's directory looks like, and what overlayfs makes of it.
+//! Tests of the contents of unpacked layers, and of how overlayfs merges them.
 
 use std::{
     os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt},
@@ -99,7 +99,7 @@ async fn long_names_come_by_gnu_and_by_pax() {
 }
 
 #[tokio::test]
-async fn the_last_entry_of_a_name_counts() {
+async fn the_last_entry_of_a_name_wins() {
     let fixture = Fixture::new();
     let layer = Tar::new()
         .file("a", "first")
@@ -123,7 +123,7 @@ async fn the_last_entry_of_a_name_counts() {
 }
 
 #[tokio::test]
-async fn a_directory_left_out_looks_as_it_does_below() {
+async fn an_omitted_directory_inherits_its_attributes_from_lower_layers() {
     let fixture = Fixture::new();
     let base = Tar::new()
         .entry(Entry { kind: b'5', path: b".", mode: 0o750, uid: 3, ..Entry::default() })
@@ -139,9 +139,9 @@ async fn a_directory_left_out_looks_as_it_does_below() {
     assert_eq!(look("tmp/new"), (0o755, 0, 0));
 }
 
-/// As kaniko, ko and buildpacks write them, and whoever joins paths without looking.
+/// Such names are written by kaniko, ko, buildpacks, and tools that join paths without normalizing them.
 #[tokio::test]
-async fn every_name_counts_from_the_layers_root() {
+async fn every_name_is_relative_to_the_layer_root() {
     let fixture = Fixture::new();
     let layer = Tar::new()
         .entry(Entry { kind: b'5', path: b"/", mode: 0o711, ..Entry::default() })
@@ -165,7 +165,7 @@ async fn every_name_counts_from_the_layers_root() {
     assert!(is_whiteout(&layers[0].join("layers/gone")));
 }
 
-/// All but directories.
+/// Lists everything except directories.
 fn listing(layer: &Path) -> Vec<String> {
     let mut seen = std::collections::BTreeMap::new();
     super::describe(layer, Path::new(""), &mut seen);
@@ -173,9 +173,9 @@ fn listing(layer: &Path) -> Vec<String> {
     seen.into_keys().map(|path| path.display().to_string()).collect()
 }
 
-/// Also where the link leads out of the layer, as it lies on this host.
+/// Includes symlinks that would lead out of the layer if they were resolved on the host.
 #[tokio::test]
-async fn what_is_behind_a_link_goes_where_the_link_leads_in_the_container() {
+async fn symlinks_in_entry_paths_resolve_as_in_the_container() {
     let merged = || Tar::new().dir("usr").dir("usr/lib").symlink("lib", "usr/lib");
     let cases: Vec<(&str, Vec<Tar>, &[&str])> = vec![
         ("in one layer", vec![merged().file("lib/x", "x")], &["lib", "usr/lib/x"]),
@@ -297,7 +297,7 @@ async fn overlayfs_shows_the_layers_as_one_tree() {
     let layers = unpacked(&fixture, whiteout_layers()).await;
     let target = fixture.dir.path().join("merged");
     std::fs::create_dir(&target).unwrap();
-    // A thread of its own, whose mount namespace goes with it.
+    // Use a separate thread, so that the mount namespace disappears with it.
     let seen = std::thread::spawn(move || {
         unshare(CloneFlags::CLONE_NEWNS).unwrap();
         let none = None::<&str>;

@@ -106,7 +106,7 @@ async fn docker_25_and_containerd_put_both_manifests_into_one_archive() {
     assert_eq!(loaded[0].names, ["hello:latest", "hello:v2"]);
 }
 
-/// A manifest.json as Docker 25 and later write it, and an index.json beside it that says something else.
+/// A manifest.json as Docker 25 and later write it, with an index.json that disagrees with it.
 fn both(mut layout: Layout, listed: &[&ImageSource], indexed: Vec<serde_json::Value>) -> Vec<u8> {
     let blob = |id: &str| format!("blobs/{}", id.replace(':', "/"));
     let manifest: Vec<_> = listed
@@ -140,7 +140,7 @@ async fn of_an_archive_with_both_manifests_every_image_is_loaded() {
     assert_eq!(ids(&loaded), all);
     assert_eq!(fixture.store.resolve("three").await.unwrap().unwrap().id, named_one.id());
 
-    // What only the index.json has counts, too.
+    // Images listed only in index.json are loaded too.
     let mut layout = Layout::new();
     let in_index = named(layout.image(&named_one, plain), "docker.io/library/three:latest");
     let fixture = Fixture::new();
@@ -179,7 +179,7 @@ async fn docker_25_0_writes_no_list_of_manifests_or_layers_in_any_order() {
 }
 
 #[tokio::test]
-async fn images_without_names_are_told_from_platforms_of_one() {
+async fn unnamed_images_are_distinguished_from_platforms_of_one_image() {
     let (one, two) = (ImageSource::hello("one"), ImageSource::hello("two"));
     let mut other = ImageSource::hello("other");
     other.config["architecture"] = json!("s390x");
@@ -211,7 +211,7 @@ async fn an_archive_made_on_another_kind_of_host_gives_this_ones_platform() {
 }
 
 #[tokio::test]
-async fn a_configuration_may_leave_out_what_it_is_for() {
+async fn a_configuration_may_omit_os_and_architecture() {
     let mut source = ImageSource::hello("bare:latest");
     source.config["os"] = json!("");
     source.config.as_object_mut().unwrap().remove("architecture");
@@ -315,7 +315,7 @@ async fn an_image_that_lost_a_layer_is_forgotten_at_open() {
 }
 
 #[tokio::test]
-async fn damage_is_told() {
+async fn corruption_is_reported() {
     let fixture = Fixture::new();
     let loaded = fixture.store.load(&docker_archive(&[ImageSource::hello("hello:latest")])[..]).await.unwrap();
     let blob = fixture.root().join("blobs").join(loaded[0].id.replace(':', "/"));
@@ -442,7 +442,7 @@ async fn an_upload_that_is_given_up_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn a_name_that_moved_elsewhere_means_no_older_image() {
+async fn a_name_that_moved_no_longer_resolves_to_the_old_image() {
     let fixture = Fixture::new();
     let (old, new) = (ImageSource::hello("shop:1"), ImageSource::hello("next:1"));
     fixture.store.load(&docker_archive(std::slice::from_ref(&old))[..]).await.unwrap();

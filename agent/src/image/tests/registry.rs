@@ -1,4 +1,4 @@
-//! Pulling: from Debian's registry as skopeo filled it, and from one that lies.
+//! Tests of pulling, from Debian's docker-registry filled by skopeo and from a mock registry that sends wrong data.
 
 use std::{
     io::{BufRead, BufReader},
@@ -19,7 +19,7 @@ use crate::image::{
     Credentials, ErrorKind, ImageError, Places, Pushed, digest::Digest, limits::Limits, platform::host_architecture,
 };
 
-/// A docker-registry on a port of its own, ended with this value.
+/// A docker-registry process on its own port, killed on drop.
 pub(super) struct Registry {
     process: Child,
     pub(super) address: String,
@@ -31,12 +31,12 @@ impl Registry {
         Self::start_with("")
     }
 
-    /// Only for ann, whose password is "secret".
+    /// Starts a registry that admits only the user ann, with the password "secret".
     fn start_closed() -> Self {
         Self::start_with("auth: {htpasswd: {realm: closed, path: USERS}}\n")
     }
 
-    /// With more lines of its settings.
+    /// Starts a registry with additional configuration lines.
     pub(super) fn start_with(more: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let config = dir.path().join("config.yml");
@@ -68,12 +68,12 @@ impl Registry {
             }
             seen.push(line);
         };
-        // Keeps its log from filling the pipe; ends with it.
+        // Drain its log so that the pipe does not fill up. The thread exits with the process.
         std::thread::spawn(move || log.for_each(drop));
         Self { process, address, _dir: dir }
     }
 
-    /// `transport` is skopeo's word for the archive's format.
+    /// `transport` is skopeo's name for the archive format.
     fn push(&self, transport: &str, archive: &Path, name: &str) {
         let target = format!("docker://{}/{name}", self.address);
         let output = Command::new("skopeo")
@@ -158,14 +158,14 @@ async fn an_image_is_pulled_by_tag_and_digest() {
 }
 
 #[tokio::test]
-async fn where_a_tag_leads_is_known_without_a_pull() {
+async fn a_tag_is_resolved_without_a_pull() {
     let fixture = Fixture::new();
     let mut script = Script::default();
     let source = ImageSource::hello("any:latest");
     let manifest = script.image(&source).to_string();
     let (name, script) = script.serve().await;
     let digest = Digest::of(manifest.as_bytes()).to_string();
-    // This one does not say it in a header, so its manifest is looked at.
+    // The mock sends no digest header, so the manifest is downloaded and hashed.
     assert_eq!(fixture.store.remote_digest(&name, None, false).await.unwrap(), digest);
     assert!(script.asked("/blobs/").is_empty());
     let unknown = format!("{name}@{}", Digest::of(b"absent"));
@@ -214,7 +214,7 @@ async fn of_a_registrys_platforms_this_hosts_is_pulled_and_found_by_both_digests
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_who_ask_at_once_pull_once() {
+async fn concurrent_requests_share_one_pull() {
     let fixture = Arc::new(Fixture::new());
     let mut script = Script::default();
     let source = ImageSource::hello("web");
@@ -292,7 +292,7 @@ async fn a_web_page_is_not_taken_for_a_manifest() {
 }
 
 #[tokio::test]
-async fn what_may_pass_is_told_from_what_will_not() {
+async fn transient_errors_are_distinguished_from_permanent_ones() {
     let source = ImageSource::hello("web");
     for (status, transient) in [
         (StatusCode::INTERNAL_SERVER_ERROR, true),
@@ -316,7 +316,8 @@ pub(super) fn ann(password: &str) -> Credentials {
     Credentials { user: "ann".into(), password: password.into(), identity_token: String::new() }
 }
 
-/// What was told of the push: whether each layer was there already, and that the image is.
+/// Pushes an image. Returns the reported progress: whether each layer already existed, and whether the image was
+/// completed.
 pub(super) async fn push(
     fixture: &Fixture,
     name: &str,
@@ -354,7 +355,7 @@ async fn what_is_pushed_can_be_pulled_and_only_what_lacks_is_sent() {
 }
 
 #[tokio::test]
-async fn a_closed_registry_opens_to_whom_it_knows() {
+async fn a_private_registry_accepts_only_valid_credentials() {
     let registry = Registry::start_closed();
     let fixture = Fixture::new();
     let source = ImageSource::hello("hello");

@@ -1,4 +1,4 @@
-//! Pulls over lines that break, from registries that are busy, and by the ways that registries are spoken to.
+//! Tests of pulls with interrupted connections and busy registries, and of TLS and plain HTTP detection.
 
 use std::{
     fs::{self, File},
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::image::{ErrorKind, ImageStore, digest::Digest, limits::Limits};
 
-/// Two layers of so many bytes, which do not get smaller when they are packed.
+/// An image with two incompressible layers of `size` bytes each.
 fn large(size: usize) -> ImageSource {
     let mut random = StdRng::seed_from_u64(1);
     let mut layer = |name: &str| {
@@ -39,7 +39,7 @@ fn downloads(fixture: &Fixture) -> Vec<(String, u64)> {
 }
 
 #[tokio::test]
-async fn a_download_goes_on_where_the_line_broke() {
+async fn a_download_resumes_after_a_broken_connection() {
     let fixture = Fixture::new();
     let source = large(300_000);
     let mut script = Script { cut: Some(100_000), ..Script::default() };
@@ -64,7 +64,7 @@ async fn what_arrived_stays_for_the_next_try_also_over_a_restart() {
     let manifest = script.image(&source);
     let second = format!("/v2/web/blobs/{}", blobs[1]);
     let whole = script.answers[&second].clone();
-    // Ends within the second layer, each time.
+    // Every response for the second layer is truncated.
     script.answers.get_mut(&second).unwrap().2.truncate(200_000);
     let (reference, script) = script.serve().await;
     let error = fixture.store.ensure(&reference).await.unwrap_err();
@@ -76,7 +76,7 @@ async fn what_arrived_stays_for_the_next_try_also_over_a_restart() {
     assert_eq!(downloads(&fixture), expected);
     assert_eq!(script.asked(&blobs[0].to_string()).len(), 1);
 
-    // The registry is whole again, at another address, and so is the agent.
+    // The registry works again, at another address, and the agent has restarted.
     let mut script = Script::default();
     script.image(&source);
     assert_eq!(script.answers[&second], whole);
@@ -158,7 +158,7 @@ async fn layers_that_are_too_large_together_are_refused_before_any_comes() {
 }
 
 #[tokio::test]
-async fn a_busy_registry_is_left_alone_for_as_long_as_it_asks() {
+async fn retry_after_of_a_busy_registry_is_honored() {
     let fixture = Fixture::new();
     let mut script = Script::default();
     let source = ImageSource::hello("web");
@@ -216,7 +216,7 @@ async fn a_registry_on_loopback_may_speak_tls() {
     assert_eq!(script.asked("/v2/").iter().filter(|path| *path == "/v2/").count(), 1, "it is found out once");
 }
 
-/// The pull above once more, in a process whose environment names a proxy that nobody is behind.
+/// Reruns the test above in a process whose environment names a proxy that does not exist.
 #[test]
 fn a_registry_on_loopback_is_asked_without_a_proxy() {
     let unused = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
@@ -239,7 +239,7 @@ async fn a_registry_on_loopback_may_change_to_tls_and_back() {
         script.image(&source);
         script
     };
-    // Each registry ends, with its connections, as its runtime does.
+    // Shutting down a registry's runtime also closes its connections.
     let runtime = || tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let end = async |registry: tokio::runtime::Runtime| {
         let ended = tokio::task::spawn_blocking(|| registry.shutdown_timeout(Duration::from_secs(20)));

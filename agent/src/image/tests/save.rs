@@ -1,4 +1,4 @@
-//! Images given back as archives.
+//! Tests of saving images as archives.
 
 use super::{
     Fixture,
@@ -15,7 +15,7 @@ async fn saved(store: &ImageStore, name: &str, base: &str) -> Vec<u8> {
 
 #[tokio::test]
 async fn a_layer_is_given_back_byte_for_byte() {
-    // In an order, with padding and with headers that no program here writes.
+    // Entry order, padding and headers that Roster's own tar writer would not produce.
     let odd = Tar::new()
         .file("z/late", "content")
         .dir("a")
@@ -40,7 +40,7 @@ async fn a_layer_is_given_back_byte_for_byte() {
 
     let archive = saved(&fixture.store, "odd:1", "").await;
     let other = Fixture::new();
-    // Each layer is checked against its digest there.
+    // Loading verifies each layer against its digest.
     let loaded = other.store.load(&archive[..]).await.unwrap();
     assert_eq!((loaded[0].id.clone(), &loaded[0].names[..]), (source.id(), &["odd:1".to_owned()][..]));
     assert_eq!(saved(&other.store, "odd:1", "").await, archive);
@@ -80,7 +80,7 @@ async fn a_layer_whose_files_were_replaced_in_it_is_given_back_too() {
     let fixture = Fixture::new();
     fixture.store.load(&docker_archive(std::slice::from_ref(&source))[..]).await.unwrap();
     let archive = saved(&fixture.store, "twice", "").await;
-    // It is checked against its digest there.
+    // Loading verifies the layer against its digest.
     let other = Fixture::new();
     let loaded = other.store.load(&archive[..]).await.unwrap();
     assert_eq!(loaded[0].id, source.id());

@@ -1,4 +1,4 @@
-//! A registry on loopback that answers what it was told to, with the habits of real ones.
+//! A mock registry on loopback with scripted responses, which imitates the quirks of real ones.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -24,7 +24,7 @@ use tokio::{
 use super::build::{ImageSource, MANIFEST, gzip};
 use crate::image::digest::Digest;
 
-/// With which each connection by TLS begins.
+/// The first byte of every TLS connection.
 const HANDSHAKE: u8 = 0x16;
 
 /// Status, media type and content.
@@ -34,14 +34,14 @@ type Refusal = (&'static str, StatusCode, Vec<(HeaderName, String)>);
 
 #[derive(Default)]
 pub(super) struct Script {
-    /// By path.
+    /// Responses by path.
     pub(super) answers: HashMap<String, Answer>,
-    /// Ends every answer with a blob after so many bytes, as a proxy's time limit does.
+    /// Cuts every blob response after this many bytes, as a proxy timeout does.
     pub(super) cut: Option<usize>,
     pub(super) ignores_ranges: bool,
-    /// Wants a token from this address, where it answers for its token server too.
+    /// Requires a bearer token, and also acts as the token server.
     pub(super) wants_token: bool,
-    /// Given first, one after another, to requests whose path contains this.
+    /// Responses that are sent first, in order, to requests whose path contains the given text.
     pub(super) first: Mutex<VecDeque<Refusal>>,
     /// Path and range of each request: see [`Self::asked`].
     pub(super) log: Mutex<Vec<String>>,
@@ -59,7 +59,7 @@ impl Script {
         self.answers.insert(path, (StatusCode::OK, media_type.to_owned(), bytes.into().into()));
     }
 
-    /// Everything of an image; returns its manifest.
+    /// Adds an image's blobs and manifest, and returns the manifest.
     pub(super) fn image(&mut self, source: &ImageSource) -> Value {
         let descriptor = |bytes: &[u8], kind: &str| {
             let media_type = format!("application/vnd.oci.image.{kind}");
@@ -80,7 +80,7 @@ impl Script {
         manifest
     }
 
-    /// Returns the name of its image.
+    /// Starts serving. Returns the image's name.
     pub(super) async fn serve(self) -> (String, Arc<Self>) {
         self.serve_at("127.0.0.1:0").await
     }
@@ -91,7 +91,7 @@ impl Script {
         self.serve_on(listener, &address)
     }
 
-    /// By TLS, with a certificate that nobody knows. The first `ignored` connections get no answer.
+    /// Serves over TLS with an untrusted certificate. The first `ignored` connections get no response.
     pub(super) async fn serve_by_tls(self, address: &str, ignored: usize) -> (String, Arc<Self>) {
         let listener = Tls::bind(address, ignored).await;
         let address = listener.socket.local_addr().unwrap().to_string();
@@ -157,7 +157,7 @@ impl Script {
         let sent = content.slice(..cut.unwrap_or(content.len()));
         let pieces = sent.chunks(sent.len().div_ceil(3).max(1)).map(Bytes::copy_from_slice).map(Ok).collect::<Vec<_>>();
         let end = futures::stream::iter(cut).then(async |_| {
-            // What came before is sent first.
+            // Let the preceding data be sent first.
             tokio::task::yield_now().await;
             Err(std::io::Error::other("broken off"))
         });
@@ -201,14 +201,14 @@ impl Listener for Tls {
             let (mut stream, address) = self.socket.accept().await.unwrap();
             let mut begin = [0];
             if stream.peek(&mut begin).await.is_ok_and(|length| length > 0) && begin[0] != HANDSHAKE {
-                // As servers written in Go do it. What is not read would reset the connection.
+                // Respond as Go servers do. Read the request first, because unread data would reset the connection.
                 let _ = stream.read(&mut [0; 4096]).await;
                 let _ = stream.write_all(b"HTTP/1.0 400 Bad Request\r\n\r\nthis is an HTTPS server\n").await;
                 continue;
             }
             if self.ignored > 0 {
                 self.ignored -= 1;
-                // Until the client gives up.
+                // Wait until the client gives up.
                 while stream.read(&mut [0; 4096]).await.is_ok_and(|length| length > 0) {}
                 continue;
             }

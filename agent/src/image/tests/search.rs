@@ -1,4 +1,4 @@
-//! Searching: in what a registry lists, and by Docker Hub's interface, which a server on loopback has here.
+//! Tests of search, through a registry's catalog and through a loopback mock of Docker Hub's API.
 
 use axum::{body::Body, http::Request, response::Response};
 use serde_json::json;
@@ -7,7 +7,7 @@ use tokio::net::TcpListener;
 use super::Fixture;
 use crate::image::Found;
 
-/// Its address.
+/// Starts a mock server and returns its address.
 async fn serve(answer: fn(path: &str, query: &str) -> Response) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -52,7 +52,7 @@ async fn a_registry_is_searched_page_by_page() {
 }
 
 #[tokio::test]
-async fn docker_hub_searches_by_itself() {
+async fn docker_hub_has_its_own_search_api() {
     let address = serve(|path, query| {
         assert_eq!((path, query), ("/v1/search", "q=team%2Fshop+x&n=2"));
         let image =
@@ -65,7 +65,7 @@ async fn docker_hub_searches_by_itself() {
     assert_eq!((found[0].stars, found[0].official, found[0].description.as_str()), (7, true, ""));
     assert_eq!(names(found), ["a", "b"]);
 
-    // One that has no list says so.
+    // A registry without a catalog gives a clear error.
     let silent = serve(|_, _| Response::builder().status(404).body(Body::empty()).unwrap()).await;
     let error = Fixture::new().store.search(&format!("{silent}/x"), 25, None).await.unwrap_err();
     assert!(error.to_string().contains("does not tell what images it has"), "{error}");

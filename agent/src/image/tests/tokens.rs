@@ -1,4 +1,5 @@
-//! Debian's registry, which wants tokens, behind a server that gives them, and fails and lies on request.
+//! Tests against Debian's docker-registry with token authentication, behind a proxy that issues tokens and injects
+//! faults.
 
 use std::{
     collections::VecDeque,
@@ -30,21 +31,22 @@ use super::{
 };
 use crate::image::{ErrorKind, ImageError, Places, limits::Limits};
 
-/// What goes wrong once, with a request whose method and path fit.
+/// A fault that is injected once, into a request with matching method and path.
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     Status(u16),
-    /// The token is not taken, though it was before.
+    /// A previously accepted token is rejected.
     Unauthorized,
-    /// Busy, for a second.
+    /// A 429 with `Retry-After: 1`.
     Busy,
-    /// The line breaks before an answer.
+    /// The connection closes before the response.
     HangUp,
-    /// And in the middle of one.
+    /// The connection closes in the middle of the response.
     Cut,
-    /// Other bytes than there are, to whoever reads them.
+    /// The body is corrupted in transit.
     Lie,
-    /// The line breaks when half of an upload has arrived. Debian's registry forgets such an upload; others tell of it.
+    /// The connection closes after half of an upload. Debian's registry forgets such an upload; others report its
+    /// offset (`tells`).
     Half {
         tells: bool,
     },
@@ -57,7 +59,7 @@ struct Front {
     certificate: Vec<u8>,
     client: reqwest::Client,
     faults: Mutex<VecDeque<(Method, &'static str, Fault)>>,
-    /// Where the registry knows of the half.
+    /// The URL at which the registry reports the half-finished upload.
     half: Mutex<Option<String>>,
     /// Bytes of blobs that have reached the registry.
     uploaded: Mutex<usize>,
@@ -107,7 +109,7 @@ impl Front {
         self.faults.lock().unwrap().extend(faults.iter().cloned());
     }
 
-    /// All of them have happened.
+    /// Asserts that all queued faults have been injected.
     #[track_caller]
     fn is_calm(&self) {
         let faults = self.faults.lock().unwrap();
@@ -119,7 +121,7 @@ impl Front {
         let path = parts.uri.path().to_owned();
         let fault = {
             let mut faults = self.faults.lock().unwrap();
-            // An answer that only asks for a token has nothing to spoil.
+            // A 401 challenge has no content to cut or corrupt.
             let is_open = parts.headers.contains_key(header::AUTHORIZATION);
             let at = faults.iter().position(|(method, what, fault)| {
                 let spoils = matches!(fault, Fault::Cut | Fault::Lie);
@@ -135,7 +137,7 @@ impl Front {
                 return status(401).header(header::WWW_AUTHENTICATE, wants).body(Body::empty()).unwrap();
             }
             Some(Fault::Busy) => return status(429).header(header::RETRY_AFTER, 1).body(Body::empty()).unwrap(),
-            // Without a word of it.
+            // Drop the connection without printing a panic message.
             Some(Fault::HangUp) => std::panic::resume_unwind(Box::new(())),
             _ => {}
         }
@@ -186,7 +188,7 @@ impl Front {
         }
     }
 
-    /// For ann everything that she asks for, for others what is in `public`.
+    /// Grants ann every scope that she requests, and anonymous clients pull access to `public/`.
     fn token(&self, headers: &HeaderMap, query: &str) -> Option<String> {
         let login = headers.get(header::AUTHORIZATION).and_then(|login| login.to_str().ok()?.strip_prefix("Basic "));
         let is_ann = login.is_some_and(|login| STANDARD.decode(login).is_ok_and(|login| login == b"ann:secret"));
@@ -236,7 +238,7 @@ async fn with(names: &[&String]) -> (Fixture, String) {
 }
 
 #[tokio::test]
-async fn tokens_open_a_registry_to_whom_they_are_given() {
+async fn tokens_grant_access_according_to_the_login() {
     let front = Front::start().await;
     let [own, public] = ["team/web:1", "public/web:1"].map(|name| format!("{}/{name}", front.address));
     let (fixture, id) = with(&[&own, &public]).await;
@@ -263,7 +265,7 @@ async fn tokens_open_a_registry_to_whom_they_are_given() {
 }
 
 #[tokio::test]
-async fn a_push_outlasts_what_passes() {
+async fn a_push_survives_transient_failures() {
     let front = Front::start().await;
     let name = format!("{}/team/web:1", front.address);
     let (fixture, id) = with(&[&name]).await;
@@ -280,7 +282,7 @@ async fn a_push_outlasts_what_passes() {
     front.is_calm();
     assert_eq!(Fixture::new().store.pull_as(&name, ann("secret")).await.unwrap().id, id);
 
-    // A layer that changes on its way is refused by the registry, and told.
+    // The registry rejects a layer that is corrupted in transit, and the error is reported.
     let name = format!("{}/team/other:1", front.address);
     let (fixture, _) = with(&[&name]).await;
     front.fail(&[(Method::PUT, "/uploads/", Fault::Lie)]);
@@ -290,7 +292,7 @@ async fn a_push_outlasts_what_passes() {
 }
 
 #[tokio::test]
-async fn a_push_goes_on_where_it_broke_off_if_the_registry_tells() {
+async fn an_interrupted_push_resumes_if_the_registry_reports_its_offset() {
     let front = Front::start().await;
     let uploaded = async |repository: &str, fault: Option<Fault>| {
         let name = format!("{}/{repository}:1", front.address);
@@ -308,7 +310,7 @@ async fn a_push_goes_on_where_it_broke_off_if_the_registry_tells() {
 }
 
 #[tokio::test]
-async fn pieces_shrink_until_a_proxy_takes_them() {
+async fn chunks_shrink_until_a_proxy_accepts_them() {
     let front = Front::start().await;
     let name = format!("{}/team/web:1", front.address);
     let incompressible: Vec<u8> = std::iter::repeat_with(rand::random).take(600_000).collect();
@@ -336,7 +338,7 @@ async fn a_mirror_is_asked_with_a_login_too_and_never_gets_it() {
         node.store.pull_as("127.0.0.1:1/web:1", ann("secret")).await.map(|image| image.id)
     };
     assert_eq!(pulled_through(&public, "public/hub").await.unwrap(), id);
-    // The login would open this repository of the mirror. The registry itself is down.
+    // The credentials would grant access to this repository of the mirror. The registry itself is down.
     let error = pulled_through(&private, "team/hub").await.unwrap_err();
     assert!(error.to_string().starts_with("registry 127.0.0.1:1:"), "{error}");
 }
@@ -346,7 +348,7 @@ async fn layers_that_another_repository_has_are_mounted() {
     let front = Front::start().await;
     let [base, web] = ["team/base:1", "team/web:1"].map(|name| format!("{}/{name}", front.address));
     push(&with(&[&base]).await.0, &base, Some(ann("secret"))).await.unwrap();
-    // On a node that has never packed them.
+    // Push from a node that has never compressed these layers.
     let node = Fixture::new();
     node.store.pull_as(&base, ann("secret")).await.unwrap();
     let layers = vec![Tar::new().file("a", vec![1; 300_000]).finish(), Tar::new().file("c", "c").finish()];
@@ -357,7 +359,7 @@ async fn layers_that_another_repository_has_are_mounted() {
     assert_eq!(Fixture::new().store.pull_as(&web, ann("secret")).await.unwrap().id, source.id());
 }
 
-/// Again as long as that may help, as an agent does for a container.
+/// Pulls, retrying transient errors as an agent does for a container.
 async fn pulled(fixture: &Fixture, name: &str) -> Result<String, ImageError> {
     for _ in 0..5 {
         match fixture.store.pull_as(name, ann("secret")).await {
@@ -369,7 +371,7 @@ async fn pulled(fixture: &Fixture, name: &str) -> Result<String, ImageError> {
 }
 
 #[tokio::test]
-async fn a_pull_outlasts_what_passes_and_believes_no_lie() {
+async fn a_pull_survives_transient_failures_and_rejects_corrupt_data() {
     let front = Front::start().await;
     let name = format!("{}/team/web:1", front.address);
     let (fixture, id) = with(&[&name]).await;

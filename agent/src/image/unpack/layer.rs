@@ -1,4 +1,4 @@
-//! The entries of a layer's archive, made one by one in its directory.
+//! Creates the entries of a layer's archive, one by one, in its directory.
 
 use std::{
     borrow::Cow,
@@ -35,16 +35,17 @@ use crate::image::{
     recipe::Recorder,
 };
 
-/// The kernel keeps a file in pieces as large as those that it was written in, and each costs it time.
+/// Size of each write. The kernel caches a file in pieces as large as its writes, and each piece has a fixed cost.
 const BUFFER: usize = 256 << 10;
-/// Of a large file, so much at a time is sent on its way to the disk, which else would have all to do at the end.
+/// Writeback of a large file is started after this many bytes, so that the final sync does not have to flush
+/// everything.
 const STRETCH: u64 = 8 << 20;
 const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE_MARK: &[u8] = b".wh..wh..opq";
-/// What aufs kept for itself.
+/// Prefix of aufs' internal files, which are skipped.
 const AUFS_MARK: &[u8] = b".wh..wh.";
 
-/// Owner, permission bits and time of something.
+/// Owner, mode and mtime of a file.
 #[derive(Clone, Copy, Debug)]
 struct Look {
     uid: u32,
@@ -63,16 +64,16 @@ impl Look {
     }
 }
 
-/// A layer being made.
+/// A layer that is being unpacked.
 #[derive(Debug)]
 pub(super) struct Layer<'l> {
     root: Root,
-    /// The layers below, uppermost first.
+    /// The layers below, topmost first.
     lowers: Vec<Root>,
     place: &'l str,
     limits: &'l Limits,
     recorder: Option<&'l RefCell<Recorder>>,
-    /// Times of directories: set at the end, for making something in a directory changes them.
+    /// Directory mtimes. They are set at the end, because creating an entry changes its directory's mtime.
     times: Vec<(PathBuf, (i64, u32))>,
     path_bytes: usize,
     size: u64,
@@ -105,7 +106,7 @@ impl<'l> Layer<'l> {
 
     pub(super) fn add(&mut self, entry: &Entry, content: &mut impl Read) -> Result<(), ImageError> {
         let Some(path) = EntryPath::parse(&entry.path, self.limits).map_err(|what| self.bad(what))? else {
-            // The root itself. Only its looks can be given.
+            // The entry is the root itself, which can only set attributes.
             return match entry.kind {
                 EntryType::Directory => self.dress_dir(Path::new(""), Look::of(entry), &entry.xattrs),
                 _ => Err(self.bad("its root is not a directory")),
@@ -136,7 +137,7 @@ impl<'l> Layer<'l> {
         }
     }
 
-    /// Sets the times that were put off; returns the bytes of the layer's files.
+    /// Sets the deferred directory mtimes. Returns the total size of the layer's files.
     pub(super) fn finish(self) -> Result<u64, ImageError> {
         for (path, mtime) in &self.times {
             // A directory may have been replaced by something else since.
@@ -205,7 +206,7 @@ impl<'l> Layer<'l> {
         let failed = |errno| self.root.error("make", path.as_path(), errno);
         mkfifoat(&parent, path.name(), Mode::S_IRUSR).map_err(failed)?;
         self.dress_special(&parent, &path, entry)?;
-        // It is what was just made, so there is no link to follow.
+        // Following symlinks is safe here, because this is the FIFO that was just created.
         fchmodat(&parent, path.name(), Mode::from_bits_truncate(entry.mode), FchmodatFlags::FollowSymlink)
             .map_err(failed)
     }
@@ -231,7 +232,7 @@ impl<'l> Layer<'l> {
         }
         self.clear(&parent, &path)?;
         linkat(&target_dir, target.name(), &parent, path.name(), AtFlags::empty()).map_err(|errno| match errno {
-            // Clearing the way took the target with it.
+            // Removing the existing entry also removed the link's target.
             Errno::ENOENT => self.bad(format!("the hard link {} replaces its own target", printable(&entry.path))),
             errno => self.root.error("make", path.as_path(), errno),
         })
@@ -245,7 +246,7 @@ impl<'l> Layer<'l> {
         let (dir, parent) = self.parent(parent)?;
         let path = parent.join(name);
         let failed = |error: io::Error| ImageError::io("make", &path, error);
-        // A whiteout hides only what the layers below have; this layer's own stays.
+        // A whiteout hides only entries of lower layers. An entry of this layer stays.
         match beneath::stat_at(&dir, name).map_err(|errno| failed(errno.into()))? {
             None => beneath::make_whiteout(&dir, name).map_err(|errno| failed(errno.into())),
             Some(stat) if beneath::is_dir(&stat) => beneath::open_dir_at(&dir, name)
@@ -262,13 +263,13 @@ impl<'l> Layer<'l> {
         beneath::make_opaque(&dir).map_err(|error| ImageError::io("make opaque", &path, error))
     }
 
-    /// Where an entry goes: its directory, and its path without links.
+    /// Returns the entry's parent directory, creating it if necessary, and the entry's path with symlinks resolved.
     fn place<'p>(&mut self, path: &'p EntryPath) -> Result<(OwnedFd, Cow<'p, EntryPath>), ImageError> {
         let (dir, parent) = self.parent(path.parent())?;
         Ok((dir, moved(path, parent)))
     }
 
-    /// The same for what should be there; nothing is made.
+    /// Like `place`, for an existing entry. Creates nothing.
     fn find<'p>(&self, path: &'p EntryPath) -> Result<Option<(OwnedFd, Cow<'p, EntryPath>)>, ImageError> {
         match self.root.at(path.parent()) {
             Ok(dir) => return Ok(Some((dir, Cow::Borrowed(path)))),
@@ -279,7 +280,8 @@ impl<'l> Layer<'l> {
         Ok(self.root.at(&parent).ok().map(|dir| (dir, moved(path, Cow::Owned(parent)))))
     }
 
-    /// Opens a directory, making it and those above it where the layer left them out; and its path without links.
+    /// Opens a directory, creating it and its parents if the layer omitted them. Also returns its path with symlinks
+    /// resolved.
     fn parent<'p>(&mut self, path: &'p Path) -> Result<(OwnedFd, Cow<'p, Path>), ImageError> {
         match self.root.at(path) {
             Ok(dir) => return Ok((dir, Cow::Borrowed(path))),
@@ -325,7 +327,7 @@ impl<'l> Layer<'l> {
         }
     }
 
-    /// Removes what an entry replaces: the last entry of a name counts.
+    /// Removes whatever an entry replaces, because the last entry of a name wins.
     fn clear(&mut self, parent: &OwnedFd, path: &EntryPath) -> Result<(), ImageError> {
         let remove = |stat: Option<FileStat>| {
             let Some(stat) = stat else { return Ok(()) };
@@ -340,7 +342,7 @@ impl<'l> Layer<'l> {
             .map_err(|error| ImageError::io("replace", path.as_path(), error))
     }
 
-    /// How a directory this layer does not describe looks in the layers below.
+    /// Returns the attributes that the lower layers give a directory that this layer omits.
     fn look_below(&self, path: &Path) -> Result<Look, ImageError> {
         for lower in &self.lowers {
             match lower.dir(path) {
@@ -389,7 +391,7 @@ impl<'l> Layer<'l> {
         Ok(())
     }
 
-    /// For what cannot be opened: symbolic links and fifos.
+    /// Sets owner and mtime of entries that cannot be opened: symlinks and FIFOs.
     fn dress_special(&self, parent: &OwnedFd, path: &EntryPath, entry: &Entry) -> Result<(), ImageError> {
         let (uid, gid) = (Uid::from_raw(entry.uid), Gid::from_raw(entry.gid));
         fchownat(parent, path.name(), Some(uid), Some(gid), AtFlags::AT_SYMLINK_NOFOLLOW)
@@ -404,7 +406,7 @@ impl<'l> Layer<'l> {
     }
 }
 
-/// Does not wait for the disk.
+/// Starts writeback without waiting for it.
 fn begin_writeback(file: &File) -> io::Result<()> {
     // SAFETY: an open descriptor and plain numbers.
     Errno::result(unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) })?;
@@ -418,7 +420,8 @@ fn moved<'p>(path: &'p EntryPath, parent: Cow<'_, Path>) -> Cow<'p, EntryPath> {
     }
 }
 
-/// `trusted.*` would speak to overlayfs, `security.*` beyond file capabilities to the host's security module.
+/// Whether to preserve an xattr. `trusted.*` would control overlayfs, and `security.*` other than file capabilities the
+/// host's security module.
 fn keeps_attribute(name: &[u8]) -> bool {
     name == b"security.capability" || (name.starts_with(b"user.") && !name.starts_with(b"user.overlay."))
 }

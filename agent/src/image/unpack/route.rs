@@ -1,11 +1,11 @@
-//! The way to a directory of a layer that symbolic links lead to, as plain names.
+//! Resolves the symlinks in a directory path of a layer.
 //!
-//! Packages are built for hosts where `/lib` was a directory and unpacked where it is a link to `/usr/lib`; their files
-//! belong behind the link. Links mean what they will mean in the container: an absolute target counts from the root, no
-//! `..` leads above it, and those of the layers below count where nothing of this layer hides them.
+//! Packages built for systems where `/lib` is a directory are unpacked where it is a symlink to `/usr/lib`, and their
+//! files belong in the symlink's target. Symlinks resolve as they will in the container: an absolute target is relative
+//! to the root, `..` cannot go above it, and symlinks of lower layers apply unless this layer hides them.
 //!
-//! This only finds names. They are opened by calls that follow no link ([`beneath`]), so that the worst a mistake here
-//! can do is to put a file into another directory of the same layer.
+//! This module only computes paths. They are opened by calls that do not follow symlinks ([`beneath`]), so at worst a
+//! bug here puts a file into another directory of the same layer.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -20,7 +20,7 @@ use crate::image::{
     limits::Limits,
 };
 
-/// As many as the kernel follows in one path.
+/// Maximum number of symlinks in one path, the same as in the kernel.
 const LINKS: usize = 40;
 
 #[derive(Debug)]
@@ -36,17 +36,17 @@ impl<E: Into<std::io::Error>> From<E> for Astray {
     }
 }
 
-/// What one name leads to.
+/// What one path component resolves to.
 enum Next {
     Link(OsString),
-    /// A directory of these layers, or, with none, what is yet to be made.
+    /// A directory that exists in these layers. If there are none, it has yet to be created.
     Into(Vec<usize>),
 }
 
-/// Where `path` leads in these layers, uppermost first. What is not there leads to itself.
+/// Resolves `path` in these layers (topmost first). Components that do not exist are kept as they are.
 pub(super) fn route(layers: &[&Root], path: &Path, limits: &Limits) -> Result<PathBuf, Astray> {
     let mut reached = PathBuf::new();
-    // For the root and each directory on the way, the layers that have it.
+    // For the root and each resolved component, the layers that have that directory.
     let mut levels: Vec<Vec<usize>> = vec![(0..layers.len()).collect()];
     let mut ahead: Vec<OsString> = path.iter().rev().map(OsStr::to_owned).collect();
     let mut links = 0;
@@ -95,18 +95,18 @@ fn next(layers: &[&Root], among: &[usize], reached: &Path, name: &OsStr) -> Resu
                     break;
                 }
             }
-            // A directory above it hides it.
+            // A directory in a higher layer hides the symlink.
             Some(stat) if beneath::is_symlink(&stat) && inside.is_empty() => {
                 return Ok(Next::Link(readlinkat(&dir, name)?));
             }
-            // So does a whiteout or a file hide what is below.
+            // A whiteout or a file hides the layers below.
             Some(_) => break,
         }
     }
     Ok(Next::Into(inside))
 }
 
-/// Whether the way there may lead through links, by the error of going it without.
+/// Whether an error from opening a path without following symlinks means that resolving them might help.
 pub(super) fn may_lead_on(errno: Errno) -> bool {
     matches!(errno, Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP)
 }

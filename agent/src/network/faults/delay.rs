@@ -1,16 +1,16 @@
-//! Packets that leave the host late: netem (tc-netem(8)) in a band of its own, which only packets with a mark enter.
+//! Delays outgoing packets with netem (tc-netem(8)), in a separate band that only marked packets enter.
 //!
-//! The rules of a fault set the mark for as long as it is on, so the end of the delay is the kernel's, too. The band that
-//! is left does nothing, and goes with the agent's next look.
+//! A fault's rules set the mark while the fault is active, so the kernel also ends the delay. The leftover band has no
+//! effect, and the agent's next check removes it.
 //!
-//! Guarantees: a device that was given another queueing discipline keeps it, and the fault is refused.
+//! Guarantees: a device that has a custom qdisc keeps it, and the fault is refused.
 
 use std::{collections::BTreeSet, fs, io, process::Stdio, time::Duration};
 
 use serde_json::Value;
 use tokio::{io::AsyncWriteExt, process::Command};
 
-/// Of the packets, and of the discipline with the bands.
+/// The packet mark. `HANDLE`, with the same number, identifies the prio qdisc.
 pub(super) const MARK: &str = "0xf10a";
 const HANDLE: &str = "f10a:";
 const ROUTES: &str = "/proc/thread-self/net/route";
@@ -27,9 +27,9 @@ pub enum DelayError {
     Refused(String),
 }
 
-/// On every device that leads to other hosts; all or none.
+/// Installs the qdiscs on every device that routes to other hosts, or on none if that fails.
 pub(super) async fn prepare(bridge: &str, delay: Duration) -> Result<(), DelayError> {
-    // An agent that died before it had begun the fault leaves them.
+    // Remove any qdiscs left by an agent that died before it started the fault.
     clear().await?;
     let routes = fs::read_to_string(ROUTES).map_err(DelayError::Run)?;
     let made = tc(&["-batch", "-"], &bands(&devices(&routes, bridge), delay)).await;
@@ -43,7 +43,7 @@ pub(super) async fn prepare(bridge: &str, delay: Duration) -> Result<(), DelayEr
     Ok(())
 }
 
-/// Removes what was prepared. Each device gets back what the kernel gives it by itself.
+/// Removes the qdiscs. Each device reverts to the kernel's default qdisc.
 pub(super) async fn clear() -> Result<(), DelayError> {
     let removal = |device: String| format!("qdisc del dev {device} root handle {HANDLE}\n");
     let batch: String = prepared().await?.into_iter().map(removal).collect();
@@ -58,13 +58,13 @@ async fn prepared() -> Result<Vec<String>, DelayError> {
     Ok(all.as_array().into_iter().flatten().filter(ours).filter_map(device).collect())
 }
 
-/// By which the host's routes lead, without its containers'.
+/// The devices that the host's routes use, except the container bridge and loopback.
 fn devices<'a>(routes: &'a str, bridge: &str) -> BTreeSet<&'a str> {
     let names = routes.lines().skip(1).filter_map(|line| line.split_whitespace().next());
     names.filter(|name| *name != bridge && *name != "lo").collect()
 }
 
-/// The first three bands are as the kernel has them by itself, pfifo_fast's.
+/// The tc batch that installs the qdiscs. The first three bands match the kernel's default, pfifo_fast.
 fn bands(devices: &BTreeSet<&str>, delay: Duration) -> String {
     let micros = delay.as_micros();
     let of = |device: &&str| {
@@ -84,7 +84,7 @@ async fn tc(arguments: &[&str], input: &str) -> Result<Vec<u8>, DelayError> {
     tc.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let mut child = tc.spawn().map_err(DelayError::Run)?;
     if let Some(mut stdin) = child.stdin.take() {
-        // Why it reads no further is what it says.
+        // Ignore write errors: tc's stderr explains why it stopped reading.
         _ = stdin.write_all(input.as_bytes()).await;
     }
     let output = child.wait_with_output().await.map_err(DelayError::Run)?;
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marked_packets_alone_are_late() {
+    fn only_marked_packets_are_delayed() {
         let routes = "Iface Destination Gateway\neth0 00000000 0100000A\neth0 0000000A 0\nroster0 00002A0A 0\n";
         let expected = "\
 qdisc add dev eth0 root handle f10a: prio bands 4 priomap 1 2 2 2 1 2 0 0 1 1 1 1 1 1 1 1

@@ -1,7 +1,7 @@
-//! From a question to its answer, as messages of DNS (RFC 1035). Pure but for the order of the addresses.
+//! Builds the DNS response (RFC 1035) to a query. Pure, except for the random order of addresses.
 //!
-//! A known name gets an empty response for types of record that it lacks: a client that is told that `db` does not exist
-//! when it asks for IPv6 gives up the IPv4 address too (musl does). [`OF_PUBLIC_ZONE`] has the exceptions.
+//! A known name gets an empty response for record types that it lacks: a client that gets NXDOMAIN for the IPv6 address
+//! of `db` discards the IPv4 address too (musl does). [`OF_PUBLIC_ZONE`] lists the exceptions.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -19,7 +19,8 @@ use super::lookup::{Found, View};
 const REVERSE: &str = ".in-addr.arpa";
 const REVERSE6: &str = ".ip6.arpa";
 const TTL_OF_NAMES: u32 = 0;
-/// Forwarded for an alias that may be a public domain. CNAME, MX and HTTPS are not: they would lead clients past the service.
+/// Record types that are forwarded for an alias that may be a public domain. CNAME, MX and HTTPS are not, because
+/// clients would bypass the service.
 const OF_PUBLIC_ZONE: [RecordType; 5] =
     [RecordType::TXT, RecordType::SOA, RecordType::NS, RecordType::CAA, RecordType::SRV];
 
@@ -32,13 +33,13 @@ pub(super) enum Transport {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Reply {
     Answer(Vec<u8>),
-    /// Others may know.
+    /// Forward the query to the upstream servers.
     Outside,
-    /// It is no question.
+    /// The message is not a query; send no response.
     None,
 }
 
-/// `view` is `None` for an asker that nobody has told of.
+/// Builds the reply to a query. `view` is `None` for an unknown client.
 pub(super) fn reply(question: &[u8], view: Option<&View<'_>>, transport: Transport) -> Reply {
     let Ok(message) = Message::from_vec(question) else { return Reply::None };
     if message.metadata.message_type != MessageType::Query {
@@ -52,13 +53,13 @@ pub(super) fn reply(question: &[u8], view: Option<&View<'_>>, transport: Transpo
     match records(query, view) {
         Some(Ok(records)) => answer(&message, records, transport),
         Some(Err(code)) => error(&message, code),
-        // It would be a way outside, if a narrow one.
+        // Forwarding would give an internal network a channel to the outside, albeit a narrow one.
         None if view.asker.internal => error(&message, ResponseCode::NXDomain),
         None => Reply::Outside,
     }
 }
 
-/// For a question that nobody outside has answered.
+/// The SERVFAIL response for a query that no upstream server answered.
 pub(super) fn failure(question: &[u8]) -> Reply {
     Message::from_vec(question).map_or(Reply::None, |message| error(&message, ResponseCode::ServFail))
 }
@@ -97,13 +98,13 @@ fn records(query: &Query, view: &View<'_>) -> Option<Result<Vec<Record>, Respons
     Some(Ok(data.into_iter().map(|data| Record::from_rdata(query.name().clone(), ttl, data)).collect()))
 }
 
-/// `4.3.2.1`, the way such names begin.
+/// Parses the `4.3.2.1` prefix of a reverse lookup name.
 fn reversed(text: &str) -> Option<Ipv4Addr> {
     let [d, c, b, a] = text.parse::<Ipv4Addr>().ok()?.octets();
     Some(Ipv4Addr::new(a, b, c, d))
 }
 
-/// The same of IPv6: 32 digits, the last one first.
+/// Parses the prefix of an IPv6 reverse lookup name: 32 hex digits in reverse order.
 fn reversed6(text: &str) -> Option<Ipv6Addr> {
     let digits: Vec<&str> = text.split('.').collect();
     let is_whole = digits.len() == 32 && digits.iter().all(|digit| digit.len() == 1);
@@ -115,7 +116,7 @@ fn answer(question: &Message, records: Vec<Record>, transport: Transport) -> Rep
     let mut response = response(question, ResponseCode::NoError);
     response.insert_answers(records);
     let limit = usize::from(question.max_payload());
-    // A truncated response keeps the records that fit: musl before 1.2.4 and busybox do not ask again by TCP.
+    // A truncated response keeps the records that fit: musl before 1.2.4 and busybox do not retry over TCP.
     loop {
         let Ok(bytes) = response.to_vec() else { return error(question, ResponseCode::ServFail) };
         if transport == Transport::Tcp || bytes.len() <= limit || response.answers.is_empty() {

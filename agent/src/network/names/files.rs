@@ -1,4 +1,4 @@
-//! The files by which the agent tells the name server. Each is replaced as a whole.
+//! The files through which the agent configures the DNS server. Each is replaced atomically.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -17,7 +17,7 @@ use super::{Asker, Zone, lookup::View};
 const NETWORKS: &str = "networks";
 const CONTAINERS: &str = "containers";
 const ADDRESSES: &str = "addresses";
-/// No name of a network or a task begins so.
+/// Prefix of temporary files. No network or task name starts with it.
 const UNFINISHED: &str = ".";
 
 /// The agent's side.
@@ -37,7 +37,7 @@ impl Files {
         replace(&self.0.join(NETWORKS), network.as_str(), zone)
     }
 
-    /// Forgets every network but these.
+    /// Deletes the zones of all other networks.
     pub(in crate::network) fn keep_zones(&self, networks: &BTreeSet<&NetworkName>) -> io::Result<()> {
         for name in names(&self.0.join(NETWORKS))? {
             if !networks.iter().any(|network| network.as_str() == name) {
@@ -47,7 +47,7 @@ impl Files {
         Ok(())
     }
 
-    /// Every container that is on networks.
+    /// The DNS settings of every container that is attached to networks.
     pub(in crate::network) fn askers(&self) -> io::Result<BTreeMap<TaskId, Asker>> {
         let directory = self.0.join(CONTAINERS);
         let names = match names(&directory) {
@@ -66,7 +66,7 @@ impl Files {
         replace(&self.0.join(CONTAINERS), task.as_str(), asker)?;
         for address in &asker.addresses {
             let link = self.0.join(ADDRESSES).join(address.to_string());
-            // Whoever had the address before has ended.
+            // The container that had the address before has exited.
             remove(&link)?;
             symlink(Path::new("..").join(CONTAINERS).join(task.as_str()), link)?;
         }
@@ -77,13 +77,13 @@ impl Files {
         replace(&self.0.join(ADDRESSES), &gateway.to_string(), asker)
     }
 
-    /// Returns what was told of it; `None`: nothing.
+    /// Removes a container's DNS settings and returns them; `None` if it had none.
     pub(in crate::network) fn remove_asker(&self, task: &TaskId) -> io::Result<Option<Asker>> {
         let path = self.0.join(CONTAINERS).join(task.as_str());
         let Some(asker) = read::<Asker>(&path)? else { return Ok(None) };
         for address in &asker.addresses {
             let link = self.0.join(ADDRESSES).join(address.to_string());
-            // It may be another's by now.
+            // The address may belong to another container by now.
             if fs::read_link(&link).is_ok_and(|target| target.file_name() == path.file_name()) {
                 remove(&link)?;
             }
@@ -93,14 +93,14 @@ impl Files {
     }
 }
 
-/// The server's side. What it has read stays until the file is another.
+/// The server's side. Caches each zone until its file is replaced.
 #[derive(Debug)]
 pub(super) struct Reader {
     directory: PathBuf,
     zones: HashMap<String, (Stamp, Arc<Zone>)>,
 }
 
-/// Of a file that is only ever replaced: its number, and when it was made, for numbers are used again.
+/// Identifies a version of a file that is only ever replaced: its inode and, because inodes are reused, its mtime.
 type Stamp = (u64, i64, i64);
 
 impl Reader {
@@ -112,7 +112,7 @@ impl Reader {
         self.directory.join(ADDRESSES).join(asker.to_string()).exists()
     }
 
-    /// Lets `use_it` look at the names as the container of this address sees them; `None`: there is none.
+    /// Calls `use_it` with the DNS view of the container at this address, or with `None` if there is no such container.
     pub(super) fn with_view<T>(
         &mut self,
         asker: Ipv4Addr,

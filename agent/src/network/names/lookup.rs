@@ -1,22 +1,22 @@
-//! What a name means to the container that asks. Pure.
+//! Resolves a name from the querying container's point of view. Pure.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use super::{Asker, Entry, Zone};
 
-/// Seconds for which a client may keep an answer. Replicas come and go.
+/// TTLs in seconds. Replica addresses are not cached, because replicas come and go.
 const TTL_OF_REPLICAS: u32 = 0;
 const TTL_OF_SERVICE: u32 = 60;
 const TASKS: &str = "tasks.";
 
-/// The answer's addresses are none for a name that is known and has none at the moment.
+/// The result of a lookup. `addresses` is empty for a known name that currently has none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Found {
     pub(super) addresses: Vec<Ipv4Addr>,
     pub(super) ttl: u32,
 }
 
-/// A container's own view: its networks in their order, each with its name.
+/// A container's DNS view: its networks in order, each with its name.
 #[derive(Debug)]
 pub(super) struct View<'a> {
     pub(super) asker: &'a Asker,
@@ -24,7 +24,7 @@ pub(super) struct View<'a> {
 }
 
 impl View<'_> {
-    /// `name` in lower case, without the dot at its end. `None`: nobody here is called so.
+    /// Resolves `name`, which is in lower case and has no trailing dot. `None`: the name is unknown here.
     pub(super) fn addresses(&self, name: &str) -> Option<Found> {
         if let Some(service) = self.asker.links.get(name) {
             return self.own(service);
@@ -38,7 +38,8 @@ impl View<'_> {
         name.contains('.') && !name.starts_with(TASKS) && self.networks.iter().any(|(_, zone)| is_alias(zone))
     }
 
-    /// What its own stack means by it, on whatever network, goes before what others on a shared network do.
+    /// Resolves `name` within the container's own stack, on any network. This takes precedence over other stacks on a
+    /// shared network.
     fn own(&self, name: &str) -> Option<Found> {
         self.networks.iter().find_map(|(_, zone)| self.own_on(zone, name))
     }
@@ -59,7 +60,7 @@ impl View<'_> {
         })
     }
 
-    /// What an address is called; `Err`: it is none of a container's.
+    /// Reverse lookup. `Err`: the address is outside the container's networks.
     pub(super) fn name(&self, address: Ipv4Addr) -> Result<Option<String>, NotHere> {
         let named = |(network, zone): &(&str, &Zone)| Some(format!("{}.{network}", zone.hosts.get(&address)?));
         match self.networks.iter().find_map(named) {
@@ -69,21 +70,22 @@ impl View<'_> {
         }
     }
 
-    /// The IPv6 address of whoever has this one, if its network has any.
+    /// The IPv6 address that corresponds to `address`, if its network has IPv6.
     pub(super) fn six(&self, address: Ipv4Addr) -> Option<Ipv6Addr> {
         let mut zones = self.networks.iter().filter(|(_, zone)| zone.has(address));
         zones.find_map(|(_, zone)| zone.ipv6).map(|subnet| subnet.of(address))
     }
 
-    /// Whose IPv6 address this is.
+    /// The IPv4 address that corresponds to this IPv6 address.
     pub(super) fn four(&self, address: Ipv6Addr) -> Option<Ipv4Addr> {
         self.networks.iter().find_map(|(_, zone)| zone.ipv6?.whose(address))
     }
 }
 
 impl Zone {
-    /// Whoever has this name. Replicas also answer to their host names (`web-2`) and to what Compose calls their containers
-    /// (`shop-web-2`), unless their stack means something else by it. These are not written down: there may be thousands.
+    /// The entries for this name. Replicas also resolve by hostname (`web-2`) and by Compose container name
+    /// (`shop-web-2`), unless their stack uses the name otherwise. These names are derived, not stored, because there
+    /// may be thousands.
     fn called(&self, name: &str) -> Vec<&Entry> {
         let mut called: Vec<&Entry> = self.names.get(name).into_iter().flatten().collect();
         let by_container_name = splits(name, '-')
@@ -126,7 +128,7 @@ impl Zone {
     }
 }
 
-/// What is before and after each separator.
+/// Splits `text` at each occurrence of the separator, yielding the parts before and after it.
 fn splits(text: &str, separator: char) -> impl Iterator<Item = (&str, &str)> {
     text.match_indices(separator).map(|(at, found)| (&text[..at], &text[at + found.len()..]))
 }
@@ -149,7 +151,7 @@ fn found<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> Option<Found> {
 mod tests {
     use super::*;
 
-    /// Of the stacks `s` and `other`, each written `STACK/NAME`, with its address.
+    /// Builds a zone from names written as `STACK/NAME`, each with the last byte of its address.
     fn zone(replicas: &[(&str, u8)], services: &[(&str, u8)]) -> Zone {
         let mut zone = Zone::default();
         for (name, last) in replicas.iter().chain(services) {

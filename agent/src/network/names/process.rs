@@ -1,4 +1,4 @@
-//! The name server as a process, as the agent sees it: it is there as long as somebody holds the lock.
+//! The agent's control of the DNS server process. The server is running as long as its lock is held.
 
 use std::{
     ffi::OsString,
@@ -18,23 +18,23 @@ use nix::{
 use roster_runtime::sys::{pidfd_open, pidfd_send_signal, wait_readable};
 use tokio::{io::AsyncReadExt, process::Command, time::timeout};
 
-/// The router's namespace, within the directory.
+/// The router's network namespace file within the directory.
 pub(in crate::network) const NETNS: &str = "netns";
 const LOCK: &str = "lock";
-/// What the server says once it answers; anything else is why it does not.
+/// The server prints this when it is ready. Any other output is an error message.
 pub(super) const READY: &str = "ready";
 
-/// To begin, or to end.
+/// Timeout for starting or stopping the server.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// Held as long as the process lives, also when another program takes its place.
+/// Takes the lock for the life of the process, including across exec.
 pub(super) fn lock(directory: &Path) -> io::Result<File> {
     let file = File::options().create(true).truncate(false).write(true).open(directory.join(LOCK))?;
     fcntl(&file, FcntlArg::F_SETLK(&record(F_WRLCK)))?;
     Ok(file)
 }
 
-/// Who holds the lock.
+/// The PID of the process that holds the lock.
 pub(in crate::network) fn holder(directory: &Path) -> io::Result<Option<u32>> {
     let file = match File::options().write(true).open(directory.join(LOCK)) {
         Ok(file) => file,
@@ -50,7 +50,7 @@ fn record(kind: i32) -> flock {
     flock { l_type: kind as i16, l_whence: SEEK_SET as i16, l_start: 0, l_len: 0, l_pid: 0 }
 }
 
-/// Starts a server unless one runs. One of another program than `command`'s is told to become that.
+/// Starts a server unless one is running. A server that runs a different binary than `command` is signalled to re-exec.
 pub(in crate::network) async fn ensure(command: &[OsString], directory: &Path) -> io::Result<()> {
     let [program, arguments @ ..] = command else { return Err(io::ErrorKind::NotFound.into()) };
     if let Some(pid) = holder(directory)? {
@@ -63,7 +63,7 @@ pub(in crate::network) async fn ensure(command: &[OsString], directory: &Path) -
         .args(arguments)
         .arg(directory)
         .current_dir(directory)
-        // What ends the agent by its terminal is not for the server.
+        // Use a separate process group, so that terminal signals for the agent do not reach the server.
         .process_group(0)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -79,12 +79,12 @@ pub(in crate::network) async fn ensure(command: &[OsString], directory: &Path) -
     }
 }
 
-/// After an upgrade the path leads to another file than the one that runs.
+/// Whether the process runs `program`. After an upgrade, the path refers to a different file than the running one.
 fn runs(pid: u32, program: &Path) -> io::Result<bool> {
     let identity = |path: &Path| fs::metadata(path).map(|file| (file.dev(), file.ino()));
     match identity(Path::new(&format!("/proc/{pid}/exe"))) {
         Ok(running) => Ok(running == identity(program)?),
-        // It has just ended, and the next look finds none.
+        // The process has just exited; the next check notices that.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
         Err(error) => Err(error),
     }
@@ -97,14 +97,14 @@ fn send(pid: u32, signal: i32) -> io::Result<()> {
     }
 }
 
-/// Ends the server, if there is one. Blocks until it is gone.
+/// Stops the server, if there is one. Blocks until it has exited.
 pub(in crate::network) fn end(directory: &Path) -> io::Result<()> {
     let Some(pid) = holder(directory)? else { return Ok(()) };
     let process = match pidfd_open(pid) {
         Err(error) if error.raw_os_error() == Some(Errno::ESRCH as i32) => return Ok(()),
         process => process?,
     };
-    // It may have ended, and the number be another's.
+    // The server may have exited and its PID been reused.
     if holder(directory)? != Some(pid) {
         return Ok(());
     }

@@ -1,9 +1,9 @@
-//! The name server's process: sockets in the router's namespace, questions in, answers out.
+//! The DNS server process: serves queries on sockets in the router's namespace.
 //!
-//! It keeps nothing: whoever kills it costs the clients one more question. It also keeps its sockets when it is renewed
-//! after an upgrade of the agent: questions wait in them until the new program has taken its place.
+//! The server is stateless, so killing it costs clients only a retry. It keeps its sockets when it re-execs after an
+//! agent upgrade: queries wait in them until the new binary has started.
 //!
-//! The same process carries connections from IPv6 to IPv4 ([`relay`]), which end when it is renewed.
+//! The same process relays connections from IPv6 to IPv4 ([`relay`]). A re-exec closes those connections.
 
 use std::{
     convert::Infallible,
@@ -39,15 +39,16 @@ use super::{
 };
 use crate::network::{flows, netfilter::Netfilter, netns, relay};
 
-/// Questions that wait for others' answers, and clients by TCP, at the most.
+/// Maximum number of concurrent forwarded queries and TCP clients.
 const MOST_AT_ONCE: usize = 1024;
-/// For a client by TCP to say something.
+/// Timeout for a TCP client to send a query.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// For answers under way, before the program is replaced.
+/// Timeout for in-flight queries to finish before a re-exec.
 const LAST_ANSWERS: Duration = Duration::from_secs(5);
 const LARGEST_MESSAGE: usize = 65535;
 const RESOLV_CONF: &str = "/etc/resolv.conf";
-/// Descriptors that the program before this one left open: of UDP, of TCP, and of [`relay`] where there was one.
+/// Environment variable with the file descriptors inherited across exec: UDP, TCP and, if there is one, that of
+/// [`relay`].
 const SOCKETS: &str = "ROSTER_NAMES_SOCKETS";
 
 #[derive(Debug, thiserror::Error)]
@@ -65,7 +66,7 @@ fn failed(what: &'static str) -> impl FnOnce(io::Error) -> ServeError {
 struct Server {
     lock: File,
     reader: Mutex<Reader>,
-    /// The router's. Used by whoever has the reader.
+    /// A netfilter socket in the router's namespace. Used only while holding the `reader` lock.
     netfilter: Netfilter,
     udp: UdpSocket,
     tcp: TcpListener,
@@ -73,7 +74,7 @@ struct Server {
     places: Arc<Semaphore>,
 }
 
-/// Answers by the files in `directory` until killed. Says on standard output that it does, or why not.
+/// Serves DNS from the files in `directory` until killed. Reports readiness or the startup error on standard output.
 pub async fn serve(directory: &Path) -> Result<Infallible, ServeError> {
     run(directory).await.inspect_err(|error| println!("{error}"))
 }
@@ -100,7 +101,7 @@ async fn run(directory: &Path) -> Result<Infallible, ServeError> {
         places: Arc::new(Semaphore::new(MOST_AT_ONCE)),
     });
     let mut renewal = signal(SignalKind::hangup()).map_err(failed("listen for signals"))?;
-    // Nobody listens any more once the agent has read it.
+    // The agent stops reading standard output after this line.
     let _ = writeln!(io::stdout(), "{READY}");
     let null = File::options().write(true).open("/dev/null").map_err(failed("open /dev/null"))?;
     nix::unistd::dup2_stdout(&null).map_err(|error| failed("leave standard output")(error.into()))?;
@@ -111,7 +112,7 @@ async fn run(directory: &Path) -> Result<Infallible, ServeError> {
             _ = renewal.recv() => {}
         }
         let _ = timeout(LAST_ANSWERS, async { while work.join_next().await.is_some() {} }).await;
-        // It only returns if it fails, and then this program does as well.
+        // Returns only on failure, in which case the current binary keeps serving.
         let _ = replace_program(&server);
     }
 }
@@ -131,17 +132,17 @@ type Sockets = (std::net::UdpSocket, std::net::TcpListener, Option<std::net::Tcp
 fn inherited() -> Option<Sockets> {
     let numbers: Vec<i32> = std::env::var(SOCKETS).ok()?.split(',').map(str::parse).collect::<Result<_, _>>().ok()?;
     let [udp, tcp, relay @ ..] = &*numbers else { return None };
-    // SAFETY: `replace_program` left these open for this process, and nothing else here knows of them.
+    // SAFETY: `replace_program` left these descriptors open for this process, and nothing else here owns them.
     let own = |number: i32| unsafe { OwnedFd::from_raw_fd(number) };
     Some((own(*udp).into(), own(*tcp).into(), relay.first().map(|relay| own(*relay).into())))
 }
 
-/// The program of the same path, in this process.
+/// Re-executes the binary at the same path in this process.
 fn replace_program(server: &Server) -> io::Error {
     let mut kept = vec![server.udp.as_fd(), server.tcp.as_fd()];
     kept.extend(server.relay.as_ref().map(|relay| relay.as_fd()));
     let numbers = kept.iter().map(|socket| socket.as_raw_fd().to_string()).collect::<Vec<_>>().join(",");
-    // The kernel would take the lock away when its descriptor is closed.
+    // The kernel would release the lock if its file descriptor were closed.
     kept.push(server.lock.as_fd());
     let keep = |flag: FdFlag| kept.iter().try_for_each(|kept| fcntl(kept, FcntlArg::F_SETFD(flag)).map(drop));
     let mut arguments = std::env::args_os();
@@ -168,7 +169,7 @@ impl Server {
                     };
                     let server = self.clone();
                     work.spawn(async move {
-                        // A client that breaks off is no concern of the server's.
+                        // Ignore clients that disconnect.
                         let _ = server.answer_stream(stream, from).await;
                         drop(place);
                     });
@@ -199,7 +200,7 @@ impl Server {
                 },
             },
         };
-        // One that cannot be sent is as one that got lost: the client asks again.
+        // A failed send is like a lost packet: the client retries.
         let _ = self.udp.send_to(&answer, from).await;
     }
 
@@ -216,7 +217,7 @@ impl Server {
         Ok(())
     }
 
-    /// The address to which a question was sent.
+    /// The original destination address of a query.
     fn asked_by(&self, from: SocketAddr, transport: Transport) -> Option<Ipv4Addr> {
         let protocol = if transport == Transport::Udp { Protocol::Udp } else { Protocol::Tcp };
         match flows::meant(&self.netfilter, protocol, from, (ADDRESS, PORT).into()) {
@@ -225,7 +226,7 @@ impl Server {
         }
     }
 
-    /// Also says whom to ask where nobody here knows.
+    /// Resolves a query locally. Also returns the client's upstream servers, in case the query must be forwarded.
     fn look_up(&self, question: &[u8], from: SocketAddr, transport: Transport) -> (Reply, Vec<SocketAddr>) {
         let IpAddr::V4(asker) = from.ip() else { return (Reply::None, Vec::new()) };
         let mut reader = self.reader.lock().unwrap_or_else(PoisonError::into_inner);

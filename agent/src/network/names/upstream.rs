@@ -1,4 +1,4 @@
-//! Asks others, for names that no container has. What they say is passed on as it is.
+//! Forwards queries for non-container names to the upstream DNS servers, and passes the responses on unchanged.
 
 use std::{
     fs,
@@ -20,19 +20,20 @@ use tokio::{
 use super::answer::Transport;
 
 pub(super) const PORT: u16 = 53;
-/// As many as resolv.conf(5) knows.
+/// The limit of resolv.conf(5).
 const MOST_SERVERS: usize = 3;
-/// Before the next server is asked too.
+/// Delay before the next server is also queried.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Clients have given up by then.
+/// Timeout per query. Clients have given up by then.
 const DEADLINE: Duration = Duration::from_secs(10);
 const LARGEST_MESSAGE: usize = 65535;
 
-// Codes of answers that another server may know better than (RFC 1035, 4.1.1).
+// Response codes after which another server may do better (RFC 1035, 4.1.1).
 const SERVER_FAILURE: u8 = 2;
 const REFUSED: u8 = 5;
 
-/// The first answer of use. A server that fails or is slow has the next one asked; an answer is waited for all the same.
+/// Returns the first useful response. If a server fails or is slow, the next is queried too, but a late response still
+/// counts.
 pub(super) async fn ask(servers: &[SocketAddr], question: &[u8], transport: Transport) -> Option<Vec<u8>> {
     let mut rest = servers.iter().take(MOST_SERVERS);
     let mut asked = FuturesUnordered::new();
@@ -67,14 +68,14 @@ async fn ask_one(server: SocketAddr, question: &[u8], transport: Transport) -> i
         return read_framed(&mut stream).await?.ok_or_else(|| io::ErrorKind::UnexpectedEof.into());
     }
     let any: IpAddr = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    // A port of its own for each question is what makes false answers hard to place.
+    // A fresh source port for each query makes spoofed responses hard to inject.
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(server).await?;
     socket.send(question).await?;
     let mut buffer = vec![0; LARGEST_MESSAGE];
     loop {
         let length = socket.recv(&mut buffer).await?;
-        // The question's number.
+        // The first two bytes are the query ID.
         if length > 2 && buffer[..2] == question[..2] {
             buffer.truncate(length);
             return Ok(buffer);
@@ -86,7 +87,7 @@ fn is_useful(answer: &[u8]) -> bool {
     answer.get(3).is_some_and(|flags| ![SERVER_FAILURE, REFUSED].contains(&(flags & 0x0f)))
 }
 
-/// `None`: the other side has ended.
+/// Reads a length-prefixed message. `None`: the peer closed the connection.
 pub(super) async fn read_framed(stream: &mut TcpStream) -> io::Result<Option<Vec<u8>>> {
     let length = match stream.read_u16().await {
         Ok(length) => length,
@@ -103,7 +104,8 @@ pub(super) async fn write_framed(stream: &mut TcpStream, message: &[u8]) -> io::
     stream.write_all(&[&length.to_be_bytes(), message].concat()).await
 }
 
-/// The servers of the host's resolv.conf(5), which is read each time: a lease, a VPN or a person may change it.
+/// The servers in the host's resolv.conf(5). The file is read every time, because DHCP, a VPN or the user may change
+/// it.
 pub(super) fn servers_of_host(path: &Path) -> Vec<SocketAddr> {
     let text = fs::read(path).unwrap_or_default();
     let found = parse(&String::from_utf8_lossy(&text));
@@ -135,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_server_of_the_host_serves_from_the_host() {
+    fn all_dns_servers_of_the_host_are_usable_upstream() {
         let text = "# nameserver 192.0.2.9\nnameserver 127.0.0.53\nnameserver 2001:db8::1\nnameserver fe80::1%lo\n\
                     search lan\n nameserver\t192.0.2.2 \nnameserver\nnameserver x\n";
         let servers: Vec<_> = parse(text).iter().map(ToString::to_string).collect();

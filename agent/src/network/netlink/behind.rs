@@ -1,4 +1,4 @@
-//! Who is behind the tunnel, as the kernel has it.
+//! Reads the kernel's routes, neighbours and FDB entries for the hosts and containers behind the tunnel.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,11 +22,11 @@ use crate::network::{naming, secrecy::INSIDE, six};
 
 #[derive(Debug, Default)]
 pub(in crate::network) struct Behind {
-    /// Those of which nothing is missing that [`Netlink::add_host`] makes.
+    /// Hosts that have every entry that [`Netlink::add_host`] creates.
     pub(in crate::network) hosts: BTreeSet<Ipv4Addr>,
-    /// The others of which something is there.
+    /// Hosts that have only some of those entries.
     pub(in crate::network) broken: BTreeSet<Ipv4Addr>,
-    /// By a container's address, the next hop.
+    /// Maps a container's address to its next hop.
     pub(in crate::network) ways: BTreeMap<IpAddr, IpAddr>,
 }
 
@@ -51,7 +51,7 @@ impl Netlink {
         Ok(Behind { hosts, broken, ways })
     }
 
-    /// Where the routes of IPv6 by a device lead, its own addresses among them.
+    /// The destinations of the IPv6 routes through a device, including the device's own addresses.
     pub(in crate::network) async fn destinations_by(&self, device: u32) -> Result<BTreeSet<Ipv6Addr>, Error> {
         let _turn = self.1.lock().await;
         let mut destinations = BTreeSet::new();
@@ -66,7 +66,7 @@ impl Netlink {
         Ok(destinations)
     }
 
-    /// Those to containers, and the next hops of those that lead everywhere.
+    /// The routes to containers through the tunnel, and the next hops of the default routes through it.
     async fn routes_by(&self, tunnel: u32) -> Result<(BTreeMap<IpAddr, IpAddr>, BTreeSet<IpAddr>), Error> {
         let address = |address: &RouteAddress| match address {
             RouteAddress::Inet(address) => Some(IpAddr::from(*address)),
@@ -97,7 +97,7 @@ impl Netlink {
         Ok((ways, ways_back))
     }
 
-    /// Their addresses, and the hardware addresses for which the device knows where to send.
+    /// The IP addresses of the tunnel's neighbours, and the MAC addresses in its FDB.
     async fn neighbours_on(&self, tunnel: u32) -> Result<(BTreeSet<IpAddr>, BTreeSet<Vec<u8>>), Error> {
         let (mut neighbours, mut forwarded) = (BTreeSet::new(), BTreeSet::new());
         for family in [AddressFamily::Unspec, AddressFamily::Bridge] {
@@ -119,7 +119,8 @@ impl Netlink {
         Ok((neighbours, forwarded))
     }
 
-    /// For each version of IP, those that have a rule; 0 stands for all that [`Netlink::spare_unmarked`] makes.
+    /// For each IP version, the marks that have a routing rule. 0 stands for all rules that [`Netlink::spare_unmarked`]
+    /// creates.
     async fn marks(&self) -> Result<Vec<BTreeSet<u32>>, Error> {
         let mut all = Vec::new();
         for version in versions() {
@@ -144,7 +145,7 @@ impl Netlink {
     }
 }
 
-/// Among the routes the kernel also lists what it has learnt of single destinations, such as a smaller MTU.
+/// Whether the route uses the device. Skips cached per-destination entries, such as a path MTU, which dumps include.
 fn is_by(route: &RouteMessage, device: u32) -> bool {
     route.attributes.contains(&RouteAttribute::Oif(device)) && !route.header.flags.contains(RouteFlags::Cloned)
 }

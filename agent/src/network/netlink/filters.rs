@@ -1,4 +1,4 @@
-//! BPF programs that see the IPv4 packets of one interface, or in shared blocks those of many: tc-bpf(8).
+//! tc-bpf(8) filters: BPF programs that process the IPv4 packets of one interface or, through shared blocks, of many.
 
 use std::os::fd::{AsRawFd, BorrowedFd};
 
@@ -21,7 +21,7 @@ use super::{Netlink, absent_as_none, present};
 const TCA_INGRESS_BLOCK: u16 = 13;
 const TCA_EGRESS_BLOCK: u16 = 14;
 
-/// With the number of its block.
+/// The discriminant is the number of the shared block.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::network) enum Direction {
     Ingress = 1,
@@ -29,7 +29,7 @@ pub(in crate::network) enum Direction {
 }
 
 impl Netlink {
-    /// Lets the namespace's filters see the packets of this interface, unless it has just gone.
+    /// Attaches the interface to the namespace's shared filter blocks. Succeeds if the interface has just been deleted.
     pub(in crate::network) async fn share_filters(&self, interface: u32) -> Result<(), Error> {
         let block = |kind, direction: Direction| {
             TcAttribute::Other(DefaultNla::new(kind, (direction as u32).to_ne_bytes().to_vec()))
@@ -38,7 +38,7 @@ impl Netlink {
         absent_as_none(self.allow_filters(interface, &blocks).await).map(drop)
     }
 
-    /// In the place of the one before. It stays for as long as some interface shares it.
+    /// Replaces the filter of a shared block. The filter persists as long as any interface uses the block.
     pub(in crate::network) async fn set_shared_filter(
         &self,
         direction: Direction,
@@ -47,7 +47,7 @@ impl Netlink {
         self.set_filter(TcHeader::TCM_IFINDEX_MAGIC_BLOCK, (direction as u32).into(), program).await
     }
 
-    /// In the place of the one before. It stays for as long as the interface.
+    /// Replaces an interface's ingress filter. The filter persists as long as the interface.
     pub(in crate::network) async fn set_ingress_filter(
         &self,
         interface: u32,
@@ -57,7 +57,7 @@ impl Netlink {
         self.set_filter(interface, TcHandle { minor: TcHandle::MIN_INGRESS, ..TcHandle::CLSACT }, program).await
     }
 
-    /// Whether somebody has made room for filters of what arrives there.
+    /// Whether the interface has a clsact or ingress qdisc, to which ingress filters attach.
     pub(in crate::network) async fn allows_filters(&self, interface: u32) -> Result<bool, Error> {
         let _turn = self.1.lock().await;
         let queues: Vec<_> = self.0.qdisc().get().execute().try_collect().await?;
@@ -77,7 +77,7 @@ impl Netlink {
         let mut message = TcMessage::with_index(interface.cast_signed());
         message.header.parent = parent;
         message.header.handle = 1.into();
-        // Its rank among filters, and its protocol.
+        // The filter's priority and protocol.
         message.header.info = TcHandle { major: 1, minor: (ETH_P_IP as u16).to_be() }.into();
         let options = [
             TcFilterBpfOption::ProgFd(program.as_raw_fd().cast_unsigned()),

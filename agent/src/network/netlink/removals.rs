@@ -1,4 +1,4 @@
-//! Whether others have taken away routes, rules or neighbours, by what the kernel announces: rtnetlink(7).
+//! Detects from rtnetlink(7) notifications whether another program has deleted routes, rules or neighbours.
 
 use std::io;
 
@@ -13,12 +13,12 @@ use super::Netlink;
 #[derive(Debug)]
 pub(in crate::network) struct Removals {
     socket: Socket,
-    /// The socket whose own do not count.
+    /// The port ID of the agent's own socket, whose deletions are ignored.
     own: u32,
 }
 
 impl Netlink {
-    /// From now on. To be called in this one's namespace.
+    /// Starts watching for deletions. Must be called in this socket's namespace.
     pub(in crate::network) fn removals(&self) -> io::Result<Removals> {
         let mut socket = Socket::new(NETLINK_ROUTE)?;
         socket.bind_auto()?;
@@ -30,11 +30,11 @@ impl Netlink {
 }
 
 impl Removals {
-    /// Since this was last asked. Also when more has happened than the kernel kept.
+    /// Whether anything was deleted since the last call. Also true if the notification queue overflowed.
     pub(in crate::network) fn have_happened(&self) -> bool {
         let mut happened = false;
         loop {
-            // struct nlmsghdr; the rest is cut off.
+            // Read only struct nlmsghdr; the rest is truncated.
             let mut header = [0; 16];
             match self.socket.recv(&mut &mut header[..], MSG_DONTWAIT) {
                 Ok(_) => {

@@ -1,4 +1,5 @@
-//! The requests that the way to other hosts is made of: a VXLAN device, and who is behind it.
+//! The rtnetlink requests that set up the tunnel to other hosts: a VXLAN device and the entries for the hosts behind
+//! it.
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
@@ -17,18 +18,18 @@ use rtnetlink::{Error, IpVersion, LinkVxlan, LinkWireguard, RouteMessageBuilder}
 use super::{Netlink, errno, present};
 use crate::network::{naming, secrecy::INSIDE, six};
 
-/// Only Roster's tunnels have it, should others use the port too.
+/// The VXLAN network identifier (VNI). It distinguishes Roster's tunnels if others use the same port.
 pub(in crate::network) const NETWORK_ID: u32 = 0x72_6f_73;
-/// Rules are looked at in this order; the kernel's own table comes before, the one of all other routes after.
+/// Routing rule priorities. The kernel's local table comes before these, and the main table after.
 pub(super) const UNMARKED: u32 = 1;
 pub(super) const MARKED: u32 = 2;
 /// RT_TABLE_MAIN of linux/rtnetlink.h.
 const MAIN_TABLE: u32 = 254;
-/// Of the rule that leads to the main table, in every namespace.
+/// The priority of the rule for the main table, the same in every namespace.
 const MAIN: u32 = 32766;
 
 impl Netlink {
-    /// The same of WireGuard.
+    /// Creates a WireGuard device in another namespace. Its encrypted packets travel through this namespace.
     pub(in crate::network) async fn add_wireguard(
         &self,
         name: &str,
@@ -40,8 +41,8 @@ impl Netlink {
         self.0.link().add(device.build()).execute().await
     }
 
-    /// A device in another namespace, whose packets travel by this one, from `end`. Fails with EEXIST or EADDRINUSE where
-    /// the port is taken.
+    /// Creates a VXLAN device in another namespace. Its packets travel through this namespace, with `end` as their
+    /// source. Fails with EEXIST or EADDRINUSE if the port is taken.
     pub(in crate::network) async fn add_tunnel(
         &self,
         name: &str,
@@ -50,7 +51,8 @@ impl Netlink {
         mtu: u32,
         netns: BorrowedFd<'_>,
     ) -> Result<(), Error> {
-        // Outer checksums are wrong where an offload meets address translation. Too large packets are told of, not cut up.
+        // No outer checksums: they are wrong when offloading meets NAT. Oversized packets cause an ICMP error instead
+        // of being fragmented.
         let device = LinkVxlan::new(name, NETWORK_ID).port(port).learning(false).udp_csum(false);
         let device = match end {
             IpAddr::V4(end) => device.local(end).df(VxlanDf::Set),
@@ -61,8 +63,8 @@ impl Netlink {
         self.0.link().add(device.build()).execute().await
     }
 
-    /// Packets without a mark go by the usual routes, whoever is behind the tunnel. So does what is encrypted, which has the
-    /// mark of what is in it.
+    /// Adds rules that send unmarked packets straight to the main table, skipping the per-host rules. The same goes for
+    /// packets to be encrypted, which inherit the mark of the inner packet.
     pub(in crate::network) async fn spare_unmarked(&self) -> Result<(), Error> {
         if six::is_there() {
             let rule = self.0.rule().add().priority(UNMARKED).action(RuleAction::ToTable).table_id(MAIN_TABLE).v6();
@@ -90,7 +92,7 @@ impl Netlink {
         }
     }
 
-    /// The rules of hosts behind a device that is no more, or of one of them.
+    /// Deletes the routing rules of one host or, with `None`, those of all hosts behind a deleted device.
     pub(in crate::network) async fn forget_marks(&self, host: Option<Ipv4Addr>) -> Result<(), Error> {
         let is_of = |rule: &RuleMessage| {
             let mark = host.map(|host| RuleAttribute::FwMark(naming::mark(host)));
@@ -107,7 +109,7 @@ impl Netlink {
         Ok(())
     }
 
-    /// Makes a host known behind the device, and leads there what has its mark. `end` is where its packets go.
+    /// Adds a host behind the device, and routes packets with its mark to it. `end` is the host's tunnel endpoint.
     pub(in crate::network) async fn add_host(
         &self,
         tunnel: u32,

@@ -1,27 +1,28 @@
-//! Rules of iptables-legacy: an older part of the kernel has them, of which nft knows nothing.
+//! Reads the rules of iptables-legacy. They are in an older kernel subsystem that nft cannot see.
 
 use std::{fs, process::Stdio, time::Duration};
 
 use serde_json::{Value, json};
 use tokio::{process::Command, time::timeout};
 
-/// All rules of both versions of IP, as `iptables-legacy-save` and `ip6tables-legacy-save` write them.
+/// The output of `iptables-legacy-save` and `ip6tables-legacy-save`.
 #[derive(Debug, Default)]
 pub(in crate::network) struct Saved {
     pub(super) four: String,
     pub(super) six: String,
 }
 
-/// It answers in milliseconds; one that hangs must not hold up the agent.
+/// Timeout for the save command, which normally takes milliseconds. A hung command must not block the agent.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 pub(in crate::network) async fn save() -> Saved {
     Saved { four: saved_by("ip").await, six: saved_by("ip6").await }
 }
 
-/// Empty where there are no rules or the program is missing: whoever made them had it.
+/// Returns an empty string if there are no rules or the program is missing, since creating rules would have required
+/// it.
 async fn saved_by(version: &str) -> String {
-    // Names the tables that are in use in this network namespace, or is not there.
+    // This file lists the tables in use in this network namespace. It may not exist.
     let tables = fs::read_to_string(format!("/proc/thread-self/net/{version}_tables_names"));
     if tables.map_or(true, |names| names.is_empty()) {
         return String::new();
@@ -33,7 +34,8 @@ async fn saved_by(version: &str) -> String {
     }
 }
 
-/// The same in the words of nft, as far as they are asked for. What has none becomes an extension, as nft writes it too.
+/// Converts saved rules to nft's JSON, as far as the analysis needs. Other options become `xt` extensions, as in nft's
+/// own output.
 pub(super) fn as_json(saved: &str, family: &str) -> Value {
     let mut table = "";
     let mut objects = Vec::new();
@@ -43,7 +45,7 @@ pub(super) fn as_json(saved: &str, family: &str) -> Value {
         } else if let Some(chain) = line.strip_prefix(':') {
             let mut words = chain.split(' ');
             let (name, policy) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
-            // Those of the kernel have a policy, and the names of their hooks.
+            // Built-in chains have a policy and are named after their hooks.
             let hook = (policy != "-").then(|| name.to_lowercase());
             let policy = hook.as_ref().map(|_| policy.to_lowercase());
             objects.push(
@@ -70,7 +72,7 @@ fn expressions(options: &[String]) -> Vec<Value> {
             continue;
         }
         if !option.starts_with('-') {
-            // The value of an option that is not known here.
+            // Skip the value of an unknown option.
             continue;
         }
         let mut value = || rest.next().unwrap_or_default();
@@ -90,7 +92,7 @@ fn expressions(options: &[String]) -> Vec<Value> {
                 value();
                 continue;
             }
-            // What follows is the target's own.
+            // The remaining options belong to the target.
             "-j" => {
                 expressions.push(target("jump", value()));
                 break;
@@ -119,7 +121,7 @@ fn target(how: &str, name: &str) -> Value {
     }
 }
 
-/// `veth+` stands for all that begin with `veth`.
+/// Converts an interface pattern: `veth+` matches all names that start with `veth`.
 fn interface(name: &str) -> Value {
     json!(name.strip_suffix('+').map_or(name.to_owned(), |start| format!("{start}*")))
 }
@@ -142,7 +144,7 @@ fn ports(text: &str) -> Value {
     json!({"set": text.split(',').map(port).collect::<Vec<_>>()})
 }
 
-/// Words with a space in them, such as comments, are in quotes, where a backslash takes away a character's meaning.
+/// Splits a rule into words. Words with spaces, such as comments, are quoted, and a backslash escapes within quotes.
 fn words(line: &str) -> Vec<String> {
     let mut words = vec![String::new()];
     let mut is_quoted = false;

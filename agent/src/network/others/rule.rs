@@ -1,4 +1,4 @@
-//! One rule of the packet filter, as nft writes it in JSON.
+//! One firewall rule in nft's JSON format.
 
 use std::{net::Ipv4Addr, ops::RangeInclusive};
 
@@ -17,7 +17,7 @@ impl<'a> Rule<'a> {
         self.0.iter().find_map(|expression| expression.get(key))
     }
 
-    /// What the packet's field, `tcp dport` or `ip daddr`, is compared with.
+    /// The value that a packet field, such as `tcp dport` or `ip daddr`, is compared with.
     fn payload(&self, protocol: &str, field: &str) -> Option<&'a Value> {
         self.matched(|left| is_payload(left, protocol, field))
     }
@@ -44,18 +44,19 @@ impl<'a> Rule<'a> {
         self.get("dnat").is_some() || self.get("redirect").is_some() || matches!(target, Some("DNAT" | "REDIRECT"))
     }
 
-    /// The chain in which it goes on.
+    /// The target chain of the rule's jump or goto.
     pub(super) fn target(&self) -> Option<&'a str> {
         self.get("jump").or_else(|| self.get("goto"))?.get("target")?.as_str()
     }
 
-    /// Whether it asks for this interface: `direction` is `iifname` or `oifname`.
+    /// Whether the rule matches this interface and does not drop. `direction` is `iifname` or `oifname`.
     pub(super) fn names(&self, direction: &str, interface: &str) -> bool {
         let is_asked = |left: &Value| is_meta(left, direction);
         !self.drops() && self.matched(is_asked).is_some_and(|value| names(value, interface))
     }
 
-    /// Whether it is for what containers ask a name server of this host, be it by their bridge, their addresses or the port.
+    /// Whether the rule allows containers' queries to a DNS server on this host, by matching their bridge, their
+    /// addresses or the port.
     pub(super) fn lets_ask(&self, own: &Scope) -> bool {
         if self.matched(|left| is_meta(left, "iifname")).is_some() || self.get("accept").is_none() {
             return self.names("iifname", &own.bridge);
@@ -78,7 +79,7 @@ impl<'a> Rule<'a> {
     }
 }
 
-/// By a word of nft or, as iptables has it, by an extension.
+/// Whether the expression drops or rejects, as an nft verdict or as an iptables extension.
 fn drops(expression: &Value) -> bool {
     let is_reject = expression.pointer("/xt/name").and_then(Value::as_str) == Some("REJECT");
     is_reject || ["drop", "reject"].iter().any(|verdict| expression.get(verdict).is_some())
@@ -93,13 +94,13 @@ pub(super) fn is_meta(left: &Value, key: &str) -> bool {
     left.pointer("/meta/key").and_then(Value::as_str) == Some(key)
 }
 
-/// Whether an interface is among those that are asked for.
+/// Whether `value` matches the interface name.
 pub(super) fn names(value: &Value, interface: &str) -> bool {
     let fits = |name: &str| name.strip_suffix('*').map_or(name == interface, |start| interface.starts_with(start));
     members(value).into_iter().filter_map(Value::as_str).any(fits)
 }
 
-/// Whether networks that are asked for have addresses of this one.
+/// Whether any prefix in `value` overlaps the subnet.
 pub(super) fn overlaps(value: &Value, subnet: Subnet) -> bool {
     members(value).into_iter().any(|source| {
         let part = |key| source.pointer(key);

@@ -6,7 +6,7 @@ fn scope() -> Scope {
     Scope { table: "roster".into(), bridge: "roster0".into(), subnet: "10.42.0.0/16".parse().unwrap() }
 }
 
-/// Objects as nft writes them.
+/// Parses objects in nft's JSON format.
 fn others(objects: &str) -> Others {
     Others::read(format!(r#"{{"nftables": [{{"metainfo": {{"version": "1.0.6"}}}}, {objects}]}}"#).as_bytes(), &scope())
         .unwrap()
@@ -81,7 +81,7 @@ fn each_firewall_has_its_remedy() {
 }
 
 #[test]
-fn a_firewall_that_drops_what_comes_in_keeps_containers_from_the_hosts_name_server() {
+fn an_input_drop_policy_blocks_the_hosts_dns_server() {
     let input = chain("filter", "INPUT", r#", "type": "filter", "hook": "input", "prio": 0, "policy": "drop""#);
     let remedy = |objects: &[&str]| {
         let all = [&[input.as_str()], objects].concat().join(", ");
@@ -107,7 +107,7 @@ fn a_firewall_that_drops_what_comes_in_keeps_containers_from_the_hosts_name_serv
         with(&[&is(IN, r#""eth0""#), &is(udp, "53")]),
         with(&[&is(udp, "68")]),
         with(&[&prefix("192.168.0.0"), &is(udp, "53")]),
-        // It is never come to.
+        // No rule jumps to this chain.
         rule("filter", "ufw-user-input", &[&is(IN, r#""roster0""#), r#"{"accept": null}"#].join(", ")),
     ] {
         assert!(remedy(&[&closed]).is_some(), "{closed}");

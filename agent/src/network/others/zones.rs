@@ -1,8 +1,8 @@
-//! firewalld sends a packet from zone to zone, and what becomes of it is known only where it ends: the bridge may be in a
-//! zone that drops what it sends, or in none and yet be let through, as where the whole host is trusted.
+//! Evaluates firewalld's rules. firewalld passes a packet from zone to zone, so only the last step decides: the bridge
+//! may be in a zone that drops its traffic, or in no zone and still be allowed, as when the default zone is trusted.
 //!
-//! So its rules are followed as the kernel does, for the first packet of a connection. A rule that asks for what is not
-//! known here counts as one for other packets.
+//! The rules are therefore evaluated as the kernel would for the first packet of a connection. A rule with an unknown
+//! condition is assumed not to match.
 
 use serde_json::Value;
 
@@ -20,12 +20,13 @@ pub(super) enum Way {
 }
 
 impl Table<'_> {
-    /// It can also keep its rules by iptables, in a table that others use too.
+    /// Whether the table has firewalld's rules. With its iptables backend, they are in a table shared with other
+    /// programs.
     pub(super) fn is_firewalld(&self) -> bool {
         self.name == FIREWALLD || self.chains.contains_key("INPUT_ZONES")
     }
 
-    /// `None`: the chain leaves it to the one from which it was reached.
+    /// Whether the chain accepts the packet. `None`: it returns to the calling chain without a verdict.
     pub(super) fn lets(&self, chain: &str, way: Way, own: &Scope) -> Option<bool> {
         for rule in self.chains.get(chain)?.rules.iter().filter(|rule| rule.is_for(way, own)) {
             if rule.drops() || rule.get("accept").is_some() {
@@ -51,7 +52,7 @@ impl Rule<'_> {
         })
     }
 
-    /// `None`: not known.
+    /// Whether the packet satisfies the comparison. `None`: unknown.
     fn fits(&self, comparison: &Value, way: Way, own: &Scope) -> Option<bool> {
         let (left, right) = (comparison.get("left")?, comparison.get("right")?);
         let is_negative = comparison.get("op").and_then(Value::as_str) == Some("!=");
@@ -59,8 +60,8 @@ impl Rule<'_> {
         let is_so = if is_meta(left, "iifname") {
             names(right, &own.bridge)
         } else if is_meta(left, "oifname") {
-            // The way out may be any interface but the bridge. One that a zone lets its members send to is taken for it,
-            // not one for which a policy has an answer, whoever sends, as Docker has for its bridge.
+            // The output interface may be any except the bridge. An interface that a zone lets its members send to is
+            // assumed to be it. One that a policy matches regardless of the sender, such as Docker's bridge, is not.
             let may_be_out = self.get("accept").is_some() || self.names("iifname", &own.bridge);
             !is_negative && !names(right, &own.bridge) && may_be_out
         } else if left.pointer("/ct/key").and_then(Value::as_str) == Some("state") {

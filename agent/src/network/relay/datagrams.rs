@@ -1,4 +1,4 @@
-//! The relay's UDP. Each flow gets a socket of its own toward the replica, by which answers find their way back.
+//! The UDP relay. Each flow gets its own socket to the replica, which maps responses back to the client.
 
 use std::{
     collections::HashMap,
@@ -29,7 +29,7 @@ use super::{MOST_AT_ONCE, stand_in};
 use crate::network::{flows, netfilter::Netfilter};
 
 const LARGEST: usize = 65535;
-/// A flow that is silent for so long is over, as it is for the kernel.
+/// A flow expires after this idle time, as it does in conntrack.
 const IDLE: Duration = Duration::from_secs(120);
 
 #[derive(Debug)]
@@ -43,7 +43,7 @@ pub(super) struct Datagrams {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Flow {
     client: SocketAddrV6,
-    /// Where the rules have sent it. Only answers from there are translated back.
+    /// The address that the rules redirected the flow to. Only responses from this address are translated back.
     local: Ipv6Addr,
     stand_in: SocketAddr,
 }
@@ -69,7 +69,7 @@ impl Datagrams {
         loop {
             tokio::select! {
                 received = receive(&self.socket, &mut buffer) => {
-                    // What cannot be passed on is lost, as it may be on any network.
+                    // Drop a datagram that cannot be forwarded, as any network may.
                     let _ = received.and_then(|(length, client, local)| self.pass_on(&buffer[..length], client, local));
                 }
                 _ = sweep.tick() => self.upstreams.retain(|_, (upstream, _)| upstream.used().elapsed() < IDLE),
@@ -83,14 +83,14 @@ impl Datagrams {
             (IpAddr::V6(address), port) if port != self.port => {
                 Flow { client, local, stand_in: (stand_in(address), port).into() }
             }
-            // Whoever asks for this port itself meant nothing.
+            // A datagram sent directly to the relay's port has no published destination.
             _ => return Ok(()),
         };
         if self.upstreams.get(&flow).is_none_or(|(_, answering)| answering.is_finished()) {
             if self.upstreams.len() >= MOST_AT_ONCE {
                 self.make_room();
             }
-            // Descriptors or ports may run out before that.
+            // File descriptors or ports may run out before that limit is reached.
             let opened = Upstream::to(flow.stand_in).inspect_err(|_| self.make_room());
             let upstream = Arc::new(opened?);
             let answering = tokio::spawn(upstream.clone().answer(flow, self.socket.clone()));
@@ -98,12 +98,13 @@ impl Datagrams {
         }
         let (upstream, _) = &self.upstreams[&flow];
         *upstream.used() = Instant::now();
-        // Not by tokio, which does not know yet that a new socket has room.
+        // Send directly, because tokio does not yet know that a new socket is writable.
         send(upstream.socket.as_raw_fd(), datagram, MsgFlags::empty())?;
         Ok(())
     }
 
-    /// Ends the quarter that was used longest ago. Clients that ask once, as those of DNS do, must not keep others out.
+    /// Evicts the least recently used quarter of the flows. One-shot clients, such as DNS resolvers, must not lock
+    /// others out.
     fn make_room(&mut self) {
         let mut used: Vec<Instant> = self.upstreams.values().map(|(upstream, _)| *upstream.used()).collect();
         used.sort_unstable();
@@ -124,14 +125,14 @@ impl Upstream {
         self.used.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Carries answers back until the flow is refused. The client's next datagram then begins another.
+    /// Relays responses until the flow is refused. The client's next datagram then starts a new flow.
     async fn answer(self: Arc<Self>, flow: Flow, relay: Arc<UdpSocket>) {
         let carry = || {
             let mut buffer = [0; LARGEST];
             let length = recv(self.socket.as_raw_fd(), &mut buffer, MsgFlags::empty())?;
             let from = in6_pktinfo { ipi6_addr: in6_addr { s6_addr: flow.local.octets() }, ipi6_ifindex: 0 };
             let (data, from) = ([IoSlice::new(&buffer[..length])], [ControlMessage::Ipv6PacketInfo(&from)]);
-            // An answer for which there is no room is lost; the next may pass.
+            // Drop the response if the send buffer is full; the next one may fit.
             let _ = sendmsg(relay.as_raw_fd(), &data, &from, MsgFlags::empty(), Some(&SockaddrIn6::from(flow.client)));
             Ok(())
         };
@@ -141,7 +142,7 @@ impl Upstream {
     }
 }
 
-/// Its length, its sender, and the address at which it arrived.
+/// Receives a datagram. Returns its length, its sender and its local destination address.
 async fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, SocketAddrV6, Ipv6Addr)> {
     let once = || {
         let (mut data, mut control) = ([IoSliceMut::new(buffer)], cmsg_space!(in6_pktinfo));

@@ -1,16 +1,17 @@
-//! The router's fast path: packets of busy TCP connections go from one interface to the next without being routed,
-//! tracked or filtered again.
+//! The router's fast path: packets of busy TCP connections go directly from one interface to the next, skipping
+//! routing, conntrack and filtering.
 //!
-//! It decides nothing. It is a cache of what the kernel did with an earlier packet of the same connection, kept by two
-//! BPF [`programs`] on every interface. The rules offer a packet for it by its [priority](OFFERED), and an entry holds for
-//! a tenth of a second. So whatever the agent changes counts at most that much later, connection tracking keeps its
-//! entries, and nothing needs an agent.
+//! The fast path makes no decisions. It caches what the kernel did with an earlier packet of the same connection, using
+//! two BPF [`programs`] on every interface. The rules flag a packet as cacheable through its [priority](OFFERED), and
+//! an entry is valid for 100 ms. So the agent's changes take effect at most that much later, conntrack entries stay
+//! alive, and no running agent is needed.
 //!
-//! Packets to and from other hosts may also take a [`shortcut`] past the tunnel's device and the host's own stack.
+//! Packets to and from other hosts may also take a [`shortcut`] that bypasses the tunnel device and the host's network
+//! stack.
 //!
-//! Not netfilter's flow table: that cannot tell connections apart by the host that they came through.
+//! Netfilter's flowtable is not used, because it cannot distinguish connections by the host that they came through.
 //!
-//! On a kernel that refuses any of this, all packets take the usual way.
+//! If the kernel does not support any part of this, all packets take the normal path.
 
 mod assembler;
 mod programs;
@@ -35,15 +36,16 @@ use crate::network::{
     netns::{self, Netns},
 };
 
-/// The upper half of a packet's priority. Forwarding overwrites whatever a sender has set there.
+/// The upper half of the priority of a cacheable packet. Forwarding overwrites any priority that a sender has set.
 pub(super) const OFFERED: u16 = 0x726f;
-/// Packets of a connection before it is offered. Short ones would gain nothing.
+/// Number of packets after which a connection becomes cacheable. Short connections would gain nothing.
 pub(super) const BUSY: u32 = 16;
 
-/// Two for each connection that is busy at the same moment. Those used longest ago give way.
+/// Cache size: two entries per concurrently busy connection, with LRU eviction.
 const ENTRIES: u32 = 8192;
 
-/// Seconds for which a connection is tracked that seems to wait for an acknowledgement: ours, and the kernel's.
+/// Conntrack timeouts in seconds for a connection that appears to have unacknowledged data: ours and the kernel's
+/// default.
 const TWO_DAYS: u32 = 2 * 24 * 60 * 60;
 const FIVE_MINUTES: u32 = 300;
 
@@ -57,7 +59,7 @@ pub(super) enum FastPathError {
     Attach(#[from] rtnetlink::Error),
 }
 
-/// It stays when this is dropped, but for its shortcut.
+/// The installed fast path. It keeps working when this value is dropped, except for its shortcut.
 #[derive(Debug)]
 pub(super) struct FastPath {
     flows: OwnedFd,
@@ -67,7 +69,8 @@ pub(super) struct FastPath {
 }
 
 impl FastPath {
-    /// On all interfaces that the router has, in the place of an earlier agent's. Its rules must be loaded.
+    /// Installs the programs on all of the router's interfaces, replacing an earlier agent's. The router's rules must
+    /// be loaded.
     async fn install(router: &Netns) -> Result<Self, FastPathError> {
         let links = router.netlink.links().await?;
         let to_host = links.iter().find(|link| link.name == naming::CONTAINER_INTERFACE);
@@ -78,7 +81,7 @@ impl FastPath {
             (Direction::Ingress, load(programs::forward(path.maps(), redirect_on(path.linux), to_host))?),
             (Direction::Egress, load(programs::learn(path.maps()))?),
         ];
-        // WireGuard's packets have no Ethernet header; what is in them arrives by the tunnel.
+        // Skip WireGuard, whose packets have no Ethernet header. Their payload arrives through the VXLAN device.
         for link in links.iter().filter(|link| link.mac.is_some() && link.index != LOOPBACK_INDEX) {
             router.netlink.share_filters(link.index).await?;
         }
@@ -103,10 +106,11 @@ impl FastPath {
     }
 }
 
-/// Connection tracking sees few packets of such a connection. It would take a reset for a forged one; and data whose
-/// acknowledgement it missed for the sign of a dead peer, forgetting an idle connection after five minutes.
+/// Adjusts conntrack, which sees few packets of a fast-path connection. By default it would treat a reset as forged,
+/// and data whose acknowledgement it missed as a sign of a dead peer, expiring an idle connection after five minutes.
 ///
-/// To be repeated now and then: peers that are really dead stay as long, and must not fill the table.
+/// Must be called periodically: connections to peers that really are dead stay just as long, and must not fill the
+/// table.
 fn adjust_tracking(router: &Netns) -> io::Result<()> {
     let path = |name: &str| format!("/proc/sys/net/netfilter/nf_conntrack_{name}");
     let read = |name| fs::read_to_string(path(name))?.trim().parse::<u64>().map_err(io::Error::other);
@@ -135,7 +139,7 @@ impl Network {
     }
 }
 
-/// The first two numbers of a kernel's version.
+/// The kernel's major and minor version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Linux(u32, u32);
 
@@ -146,7 +150,7 @@ impl Linux {
     }
 }
 
-/// Before Linux 6.7, what is handed straight to a container is missing from its statistics.
+/// Before Linux 6.7, packets redirected straight into a container are missing from its interface statistics.
 fn redirect_on(linux: Linux) -> Redirect {
     if linux >= Linux(6, 7) { Redirect::ToPeer } else { Redirect::Transmit }
 }

@@ -1,4 +1,4 @@
-//! One container and the router: a pair of interfaces, and on both sides the way to the other.
+//! Attaches a container to the router: a veth pair, and routes on both sides.
 
 use std::{
     fs::File,
@@ -27,12 +27,12 @@ use crate::network::{
     subnet::Subnet,
 };
 
-/// The kernel looks there first (RT_TABLE_LOCAL of linux/rtnetlink.h).
+/// The routing table that the kernel consults first (RT_TABLE_LOCAL of linux/rtnetlink.h).
 const LOCAL_TABLE: u32 = 255;
 
 impl Network {
-    /// Gives the task a namespace of its own with `lo` and `eth0`, which has an address for each of its networks. Begins
-    /// anew where an earlier call left something.
+    /// Gives the task its own namespace with `lo` and `eth0`, which has an address on each of its networks. Leftovers
+    /// of an earlier call are removed first.
     pub async fn join(
         &self,
         task: &TaskId,
@@ -65,16 +65,16 @@ impl Network {
             let router_mac = naming::host_mac(first.address);
             connect_six(&router.netlink, &name, &netns.netlink, &twins, router_mac).await.map_err(failed())?;
         }
-        // An internal network has no way to the host either, and its gateway leads nowhere.
+        // An internal network has no route to the host either, so its gateway is unreachable.
         Ok(Attachment { netns: path, address: first.address, host: first.settings.gateway })
     }
 
-    /// Lets a task on the host's own network ask this network's gateway for names.
+    /// Lets a host-network task use this network's gateway as its DNS server.
     pub async fn welcome(&self, task: &TaskId, stack: &str, leg: &Leg) -> Result<(), NetworkError> {
         let _turn = self.turn(task).await;
         let asker = Asker { internal: false, ..self.asker(stack, std::slice::from_ref(leg), &Names::default()) };
         self.admit(task, &asker.networks).await?;
-        // All guests of a network write the same file.
+        // All host-network containers that use a network write the same file.
         let _routing = self.routing.lock().await;
         let written = self.names().write_guests(leg.address, &asker);
         written.map_err(NetworkError::file("write names to", self.router_directory()))
@@ -97,10 +97,11 @@ impl Network {
         }
     }
 
-    /// Sees to it that the task's networks are there.
+    /// Ensures that the task's networks are set up.
     async fn admit(&self, task: &TaskId, networks: &[(NetworkName, NetworkSettings)]) -> Result<Inside, NetworkError> {
         if self.router_directory().join(process::NETNS).exists() {
-            // To load what this container needs alone would cut off those that an earlier agent has connected.
+            // Wait for the directory: loading only this container's rules would disconnect those that an earlier agent
+            // attached.
             let mut arranged = self.routing.lock().await.arranged.subscribe();
             arranged.wait_for(|is_arranged| *is_arranged).await.expect("it lives as long as the network");
         }
@@ -119,7 +120,7 @@ impl Network {
         Ok(Inside { netlink: router.netns.netlink.clone(), file, has_fast_path: router.fast_path.is_some() })
     }
 
-    /// Removes whatever there is of a task's place on its networks.
+    /// Removes whatever exists of a task's attachment to its networks.
     pub(in crate::network) async fn leave(&self, task: &TaskId) -> Result<(), NetworkError> {
         self.take_away(task).await?;
         let mut routing = self.routing.lock().await;
@@ -133,12 +134,13 @@ impl Network {
             files.remove_asker(task).map_err(NetworkError::file("remove names from", self.router_directory()))?;
         let Some(asker) = told else { return Ok(()) };
         self.forget_ways(task, &asker).await?;
-        // The pair of interfaces goes with the namespace.
+        // The veth pair is deleted with the namespace.
         let path = self.netns_path(task);
         blocking(move || netns::remove(&path).map_err(NetworkError::file("remove the network namespace", path))).await
     }
 
-    /// Its addresses may soon be others', while its namespace stays for as long as somebody has it open.
+    /// Removes the routes to a task. Its addresses may be reused soon, but its namespace lives as long as any process
+    /// has it open.
     async fn forget_ways(&self, task: &TaskId, asker: &Asker) -> Result<(), NetworkError> {
         let router = self.routing.lock().await.router.as_ref().map(|router| router.netns.netlink.clone());
         let Some(router) = router else { return Ok(()) };
@@ -173,12 +175,12 @@ struct Inside {
     has_fast_path: bool,
 }
 
-/// The IPv6 addresses, each with its subnet, that of the default route last.
+/// The endpoints' IPv6 addresses, each with its subnet. That of the default route comes last.
 fn twins(legs: &[Leg]) -> Vec<(Subnet6, Ipv6Addr)> {
     legs.iter().rev().filter_map(|leg| Some((leg.settings.ipv6?, leg.settings.ipv6?.of(leg.address)))).collect()
 }
 
-/// The same way by IPv6.
+/// Sets up the IPv6 addresses and routes between a container and the router.
 async fn connect_six(
     router: &Netlink,
     port: &str,
@@ -211,7 +213,7 @@ async fn connect<'a>(
 ) -> Result<(), rtnetlink::Error> {
     let Pair { name, address, .. } = pair();
     match router.add_pair(pair()).await {
-        // The other end is in a namespace that has lost its name, or is just going.
+        // The existing veth's peer is in a namespace that has lost its name or is being destroyed.
         Err(error) if netlink::errno(&error) == Some(Errno::EEXIST) => {
             router.delete_link(name).await?;
             router.add_pair(pair()).await?;
@@ -232,7 +234,8 @@ async fn connect<'a>(
     tokio::try_join!(outside, configure(container, legs, naming::host_mac(address))).map(drop)
 }
 
-/// The container's side. What it sends to a network bears its address there; everything else the first one.
+/// Configures the container's side. Traffic to a network uses the container's address on that network as its source;
+/// all other traffic uses the first address.
 async fn configure(netlink: &Netlink, legs: &[Leg], router: [u8; 6]) -> Result<(), rtnetlink::Error> {
     netlink.set_loopback_up().await?;
     let interface = netlink.link(CONTAINER_INTERFACE).await?.ok_or(rtnetlink::Error::RequestFailed)?.index;
@@ -250,7 +253,7 @@ async fn configure(netlink: &Netlink, legs: &[Leg], router: [u8; 6]) -> Result<(
     }
     let Some(first) = legs.first() else { return Ok(()) };
     netlink.set_route(by_router(RouteMessageBuilder::<Ipv4Addr>::new(), first.address)).await?;
-    // Before the route of all of 127.0.0.0/8 to the container itself.
+    // In the local table, so that it overrides the container's own route for 127.0.0.0/8.
     let names = by_router(host(names::ADDRESS).output_interface(interface), first.address);
     netlink.set_route(names.table_id(LOCAL_TABLE)).await
 }

@@ -1,7 +1,7 @@
-//! Whether other hosts answer by the tunnel: a firewall that drops its port does so without a word.
+//! Probes whether other hosts respond through the tunnel, because a firewall that blocks its port does so silently.
 //!
-//! Each is sent an echo request to the address that follows from its own in the tunnel; its kernel answers, whether or not
-//! an agent runs there.
+//! Each host gets an ICMPv6 echo request at a link-local address derived from its tunnel address. Its kernel replies,
+//! whether or not an agent runs there.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,22 +17,22 @@ use roster_model::id::NodeId;
 use super::Trouble;
 use crate::network::{Network, NetworkError, blocking, netns, six};
 
-/// For all answers together.
+/// Total timeout for all replies.
 const PATIENCE: Duration = Duration::from_millis(500);
-/// One that is lost, or comes too late, says nothing.
+/// Consecutive missed replies before a warning. A single lost or late reply means nothing.
 const MOST_MISSED: u32 = 3;
-/// Named in one warning.
+/// Maximum number of hosts named in one warning.
 const NAMED: usize = 3;
 
-/// ICMPv6 (RFC 4443): type, code, checksum, which the kernel computes, number and sequence.
+/// An ICMPv6 echo request (RFC 4443): type, code, checksum (computed by the kernel), identifier and sequence number.
 const ECHO: [u8; 8] = [128, 0, 0, 0, 0x72, 0x6f, 0, 1];
 const ECHO_REPLY: u8 = 129;
 
-/// How many requests in a row each host has left unanswered.
+/// The number of consecutive missed replies per host.
 pub(super) type Missed = BTreeMap<Ipv4Addr, u32>;
 
 impl Network {
-    /// Asks every host that should answer. Returns a warning if one does not, or if this host has no tunnel.
+    /// Probes every host that is expected to respond. Returns a warning if one does not, or if this host has no tunnel.
     pub(in crate::network) async fn probe(&self) -> Result<Option<String>, NetworkError> {
         let (hosts, port, netns, tunnel) = {
             let routing = self.routing.lock().await;
@@ -43,7 +43,7 @@ impl Network {
             let Some((router, tunnel)) = routing.router.as_ref().and_then(|it| Some((it, it.tunnel.as_ref()?))) else {
                 return Ok(None);
             };
-            // Others have no tunnel yet.
+            // Hosts without containers have no tunnel yet.
             let with_containers: BTreeSet<&Ipv4Addr> = beyond.ways.values().collect();
             let expected = beyond.hosts.iter().filter(|(ip, host)| !host.silent && with_containers.contains(ip));
             let hosts: BTreeMap<Ipv4Addr, NodeId> = expected.map(|(ip, host)| (*ip, host.node.clone())).collect();
@@ -80,14 +80,14 @@ fn warning<'a>(silent: impl Iterator<Item = (&'a Ipv4Addr, &'a NodeId)>, port: u
     })
 }
 
-/// Who answers in time.
+/// Pings the hosts and returns those that reply in time.
 fn echo(netns: &File, tunnel: u32, hosts: &BTreeSet<Ipv4Addr>) -> io::Result<BTreeSet<Ipv4Addr>> {
     let socket = netns::within(netns, || {
         socket(AddressFamily::Inet6, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::IcmpV6)
     })?;
     let socket = UdpSocket::from(socket?);
     for host in hosts {
-        // One that cannot be sent to does not answer.
+        // A failed send counts as a missed reply.
         let _ = socket.send_to(&ECHO, SocketAddrV6::new(six::next_hop(*host), 0, 0, tunnel));
     }
     let by_hop: BTreeMap<IpAddr, Ipv4Addr> = hosts.iter().map(|host| (six::next_hop(*host).into(), *host)).collect();

@@ -1,12 +1,11 @@
-//! How many requests containers on networks are sent, as their router sees it.
+//! Counts the requests to containers on networks, in the router.
 //!
-//! Nothing here reads what is said, which may be encrypted. A request is what a client pushes (TCP's flag PSH, which ends
-//! each write) when it is its turn: at the beginning of a connection, and again once the container has pushed an answer.
-//! So a request counts once, whether it comes in one packet or in many, and however many follow on one connection.
-//! Several that are under way at once on one connection (HTTP/2, pipelining) count as one. The same goes for UDP, where
-//! every packet is a push.
+//! The payload is not inspected, because it may be encrypted. A request is the first packet with the PSH flag (which
+//! ends each write) that a client sends on a new connection, or after the container has pushed a response. So a request
+//! counts once, however many packets it takes and however many requests share the connection. Concurrent requests on
+//! one connection (HTTP/2, pipelining) count as one. UDP works the same way, with every packet treated as a push.
 //!
-//! The connections of these containers are kept off the [fast path](super::fast_path), where no rule would see them.
+//! The connections of counted containers are kept off the [fast path](super::fast_path), where no rule would see them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +22,7 @@ use crate::network::{
     nft::{self, NftError},
 };
 
-/// Beside the router's own rules, which are made anew more often: these counters go on.
+/// A separate table, so that the counters survive the more frequent reloads of the router's own rules.
 const TABLE: &str = "roster_requests";
 
 /// linux/netfilter.h
@@ -35,12 +34,12 @@ const NFTA_OBJ_NAME: u16 = 2;
 const NFTA_OBJ_DATA: u16 = 4;
 const NFTA_COUNTER_PACKETS: u16 = 2;
 
-/// The interfaces that are counted at.
+/// The interfaces on which requests are counted.
 pub(super) type Counted = BTreeSet<String>;
 
 impl Network {
-    /// How many requests each of these has got since it was first asked for here; none of those that are on no network.
-    /// The others' counting ends.
+    /// The number of requests that each task has received since it was first passed here. Tasks on no network are
+    /// omitted. Counting stops for all other tasks.
     pub async fn count_requests(&self, tasks: &BTreeSet<TaskId>) -> Result<BTreeMap<TaskId, u64>, NetworkError> {
         let mut routing = self.routing.lock().await;
         let joined = |task: &&TaskId| routing.joined.contains_key(*task);
@@ -71,7 +70,7 @@ impl Router {
         let text = match &self.counted {
             Some(counted) if *counted == wanted => return Ok(()),
             Some(counted) if !counted.is_empty() && !wanted.is_empty() => change(counted, &wanted),
-            // What an earlier agent counted may still be there.
+            // An earlier agent's counters may still exist.
             _ if wanted.is_empty() => match nft::has_table(&self.netfilter, NFPROTO_INET, TABLE) {
                 Ok(true) => format!("delete table inet {TABLE}\n"),
                 Ok(false) => String::new(),
@@ -84,7 +83,7 @@ impl Router {
             let before = nft::generation(&self.netfilter).map_err(NftError::Kernel)?;
             nft::load_within(&self.netns.file, &text).await?;
             let after = nft::generation(&self.netfilter).map_err(NftError::Kernel)?;
-            // The router's own rules are still as they were.
+            // The router's own rules are unchanged, so only update their generation.
             if let Some((generation, _)) = self.loaded.as_mut().filter(|(generation, _)| *generation == before) {
                 *generation = after;
             }

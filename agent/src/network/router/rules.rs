@@ -1,25 +1,27 @@
-//! The router's packet filter, as text for `nft -f -`. Pure.
+//! Generates the router's nftables rules, as text for `nft -f -`. Pure.
 //!
-//! One table for each version of IP in the router's own namespace, where nobody else has rules:
+//! There is one table per IP version in the router's namespace, where no other program has rules:
 //!
-//! - `guard`: whoever sends is known by its address. For IPv4 the kernel checks that by itself (`rp_filter`).
-//! - `choose`: what is sent to a service's virtual address goes to one of its containers, each in its turn, or always the
-//!   same for one client, whatever the port or protocol. The gateway of a network stands for the host; to the host itself
-//!   it is the DNS server. The containers' default gateway stands for the host too, as in Docker.
-//! - `refuse`: a virtual address behind which nobody is refuses at once.
-//! - `zones`: one client may ask two hosts from the same port, and both lead to the same container: their connections are
-//!   told apart by the host that they came through, and the second gets another port.
-//! - `way_back`: a connection that came through another host, by the tunnel, is answered through that host, which alone
-//!   knows what the client had asked for. The mark comes from a map of the hosts' MAC addresses. It cannot be copied from
-//!   the packet, because nft 1.0.8 changed the byte order of such a copy. A connection from a host that is not in the map
-//!   yet is dropped, so that its client retransmits: without a mark it would hang.
-//! - `forward`: containers reach each other where they share a network, and the world unless all their networks are
-//!   internal. From outside come answers, published ports and the host itself. What comes by the tunnel has passed these
-//!   rules on the host that sent it. Busy connections are offered to the [fast path](super::fast_path).
-//! - `input`: of the router itself containers reach the name server.
-//! - `postrouting`: what leaves gets the router's address on the host's bridge, so that the host's firewall needs to know
-//!   no other; what a container sends to itself by a virtual address gets the router's too, for else the answer would not
-//!   come back this way. Hosts have the same address on all their bridges: by the tunnel they go by the one among hosts.
+//! - `guard`: drops packets with a spoofed source address. For IPv4 the kernel does that itself (`rp_filter`).
+//! - `choose`: load-balances a service's virtual address across its containers, round robin or by client affinity, for
+//!   all ports and protocols. A network's gateway is DNATed to the host; for the host itself it is the DNS server. As
+//!   in Docker, the containers' default gateway is DNATed to the host too.
+//! - `refuse`: immediately rejects traffic to a virtual address that has no backends.
+//! - `zones`: a client may connect to two hosts from the same port, and both may forward to the same container.
+//!   Conntrack zones distinguish these connections by the host that they came through, and the second gets another
+//!   port.
+//! - `way_back`: replies on a connection that came through the tunnel return through the same host, because only that
+//!   host knows the original destination. The mark comes from a map of the hosts' MAC addresses. It cannot be copied
+//!   from the packet, because nft 1.0.8 changed the byte order of such a copy. A connection from a host that is not in
+//!   the map yet is dropped, so that its client retransmits: without a mark it would hang.
+//! - `forward`: containers reach each other if they share a network, and the outside unless all their networks are
+//!   internal. From outside, only replies, published ports and the host itself are allowed. Traffic from the tunnel has
+//!   passed these rules on the sending host. Busy connections are offered to the [fast path](super::fast_path).
+//! - `input`: on the router itself, containers can reach the DNS server.
+//! - `postrouting`: outbound traffic is masqueraded to the router's address on the host's bridge, so that the host's
+//!   firewall needs to know only that address. Hairpin traffic from a container to itself through a virtual address is
+//!   masqueraded too, because the reply would otherwise bypass the router. All hosts have the same bridge address, so a
+//!   host's own traffic into the tunnel is SNATed to its tunnel address.
 
 mod edit;
 mod text;
@@ -44,14 +46,14 @@ use crate::network::{
     subnet::Subnet,
 };
 
-/// Where the router stands on the host's bridge.
+/// The host's address and subnet on the bridge that the router is attached to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::network) struct Uplink {
     pub(in crate::network) host: Ipv4Addr,
     pub(in crate::network) subnet: Subnet,
 }
 
-/// What the rules of both versions of IP say, as data.
+/// The rules of both IP versions, as data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::network) struct Rules {
     four: Table,
@@ -69,16 +71,16 @@ enum Range {
 struct Table {
     spelling: &'static text::Spelling,
     host: IpAddr,
-    /// What the host and the router are on.
+    /// The subnet between the host and the router.
     uplink: Range,
-    /// Pairs whose addresses may speak to each other.
+    /// Pairs of subnets that may communicate.
     together: BTreeSet<(Range, Range)>,
     internal: BTreeSet<Range>,
-    /// Where the host asks for names. None of IPv6.
+    /// The gateway addresses to which the host sends DNS queries. Empty for IPv6.
     gateways: BTreeSet<Ipv4Addr>,
-    /// By virtual address, who is behind it.
+    /// The backends of each virtual address.
     targets: BTreeMap<IpAddr, Target>,
-    /// This host's address among the others.
+    /// This host's tunnel address.
     own: Option<IpAddr>,
     /// The other hosts.
     hosts: BTreeSet<Ipv4Addr>,
@@ -87,17 +89,17 @@ struct Table {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Target {
     containers: Vec<IpAddr>,
-    /// One client is always led to the same.
+    /// Session affinity: a client always reaches the same container.
     affinity: bool,
 }
 
 impl Rules {
-    /// Nothing passes.
+    /// The rules for a router without networks, which let no container traffic pass.
     pub(in crate::network) fn none(uplink: Uplink) -> Self {
         Self { four: Table::four(uplink, &Beyond::default()), six: None }
     }
 
-    /// `targets` are those of the services.
+    /// `targets` are the services' virtual addresses with their backends.
     pub(in crate::network) fn new<'a>(
         uplink: Uplink,
         networks: impl IntoIterator<Item = &'a NetworkSettings>,
@@ -134,7 +136,7 @@ impl Rules {
         Self { four, six: has_six.then_some(six) }
     }
 
-    /// Everything, in the place of whatever there is: `has_six`, rules of IPv6 too.
+    /// A batch that replaces all existing rules. `has_six`: an IPv6 table exists and must be replaced or deleted.
     pub(in crate::network) fn full(&self, has_six: bool) -> String {
         let six = match &self.six {
             Some(six) => six.full(),
@@ -144,7 +146,8 @@ impl Rules {
         self.four.full() + &six
     }
 
-    /// What makes `next` of these, where only containers and hosts differ; all of it where more does.
+    /// A batch that turns these rules into `next`: incremental if only containers and hosts differ, otherwise a full
+    /// reload.
     pub(in crate::network) fn to(&self, next: &Self) -> String {
         let six = match (&self.six, &next.six) {
             (Some(table), Some(next)) => table.to(next),
@@ -155,7 +158,7 @@ impl Rules {
         self.four.to(&next.four) + &six
     }
 
-    /// The same as data; `None`: more differs.
+    /// The incremental change to `next`, as data. `None`: a full reload is needed.
     pub(in crate::network) fn edits(&self, next: &Self) -> Option<Vec<Edit>> {
         let edits = |table: &Table, next: &Table| table.differs_by_elements(next).then(|| table.edits(next));
         let six = match (&self.six, &next.six) {
@@ -166,8 +169,8 @@ impl Rules {
         Some(edits(&self.four, &next.four)?.into_iter().chain(six).collect())
     }
 
-    /// Whether flows that followed these may go astray by `next`: a container has left its service, or an address is a
-    /// service's now that may have been somebody else's.
+    /// Whether `next` may make existing flows stale: a container has left its service, or a new virtual address may
+    /// have had another owner before.
     pub(in crate::network) fn strand(&self, next: &Self) -> bool {
         let stranded = |next: &Table, known: Option<&Table>| {
             next.targets.iter().any(|(address, target)| match known.and_then(|table| table.targets.get(address)) {
@@ -179,7 +182,7 @@ impl Rules {
             || next.six.as_ref().is_some_and(|next| stranded(next, self.six.as_ref()))
     }
 
-    /// Whether a UDP flow's packets go elsewhere than a new flow's would.
+    /// Whether a UDP flow is stale: its packets do not go where a new flow's would.
     pub(in crate::network) fn leads_astray(&self, flow: &Flow) -> bool {
         let mut tables = [Some(&self.four), self.six.as_ref()].into_iter().flatten();
         flow.answers.0 != names::ADDRESS

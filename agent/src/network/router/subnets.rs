@@ -1,4 +1,4 @@
-//! Which subnets the host sends to the router.
+//! The host's routes to the router, one per network subnet.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,8 +23,8 @@ use crate::{
 };
 
 impl Network {
-    /// Sends there what is for these networks. Returns those of which something else of this host has some: the others work
-    /// without them.
+    /// Routes these networks to the router. Returns the subnets that conflict with an address or route of this host;
+    /// the others are routed regardless.
     pub(super) async fn lead_to(
         &self,
         router: &mut Router,
@@ -53,7 +53,7 @@ impl Network {
         Ok(unrouted)
     }
 
-    /// Where the host's routes by the bridge lead, but for the bridge's own subnet.
+    /// The destinations of the host's routes through the bridge, except the bridge's own subnet.
     pub(super) async fn routed_by(&self, bridge: u32) -> Result<BTreeSet<Subnet>, NetworkError> {
         let routes = self.netlink.routes().await.map_err(NetworkError::netlink("list the host's routes"))?;
         let routes = routes.iter().filter(|route| route.interface == bridge);
@@ -61,7 +61,7 @@ impl Network {
         Ok(subnets.filter(|subnet| *subnet != self.config.subnet).collect())
     }
 
-    /// Has the host send what is for this subnet to the router, where addresses that no container has lead nowhere.
+    /// Routes this subnet to the router, where addresses without a container are unreachable.
     async fn route(&self, router: &Router, subnet: Subnet) -> Result<(), NetworkError> {
         let bridge = self.bridge().await?;
         let claims = self.claims().await?;
@@ -76,7 +76,7 @@ impl Network {
         self.netlink.set_route(way).await.map_err(failed())
     }
 
-    /// Has the host send what is for exactly these subnets to the router.
+    /// Routes exactly these IPv6 subnets to the router.
     pub(super) async fn route_six(&self, router: &mut Router, wanted: &BTreeSet<Subnet6>) -> Result<(), NetworkError> {
         let bridge = self.bridge().await?;
         let known = match router.six.take() {
@@ -91,7 +91,7 @@ impl Network {
         let inside = &router.netns.netlink;
         let nowhere = |subnet: &Subnet6| six::destination(*subnet).kind(RouteType::Unreachable);
         for subnet in wanted.difference(&known) {
-            // Else what no container has would go back and forth between the host and its router.
+            // Without this route, packets for unused addresses would loop between the host and the router.
             let routed = inside.set_route(nowhere(subnet)).await;
             routed.map_err(NetworkError::netlink(format!("route {subnet} to the containers")))?;
             let routed = self.netlink.set_route(way(subnet).output_interface(bridge)).await;
@@ -107,7 +107,7 @@ impl Network {
         Ok(())
     }
 
-    /// What speaks against leading to the subnet: that something else of this host does.
+    /// Returns an error value if another route of this host conflicts with the subnet.
     fn who_has_six(&self, subnet: Subnet6) -> Result<Option<NetworkError>, NetworkError> {
         let routes = capacity::routes6(&self.config.bridge).map_err(NetworkError::Routes)?;
         let taken = |Route6 { address, prefix, device }| {

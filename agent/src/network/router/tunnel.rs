@@ -1,12 +1,12 @@
-//! The way to containers on other hosts: one VXLAN device (RFC 7348) in the router's namespace, whose packets travel
+//! The tunnel to containers on other hosts: one VXLAN device (RFC 7348) in the router's namespace, whose packets travel
 //! between the hosts' own addresses.
 //!
-//! Everything is routed: for each container elsewhere there is a route by its host, for each host a neighbour, and nothing
-//! is learnt, asked or sent to many. A host is known by its address alone, from which its hardware address in the tunnel
-//! follows, and the mark of the connections that come through it ([`super::rules`]).
+//! Everything is routed: each remote container has a route through its host, and each host a permanent neighbour entry.
+//! There is no MAC learning, ARP or flooding. A host is identified by its address alone, which determines its MAC
+//! address in the tunnel and the mark of the connections that come through it ([`super::rules`]).
 //!
-//! The kernel's state is compared with the directory, never assumed: an agent that takes a router over changes nothing
-//! that is right.
+//! The kernel's state is read and compared with the directory, never assumed, so an agent that adopts a router changes
+//! nothing that is already correct.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,38 +34,38 @@ use crate::network::{
 };
 
 pub(in crate::network) const DEVICE: &str = "rst0";
-/// Of Ethernet, IPv4, UDP and VXLAN around each packet.
+/// Bytes of Ethernet, IPv4, UDP and VXLAN headers around each packet.
 const OVERHEAD: u32 = 50;
-/// Answers to clients anywhere in the world come by the tunnel, and the kernel believes them only where the device has
-/// an address (`rp_filter`).
+/// The tunnel device's address. Connections of clients anywhere on the internet pass through the tunnel, and
+/// `rp_filter` accepts their packets only if the device has an address.
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 2);
-/// The same: such a source need only be reachable by some device.
+/// Loose `rp_filter`, for the same reason: the source only has to be reachable through some device.
 const LOOSE: (&str, &str) = ("/proc/sys/net/ipv4/conf/rst0/rp_filter", "2");
 
-/// The device, and what leads by it.
+/// The tunnel device and the routes through it.
 #[derive(Debug)]
 pub(super) struct Tunnel {
     own: Ipv4Addr,
     port: u16,
-    /// `None`: it is not encrypted.
+    /// `None`: the tunnel is not encrypted.
     wireguard: Option<Wireguard>,
-    /// As WireGuard was last given it: after a renewal the host has another.
+    /// The key last given to WireGuard. It differs from the host's key after a rotation.
     own_key: Option<TunnelKey>,
-    /// Of the hosts within that.
+    /// The keys of the WireGuard peers.
     keys: BTreeMap<Ipv4Addr, TunnelKey>,
     index: u32,
-    /// Whether it has IPv6 as well.
+    /// Whether the tunnel also carries IPv6.
     six: bool,
     hosts: BTreeSet<Ipv4Addr>,
-    /// Hosts of which only a part was found: made anew, or removed.
+    /// Hosts whose kernel entries are incomplete. They are recreated or removed.
     broken: BTreeSet<Ipv4Addr>,
-    /// By a container's address, the host behind which it is, as the next hop.
+    /// Maps a container's address to its next hop, which is its host.
     ways: BTreeMap<IpAddr, IpAddr>,
     removals: Removals,
 }
 
 impl Network {
-    /// Makes the way to the other hosts' containers what `beyond` says.
+    /// Sets up the tunnel and the routes to other hosts' containers as `beyond` specifies.
     pub(super) async fn reach(
         &self,
         router: &mut Router,
@@ -73,7 +73,7 @@ impl Network {
         ways: &BTreeMap<IpAddr, IpAddr>,
     ) -> Result<(), NetworkError> {
         let key = self.key();
-        // One that cannot encrypt waits until the controllers have told the others to do without.
+        // A host that cannot encrypt waits until the controllers have disabled encryption on the others.
         let Some(own) = beyond.own.filter(|_| !beyond.encrypted || key.is_some()) else {
             router.tunnel = None;
             return cut_off(&router.netns.netlink).await;
@@ -86,13 +86,13 @@ impl Network {
         known.map_err(NetworkError::file("tell of other hosts", wireguard::DEVICE))?;
         let updated = tunnel.follow(&router.netns.netlink, beyond, ways).await;
         updated.map_err(NetworkError::netlink("lead to the containers of other hosts"))?;
-        // Else what has changed in part is read anew.
+        // Store the tunnel only on success, so that its state is reread after a partial change.
         router.tunnel = Some(tunnel);
         Ok(())
     }
 
-    /// Removes what `reach` has left. Only once no rule leads there: an agent that was just started may know less of other
-    /// hosts than its router, whose rules would send packets nowhere until they are replaced.
+    /// Removes the stale routes and hosts that `reach` leaves. Call this only after the rules are updated: a freshly
+    /// started agent may know fewer containers than its router, whose old rules would send packets nowhere.
     pub(super) async fn forget_others(
         &self,
         router: &mut Router,
@@ -102,7 +102,7 @@ impl Network {
         let Some(mut tunnel) = router.tunnel.take() else { return Ok(()) };
         let forgotten = tunnel.forget(&router.netns.netlink, beyond, ways).await;
         forgotten.map_err(NetworkError::netlink("end the ways to the containers of other hosts"))?;
-        // Else what has changed in part is read anew.
+        // Store the tunnel only on success, so that its state is reread after a partial change.
         router.tunnel = Some(tunnel);
         Ok(())
     }
@@ -114,7 +114,7 @@ impl Network {
         Ok(if is_behind_nat { Ipv4Addr::UNSPECIFIED } else { own })
     }
 
-    /// Takes back the device that there is, or makes one.
+    /// Adopts the existing tunnel device, or creates one.
     pub(super) async fn open_tunnel(
         &self,
         router: &Router,
@@ -159,8 +159,8 @@ impl Network {
                 removals,
             });
         }
-        // Made by the host's socket, by whose ways its packets travel; the device itself is the router's. What is encrypted
-        // travels by the router's, to that which encrypts.
+        // The device lives in the router, but its packets are routed in the namespace whose socket creates it: the
+        // host's or, with encryption, the router's, which passes them to WireGuard.
         let (maker, end, mtu) = match &wireguard {
             Some(_) => (inside, wireguard::end(own), wireguard::mtu_within(mtu)),
             None => {
@@ -220,18 +220,18 @@ impl Tunnel {
         self.index
     }
 
-    /// Where its packets arrive on the host, unless they are encrypted.
+    /// The tunnel's endpoint on the host. `None` if the tunnel is encrypted.
     pub(super) fn plain_end(&self) -> Option<SocketAddrV4> {
         self.wireguard.is_none().then(|| SocketAddrV4::new(self.own, self.port))
     }
 
-    /// Whether the devices, and what leads by them, are as they were left.
+    /// Whether the devices and their routes are unchanged.
     pub(super) async fn is_whole(&self, inside: &Netlink) -> bool {
         let link = inside.link(DEVICE).await.ok().flatten();
         if !link.is_some_and(|link| link.index == self.index && is_of(&link, self.own, self.port)) {
             return false;
         }
-        // Reading it all takes long in a large cluster.
+        // Skip the full comparison if nothing was deleted: it is slow in a large cluster.
         if !self.removals.have_happened() {
             return true;
         }
@@ -244,12 +244,12 @@ impl Tunnel {
         (self.own, self.port, self.wireguard.is_some()) == (own, port, encrypted)
     }
 
-    /// Where a host's packets go.
+    /// A host's tunnel endpoint.
     fn end(&self, host: Ipv4Addr) -> IpAddr {
         if self.wireguard.is_some() { wireguard::end(host) } else { host.into() }
     }
 
-    /// A host has another key when it has booted, or renewed it.
+    /// Updates the WireGuard keys and peers. A host's key changes when it reboots or rotates the key.
     async fn know_keys(&mut self, own: Option<&Key>, beyond: &Beyond) -> std::io::Result<()> {
         let Some((wireguard, own)) = self.wireguard.as_ref().zip(own) else { return Ok(()) };
         let is_renewed = self.own_key != Some(own.public);
@@ -278,7 +278,7 @@ impl Tunnel {
         Ok(())
     }
 
-    /// Leads to what is new. Hosts come before the ways by them.
+    /// Adds new hosts, and then the routes through them.
     async fn follow(
         &mut self,
         inside: &Netlink,
@@ -300,7 +300,7 @@ impl Tunnel {
         Ok(())
     }
 
-    /// Removes the ways to what is gone, and then the hosts.
+    /// Removes the routes to containers that are gone, and then the hosts that are gone.
     async fn forget(
         &mut self,
         inside: &Netlink,
@@ -329,12 +329,13 @@ impl Tunnel {
     }
 }
 
-/// Both ends of a way are of one version of IP.
+/// Maps an address family mismatch, which should not occur: a route's destination and next hop have the same IP
+/// version.
 fn unfit<E>(_: E) -> rtnetlink::Error {
     rtnetlink::Error::RequestFailed
 }
 
-/// The ways by hosts to containers, to those of networks with IPv6 by both versions of IP.
+/// The next hop of each remote container. Containers on networks with IPv6 get one for each IP version.
 pub(super) fn ways<'a>(
     beyond: &Beyond,
     networks: impl Iterator<Item = &'a NetworkSettings> + Clone,

@@ -1,6 +1,7 @@
-//! WireGuard below the tunnel: a device in the router's namespace, whose packets travel from the host's.
+//! WireGuard underneath the tunnel: a device in the router's namespace, whose encrypted packets are sent from the
+//! host's namespace.
 //!
-//! Each host has an address within it that follows from its own, and only whoever has the host's key can send from there.
+//! Each host has an inner address derived from its own address. Only the holder of the host's key can send from it.
 
 use std::{
     fs::File,
@@ -29,17 +30,17 @@ use crate::network::{
 };
 
 pub(super) const DEVICE: &str = "rstw";
-/// Around each packet, by IPv4.
+/// Bytes of WireGuard overhead per packet over IPv4.
 const OVERHEAD: u32 = 60;
-/// Of the tunnel within: IPv6, UDP, VXLAN and Ethernet.
+/// Bytes of overhead of the inner tunnel: IPv6, UDP, VXLAN and Ethernet.
 const TUNNEL: u32 = 70;
 
-/// Speaks to the device.
+/// A generic netlink handle for configuring the device.
 #[derive(Clone, Debug)]
 pub(super) struct Wireguard(GenetlinkHandle);
 
 impl Wireguard {
-    /// Takes back the device that there is, or makes one with the host's socket. `mtu` is that of its way.
+    /// Adopts the existing device, or creates one through the host's socket. `mtu` is that of the underlying network.
     pub(super) async fn open(
         outside: &Netlink,
         router: &Netns,
@@ -71,12 +72,13 @@ impl Wireguard {
         Ok(this)
     }
 
-    /// Ends what was agreed with all hosts.
+    /// Sets the private key, which invalidates the sessions with all peers.
     pub(super) async fn set_key(&self, key: &Key) -> io::Result<()> {
         self.set(vec![WireguardAttribute::PrivateKey(key.private)]).await
     }
 
-    /// Begins a handshake at once, which turning keep-alives on does. After one in vain, packets would wait five seconds.
+    /// Starts a handshake immediately, by enabling keepalives briefly. Otherwise packets would wait five seconds after
+    /// a failed handshake.
     pub(super) async fn greet(&self, key: &TunnelKey) -> io::Result<()> {
         for seconds in [1, 0] {
             let keepalive = WireguardPeerAttribute::PersistentKeepalive(seconds);
@@ -104,7 +106,7 @@ impl Wireguard {
         self.set_peer(vec![WireguardPeerAttribute::PublicKey(key.0), remove]).await
     }
 
-    /// The keys of all hosts that the device knows.
+    /// The keys of all of the device's peers.
     pub(super) async fn keys(&self) -> io::Result<Vec<TunnelKey>> {
         let attributes = self.request(WireguardCmd::GetDevice, NLM_F_DUMP, Vec::new()).await?;
         let peers = attributes.into_iter().flat_map(|attribute| match attribute {
@@ -126,7 +128,7 @@ impl Wireguard {
         self.request(WireguardCmd::SetDevice, NLM_F_ACK, attributes).await.map(drop)
     }
 
-    /// Returns what all its answers say.
+    /// Sends a request and returns the attributes of all responses.
     async fn request(
         &self,
         cmd: WireguardCmd,
@@ -156,7 +158,7 @@ pub(super) async fn is_connected(inside: &Netlink, own: Ipv4Addr) -> Result<bool
     Ok(destinations.contains(&INSIDE.network()) && destinations.contains(&INSIDE.of(own)))
 }
 
-/// A socket belongs to the namespace of the thread that opened it.
+/// Opens a socket inside the namespace, because a socket belongs to the namespace of the thread that opened it.
 fn open_within(netns: &File) -> io::Result<GenetlinkHandle> {
     let runtime = Handle::current();
     netns::within(netns, || {
@@ -167,12 +169,13 @@ fn open_within(netns: &File) -> io::Result<GenetlinkHandle> {
     })?
 }
 
-/// Of the tunnel within, which needs IPv6 itself. Where the way is narrower, WireGuard's packets are cut up.
+/// The inner tunnel's MTU, which is at least the IPv6 minimum. On a path with a smaller MTU, WireGuard's packets are
+/// fragmented.
 pub(super) fn mtu_within(mtu: u32) -> u32 {
     mtu.saturating_sub(OVERHEAD + TUNNEL).max(six::SMALLEST_MTU)
 }
 
-/// The tunnel's end on another host.
+/// A host's tunnel endpoint inside WireGuard.
 pub(super) fn end(host: Ipv4Addr) -> IpAddr {
     INSIDE.of(host).into()
 }

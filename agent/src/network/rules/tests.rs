@@ -61,7 +61,7 @@ add rule ip roster published udp dport 53 dnat to 10.42.0.5:80
 }
 
 #[test]
-fn equal_wishes_render_equal() {
+fn equivalent_publications_render_the_same() {
     let a = publication(None, 80, Protocol::Tcp, &[2, 3]);
     let b = publication(Some([0; 4]), 80, Protocol::Tcp, &[3]);
     assert_eq!(scope().full(&[a.clone(), b], None), scope().full(&[a], None));
@@ -95,7 +95,7 @@ fn containers_without_ipv6_are_behind_the_relay() {
         "loopback udp dport 53 redirect to :4000",
     ];
     assert_eq!(rules, expected);
-    // Where it goes on by IPv4, which address was asked is still known.
+    // After the relay has switched to IPv4, the original destination address is still known.
     let stand_in = stand_in("::1".parse().unwrap());
     let four = scope().full(&ports, None);
     assert!(four.contains(&format!("published ip daddr {stand_in} tcp dport 83 dnat to 10.42.0.2:80\n")), "{four}");

@@ -1,14 +1,14 @@
-//! UDP clients that send from one port all the time follow the service; TCP connections stay where they are.
+//! UDP clients that keep sending from one port follow a service's changes; TCP connections keep their backend.
 
 use std::io::{Read, Write};
 
 use super::*;
 
-/// Asks again and again from the same socket, as a client that goes on sending does.
+/// Sends repeated requests from the same socket, like a long-lived client.
 fn answer(socket: &UdpSocket) -> Option<String> {
     socket.set_read_timeout(Some(std::time::Duration::from_millis(300))).unwrap();
     let mut buffer = [0; 64];
-    // What nobody listens for comes back as an error of one of the next calls.
+    // A datagram to a closed port causes an error in one of the next calls.
     (0..3).find_map(|_| {
         socket.send(b"?").ok()?;
         let length = socket.recv(&mut buffer).ok()?;
@@ -89,7 +89,7 @@ fn an_address_that_is_given_again_has_no_flows_left() {
         }
         assert_eq!((flows(a.address), flows(b.address)), (0, 1));
 
-        // Also by an agent that does not know who had it.
+        // The same holds for a new agent, which does not know who had the address.
         network.detach(&task("b")).await.unwrap();
         drop(network);
         assert_eq!(flows(b.address), 1);

@@ -1,9 +1,9 @@
-//! Other programs that change the same host's network.
+//! Coexistence with other programs that change the host's network.
 
 use super::*;
 
 #[test]
-fn a_port_that_others_publish_has_a_name() {
+fn a_port_published_by_another_program_names_its_owner() {
     on_a_host(|dir| async move {
         let one = Network::open(config(&dir)).await.unwrap();
         let second = NetworkConfig {
@@ -21,7 +21,7 @@ fn a_port_that_others_publish_has_a_name() {
         assert_eq!(owner, "another Roster agent (nftables chain ip roster published)");
         assert_eq!((publisher(&two, 8081).await, publisher(&one, 8080).await), (None, None));
         assert_eq!(two.publisher(8080, Protocol::Udp, None).await.unwrap(), None);
-        // Theirs is asked for anew only once others have changed something.
+        // Other programs' rules are reread only after they have changed.
         two.publish(&[tcp(9090, &[(a.address, 80)])]).await.unwrap();
         assert_eq!(publisher(&two, 8080).await.unwrap(), owner);
         one.publish(&[]).await.unwrap();
@@ -29,7 +29,7 @@ fn a_port_that_others_publish_has_a_name() {
     });
 }
 
-/// As Docker leaves it, in the words of nft.
+/// Uses the rules that Docker leaves, in nft syntax.
 #[test]
 fn a_firewall_that_drops_is_named_and_its_remedy_works() {
     on_a_host(|dir| async move {
@@ -37,7 +37,7 @@ fn a_firewall_that_drops_is_named_and_its_remedy_works() {
         let a = attach(&network, "a").await;
         let neighbour = neighbour(&dir).await;
         let listener = within(&neighbour, || std::net::TcpListener::bind((NEIGHBOUR, 80)).unwrap());
-        // A busy machine takes its time; what is dropped never comes.
+        // Success may be slow on a busy machine; a dropped packet never arrives.
         let reaches_within = |millis| {
             let to = std::net::SocketAddr::from((NEIGHBOUR, 80));
             let patience = std::time::Duration::from_millis(millis);
@@ -66,7 +66,7 @@ fn a_firewall_that_drops_is_named_and_its_remedy_works() {
     });
 }
 
-/// As Docker leaves it where `iptables` is the program that nft knows nothing of.
+/// Uses the rules that Docker leaves with iptables-legacy, which nft cannot see.
 #[test]
 fn a_firewall_of_iptables_legacy_is_named_and_its_remedy_works() {
     on_a_host(|dir| async move {
@@ -97,7 +97,7 @@ fn a_firewall_of_iptables_legacy_is_named_and_its_remedy_works() {
     });
 }
 
-/// As with `ufw enable`, which denies what comes in.
+/// Like `ufw enable`, which denies incoming traffic.
 #[test]
 fn a_firewall_that_drops_questions_to_the_hosts_name_server_is_named_and_its_remedy_works() {
     on_a_host(|dir| async move {

@@ -1,4 +1,4 @@
-//! Busy connections pass the router without its rules, and nobody can tell.
+//! Busy connections bypass the router's rules, with no visible difference.
 
 use std::{
     io::{Read, Write},
@@ -24,12 +24,13 @@ pub(super) const ROUNDS: u64 = 500;
 pub(super) struct Line(pub(super) TcpStream, pub(super) TcpStream);
 
 impl Line {
-    /// By an address that leads to port 90 there.
+    /// Connects through an address that forwards to port 90 in `to`.
     pub(super) fn open(from: &Path, to: &Path, address: (Ipv4Addr, u16)) -> Self {
         let listener = within(to, || TcpListener::bind("0.0.0.0:90").unwrap());
         let client = within(from, move || TcpStream::connect_timeout(&address.into(), PATIENCE).unwrap());
         let server = listener.accept().unwrap().0;
-        // Closing would not free the port while another test's child holds a copy, until it executes.
+        // Closing would not free the port while another test's child process holds a copy of the descriptor, until it
+        // execs.
         shutdown(listener.as_raw_fd(), Shutdown::Both).unwrap();
         for end in [&client, &server] {
             end.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -49,7 +50,8 @@ impl Line {
         }
     }
 
-    /// Small packets, of which the router's kernel forwards few, and at once large ones.
+    /// Asserts that the router's kernel forwards few of many small packets, and that large ones sent right after arrive
+    /// intact.
     #[track_caller]
     pub(super) fn assert_fast(&self, router: &Path) {
         let before = counter(router, "Ip:", "ForwDatagrams");
@@ -95,10 +97,10 @@ fn busy_connections_take_the_fast_path_however_they_are_translated() {
         let outside = neighbour(&dir).await;
         let (mut stage, [router, client, web]) = shop(&network, &dir).await;
         network.publish(&[tcp(8080, &[(WEB, 90)])]).await.unwrap();
-        // As when two clients have the same port.
+        // Force a source port translation, as when two clients use the same port.
         let other_port = "nft insert rule ip roster postrouting oifname eth0 meta l4proto tcp masquerade to :2000-2999";
         within(&router, || run(other_port));
-        // Checksums are left to the hardware, which there is none of; then made by the router, then by the sender.
+        // Checksums are first offloaded, so never computed; then computed by the router, then by the sender.
         for without_offload in [vec![], vec![&router], vec![&client, &web, &outside]] {
             for netns in without_offload {
                 within(netns, || {
@@ -173,7 +175,7 @@ fn a_router_that_tracks_many_connections_gives_up_on_silent_ones_sooner() {
         network.tend_fast_path().await.unwrap();
         assert_eq!(setting("tcp_timeout_unacknowledged"), 2 * 24 * 60 * 60);
 
-        // Longer than it takes to make them.
+        // Set a timeout longer than it takes to create the flows.
         within(&router, || run("sysctl -qw net.netfilter.nf_conntrack_udp_timeout=600"));
         let flows = setting("max") / 2 + 1;
         within(&client, move || {

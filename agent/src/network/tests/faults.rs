@@ -1,4 +1,4 @@
-//! Faults of the network, and their end without anybody's help.
+//! Network faults, and their automatic expiry.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ fn fault(id: &str) -> FaultId {
 }
 
 #[test]
-fn a_cut_ends_with_nobody_left_and_spares_what_is_on_the_host() {
+fn a_cut_expires_without_an_agent_and_spares_local_traffic() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
         let (a, b) = (attach(&network, "a").await, attach(&network, "b").await);
@@ -31,16 +31,16 @@ fn a_cut_ends_with_nobody_left_and_spares_what_is_on_the_host() {
             assert_eq!(from_neighbour().unwrap().0, "a", "it was only tried");
             network.begin_fault(&fault("1a"), &cut, 10 * LASTS).await.unwrap();
             assert_eq!(from_neighbour().unwrap_err().kind(), io::ErrorKind::TimedOut);
-            // The host and its containers have each other, and what mends the network leaves the fault alone.
+            // The host and its containers still reach each other, and the repair leaves the fault alone.
             assert_eq!(network.mend().await.unwrap(), [""; 0]);
             assert_eq!(ask(LOCALHOST, 8080).unwrap().0, "a");
             assert_eq!(within(&b.netns, move || ask(address, 80)).unwrap().0, "a");
             assert_eq!(network.faults().await.unwrap(), [fault("1a")]);
-            // Begun anew, it ends earlier here: all of it is in the kernel's hands.
+            // Restart the fault with a shorter duration: the kernel alone expires it.
             network.begin_fault(&fault("1a"), &cut, LASTS).await.unwrap();
             until("is reached again", || from_neighbour().is_ok()).await;
         }
-        // The next agent removes what is left.
+        // The next agent removes the leftovers.
         drop(network);
         assert!(run("nft list tables").contains("roster_fault_1a"));
         let network = Network::open(config(&dir)).await.unwrap();
@@ -49,7 +49,7 @@ fn a_cut_ends_with_nobody_left_and_spares_what_is_on_the_host() {
     });
 }
 
-/// Where the kernel can.
+/// Runs fully only if the kernel has netem.
 #[test]
 fn packets_are_late_for_a_while() {
     on_a_host(|dir| async move {

@@ -1,5 +1,5 @@
-//! A host to try things on: a thread with network and mount namespaces of its own, gone with all its contents when the
-//! test ends, however it ends.
+//! A disposable host for tests: a thread with its own network and mount namespaces, which disappear with all their
+//! contents however the test ends.
 
 use std::{
     future::Future,
@@ -18,19 +18,19 @@ use nix::{
 
 use super::super::*;
 
-/// An address of the throw-away host besides its loopback, on a bridge without ports.
+/// A non-loopback address of the disposable host, on a bridge without ports.
 pub(super) const HOST: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 pub(super) const LOCALHOST: Ipv4Addr = Ipv4Addr::LOCALHOST;
 
-/// Between the host and its [`neighbour`], an address each.
+/// The addresses of the host and its [`neighbour`] on the link between them.
 pub(super) const WIRE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
 pub(super) const NEIGHBOUR: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 2);
 
 const PATIENCE: Duration = Duration::from_secs(2);
-/// For what the network does by itself.
+/// Timeout for changes that happen in the background.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Runs the test on a throw-away host.
+/// Runs the test on a disposable host.
 pub(in crate::network) fn on_a_host<F: Future<Output = ()>>(test: impl FnOnce(PathBuf) -> F + Send + 'static) {
     let host = thread::spawn(move || {
         unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS).expect("these tests need root");
@@ -47,7 +47,7 @@ pub(in crate::network) fn on_a_host<F: Future<Output = ()>>(test: impl FnOnce(Pa
             runtime.block_on(test(directory.path().to_owned()));
         }));
         drop(runtime);
-        // A second host's, where a test has one.
+        // Also stop a second host's DNS server, if the test has one.
         for run_dir in ["run", "there/run"] {
             names::process::end(&directory.path().join(run_dir).join("router")).unwrap();
         }
@@ -73,13 +73,13 @@ pub(super) fn config(run_dir: &Path) -> NetworkConfig {
     }
 }
 
-/// This program, running nothing but [`super::names::the_name_server`].
+/// The command that runs this test binary with only [`super::names::the_name_server`].
 pub(super) fn name_server() -> Vec<OsString> {
     let arguments = ["--ignored", "--exact", "--nocapture", "network::tests::names::the_name_server"];
     std::iter::once(std::env::current_exe().unwrap().into()).chain(arguments.map(Into::into)).collect()
 }
 
-/// Runs a command of the host's and returns what it prints.
+/// Runs a command on the host and returns its output.
 pub(in crate::network) fn run(command: &str) -> String {
     let mut words = command.split(' ');
     let output = Command::new(words.next().unwrap()).args(words).output().unwrap();
@@ -87,7 +87,7 @@ pub(in crate::network) fn run(command: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Another machine on a wire to the host.
+/// Creates another machine, linked to the host.
 pub(super) async fn neighbour(run_dir: &Path) -> PathBuf {
     let netns = run_dir.join("neighbour");
     drop(netns::open_or_create(netns.clone(), netns::ON_BRIDGE).await.unwrap());
@@ -102,7 +102,7 @@ pub(super) async fn neighbour(run_dir: &Path) -> PathBuf {
     netns
 }
 
-/// Waits until it is so, and lets the network work meanwhile.
+/// Waits until the condition holds, letting the network's tasks run in the meantime.
 pub(super) async fn until(what: &str, is_so: impl Fn() -> bool) {
     let deadline = Instant::now() + DEADLINE;
     while !is_so() {
@@ -121,8 +121,8 @@ pub(super) fn within<T: Send + 'static>(netns: &Path, work: impl FnOnce() -> T +
     inside.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// Serves TCP and UDP in a task's namespace on a port, answering with a name and the peer's address. Lives until the
-/// test process ends; a namespace whose last socket this is goes then.
+/// Serves TCP and UDP on a port in a task's namespace, responding with a name and the peer's address. Runs until the
+/// test process exits, and its sockets keep the namespace alive until then.
 pub(super) fn serve(netns: &Path, port: u16, name: &'static str) {
     let (tcp, udp) = within(netns, move || {
         (TcpListener::bind(("0.0.0.0", port)).unwrap(), UdpSocket::bind(("0.0.0.0", port)).unwrap())
@@ -131,7 +131,7 @@ pub(super) fn serve(netns: &Path, port: u16, name: &'static str) {
         for stream in tcp.incoming() {
             let mut stream = stream.unwrap();
             let peer = stream.peer_addr().unwrap().ip();
-            // A client that has gone is no concern of the server's.
+            // Ignore clients that have disconnected.
             let _ = write!(stream, "{name} {peer}");
         }
     });
@@ -144,7 +144,7 @@ pub(super) fn serve(netns: &Path, port: u16, name: &'static str) {
     });
 }
 
-/// The same for IPv6 and IPv4, by TCP alone.
+/// Like `serve`, but for both IPv6 and IPv4, and only TCP.
 pub(super) fn serve_six(netns: &Path, port: u16, name: &'static str) {
     let tcp = within(netns, move || TcpListener::bind(("::", port)).unwrap());
     thread::spawn(move || {
@@ -156,7 +156,7 @@ pub(super) fn serve_six(netns: &Path, port: u16, name: &'static str) {
     });
 }
 
-/// Connects and reads all: the server's name and the address it saw.
+/// Connects and reads the response: the server's name and the client address that it saw.
 pub(super) fn ask(address: impl Into<IpAddr>, port: u16) -> io::Result<(String, String)> {
     let mut stream = TcpStream::connect_timeout(&SocketAddr::new(address.into(), port), PATIENCE)?;
     stream.set_read_timeout(Some(PATIENCE))?;

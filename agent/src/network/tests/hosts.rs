@@ -1,4 +1,4 @@
-//! Two hosts with a network between them: what of one reaches which container of the other.
+//! Connectivity between the containers of two linked hosts.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +20,7 @@ pub(super) const WEB: [u8; 4] = [10, 201, 1, 11];
 pub(super) const CLIENT: [u8; 4] = [10, 201, 1, 20];
 const SUBNET6: &str = "fd12:3456:789a::/64";
 
-/// What one host knows, when its own address and the other's are these.
+/// One host's directory, given its own address and the other host's.
 pub(super) fn stage(own: Ipv4Addr, other: Ipv4Addr, ways: &[[u8; 4]]) -> Stage {
     let mut front = view(1, &[("s/web", Some(200)), ("s/client", None)]);
     front.settings.ipv6 = Some(SUBNET6.parse().unwrap());
@@ -42,7 +42,7 @@ pub(super) fn replica(service: &str, address: [u8; 4]) -> Replica {
     }
 }
 
-/// Does something as the agent of the other host. What it makes stays there without it.
+/// Runs `work` as the other host's agent. What it creates persists afterwards.
 pub(super) fn as_agent<T, F>(host: &Path, run_dir: &Path, work: impl FnOnce(Network) -> F + Send + 'static) -> T
 where
     F: Future<Output = T>,
@@ -55,7 +55,7 @@ where
     })
 }
 
-/// Everything that leads to other hosts.
+/// Dumps the router's tunnel device, routes, rules, neighbours and FDB.
 fn ways(router: &Path) -> String {
     let file = fs::File::open(router).unwrap();
     let commands =
@@ -85,7 +85,7 @@ fn containers_of_two_hosts_reach_each_other() {
         stage.0.replicas.push(Arc::new(replica("s/web", WEB)));
         network.publish(&[]).await.unwrap();
 
-        // Of hosts that are not in the cluster nothing is taken, whatever they know.
+        // Packets from hosts outside the cluster are dropped, even if they are well-formed.
         let waiting = within(&client, || UdpSocket::bind("0.0.0.0:82").unwrap());
         waiting.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
         let sends = |word: &'static [u8]| {
@@ -121,7 +121,7 @@ fn containers_of_two_hosts_reach_each_other() {
         assert_eq!(asks_six(&client, six([10, 201, 1, 200]), 81), seen_six, "the service's");
         assert_eq!(ask(six(WEB), 81).unwrap().0, "web", "from the host itself");
 
-        // A published port answers where no replica is, and the replica sees who asked.
+        // A published port works on a host without a replica, and the replica sees the client's address.
         network.publish(&[tcp(8080, &[(WEB.into(), 80)])]).await.unwrap();
         assert_eq!(asks(&there, WIRE.octets(), 8080), seen(NEIGHBOUR.octets()), "through the host without replicas");
         assert_eq!(asks(&client, WIRE.octets(), 8080), seen(WIRE.octets()), "a container by its host's address");
@@ -133,7 +133,7 @@ fn containers_of_two_hosts_reach_each_other() {
             Line::open(&there, &web, (WIRE, 8090)).assert_fast(&router);
         }
 
-        // The same by IPv6.
+        // The same over IPv6.
         run("ip -6 address add 2001:db8::1/64 dev wire nodad");
         within(&there, || {
             fs::write("/proc/sys/net/ipv6/conf/eth0/disable_ipv6", "0").unwrap();
@@ -144,7 +144,7 @@ fn containers_of_two_hosts_reach_each_other() {
         network.publish(&[tcp(8080, &[(WEB.into(), 80)]), port]).await.unwrap();
         assert_eq!(asks_six(&there, own, 8081), Ok(("web".to_owned(), "2001:db8::2".to_owned())));
 
-        // Nobody goes out, nor to the other host itself, by the tunnel.
+        // The tunnel gives no access to the outside or to the other host itself.
         let _listener = within(&there, || TcpListener::bind(("0.0.0.0", 81)).unwrap());
         let router = dir.join("run/router/netns");
         let through = within(&client, || ask([10, 209, 0, 1], 81).is_ok());
@@ -182,7 +182,7 @@ add rule ip closed input udp dport 7640 drop";
         second.publish(&[tcp(8080, &[(WEB.into(), 80)])]).await.unwrap();
 
         run("nft add table ip other");
-        // A new device has another number, and the kernel lists what is put back in another order.
+        // A new device has a different index, and the kernel lists restored entries in a different order.
         let leading = |router| ways(router).lines().skip(1).map(str::to_owned).collect::<BTreeSet<_>>();
         let leading_before = leading(&router);
         for damage in [
@@ -217,7 +217,7 @@ add rule ip closed input udp dport 7640 drop";
         second.arrange(&stage.0).await.unwrap();
         assert_eq!(asks(&client, WEB, 80).unwrap_err(), io::ErrorKind::HostUnreachable);
 
-        // Of a host that leaves nothing stays, also where a part had gone before.
+        // All entries of a host that leaves are removed, even if some were already missing.
         within(&router, || run("ip rule delete priority 2"));
         stage.0.beyond.hosts.clear();
         Network::open(config(&dir)).await.unwrap().arrange(&stage.0).await.unwrap();
@@ -288,9 +288,10 @@ fn a_connection_from_a_host_that_is_only_just_known_succeeds() {
     });
 }
 
-/// What is too large for a link between the hosts is sent again in smaller pieces, though nobody told either host of it.
+/// Packets that exceed the path MTU between the hosts are resent in smaller segments, although neither host was
+/// configured for it.
 #[test]
-fn a_narrow_way_between_hosts_loses_nothing() {
+fn a_smaller_path_mtu_between_hosts_loses_nothing() {
     const FAR: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 2);
     const LENGTH: usize = 10_000_000;
     on_a_host(|dir| async move {
@@ -326,7 +327,7 @@ fn a_narrow_way_between_hosts_loses_nothing() {
         network.arrange(&stage.0).await.unwrap();
         network.tend_fast_path().await.unwrap();
 
-        // Both ways at once.
+        // Transfer in both directions at once.
         let exchange = |mut stream: TcpStream| {
             stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
             let mut sending = stream.try_clone().unwrap();
@@ -343,7 +344,7 @@ fn a_narrow_way_between_hosts_loses_nothing() {
         let here = exchange(within(&web, || TcpStream::connect((Ipv4Addr::from(CLIENT), 80)).unwrap()));
         assert_eq!([here, there.join().unwrap()], [LENGTH as u64; 2]);
 
-        // What the router has learnt of the way is not taken for a route, once the container has gone.
+        // The router's cached path MTU entry is not mistaken for a route after the container has gone.
         stage.0.beyond.ways.clear();
         network.arrange(&stage.0).await.unwrap();
         within(&dir.join("run/router/netns"), || {
@@ -353,7 +354,7 @@ fn a_narrow_way_between_hosts_loses_nothing() {
     });
 }
 
-/// Everything that passes the wire between the hosts, until the test ends.
+/// Captures all traffic on the link between the hosts until the test ends.
 fn watch_the_wire() -> std::sync::Arc<std::sync::Mutex<Vec<u8>>> {
     let socket =
         socket(AddressFamily::Packet, SockType::Raw, SockFlag::empty(), SockProtocol::EthAll).expect("a packet socket");
@@ -405,7 +406,7 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
         Line::open(&client, &web, (WEB.into(), 90)).assert_fast(&dir.join("run/router/netns"));
         assert_eq!(network.probe().await.unwrap(), None);
         assert!(!was_seen(), "it passes the wire as it is");
-        // Another agent takes over what there is.
+        // Another agent adopts the existing state.
         let second = Network::open(config(&dir)).await.unwrap();
         second.arrange(&stage.0).await.unwrap();
         answers();
@@ -424,7 +425,7 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
             assert_eq!(second.mend_router().await.unwrap(), [""; 0], "{damage}");
         }
 
-        // A renewal of the key, during a connection.
+        // Rotate the key during a connection.
         let line = Line::open(&client, &web, (WEB.into(), 90));
         let file = fs::File::open(dir.join("run").join(KEY_FILE)).unwrap();
         file.set_modified(std::time::UNIX_EPOCH).unwrap();
@@ -446,13 +447,13 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
         stage.0.beyond.own_key = Some(next_key);
         second.arrange(&stage.0).await.unwrap();
         assert_eq!(second.key().unwrap().public, next_key);
-        // Sooner than WireGuard would try again, and from the side that has tried in vain.
+        // This must work before WireGuard's own retry, from the side whose handshake failed.
         serve(&client, 83, "client");
         assert_eq!(within(&web, || ask(CLIENT, 83)).unwrap().0, "client");
         line.assert_fast(&dir.join("run/router/netns"));
         assert!(!was_seen(), "it passes the wire as it is");
 
-        // A key that was replaced while no agent ran opens nothing any more.
+        // A key that was replaced while no agent ran is no longer accepted.
         let router = dir.join("run/router/netns");
         let peers = || within(&router, || run("wg show rstw peers")).lines().count();
         let third = Network::open(config(&dir)).await.unwrap();
@@ -461,7 +462,7 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
         third.arrange(&later.0).await.unwrap();
         assert_eq!(peers(), 1);
 
-        // Whoever watches sees it when there is no encryption.
+        // Without encryption, the capture does see the payload.
         as_agent(&there, &there_dir, move |network| async move {
             network.arrange(&with(self::stage(NEIGHBOUR, WIRE, &[CLIENT]), own_key, false).0).await.unwrap();
         });

@@ -1,4 +1,4 @@
-//! What containers on networks learn from 127.0.0.11.
+//! The DNS server at 127.0.0.11, as containers on networks see it.
 
 use std::{
     io::{Read, Write},
@@ -19,7 +19,7 @@ use super::{
     *,
 };
 
-/// Not a test: the program of the name server, which [`host::name_server`] starts.
+/// Not a test: the DNS server's entry point, which [`host::name_server`] starts.
 #[test]
 #[ignore = "it runs until it is killed"]
 fn the_name_server() {
@@ -82,7 +82,7 @@ fn asks_by_tcp(server: &'static str, from: &Path, of: &str) -> String {
     })
 }
 
-/// A server of the host that knows every name, and remembers who was asked for.
+/// An upstream DNS server on the host that resolves every name and records the queried names.
 fn upstream() -> Arc<Mutex<Vec<String>>> {
     let socket = UdpSocket::bind("0.0.0.0:53").unwrap();
     let asked = Arc::new(Mutex::new(Vec::new()));
@@ -103,7 +103,7 @@ fn upstream() -> Arc<Mutex<Vec<String>>> {
 }
 
 #[test]
-fn names_of_networks_are_known_there_and_others_are_asked_for_outside() {
+fn network_names_resolve_locally_and_others_are_forwarded() {
     on_a_host(|dir| async move {
         let asked = upstream();
         let network = Network::open(NetworkConfig { dns: vec![HOST], ..config(&dir) }).await.unwrap();
@@ -121,7 +121,7 @@ fn names_of_networks_are_known_there_and_others_are_asked_for_outside() {
         let db = stage.join(&network, "s/db.1", &[("s_inside", 15)]).await;
         let stranger = stage.join(&network, "other/web.1", &[("s_front", 16)]).await;
         network.arrange(&stage.0).await.unwrap();
-        // A server of its own is in nobody's way.
+        // A container's own DNS server causes no port conflict.
         let own = within(&client, || UdpSocket::bind("0.0.0.0:53").unwrap());
 
         for (of, is) in [
@@ -154,7 +154,7 @@ fn names_of_networks_are_known_there_and_others_are_asked_for_outside() {
         assert_eq!(asks_for(&client, "example.org.", RecordType::A), "192.0.2.99");
         assert_eq!(*asked.lock().unwrap(), ["db.", "example.org."]);
 
-        // Only the zone's own records of a public domain come from outside.
+        // For an alias that is a public domain, only the zone's own records are forwarded.
         for kind in [RecordType::TXT, RecordType::SOA, RecordType::NS] {
             assert_eq!(asks_for(&client, "shop.example.", kind), "192.0.2.99", "{kind}");
             for own in ["shop.", "web.2.", "tasks.web.", "web.s_front."] {
@@ -198,7 +198,7 @@ fn names_outlive_the_agent_and_their_server_is_replaced() {
         let network = Network::open(config(&dir)).await.unwrap();
         network.take_back_router().await.unwrap();
         assert_eq!(server(), Some(first), "the next agent has no reason to start another");
-        // As after an upgrade: the same process, with its sockets, becomes the new program.
+        // As after an upgrade: the process re-execs and keeps its sockets.
         run(&format!("kill -HUP {first}"));
         for _ in 0..50 {
             assert_eq!(asks_for(&web, "web.", RecordType::A), "10.201.1.200");
@@ -214,7 +214,7 @@ fn names_outlive_the_agent_and_their_server_is_replaced() {
 }
 
 #[test]
-fn guests_on_the_hosts_network_get_the_names_of_their_own_stack() {
+fn host_network_containers_resolve_the_names_of_their_stack() {
     on_a_host(|dir| async move {
         let asked = upstream();
         let network = Network::open(NetworkConfig { dns: vec![HOST], ..config(&dir) }).await.unwrap();

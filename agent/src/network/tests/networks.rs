@@ -1,4 +1,4 @@
-//! Containers on networks: who reaches whom, and what a service's address leads to.
+//! Containers on networks: connectivity, isolation and virtual addresses.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -33,7 +33,7 @@ pub(super) fn name(network: &str) -> NetworkName {
     network.parse().unwrap()
 }
 
-/// The networks, with every container that was put on them.
+/// The networks, with every container that has joined them.
 #[derive(Default)]
 pub(super) struct Stage(pub(super) Directory);
 
@@ -43,7 +43,7 @@ impl Stage {
         Self(Directory { networks, ..Directory::default() })
     }
 
-    /// A replica `SERVICE.NUMBER` of a stack, with its address on each of the networks.
+    /// Joins the replica `STACK/SERVICE.NUMBER`, with its address on each of the networks.
     pub(super) async fn join(&mut self, network: &Network, replica: &str, on: &[(&str, u8)]) -> PathBuf {
         self.join_with(network, replica, on, &Names::default()).await
     }
@@ -76,7 +76,7 @@ impl Stage {
     }
 }
 
-/// Who answers, and whom it saw.
+/// Returns the server's name and the client address that it saw.
 fn asks(from: &Path, address: [u8; 4], port: u16) -> Result<(String, String), io::ErrorKind> {
     within(from, move || ask(address, port).map_err(|error| error.kind()))
 }
@@ -86,7 +86,7 @@ fn connects(address: impl Into<Ipv4Addr>, port: u16) -> bool {
     std::net::TcpStream::connect_timeout(&to, Duration::from_millis(300)).is_ok()
 }
 
-/// Whether it answers an echo request (icmp(7)).
+/// Whether the address replies to an echo request (icmp(7)).
 fn echoes(address: Ipv4Addr) -> bool {
     let socket = socket(AddressFamily::Inet, SockType::Datagram, SockFlag::empty(), SockProtocol::Icmp).unwrap();
     let socket = UdpSocket::from(socket);
@@ -96,7 +96,7 @@ fn echoes(address: Ipv4Addr) -> bool {
     socket.recv(&mut [0; 64]).is_ok()
 }
 
-/// As ufw and Docker have it together.
+/// The combined default policies of ufw and Docker.
 const CLOSED: &str = "add table ip filter
 add chain ip filter FORWARD { type filter hook forward priority 0; policy drop; }
 add chain ip filter INPUT { type filter hook input priority 0; policy drop; }";
@@ -153,17 +153,17 @@ fn those_that_share_a_network_reach_each_other_whatever_the_hosts_firewall() {
             let answer = asks(netns, NEIGHBOUR.octets(), 80);
             assert_eq!(answer.is_ok_and(|(_, seen)| seen == WIRE.to_string()), gets_out, "{}", netns.display());
         }
-        // Scripts find the host by `ip route`.
+        // Scripts find the host's address with `ip route`.
         serve(Path::new("/proc/thread-self/ns/net"), 81, "host");
         for (netns, gets_out) in places.iter().zip([true, true, true, true, false]) {
             assert!(within(netns, || run("ip route")).starts_with("default via 169.254.1.1 "));
             let answer = asks(netns, [169, 254, 1, 1], 81);
             assert_eq!(answer.is_ok_and(|(name, _)| name == "host"), gets_out, "{}", netns.display());
         }
-        // Also from a neighbour who knows the way, as on the bridge.
+        // As on the bridge, a neighbour with a route to the subnet has no access either.
         within(&neighbour, || run("ip route add 10.201.0.0/16 via 198.51.100.1"));
         assert!(!within(&neighbour, || connects([10, 201, 1, 11], 80)));
-        // Somebody else's address opens no door: the router knows who has which.
+        // Spoofing another container's address does not help: the router knows each container's addresses.
         let false_address = within(&places[0], || {
             run("ip address add 10.201.2.13/32 dev eth0");
             let socket = UdpSocket::bind("10.201.2.13:0").unwrap();
@@ -199,7 +199,7 @@ fn a_virtual_address_takes_every_port_and_follows_its_replicas() {
         assert!(within(&places[3], move || echoes(web.into())));
         assert_eq!(asks(&places[3], [10, 201, 1, 201], 80), Err(io::ErrorKind::ConnectionRefused));
 
-        // A published port leads to such containers as to others, also from themselves.
+        // Published ports forward to these containers too, including from the container itself.
         network.publish(&[tcp(8080, &[([10, 201, 1, 11].into(), 80)])]).await.unwrap();
         for address in [LOCALHOST, HOST] {
             assert_eq!(ask(address, 8080).unwrap().0, "s/web.1");
@@ -208,7 +208,7 @@ fn a_virtual_address_takes_every_port_and_follows_its_replicas() {
         let neighbour = neighbour(&dir).await;
         assert_eq!(asks(&neighbour, WIRE.octets(), 8080), Ok(("s/web.1".into(), NEIGHBOUR.to_string())));
 
-        // One leaves: connections stay, new ones and the next datagram go elsewhere.
+        // When a replica leaves, existing connections stay, but new ones and the next datagram go elsewhere.
         let client = within(&places[3], || UdpSocket::bind("0.0.0.0:0").unwrap());
         let first = ask_udp(&client, web, 80).unwrap();
         let left = stage.0.replicas.iter().position(|replica| format!("s/{}", replica.name) == first).unwrap();
@@ -217,7 +217,7 @@ fn a_virtual_address_takes_every_port_and_follows_its_replicas() {
         assert_ne!(ask_udp(&client, web, 80).unwrap(), first);
         assert!(!answers(&places[3], 4).contains(&first));
 
-        // While none is healthy, those that begin must find each other.
+        // While no replica is healthy, the starting ones must be able to find each other.
         stage.0.replicas.iter_mut().for_each(|replica| Arc::make_mut(replica).ready = false);
         network.arrange(&stage.0).await.unwrap();
         assert!(asks(&places[3], web, 80).is_ok());
@@ -308,7 +308,7 @@ fn a_hundred_join_at_once() {
 }
 
 #[test]
-fn a_subnet_that_the_host_uses_is_refused_with_words() {
+fn a_subnet_that_the_host_uses_is_refused_with_a_clear_error() {
     on_a_host(|dir| async move {
         run("ip route add 10.201.1.128/25 dev uplink0");
         run("ip -6 route add fd12:3456:789a::/64 dev uplink0");
@@ -335,7 +335,7 @@ fn a_task_of_which_only_its_dns_settings_are_left_is_found_and_removed() {
         let network = Network::open(config(&dir)).await.unwrap();
         let mut stage = Stage::of(vec![("front", view(1, &[("s/web", Some(200))]))]);
         let web = stage.join(&network, "s/web.1", &[("front", 11)]).await;
-        // The agent ends in the middle of the task's removal.
+        // The agent exits in the middle of the task's removal.
         netns::remove(&web).unwrap();
         drop(network);
 
@@ -359,7 +359,7 @@ fn a_half_closed_connection_is_tracked_for_an_hour() {
         let client = std::net::TcpStream::connect((HOST, 8080)).unwrap();
         client.shutdown(std::net::Shutdown::Write).unwrap();
 
-        // A line has the seconds that are left just before the state.
+        // Each line has the remaining seconds just before the state.
         let seconds_left = || {
             let table = fs::read_to_string("/proc/thread-self/net/nf_conntrack").unwrap();
             let (before, _) = table.split_once(" CLOSE_WAIT")?;

@@ -66,7 +66,8 @@ fn the_chain_that_a_released_agent_named_with_a_keyword_is_deleted() {
     });
 }
 
-/// By netlink, because this host's nft may refuse the new name. The numbers are from linux/netfilter/nf_tables.h.
+/// Renames a chain over netlink, because this host's nft may refuse the new name. The numbers are from
+/// linux/netfilter/nf_tables.h.
 fn rename_chain(from: &str, to: &str) {
     const NFT_MSG_NEWCHAIN: u16 = 3;
     let listed: Value = serde_json::from_str(&run(&format!("nft -j list chain ip roster {from}"))).unwrap();

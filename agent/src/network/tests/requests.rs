@@ -1,4 +1,4 @@
-//! What is counted as a request, held against how many were sent.
+//! Compares the counted requests with the number actually sent.
 
 use std::{
     collections::BTreeSet,
@@ -11,10 +11,10 @@ use super::{
     *,
 };
 
-/// The last byte of each request, and the answer to it.
+/// The last byte of each request, and also the response.
 const END: u8 = b'\n';
 
-/// Answers every request of every connection.
+/// Responds to every request on every connection.
 fn answer_all(netns: &Path) {
     let listener = within(netns, || TcpListener::bind("0.0.0.0:80").unwrap());
     std::thread::spawn(move || {
@@ -32,7 +32,7 @@ fn answer_all(netns: &Path) {
     });
 }
 
-/// In as many writes as it has parts.
+/// Sends one request, with one write per part.
 fn request(stream: &mut TcpStream, parts: &[&[u8]]) {
     for part in parts {
         stream.write_all(part).unwrap();
@@ -65,8 +65,8 @@ fn each_request_counts_once_however_it_is_sent() {
         let of_web = |count| vec![("s-web-1".to_owned(), count)];
         assert_eq!(counts(&asked).await, of_web(0), "none of what is on no network");
 
-        // To its own address and to the service's, which leads to it. While a host is very busy, its kernel may fail to note
-        // that a long request was counted, and counts further packets of it: that may pass, and not last.
+        // Send to the replica's own address and to the service's. On a very busy host, the kernel may fail to record
+        // that a long request was counted, and count more of its packets. That is tolerated if it does not persist.
         let mut before = 0;
         for tries in 0.. {
             for address in [[10, 201, 1, 11], [10, 201, 1, 200]] {
@@ -85,20 +85,20 @@ fn each_request_counts_once_however_it_is_sent() {
             }
             assert!(tries < 10 && counted > 2 * 130, "{counted} were counted");
         }
-        // From the host, and what the replica asks of others.
+        // A request from the host counts; one that the replica sends to another container does not.
         request(&mut connect([10, 201, 1, 11]), &[]);
         within(&web, || request(&mut connect([10, 201, 1, 20]), &[]));
         assert_eq!(counts(&asked).await, of_web(before + 1));
         drop(bridged);
 
-        // Others come and go, and new rules are loaded beside: the count goes on.
+        // The count continues while other containers come and go and the router's rules are reloaded.
         let both: BTreeSet<TaskId> = ["s-web-1", "s-client-1"].map(task).into();
         assert_eq!(counts(&both).await, [("s-client-1".to_owned(), 0), ("s-web-1".to_owned(), before + 1)]);
         stage.join(&network, "s/web.2", &[("front", 12)]).await;
         network.arrange(&stage.0).await.unwrap();
         within(&client, || request(&mut connect([10, 201, 1, 11]), &[]));
         assert_eq!(counts(&asked).await, of_web(before + 2));
-        // An agent that begins anew takes over what it finds.
+        // A restarted agent takes over the existing counter table.
         drop(network);
         let network = Network::open(config(&dir)).await.unwrap();
         network.arrange(&stage.0).await.unwrap();

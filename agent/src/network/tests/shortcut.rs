@@ -1,4 +1,5 @@
-//! Busy connections between hosts pass the tunnel's device by. The other host has no shortcut: its kernel judges the packets.
+//! Busy connections between hosts bypass the VXLAN device. The other host has no shortcut, so its kernel validates the
+//! packets.
 
 use std::{
     io::{Read, Write},
@@ -51,7 +52,7 @@ impl Places {
         Line::open(&self.client, &self.web, (SERVICE, 90))
     }
 
-    /// Whether most of what arrives, and of what leaves, does without the tunnel's device.
+    /// Whether most inbound and most outbound packets bypass the VXLAN device.
     fn skips_the_device(&self, line: &Line) -> [bool; 2] {
         let packets = || {
             let text = of_kernel(&self.router, "dev");
@@ -74,7 +75,7 @@ impl Places {
     }
 }
 
-/// Of a firewall, in the table `other`.
+/// Adds a firewall rule for the tunnel's port to the table `other`.
 fn add_rule(hook: &str, rule: &str) {
     run("nft add table ip other");
     run(&format!("nft add chain ip other {hook} {{ type filter hook {hook} priority 0 ; }}"));
@@ -86,7 +87,8 @@ fn busy_connections_take_the_shortcut_whatever_the_network_cards_do() {
     on_a_host(|dir| async move {
         let (_network, places) = two_hosts(&dir).await;
         let Places { client, web, there, .. } = &places;
-        // Large packets pass whole; are cut up and get their checksums; are joined again when they arrive.
+        // In turn: large packets pass unsegmented; are segmented and checksummed in software; are coalesced again on
+        // arrival.
         for features in ["tx on", "tx off rx off", "gro on"] {
             run(&format!("ethtool -K wire {features}"));
             within(there, move || run(&format!("ethtool -K eth0 {features}")));
@@ -102,7 +104,7 @@ fn busy_connections_take_the_shortcut_whatever_the_network_cards_do() {
     });
 }
 
-/// An interface drops all packets for a moment when its queues change.
+/// An interface briefly drops all packets when its qdiscs change.
 #[test]
 fn the_shortcut_opens_without_a_change_of_queues() {
     on_a_host(|dir| async move {
@@ -137,7 +139,7 @@ fn the_firewall_of_the_host_has_the_last_word_about_the_shortcut() {
 }
 
 #[test]
-fn what_the_host_treats_in_its_own_way_takes_no_shortcut() {
+fn marked_or_rerouted_packets_take_no_shortcut() {
     on_a_host(|dir| async move {
         let (network, places) = two_hosts(&dir).await;
         for rule in ["meta mark set 7", "meta priority set 1:7"] {
@@ -146,7 +148,7 @@ fn what_the_host_treats_in_its_own_way_takes_no_shortcut() {
             run("nft delete table ip other");
         }
 
-        // As by a VPN, answers leave by another interface.
+        // As with a VPN, the reverse direction leaves through another interface.
         run(&format!("ip link add vpn type veth peer name vpn netns {}", places.there.display()));
         let set_up = |number: u8| {
             run("ip link set vpn up");
@@ -167,10 +169,10 @@ fn what_the_host_treats_in_its_own_way_takes_no_shortcut() {
 }
 
 #[test]
-fn strangers_do_not_get_into_a_busy_connection() {
+fn packets_from_unknown_hosts_cannot_enter_a_busy_connection() {
     on_a_host(|dir| async move {
         let (_network, places) = two_hosts(&dir).await;
-        // Packets with three bytes of data seem to come from another machine.
+        // Make packets with three bytes of payload appear to come from another machine.
         within(&places.there, || add_rule("output", "ip length 105 counter ip saddr set 198.51.100.3"));
         let line = places.line();
         line.converse();
@@ -182,7 +184,7 @@ fn strangers_do_not_get_into_a_busy_connection() {
 }
 
 #[test]
-fn news_of_congestion_reaches_both_ends() {
+fn ecn_marks_reach_both_ends() {
     on_a_host(|dir| async move {
         let (_network, places) = two_hosts(&dir).await;
         within(&places.client, || fs::write("/proc/sys/net/ipv4/tcp_ecn", "1").unwrap());

@@ -1,4 +1,4 @@
-//! IPv6, where a network has it.
+//! IPv6 on the networks that enable it.
 
 use std::{net::Ipv6Addr, sync::Arc};
 
@@ -10,11 +10,11 @@ use super::{
 };
 
 const SUBNET: &str = "fd12:3456:789a::/64";
-/// On the wire between the host and its neighbour.
+/// The addresses on the link between the host and its neighbour.
 const OWN: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1);
 const OTHER: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 2);
 
-/// The twin of 10.201.1.LAST.
+/// The IPv6 address that corresponds to 10.201.1.LAST.
 fn six(last: u8) -> Ipv6Addr {
     SUBNET.parse::<Subnet6>().unwrap().of([10, 201, 1, last].into())
 }
@@ -23,7 +23,7 @@ fn asks(from: &Path, address: Ipv6Addr, port: u16) -> Result<(String, String), i
     within(from, move || ask(address, port).map_err(|error| error.kind()))
 }
 
-/// The host's wire to its neighbour has IPv6 as well.
+/// Adds IPv6 to the link between the host and its neighbour.
 fn wire_six(neighbour: &Path) {
     run("ip -6 address add 2001:db8::1/64 dev wire nodad");
     within(neighbour, || {
@@ -58,7 +58,7 @@ fn a_network_with_ipv6_has_it_everywhere() {
         assert_eq!(ask(six(11), 80).unwrap().0, "web", "from the host");
         assert!(asks(&other, six(11), 80).is_err(), "it shares no network, and has no IPv6");
         assert_eq!(asks(&client, OTHER, 90), seen("outside", OWN), "the world sees the host");
-        // Somebody else's address opens no door.
+        // Packets with a spoofed source address are dropped.
         let posed = within(&client, || {
             run("ip -6 address add fd12:3456:789a::a01:909/128 dev eth0 nodad");
             let socket = UdpSocket::bind("[fd12:3456:789a::a01:909]:0").unwrap();
@@ -76,7 +76,7 @@ fn a_network_with_ipv6_has_it_everywhere() {
         within(&neighbour, || run("ip -6 route add fd12:3456:789a::/64 via 2001:db8::1"));
         assert!(asks(&neighbour, six(11), 80).is_err(), "from outside published ports alone");
 
-        // As Docker leaves it since it makes rules of IPv6 as well.
+        // The rules that Docker leaves now that it also manages IPv6.
         nft::load(
             "add table ip6 filter\nadd chain ip6 filter FORWARD { type filter hook forward priority 0; policy drop; }",
         )
@@ -90,7 +90,7 @@ fn a_network_with_ipv6_has_it_everywhere() {
         assert!(std::process::Command::new("sh").args(["-c", remedy]).status().unwrap().success(), "{remedy}");
         assert_eq!(asks(&neighbour, OWN, 8080), seen("web", OTHER), "{remedy}");
 
-        // Another agent, and a host whose firewall was reloaded.
+        // Recovery with a new agent, after the host's firewall was reloaded.
         let second = Network::open(config(&dir)).await.unwrap();
         second.arrange(&stage.0).await.unwrap();
         second.publish(std::slice::from_ref(&port)).await.unwrap();
@@ -149,7 +149,7 @@ fn a_published_port_answers_by_ipv6_for_containers_without_it() {
         }
         assert!(ask(LOCALHOST, 8081).is_err() && ask(HOST, 8082).is_err(), "by IPv4");
 
-        // Whatever becomes of the program that carries them on.
+        // The ports recover after the relay's process is killed.
         let router = dir.join("run/router");
         let program = super::super::names::process::holder(&router).unwrap().unwrap();
         run(&format!("kill -KILL {program}"));
@@ -227,14 +227,14 @@ fn udp_by_ipv6_reaches_containers_without_it_and_follows_them() {
         }
         network.publish(&[to(5000, 12)]).await.unwrap();
         assert_eq!(answer(&far, OWN, 5000).unwrap(), "two");
-        // More clients than there are places, each with one question.
+        // More clients than the relay's flow limit, each with one request.
         within(&neighbour, || {
             for port in 10_000..20_500 {
                 let socket = UdpSocket::bind(("::", port)).unwrap();
                 assert_eq!(ask_udp(&socket, OWN, 5000).or_else(|_| ask_udp(&socket, OWN, 5000)).unwrap(), "two");
             }
         });
-        // A program of the host that takes the port over is not reached in the containers' place.
+        // A host process that takes the port over does not receive the containers' traffic.
         let host = UdpSocket::bind("0.0.0.0:5001").unwrap();
         host.set_nonblocking(true).unwrap();
         assert_eq!(answer(&far, OWN, 5001), None);

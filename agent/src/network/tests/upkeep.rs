@@ -1,4 +1,4 @@
-//! What others take away of the host's network comes back.
+//! Network state that other programs remove is restored.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use super::{fast_path::Line, *};
 
 const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
 
-/// A host with a container that serves 8080 to it and to its neighbour.
+/// A host with a container that serves port 8080 to the host and its neighbour.
 async fn serving(dir: &Path) -> (Network, Attachment, PathBuf) {
     let network = Network::open(config(dir)).await.unwrap();
     let a = attach(&network, "a").await;
@@ -54,7 +54,7 @@ fn connections_by_a_published_port_outlast_the_repair() {
             let lines = clients.map(|(from, address)| Line::open(from, &a.netns, (address, 8080)));
             run(damage);
             network.mend().await.unwrap();
-            // The server first: a packet of the client's would be translated anew.
+            // The server sends first, because a packet from the client would recreate the NAT entry.
             for Line(client, server) in lines {
                 Line(server, client).converse();
             }
@@ -74,7 +74,7 @@ fn changes_to_the_rules_of_others_leave_ours_alone() {
 }
 
 #[test]
-fn it_comes_back_by_itself_also_to_an_agent_that_took_the_containers_over() {
+fn the_network_is_repaired_automatically_after_adoption() {
     on_a_host(|dir| async move {
         let (network, a, neighbour) = serving(&dir).await;
         drop(network);

@@ -1,5 +1,5 @@
-//! What is to lead to containers: published ports, and their services' names on networks. Those of other hosts are among
-//! them, by the controller's word.
+//! Computes how containers are exposed: published ports, and service names on networks. Includes the containers on
+//! other hosts that the controller reports.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +26,7 @@ use crate::{
 type PortKey = (Option<IpAddr>, u16, Protocol);
 type Ports = BTreeMap<PortKey, BTreeSet<(Ipv4Addr, u16)>>;
 
-/// Sets it right, if it is not.
+/// Returns the step that updates ports and DNS, or `None` if they are up to date.
 pub fn publish(
     set: &AssignmentSet,
     remote: &Remote,
@@ -46,7 +46,7 @@ pub fn publish(
                 behind.insert(id.clone());
             }
             lead(&mut ports, &assignment.ports, address);
-            // One of a global service answers for its own host.
+            // A replica of a global service is the only backend on its own host.
             if matches!(assignment.slot, Slot::Node(_)) {
                 alone.extend(assignment.ports.iter().map(key));
             }
@@ -95,7 +95,7 @@ fn lead<'a>(ports: &mut Ports, published: impl IntoIterator<Item = &'a Published
     }
 }
 
-/// Adds what runs on other hosts, and says how it is reached.
+/// Adds the replicas on other hosts, and returns the routes to them.
 fn beyond(
     set: &AssignmentSet,
     remote: &Remote,
@@ -106,7 +106,7 @@ fn beyond(
     let hosts = &remote.hosts;
     let beyond = Beyond { port: hosts.port, encrypted: hosts.encrypted, ..Beyond::default() };
     let (mut beyond, mut shared, mut silent) = (beyond, Ports::new(), Ports::new());
-    // Without an address of its own among them it reaches none.
+    // Without a tunnel address, this host cannot reach any other.
     let Some(own) = remote.hosts.own else { return beyond };
     (beyond.own, beyond.own_key) = (Some(own), hosts.own_key);
     let others = remote.hosts.others.iter().map(|(node, host)| {
@@ -146,19 +146,20 @@ fn beyond(
     for (port, backends) in shared.into_iter().filter(|(port, _)| !alone.contains(port)) {
         ports.entry(port).or_default().extend(backends);
     }
-    // A port of which only silent nodes have replicas still leads there: they may well run.
+    // A port whose only replicas are on unresponsive nodes still forwards to them, because they may well be running.
     for (port, backends) in silent {
         ports.entry(port).or_insert(backends);
     }
     beyond
 }
 
-/// Whoever publishes a port on a host's loopback wants it for the programs of that host alone.
+/// Whether other hosts also serve this port. A port in host mode or on loopback is meant only for the replica's own
+/// host.
 fn is_shared(port: &PublishedPort) -> bool {
     !port.host_mode && !port.host_ip.is_some_and(|address| address.is_loopback())
 }
 
-/// It runs, moves, and is not about to end.
+/// Whether the container is running, not paused, and not about to stop.
 fn stays_up(assignment: &Assignment, local: &Local) -> bool {
     let facts = &local.facts;
     let moves = !assignment.paused && !facts.frozen;
@@ -175,7 +176,7 @@ fn serving_address(assignment: &Assignment, local: &Local) -> Option<Ipv4Addr> {
     }
 }
 
-/// Its place on those networks that know its service by name.
+/// The task's addresses on the networks where its service has a DNS name.
 fn replica(set: &AssignmentSet, assignment: &Assignment, local: &Local) -> Option<Replica> {
     if local.facts.health == Health::Unhealthy {
         return None;

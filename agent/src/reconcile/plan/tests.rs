@@ -1,4 +1,4 @@
-//! Scenarios, told as text, and properties over a small model of a host.
+//! Snapshot tests of scenarios, and property tests over a small model of a host.
 
 mod exposure;
 mod model;
@@ -30,7 +30,7 @@ fn at(millis: u64) -> Moment {
     Moment { boot: BootTime(Duration::ZERO), wall: Timestamp(0) }.plus(Duration::from_millis(millis))
 }
 
-/// A task of the image `web` that publishes port 8080 and has two seconds to stop.
+/// A task with the image `web` that publishes port 8080 and has a grace period of two seconds.
 fn assignment(name: &str, desired: Desired) -> Assignment {
     let spec = TaskSpec { stop_grace_period: Duration::from_secs(2), ..TaskSpec::of_image("web") };
     Assignment {

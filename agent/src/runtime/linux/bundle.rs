@@ -1,17 +1,17 @@
-//! An assignment and its image as an OCI bundle: what `config.json` says. Pure.
+//! Generates the OCI bundle's `config.json` from an assignment and its image. No I/O.
 //!
-//! The bundle is the boundary between the agent, which decides, and the shim, which makes the container
-//! (<https://github.com/opencontainers/runtime-spec/blob/main/config.md>). Two liberties are taken with the format:
+//! The bundle is the interface between the agent, which decides, and the shim, which creates the container
+//! (<https://github.com/opencontainers/runtime-spec/blob/main/config.md>). Roster deviates from the format in two ways:
 //!
 //! * A mount with the destination `/` is the root file system itself, of type `overlay`, with one `lowerdir=` option
-//!   for each layer, uppermost first. So the root is mounted in the container's own mount namespace and no mount of
-//!   it is ever seen, or left behind, on the host.
-//! * `process.user.username` holds the user as it was written (`www-data:adm`), and after commas the groups that are
-//!   added (`www-data:,audio,44`); only the container's own passwd and group files, which the shim sees, tell the
-//!   numbers.
+//!   for each layer, topmost first. So the root is mounted in the container's own mount namespace, and is never
+//!   visible or left behind on the host.
+//! * `process.user.username` holds the user as it was written (`www-data:adm`), followed by comma-separated
+//!   supplementary groups (`www-data:,audio,44`). Resolving them to ids needs the container's own passwd and group
+//!   files, which the shim sees.
 //!
-//! Deliberately absent: a devices cgroup where the spec names no devices (every mount is `nodev` and `/dev` has nothing
-//! but the harmless ones), cgroup v1 mounts below `/sys/fs/cgroup` of containers that are not privileged.
+//! Deliberately absent: a devices cgroup if the spec names no devices (every mount is `nodev` and `/dev` has only the
+//! harmless ones), and cgroup v1 mounts below `/sys/fs/cgroup` of unprivileged containers.
 
 mod described;
 mod limits;
@@ -46,10 +46,10 @@ pub use self::profile::Platform;
 use super::devices::HostDevices;
 use crate::cdi::Edits;
 
-/// OCI's own name for it.
+/// The standard OCI annotation for the stop signal.
 pub const ANNOTATION_STOP_SIGNAL: &str = "org.opencontainers.image.stopSignal";
 
-/// Docker's default, in bytes.
+/// Default size of `/dev/shm` in bytes, as in Docker.
 const SHM_SIZE: u64 = 64 << 20;
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -60,50 +60,50 @@ pub struct Contents<'a> {
     pub assignment: &'a Assignment,
     pub node: &'a NodeId,
     pub image: &'a ImageConfiguration,
-    /// Uppermost first.
+    /// The lower layers, topmost first.
     pub lower: Vec<PathBuf>,
     pub upper: PathBuf,
     pub work: PathBuf,
-    /// Where the generated `hosts`, `hostname` and `resolv.conf` lie.
+    /// The directory of the generated `hosts`, `hostname` and `resolv.conf`.
     pub files: &'a Path,
     pub network: Network<'a>,
     pub cgroup: PathBuf,
-    /// The host has cgroup v2, of which the container may see its own part.
+    /// The host uses cgroup v2, so the container may see its own subtree.
     pub cgroup2: bool,
     pub platform: Platform,
-    /// What the spec's devices are on this node.
+    /// The spec's devices, resolved on this node.
     pub devices: &'a HostDevices,
-    /// What else CDI files want for them.
+    /// Further container edits from CDI specs.
     pub cdi: &'a Edits,
-    /// What the volumes are on this node, by their places in the container.
+    /// The host path of each volume, by its mount point in the container.
     pub volumes: &'a BTreeMap<PathBuf, PathBuf>,
-    /// Secrets and configs: where they lie on this node, and their places in the container.
+    /// Secrets and configs: their paths on this node, and in the container.
     pub kept: &'a [(PathBuf, PathBuf)],
 }
 
 #[derive(Clone, Copy, Debug)]
 pub enum Network<'a> {
-    /// The host's own.
+    /// The host's network namespace.
     Host {
-        /// In the place of the host's.
+        /// A DNS server to use instead of the host's.
         name_server: Option<Ipv4Addr>,
     },
     /// A new namespace with nothing but loopback.
     None,
-    /// A namespace somebody made.
+    /// An existing network namespace.
     Path {
         netns: &'a Path,
-        /// That by which others reach it first.
+        /// The container's addresses, the primary one first.
         addresses: &'a [Ipv4Addr],
-        /// The host, as it is seen from there.
+        /// The host's address as seen from the container.
         host: Ipv4Addr,
-        /// Whom it can ask for names, as a file.
+        /// The content of its `resolv.conf`.
         resolv_conf: &'a str,
     },
-    /// Another container's, whose names are its too.
+    /// Another container's network namespace. Its host name and DNS settings are shared too.
     Shared {
         hostname: &'a str,
-        /// Where the other one's generated files lie.
+        /// The directory of the other container's generated files.
         files: &'a Path,
     },
 }
@@ -207,7 +207,7 @@ fn build(contents: &Contents<'_>) -> Result<Spec, BundleError> {
     Ok(spec)
 }
 
-/// As the container's first process looks it up: `USER[:GROUP]`, with the groups that are added after it.
+/// The user in the form that the container's init process resolves: `USER[:GROUP]`, followed by supplementary groups.
 fn user(task: &TaskSpec, image: Option<&ImageConfig>) -> Option<String> {
     let user = task.user.clone().or_else(|| image?.user().clone()).filter(|user| !user.is_empty());
     let groups = &task.rights.group_add;
@@ -219,7 +219,7 @@ fn user(task: &TaskSpec, image: Option<&ImageConfig>) -> Option<String> {
     Some(format!("{name}:{group},{}", groups.join(",")))
 }
 
-/// `web-2`: the replica's name as a host name may be written.
+/// The spec's host name, or else the replica's name in host name syntax, such as `web-2`.
 fn hostname(assignment: &Assignment) -> String {
     assignment.spec.hostname.clone().unwrap_or_else(|| {
         let mut name = assignment.name().replace(['.', '_'], "-");
@@ -229,7 +229,7 @@ fn hostname(assignment: &Assignment) -> String {
     })
 }
 
-/// Docker's rules: an entrypoint of the spec discards the image's command; a command of the spec replaces it.
+/// Follows Docker's rules: the spec's entrypoint discards the image's command, and the spec's command replaces it.
 fn command(contents: &Contents<'_>) -> Result<Vec<String>, StartError> {
     let task = &*contents.assignment.spec;
     let image = contents.image.config().as_ref();
@@ -248,7 +248,7 @@ fn command(contents: &Contents<'_>) -> Result<Vec<String>, StartError> {
     Ok(args)
 }
 
-/// From weakest to strongest: defaults, the image's, Roster's own names, the spec's.
+/// The environment, in increasing precedence: defaults, the image, Roster's own variables, the spec, CDI.
 fn environment(contents: &Contents<'_>) -> Vec<String> {
     let assignment = contents.assignment;
     let mut variables = BTreeMap::new();
@@ -290,7 +290,7 @@ fn namespaces(contents: &Contents<'_>) -> Result<Vec<LinuxNamespace>, OciSpecErr
     let rights = &contents.assignment.spec.rights;
     let mut namespaces =
         vec![own(LinuxNamespaceType::Mount)?, own(LinuxNamespaceType::Uts)?, own(LinuxNamespaceType::Cgroup)?];
-    // That of another container is put in the place of a new one by the shim, which knows whose it is.
+    // To share another container's namespace, the shim replaces the new one, because it knows which container that is.
     if rights.pid != PidMode::Host {
         namespaces.push(own(LinuxNamespaceType::Pid)?);
     }
@@ -312,7 +312,7 @@ fn mounts(contents: &Contents<'_>) -> Result<Vec<OciMount>, OciSpecError> {
     root.push(format!("upperdir={}", contents.upper.display()));
     root.push(format!("workdir={}", contents.work.display()));
     root.push("nodev".to_owned());
-    // What is changed is in the upper directory, whole and under its own name: `crate::layers` reads it there.
+    // Keep every change complete and under its own name in the upper directory, where `crate::layers` reads it.
     root.extend(["redirect_dir=off", "metacopy=off"].map(str::to_owned));
     let rights = &contents.assignment.spec.rights;
     let mut mounts = vec![
@@ -338,7 +338,7 @@ fn mounts(contents: &Contents<'_>) -> Result<Vec<OciMount>, OciSpecError> {
         mounts.push(of_task(mount, rights, contents.volumes)?);
     }
     mounts.extend(described::mounts(&contents.cdi.mounts)?);
-    // Last, for their places may lie in a volume.
+    // Mount secrets and configs last, because their mount points may be inside a volume.
     for (source, target) in contents.kept {
         // A bind mount inherits `noexec` from its source, and Debian and Ubuntu mount /run with it.
         let options = ["bind", "ro", "exec", "nosuid", "nodev", "rprivate"].map(str::to_owned).to_vec();
@@ -347,8 +347,8 @@ fn mounts(contents: &Contents<'_>) -> Result<Vec<OciMount>, OciSpecError> {
     Ok(mounts)
 }
 
-/// With `nodev` the devices are the host's nodes, bound; without it they are made, and a control group keeps others
-/// away.
+/// Mount options of `/dev`. With `nodev`, devices are bind mounts of the host's nodes. Without it, nodes are created,
+/// and the devices cgroup denies all others.
 fn dev_options(rights: &Rights) -> &'static [&'static str] {
     match rights::controls_devices(rights) {
         true => &["nosuid", "noexec", "mode=755", "size=65536k"],
@@ -359,7 +359,7 @@ fn dev_options(rights: &Rights) -> &'static [&'static str] {
 fn ipc_mounts(task: &TaskSpec) -> Result<Vec<OciMount>, OciSpecError> {
     let queues = || standard("/dev/mqueue", "mqueue", &["nosuid", "noexec", "nodev"]);
     match task.rights.ipc {
-        // Where it is a service's the shim puts that one's in the place of this.
+        // With `ipc: service:`, the shim replaces this mount with the other container's.
         IpcMode::Private | IpcMode::Service(_) => {
             let size = format!("size={}k", task.kernel.shm_size.unwrap_or(SHM_SIZE).div_ceil(1024));
             Ok(vec![standard("/dev/shm", "tmpfs", &["nosuid", "noexec", "nodev", "mode=1777", &size])?, queues()?])
@@ -367,7 +367,7 @@ fn ipc_mounts(task: &TaskSpec) -> Result<Vec<OciMount>, OciSpecError> {
         IpcMode::None => Ok(vec![queues()?]),
         IpcMode::Host => {
             let options = ["rbind", "nosuid", "noexec", "nodev", "rprivate"].map(str::to_owned).to_vec();
-            // A mount of queues shows those of the namespace that the process is in, which is the host's.
+            // An mqueue mount shows the queues of the process's IPC namespace, which here is the host's.
             Ok(vec![mount("/dev/shm", "bind", Some(Path::new("/dev/shm")), options)?, queues()?])
         }
     }
@@ -375,9 +375,9 @@ fn ipc_mounts(task: &TaskSpec) -> Result<Vec<OciMount>, OciSpecError> {
 
 fn of_task(wanted: &Mount, rights: &Rights, volumes: &BTreeMap<PathBuf, PathBuf>) -> Result<OciMount, OciSpecError> {
     let bind = |source, target: &Path, read_only: bool, propagation: &str| {
-        // What is mounted below it on the host too.
+        // Recursive, to include the host's submounts.
         let mut options = vec!["rbind".to_owned(), propagation.to_owned()];
-        // Devices on it are out of reach, unless a control group says which of them are not.
+        // Block device access through the mount, unless the devices cgroup controls it.
         options.extend((!rights::controls_devices(rights)).then(|| "rnodev".to_owned()));
         options.extend(read_only.then(|| "rro".to_owned()));
         mount(&target.to_string_lossy(), "bind", source, options)
@@ -448,7 +448,7 @@ fn annotations(contents: &Contents<'_>) -> HashMap<String, String> {
     annotations
 }
 
-/// Whether the spec turns on what is off in a container's network: IPv6, on loopback at least.
+/// Whether the spec enables IPv6, at least on loopback. It is disabled by default in a container's network namespace.
 pub fn turns_ipv6_on(task: &TaskSpec) -> bool {
     let is_switch = |name: &str| {
         let name = name.replace('/', ".");

@@ -1,19 +1,19 @@
-//! Containers of one agent: made, found again, stopped and removed, given an unpacked image and a network.
+//! Creates, lists, stops and removes the containers of one agent, given an unpacked image and a network.
 //!
 //! ```text
 //! RUN/tasks/TASK/        config.json, the shim's records
 //! RUN/lease              until when singletons may run
 //! DATA/containers/TASK/  upper and work directory of its overlay, generated /etc files: all it can write to
-//! DATA/disks/TASK        where its disk is limited: the file system that is mounted there
+//! DATA/disks/TASK        with a disk limit: the file system image that is mounted on the directory above
 //! DATA/logs/TASK/        its log; outlives it
 //! DATA/volumes/          see [`super::volumes`]
-//! DATA/kept/TASK/        of one that failed, for inspection: see [`kept`]
+//! DATA/kept/TASK/        a failed container, kept for inspection: see [`kept`]
 //! CGROUP/PARENT/TASK     in each hierarchy
 //! ```
 //!
-//! Nothing about containers is kept in memory: each verb looks at these places and at the processes. The one
-//! exception is which tasks are being made or removed right now, so that those two never mix for one task.
-//! Everything blocks on the kernel for moments only and therefore runs on tokio's blocking threads.
+//! No container state is kept in memory: each operation reads these paths and the process table. The one exception is a
+//! lock per task, so that creation and removal never overlap. Operations block on the kernel only briefly, and run on
+//! tokio's blocking threads.
 
 mod inside;
 pub mod kept;
@@ -64,49 +64,49 @@ use crate::{
     runtime::{Ended, Exit, Observed, Phase, RuntimeError, Started},
 };
 
-/// Containers made at the same time; more would only wait for the processors and the kernel's locks.
+/// Maximum number of concurrent container starts. More would only contend for CPUs and kernel locks.
 const START_CONCURRENCY: usize = 8;
-/// Clock ticks a second where the system does not say: as on nearly all of them.
+/// Clock ticks per second if `sysconf` fails. This is the value on nearly all systems.
 const USUAL_TICKS: u64 = 100;
 
-/// Where an agent's containers live. Agents with different directories and cgroup parents do not meet.
+/// Where an agent's containers are stored. Agents with different directories and cgroup parents do not interfere.
 #[derive(Clone, Debug)]
 pub struct ContainersConfig {
-    /// For what is big or outlives a reboot; the unpacked images need not be on the same file system.
+    /// Directory for large or persistent data. The unpacked images need not be on the same file system.
     pub data_dir: PathBuf,
-    /// For what must not outlive a reboot: on tmpfs.
+    /// Directory on tmpfs, for state that must not survive a reboot.
     pub run_dir: PathBuf,
-    /// Below the root of every cgroup hierarchy.
+    /// The parent cgroup, relative to the root of each hierarchy.
     pub cgroup_parent: String,
     pub node: NodeId,
-    /// The program `roster-shim`.
+    /// Path of the `roster-shim` executable.
     pub shim: PathBuf,
-    /// Other OCI runtimes that services may ask for, by name.
+    /// External OCI runtimes that services may select, by name.
     pub runtimes: BTreeMap<String, ForeignRuntime>,
-    /// The devices that services may ask for by name.
+    /// The CDI devices that services may request by name.
     pub cdi: Arc<Cdi>,
-    /// Bytes of disk for a container whose spec says nothing; `None`: no limit.
+    /// Default disk limit of a container in bytes; `None`: no limit.
     pub disk: Option<u64>,
-    /// Failed containers kept at the most; 0: none.
+    /// Maximum number of failed containers kept for inspection; 0: none.
     pub keep_failed: usize,
 }
 
-/// An image as a container needs it.
+/// The parts of an image that a container needs.
 #[derive(Clone, Copy, Debug)]
 pub struct RootImage<'a> {
     pub config: &'a ImageConfiguration,
-    /// Unpacked, lowest first.
+    /// Unpacked layers, lowest first.
     pub layers: &'a [PathBuf],
 }
 
-/// A container that runs, by what the kernel knows it as.
+/// A running container's kernel-level handles: its init process, cgroup and disk.
 #[derive(Clone, Debug)]
 pub struct Seen {
-    /// Its name, and that of its cgroup.
+    /// The container's name, which is also that of its cgroup.
     pub task: TaskId,
     pub init: Identity,
     pub cgroup: CgroupDirs,
-    /// The file system for its files alone, where its disk is limited.
+    /// The mount point of its own file system, if it has a disk limit.
     pub disk: Option<PathBuf>,
 }
 
@@ -120,13 +120,13 @@ pub struct Containers {
     volumes: Arc<Volumes>,
     /// Secrets and configs.
     pub(super) files: Arc<Files>,
-    /// A layer below every image with the standard mount points, so that none has to be made in an upper directory.
+    /// A layer below every image with the standard mount points, so that none has to be created in an upper directory.
     base: PathBuf,
     starts: Semaphore,
     removals: AtomicU64,
-    /// Held while a task is made or removed.
+    /// Per-task locks, held while a container is created or removed.
     busy: Mutex<HashMap<TaskId, Arc<tokio::sync::Mutex<()>>>>,
-    /// Kept containers that somebody looks into.
+    /// Kept containers that have an active `rctl debug` session.
     inspected: watch::Sender<BTreeSet<TaskId>>,
 }
 
@@ -144,7 +144,7 @@ impl OpenError {
 }
 
 impl Containers {
-    /// Makes the directories, deletes what an earlier agent had not finished deleting, and finds the cgroups.
+    /// Creates the directories, finishes an earlier agent's deletions, and opens the cgroup hierarchies.
     pub fn open(config: ContainersConfig) -> Result<Self, OpenError> {
         let failed = |doing: String| move |source: io::Error| OpenError::new(doing, source);
         let disks = Disks(config.data_dir.join("disks"));
@@ -197,7 +197,7 @@ impl Containers {
         BundleDir(self.config.run_dir.join("tasks").join(task.as_str()))
     }
 
-    /// Below the root of every hierarchy.
+    /// The parent cgroup's path within each hierarchy.
     fn parent(&self) -> PathBuf {
         Path::new("/").join(self.config.cgroup_parent.trim_matches('/'))
     }
@@ -215,7 +215,7 @@ impl Containers {
         self.config.data_dir.join("containers").join(task.as_str())
     }
 
-    /// Everything there is, whoever made it.
+    /// Lists every container of which any trace exists, including those of earlier agents.
     pub fn list(&self) -> Result<Vec<Observed>, RuntimeError> {
         let mut tasks = BTreeSet::new();
         for dir in [
@@ -227,7 +227,7 @@ impl Containers {
             let entries = fs::read_dir(dir).map_err(|error| failed(format!("list {}", dir.display()), error))?;
             for entry in entries {
                 let entry = entry.map_err(|error| failed(format!("list {}", dir.display()), error))?;
-                // A name that is no task's is not ours to judge.
+                // Ignore names that are not task ids.
                 tasks.extend(entry.file_name().into_string().ok().and_then(|name| TaskId::new(name).ok()));
             }
         }
@@ -235,7 +235,7 @@ impl Containers {
         tasks.extend(groups.into_iter().filter_map(|name| TaskId::new(name).ok()));
         let observed = |task: TaskId| {
             let phase = self.phase(&task)?;
-            // In this order: a fault is on record before anything stands still.
+            // Check in this order, because a fault is recorded before it freezes the container.
             let frozen = matches!(phase, Phase::Running(_)) && self.is_frozen(&task) && !self.is_frozen_by_fault(&task);
             Ok(Observed { frozen, phase, task })
         };
@@ -248,7 +248,7 @@ impl Containers {
         let Some(running) = bundle.running().map_err(unreadable)? else {
             return Ok(if self.kept_bundle(task).is_some() { Phase::Kept } else { Phase::Broken });
         };
-        // In this order: a shim that ends between the two has written its record before it went.
+        // Check liveness first: a shim that exits between the two checks has already written its exit record.
         let alive = running.shim.is_running();
         match bundle.ended().map_err(unreadable)? {
             Some(ended) => Ok(Phase::Ended(ended)),
@@ -261,14 +261,14 @@ impl Containers {
         &self.volumes
     }
 
-    /// Blocks for moments: the files are deleted in the background.
+    /// Blocks only briefly: the files are deleted in the background.
     pub(super) fn remove_volume(&self, name: &VolumeName) -> Result<(), VolumeError> {
         self.volumes.remove(name, &self.trash)
     }
 
     fn lock(&self, task: &TaskId) -> Arc<tokio::sync::Mutex<()>> {
         let mut busy = self.busy.lock().unwrap_or_else(PoisonError::into_inner);
-        // Locks that nobody holds or waits for say nothing.
+        // Drop the locks that are neither held nor awaited.
         busy.retain(|_, lock| Arc::strong_count(lock) > 1);
         busy.entry(task.clone()).or_default().clone()
     }
@@ -281,7 +281,7 @@ impl From<Running> for Started {
     }
 }
 
-/// By the kernel's own word, which needs no record and nobody can set: to a clock tick.
+/// A process's start time according to the kernel, accurate to a clock tick. It needs no record and cannot be changed.
 fn begun(process: Identity) -> BootTime {
     let ticks = sysconf(SysconfVar::CLK_TCK).ok().flatten().and_then(|ticks| u64::try_from(ticks).ok());
     BootTime(Duration::from_millis(process.start.saturating_mul(1000) / ticks.unwrap_or(USUAL_TICKS).max(1)))

@@ -1,5 +1,4 @@
-//! The node's devices that a spec names by their paths: what they are, asked of the kernel once, before the bundle is
-//! written.
+//! Resolves the host devices that a spec names by path. They are looked up once, before the bundle is written.
 
 use std::{
     collections::BTreeMap,
@@ -14,25 +13,25 @@ use roster_runtime::error::{StartError, Step};
 
 use crate::cdi::{DeviceNode, NodeKind};
 
-/// Nodes of one container. A large host has some hundreds in all.
+/// Maximum number of device nodes per container. A large host has a few hundred in total.
 const MOST: usize = 4096;
-/// Levels of a directory of devices; `/dev/bus/usb/001` is one of the deepest.
+/// Maximum depth of a device directory. `/dev/bus/usb/001` is one of the deepest.
 const DEEPEST: usize = 8;
-/// Of the host's `/dev`, what each container has of its own, or must not have.
+/// Entries of the host's `/dev` that are not passed through, because each container has its own or must not have them.
 const NOT_HANDED_ON: [&str; 9] = ["pts", "ptmx", "shm", "fd", "mqueue", "console", ".lxc", ".lxd-mounts", ".udev"];
 const ALL_ACCESS: &str = "rwm";
 
-/// What a task needs of them.
+/// The host devices that a task needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HostDevices {
     pub nodes: Vec<HostDevice>,
-    /// Numbers of those that `blkio_config` names.
+    /// Major and minor numbers of the devices named in `blkio_config`.
     pub block: BTreeMap<PathBuf, (i64, i64)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostDevice {
-    /// In the container.
+    /// The path in the container.
     pub target: PathBuf,
     pub is_block: bool,
     pub major: i64,
@@ -41,12 +40,12 @@ pub struct HostDevice {
     pub mode: u32,
     pub uid: u32,
     pub gid: u32,
-    /// Empty: there is only the node.
+    /// Cgroup permissions such as `rwm`. If empty, the node is created without a rule that allows access.
     pub access: String,
 }
 
 impl HostDevices {
-    /// Beside those that the task names by their paths, `described` ones.
+    /// Resolves the devices that the task names by path, and the CDI devices in `described`.
     pub fn of(task: &TaskSpec, described: &[DeviceNode]) -> Result<Self, StartError> {
         let mut devices = Self::default();
         if task.rights.privileged {
@@ -70,7 +69,7 @@ impl HostDevices {
         Ok(devices)
     }
 
-    /// A device, or a directory of them.
+    /// Adds a device, or a directory of devices.
     fn add(&mut self, source: &Path, target: &Path, access: &str) -> Result<(), StartError> {
         let what = || format!("giving the container the device {}", source.display());
         let unfit = |reason: String| StartError::impossible(what(), reason);
@@ -105,7 +104,7 @@ impl HostDevices {
             is_block,
             major,
             minor,
-            // As other runtimes have them where the file says nothing.
+            // The same default as in other runtimes.
             mode: device.file_mode.unwrap_or(0o666),
             uid: device.uid.unwrap_or(0),
             gid: device.gid.unwrap_or(0),
@@ -117,7 +116,8 @@ impl HostDevices {
         })
     }
 
-    /// Links in it are left out: what they lead to is there too, or is not meant.
+    /// Adds the devices in a directory. Symlinks are skipped, because their targets are either included anyway or not
+    /// wanted.
     fn add_below(&mut self, source: &Path, target: &Path, access: &str, levels: usize) -> Result<(), StartError> {
         let step = || format!("list the devices in {}", source.display());
         let mut entries = fs::read_dir(source).step(step)?.collect::<io::Result<Vec<_>>>().step(step)?;
@@ -131,7 +131,7 @@ impl HostDevices {
             if kind.is_dir() && levels > 0 {
                 self.add_below(&entry.path(), &target.join(&name), access, levels - 1)?;
             } else if kind.is_block_device() || kind.is_char_device() {
-                // Gone meanwhile: devices come and go.
+                // Ignore errors: the device may have been unplugged in the meantime.
                 if let Ok(Some(node)) = look_at(&entry.path()) {
                     self.push(HostDevice { target: target.join(&name), access: access.to_owned(), ..node })?;
                 }
@@ -141,7 +141,7 @@ impl HostDevices {
     }
 
     fn push(&mut self, device: HostDevice) -> Result<(), StartError> {
-        // A later one wins, as an explicit one does over those of a privileged container.
+        // A later device wins, so an explicit one overrides those of a privileged container.
         self.nodes.retain(|other| other.target != device.target);
         if self.nodes.len() >= MOST {
             return Err(StartError::impossible("giving the container devices", format!("there are more than {MOST}")));
@@ -151,7 +151,7 @@ impl HostDevices {
     }
 }
 
-/// What is at a path, links followed; `None`: no device.
+/// Returns the device at a path, following symlinks, or `None` if it is not a device.
 fn look_at(path: &Path) -> io::Result<Option<HostDevice>> {
     let found = fs::metadata(path)?;
     let is_block = found.file_type().is_block_device();
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_device_is_named() {
+    fn a_path_that_is_not_a_device_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let error = |path: &Path| HostDevices::of(&task(&[(path, "/dev/x")]), &[]).unwrap_err().to_string();
         assert!(error(dir.path()).contains("has no devices in it"));

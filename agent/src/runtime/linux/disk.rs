@@ -1,17 +1,17 @@
-//! A container's files on a file system of their own, so that they cannot fill the host's.
+//! Disk limits: puts a container's files on their own file system, so that they cannot fill the host's.
 //!
-//! It is an ext4 in a sparse file, mounted where the files would lie otherwise. That needs nothing of the host's own file
-//! system, where project quotas would need ext4 or xfs with a mount option that no distribution sets. The file takes
-//! as much of the host's disk as is in use, at most its size, and gives back what is deleted. The size is no
-//! reservation: when the host's disk is full, the container's writes fail with an I/O error.
+//! This is an ext4 image in a sparse file, mounted where the files would otherwise be. It works on any host file
+//! system, whereas project quotas need ext4 or xfs with a mount option that no distribution sets. The file occupies
+//! only the space in use, up to its size, and deleted blocks are returned to the host. The size is not a reservation:
+//! when the host's disk is full, the container's writes fail with an I/O error.
 //!
 //! ```text
 //! DATA/disks/TASK        the file
 //! DATA/containers/TASK   where it is mounted
 //! ```
 //!
-//! Nothing of it survives the container, so there is no journal. The loop device lets go of the file with the mount,
-//! whoever unmounts it.
+//! The file system does not outlive the container, so it has no journal. The loop device detaches automatically on
+//! unmount.
 
 use std::{
     fs::{self, File},
@@ -37,8 +37,8 @@ use crate::runtime::RuntimeError;
 
 const MKFS: &str = "mkfs.ext4";
 const CONTROL: &str = "/dev/loop-control";
-/// Of no use without a journal or a resize are theirs; everything may be used by the container; inode tables and
-/// bitmaps are not written before they are needed.
+/// Options for mkfs: no journal or resize inode, which are not needed; no reserved blocks; inode tables and bitmaps are
+/// initialized lazily.
 const OPTIONS: [&str; 12] = [
     "-q",
     "-F",
@@ -53,17 +53,17 @@ const OPTIONS: [&str; 12] = [
     "-E",
     "nodiscard,lazy_itable_init=1",
 ];
-/// What is deleted is given back to the host; no thread writes the inode tables after all.
+/// Return deleted blocks to the host, and do not initialize the inode tables in the background.
 const MOUNT_OPTIONS: &str = "discard,noinit_itable";
-/// Other programs of the host look for free devices too.
+/// Retries for attaching a loop device, because other programs on the host compete for free ones.
 const ATTEMPTS: u32 = 32;
-/// Of what the program says when it fails.
+/// Maximum number of bytes read from the error output of mkfs.
 const MOST_SAID: u64 = 1024;
 
 #[derive(Debug)]
 pub(super) struct Disks(pub(super) PathBuf);
 
-/// Why this host cannot limit what containers write, if it cannot.
+/// Returns the reason why this host cannot apply disk limits, or `None` if it can.
 pub(super) fn unable() -> Option<String> {
     let installed = PATH.split(':').any(|dir| Path::new(dir).join(MKFS).exists());
     if !installed {
@@ -100,13 +100,13 @@ impl Disks {
         made().map_err(|error| failed("make a file system for its files".to_owned(), error))
     }
 
-    /// The file of a task, also where nothing is mounted.
+    /// The path of a task's file system image, whether or not it exists or is mounted.
     pub(super) fn of(&self, task: &TaskId) -> PathBuf {
         self.file(task)
     }
 }
 
-/// Mounts the file system that is in a file, unless it is mounted there. Never two at a time: they would spoil it.
+/// Mounts a file system image unless it is already mounted there. Two concurrent mounts would corrupt it.
 pub(super) fn mount_again(path: &Path, at: &Path) -> io::Result<()> {
     if is_mounted(at)? {
         return Ok(());
@@ -120,7 +120,7 @@ fn mount_file(file: &File, at: &Path) -> io::Result<()> {
     Ok(mount(Some(&device.1), at, Some("ext4"), flags, Some(MOUNT_OPTIONS))?)
 }
 
-/// Has what is mounted at `from` at `to`, also when somebody still looks into it.
+/// Moves the mount at `from` to `to`, even while it is in use.
 pub(super) fn move_mount(from: &Path, to: &Path) -> io::Result<()> {
     if !is_mounted(from)? {
         return Ok(());
@@ -131,7 +131,7 @@ pub(super) fn move_mount(from: &Path, to: &Path) -> io::Result<()> {
     sys::attach_mount(shown, File::open(to)?)
 }
 
-/// For root alone.
+/// Creates a directory that only root can access.
 pub(super) fn private_dir(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
@@ -141,7 +141,7 @@ pub(crate) fn is_mounted(at: &Path) -> io::Result<bool> {
     Ok(fs::symlink_metadata(at)?.dev() != fs::symlink_metadata(beside)?.dev())
 }
 
-/// Takes it away from all who still look into it, too. Nothing to do where nothing is mounted.
+/// Lazily unmounts everything at `at`, even if it is in use. Does nothing if nothing is mounted.
 pub(crate) fn unmount(at: &Path) -> io::Result<()> {
     loop {
         match umount2(at, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
@@ -167,7 +167,7 @@ fn format(path: &Path) -> io::Result<()> {
     Err(io::Error::other(format!("{MKFS}: {status}: {}", String::from_utf8_lossy(&said).trim())))
 }
 
-/// The device, open until it is mounted, and its path.
+/// Attaches a loop device. Returns the device, which must stay open until it is mounted, and its path.
 fn attach(file: &File) -> io::Result<(File, PathBuf)> {
     let control = File::open(CONTROL)?;
     let mut attempts = 0;
@@ -191,7 +191,7 @@ mod tests {
 
     #[test]
     fn a_host_without_loop_devices_says_so_and_does_not_go_on_without_a_limit() {
-        // A `/dev` of its own for this thread, which ends with the test.
+        // A private `/dev` for this thread, which exits with the test.
         unshare(CloneFlags::CLONE_NEWNS).expect("root");
         let none = None::<&str>;
         mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).expect("private");

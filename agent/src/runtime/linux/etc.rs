@@ -1,5 +1,5 @@
-//! The few files that every container gets: `/etc/hosts`, `/etc/hostname`, `/etc/resolv.conf`, and the layer below
-//! all images that has a place to mount each of them.
+//! The files generated for every container (`/etc/hosts`, `/etc/hostname`, `/etc/resolv.conf`), and the base layer that
+//! provides their mount points.
 
 mod hosts;
 
@@ -16,14 +16,14 @@ use roster_model::assignment::Assignment;
 use super::bundle::{self, Network};
 use crate::network::ResolvConf;
 
-/// There is IPv6 if it exists (proc_net(5)).
+/// This file exists if the kernel supports IPv6 (proc_net(5)).
 const IPV6_ADDRESSES: &str = "/proc/net/if_inet6";
 
-/// Set whatever the agent's umask is: the container's users are not the agent's.
+/// Modes that are set explicitly, regardless of the agent's umask, because the container runs as other users.
 const READABLE: u32 = 0o644;
 pub(super) const ENTERABLE: u32 = 0o755;
 
-/// Makes the base layer; it is empty but for mount points, so an image's own files always show.
+/// Creates the base layer. It holds only mount points and is below the image, so the image's own files always win.
 pub(super) fn make_base_layer(dir: &Path) -> io::Result<()> {
     for name in ["dev", "etc", "proc", "sys"] {
         fs::create_dir_all(dir.join(name))?;
@@ -33,7 +33,7 @@ pub(super) fn make_base_layer(dir: &Path) -> io::Result<()> {
         let file = fs::OpenOptions::new().create(true).append(true).open(dir.join(name))?;
         file.set_permissions(Permissions::from_mode(READABLE))?;
     }
-    // Programs from before /proc/mounts read it: df, mkfs, mount.
+    // Programs that predate /proc/mounts read /etc/mtab: df, mkfs, mount.
     match symlink("/proc/mounts", dir.join("etc/mtab")) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         result => result,
@@ -52,7 +52,7 @@ impl Files {
         let (hostname, names) = (network.hostname(assignment), &assignment.spec.names);
         let resolv_conf = |whole: bool, ours: Option<Ipv4Addr>| -> io::Result<String> {
             let text = or_empty("/etc/resolv.conf")?;
-            // Whoever changes nothing gets the host's as it is.
+            // Without DNS settings in the spec, the host's file is used unchanged.
             let is_plain = names.dns.is_empty() && names.dns_search.is_empty() && names.dns_options.is_empty();
             Ok(if is_plain && whole { text } else { ResolvConf::parse(&text).text(names, ours) })
         };
@@ -61,7 +61,7 @@ impl Files {
                 hosts::of_host(or_empty("/etc/hosts")?, &hostname, names),
                 resolv_conf(name_server.is_none(), *name_server)?,
             ),
-            // It reaches nobody; what it may look up is in the rest.
+            // No DNS server is reachable here, so only names in the hosts file resolve.
             Network::None => {
                 let has_ipv6 = Path::new(IPV6_ADDRESSES).exists();
                 (hosts::own(&hostname, names, &[], Ipv4Addr::LOCALHOST, has_ipv6), resolv_conf(false, None)?)
@@ -77,7 +77,8 @@ impl Files {
         Ok(Self { hosts, hostname: format!("{hostname}\n"), resolv_conf })
     }
 
-    /// Into `dir`, which must be on a file system that a container may fill: its root may write to these.
+    /// Writes the files into `dir`. That must be on a file system that the container may fill, because its root user
+    /// can write to them.
     pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
         let files = [("hosts", &self.hosts), ("hostname", &self.hostname), ("resolv.conf", &self.resolv_conf)];
         for (name, text) in files {

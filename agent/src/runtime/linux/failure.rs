@@ -1,4 +1,4 @@
-//! Steps that fail, as causes.
+//! Helpers that turn a failed step into a `RuntimeError` with a `Cause`.
 
 use roster_model::cause::Cause;
 

@@ -1,9 +1,9 @@
-//! What people do in a running container, as the agent's part of it.
+//! The agent's side of interactive sessions in a container: exec, attach and copy.
 //!
-//! Guarantees: all that a program wrote before it ended is sent before its end is; whoever reads slowly slows the
-//! program down and nothing else; no more than [`INPUT_WINDOW`] waits for a program that does not read; when the future
-//! is dropped before the caller detaches, the program ends with all that it started. Absent: going on after a break, and
-//! coming back to a program that was detached from.
+//! Guarantees: all output that a program wrote before it exited is sent before its exit status; a slow reader slows
+//! down only that program; at most [`INPUT_WINDOW`] bytes are queued for a program that does not read; if the future is
+//! dropped before the caller detaches, the program and its descendants are killed. Not supported: resuming after a
+//! disconnect, and reattaching to a detached program.
 
 mod attach;
 mod control;
@@ -36,15 +36,15 @@ use self::{
 use super::{containers::Containers, failure::blocking, shim_binary::LiveShim};
 use crate::runtime::RuntimeError;
 
-/// Read from a program at a time.
+/// Bytes read from a program at a time.
 const PIECE: usize = 32 * 1024;
-/// Of what a program left unread at its end: more than any pipe holds, so that one that goes on writing in the
-/// background does not keep the call from ending.
+/// Maximum output drained after a program exits. It is more than any pipe holds, and stops a background process that
+/// keeps writing from holding the call open.
 const LEFT_BEHIND: usize = 2 << 20;
-/// What a terminal takes for the end of the input.
+/// The terminal's EOF character (Ctrl-D).
 const END_OF_TRANSMISSION: &[u8] = &[4];
 
-/// What the caller sends; ends, or fails, when the caller has broken off.
+/// The caller's input. The stream ends or fails when the caller disconnects.
 pub type LiveInput = BoxStream<'static, Result<Input, String>>;
 pub type LiveOutput = mpsc::Sender<wire::LiveOutput>;
 
@@ -109,7 +109,7 @@ fn cells(size: &wire::TerminalSize) -> (u16, u16) {
     (cells(size.rows), cells(size.columns))
 }
 
-/// Runs it to its end, or until its caller detaches.
+/// Runs a program until it exits or its caller detaches.
 pub(super) async fn run(
     shim: LiveShim,
     order: &Order,
@@ -125,7 +125,7 @@ pub(super) async fn run(
         None => return Err(LiveError::ShimDied),
     }
     if order.detached {
-        // When this fails it has ended already; but it ran.
+        // If this fails, the program has already exited, but it did run.
         let _ = control.signals().send(DETACH).await;
         return detached(&output).await;
     }
@@ -150,7 +150,7 @@ pub(super) async fn run(
                 if control.signals().send(DETACH).await.is_ok() {
                     return Err(Left::Detached);
                 }
-                // It has just ended.
+                // The program has just exited.
                 control.report().await.map_err(cannot("hear from the shim"))?
             }
         };
@@ -166,9 +166,9 @@ pub(super) async fn run(
     }
 }
 
-/// What keeps the program from being watched to its end.
+/// Why a session ended before the program exited.
 enum Left {
-    /// It goes on; what it wrote and was not sent yet is not waited for, which may take long.
+    /// The program keeps running. Its unsent output is dropped, because sending it could take long.
     Detached,
     Failed(LiveError),
 }
@@ -180,12 +180,12 @@ impl From<LiveError> for Left {
 }
 
 async fn detached(output: &LiveOutput) -> Result<(), LiveError> {
-    // Nobody is left to tell when this fails.
+    // If this fails, the client is gone.
     let _ = output.send(said(Output::Detached(wire::LiveDetached {}))).await;
     Ok(())
 }
 
-/// Of what would have to end with its visitor.
+/// The error for detaching from a program that cannot outlive its session.
 pub(super) fn stays() -> LiveError {
     LiveError::Wrong("only what runs in a running container goes on without its caller".to_owned())
 }
@@ -199,7 +199,7 @@ async fn end(report: Option<LiveReport>, output: &LiveOutput) -> Result<(), Live
         Some(LiveReport::Failed(error)) => return Err(LiveError::Start(error)),
         Some(LiveReport::Running) | None => return Err(LiveError::ShimDied),
     };
-    // Nobody is left to tell when this fails.
+    // If this fails, the client is gone.
     let _ = output.send(said(Output::Exit(exit))).await;
     Ok(())
 }
@@ -208,7 +208,7 @@ fn said(output: Output) -> wire::LiveOutput {
     wire::LiveOutput { output: Some(output) }
 }
 
-/// The program's streams, as the shim hands them over.
+/// The program's standard streams, as received from the shim.
 struct Ends {
     out: Option<Arc<Stream>>,
     err: Option<Arc<Stream>>,
@@ -232,7 +232,7 @@ impl Ends {
     }
 }
 
-/// What the program writes, until it has ended and all is read.
+/// Forwards the program's output until it has exited and the stream is drained.
 async fn copy(
     from: Option<&Stream>,
     wrap: fn(Bytes) -> Output,
@@ -242,7 +242,7 @@ async fn copy(
     let Some(from) = from else { return Ok(()) };
     let mut buffer = vec![0; PIECE];
     loop {
-        // The end first, or one that writes without end in the background would hide it.
+        // Check for the exit first, or a background process that never stops writing would hide it.
         let read = tokio::select! {
             biased;
             _ = ended.wait_for(|ended| *ended) => break,
@@ -262,20 +262,20 @@ async fn copy(
     Ok(())
 }
 
-/// Who passes signals on to the program.
+/// Where signals from the caller are sent.
 enum Recipient {
     Shim(Signals),
-    /// They are for the container's first process.
+    /// Signals go to the container's init process.
     Container(Arc<Containers>, TaskId),
 }
 
 impl Recipient {
     async fn signal(&self, signal: u8) -> Result<(), LiveError> {
         match self {
-            // Either fails when the program has just ended: its end is told next.
+            // Either call fails if the program has just exited. Its exit is reported next.
             Recipient::Shim(signals) => _ = signals.send(signal).await,
             Recipient::Container(containers, task) => {
-                // It would be waited for until the container goes on, and end it then, when nobody expects that.
+                // The signal would stay pending until the container is thawed, and then kill it unexpectedly.
                 if i32::from(signal) != libc::SIGKILL {
                     containers.refuse_frozen(task)?;
                 }
@@ -289,35 +289,35 @@ impl Recipient {
 
 enum Taken {
     More,
-    /// There will be no more data.
+    /// The end of the input.
     End,
     Detach,
 }
 
-/// What the caller sends, on its way to the program.
+/// Forwards the caller's input to the program.
 struct Feeding {
     sink: Option<Arc<Stream>>,
     terminal: Option<Arc<Stream>>,
     recipient: Recipient,
-    /// The end of the input is passed on.
+    /// Whether the end of the input is sent to the terminal as EOF.
     ends: bool,
     may_detach: bool,
     waiting: VecDeque<Bytes>,
     /// Bytes in `waiting`.
     queued: u64,
-    /// By the program, and not told to the caller yet.
+    /// Bytes consumed by the program but not yet acknowledged to the caller.
     taken: u64,
-    /// The program reads no more, which the caller has not been told yet.
+    /// The program has closed its input, and the caller has not been notified yet.
     closed: bool,
 }
 
 impl Feeding {
-    /// Ends when the caller detaches; or with an error: the caller broke off, or said what cannot be.
+    /// Returns when the caller detaches. Fails if the caller disconnects or sends invalid input.
     async fn feed(mut self, mut input: LiveInput, output: &LiveOutput) -> Result<(), LiveError> {
         let mut ending = false;
         loop {
             if ending && self.waiting.is_empty() {
-                // A terminal is read from as well, and stays; the end of a pipe is its being closed.
+                // Dropping the sink closes a pipe. A terminal stays open, because it is also read from.
                 self.sink = None;
                 ending = false;
             }
@@ -327,7 +327,7 @@ impl Feeding {
                     _ => std::future::pending().await,
                 }
             };
-            // Not at every byte: each is a message.
+            // Batch the acknowledgements, because each one is a message.
             let told = self.closed || self.taken > 0 && (self.waiting.is_empty() || self.taken >= INPUT_WINDOW / 4);
             tokio::select! {
                 next = input.next() => match next {
@@ -341,7 +341,7 @@ impl Feeding {
                 },
                 written = writing => self.written(written)?,
                 room = output.reserve(), if told => {
-                    // Nobody is left to tell.
+                    // The client is gone.
                     let Ok(room) = room else { return std::future::pending().await };
                     let (bytes, closed) = (std::mem::take(&mut self.taken), std::mem::take(&mut self.closed));
                     room.send(said(Output::Taken(wire::LiveTaken { bytes, closed })));
@@ -375,7 +375,7 @@ impl Feeding {
         Ok(Taken::More)
     }
 
-    /// What was typed before the caller left, as far as the program has room for it.
+    /// Writes the input that was queued before the caller detached, as far as that does not block.
     fn write_what_fits(&mut self) -> Result<(), LiveError> {
         while let (Some(sink), Some(front)) = (&self.sink, self.waiting.front()) {
             match sink.write_now(front) {
@@ -416,7 +416,7 @@ impl Feeding {
                 Ok(())
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(()),
-            // It has closed its input, or is ending.
+            // The program has closed its input, or is exiting.
             Err(error) if matches!(error.raw_os_error(), Some(libc::EPIPE | libc::EIO)) => {
                 self.sink = None;
                 self.closed = true;

@@ -1,4 +1,4 @@
-//! A container's log as files: how they are named and bounded, and which of removed containers are kept.
+//! Container log files: their names, size limits, and retention after the container is removed.
 //!
 //! The shim writes them; [`read_logs`] reads them while it does.
 
@@ -16,12 +16,12 @@ pub use roster_shim::log_format::{Entry, LOG_FILE_SIZE, LOG_FILES, file_name};
 
 pub use self::read::{LogError, LogQuery, LogSource, read_logs};
 
-/// Logs of removed containers that are kept, ...
+/// Maximum number of logs of removed containers that are retained.
 pub const RETAINED_LOGS: usize = 256;
-/// ... and how many bytes they may take together.
+/// Maximum total size of those logs in bytes.
 pub const RETAINED_BYTES: u64 = 512 << 20;
 
-/// Deletes the oldest logs of containers that are gone, beyond what is to be kept.
+/// Deletes the oldest logs of removed containers that exceed the retention limits.
 pub(super) fn prune(logs: &Path, exists: impl Fn(&Path) -> bool) -> io::Result<()> {
     prune_beyond(logs, exists, RETAINED_LOGS, RETAINED_BYTES)
 }
@@ -48,7 +48,7 @@ fn prune_beyond(logs: &Path, exists: impl Fn(&Path) -> bool, count: usize, bytes
     Ok(())
 }
 
-/// Several containers may be removed at the same time, and each then looks for old logs: another was faster.
+/// Ignores `NotFound`, because concurrent container removals may prune the same log.
 fn absent_is_fine<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -56,7 +56,7 @@ fn absent_is_fine<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// When it was last written to, and its bytes.
+/// Returns a log's last modification time and total size.
 fn measure(dir: &Path) -> io::Result<(SystemTime, u64)> {
     let mut newest = fs::metadata(dir)?.modified()?;
     let mut size = 0;

@@ -1,4 +1,4 @@
-//! Published ports that something else of this host has.
+//! Detects conflicts between published ports and other users of those ports on this host.
 
 use std::collections::BTreeSet;
 
@@ -12,8 +12,8 @@ use crate::{
 };
 
 impl LinuxRuntime {
-    /// A published port goes before whatever of the host listens on it, which would be cut off without a word; and of two
-    /// that publish it by rules, one gets nothing.
+    /// Fails if a port to publish is in use. Publishing it would silently take the traffic from a host process that
+    /// listens on it, and if two programs publish it with NAT rules, one gets no traffic.
     pub(super) async fn ports_are_free(&self, assignment: &Assignment) -> Result<(), RuntimeError> {
         for port in &assignment.ports {
             let protocol = match port.protocol {
@@ -35,21 +35,21 @@ impl LinuxRuntime {
                 what: format!("publishing port {}/{protocol}", port.published),
                 reason: format!("{owner}, or publish another port"),
             };
-            // A UDP port may be a client's, for a moment only.
+            // Transient, because a UDP port may be a client's ephemeral port.
             return Err(RuntimeError { cause, transient: true });
         }
         Ok(())
     }
 
-    /// All ports but those that lead to other hosts alone while something here has them: whoever asks this host for port 22
-    /// goes on finding its own server, whatever the cluster publishes there.
+    /// Returns the ports to forward. A port whose backends are all on other hosts is left out if something on this host
+    /// uses it, so that, for example, port 22 still reaches this host's own server whatever the cluster publishes.
     pub(super) async fn passable(&self, exposure: &Exposure) -> Vec<Publication> {
         let ways = &exposure.directory.beyond.ways;
         let is_beyond = |port: &Publication| port.backends.iter().all(|(address, _)| ways.contains_key(address));
         if !exposure.ports.iter().any(is_beyond) {
             return exposure.ports.clone();
         }
-        // What cannot be looked at is told where it matters, with the next container.
+        // Ignore errors here. They are reported where they matter, at the next container start.
         let listening = |protocol| network::listening_ports(protocol).unwrap_or_default();
         let (tcp, udp) = (listening(Protocol::Tcp), listening(Protocol::Udp));
         let mut withheld = BTreeSet::new();

@@ -1,4 +1,4 @@
-//! Waiting in tokio for descriptors that tokio has no type for: pidfds, inotify.
+//! Async waiting for file descriptors that tokio has no type for: pidfds and inotify.
 
 use std::{io, os::fd::OwnedFd};
 
@@ -11,7 +11,7 @@ pub(super) fn register(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     registered.map_err(|error| io::Error::other(error.to_string()))
 }
 
-/// Waits for a pidfd's process to end.
+/// Waits for a pidfd's process to exit.
 pub(super) async fn process_end(pidfd: OwnedFd) -> io::Result<()> {
     register(pidfd)?.readable().await.map(drop)
 }

@@ -1,7 +1,7 @@
 //! The agent's side of the shim: starting it and reading what it reports.
 //!
-//! The program is executed through a detached read-only mount of its own: whatever a container manages to reach
-//! through `/proc/PID/exe`, it cannot write to the host's file.
+//! The shim is executed through its own detached read-only mount, so that a container that reaches it through
+//! `/proc/PID/exe` cannot write to the host's file.
 
 use std::{
     io::{self, Read},
@@ -25,13 +25,13 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use super::{failure::failed, readiness};
 use crate::runtime::{Probed, RuntimeError};
 
-/// A shim that has not made its container by then is stuck, on a network file system for instance.
+/// A shim that has not created its container by then is stuck, for example on a network file system.
 const START_DEADLINE: Duration = Duration::from_secs(60);
-/// What a command run in a container may say: its last bytes are kept.
+/// Maximum output kept of a command run in a container. Only the last bytes are kept.
 const OUTPUT_LIMIT: usize = 4096;
 /// How long a command's shim may take beyond the command's own timeout.
 const EXEC_GRACE: Duration = Duration::from_secs(30);
-/// Bytes of a report: an error message and little else.
+/// Maximum size of a report, which holds little more than an error message.
 const REPORT_LIMIT: usize = 64 * 1024;
 
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl ShimBinary {
         command
     }
 
-    /// Returns once the container runs. Must be called on a thread that may block, of a tokio runtime.
+    /// Returns once the container is running. Must be called on a blocking thread of a tokio runtime.
     pub(super) fn run(&self, call: &Call) -> Result<Running, RuntimeError> {
         let mut shim = self
             .command(call)
@@ -70,19 +70,19 @@ impl ShimBinary {
             Ok(Err(text)) => failed("run the shim".to_owned(), died(&text)),
             Err(error) => error,
         };
-        // Killing a shim that has ended already does nothing.
+        // Killing a shim that has already exited does nothing.
         let ended = shim.kill().and_then(|()| shim.wait());
         ended.map_err(|error| failed("end the shim".to_owned(), error))?;
         Err(failure)
     }
 
-    /// For one program in a container, which ends when the socket is closed, unless it was
-    /// detached from. Must be called within a runtime.
+    /// Starts a shim for one program in a container. The program is killed when the socket closes, unless the client
+    /// has detached. Must be called within a tokio runtime.
     pub(super) fn live(&self, call: &Call) -> Result<LiveShim, RuntimeError> {
         let step = |error: io::Error| failed("start a shim".to_owned(), error);
         let (socket, theirs) = UnixStream::pair().map_err(step)?;
         let mut command = self.command(call);
-        // What it says there can only be that it panicked.
+        // Inherit stderr: this shim writes only panic messages there.
         command.stdin(OwnedFd::from(theirs)).stdout(Stdio::null()).stderr(Stdio::inherit());
         reap_later(command.spawn().map_err(step)?)?;
         Ok(LiveShim { socket })
@@ -128,13 +128,13 @@ impl ShimBinary {
     }
 }
 
-/// A `roster-shim live`, by the socket that it lives for.
+/// The control socket of a `roster-shim live` process, which runs until the socket closes.
 #[derive(Debug)]
 pub(super) struct LiveShim {
     pub(super) socket: UnixStream,
 }
 
-/// All that the shim writes until it closes the pipe, within the deadline.
+/// Reads the shim's stderr until it closes the pipe, subject to the start timeout.
 fn read_report(shim: &mut Child) -> io::Result<Vec<u8>> {
     let Some(mut pipe) = shim.stderr.take() else { return Ok(Vec::new()) };
     let deadline = Instant::now() + START_DEADLINE;
@@ -159,7 +159,7 @@ fn died(text: &[u8]) -> String {
     if text.trim().is_empty() { "it died without a word".to_owned() } else { text.trim().to_owned() }
 }
 
-/// So that no zombie stays. A shim outlives this agent: then the host's process 1 reaps it.
+/// Reaps the shim when it exits, so that no zombie remains. If it outlives this agent, the host's PID 1 reaps it.
 fn reap_later(mut shim: Child) -> Result<(), RuntimeError> {
     let pidfd = sys::pidfd_open(shim.id()).map_err(|error| failed("watch the shim".to_owned(), error))?;
     tokio::runtime::Handle::current().spawn(async move {

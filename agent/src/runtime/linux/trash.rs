@@ -1,11 +1,11 @@
-//! Deleting directories away from whoever waits: renamed now, deleted by a thread of its own.
+//! Background deletion of directories: they are renamed at once and deleted by a separate thread.
 //!
-//! On a disk that discards freed blocks, each directory takes about a millisecond to delete. What an agent that was
-//! killed had not deleted yet is deleted by the next one.
+//! On a disk that discards freed blocks, each directory takes about a millisecond to delete. If an agent is killed, the
+//! next one deletes what is left.
 //!
-//! The trees were written by containers: they may be of any depth and hold any kind of file. Nothing is followed, and
-//! what lies deep is first moved up, so that neither descriptors nor the stack run out. A file system that somebody mounted
-//! inside a tree is never entered.
+//! The trees were written by containers, so they may have any depth and any type of file. Symlinks are not followed,
+//! and deep subtrees are first moved up, so that neither file descriptors nor the stack run out. A file system that is
+//! mounted inside a tree is never entered.
 
 use std::{
     ffi::{CStr, OsStr},
@@ -30,7 +30,7 @@ use nix::{
     unistd::{UnlinkatFlags, unlinkat},
 };
 
-/// Directories within each other that are held open at a time.
+/// Maximum number of nested directories held open at a time.
 const DEEPEST: u32 = 16;
 
 #[derive(Debug)]
@@ -41,10 +41,10 @@ pub(super) struct Trash {
 }
 
 impl Trash {
-    /// `dirs`: one for each file system that things are taken from, each beside them.
+    /// `dirs` has one trash directory per file system, each a sibling of the directories that it serves.
     pub(super) fn open(dirs: Vec<PathBuf>) -> io::Result<Self> {
         dirs.iter().try_for_each(fs::create_dir_all)?;
-        // One wake-up that waits is enough: it leads to everything being looked at.
+        // One pending wake-up is enough, because each one empties all trash directories.
         let (wake, woken) = mpsc::sync_channel(1);
         let to_empty = dirs.clone();
         thread::Builder::new().name("trash".to_owned()).spawn(move || {
@@ -62,10 +62,10 @@ impl Trash {
         Ok(trash)
     }
 
-    /// Moves `path` out of sight. Nothing to do where there is nothing.
+    /// Moves `path` to the trash. Does nothing if it does not exist.
     pub(super) fn take(&self, path: &Path) -> io::Result<()> {
         let beside = |dir: &&PathBuf| dir.parent().is_some_and(|parent| path.starts_with(parent));
-        // The nearest: one agent's directories may lie within each other and still be different file systems.
+        // Choose the nearest, because an agent's directories may be nested and still be on different file systems.
         let nearest = self.dirs.iter().filter(beside).max_by_key(|dir| dir.components().count());
         let dir = nearest.ok_or_else(|| io::Error::other("no trash on its file system"))?;
         let name = self.next.fetch_add(1, Ordering::Relaxed).to_string();
@@ -87,16 +87,17 @@ impl Trash {
     }
 }
 
-/// Deletes everything in `dir`, also while another does. Mount points stay, and are an error once all else is deleted.
+/// Deletes everything in `dir`, tolerating concurrent deletion. Mount points stay, and cause an error once everything
+/// else is deleted.
 pub(crate) fn empty(dir: &Path) -> io::Result<()> {
     let top = open_dir(nix::fcntl::AT_FDCWD, dir, ResolveFlag::empty())?;
     let mut progress = Progress::default();
-    // What was moved up is found by the next round.
+    // Subtrees that were moved up are deleted in the next pass.
     while clear(&top, top.as_fd(), 0, &mut progress)? {}
     if progress.has_mount_point { Err(mount_point_error()) } else { Ok(()) }
 }
 
-/// Also of a bind mount from the same file system, which has no device number of its own.
+/// Also detects a bind mount from the same file system, which has the same device number.
 pub(crate) fn is_mount_point(path: &Path) -> io::Result<bool> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(true) };
     let parent = fs::File::open(Path::new(".").join(parent))?;
@@ -123,8 +124,8 @@ fn open_dir(at: impl AsFd, path: &Path, resolve: ResolveFlag) -> nix::Result<Own
     openat2(at, path, OpenHow::new().flags(flags).resolve(resolve))
 }
 
-/// Says whether something was moved up into `top` instead. Entries are deleted while the directory is read: a container
-/// may have made millions.
+/// Empties a directory, and returns whether any subtree was moved up into `top` instead. Entries are deleted while the
+/// directory is read, because a container may have created millions.
 fn clear(top: &OwnedFd, at: BorrowedFd<'_>, depth: u32, progress: &mut Progress) -> io::Result<bool> {
     let mut any_moved = false;
     let mut dir = Dir::from_fd(at.try_clone_to_owned()?)?;
@@ -168,7 +169,7 @@ fn clear(top: &OwnedFd, at: BorrowedFd<'_>, depth: u32, progress: &mut Progress)
     Ok(any_moved)
 }
 
-/// Under a name that nothing in `top` has: an earlier round that failed may have left some.
+/// Moves a directory into `top` under an unused name. An earlier pass that failed may have left some names taken.
 fn move_up(top: &OwnedFd, at: BorrowedFd<'_>, name: &CStr, moved: &mut u64) -> io::Result<()> {
     loop {
         *moved += 1;

@@ -1,15 +1,15 @@
-//! Volumes: folders of this node that outlive containers, and other file systems that containers keep their data on.
+//! Volumes: directories on this node that outlive containers, and other file systems on which containers store data.
 //!
 //! ```text
 //! DATA/volumes/NAME/data     its files
 //! DATA/volumes/NAME/mark     its identity: see [`mark`]
-//! DATA/volumes/NAME/...      the image's files, on their way there: see [`fill`]
-//! RUN/volumes/N              what is mounted there while a container is being made, or its files are read
+//! DATA/volumes/NAME/...      staging for the copy of the image's files: see [`fill`]
+//! RUN/volumes/N              temporary mounts, while a container is created or a volume's files are read
 //! ```
 //!
-//! Another file system (NFS, CIFS, a folder of the host, ...) is mounted by mount(8) only for as long as a container takes
-//! to be made, which then has a mount of its own: nothing is left on the host when the last one ends. The exception is
-//! tmpfs, whose files would go with it: it stays mounted on `data` until the volume is removed or the host restarts.
+//! Another file system (NFS, CIFS, a host directory, ...) is mounted with mount(8) only while a container is being
+//! created. The container then has its own mount, so nothing is left on the host when the last one exits. The exception
+//! is tmpfs, which would lose its files: it stays mounted on `data` until the volume is removed or the host reboots.
 
 mod archive;
 mod declared;
@@ -53,12 +53,12 @@ pub(super) use self::{declared::with_declared, sources::without_absent_sockets};
 use super::disk::{self, private_dir};
 use crate::runtime::RuntimeError;
 
-/// Of mount(8) and of Compose: it has no other place for its files.
+/// The file system type, in mount(8) and Compose, whose files exist only while it is mounted.
 const TMPFS: &str = "tmpfs";
 
 #[derive(Debug, thiserror::Error)]
 pub enum VolumeError {
-    /// As long as nobody does something about it.
+    /// A permanent error, until the user intervenes.
     #[error("{what} is impossible here: {reason}")]
     Impossible { what: String, reason: String },
     #[error("the data of volume {volume} is missing: {found}")]
@@ -100,17 +100,17 @@ pub(super) struct Volumes {
     dir: PathBuf,
     /// See [`sources`].
     sources: PathBuf,
-    /// Where things are mounted for a while.
+    /// The directory for temporary mount points.
     places: PathBuf,
     node: NodeId,
     next: AtomicU64,
-    /// Held while the image's files are copied into one.
+    /// Per-volume locks, held while the image's files are copied into a volume.
     filling: Mutex<HashMap<VolumeName, Arc<Mutex<()>>>>,
     /// Held while a mark is compared or written.
     marking: Mutex<()>,
 }
 
-/// A volume as the controller knows it.
+/// A volume as the controller specifies it.
 #[derive(Clone, Debug)]
 pub struct Wanted {
     pub name: VolumeName,
@@ -118,30 +118,30 @@ pub struct Wanted {
     pub identity: Option<VolumeIdentity>,
 }
 
-/// What a task's mounts of volumes are to show, as long as this lives: by their places in the container.
+/// The host paths of a task's volumes, by mount point in the container. Temporary mounts last until this is dropped.
 #[derive(Debug, Default)]
 pub(super) struct Ready {
     pub(super) sources: BTreeMap<PathBuf, PathBuf>,
     mounted: Vec<Place>,
 }
 
-/// The top of a volume on the host.
+/// The root of a volume on the host.
 #[derive(Debug)]
 pub(super) struct Volume {
     pub(super) path: PathBuf,
-    /// Its folder on the node's own disk, from where files can be moved into it.
+    /// The volume's directory on the node's own disk, if it has one. Files can be renamed from there into the volume.
     home: Option<PathBuf>,
-    /// Not in the node's own folder.
+    /// The temporary mount, if the volume is on another file system.
     mounted: Option<Place>,
 }
 
-/// A mount point that is there for a while.
+/// A temporary mount point, unmounted and removed on drop.
 #[derive(Debug)]
 struct Place(PathBuf);
 
 impl Drop for Place {
     fn drop(&mut self) {
-        // What cannot be removed now is when the agent starts again.
+        // Anything that cannot be removed now is removed at the agent's next start.
         _ = disk::unmount(&self.0);
         _ = if self.0.is_dir() { fs::remove_dir(&self.0) } else { fs::remove_file(&self.0) };
     }
@@ -160,7 +160,7 @@ impl Volumes {
         Ok(Self { dir, sources, places, node, next: AtomicU64::new(0), filling, marking })
     }
 
-    /// Makes what the task's mounts need of this node. `layers` are the image's, uppermost first.
+    /// Prepares the task's volumes and bind mount sources on this node. `layers` are the image's, topmost first.
     pub(super) async fn ready(
         self: &Arc<Self>,
         assignment: &Assignment,
@@ -191,7 +191,7 @@ impl Volumes {
             let (target, volume, place) = blocking(work).await?;
             let source = place.as_ref().map_or(&volume.path, |place| &place.0).clone();
             ready.sources.insert(target, source);
-            // The folder first: what is mounted below cannot go before.
+            // Drop order: the subpath mount must be removed before the volume's own mount.
             ready.mounted.extend(place.into_iter().chain(volume.mounted));
         }
         Ok(ready)
@@ -201,7 +201,7 @@ impl Volumes {
         self.dir.join(name.as_str())
     }
 
-    /// Where its files are, mounted if need be.
+    /// Returns the volume's root, mounting it if necessary.
     async fn mount(self: &Arc<Self>, wanted: &Wanted) -> Result<Volume, VolumeError> {
         let Wanted { name, file_system, identity } = wanted;
         let data = self.home(name).join("data");
@@ -230,7 +230,7 @@ impl Volumes {
         }
     }
 
-    /// Its files as a tar archive.
+    /// Writes the volume's files as a tar archive.
     pub(super) async fn export(
         self: &Arc<Self>,
         wanted: &Wanted,
@@ -240,7 +240,7 @@ impl Volumes {
         blocking(move || Ok(archive::write(&volume.path, to)?)).await
     }
 
-    /// A volume that is not there yet appears only once it is complete: replicas may be waiting for it.
+    /// Imports a tar archive. A new volume appears only once it is complete, because replicas may be waiting for it.
     pub(super) async fn import(
         self: &Arc<Self>,
         wanted: &Wanted,
@@ -263,7 +263,7 @@ impl Volumes {
         Ok(Place(path))
     }
 
-    /// A folder or file of the volume. Links in it, which containers made, do not lead out of it.
+    /// Bind-mounts a subpath of the volume. Symlinks, which containers may have created, cannot lead out of the volume.
     fn within(&self, name: &VolumeName, volume: &Volume, folder: &Path) -> Result<Place, VolumeError> {
         let step = || format!("mount {} of volume {name}", folder.display());
         let found = open_within(&volume.path, folder).map_err(failed(step()))?;
@@ -279,7 +279,7 @@ impl Volumes {
         Ok(place)
     }
 
-    /// An empty volume begins with what the image has at that place.
+    /// Populates an empty volume with the image's files at the mount point.
     fn fill(&self, name: &VolumeName, volume: &Volume, layers: &[PathBuf], at: &Path) -> Result<(), VolumeError> {
         let lock = {
             let mut filling = self.filling.lock().unwrap_or_else(PoisonError::into_inner);
@@ -303,7 +303,7 @@ impl Volumes {
     }
 }
 
-/// What `path` is below `top`, as if that were `/`; `None` where there is nothing.
+/// Opens `path` with `top` as the root directory. Returns `None` if it does not exist.
 fn open_within(top: &Path, path: &Path) -> io::Result<Option<OwnedFd>> {
     let inner = path.strip_prefix("/").unwrap_or(path);
     let inner = if inner.as_os_str().is_empty() { OsStr::new(".") } else { inner.as_os_str() };
@@ -315,7 +315,7 @@ fn open_within(top: &Path, path: &Path) -> io::Result<Option<OwnedFd>> {
         return match openat2(&top, inner, how) {
             Ok(found) => Ok(Some(found)),
             Err(Errno::ENOENT | Errno::ENOTDIR) => Ok(None),
-            // A rename on the host happened meanwhile: openat2(2).
+            // openat2(2) returns EAGAIN after a concurrent rename on the host.
             Err(Errno::EAGAIN | Errno::EINTR) => continue,
             Err(errno) => Err(errno.into()),
         };

@@ -1,5 +1,5 @@
-//! The whole state as of one version, while everything goes on. A caller who does without all that was acknowledged gets
-//! what this controller has: where no majority is left, that is what can be saved.
+//! Online backup of the whole state at one version. A caller that accepts a stale read gets this controller's local
+//! state, which is all that can be saved once quorum is lost.
 
 use roster_proto::wire;
 use tokio::sync::mpsc;
@@ -14,7 +14,7 @@ use crate::{
 };
 
 const PIECE_BYTES: usize = 256 << 10;
-/// Pieces waiting for a caller to read them.
+/// Chunks buffered until the caller reads them.
 const PIECES_AHEAD: usize = 4;
 
 impl ClusterApi {
@@ -23,7 +23,7 @@ impl ClusterApi {
         let (state, now) = (read(&self.cluster, &request).await?, self.cluster.now());
         let key = match self.vault.copy(&state).await {
             Ok(key) => key,
-            // Better without secrets than none at all, where not enough controllers are left.
+            // If too few controllers are left, a backup without secrets is better than no backup.
             Err(error) if is_stale => {
                 tracing::error!(error = chain(&error), "the backup has no key to its secrets and configs");
                 None

@@ -1,5 +1,5 @@
-//! The controllers: which there are, and changes of their parts. The wish is written down, the leader's loop fulfils it
-//! ([`crate::leader::membership`]), and the call waits for that.
+//! Lists the controllers and changes their roles. A call records the desired membership in the state, then waits for
+//! the leader's loop ([`crate::leader::membership`]) to apply it.
 
 use std::{
     collections::BTreeSet,
@@ -27,15 +27,15 @@ use crate::{
     status::retry_same_id,
 };
 
-/// How long a call waits for the new configuration. What it asked for comes about also afterwards.
+/// How long a call waits for the new configuration. The change still takes effect after a timeout.
 const IN_FORCE_WITHIN: Duration = Duration::from_secs(30);
-/// How often to look, besides at every change of the state.
+/// Poll interval, in addition to the check at every state change.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// A controller that was heard so recently is there: several heartbeats.
+/// A controller counts as reachable if a message from it arrived within this time: several heartbeats.
 const HEARD_WITHIN: Duration = Duration::from_secs(1);
 
 impl ClusterApi {
-    /// What this controller knows; how the others fare only the leader does.
+    /// The cluster status as this controller sees it. Only the leader knows the other controllers' progress.
     pub(super) fn overview(&self) -> wire::ClusterStatus {
         let (state, raft) = (self.cluster.read(), self.cluster.raft_status());
         let authorities = &state.security.authorities;
@@ -45,7 +45,7 @@ impl ClusterApi {
             cluster: state.security.cluster.as_ref().map(ToString::to_string).unwrap_or_default(),
             leader: raft.leader.map_or(0, |leader| leader.0),
             term: raft.term,
-            // The state is newer than what raft has told of itself, and holds nothing that is not committed.
+            // The state can be newer than Raft's published status, and contains only committed entries.
             commit: raft.commit.max(state.version.0),
             version: state.version.0,
             controllers,
@@ -60,7 +60,7 @@ impl ClusterApi {
         }
     }
 
-    /// The same; where there is no leader to know it, the others are asked whether they are there.
+    /// Like `overview`, but if there is no leader, probes the other controllers to see which are reachable.
     pub(super) async fn overview_with_answers(&self) -> wire::ClusterStatus {
         let mut status = self.overview();
         if let Some(peers) = self.peers.as_ref().filter(|_| status.leader == 0) {
@@ -93,7 +93,7 @@ impl ClusterApi {
             role: role.into(),
             release: known.release.clone(),
             reachable: match raft.leader {
-                // Followers hear little of each other, and so has who led none of them until now.
+                // Followers rarely receive messages from each other, and a new leader was a follower until just now.
                 Some(leader) if leader != raft.id || raft.new_to_lead => known.silent_since.is_none(),
                 _ => own || heard.is_some_and(|(at, _)| at.elapsed() <= HEARD_WITHIN),
             },
@@ -126,7 +126,7 @@ impl ClusterApi {
 
     pub(super) async fn remove(&self, request: Request<wire::ControllerRequest>) -> Reply<wire::ClusterStatus> {
         let asked = request_id(&request)?;
-        // Perhaps by another leader.
+        // The earlier attempt may have been handled by another leader.
         let again = self.has_answered(asked.as_deref());
         let target = match self.find(&request.get_ref().controller) {
             Err(_) if again => return Ok(Response::new(self.overview())),
@@ -187,7 +187,7 @@ impl ClusterApi {
         Ok(Response::new(self.overview()))
     }
 
-    /// By its name or id.
+    /// Finds a controller by name or id.
     fn find(&self, name: &str) -> Result<ControllerInfo, Status> {
         let state = self.cluster.read();
         let found =
@@ -201,7 +201,8 @@ impl ClusterApi {
         request.is_some_and(|id| self.cluster.read().has_answered(id))
     }
 
-    /// A leader that has only just begun to lead may yet have to hear the others.
+    /// Refuses if losing this voter would break quorum. Retries briefly, because a new leader may not have received
+    /// messages from the others yet.
     async fn refuse_losing(&self, target: &ControllerInfo, verb: &str) -> Result<(), Status> {
         let give_up = Instant::now() + HEARD_WITHIN;
         loop {
@@ -212,7 +213,7 @@ impl ClusterApi {
         }
     }
 
-    /// Waits until it is so, and tells how things are then.
+    /// Waits until the condition holds, then returns the cluster status.
     async fn until(
         &self,
         why: &str,
@@ -247,7 +248,7 @@ impl ClusterApi {
     }
 }
 
-/// Whether the voters that would be left could go on. The leader's own vote counts as one that answers.
+/// Checks that the remaining voters would have a quorum. The leader counts itself as reachable.
 fn could_go_on(target: &ControllerInfo, raft: &RaftStatus, verb: &str) -> Result<(), Status> {
     if !raft.voters.contains(&target.id) {
         return Ok(());

@@ -1,4 +1,4 @@
-//! People, who get certificates instead of passwords.
+//! Users, who authenticate with client certificates instead of passwords.
 
 use std::time::Duration;
 
@@ -15,16 +15,16 @@ use crate::{
     state::{ClusterState, UserRole, command::Command},
 };
 
-/// The controllers speak of root by it.
+/// Reserved: the controllers use this name for the local root user.
 const ROOT: &str = "root";
 const MAX_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 impl ClusterApi {
-    /// One who is there gets another certificate, and the role that is asked for.
+    /// Adds a user. An existing user gets a new certificate and the requested role.
     pub(super) async fn put_user(&self, request: Request<wire::AddUserRequest>) -> Reply<wire::Credentials> {
         let asked = request_id(&request)?;
         let wire::AddUserRequest { name, role, signing_request, lifetime } = request.into_inner();
-        // The rule of node names; the words are for a person.
+        // User names follow the rule for node names; only the error message differs.
         NodeId::new(name.as_str())
             .map_err(|error| Status::invalid_argument(format!("user name {name:?} is not allowed: {}", error.rule)))?;
         if name == ROOT {

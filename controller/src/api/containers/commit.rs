@@ -1,4 +1,5 @@
-//! A container made into an image: its node says what is in it, and keeps it with one more node, or with all.
+//! Commits a container to an image: its node exports the contents, and the image is stored there and on one more node,
+//! or on all nodes.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use crate::{
     state::ClusterState,
 };
 
-/// Letters of a message or an author.
+/// Maximum size of the message or the author, in bytes.
 const MAX_WORDS: usize = 4096;
 const MAX_CHANGES: usize = 1_000;
 
@@ -36,10 +37,10 @@ pub(super) async fn commit(
     commit.base = state.task_spec(&task).map(|spec| spec.image.clone()).unwrap_or_default();
     let (base, name) = (commit.base.clone(), commit.image.clone());
     let mut archive = Box::pin(pieces(ask(broker, node, container_request::Request::Commit(commit)).await?));
-    // What cannot be committed is refused before anybody is asked to load it.
+    // If the container cannot be committed, fail before any node is asked to load the image.
     let first = images::first(node, &mut archive).await?;
     let (reach, kind) = (Reach::of(request.on_demand), share::kind(state, node.as_str()));
-    // The others most often have what it is made on. Who has not gets it with that from this one.
+    // The other nodes usually have the base image. One that lacks it gets the full image from this node.
     let own = wire::ImageInfo { node: node.to_string(), ..Default::default() };
     let mut nodes = share::lacking(state, &kind, &[own], reach, &name);
     nodes.insert(0, node.clone());

@@ -1,4 +1,4 @@
-//! The files of one container, as its agent tells of them.
+//! The files of one container (`diff` and `export`), as reported by its agent.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ pub(super) async fn export(
     .await
 }
 
-/// Part by part, at the caller's pace.
+/// Forwards the agent's response part by part, with backpressure from the caller.
 async fn hand_on<T>(
     broker: &Arc<Broker>,
     task: &Task,

@@ -1,4 +1,4 @@
-//! A signal to many containers.
+//! Sends a signal to several containers.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,10 +10,10 @@ use super::targets::ask_all;
 use crate::dispatch::broker::{AskErrors, Broker};
 
 const KILL: &str = "SIGKILL";
-/// Longer than the name of any.
+/// Longer than any signal name.
 const MAX_SIGNAL: usize = 32;
 
-/// Those that can be sent it are, whatever becomes of the others. An error is that of all.
+/// Signals every reachable container, even if others fail. Returns an error only if no node responded.
 pub(super) async fn kill(
     broker: &Arc<Broker>,
     tasks: &[Arc<Task>],
@@ -41,7 +41,7 @@ pub(super) async fn kill(
 }
 
 fn note(names: &BTreeMap<String, String>, answer: wire::ContainerAnswer, response: &mut wire::KillResponse) {
-    // An agent speaks of the tasks it was asked about, and of no others.
+    // Ignore tasks that the agent was not asked about.
     let Some(name) = names.get(&answer.task) else { return };
     match answer.answer {
         Some(Answer::Refused(reason)) => response.failures.push(format!("{name} ({}): {reason}", answer.task)),

@@ -1,4 +1,4 @@
-//! Waiting until containers stand still, or go on.
+//! Waits until containers are paused or resumed.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -12,11 +12,11 @@ use tonic::Status;
 use super::targets::name_of;
 use crate::{cluster::Cluster, state::ClusterState, status::retry_safe};
 
-/// An agent that answers takes moments; of one that does not, the caller is told.
+/// A responsive agent needs only moments. An unresponsive one is reported to the caller after this time.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Until all that have not ended are as wanted, or patience ends. Once is enough: somebody may have wanted otherwise
-/// by then.
+/// Waits until every task that has not exited is in the requested state, or until the timeout. Reaching that state once
+/// is enough: another caller may have changed it again since.
 pub(super) async fn until(
     cluster: &Cluster,
     tasks: &BTreeSet<TaskId>,

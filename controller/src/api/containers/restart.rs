@@ -1,4 +1,4 @@
-//! What a restart of these names is.
+//! Translates a restart request into a command.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -11,7 +11,7 @@ use crate::{
     state::{ClusterState, Service, command::Command},
 };
 
-/// The command, and the services whose tasks it replaces.
+/// Returns the command and the services whose tasks it replaces.
 pub(super) fn command(state: &ClusterState, names: &[String]) -> Result<(Command, Vec<String>), Status> {
     let mut services: BTreeSet<ServiceId> = BTreeSet::new();
     let mut tasks: BTreeSet<TaskId> = BTreeSet::new();
@@ -19,7 +19,7 @@ pub(super) fn command(state: &ClusterState, names: &[String]) -> Result<(Command
     for selection in targets::selections(state, names)? {
         let mut meant: Vec<&ServiceId> = state.services.keys().filter(|id| selection.has_service(id)).collect();
         if meant.len() > 1 {
-            // Of a stack; what runs once in it is not begun anew, nor are jobs that have their times.
+            // The name is a stack's: do not restart its one-off services or its scheduled jobs.
             let lasts = |service: &Arc<Service>| service.one_off.is_none() && service.runs.is_none();
             meant.retain(|id| state.services.get(*id).is_some_and(lasts));
         }
@@ -33,7 +33,7 @@ pub(super) fn command(state: &ClusterState, names: &[String]) -> Result<(Command
             (None, false) => services.extend(meant.into_iter().cloned()),
         }
     }
-    // Of a service that is restarted as a whole, no replica need be named.
+    // Replicas of a service that is restarted as a whole need not be listed individually.
     tasks.retain(|task| state.tasks.get(task).is_none_or(|task| !services.contains(&task.service)));
     Ok((Command::Restart { services, tasks }, touched.iter().map(ToString::to_string).collect()))
 }

@@ -1,4 +1,4 @@
-//! What running a service's spec once is. Pure.
+//! Derives a one-off service from a service's spec (`rctl run`). Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,12 +22,12 @@ use crate::{
     status::invalid_id,
 };
 
-/// Letters and digits behind `-run-`: so many that two requests do not meet.
+/// Number of letters and digits after `-run-`: enough to avoid collisions between requests.
 const SUFFIX: usize = 8;
-/// Of the service's name before it, so that all is a name still.
+/// Maximum length of the service name before `-run-`, so that the result is still a valid name.
 const STEM: usize = 63 - SUFFIX - "-run-".len();
 
-/// The one-off's own name, and the command that makes it. The same request gives the same again.
+/// Returns the one-off's name and the command that creates it. The same request always gives the same result.
 pub(super) fn command(
     state: &ClusterState,
     request: wire::RunRequest,
@@ -41,7 +41,7 @@ pub(super) fn command(
     };
     let one_off = OneOff { of: of.name, remove_when_ended: request.remove_when_ended };
     let spec = once(&service.spec, request)?;
-    // As if it had been applied: what people add to a spec is checked like the spec.
+    // Validate as for an apply: the user's overrides are checked like the rest of the spec.
     let volumes = spec.task.volumes().map(|volume| (volume.clone(), VolumeSpec::default())).collect();
     let services = BTreeMap::from([(name.clone(), spec)]);
     let stack = StackSpec { volumes, ..StackSpec::of_services(of.stack.clone(), services) };
@@ -62,7 +62,7 @@ fn stem(name: &str) -> &str {
     name.get(..STEM).unwrap_or(name)
 }
 
-/// Of the request's id, so that one that comes again is not another.
+/// Derived from the request id, so that a retry does not create a second one-off.
 fn suffix(id: Option<&str>) -> String {
     let digest: [u8; 32] = match id {
         Some(id) => Sha256::digest(id).into(),
@@ -72,7 +72,7 @@ fn suffix(id: Option<&str>) -> String {
     digest.iter().take(SUFFIX).map(letter).collect()
 }
 
-/// The service's spec for one task, with what the request says instead.
+/// The service's spec reduced to one task, with the request's overrides.
 fn once(of: &ServiceSpec, request: wire::RunRequest) -> Result<ServiceSpec, Status> {
     if request.env.keys().any(|name| name.is_empty() || name.contains('=')) {
         return Err(Status::invalid_argument("field env: a variable's name must not be empty or hold '='"));
@@ -101,11 +101,12 @@ fn once(of: &ServiceSpec, request: wire::RunRequest) -> Result<ServiceSpec, Stat
         task.command = Some(command.values);
     }
     if !task.read_only {
-        // A volume of its own would outlive it, and nobody would find it again: its own files do as well.
+        // An anonymous volume would outlive the task and never be found again; the container's writable layer is
+        // enough.
         task.mounts.retain(|mount| !matches!(mount, Mount::Volume { name: None, .. }));
     }
     task.environment.extend(request.env);
-    // What others know the service by is not this one's.
+    // The service's address and aliases must not lead to the one-off.
     for connection in &mut task.networks {
         (connection.address, connection.aliases) = (None, BTreeSet::new());
     }
@@ -120,7 +121,7 @@ fn once(of: &ServiceSpec, request: wire::RunRequest) -> Result<ServiceSpec, Stat
         canary: 0,
         labels: of.labels.clone(),
         extensions: BTreeMap::new(),
-        // People run it when they want to: also to see to what the service waits for.
+        // The user decides when it runs, possibly to prepare something that the service is waiting for.
         depends_on: BTreeMap::new(),
         task,
         endpoint_mode: EndpointMode::default(),

@@ -1,4 +1,4 @@
-//! What containers use: one look, with one request for each node.
+//! Resource usage of containers: one sample, with one request per node.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -9,10 +9,11 @@ use tonic::Status;
 use super::targets::{ask_all, name_of, runs, selections};
 use crate::{dispatch::broker::Broker, state::ClusterState};
 
-/// In one answer, which is some two megabytes then.
+/// Maximum tasks per response, which is then about two megabytes.
 const MAX_TASKS: usize = 10_000;
 
-/// What runs of what was named, of everything when nothing was. None at all is no error: it may be restarting.
+/// The running tasks that match the names, or all running tasks if there are no names. An empty result is not an error:
+/// a task may be restarting.
 pub(super) fn tasks(state: &ClusterState, names: &[String]) -> Result<Vec<Arc<Task>>, Status> {
     let mut found: BTreeMap<TaskId, Arc<Task>> = BTreeMap::new();
     let mut add = |task: &Arc<Task>| {
@@ -44,7 +45,7 @@ pub(super) async fn measure(broker: &Arc<Broker>, tasks: &[Arc<Task>]) -> wire::
             Err(error) => response.failures.push(error.to_string()),
             Ok(answers) => {
                 for answer in answers {
-                    // Of a task that has ended meanwhile there is nothing to tell.
+                    // A task that has exited in the meantime has no usage to report.
                     if let Some(task) = by_id.get(answer.task.as_str())
                         && let Some(Answer::Usage(usage)) = answer.answer
                     {

@@ -1,4 +1,4 @@
-//! Which containers are meant, and asking their nodes.
+//! Resolves names to containers and sends requests to their nodes.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,14 +15,14 @@ use crate::{
     state::ClusterState,
 };
 
-/// Names in one request.
+/// Maximum names per request.
 const MAX_TARGETS: usize = 1_000;
-/// Containers that one request concerns.
+/// Maximum containers per request.
 const MAX_TASKS: usize = 2_000;
-/// Named in an error.
+/// Maximum names listed in an error.
 const LISTED: usize = 4;
 
-/// What the names mean, each of which must be of something.
+/// Resolves the names. Each must match something.
 pub(in crate::api) fn selections(state: &ClusterState, names: &[String]) -> Result<Vec<Selection>, Status> {
     if names.is_empty() {
         return Err(Status::invalid_argument("name at least one service, replica or task"));
@@ -33,7 +33,7 @@ pub(in crate::api) fn selections(state: &ClusterState, names: &[String]) -> Resu
     names.iter().map(|name| Ok(Selection::named(state, name)?)).collect()
 }
 
-/// The tasks that run, of what was named; of each name at least one.
+/// The running tasks that match the names. Each name must match at least one.
 pub(super) fn running(state: &ClusterState, names: &[String]) -> Result<Vec<Arc<Task>>, Status> {
     let mut found: BTreeMap<TaskId, Arc<Task>> = BTreeMap::new();
     for (selection, name) in selections(state, names)?.iter().zip(names) {
@@ -52,7 +52,7 @@ pub(super) fn running(state: &ClusterState, names: &[String]) -> Result<Vec<Arc<
     Ok(found.into_values().collect())
 }
 
-/// The one task that the name means, which runs.
+/// The single running task that the name refers to.
 pub(in crate::api) fn one(state: &ClusterState, name: &str) -> Result<Arc<Task>, Status> {
     let mut found = running(state, std::slice::from_ref(&name.to_owned()))?;
     match (found.pop(), found.len()) {
@@ -67,7 +67,7 @@ pub(in crate::api) fn one(state: &ClusterState, name: &str) -> Result<Arc<Task>,
     }
 }
 
-/// The same; or the failed one that is kept, if it is asked for or none runs.
+/// Like `one`, but returns the kept failed task if `failed` is set or no task is running.
 pub(super) fn one_or_kept(state: &ClusterState, name: &str, failed: bool) -> Result<Arc<Task>, Status> {
     kept::running_or_kept(state, name, failed, || one(state, name))
 }
@@ -113,7 +113,7 @@ pub(super) fn name_of(task: &Task) -> wire::TaskName {
     wire::TaskName { task: task.id.to_string(), name: task.name() }
 }
 
-/// One request for each node, about all of its tasks; the nodes work side by side.
+/// Sends one request per node, covering all of its tasks. The nodes are queried concurrently.
 pub(super) async fn ask_all(
     broker: &Arc<Broker>,
     tasks: &[Arc<Task>],
@@ -137,7 +137,7 @@ pub(super) async fn ask(
     broker.ask(node, wire::request::Request::Container(request)).await
 }
 
-/// One answer for each task; an agent that has more to say is not listened to.
+/// Collects at most one response per task and ignores anything further from the agent.
 async fn whole(mut answer: Answer, most: usize) -> Result<Vec<wire::ContainerAnswer>, AskError> {
     let mut answers = Vec::new();
     while answers.len() < most

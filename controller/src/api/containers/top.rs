@@ -1,4 +1,4 @@
-//! Processes of many containers, each node's as they come.
+//! Lists the processes of several containers, streaming each node's results as they arrive.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,12 +11,12 @@ use tonic::Status;
 use super::targets::{ask, by_node, name_of};
 use crate::dispatch::broker::{AskError, Broker};
 
-/// Nodes that are asked at a time: an answer may be a megabyte.
+/// Nodes queried concurrently. Limited because a response can be a megabyte.
 const AT_ONCE: usize = 8;
 
 type Replies = mpsc::Sender<Result<wire::TopResponse, Status>>;
 
-/// A node that cannot be asked is told of for each of its tasks.
+/// If a node cannot be queried, the failure is reported for each of its tasks.
 pub(super) async fn send(broker: Arc<Broker>, tasks: Vec<Arc<Task>>, replies: Replies) -> Result<(), Status> {
     let nodes = by_node(&tasks).into_iter();
     let asking: Vec<_> = nodes.map(|(node, ids)| of_node(&broker, node, ids, &tasks, &replies)).collect();
@@ -41,7 +41,7 @@ async fn of_node(broker: &Arc<Broker>, node: &NodeId, ids: Vec<String>, tasks: &
     }
 }
 
-/// Takes out of `open` what was answered.
+/// Forwards the node's responses and removes the answered tasks from `open`.
 async fn hear(
     broker: &Arc<Broker>,
     node: &NodeId,

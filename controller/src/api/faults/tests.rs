@@ -8,7 +8,7 @@ use crate::plan::tests::world::{World, node_id};
 fn world() -> World {
     let mut world = World::default();
     for (node, own) in [("a", "10.0.0.1"), ("b", "10.0.0.2")] {
-        // Both have a bridge of containers with the same address.
+        // Both nodes have a container bridge with the same address.
         let addresses = vec![own.to_owned(), "172.17.0.1".to_owned()];
         world.describe(node, NodeDescription { addresses, ..NodeDescription::default() });
     }
@@ -45,7 +45,7 @@ fn every_fault_has_its_end() {
 }
 
 #[test]
-fn what_cannot_be_is_refused_in_words() {
+fn invalid_faults_are_refused_with_a_reason() {
     let world = world();
     let refused = |fault| plan(&world, fault, 30, false).expect_err("it cannot be");
     assert!(refused(cut("c", None)).starts_with("there is no node c"));
@@ -58,7 +58,7 @@ fn what_cannot_be_is_refused_in_words() {
 fn only_what_leads_to_the_other_side_is_cut() {
     let world = world();
     let fault = plan(&world, cut("a", Some("b")), 30, false).expect("planned");
-    // Half a second late, which is not added to the end.
+    // The order is half a second late, which does not extend the fault.
     let now = fault.since.plus(HEAD_START);
     let order = to_node(&world.state, &fault, now).expect("an order");
     assert_eq!((order.after, order.lasts), (0, 29_500_000));
@@ -66,7 +66,7 @@ fn only_what_leads_to_the_other_side_is_cut() {
 }
 
 #[test]
-fn faults_are_told_of_until_they_end() {
+fn faults_are_listed_until_they_end() {
     let mut world = world();
     let fault = plan(&world, cut("a", None), 30, false).expect("planned");
     let begin = Command::BeginFault { fault: Box::new(fault.clone()) };
@@ -80,7 +80,7 @@ fn faults_are_told_of_until_they_end() {
         world.apply(Command::EndFaults { faults: [fault.id.clone()].into(), end: FaultEnd::By("bob".to_owned()) });
     }
     assert!(told(&world.state).is_empty());
-    // What only happens is no longer told of once it has.
+    // An instantaneous fault is not listed after it has happened.
     let kill = wire::KillFault { node: "a".to_owned(), daemon: wire::kill_fault::Daemon::Agent.into() };
     let kill = plan(&world, Wanted::Kill(kill), 0, false).expect("planned");
     world.apply(Command::BeginFault { fault: Box::new(kill.clone()) });

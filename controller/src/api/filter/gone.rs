@@ -1,4 +1,4 @@
-//! Names of what was removed, found in the events that are kept: that is when people want to read them.
+//! Resolves the names of removed objects from the stored events, because users often read events after a removal.
 
 use roster_model::{
     id::ServiceId,
@@ -11,7 +11,7 @@ use super::{FilterError, Selection, TaskSelection};
 use crate::state::ClusterState;
 
 impl Selection {
-    /// As [`Self::resolve`] does it; a name that nothing has any more means the last that had it.
+    /// Like [`Self::resolve`], but a name that no longer exists refers to the last object that had it.
     pub fn resolve_past(state: &ClusterState, filter: &wire::Filter) -> Result<Self, FilterError> {
         let error = match Self::resolve(state, filter) {
             Err(error @ FilterError::NotFound { .. }) => error,
@@ -20,12 +20,12 @@ impl Selection {
         if let Some(found) = state.events().rev().find_map(|event| recall(event, filter)) {
             return Ok(found);
         }
-        // Packed ones last: reading them takes longer. One that is damaged has nothing to say here.
+        // Search compressed events last, because they are slower to read. Damaged ones are skipped.
         let packed = || state.packed_events().rev().filter_map(|pack| pack.events().ok());
         packed().find_map(|events| events.iter().rev().find_map(|event| recall(event, filter))).ok_or(error)
     }
 
-    /// Of a replica that failed, or of the task that took its place.
+    /// Whether the incident's failed replica, or the task that replaced it, is selected.
     pub fn has_incident(&self, incident: &Incident) -> bool {
         self.has_service(&incident.service)
             && self.node.as_ref().is_none_or(|node| incident.node.as_ref() == Some(node))
@@ -39,7 +39,7 @@ impl Selection {
     }
 }
 
-/// What the filter means, if this event is about it.
+/// Resolves the filter against this event's subject, if it matches.
 fn recall(event: &Event, filter: &wire::Filter) -> Option<Selection> {
     if let Some(name) = &filter.node {
         let Subject::Node { node } = &event.subject else { return None };
@@ -76,7 +76,7 @@ fn recall_task(event: &Event, name: &str) -> Option<TaskSelection> {
     }
 }
 
-/// With its stack or without.
+/// Whether `name` is the service's name, with or without the stack.
 fn is_named(service: &ServiceId, name: &str) -> bool {
     service.name.as_str() == name || service.to_string() == name
 }

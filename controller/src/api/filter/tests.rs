@@ -8,7 +8,7 @@ use roster_model::{
 use super::*;
 use crate::state::command::{Change, Command, Entry, Outcome};
 
-/// Two stacks that share a service's name, two nodes, tasks whose ids share beginnings.
+/// Two stacks that share a service name, two nodes, and tasks whose ids share prefixes.
 fn cluster() -> ClusterState {
     let mut state = ClusterState::default();
     let mut version = 0;
@@ -133,9 +133,9 @@ fn distances() {
     assert_eq!(distance("cashe", "cache"), 1);
 }
 
-/// The events that are asked for are those of what was removed.
+/// Users often ask for the events of objects that were removed.
 #[test]
-fn what_is_gone_is_known_by_its_events() {
+fn removed_objects_are_resolved_from_events() {
     let mut state = cluster();
     let version = |state: &ClusterState| roster_model::id::Version(state.version.0 + 1);
     for name in ["hello/web", "hello/cache"] {

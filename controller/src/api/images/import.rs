@@ -1,4 +1,4 @@
-//! Files that become an image.
+//! Imports a file system archive as an image.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,8 @@ use tonic::Status;
 use super::share::kind;
 use crate::state::ClusterState;
 
-/// Which of the nodes make it. No file says what processor its programs are for: that of the nodes must be the one.
+/// The nodes that create the image. The archive does not state its architecture, so the nodes must all have the same
+/// one, which is assumed.
 pub(super) fn makers(state: &ClusterState, mut nodes: Vec<NodeId>) -> Result<Vec<NodeId>, Status> {
     nodes.retain(|node| state.node_knows(node, Feature::Builds));
     if nodes.is_empty() {
@@ -34,7 +35,7 @@ mod tests {
     use crate::plan::tests::world::{World, node_id};
 
     #[test]
-    fn only_nodes_that_are_alike_make_an_image_of_files() {
+    fn import_needs_nodes_of_one_architecture() {
         let mut world = World::default();
         for (node, architecture) in [("a", "x86_64"), ("b", "x86_64"), ("c", "aarch64")] {
             world.describe(node, NodeDescription { architecture: architecture.to_owned(), ..Default::default() });

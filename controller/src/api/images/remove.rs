@@ -16,10 +16,10 @@ use crate::{
     state::ClusterState,
 };
 
-/// The services by the images that their specs name, whether or not a replica runs.
+/// Maps each image to the services whose specs name it, whether or not a replica is running.
 type Users = BTreeMap<String, BTreeSet<String>>;
 
-/// Returns the names of the nodes that had the image. A node without it is an error only when all are.
+/// Returns the names of the nodes that had the image. A missing image is an error only if no node has it.
 pub(in crate::api) async fn remove(
     state: &ClusterState,
     broker: &Arc<Broker>,
@@ -50,7 +50,7 @@ pub(in crate::api) async fn remove(
     }
     let others = resolve::able(state).into_iter().filter(|node| !nodes.contains(node)).collect();
     let elsewhere = resolve::look(broker, others, &lost.iter().collect()).await;
-    // What came from a registry can be pulled again.
+    // An image from a registry can be pulled again.
     let here = resolve::look(broker, holders.clone(), &lost.iter().collect()).await;
     let last_copies = lost.iter().filter(|image| here[*image].given && !elsewhere[*image].is_here);
     let services: BTreeSet<&str> =

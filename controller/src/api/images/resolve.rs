@@ -1,9 +1,9 @@
-//! What the tags of a stack's images mean: found out once, when it is applied, so that all replicas run the same image
-//! until it is applied again.
+//! Resolves the image tags of a stack to digests once per apply, so that all replicas run the same image until the next
+//! apply.
 //!
-//! One node asks the registry, for the nodes know the way there. Guarantees: images that people brought or made are left as
-//! they are, at the price of one question to the nodes; a registry that does not answer in time changes nothing, so a
-//! service keeps the image that it has.
+//! One node queries the registry, because the nodes know how to reach it. Guarantees: images that users loaded or built
+//! are left unpinned, at the cost of one query to the nodes; a registry timeout changes nothing, so the service keeps
+//! its current image.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,34 +28,34 @@ use crate::{
     status::invalid_id,
 };
 
-/// For all nodes to say what they have, which they know from memory.
+/// Timeout for the nodes to list their images, which they do from memory.
 const LOOK_WITHIN: Duration = Duration::from_secs(1);
-/// For a registry. Whoever applies something waits for it.
+/// Timeout for a registry lookup. The apply waits for it.
 const ANSWER_WITHIN: Duration = Duration::from_secs(4);
 
-/// What is known of an image with a tag.
+/// The nodes' combined information about a tagged image.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Seen {
     pub(super) is_here: bool,
     pub(super) given: bool,
-    /// To which the tag led when nodes pulled it.
+    /// The digests that the tag resolved to when nodes pulled it.
     digests: BTreeSet<String>,
 }
 
-/// What its registry says.
+/// The result of a registry lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Said {
-    /// It was not asked.
+    /// The registry was not queried.
     Nothing,
     Digest(String),
     /// A digest that only the login gets: the image is private, or anonymous pulls are over their limit.
     Private(String),
-    /// Why not. It may tell somebody who has logged in.
+    /// The registry refused, for this reason. It may respond to an authenticated request.
     Refused(String),
     Failed(String),
 }
 
-/// `may_ask`: also registries.
+/// `may_ask`: whether registries may be queried too.
 pub(in crate::api) async fn resolve(
     state: &ClusterState,
     broker: &Arc<Broker>,
@@ -108,7 +108,7 @@ pub(in crate::api) async fn resolve(
     Ok(answer)
 }
 
-/// No registry can be asked for an id.
+/// Whether this is an image id, which no registry can resolve.
 fn is_id(image: &str) -> bool {
     image.starts_with("sha256:") || (image.len() >= 12 && image.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
@@ -117,7 +117,7 @@ fn has_digest(image: &str) -> bool {
     image.contains('@')
 }
 
-/// As it is kept in a spec. A tag that is not written is one all the same.
+/// The pinned reference as stored in a spec. An omitted tag means `latest`.
 fn pinned(image: &str, digest: &str) -> String {
     if has_digest(image) {
         return image.to_owned();
@@ -131,7 +131,7 @@ fn is_pinned(image: &str, current: &str) -> bool {
 }
 
 fn is_to_be_asked(image: &str, current: Option<&str>, seen: &Seen, settled: bool) -> bool {
-    // A digest never means another image: the only question is whether pulling it takes a login.
+    // A digest always refers to the same image: the only question is whether pulling it requires a login.
     if has_digest(image) {
         return !seen.is_here;
     }
@@ -140,14 +140,14 @@ fn is_to_be_asked(image: &str, current: Option<&str>, seen: &Seen, settled: bool
     !seen.given && from_registry && (!settled || (is_new && !seen.is_here))
 }
 
-/// What the spec is to have in place of the image, and what there is to say.
+/// Returns the reference that replaces `image` in the spec, and a warning for the user; both are optional.
 fn decided(image: &str, current: Option<&str>, seen: &Seen, said: &Said) -> (Option<String>, Option<String>) {
     if has_digest(image) {
         return (None, if let Said::Refused(why) = said { Some(why.clone()) } else { None });
     }
     let current = current.filter(|current| is_pinned(image, current) || *current == image);
     match (said, current) {
-        // It was applied before that was looked at, and is that one.
+        // The service was applied before tags were resolved, and already uses this digest.
         (Said::Digest(digest) | Said::Private(digest), Some(current))
             if current == image && seen.digests.contains(digest) =>
         {
@@ -168,7 +168,7 @@ fn decided(image: &str, current: Option<&str>, seen: &Seen, said: &Said) -> (Opt
     }
 }
 
-/// What the nodes have of these images.
+/// Asks the nodes which of these images they have.
 pub(super) async fn look(
     broker: &Arc<Broker>,
     nodes: Vec<&NodeId>,
@@ -193,8 +193,8 @@ pub(super) async fn look(
     seen
 }
 
-/// The login counts only where an anonymous pull would fail. Otherwise nodes pull when they need the image, and a login
-/// that has expired does no harm.
+/// Queries the registry. The login is used only if an anonymous pull would fail. Otherwise nodes pull when they need
+/// the image, and an expired login does no harm.
 async fn ask(state: &ClusterState, broker: &Arc<Broker>, image: &str, login: Option<&wire::RegistryLogin>) -> Said {
     let Some(node) = able(state).choose(&mut rand::rng()).copied() else { return Said::Nothing };
     let ask = |credentials, download| {
@@ -223,7 +223,8 @@ async fn ask_node(broker: &Arc<Broker>, node: &NodeId, resolve: wire::ImageResol
     }
 }
 
-/// The images that were looked up and that no node has, pinned; and unpinned those whose lookup failed, as at a rate limit.
+/// The looked-up images that no node has, with their pinned reference; also, unpinned, those whose lookup failed, for
+/// example at a rate limit.
 async fn absent<'a>(
     state: &ClusterState,
     broker: &Arc<Broker>,
@@ -246,7 +247,7 @@ pub(super) async fn seen_by(
     request: Request,
 ) -> Result<Vec<wire::ImageSeen>, AskError> {
     let mut answer = broker.ask(node, request).await?;
-    // Read to its end: an answer that is dropped earlier is cancelled.
+    // Read the response to its end: dropping it earlier cancels the request.
     match (answer.next().await.transpose()?, answer.next().await.transpose()?) {
         (Some(Part::ImagesSeen(seen)), None) => Ok(seen),
         _ => Err(AskError::Lost(node.clone())),
@@ -289,14 +290,14 @@ mod tests {
         assert!(is_to_be_asked("web:1", Some("web:1"), &pulled("sha256:1"), false));
         assert!(is_to_be_asked("web:1", Some("web:1@sha256:1"), &nothing, false));
         assert!(!is_to_be_asked("web:1", Some("web:1@sha256:1"), &given(), false), "it was loaded since");
-        // From before nodes took down where their images are from.
+        // Pulled before nodes recorded the origin of their images.
         let unknown = Seen { is_here: true, ..Seen::default() };
         assert!(!is_to_be_asked("web:1", Some("web:1"), &unknown, false));
-        // Who wants no newer one.
+        // The caller does not want a newer image.
         assert!(!is_to_be_asked("web:1", Some("web:1@sha256:1"), &nothing, true));
         assert!(!is_to_be_asked("web:1", None, &pulled("sha256:1"), true));
         assert!(is_to_be_asked("web:1", None, &nothing, true));
-        // By digest: as long as no node has it.
+        // A reference by digest is looked up only while no node has it.
         assert!(is_to_be_asked("web@sha256:1", Some("web@sha256:1"), &nothing, true));
         assert!(!is_to_be_asked("web@sha256:1", None, &unknown, false));
     }
@@ -309,7 +310,7 @@ mod tests {
         assert_eq!(decided("web:1", None, &nothing, &newest), (pin("2"), None));
         assert_eq!(decided("web:1", Some("web:1@sha256:1"), &pulled("sha256:1"), &newest), (pin("2"), None));
         assert_eq!(decided("web:1", Some("other:1@sha256:1"), &nothing, &newest), (pin("2"), None));
-        // Applied by an earlier release: what is the same is not replaced.
+        // Applied by an earlier release: an unchanged image is not replaced.
         assert_eq!(decided("web:1", Some("web:1"), &pulled("sha256:2"), &newest), (None, None));
         assert_eq!(decided("web:1", Some("web:1"), &pulled("sha256:1"), &newest), (pin("2"), None));
 

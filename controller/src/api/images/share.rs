@@ -1,10 +1,10 @@
-//! Images that people bring or make: a few nodes keep them, and the others get them when a task needs them, as
-//! [`crate::dispatch`] arranges it.
+//! Distribution of images that users load or build. A few nodes store them; the others fetch them when a task needs
+//! them, coordinated by [`crate::dispatch`].
 //!
-//! Guarantees: on every node that can be asked, the image's names mean this image from then on, or none. Two nodes keep it
-//! where there are two, so that one may go away. What cannot be done is told, and undoes nothing. Nodes with another kind
-//! of processor are left alone: they have images of their own under the same names. Absent: more copies when nodes go, which
-//! the leader makes ([`crate::leader::images`]).
+//! Guarantees: on every reachable node, the image's names then refer to this image or to nothing. Two nodes store it if
+//! there are two, so that one may fail. Failures are reported and roll nothing back. Nodes of another architecture are
+//! not touched: they have their own images under the same names. Not here: re-replication after node loss, which the
+//! leader does ([`crate::leader::images`]).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,17 +26,17 @@ use crate::{
     state::ClusterState,
 };
 
-/// Nodes that keep an image which may be in no registry.
+/// Number of nodes that store an image which may not be in any registry.
 pub(crate) const COPIES: usize = 2;
 
-/// Who gets an image at once.
+/// Which nodes get an image immediately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reach {
-    /// Only those that were named.
+    /// Only the named nodes.
     Named,
     /// [`COPIES`]
     OnDemand,
-    /// All that are Ready.
+    /// All Ready nodes.
     Everyone,
 }
 
@@ -48,24 +48,24 @@ impl Reach {
 
 #[derive(Debug, Default)]
 pub(in crate::api) struct Shared {
-    /// On each node that has it.
+    /// One entry per node that has the image.
     pub(in crate::api) images: Images,
     pub(in crate::api) problems: Vec<String>,
 }
 
-/// How images that are new on some nodes become known to the others.
+/// Propagates images that are new on some nodes to the other nodes.
 pub(in crate::api) struct Sharing<'a> {
     pub(in crate::api) state: &'a ClusterState,
     pub(in crate::api) broker: &'a Arc<Broker>,
     pub(in crate::api) reach: Reach,
-    /// An image whose layers need not be sent to those that have it; empty: none.
+    /// A base image whose layers need not be sent to nodes that have it. Empty if there is none.
     pub(in crate::api) base: &'a str,
-    /// Nodes that could not take it.
+    /// Nodes that failed to load the image.
     pub(in crate::api) refused: Vec<NodeId>,
 }
 
 impl Sharing<'_> {
-    /// Images as the nodes told them that have taken them in.
+    /// Shares `images`, as reported by the nodes that loaded them.
     pub(in crate::api) async fn all(&self, images: Images) -> Shared {
         let mut alike: BTreeMap<(String, String), Images> = BTreeMap::new();
         for image in images {
@@ -81,9 +81,9 @@ impl Sharing<'_> {
         all
     }
 
-    /// `there`: on those that are known to have it by these names.
+    /// Shares one image. `there`: its entries on the nodes known to have it under these names.
     pub(in crate::api) async fn one(&self, kind: &str, id: &str, mut names: Vec<String>, there: Images) -> Shared {
-        // A digest never means anything else.
+        // A digest reference never changes its meaning.
         names.retain(|name| !name.contains('@'));
         let mut shared = Shared { images: there, problems: Vec::new() };
         let others: Vec<&Node> = ready(self.state, kind).filter(|node| !has(&shared.images, &node.id)).collect();
@@ -93,7 +93,7 @@ impl Sharing<'_> {
                 Err(error) => shared.problems.push(format!("{error} (it may still have another image of that name)")),
             }
         }
-        // What has no name is only looked at.
+        // An image without a name is only looked up, not copied.
         if !names.is_empty() {
             self.copy(kind, id, &names, &mut shared).await;
         }
@@ -101,7 +101,7 @@ impl Sharing<'_> {
         shared
     }
 
-    /// The image, if the node has it.
+    /// Points the names at the image on this node. Returns the image if the node has it.
     async fn learn(&self, node: &NodeId, id: &str, names: &[String]) -> Result<Option<wire::ImageInfo>, AskError> {
         if self.state.node_knows(node, Feature::SharedImages) {
             let name = wire::ImageName { image: id.to_owned(), names: names.to_vec() };
@@ -121,7 +121,7 @@ impl Sharing<'_> {
         let repository = names.first().and_then(|name| name.rsplit_once(':')).map_or("", |(repository, _)| repository);
         let mut to = lacking(self.state, kind, &shared.images, self.reach, repository);
         to.retain(|node| !self.refused.contains(node));
-        // First without the base's layers. Who cannot take that most often lacks the base, and then gets all.
+        // Try without the base layers first. A node that fails usually lacks the base, and then gets the full image.
         for base in [self.base, ""] {
             if to.is_empty() {
                 return;
@@ -143,15 +143,16 @@ impl Sharing<'_> {
     }
 }
 
-/// The nodes to which an archive goes that nobody has yet. It may have an image for each kind of processor.
+/// The nodes that receive a new archive. It may contain an image for each architecture.
 pub(super) fn keepers(state: &ClusterState) -> Vec<NodeId> {
     let kinds: BTreeSet<&String> = state.nodes.values().map(|node| &node.description.architecture).collect();
-    // Other ones each time: disks fill alike.
+    // Choose different nodes each time, so that disks fill evenly.
     let lot = format!("{:x}", rand::random::<u64>());
     kinds.into_iter().flat_map(|kind| lacking(state, kind, &[], Reach::OnDemand, &lot)).collect()
 }
 
-/// Who is to get the image that some have. `lot`: the same ones are chosen for the same.
+/// The nodes that should get an image that those in `there` already have. The same `lot` (hash key) selects the same
+/// nodes.
 pub(crate) fn lacking(
     state: &ClusterState,
     kind: &str,
@@ -161,14 +162,14 @@ pub(crate) fn lacking(
 ) -> Vec<NodeId> {
     let (sharing, mut lacking): (Vec<&Node>, Vec<&Node>) =
         ready(state, kind).partition(|node| state.node_knows(&node.id, Feature::SharedImages));
-    // Earlier agents get no image from others.
+    // Older agents cannot fetch images from other nodes.
     lacking.retain(|node| !has(there, &node.id));
     let (copies, mut others): (Vec<&Node>, Vec<&Node>) = sharing.into_iter().partition(|node| has(there, &node.id));
     match reach {
         Reach::Named => return Vec::new(),
         Reach::Everyone => {}
         Reach::OnDemand => {
-            // Those that are being emptied last.
+            // Draining nodes come last.
             others.sort_by_key(|node| (node.current_availability() != Availability::Active, weight(&node.id, lot)));
             others.truncate(COPIES.saturating_sub(copies.len()));
         }
@@ -176,7 +177,7 @@ pub(crate) fn lacking(
     lacking.into_iter().chain(others).map(|node| node.id.clone()).collect()
 }
 
-/// By which something falls to one of the nodes: when one comes or goes, little moves.
+/// Rendezvous hash weight of a node for a key: few assignments change when a node joins or leaves.
 pub(crate) fn weight(node: &NodeId, lot: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     (node.as_str(), lot).hash(&mut hasher);
@@ -188,7 +189,7 @@ fn ready<'a>(state: &'a ClusterState, kind: &'a str) -> impl Iterator<Item = &'a
     nodes.filter(move |node: &&Node| node.state == NodeState::Ready && node.description.architecture == kind)
 }
 
-/// The node's processor.
+/// The node's CPU architecture.
 pub(crate) fn kind(state: &ClusterState, node: &str) -> String {
     let node = NodeId::new(node).ok().and_then(|node| state.nodes.get(&node));
     node.map(|node| node.description.architecture.clone()).unwrap_or_default()
@@ -198,7 +199,7 @@ pub(super) fn has(images: &[wire::ImageInfo], node: &NodeId) -> bool {
     images.iter().any(|image| image.node == node.as_str())
 }
 
-/// Nodes tell names in their short form, with a tag.
+/// Whether the image has all these names. Nodes report names in short form, with a tag.
 fn is_called(image: &wire::ImageInfo, names: &[String]) -> bool {
     let bare = |name: &str| {
         let name = name.strip_prefix("docker.io/").unwrap_or(name);
@@ -244,7 +245,7 @@ mod tests {
         assert_eq!(super::lacking(&world.state, "amd64", &on(&["b"]), Reach::Everyone, "x").len(), 2);
         assert_eq!(super::lacking(&world.state, "amd64", &on(&["b"]), Reach::Named, "x"), []);
         assert_eq!(keepers(&world.state).len(), 3);
-        // One that is being emptied only if there is no other.
+        // A draining node is chosen only if there is no other.
         world.set_availability("b", Availability::Drain);
         assert_eq!(lacking(&world, &["a"]), [node_id("c")]);
         world.set_node("c", NodeState::Down);
@@ -252,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn agents_that_get_nothing_from_others_are_sent_it() {
+    fn older_agents_always_get_a_copy() {
         let mut world = world();
         let description = NodeDescription { architecture: "amd64".to_owned(), ..Default::default() };
         world.apply(Command::RegisterNode { node: node_id("old"), description: description.into() });
@@ -264,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_compared_as_they_are_meant() {
+    fn names_are_compared_after_normalisation() {
         let names = ["shop:latest".to_owned(), "team/web:1".to_owned()].to_vec();
         let image = wire::ImageInfo { names, ..Default::default() };
         assert!(is_called(&image, &["docker.io/library/shop".to_owned(), "team/web:1".to_owned()]));

@@ -1,4 +1,4 @@
-//! The one running task that a caller's name means. Pure.
+//! Resolves a name to a single running task. Pure.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::{
     state::ClusterState,
 };
 
-/// Replicas told about when none runs; more are counted.
+/// Replicas listed in the error when none is running; more are counted.
 const LISTED: usize = 4;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,7 +29,7 @@ pub(crate) enum TargetError {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Found {
     pub(super) task: Arc<Task>,
-    /// Other replicas that would have done as well.
+    /// Number of other replicas that also qualified.
     pub(super) others: u32,
 }
 
@@ -45,7 +45,7 @@ pub(super) fn find(state: &ClusterState, name: &str) -> Result<Found, TargetErro
     };
     match Selection::resolve(state, &by_task()) {
         Ok(selection) => one(state, &selection),
-        // Of what it could have been, the likelier one is told about; but what is ambiguous is there.
+        // Report the error for the likelier interpretation, a service. But an ambiguous task id does match something.
         Err(ambiguous @ FilterError::Ambiguous { .. }) if matches!(refusal, FilterError::NotFound { .. }) => {
             Err(ambiguous.into())
         }
@@ -53,12 +53,12 @@ pub(super) fn find(state: &ClusterState, name: &str) -> Result<Found, TargetErro
     }
 }
 
-/// The slot's task, or that of the id.
+/// The task in the selected slot, or the task with the selected id.
 fn one(state: &ClusterState, selection: &Selection) -> Result<Found, TargetError> {
     let services = state.services.keys().filter(|id| selection.has_service(id));
     let mut tasks: Vec<&Arc<Task>> =
         services.flat_map(|id| state.tasks_of(id)).filter(|task| selection.has_task(task)).collect();
-    // During a start-first hand-over a slot has two: the one that stays.
+    // During a start-first update a slot has two tasks: prefer the one that stays.
     tasks.sort_by_key(|task| (is_running(task), task.desired == Desired::Run, task.created));
     match tasks.pop() {
         Some(task) if is_running(task) => Ok(Found { task: task.clone(), others: 0 }),
@@ -71,7 +71,7 @@ fn one(state: &ClusterState, selection: &Selection) -> Result<Found, TargetError
     }
 }
 
-/// The lowest slot's that runs, and that is not about to be stopped if there is such a one.
+/// The running task in the lowest slot, preferring tasks that are not about to be stopped.
 fn first(state: &ClusterState, selection: &Selection) -> Result<Found, TargetError> {
     let services = || state.services.keys().filter(|id| selection.has_service(id));
     let running: Vec<&Arc<Task>> =

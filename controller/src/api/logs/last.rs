@@ -1,4 +1,4 @@
-//! In which containers the last lines of each replica are.
+//! Splits `--tail` across the successive containers of each replica.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -9,9 +9,10 @@ use roster_proto::wire;
 use super::{Logs, Source};
 
 impl Logs {
-    /// Of each task, how many of its last lines are wanted; `None` for all. Those that have none of them are not there.
+    /// How many trailing lines to read from each task; `None` means all. Tasks that contribute no lines are omitted.
     ///
-    /// A replica's last lines are its newest container's. Only where that has fewer do those before it have the rest.
+    /// A replica's last lines come from its newest container. Older containers supply the rest only if that one has too
+    /// few.
     pub(super) async fn shares(&self, tasks: &[Arc<Task>]) -> BTreeMap<TaskId, Option<u64>> {
         let Some(tail) = self.query.tail else { return tasks.iter().map(|task| (task.id.clone(), None)).collect() };
         let mut replicas: BTreeMap<_, Vec<&Arc<Task>>> = BTreeMap::new();
@@ -22,7 +23,7 @@ impl Logs {
         shares.into_iter().flatten().collect()
     }
 
-    /// Of one replica's tasks, oldest first.
+    /// Splits `tail` across one replica's tasks, which are given oldest first.
     async fn share(&self, mut tasks: Vec<&Arc<Task>>, tail: u64) -> Vec<(TaskId, Option<u64>)> {
         let (mut shares, mut left) = (Vec::new(), tail);
         while let Some(task) = tasks.pop() {
@@ -38,7 +39,7 @@ impl Logs {
         shares
     }
 
-    /// Up to so many. Why one cannot be read is told by whoever reads it next.
+    /// Counts the task's lines, up to `most`. Errors are ignored here, because the read that follows reports them.
     async fn count(&self, task: &Arc<Task>, most: u64) -> u64 {
         let query = wire::LogQuery { tail: Some(most), follow: false, ..self.query };
         let Ok(mut source) = Source::open(&self.broker, task, query, None).await else { return 0 };

@@ -58,7 +58,7 @@ fn a_command_waits_for_every_controller_to_know_it() {
     assert_eq!(refused.message(), words);
 }
 
-/// One service on the network of this key.
+/// A stack with one service on the network named `key`.
 fn stack_on(key: &str) -> StackSpec {
     let name = StackName::new("shop").expect("a name");
     let network = NetworkName::of_stack(&name, key).expect("a name");
@@ -75,7 +75,7 @@ fn stack_on(key: &str) -> StackSpec {
 }
 
 #[test]
-fn beside_an_earlier_controller_a_stacks_own_network_is_the_one_that_all_share() {
+fn default_network_is_the_shared_bridge_while_an_older_controller_is_a_member() {
     let kept = known_to_all(&cluster(FEATURES - 1), stack_on("default")).expect("taken");
     assert_eq!(kept.services.into_values().next(), Some(ServiceSpec::of_image("hello:1", 1)));
     let refused = known_to_all(&cluster(FEATURES - 1), stack_on("back")).expect_err("it would be dropped");

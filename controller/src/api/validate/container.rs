@@ -1,4 +1,4 @@
-//! What a container may do and how the kernel treats it.
+//! Validates a container's privileges, kernel settings and cgroup controls.
 
 use roster_model::{
     seccomp::Profile,
@@ -7,9 +7,9 @@ use roster_model::{
 
 use super::Problems;
 
-/// Devices of one container; a directory of devices counts once.
+/// Maximum devices per container; a directory of devices counts once.
 const MAX_DEVICES: usize = 256;
-/// More would only wear the log.
+/// More would only bloat the log.
 const MAX_GROUPS: usize = 256;
 const MAX_BYTES: u64 = i64::MAX as u64;
 

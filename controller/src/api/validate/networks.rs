@@ -1,4 +1,4 @@
-//! Networks, and what containers find by name.
+//! Validates networks and containers' DNS settings.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use roster_model::spec::{NetworkMode, NetworkSpec, ServiceSpec, TaskSpec, naming
 
 use super::{MAX_ITEMS, Problems};
 
-/// Of one service: a container's routes grow with them.
+/// Maximum networks per service: each one adds routes to a container.
 const MAX_CONNECTIONS: usize = 64;
 
 impl Problems {

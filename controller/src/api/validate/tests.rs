@@ -73,7 +73,7 @@ fn paths_are_absolute_and_do_not_climb() {
 }
 
 #[test]
-fn volumes_are_declared_and_folders_are_in_them() {
+fn volumes_are_declared_and_subpaths_stay_inside() {
     let volume = |name: &str, subpath: Option<&str>| Mount::Volume {
         name: Some(name.parse().expect("a name")),
         target: "/data".into(),
@@ -159,7 +159,7 @@ fn signals() {
 }
 
 #[test]
-fn all_problems_are_told_and_only_so_many() {
+fn all_problems_are_reported_up_to_a_limit() {
     let error = validated(stack(|s| {
         s.task.image = String::new();
         s.task.ports = vec![port(0, None); 30];
@@ -170,7 +170,7 @@ fn all_problems_are_told_and_only_so_many() {
 }
 
 #[test]
-fn what_a_container_may_do() {
+fn container_privileges() {
     refused(|s| s.task.rights.cap_add.extend(["CAP_CHOWN".into()]), "services.web.cap_add: \"CAP_CHOWN\" is not");
     refused(|s| s.task.rights.cap_drop.extend(["ROOT".into()]), "services.web.cap_drop: \"ROOT\" is not");
     refused(|s| s.task.rights.group_add = vec!["a:b".into()], "services.web.group_add: \"a:b\" is not a group");
@@ -191,7 +191,7 @@ fn what_a_container_may_do() {
 }
 
 #[test]
-fn how_the_kernel_treats_it() {
+fn kernel_settings_and_cgroup_controls() {
     let files = |soft, hard| Ulimit { soft, hard };
     refused(|s| s.task.kernel.ulimits.extend([("files".into(), files(None, None))]), "\"files\" is not a ulimit");
     refused(|s| s.task.kernel.ulimits.extend([("nofile".into(), files(None, Some(1)))]), "soft limit above its hard");

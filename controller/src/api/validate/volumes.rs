@@ -34,14 +34,14 @@ impl Problems {
     }
 }
 
-/// A volume that is made by hand.
+/// Validates a manually created volume.
 pub(in crate::api) fn validated(name: &VolumeName, volume: &VolumeSpec) -> Result<(), String> {
     let mut problems = Problems::default();
     problems.volume("volume", name, volume);
     if problems.0.is_empty() { Ok(()) } else { Err(problems.0.join("; ")) }
 }
 
-/// A folder in a volume.
+/// Validates a subpath inside a volume.
 pub(super) fn inner(path: &Path) -> Result<(), String> {
     let plain = path.components().all(|part| matches!(part, Component::Normal(_)));
     let text = path.to_string_lossy();

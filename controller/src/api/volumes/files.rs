@@ -1,4 +1,4 @@
-//! A volume's files, on their way from a node or to one.
+//! Exports a volume's files from a node and imports them to one.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -34,19 +34,19 @@ use crate::{
     survey::{self, request},
 };
 
-/// An archive travels on in pieces of at most this size.
+/// Maximum chunk size when forwarding an archive.
 const CHUNK: usize = 256 * 1024;
 
-/// What a node must know of it.
+/// The information that a node needs about the volume.
 pub(super) fn place(state: &ClusterState, name: &VolumeName, node: &NodeId) -> wire::VolumePlace {
     let volume = state.volumes.get(name);
-    // What other nodes have under its name is not the volume, and can be exported whatever its mark says.
+    // Data under this name on other nodes is not the volume, and can be exported whatever its identity marker says.
     let identity = volume.filter(|volume| volume.all_nodes().contains(node)).and_then(|it| state.identity(it, node));
     let spec = volume.map(|volume| volume.spec.clone().into());
     wire::VolumePlace { name: name.to_string(), spec, identity: identity.map(Into::into) }
 }
 
-/// The node to read it on.
+/// The node to read the volume from.
 pub(super) async fn source(
     state: &ClusterState,
     broker: &Arc<Broker>,
@@ -81,7 +81,7 @@ pub(super) async fn source(
     }
 }
 
-/// Part by part, at the caller's pace.
+/// Forwards the archive chunk by chunk, with backpressure from the caller.
 pub(super) async fn export(
     broker: &Arc<Broker>,
     node: &NodeId,
@@ -100,7 +100,7 @@ pub(super) async fn export(
     Ok(())
 }
 
-/// Where the files go now is where the volume's tasks go from then on.
+/// Imports an archive. The volume's tasks are from then on scheduled on the node that receives it.
 pub(super) async fn import(
     cluster: &Cluster,
     broker: &Arc<Broker>,
@@ -130,7 +130,7 @@ pub(super) async fn import(
             };
             while !data.is_empty() {
                 let piece: Bytes = data.split_to(data.len().min(CHUNK));
-                // Refused: the answer says why.
+                // The node refused the data; its response gives the reason.
                 if upload.send(piece).await.is_err() {
                     return Ok(());
                 }
@@ -146,12 +146,12 @@ pub(super) async fn import(
         }
         Ok(())
     };
-    // A caller that breaks off ends both: what is dropped tells the agent.
+    // If the caller aborts, both futures are cancelled; dropping them notifies the agent.
     futures::try_join!(sent, answered)?;
     Ok(node)
 }
 
-/// The node that is to have it.
+/// The node to import the volume to.
 async fn target(
     state: &ClusterState,
     broker: &Arc<Broker>,

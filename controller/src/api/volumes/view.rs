@@ -1,4 +1,4 @@
-//! Which volumes there are, by the records and by what the nodes say. Pure.
+//! Lists volumes by combining the state's records with the nodes' reports. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use tonic::Status;
 
 use crate::state::{ClusterState, Volume};
 
-/// Those of these names, or all, in order of their names.
+/// The named volumes, or all if `names` is empty, sorted by name.
 pub(super) fn all(state: &ClusterState, names: &[VolumeName], here: Vec<NodeVolume>) -> Vec<VolumeView> {
     let wanted = |name: &VolumeName| names.is_empty() || names.contains(name);
     let recorded = state.volumes.values().filter(|volume| wanted(&volume.name));
@@ -54,7 +54,7 @@ fn recorded_view(state: &ClusterState, volume: &Volume) -> VolumeView {
     }
 }
 
-/// Whose own volumes there may be, by what the names begin with. Only the nodes know which places an image adds.
+/// Maps the name prefix of anonymous volumes to their service. Only the nodes know which volumes an image declares.
 struct Owners(BTreeMap<String, ServiceId>);
 
 impl Owners {
@@ -83,7 +83,7 @@ pub(super) fn refuse_used(state: &ClusterState, own: &BTreeSet<VolumeName>) -> R
     }
 }
 
-/// Before anything is removed, so that a refusal leaves every volume usable.
+/// Runs before anything is removed, so that a refusal leaves every volume usable.
 pub(super) fn refuse_mount_points(here: &[NodeVolume]) -> Result<(), Status> {
     match here.iter().find_map(|volume| Some((volume, volume.mount_points.first()?))) {
         None => Ok(()),

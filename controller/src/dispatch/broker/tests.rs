@@ -13,7 +13,7 @@ fn broker() -> (Arc<Broker>, Arc<Sessions>) {
     (Arc::new(Broker::new(sessions.clone(), leadership(Some(1)), state)), sessions)
 }
 
-/// With the node, which is Ready or just Down.
+/// A state with the node, either Ready or just marked Down.
 fn state(ready: bool) -> Arc<ClusterState> {
     let mut state = ClusterState::default();
     let apply = |state: &mut ClusterState, command| {

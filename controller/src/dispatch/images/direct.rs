@@ -1,4 +1,4 @@
-//! Sends a node that needs an image to another one that has it or is getting it.
+//! Redirects a node that needs an image to another node that has it or is fetching it.
 
 use std::{
     collections::BTreeSet,
@@ -15,23 +15,23 @@ use crate::{
     state::ClusterState,
 };
 
-/// Of a node, which are tried together.
+/// Maximum addresses per node; they are tried concurrently.
 const ADDRESSES: usize = 4;
 
-/// Where the next source is looked for.
+/// Where to search for the next source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Look {
-    /// Those that are known to be getting the image.
+    /// Nodes known to be fetching the image.
     Known,
-    /// Those that run it.
+    /// Nodes that run the image.
     Likely,
-    /// All that say that they have it.
+    /// All nodes that report having the image.
     All,
 }
 
 impl Search {
-    /// `None`: the node has been sent to another one, and is done with it. Else it is this one's turn to look for another
-    /// way.
+    /// Returns `None` once the node was redirected to a source and has finished. Otherwise returns the search lock, so
+    /// that the caller can try another way.
     pub(super) async fn direct(&self, place: &Place, replies: &Replies) -> Option<OwnedMutexGuard<Vec<NodeId>>> {
         let mut refused: BTreeSet<NodeId> = self.request.failed.iter().filter_map(|node| node.parse().ok()).collect();
         let mut changes = place.sources.watch();
@@ -39,11 +39,11 @@ impl Search {
         loop {
             while let Some(claim) = place.sources.claim(&self.node, &refused) {
                 if let Some((source, offer)) = self.offered(&claim.from).await {
-                    // Others can have it at the same time.
+                    // Other nodes can fetch it concurrently.
                     drop(turn);
                     if replies.send(Ok(answer(image_answer::Answer::Source(source)))).await.is_ok() {
                         tracing::debug!(node = %self.node, from = %claim.from, image = self.request.reference, "sent on");
-                        // Until it is done with it, or gone.
+                        // Wait until the node finishes or disconnects.
                         replies.closed().await;
                     }
                     drop(offer);
@@ -55,7 +55,7 @@ impl Search {
             let Some(known) = &mut turn else {
                 tokio::select! {
                     next = place.turn.clone().lock_owned() => turn = Some(next),
-                    // The others' senders are held by the place.
+                    // Cannot fail: `place` holds the sender.
                     Ok(()) = changes.changed() => {}
                 }
                 continue;
@@ -75,7 +75,7 @@ impl Search {
         }
     }
 
-    /// Where the image can be had there, as long as the answer is held.
+    /// Asks `from` to offer the image. The returned source is valid while the response is held.
     async fn offered(&self, from: &NodeId) -> Option<(image_answer::Source, Answer)> {
         let ticket = format!("{:032x}", rand::random::<u128>());
         let offer = wire::ImageOffer {
@@ -103,7 +103,7 @@ impl Search {
     }
 }
 
-/// First the one by which its containers are reached.
+/// The node's addresses, starting with the one through which its containers are reached.
 fn addresses(state: &ClusterState, node: &NodeId, port: u16) -> Vec<String> {
     let Some(node) = state.nodes.get(node) else { return Vec::new() };
     let told = node.description.addresses.iter().filter_map(|address| address.parse::<IpAddr>().ok());

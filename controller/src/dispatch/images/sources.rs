@@ -1,6 +1,6 @@
-//! Which nodes give an image to others, and to whom: every node passes on what it gets, so that no node has to send much.
+//! Assigns image sources to nodes. Every node serves what it receives, so that no node has to send much.
 //!
-//! Guarantee: nobody waits for a node that waits for him. Pure, but for telling of changes.
+//! Guarantee: there are no cycles of nodes waiting for each other. Pure, except for change notifications.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,7 +10,8 @@ use std::{
 use roster_model::id::NodeId;
 use tokio::sync::watch;
 
-/// Two nodes that one gives to at the same time get half as much each. Up to so many steps from node to node cost less.
+/// Cost of one more concurrent upload, in hops: two nodes served by one source each get half the throughput, so a chain
+/// of up to this many hops is cheaper.
 const STEPS: usize = 8;
 
 #[derive(Clone, Debug, Default)]
@@ -18,13 +19,13 @@ pub(super) struct Sources(Arc<watch::Sender<BTreeMap<NodeId, Source>>>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Source {
-    /// Where it gets the image itself at the moment.
+    /// The node from which this one is currently fetching the image.
     from: Option<NodeId>,
-    /// To so many others.
+    /// Number of nodes that this one is serving.
     gives: usize,
 }
 
-/// One node's way to an image. While it is held, its source is known to be busy.
+/// One node's assignment to a source. While it is held, the source counts as busy.
 #[derive(Debug)]
 pub(super) struct Claim {
     sources: Sources,
@@ -37,7 +38,7 @@ impl Sources {
         self.0.subscribe()
     }
 
-    /// It has the image, or gets it now.
+    /// Adds a node that has the image or is fetching it.
     pub(super) fn add(&self, node: NodeId) {
         self.0.send_if_modified(|sources| {
             let is_new = !sources.contains_key(&node);
@@ -50,7 +51,7 @@ impl Sources {
         self.0.send_if_modified(|sources| sources.remove(node).is_some());
     }
 
-    /// The best one for this node, which gives the image to others itself from now on.
+    /// Picks the cheapest source for `node`, which becomes a source itself from now on.
     pub(super) fn claim(&self, node: &NodeId, not: &BTreeSet<NodeId>) -> Option<Claim> {
         let mut from = None;
         self.0.send_if_modified(|sources| {
@@ -67,7 +68,7 @@ impl Sources {
     }
 }
 
-/// From node to node to the first one. `None`: `node` is on the way.
+/// Number of hops from `source` to the origin of its chain. `None` if `node` is in that chain.
 fn steps(sources: &BTreeMap<NodeId, Source>, source: &NodeId, node: &NodeId) -> Option<usize> {
     let before = |other: &NodeId| sources.get(other).and_then(|source| source.from.clone());
     let mut way = std::iter::successors(before(source), before).take(sources.len());
@@ -107,19 +108,19 @@ mod tests {
             ["b", "c", "d"].iter().map(|node| sources.claim(&node_id(node), &none).expect("a source")).collect();
         assert_eq!(claims.iter().map(|claim| claim.from.to_string()).collect::<Vec<_>>(), ["a", "b", "c"]);
         drop(claims);
-        // All have it now, and share the work.
+        // All nodes have the image now and share the load.
         let claims: Vec<Claim> =
             ["x", "y"].iter().map(|node| sources.claim(&node_id(node), &none).expect("a source")).collect();
         assert_ne!(claims[0].from, claims[1].from);
     }
 
     #[test]
-    fn nobody_waits_for_a_node_that_waits_for_him() {
+    fn sources_never_form_a_cycle() {
         let sources = Sources::default();
         sources.add(node_id("a"));
         let b = sources.claim(&node_id("b"), &BTreeSet::new()).expect("a source");
         let _c = sources.claim(&node_id("c"), &BTreeSet::new()).expect("a source");
-        // "a" broke off: "c" still waits for "b".
+        // The transfer from "a" failed; "c" still waits for "b".
         drop(b);
         assert!(sources.claim(&node_id("b"), &[node_id("a")].into()).is_none());
         sources.forget(&node_id("a"));
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_way_is_worse_than_a_busy_node() {
+    fn a_long_chain_is_worse_than_a_busy_node() {
         let sources = Sources::default();
         sources.add(node_id("a"));
         let names: Vec<NodeId> = (0..20).map(|number| node_id(&format!("n{number:02}"))).collect();

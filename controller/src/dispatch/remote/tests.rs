@@ -18,7 +18,7 @@ fn name<T: std::str::FromStr<Err: std::fmt::Debug>>(kind: &str, number: u8) -> T
     format!("{kind}{number}").parse().expect("a name")
 }
 
-/// Something in the cluster is now like this.
+/// A change to the cluster state.
 #[derive(Clone, Debug)]
 enum Change {
     Task { number: u8, node: u8, network: u8, state: TaskState, stops: bool },
@@ -106,7 +106,7 @@ fn own(state: &ClusterState, node: &NodeId) -> BTreeSet<NetworkName> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 128, ..ProptestConfig::default() })]
 
-    /// Whoever was told step by step knows what one knows who has just come.
+    /// A node that received every diff has the same view as one that just connected.
     #[test]
     fn increments_add_up_to_the_whole(changes in changes()) {
         let mut state = ClusterState::default();
@@ -134,9 +134,9 @@ proptest! {
     }
 }
 
-/// A replica is told to stop once no other node leads to it any more.
+/// A replica is told to stop once no other node routes to it any more.
 #[test]
-fn a_node_hears_when_its_replica_is_forgotten() {
+fn a_node_is_notified_when_no_node_routes_to_its_replica() {
     let mut state = ClusterState::default();
     for number in 0..2 {
         make(&mut state, &Change::Node { number, is_ready: true, moved: false });

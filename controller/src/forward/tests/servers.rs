@@ -1,4 +1,4 @@
-//! Controllers as the layer sees them: servers on loopback that keep what they were asked.
+//! Mock controllers for the layer's tests: servers on loopback that record the calls they receive.
 
 use std::{
     collections::BTreeMap,
@@ -19,15 +19,15 @@ use tonic::{Streaming, transport::Channel};
 
 use super::*;
 
-/// Messages of a stream that its reader leaves waiting.
+/// Length of a stream that its reader never drains.
 const ENDLESS: usize = 1_000_000;
 
-/// What a peer's services were asked, and how they behave.
+/// The calls that a peer's services received, and how they behave.
 #[derive(Debug, Default)]
 pub(super) struct Behaviour {
-    /// Request ids and callers of the changes that came, in order.
+    /// Request ids and callers of the changes received, in order.
     asked: Mutex<Vec<(String, String)>>,
-    /// While it holds, changes are taken and not answered.
+    /// While set, changes are accepted but never answered.
     pub(super) stuck: AtomicBool,
     pub(super) arrived: Notify,
     pub(super) sent: AtomicUsize,
@@ -83,7 +83,7 @@ pub(super) fn leads(leader: Option<u64>, term: u64, own: u64) -> Leadership {
     Leadership { leader: leader.map(PeerId), term, is_self: leader == Some(own) }
 }
 
-/// Peers 1 to `count`; nobody leads yet.
+/// Starts peers 1 to `count`, with no leader yet.
 pub(super) async fn peers(count: u64) -> Vec<Peer> {
     let addresses = Addresses::default();
     let mut peers = Vec::new();
@@ -107,7 +107,7 @@ pub(super) async fn peers(count: u64) -> Vec<Peer> {
             .layer(Forward::new(seen, Arc::new(addresses.clone())))
             .add_routes(routes)
             .serve_with_incoming(tokio_stream::wrappers::TcpListenerStream::new(listener));
-        // Killed, not shut down in order: its connections break.
+        // Killed instead of shut down gracefully, so that its connections break.
         tokio::spawn(stop.clone().run_until_cancelled_owned(server));
         peers.push(Peer { address, leadership, service, stop });
     }
@@ -160,7 +160,7 @@ async fn answer(
     }
 }
 
-/// Answers with how many bytes came; a service called `refused` is refused.
+/// Responds with the number of bytes received. A service named `refused` is refused.
 async fn change(
     service: Arc<Behaviour>,
     request: tonic::Request<wire::ScaleRequest>,
@@ -183,7 +183,7 @@ async fn change(
     Ok(response)
 }
 
-/// Lines without end.
+/// Streams lines endlessly.
 async fn lines(
     service: Arc<Behaviour>,
     _request: tonic::Request<wire::LogsRequest>,
@@ -202,7 +202,7 @@ async fn lines(
     Ok(tonic::Response::new(ReceiverStream::new(stream)))
 }
 
-/// Every part back as it came, until the caller is done; then a refusal.
+/// Echoes every part until the caller finishes, then returns an error.
 async fn echo(
     request: tonic::Request<Streaming<wire::LoadImageRequest>>,
 ) -> Result<tonic::Response<impl tokio_stream::Stream<Item = Result<wire::LoadImageRequest, Status>>>, Status> {

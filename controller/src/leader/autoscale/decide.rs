@@ -1,23 +1,23 @@
-//! How many replicas does a service's load ask for? Pure: figures and moments are arguments.
+//! Computes the replica count for a service's load. Pure: metrics and times are arguments.
 //!
-//! The number is the whole load by what one replica is to bear, rounded up, within `min` and `max`. Nothing else follows
-//! from a figure: no steps, and no factor on the present number, so that a decision while replicas still start is the
-//! same as before.
+//! Replicas = total load divided by the target per replica, rounded up and clamped to `min` and `max`. There are no
+//! steps and no factor on the current count, so the decision stays the same while new replicas are still starting.
 //!
-//! Kubernetes' autoscaler computes the same ratio, and the rest differs where its reasons do not hold here:
+//! The Kubernetes autoscaler computes the same ratio. The rest differs where its reasons do not apply here:
 //!
 //! | | Kubernetes | here | why |
 //! |---|---|---|---|
-//! | looks | every 15 s, at means of the last 15 to 60 s | every second, at means of 2 s | agents tell every second |
-//! | up | at most doubles, or 4 more, in 15 s | to the number at once | containers start within a second |
-//! | dead band | 10 % to both sides | 5 % above the target; none below | the wait before going down does the rest |
-//! | down | after 300 s | after `down_after`, 60 s | what was too early is made good within seconds |
-//! | without a figure | as if idle before going up, as if at the target before going down | the same | |
-//! | just started | does not count for 30 s, or 5 minutes for cpu | for as long as an update is monitored | people set that already |
+//! | sampling | every 15 s, means of the last 15 to 60 s | every second, means of 2 s | agents report every second |
+//! | up | at most doubles, or 4 more, in 15 s | straight to the result | containers start within a second |
+//! | dead band | 10 % on both sides | 5 % above the target; none below | the scale-down delay does the rest |
+//! | down | after 300 s | after `down_after`, 60 s | a premature scale-down is corrected within seconds |
+//! | missing metric | as if idle for scaling up, as if at the target for scaling down | the same | |
+//! | just started | ignored for 30 s, or 5 minutes for CPU | for the update's `monitor` time | users already set that |
 //!
-//! **Up** needs two looks so far apart that the means have nothing in common. So one busy second changes nothing; and once
-//! the earlier look shows that the load began to rise, the later one is all of the new load: a jump gives one decision, for
-//! the right number. **Down** needs that all looks of the whole while allow it, and goes to the highest of their numbers.
+//! **Scaling up** needs two samples whose averaging windows do not overlap. So one busy second changes nothing; and
+//! once the earlier sample shows the load starting to rise, the later one covers only the new load: a jump causes one
+//! decision, with the right count. **Scaling down** needs every sample of the whole delay to allow it, and goes to the
+//! highest count among them.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -25,21 +25,21 @@ use roster_model::spec::{Autoscale, MILLI, Measure, Thousandths};
 
 use super::super::figures::TASK_WINDOW;
 
-/// Between two looks. Figures are as old as that at most.
+/// Interval between samples. Metrics are at most this old.
 pub(super) const EVERY: Duration = Duration::from_secs(1);
-/// So far apart are two looks whose means have nothing in common.
+/// Minimum distance between two samples whose averaging windows do not overlap.
 const APART: Duration = TASK_WINDOW.saturating_add(EVERY);
-/// Looks that are further apart than this have missed something.
+/// Samples further apart than this have a gap between them.
 const GAP: Duration = Duration::from_secs(5);
-/// In percent of the target, that a replica may bear before there is another one.
+/// How far a replica's load may exceed the target, in percent, before another replica is added.
 const BAND: u64 = 5;
 
-/// Of a service at one moment.
+/// A service's load at one point in time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Load {
-    /// Of all replicas that count, in thousandths as the target.
+    /// Sum over all counted replicas, in thousandths like the target.
     pub(super) total: u64,
-    /// How many count: those that have been up for long enough, and whose figures are fresh.
+    /// Number of counted replicas: those that have been up long enough and have fresh metrics.
     pub(super) measured: u32,
 }
 
@@ -49,7 +49,7 @@ pub(super) struct Decision {
     pub(super) why: String,
 }
 
-/// What was seen of one service's load in the last while.
+/// The recent samples of one service's load.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Looks(VecDeque<Look>);
 
@@ -57,16 +57,16 @@ pub(super) struct Looks(VecDeque<Look>);
 struct Look {
     at: Duration,
     total: u64,
-    /// Fewer would bear too much.
+    /// Fewer replicas than this would be overloaded.
     least: u32,
-    /// Even more would be needed than there may be.
+    /// The load needs more replicas than `max` allows.
     is_capped: bool,
-    /// More would have too little to do, even if those that do not count bore all that they should.
+    /// More replicas than this would be underused, even if the uncounted ones were at the target load.
     most: u32,
 }
 
 impl Looks {
-    /// `replicas` are wanted now; `now` is any time that only grows.
+    /// `replicas` is the current desired count; `now` is any monotonic time.
     pub(super) fn decide(
         &mut self,
         autoscale: &Autoscale,
@@ -116,9 +116,9 @@ impl Looks {
     }
 }
 
-/// `410 requests a second, 50 wanted for each`
+/// Formats the reason, such as `410 requests per second, target 50 per replica`.
 fn words(autoscale: &Autoscale, total: u64, at_most_for: Option<Duration>) -> String {
-    // Of large numbers nobody wants to read fractions.
+    // Fractions of large numbers are noise to the reader.
     let total = if total < 10 * MILLI { total } else { (total + MILLI / 2) / MILLI * MILLI };
     let (total, target) = (Thousandths(total), Thousandths(autoscale.target));
     let (load, percent) = match autoscale.measure {

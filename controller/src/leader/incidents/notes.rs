@@ -1,4 +1,4 @@
-//! What agents said of their tasks: when it was, by this controller's time, and how long it took.
+//! Task timings reported by agents: event times converted to this controller's clock, and durations.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -9,13 +9,13 @@ use roster_model::{
 use roster_proto::wire;
 use tokio::time::Instant;
 
-/// Kept until the state has shown what they are of.
+/// Timings per task, kept until the state shows the corresponding change.
 #[derive(Debug, Default)]
 pub(super) struct Notes(BTreeMap<TaskId, Note>);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Note {
-    /// Since the first of the probes that found it unhealthy.
+    /// The time of the first probe that found the task unhealthy.
     unwell: Option<Instant>,
     ended: Option<Instant>,
     pub(super) up: Option<Instant>,
@@ -31,7 +31,7 @@ impl Note {
 }
 
 impl Notes {
-    /// Of a report that came now. What is said again is no news.
+    /// Records the timing of a report that just arrived. A repeated report keeps the first event time.
     pub(super) fn note(&mut self, report: &TaskReport, timing: &wire::Timing, now: Instant) {
         let took = |micros: Option<u64>| micros.map(Duration::from_micros);
         let since = took(timing.ago).and_then(|ago| now.checked_sub(ago));

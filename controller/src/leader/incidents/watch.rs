@@ -1,4 +1,4 @@
-//! Which replicas are down that should be up, since when, and how far their replacement is. Without clocks.
+//! Tracks which replicas should be up but are down, since when, and the progress of their replacement. Reads no clocks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,26 +20,26 @@ use tokio::time::Instant;
 use super::notes::Notes;
 use crate::state::ClusterState;
 
-/// Letters of what a program said that are kept with a failure.
+/// Maximum characters of a program's output that are stored with an incident.
 const MAX_WORDS: usize = 200;
 
 #[derive(Debug, Default)]
 pub(super) struct Watch {
-    /// As they were looked at last; `None` at first.
+    /// The tasks and nodes at the last observation; `None` before the first.
     seen: Option<Seen>,
     open: BTreeMap<(ServiceId, Slot), Open>,
 }
 
 type Seen = (OrdMap<TaskId, Arc<Task>>, OrdMap<NodeId, Arc<Node>>);
 
-/// One moment, and what else is known at it.
+/// One observation: the state, the time and the nodes' liveness.
 #[derive(Clone, Copy)]
 pub(super) struct Look<'a> {
     pub(super) state: &'a ClusterState,
     pub(super) now: Instant,
-    /// For people.
+    /// Wall clock time, for display.
     pub(super) wall: Timestamp,
-    /// When a node gave its last sign of life.
+    /// Returns the time of the last message from a node.
     pub(super) heard: &'a dyn Fn(&NodeId) -> Option<Instant>,
 }
 
@@ -47,14 +47,14 @@ pub(super) struct Look<'a> {
 struct Open {
     incident: Incident,
     failed: Option<Instant>,
-    /// When it was seen to have failed.
+    /// When the failure was observed.
     known: Option<Instant>,
-    /// The task that is to take its place, and when it was seen to get its node.
+    /// The replacement task, and when it was observed to be assigned to a node.
     decided: Option<(TaskId, Option<Instant>)>,
 }
 
 impl Watch {
-    /// Those that are over since the last look.
+    /// Processes an observation and returns the incidents that closed since the previous one.
     pub(super) fn look(&mut self, look: Look<'_>, notes: &mut Notes) -> Vec<Incident> {
         let state = look.state;
         let is_first = self.seen.is_none();
@@ -90,7 +90,7 @@ impl Watch {
         let is_kept = |service: &Arc<crate::state::Service>| !service.removing && service.one_off.is_none();
         let is_wanted = state.services.get(&slot.0).is_some_and(is_kept);
         if !is_wanted || state.tasks_in(&slot.0, &slot.1).next().is_none() {
-            // Nobody wants it back.
+            // The replica is no longer wanted.
             return self.open.remove(&slot).map(|open| Incident { steps: open.steps(), ..open.incident });
         }
         if let Some(up) = state.tasks_in(&slot.0, &slot.1).find(|task| state.is_up(task)) {
@@ -123,12 +123,12 @@ impl Watch {
                 steps: Steps::default(),
                 sum: None,
             },
-            // What happened before this controller led it did not see.
+            // This controller did not observe what happened before it became the leader.
             failed: lost.filter(|_| !first),
             known: (!first).then_some(look.now),
             decided: None,
         };
-        // It was decided between two looks.
+        // The replacement was assigned between two observations.
         open.decided = open.successor(state).map(|next| (next.id.clone(), None));
         self.open.insert(slot, open);
         None
@@ -136,26 +136,26 @@ impl Watch {
 }
 
 impl Open {
-    /// The task that is to take its place, once it has a node.
+    /// The replacement task, once it has a node.
     fn successor<'a>(&self, state: &'a ClusterState) -> Option<&'a Arc<Task>> {
         let newest = state.newest_task(&self.incident.service, &self.incident.slot)?;
         (newest.id != self.incident.task && newest.node.is_some()).then_some(newest)
     }
 
-    /// The first two steps, as far as they are done.
+    /// The first two steps (detect and decide), as far as they are complete.
     fn steps(&self) -> Steps {
         let decided = self.decided.as_ref().and_then(|(_, at)| *at);
         Steps { detect: between(self.failed, self.known), decide: between(self.known, decided), ..Steps::default() }
     }
 
-    /// The slot's task `up` serves.
+    /// Closes the incident, because the slot's task `up` is serving.
     fn over(self, up: &Task, now: Instant, notes: &Notes) -> Incident {
         let is_same = up.id == self.incident.task;
         let note = notes.of(&up.id);
         let since = note.up.filter(|_| !is_same).unwrap_or(now);
         let mut steps = self.steps();
         if self.decided.as_ref().is_none_or(|(task, _)| *task != up.id) {
-            // One that came back with its node was not decided about.
+            // A task that came back with its node involved no decision.
             steps.decide = None;
         } else {
             let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
@@ -171,18 +171,18 @@ impl Open {
     }
 }
 
-/// In microseconds.
+/// The time between two instants, in microseconds.
 fn between(from: Option<Instant>, to: Option<Instant>) -> Option<u64> {
     let time = to?.saturating_duration_since(from?);
     Some(u64::try_from(time.as_micros()).unwrap_or(u64::MAX))
 }
 
-/// Not while people work on it: what it runs is as they left it.
+/// Whether the node is lost. One under maintenance is not: its tasks are as the operator left them.
 fn is_lost(state: &ClusterState, node: &NodeId) -> bool {
     !state.node_is_ready(node) && state.nodes.get(node).is_none_or(|node| node.maintenance.is_none())
 }
 
-/// The last task of the slot that ran, if it failed, and of what. One that was told to stop has not.
+/// The slot's last task that ran, with the cause, if it failed. A task that was told to stop has not failed.
 fn failure<'a>(state: &'a ClusterState, slot: &(ServiceId, Slot)) -> Option<(&'a Arc<Task>, Cause)> {
     for task in state.tasks_in(&slot.0, &slot.1).rev() {
         let status = &task.status;
@@ -194,7 +194,7 @@ fn failure<'a>(state: &'a ClusterState, slot: &(ServiceId, Slot)) -> Option<(&'a
             TaskState::Failed | TaskState::Rejected => status.cause.clone(),
             TaskState::Running if node.is_some_and(|node| is_lost(state, node)) => lost(),
             TaskState::Running if status.health == Health::Unhealthy => status.cause.clone(),
-            // A successor on its way.
+            // A replacement that is still starting.
             TaskState::New | TaskState::Pending | TaskState::Assigned | TaskState::Preparing | TaskState::Starting => {
                 continue;
             }
@@ -206,7 +206,7 @@ fn failure<'a>(state: &'a ClusterState, slot: &(ServiceId, Slot)) -> Option<(&'a
     None
 }
 
-/// Without most of what a program wrote: many are kept.
+/// Truncates program output in the cause, because many incidents are stored.
 fn brief(cause: Cause) -> Cause {
     let short = |text: String| match text.char_indices().nth(MAX_WORDS) {
         Some((end, _)) => format!("{}…", &text[..end]),

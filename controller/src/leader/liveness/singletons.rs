@@ -1,9 +1,9 @@
-//! Hosts, shims and leaders in a simulated world with a seed: links are cut and healed, hosts lose power, messages are
-//! late or lost, leaders come and go, the brake engages and is released, people drain and change. At no moment do two
-//! hosts run the singleton, and once the world is quiet everything runs as wanted.
+//! Seeded simulation of hosts, shims and leaders: links are cut and restored, hosts lose power, messages are delayed or
+//! lost, leaders change, the brake engages and is released, users drain nodes and update services. Two hosts never run
+//! the singleton at once, and after the faults stop everything converges.
 //!
-//! The state, the planner and the judgement over silent nodes are the real ones. The hosts here do what agents and
-//! shims promise: a singleton runs only under a lease, which counts from when its heartbeat was sent.
+//! The state, the planner and the failure detector are the real ones. The simulated hosts do what agents and shims
+//! guarantee: a singleton runs only under a lease, which counts from when its heartbeat was sent.
 //!
 //! `ROSTER_SINGLETON_SEEDS=7` runs that seed alone, `0..5000` a range.
 
@@ -35,7 +35,7 @@ use crate::{
 const SEEDS: std::ops::Range<u64> = 0..48;
 const PERIOD: Duration = Duration::from_secs(1);
 const STEP: Duration = Duration::from_millis(50);
-/// Of each seed, with trouble and then without.
+/// Simulated time per seed, first with faults and then without.
 const TROUBLE: Duration = Duration::from_secs(120);
 const QUIET: Duration = Duration::from_secs(90);
 const HOSTS: [&str; 4] = ["a", "b", "c", "d"];
@@ -43,7 +43,7 @@ const ONLY: &str = "only";
 const GRACE: Duration = Duration::from_secs(2);
 const CAPACITY: Capacity = Capacity { nano_cpus: 4_000_000_000, memory: 1 << 30 };
 
-/// On its way between a host and the leader, in one session.
+/// A message in flight between a host and the leader, within one session.
 #[derive(Debug)]
 enum Message {
     Beat { sent: Instant },
@@ -63,7 +63,7 @@ struct Parcel {
 #[derive(Debug)]
 struct Container {
     singleton: bool,
-    /// It was told to stop and will be gone then.
+    /// Set once it was told to stop: when it will exit, and in which state.
     gone_at: Option<(Instant, TaskState)>,
 }
 
@@ -72,12 +72,12 @@ struct Host {
     linked: bool,
     session: Option<u64>,
     set: AssignmentSet,
-    /// The set of this session has come.
+    /// This session's assignment set has arrived.
     knows: bool,
     lease: Instant,
     containers: BTreeMap<TaskId, Container>,
     ended: BTreeMap<TaskId, TaskState>,
-    /// In this session.
+    /// The states reported in this session.
     reported: BTreeMap<TaskId, TaskState>,
     settled: Option<Version>,
     next_beat: Instant,
@@ -87,9 +87,9 @@ struct Leader {
     number: u64,
     liveness: Liveness,
     since: Instant,
-    /// By host: the session, and the generation of the set that was sent last.
+    /// Per host: the session, and the generation of the last set sent.
     sent: BTreeMap<usize, (u64, Version)>,
-    /// By host: the state of its node when last looked at.
+    /// Per host: the state of its node at the last check.
     seen: BTreeMap<usize, NodeState>,
     planned: Option<Version>,
     wake: Option<Timestamp>,
@@ -106,9 +106,9 @@ struct Trial {
     sessions: u64,
     post: BTreeMap<(Instant, u64), Parcel>,
     parcels: u64,
-    /// No more trouble, nor slow messages.
+    /// No more faults or slow messages.
     quiet: bool,
-    /// How often the singleton began somewhere.
+    /// How often the singleton was started on any host.
     begins: usize,
     story: Vec<String>,
 }
@@ -165,10 +165,10 @@ impl Trial {
 
     fn send(&mut self, host: usize, session: u64, message: Message) {
         let Some(leader) = self.leader.as_ref().map(|leader| leader.number) else { return };
-        // Mostly quick, now and then as slow as a connection may be before it counts as broken.
+        // Usually fast, occasionally as slow as a connection can be before it counts as broken.
         let most = if !self.quiet && self.dice.random_ratio(1, 20) { 2_500 } else { 60 };
         let mut at = Instant::now() + Duration::from_millis(self.dice.random_range(0..most));
-        // One connection keeps the order of what goes the same way.
+        // A connection preserves the order of messages in each direction.
         let up = |message: &Message| !matches!(message, Message::Ack { .. } | Message::Set(_));
         let same = self.post.iter().filter(|(_, p)| p.session == session && up(&p.message) == up(&message));
         at = same.map(|((at, _), _)| *at).max().map_or(at, |last| last.max(at));
@@ -210,7 +210,7 @@ impl Trial {
         let id = self.hosts[host].id.clone();
         let current = self.hosts[host].session == Some(session);
         let Some(leading) = self.leader.as_ref().filter(|now| now.number == leader) else {
-            // What its leader had sent may yet come.
+            // Messages that the former leader sent may still arrive.
             if let (true, Message::Ack { sent, lease }) = (current, message) {
                 self.lease(host, sent, lease);
             }
@@ -240,7 +240,7 @@ impl Trial {
         self.hosts[host].lease = self.hosts[host].lease.max(sent + lease);
     }
 
-    /// A session is begun wherever there can be one.
+    /// Opens a session if the host can have one.
     fn connect(&mut self, host: usize) {
         if self.hosts[host].session.is_some() || !self.hosts[host].linked || self.leader.is_none() {
             return;
@@ -316,7 +316,7 @@ impl Trial {
         self.begins += begun;
     }
 
-    /// Reports, and says that it has settled.
+    /// Sends status reports, and Settled once the host has settled.
     fn speak(&mut self, host: usize) {
         let at = self.world.now;
         let here = &mut self.hosts[host];
@@ -370,7 +370,7 @@ impl Trial {
         }
     }
 
-    /// As the leader's side of a session does: the set whenever it changes, and an end when the node turns Down.
+    /// Like the leader's side of a session: sends the set whenever it changes, and disconnects when the node goes Down.
     fn assign(&mut self, host: usize) {
         let (Some(session), Some(leader)) = (self.hosts[host].session, &mut self.leader) else { return };
         let Some(node) = self.world.state.nodes.get(&self.hosts[host].id) else { return };

@@ -33,7 +33,7 @@ fn ready<const N: usize>(ids: [&str; N]) -> Vec<Node> {
 struct Told {
     down: Vec<String>,
     fenced: Vec<String>,
-    /// From now.
+    /// Relative to now.
     next: Option<Duration>,
 }
 
@@ -92,7 +92,7 @@ async fn a_node_is_fenced_when_its_lease_the_longest_stop_and_a_margin_are_over(
     assert_eq!(judge(&liveness, &nodes, since, stop).next, Some(3 * PERIOD + stop + FENCE_MARGIN));
     tokio::time::advance(3 * PERIOD + stop + FENCE_MARGIN - MILLI).await;
     assert!(judge(&liveness, &nodes, since, stop).fenced.is_empty());
-    // Another leader knows of no heartbeat, and counts from its own beginning.
+    // A new leader has seen no heartbeat and counts from its own election.
     let later = Instant::now();
     tokio::time::advance(MILLI).await;
     assert_eq!(judge(&liveness, &nodes, since, stop).fenced, ["vm1"]);
@@ -111,7 +111,7 @@ async fn nodes_that_vanish_together_are_called_down_together() {
     liveness.heard(&nodes[1].id);
     tokio::time::advance(Duration::from_millis(2300)).await;
     liveness.heard(&nodes[2].id);
-    // The first is due, the second will be in 700 ms, unless it is heard of after all.
+    // The first node's deadline has passed; the second's passes in 700 ms unless it sends a message.
     let told = silent(&liveness, &nodes, since);
     assert_eq!((told.down.len(), told.next), (0, Some(Duration::from_millis(700))));
     tokio::time::advance(Duration::from_millis(700)).await;
@@ -128,7 +128,7 @@ async fn one_of_many_is_called_down_at_once_and_suspicions_hold_it_up_for_a_peri
     liveness.heard(&nodes[2].id);
     tokio::time::advance(500 * MILLI).await;
     assert_eq!(silent(&liveness, &nodes, since).down, ["vm1"]);
-    // Before that could be written down, a second of three has been silent for more than a heartbeat.
+    // Before that could be recorded, a second of the three nodes has been silent for more than a heartbeat.
     tokio::time::advance(600 * MILLI).await;
     let told = silent(&liveness, &nodes, since);
     assert_eq!((told.down.len(), told.next), (0, Some(400 * MILLI)));

@@ -1,4 +1,4 @@
-//! What to change next among the controllers. Pure.
+//! Decides the next membership change. Pure.
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
@@ -11,17 +11,17 @@ use crate::{
     state::{command::Command, controllers::ControllerInfo},
 };
 
-/// A controller that was not heard for so long is reported.
+/// A controller that has been silent for this long is reported.
 pub(super) const SILENT: Duration = Duration::from_secs(3);
 
-/// What the leader sees.
+/// The leader's view of the cluster.
 pub(super) struct View<'a> {
     pub(super) me: PeerId,
     pub(super) controllers: &'a OrdMap<PeerId, Arc<ControllerInfo>>,
     pub(super) raft: &'a RaftStatus,
-    /// How long each other member was not heard, where that is known.
+    /// How long each other member has been silent, if known.
     pub(super) silent: &'a BTreeMap<PeerId, Duration>,
-    /// What was committed a moment ago. Who has that is caught up, however fast the log grows.
+    /// The commit index of a moment ago. A member that has reached it is caught up, however fast the log grows.
     pub(super) settled: u64,
     pub(super) announced: &'a BTreeMap<PeerId, Announced>,
     pub(super) replace_after: Option<Duration>,
@@ -30,15 +30,15 @@ pub(super) struct View<'a> {
 #[derive(Debug, PartialEq)]
 pub(super) enum Move {
     Propose(Command),
-    /// All at once.
+    /// Raft configuration changes, applied atomically.
     Change(Vec<MemberChange>),
-    /// The leader is to lose its vote: another one has to see to that.
+    /// Transfer leadership: the leader is to lose its vote, which another leader must carry out.
     HandOver(PeerId),
 }
 
-/// The next move, or `None` while all is as it should be or has to wait.
+/// The next change, or `None` if nothing needs to change or it has to wait.
 pub(super) fn next(view: &View) -> Option<Move> {
-    // A controller that was never made a cluster has no members to change; and one change at a time.
+    // Without an initialised cluster there are no members to change. Only one change may be in progress.
     if view.controllers.is_empty() || !view.raft.outgoing.is_empty() {
         return None;
     }
@@ -59,7 +59,7 @@ impl View<'_> {
         self.raft.learners.contains(&peer)
     }
 
-    /// A controller is elsewhere, or runs another release, than is written down.
+    /// A controller's address or release differs from the recorded one.
     fn moved(&self) -> Option<Move> {
         self.controllers.values().find_map(|known| {
             let said = self.announced.get(&known.id)?;
@@ -79,7 +79,7 @@ impl View<'_> {
         })
     }
 
-    /// A controller fell silent, or is heard again.
+    /// A controller has gone silent, or responds again.
     fn reported(&self) -> Option<Move> {
         self.controllers.values().find_map(|known| {
             let silence = if known.id == self.me { Duration::ZERO } else { *self.silent.get(&known.id)? };
@@ -89,7 +89,7 @@ impl View<'_> {
         })
     }
 
-    /// A controller that was to leave is out of the configuration.
+    /// A leaving controller is no longer in the Raft configuration.
     fn gone(&self) -> Option<Move> {
         let gone =
             |known: &&Arc<ControllerInfo>| known.leaving && !self.is_voter(known.id) && !self.is_learner(known.id);
@@ -109,7 +109,8 @@ impl View<'_> {
             .is_some_and(|progress| progress.active && !progress.snapshotting && progress.matched >= self.settled)
     }
 
-    /// Votes given and taken, in one step: a spare that stands in has its vote when the other one loses it.
+    /// Promotions and demotions in one step, so that a spare gains its vote exactly when the voter it replaces loses
+    /// it.
     fn change_of_votes(&self) -> Option<Move> {
         let mut changes = Vec::new();
         for learner in &self.raft.learners {
@@ -135,7 +136,7 @@ impl View<'_> {
                 taken.push(change);
             }
         }
-        // Somebody has to keep the vote.
+        // At least one voter must remain.
         if taken.len() + usize::from(own) < self.raft.voters.len() + promoted {
             changes.extend(taken);
         }
@@ -146,7 +147,7 @@ impl View<'_> {
         }
     }
 
-    /// The voter that is furthest and is to keep its vote.
+    /// The most up-to-date voter among those that stay voters.
     fn successor(&self) -> Option<PeerId> {
         let keeps = |peer: &&PeerId| {
             **peer != self.me
@@ -157,7 +158,7 @@ impl View<'_> {
         self.raft.voters.iter().filter(keeps).max_by_key(furthest).copied()
     }
 
-    /// A spare for the voter that was silent for the longest, when it was for too long.
+    /// Replaces the longest-silent voter with a spare, if it has been silent for too long.
     fn replacement(&self) -> Option<Move> {
         let after = self.replace_after?;
         let is_dead = |peer: &PeerId| self.silent.get(peer).is_some_and(|silence| *silence >= after);
@@ -174,7 +175,7 @@ impl View<'_> {
 }
 
 impl Move {
-    /// A person should look into it.
+    /// Whether an operator should investigate.
     pub(super) fn is_grave(&self) -> bool {
         match self {
             Self::Propose(Command::SetControllerSilent { silent, .. }) => *silent,

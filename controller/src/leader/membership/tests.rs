@@ -1,4 +1,4 @@
-//! One view, what is asked of it changed, and the move that is expected.
+//! Each test modifies a base view and checks the resulting change.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -12,7 +12,7 @@ use crate::{
     state::{command::Command, controllers::ControllerInfo},
 };
 
-/// Voters 1 to 3, of which 1 leads, all well.
+/// Three healthy voters, 1 to 3, with 1 as the leader.
 struct Cluster {
     controllers: OrdMap<PeerId, Arc<ControllerInfo>>,
     raft: RaftStatus,
@@ -126,7 +126,7 @@ fn a_spare_gets_no_vote_before_one_is_dead() {
     let spares = [(PeerId(3), true), (PeerId(4), false)].into();
     assert_eq!(cluster.next(), Some(Move::Propose(Command::SetSpares { spares })));
 
-    // As the command leaves it: both at once.
+    // The state after that command: both changes happen at once.
     cluster.edit(3, |info| info.spare = true);
     cluster.edit(4, |info| info.spare = false);
     let both = vec![MemberChange::Promote(PeerId(4)), MemberChange::Demote(PeerId(3))];
@@ -134,7 +134,7 @@ fn a_spare_gets_no_vote_before_one_is_dead() {
 }
 
 #[test]
-fn a_spare_that_lags_stands_in_for_nobody() {
+fn a_lagging_spare_replaces_no_voter() {
     let mut cluster = Cluster::new();
     cluster.learner(4, true, 10);
     cluster.edit(3, |info| info.silent_since = Some(Timestamp(1)));
@@ -143,7 +143,7 @@ fn a_spare_that_lags_stands_in_for_nobody() {
 }
 
 #[test]
-fn who_is_to_leave_is_taken_out_and_then_forgotten() {
+fn a_leaving_controller_is_removed_and_then_forgotten() {
     let mut cluster = Cluster::new();
     cluster.edit(3, |info| info.leaving = true);
     assert_eq!(cluster.next(), change(MemberChange::Remove(PeerId(3))));
@@ -171,7 +171,7 @@ fn the_last_vote_is_not_taken() {
 }
 
 #[test]
-fn who_is_unknown_is_taken_out() {
+fn an_unknown_member_is_removed() {
     let mut cluster = Cluster::new();
     cluster.controllers.remove(&PeerId(2));
     assert_eq!(cluster.next(), change(MemberChange::Remove(PeerId(2))));
@@ -192,7 +192,7 @@ fn another_address_or_release_is_written_down() {
 }
 
 #[test]
-fn who_falls_silent_is_reported_and_who_answers_again() {
+fn silence_and_recovery_are_reported() {
     let report = |id, silent| Some(Move::Propose(Command::SetControllerSilent { id: PeerId(id), silent }));
     let mut cluster = Cluster::new();
     cluster.learner(4, true, 1000);
@@ -207,7 +207,7 @@ fn who_falls_silent_is_reported_and_who_answers_again() {
         assert_eq!(cluster.next(), report(id, false));
         cluster.edit(id, |info| info.silent_since = None);
     }
-    // It was written down while another one led.
+    // Recorded under a previous leader.
     cluster.edit(1, |info| info.silent_since = Some(Timestamp(1)));
     assert_eq!(cluster.next(), report(1, false));
 }

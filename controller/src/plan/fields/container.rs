@@ -1,4 +1,4 @@
-//! What a container may do and how the kernel treats it.
+//! Diff fields for a container's privileges, kernel settings and cgroup controls.
 
 use roster_model::spec::{Controls, IpcMode, KernelSettings, MemorySwap, PidMode, Rights, Seccomp, TmpfsOptions};
 
@@ -56,7 +56,7 @@ pub(super) fn put_rights(fields: &mut Fields, rights: &Rights) {
     }
 }
 
-/// FNV-1a: only so that two profiles of one length do not look alike.
+/// FNV-1a, used only to distinguish two seccomp profiles of the same length.
 fn digest(text: &str) -> u32 {
     text.bytes().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }
@@ -106,7 +106,7 @@ pub(super) fn put_controls(fields: &mut Fields, controls: &Controls) {
     }
 }
 
-/// Beside size, mode and access.
+/// Formats the tmpfs options other than size, mode and access.
 pub(super) fn tmpfs(options: &TmpfsOptions) -> String {
     let mut out = String::new();
     for (name, value) in [("uid", options.uid), ("gid", options.gid)] {

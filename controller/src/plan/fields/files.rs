@@ -1,4 +1,4 @@
-//! Secrets and configs: whether they are the same as before, never what is in them.
+//! Diff of secrets and configs: shows whether their content changed, never the content itself.
 
 use roster_model::{
     id::StackName,
@@ -9,7 +9,7 @@ use roster_model::{
 use super::Fields;
 use crate::state::ClusterState;
 
-/// The stack's own that are made, get another content, or go.
+/// The stack's own secrets and configs that are created, updated or removed.
 pub(in crate::plan) fn files(before: &ClusterState, after: &ClusterState, stack: &StackName) -> Vec<FilePlan> {
     let own = |state: &ClusterState| {
         let own = state.files.values().filter(|file| file.stack.as_ref() == Some(stack));

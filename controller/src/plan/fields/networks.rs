@@ -1,4 +1,4 @@
-//! Networks, and what containers find by name.
+//! Diff fields for networks and name resolution.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,14 +11,14 @@ use roster_model::{
 use super::{Fields, changes, list, put_map};
 use crate::state::ClusterState;
 
-/// The stack's networks that are made or changed.
+/// The stack's networks that are created or changed.
 pub(in crate::plan) fn networks(before: &ClusterState, after: &ClusterState, stack: &StackName) -> Vec<NetworkPlan> {
     let spec = |state: &ClusterState, name: &NetworkName| state.networks.get(name).map(|network| network.spec.clone());
     let own = after.networks.values().filter(|network| network.stack.as_ref() == Some(stack));
     own.filter_map(|network| of_one(&network.name, spec(before, &network.name).as_ref(), Some(&network.spec))).collect()
 }
 
-/// Of a stack's networks as two revisions have them.
+/// The differences between a stack's networks in two revisions.
 pub fn differences(
     was: &BTreeMap<NetworkName, NetworkSpec>,
     is: &BTreeMap<NetworkName, NetworkSpec>,

@@ -1,4 +1,4 @@
-//! What a plan says about a service's data: where it keeps the replicas, and how it could be lost.
+//! The data-related part of a dry run: which nodes a service's data pins it to, and warnings about data loss.
 
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
@@ -16,14 +16,14 @@ use crate::{
     state::{ClusterState, Service, Volume},
 };
 
-/// `before` is the state without the stack, `asked` has it with nothing done yet, and `after` has settled.
+/// `before` is the state without the stack, `asked` has it before any planning, and `after` has converged.
 pub(super) fn pins(
     [before, asked, after]: [&ClusterState; 3],
     service: &Service,
 ) -> (Vec<VolumePin>, Vec<DirectoryPin>) {
     let slots = after.slots_of(&service.id).take(1).chain(service.runs.map(|_| &Slot::Replica(1)));
     let slots = slots.filter(|_| service.spec.mode != Mode::Global);
-    // One may be mounted in several places.
+    // A set, because one volume or directory may be mounted at several targets.
     let pins: BTreeSet<Pin<'_>> =
         slots.flat_map(|slot| volumes::pins(after, service, service.task_spec(), slot)).collect();
     let (mut volumes, mut directories) = (Vec::new(), Vec::new());
@@ -46,7 +46,7 @@ pub(super) fn pins(
     (volumes, directories)
 }
 
-/// Each replica is pinned to its own node.
+/// Whether each replica is pinned to its own node.
 fn has_own_directories(service: &Service, source: &Path) -> bool {
     !service.spec.is_single() && service.spec.pins.get(source) == Some(&true)
 }
@@ -68,7 +68,7 @@ pub(super) fn warnings(state: &ClusterState, service: &Service) -> Vec<String> {
         .flatten()
         .any(|it| it.order == UpdateOrder::StartFirst);
     if starts_first && !rollout::is_alone(&spec.task) {
-        // Several replicas write to what they share at all times.
+        // Several replicas always write to shared data concurrently, so start-first adds no risk for them.
         let is_sole_writer = spec.is_single() || spec.mode == Mode::Global;
         let volumes = spec.task.writable_volumes().map(|name| format!("volume {name}"));
         let sources = spec.task.writable_sources().map(|source| source.display().to_string());

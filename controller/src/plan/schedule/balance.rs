@@ -1,8 +1,8 @@
-//! Which replica goes where to make the spread of a service more even.
+//! Chooses which replica moves to which node to spread a service more evenly.
 //!
-//! Only two nodes, or two values of a preference, that differ by two replicas or more are uneven: a smaller difference
-//! would only change sides. The first preference counts most, then the next within each of its values, and the nodes
-//! last. Each move goes from where most are to where fewest are, so no more replicas move than must.
+//! Two nodes, or two values of a spread preference, are uneven only if they differ by at least two replicas: a move
+//! would merely reverse a smaller difference. The first preference has priority, then the next within each of its
+//! values, and finally the nodes. Each move goes from the fullest to the emptiest, which minimizes the number of moves.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -13,26 +13,26 @@ use roster_model::{
 
 use crate::state::{ClusterState, Service};
 
-/// Where the replicas of one service are. `R` says which of two nodes is better if they have as many.
+/// The distribution of one service's replicas. `R` breaks ties between nodes with equal replica counts.
 pub(in crate::plan) struct Spread<'a, R> {
-    /// Those with the same values of the preferences are together.
+    /// Sorted so that nodes with the same preference values are adjacent.
     places: Vec<Place<'a, R>>,
     preferences: usize,
 }
 
 struct Place<'a, R> {
     node: &'a Arc<Node>,
-    /// Its value of each preference.
+    /// The node's value for each preference.
     path: Vec<&'a str>,
-    /// Those that run there, the highest number at the end.
+    /// The slots that run on the node, in ascending order.
     slots: Vec<&'a Slot>,
-    /// Those that are on their way to it.
+    /// The number of replicas being moved to the node.
     coming: usize,
-    /// `None` when it can take no more.
+    /// `None` if the node can take no more replicas.
     rank: Option<R>,
 }
 
-/// From one place to another.
+/// A move: the source and target indexes into `places`.
 pub(in crate::plan) type Way = (usize, usize);
 
 impl<R> Place<'_, R> {
@@ -63,18 +63,18 @@ impl<'a, R: Ord + Copy> Spread<'a, R> {
         Self { places, preferences: preferences.len() }
     }
 
-    /// The next move that makes it more even.
+    /// The next move that makes the spread more even.
     pub(in crate::plan) fn next(&self) -> Option<Way> {
         let all: Vec<usize> = (0..self.places.len()).collect();
         self.within(&all, 0)
     }
 
-    /// The replica that goes, and its goal.
+    /// The slot that moves, and its target node.
     pub(in crate::plan) fn ends(&self, (from, to): Way) -> Option<(&'a Slot, &'a Arc<Node>)> {
         Some((*self.places.get(from)?.slots.last()?, self.places.get(to)?.node))
     }
 
-    /// It is on its way. `rank` is its goal's now.
+    /// Records a started move. `rank` is the target node's new rank.
     pub(in crate::plan) fn shift(&mut self, (from, to): Way, rank: Option<R>) {
         if let Some(from) = self.places.get_mut(from) {
             from.slots.pop();
@@ -84,7 +84,7 @@ impl<'a, R: Ord + Copy> Spread<'a, R> {
         }
     }
 
-    /// Among places that have the first `depth` preferences in common.
+    /// Finds a move among nodes that agree in the first `depth` preferences.
     fn within(&self, places: &[usize], depth: usize) -> Option<Way> {
         let parts = self.parts(places, depth);
         let (from, to) = (self.fullest(&parts)?, self.emptiest(&parts)?);
@@ -97,7 +97,7 @@ impl<'a, R: Ord + Copy> Spread<'a, R> {
         parts.into_iter().find_map(|part| self.within(part, depth + 1))
     }
 
-    /// By the next preference; after the last, each by itself.
+    /// Groups the nodes by the preference at `depth`. Past the last preference, each node is its own group.
     fn parts<'p>(&self, places: &'p [usize], depth: usize) -> Vec<&'p [usize]> {
         let value = |place: &usize| self.places.get(*place).and_then(|place| place.path.get(depth));
         places.chunk_by(|one, other| depth < self.preferences && value(one) == value(other)).collect()
@@ -117,13 +117,13 @@ impl<'a, R: Ord + Copy> Spread<'a, R> {
         }
     }
 
-    /// Of those that a replica can leave.
+    /// The fullest group that has a replica to give up.
     fn fullest<'p>(&self, parts: &[&'p [usize]]) -> Option<&'p [usize]> {
         let gives = |part: &&&[usize]| self.at(part).any(|place| !place.slots.is_empty());
         parts.iter().filter(gives).max_by_key(|part| self.count(part)).copied()
     }
 
-    /// Of those that can take one.
+    /// The emptiest group that can take a replica.
     fn emptiest<'p>(&self, parts: &[&'p [usize]]) -> Option<&'p [usize]> {
         let best = |part: &[usize]| self.at(part).filter_map(|place| Some((place.count(), place.rank?))).min();
         let able = parts.iter().filter_map(|part| Some((self.count(part), best(part)?, *part)));

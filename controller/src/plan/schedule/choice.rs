@@ -1,4 +1,4 @@
-//! Why is a task on its node? By the same filters and the same order as those that placed it.
+//! Explains why a task is on its node, using the scheduler's own filters and ranking.
 
 use std::cmp::Ordering;
 
@@ -17,11 +17,11 @@ use super::{
 };
 use crate::{plan::volumes::Data, state::ClusterState};
 
-/// What the planner compares of two nodes, in this order; the place in the order of names comes last.
+/// The key by which the scheduler compares nodes, in this order. The last element is the node's index in name order.
 type Standing = (Crowd, Rank, usize);
 
 impl Hosts {
-    /// Why the task is on its node, as things are now: what the nodes would say if it were to be placed again.
+    /// Explains the task's placement in the current state, by evaluating the nodes as if it were placed again.
     pub(in crate::plan) fn choice(&mut self, state: &ClusterState, ask: &Ask<'_>, task: &Task) -> Option<Choice> {
         let place = self.place(task.node.as_ref()?)?;
         self.hosts.get_mut(place)?.release(ask);
@@ -70,7 +70,7 @@ impl Hosts {
             Some(ranking) => ranking,
             None => Ranking::new(&self.hosts, self.homes(state, ask), ask),
         };
-        // The slot itself does not count.
+        // Do not count the slot's own replica.
         let home = home(state, ask.service, ask.slot).and_then(|node| self.place(node));
         home.into_iter().for_each(|home| ranking.remove(home));
         let standing = |place: usize| Some(standing(self.hosts.get(place)?, ranking.crowd(place), place));
@@ -95,7 +95,7 @@ fn standing(host: &Host, crowd: Crowd, place: usize) -> Standing {
     (crowd, rank, place)
 }
 
-/// The first thing in which they differ.
+/// The first criterion in which the two nodes differ.
 fn measure(ask: &Ask<'_>, here: &Standing, there: &Standing) -> Measure {
     let ((branches, replicas), (_, reserved, tasks), _) = here;
     let ((other_branches, other_replicas), (_, other_reserved, other_tasks), _) = there;

@@ -1,15 +1,14 @@
-//! Why can no node take this task?
+//! Explains why no node can take a task.
 
 use roster_model::cause::Rejection;
 
 use super::{Ask, Host, Hosts, filter};
 
-/// Nodes named in one explanation; in larger clusters the rest is like them.
+/// Maximum number of nodes named in one explanation; in larger clusters the rest are usually similar.
 pub(in crate::plan) const MAX_REJECTIONS: usize = 64;
 
 impl Hosts {
-    /// Every node's first reason against the task, in order of the nodes' names; those that have its data
-    /// come first.
+    /// The first failed check of each node, in name order, except that nodes that have the task's data come first.
     pub(in crate::plan) fn explain(&self, ask: &Ask<'_>) -> Vec<Rejection> {
         let (near, far): (Vec<_>, Vec<_>) =
             self.candidates(ask).iter().partition(|host| ask.pins.iter().all(|pin| pin.nodes.contains(&host.node.id)));

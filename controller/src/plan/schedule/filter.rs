@@ -1,4 +1,4 @@
-//! Can this node take this task?
+//! Scheduler filters: whether a node can take a task.
 
 use roster_model::{
     cause::RejectReason,
@@ -11,7 +11,7 @@ use crate::{
     state::overlap,
 };
 
-/// The first reason that stands against it; `None` when the node can take it.
+/// The first check that the node fails; `None` if it can take the task.
 pub(super) fn rejection(host: &Host, ask: &Ask<'_>) -> Option<RejectReason> {
     data(host, ask)
         .or_else(|| constraint(host, ask))
@@ -24,23 +24,23 @@ pub(super) fn rejection(host: &Host, ask: &Ask<'_>) -> Option<RejectReason> {
         .or_else(|| replicas(host, ask))
 }
 
-/// Whether it is rejected for temporary reasons at most: its state, and what else runs there.
+/// Whether the node passes all permanent checks, ignoring its state and the other tasks on it.
 pub(super) fn suits(host: &Host, ask: &Ask<'_>) -> bool {
     [data, constraint, agent, runtime, device].iter().all(|check| check(host, ask).is_none())
 }
 
-/// Whether nothing stands against it but that it is paused, drained or under maintenance.
+/// Whether the node passes all checks, ignoring that it is paused, drained or under maintenance.
 pub(super) fn can_restart(host: &Host, ask: &Ask<'_>) -> bool {
     let has_room = [room, ports, replicas].iter().all(|check| check(host, ask).is_none());
     host.node.state == NodeState::Ready && suits(host, ask) && has_room
 }
 
-/// First, because it does not pass.
+/// Checked first, because missing data is not a temporary condition.
 fn data(host: &Host, ask: &Ask<'_>) -> Option<RejectReason> {
     ask.pins.iter().find(|pin| !pin.nodes.contains(&host.node.id)).map(Pin::rejection)
 }
 
-/// Neither does this.
+/// Checked second, because an unmet constraint is not temporary either.
 fn constraint(host: &Host, ask: &Ask<'_>) -> Option<RejectReason> {
     let unmet = placement::unmet(ask.placement, &host.node, host.has_controller)?;
     let has = unmet.attribute.of(&host.node, host.has_controller).filter(|_| unmet.equal);
@@ -87,7 +87,7 @@ fn room(host: &Host, ask: &Ask<'_>) -> Option<RejectReason> {
     Some(RejectReason::Memory { wanted, free: host.free_memory() })
 }
 
-/// One that takes its own slot's place needs none.
+/// Checks `max_replicas_per_node`. A task that replaces one of its own slot does not count as another replica.
 fn replicas(host: &Host, ask: &Ask<'_>) -> Option<RejectReason> {
     let most = ask.placement.max_replicas_per_node;
     let others =
@@ -95,13 +95,13 @@ fn replicas(host: &Host, ask: &Ask<'_>) -> Option<RejectReason> {
     (most > 0 && others() >= most as usize).then_some(RejectReason::MostReplicas { most })
 }
 
-/// Whether it has as many replicas of the service as it may have, whichever they are.
+/// Whether the node has reached the service's per-node replica limit, counting all slots.
 pub(super) fn is_full(host: &Host, ask: &Ask<'_>) -> bool {
     let most = ask.placement.max_replicas_per_node;
     most > 0 && host.replicas.get(ask.service).is_some_and(|slots| slots.len() >= most as usize)
 }
 
-/// Another service's task may still hold a port that its newer spec has given up.
+/// Checks host ports. Another service's old task may still hold a port that its newer spec no longer publishes.
 fn ports(host: &Host, ask: &Ask<'_>) -> Option<RejectReason> {
     ask.ports.iter().find_map(|port| {
         let bindings = host.ports.get(&(port.protocol, port.published))?;

@@ -1,4 +1,4 @@
-//! Where is a replica at home?
+//! A slot's sticky node (its home): the node that its next task prefers.
 
 use roster_model::{
     id::{NodeId, ServiceId, Slot},
@@ -7,13 +7,13 @@ use roster_model::{
 
 use crate::state::ClusterState;
 
-/// The node that the slot's last task had, also while it is being replaced; `None` where the slot is leaving it, or
-/// could not be made there.
+/// The node of the slot's last assigned task, even while that is being replaced. `None` if the slot is leaving the
+/// node, or the task was rejected or orphaned there.
 pub(super) fn home<'a>(state: &'a ClusterState, service: &ServiceId, slot: &Slot) -> Option<&'a NodeId> {
     state.tasks_in(service, slot).rfind(|task| task.node.is_some()).and_then(|task| stays(task))
 }
 
-/// What was the slot's home when the task came.
+/// The slot's sticky node at the time the task was created.
 pub(super) fn home_before<'a>(state: &'a ClusterState, task: &Task) -> Option<&'a NodeId> {
     let older = state.tasks_in(&task.service, &task.slot).take_while(|other| other.id != task.id);
     older.filter(|older| older.node.is_some()).last().and_then(|task| stays(task))

@@ -1,7 +1,7 @@
-//! The nodes in the order in which they take one kind of task.
+//! Ranks the nodes for tasks of one service and spec version.
 //!
-//! They are ranked once for each kind; then only those that get or lose a replica change their rank. Placing many tasks
-//! of a service on many nodes costs little more than placing one.
+//! The full ranking is computed once; after that only nodes that gain or lose a replica are ranked again. Placing many
+//! tasks of a service on many nodes therefore costs little more than placing one.
 
 use std::{
     cmp::Reverse,
@@ -15,37 +15,38 @@ use super::{
     score::{self, Rank},
 };
 
-/// The nodes that can take one kind of task, the best on top; right as long as only tasks of this kind are placed.
+/// The nodes that can take tasks of one service and spec version, best first. Valid only until another kind of task is
+/// placed.
 #[derive(Clone, Debug)]
 pub(super) struct Ranking {
     service: ServiceId,
     version: Version,
-    /// How many of the service's replicas each host is the home of.
+    /// For each host, how many of the service's slots have it as their sticky node.
     replicas: Vec<u32>,
-    /// Of which group each host is.
+    /// The group index of each host.
     group_of: Vec<usize>,
     groups: Vec<Group>,
-    /// How many replicas are in each branch.
+    /// The replica count of each branch: the hosts that agree in the first N spread preferences.
     branches: Vec<u32>,
 }
 
-/// Hosts that are alike in all that the service's replicas are to be spread over; without preferences, all.
+/// Hosts with the same values for all spread preferences. Without preferences, all hosts form one group.
 #[derive(Clone, Debug)]
 struct Group {
-    /// The branches that it lies in, the widest first.
+    /// The branches that contain the group, widest first.
     branches: Vec<usize>,
-    /// Also holds ranks that hosts have no longer.
+    /// May contain stale entries, which are removed lazily.
     heap: BinaryHeap<Reverse<Ranked>>,
 }
 
-/// A host by its place, which decides between equals.
+/// A host's rank and its index, which breaks ties.
 type Ranked = (Rank, usize);
 
-/// Replicas in each branch that a host is in, and on the host itself: the less, the better for an even spread.
+/// The replica counts of each branch that contains a host, and of the host itself. Lower is better for an even spread.
 pub(super) type Crowd = (Vec<u32>, u32);
 
 impl Ranking {
-    /// Each host is home to so many `replicas`.
+    /// `replicas` holds the current replica count of each host.
     pub(super) fn new(hosts: &[Host], replicas: Vec<u32>, ask: &Ask<'_>) -> Self {
         let mut ranking = Self {
             service: ask.service.clone(),
@@ -67,7 +68,7 @@ impl Ranking {
         let mut branches: BTreeMap<Vec<&str>, usize> = BTreeMap::new();
         let mut groups: BTreeMap<Vec<&str>, usize> = BTreeMap::new();
         for host in hosts {
-            // Nodes without the label are together, as if theirs were empty.
+            // Nodes without the label are grouped together, as if its value were empty.
             let value = |attribute: &roster_model::spec::Attribute| {
                 attribute.of(&host.node, host.has_controller).unwrap_or_default()
             };
@@ -89,7 +90,7 @@ impl Ranking {
         self.version == ask.version && self.service == *ask.service
     }
 
-    /// The host becomes home to so many more.
+    /// Adds `count` replicas to the host at index `place`.
     pub(super) fn add(&mut self, place: usize, count: u32) {
         self.change(place, |replicas| replicas.saturating_add(count));
     }
@@ -110,7 +111,7 @@ impl Ranking {
         }
     }
 
-    /// The host's present rank, if it can take another task.
+    /// Pushes the host's current rank, if it can take another task.
     pub(super) fn put(&mut self, hosts: &[Host], place: usize, ask: &Ask<'_>) {
         let (Some(host), Some(replicas)) = (hosts.get(place), self.replicas.get(place)) else { return };
         if filter::rejection(host, ask).is_none()
@@ -130,7 +131,7 @@ impl Ranking {
         group.branches.iter().filter_map(|branch| self.branches.get(*branch).copied()).collect()
     }
 
-    /// The host that comes first, which keeps its place.
+    /// The index of the best host, which stays in the ranking.
     pub(super) fn best(&mut self, hosts: &[Host]) -> Option<usize> {
         for group in &mut self.groups {
             group.forget_old(hosts, &self.replicas);
@@ -141,7 +142,8 @@ impl Ranking {
 }
 
 impl Group {
-    /// Until the first rank is a present one. A host whose rank has changed was put in again, if it is able.
+    /// Pops stale entries until the top one is current. A host whose rank changed was pushed again if it is still
+    /// eligible.
     fn forget_old(&mut self, hosts: &[Host], replicas: &[u32]) {
         while let Some(Reverse((rank, place))) = self.heap.peek().copied() {
             let now = hosts.get(place).zip(replicas.get(place)).map(|(host, count)| score::rank(host, *count));

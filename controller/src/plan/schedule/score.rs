@@ -1,22 +1,22 @@
-//! How good is this node for this task? Spread: fewest replicas of the same service, then the least promised, then the
-//! least to do, then by name, so that equals are decided alike everywhere.
+//! Scheduler scoring, with a spread strategy: fewest replicas of the same service, then lowest reservations, then least
+//! work, then node name, so that ties are broken deterministically.
 
 use super::Host;
 
-/// Lower is better: replicas of the same service, load, work. Equals are told apart by their names.
+/// Lower is better: replicas of the same service, reserved load, work. Node names break ties.
 pub(super) type Rank = (u32, u64, u32);
 
 pub(super) fn rank(host: &Host, replicas: u32) -> Rank {
     (replicas, load(host), work(host))
 }
 
-/// Its tasks, which weigh more where they really need more. By what is in use alone, all that is applied at once would go
-/// to the node that was idle until then.
+/// The node's task count, weighted by its measured load. With measured load alone, all tasks of one apply would go to
+/// the node that was idle until then.
 fn work(host: &Host) -> u32 {
     (host.tasks + 1).saturating_mul(u32::from(host.node.busy) + 1)
 }
 
-/// The scarcer of cpu and memory, in thousandths promised.
+/// The reserved share of CPU or memory, whichever is higher, in thousandths.
 fn load(host: &Host) -> u64 {
     let capacity = &host.node.description.capacity;
     per_mille(host.nano_cpus, capacity.nano_cpus).max(per_mille(host.memory, capacity.memory))

@@ -1,5 +1,5 @@
-//! Whatever people, agents and crashes do, in any order: the invariants hold, a plan leaves nothing to plan, a stale
-//! plan is refused, a replayed log gives the same bytes, and once the world is quiet every service converges.
+//! For any sequence of user actions, agent reports and crashes: the invariants hold, a plan leaves nothing to plan, a
+//! stale plan is refused, a replayed log gives the same bytes, and every service converges once the disruptions stop.
 
 mod acts;
 mod rollouts;
@@ -28,19 +28,19 @@ use crate::state::{
     command::{Change, Command, Entry, Outcome, RolloutAction},
 };
 
-/// All nodes answer, agents obey, time passes: everything must end as it is wanted.
+/// With all nodes Ready, agents following their assignments and time passing, everything must reach its desired state.
 fn assert_converges(world: &mut World) {
     for node in NODES {
         world.register(node, Capacity { nano_cpus: 8_000_000_000, memory: 1 << 30 });
         world.set_availability(node, Availability::Active);
     }
-    // Twice: a paused one goes on to where its first replicas are updated.
+    // Resume twice, because a paused rollout first continues only to its canary hold.
     for _ in 0..2 {
         for service in SERVICES {
             perform(world, &Act::Rollout { service, action: RolloutAction::Resume });
         }
     }
-    // As many as those that share with them.
+    // Enough replicas for every task that shares their namespaces.
     world.put(&[("calm", spec(0, 6, 0, 1))], false);
     for _ in 0..200 {
         let changes = world.plan();
@@ -65,7 +65,7 @@ fn assert_converges(world: &mut World) {
     }
 }
 
-/// What ran without being well becomes well; true when there was any.
+/// Makes running tasks that are not healthy healthy; true if there were any.
 fn recover(world: &mut World) -> bool {
     let checked = |task: &Task| world.state.task_spec(task).is_some_and(|spec| spec.healthcheck.is_some());
     let unwell = |task: &Task| {
@@ -90,7 +90,7 @@ fn replay(mut state: ClusterState, log: &[(Version, Entry)]) -> Vec<u8> {
     state.encode()
 }
 
-/// `PROPTEST_CASES` asks for more.
+/// `PROPTEST_CASES` overrides the number of cases.
 fn config(cases: u32) -> ProptestConfig {
     let config = ProptestConfig::default();
     if std::env::var_os("PROPTEST_CASES").is_some() { config } else { ProptestConfig { cases, ..config } }
@@ -127,7 +127,7 @@ proptest! {
         prop_assert_eq!(reloaded, world.state);
     }
 
-    /// Not even changes that no planner would make do more than nothing, and the indexes stay right.
+    /// Even changes that no planner would produce do no harm, and the indexes stay correct.
     #[test]
     fn arbitrary_commands_are_survived(acts in vec(act(), 1..20), changes in vec(wild_change(), 1..40)) {
         let mut world = World::default();
@@ -174,7 +174,7 @@ fn wild_change() -> impl Strategy<Value = Change> {
     ]
 }
 
-/// However long the causes are that its changes carry.
+/// The size limit holds even when the changes carry very long causes.
 #[test]
 fn a_plan_fits_into_an_entry_of_the_log() {
     let mut world = World::default();

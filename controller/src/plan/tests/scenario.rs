@@ -1,18 +1,19 @@
-//! The scenario language: one step a line; a line that begins with `#` is a comment. The output repeats each step with what came of it.
+//! The scenario language: one step per line; a line that begins with `#` is a comment. The output repeats each step
+//! with its result.
 //!
 //! ```text
 //! node NAME [cpus=N] [memory=SIZE] [labels=KEY:VALUE,...]      an agent registers
 //! node-down NAME | node-up NAME         its heartbeats stop, or come again
 //! pause NAME | drain NAME | activate NAME | fence NAME | rm NAME [force] | release-brake
-//! maintain NAME DURATION | off NAME      people work on it; they say that it is off
+//! maintain NAME DURATION | off NAME      begins maintenance; the user confirms that it is off
 //! apply SERVICE [KEY=VALUE]...          puts the stack with this service changed (see `change_spec`)
 //! prune SERVICE...                      puts the stack with only these services, and --prune
 //! remove SERVICE | scale SERVICE=N | restart SERVICE-or-SLOT...    (a slot: its newest task)
 //! rollout pause|resume|undo SERVICE...
-//! autoscale SERVICE FROM TO             its load asks for so many
-//! busy NODE QUARTERS                     so much of it is really in use
-//! rebalance SERVICE... | rebalancing on|off     spreads them evenly now; or whether that is done by itself
-//! once NAME SERVICE [rm]                 one task of the service's spec, forgotten at its end or not
+//! autoscale SERVICE FROM TO             the autoscaler changes the replica count
+//! busy NODE QUARTERS                     the node's measured load
+//! rebalance SERVICE... | rebalancing on|off     rebalances now; or sets automatic rebalancing
+//! once NAME SERVICE [rm]                 runs a one-off of the service's spec; rm removes it on exit
 //! plan                                  plans once and applies the plan
 //! run                                   plans and lets the agents obey until nothing moves
 //! obey                                  lets the agents obey, without a plan
@@ -394,7 +395,7 @@ impl Stage {
         }
     }
 
-    /// Why its tasks are where they are.
+    /// Prints why the service's tasks are on their nodes.
     fn why(&mut self, name: &str) {
         let tasks: Vec<Arc<Task>> = self.world.state.tasks_of(&service_id(name)).cloned().collect();
         let choices = plan::choices(&self.world.state, tasks.iter());

@@ -1,4 +1,4 @@
-//! One test a scenario; the golden output lies in `snapshots/`.
+//! One test per scenario; the golden output is in `snapshots/`.
 
 use super::scenario::play;
 

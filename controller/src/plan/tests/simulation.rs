@@ -1,4 +1,4 @@
-//! Nodes that are made up get what real ones would, and the same seed the same.
+//! Simulated nodes get the same placements as real ones, and the same seed gives the same result.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ fn stack(replicas: u32, constraint: &str) -> StackSpec {
 }
 
 #[test]
-fn what_does_not_fit_is_told_with_why() {
+fn unplaced_replicas_are_reported_with_a_cause() {
     let state = simulate(nodes(3), stack(9, "node.role == worker")).expect("it is taken");
     let on = |node: &str| state.tasks_on(&node_id(node)).count();
     assert_eq!([on("n0"), on("n1"), on("n2")], [0, 4, 4]);
@@ -63,7 +63,7 @@ fn most_nodes_at_once_engage_the_brake() {
     assert_eq!(state.tasks_on(left[0]).count(), 3);
 }
 
-/// What the stack would find in a cluster is taken for granted.
+/// The simulation assumes that the stack's external resources exist.
 #[test]
 fn external_volumes_are_there() {
     let name = || "data".parse().expect("a name");

@@ -1,4 +1,4 @@
-//! A cluster without a cluster: the log, the moment, and agents that do what they are told.
+//! A model cluster for tests: the log, the clock, and agents that carry out their assignments.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-/// The command of what runs to its end as soon as it is told to run.
+/// The command of a task that completes as soon as it is started.
 pub(crate) const ENDS: &str = "ends";
 
 #[derive(Debug, Default)]
@@ -29,14 +29,14 @@ pub(crate) struct World {
     pub(crate) state: ClusterState,
     /// The controller's wall clock.
     pub(crate) now: Timestamp,
-    /// Time that passes whatever people do to clocks.
+    /// Monotonic time, unaffected by clock adjustments.
     pub(crate) steady: Timestamp,
     pub(crate) clock: Clock,
     /// How far the hosts' clocks are ahead, in microseconds.
     ahead: BTreeMap<NodeId, i64>,
     pub(crate) log: Vec<(Version, Entry)>,
     pub(crate) events: Vec<String>,
-    /// The leader's.
+    /// The leader's plan cache.
     memory: Memory,
     seed: u64,
 }
@@ -70,7 +70,7 @@ impl World {
         self.clock.look_at(&self.state, self.now, self.steady);
     }
 
-    /// Somebody sets the controller's clock, or another one leads, whose clock differs.
+    /// The controller's clock is adjusted, or a new leader has a different clock.
     pub(crate) fn set_clock(&mut self, ahead: i64) {
         self.now = Timestamp(self.now.0.saturating_add_signed(ahead));
         self.clock.look_at(&self.state, self.now, self.steady);
@@ -80,7 +80,7 @@ impl World {
         self.ahead.insert(node_id(node), ahead);
     }
 
-    /// As the clock of the task's host has it.
+    /// The current time on the node's clock.
     fn now_at(&self, node: Option<&NodeId>) -> Timestamp {
         let ahead = node.and_then(|node| self.ahead.get(node)).copied().unwrap_or_default();
         Timestamp(self.now.0.saturating_add_signed(ahead))
@@ -122,7 +122,7 @@ impl World {
         self.apply(Command::PutStack { stack, prune, base: None, record: None, found: Default::default() })
     }
 
-    /// One task of a service's spec, as `rctl run` makes it.
+    /// Runs one task of a service's spec, as `rctl run` does.
     pub(crate) fn once(&mut self, name: &str, of: &str, remove_when_ended: bool) -> Outcome {
         let Some(service) = self.state.services.get(&service_id(of)) else { return Outcome::Unchanged };
         let mut spec = ServiceSpec::of_image(service.spec.task.image.clone(), 1);
@@ -132,7 +132,7 @@ impl World {
         self.apply(Command::RunOnce { service: service_id(name), one_off, spec: Box::new(spec) })
     }
 
-    /// One plan, without applying it: the same as if nothing was remembered, and nothing left out.
+    /// Computes one plan without applying it, and asserts that it equals the uncached plan.
     pub(crate) fn think(&mut self) -> Plan {
         self.seed += 1;
         let plan = self.memory.plan(&self.state, &self.clock, self.seed);
@@ -141,7 +141,7 @@ impl World {
         plan
     }
 
-    /// One plan, applied; and planned again, which must yield nothing.
+    /// Computes and applies one plan, and asserts that planning again yields nothing.
     pub(crate) fn plan(&mut self) -> Vec<Change> {
         let plan = self.think();
         if plan.changes.is_empty() {
@@ -155,7 +155,7 @@ impl World {
         plan.changes
     }
 
-    /// Every agent that answers does at once what it is told; true when something moved.
+    /// Every Ready node's agent carries out its assignments at once; true if the state changed.
     pub(crate) fn obey(&mut self) -> bool {
         let nodes: Vec<NodeId> =
             self.state.nodes.values().filter(|n| n.state == NodeState::Ready).map(|n| n.id.clone()).collect();
@@ -181,7 +181,7 @@ impl World {
         moved
     }
 
-    /// The agent of the task's node reports this of it.
+    /// Reports this state for the task, as its node's agent would.
     pub(crate) fn report(&mut self, task: &Task, state: TaskState, cause: Option<Cause>) -> Outcome {
         let mut status = TaskStatus::new(state, self.now_at(task.node.as_ref()));
         status.cause = cause;
@@ -201,7 +201,7 @@ pub(crate) fn stack_of(services: &[(&str, ServiceSpec)]) -> StackSpec {
     StackSpec { volumes, ..StackSpec::of_services(service_id("x").stack, services) }
 }
 
-/// One whose name begins with `nfs` is on no node.
+/// A volume whose name begins with `nfs` is remote, and so not tied to a node.
 fn volume(name: &VolumeName) -> VolumeSpec {
     let remote = || FileSystem { kind: "nfs".to_owned(), options: String::new(), device: "files:/".to_owned() };
     VolumeSpec { file_system: name.as_str().starts_with("nfs").then(remote), ..VolumeSpec::default() }

@@ -1,4 +1,4 @@
-//! Several peers: electing, replicating, losing leaders, catching up, reading, and coming back from disk.
+//! Tests with several peers: elections, replication, leader loss, catching up, reads, and restarts from disk.
 
 use roster_model::id::{PeerId, Version};
 
@@ -25,7 +25,7 @@ fn a_peer_that_is_alone_needs_no_ticks_and_one_with_company_does() {
 }
 
 #[test]
-fn what_a_majority_has_is_answered_and_reaches_everybody() {
+fn a_command_is_acknowledged_by_a_quorum_and_reaches_all_peers() {
     let mut peers = Peers::voters(3);
     peers.cut.insert(3);
     for word in 0..20 {
@@ -109,12 +109,12 @@ fn a_learner_catches_up_by_a_snapshot_while_writes_go_on() {
         held[0].message.get_snapshot().get_metadata().index
     };
     let first = index(&peers);
-    // Many times what makes the log take a snapshot of its own.
+    // Many times the log's own snapshot threshold.
     for word in 200..700 {
         peers.say(&word.to_string());
     }
     assert!(peers.drivers[&1].status().borrow().progress[&PeerId(4)].snapshotting);
-    // What failed is sent again as it was, so that a transfer can go on where it broke off.
+    // After a failure the same snapshot is sent again, so that a transfer can resume where it stopped.
     peers.release(false);
     peers.held = Some(Vec::new());
     peers.tick(5);
@@ -126,7 +126,7 @@ fn a_learner_catches_up_by_a_snapshot_while_writes_go_on() {
     peers.release(true);
     assert_eq!(peers.assert_same().len(), 800);
     assert_eq!(peers.snapshots, before + 1, "the log still held what came after the snapshot");
-    // Nobody needs it any more.
+    // No peer needs the snapshot any more.
     peers.tick(1);
     assert!(peers.drivers[&1].node.store().offers.sent.is_none());
 }
@@ -179,7 +179,7 @@ fn a_crash_while_a_snapshot_is_installed_leaves_the_log_before_or_after() {
             peers.kill(3);
             peers.start(3, Begin::Joining);
             match peers.list(3).len() {
-                // Its disk need not know yet that the word is committed.
+                // The peer's disk may not record yet that the word is committed.
                 0 | 1 => old += 1,
                 WORDS => new += 1,
                 other => panic!("{other} words"),
@@ -277,7 +277,7 @@ fn every_role_comes_back_from_disk() {
         peers.say(&word.to_string());
     }
     let status = peers.drivers[&1].status().borrow().clone();
-    // The leader, a follower, a learner, one that nobody has contacted yet.
+    // The leader, a follower, a learner, and a peer that has not been contacted yet.
     for peer in [1, 2, 4, 5] {
         peers.kill(peer);
         peers.start(peer, Begin::Joining);
@@ -289,7 +289,7 @@ fn every_role_comes_back_from_disk() {
     }
     assert!(peers.list(5).is_empty());
     peers.join(5);
-    // All at once, as by a power cut.
+    // All at once, as in a power failure.
     for peer in 1..=5 {
         peers.kill(peer);
     }
@@ -301,7 +301,7 @@ fn every_role_comes_back_from_disk() {
 }
 
 #[test]
-fn a_peer_that_forgot_what_it_acknowledged_is_told() {
+fn a_peer_that_lost_acknowledged_entries_fails() {
     let mut peers = Peers::voters(3);
     let early = peers.media[&3].copy();
     for word in 0..5 {
@@ -352,7 +352,7 @@ fn the_last_one_goes_on_alone_once_recovered() {
         assert_eq!(alone.leader(), peer);
         assert_eq!(alone.list(peer).len(), 69);
         alone.say("on");
-        // And it is a cluster that grows again.
+        // The recovered cluster can grow again.
         alone.join(9);
         alone.change(&[MemberChange::Promote(PeerId(9))]).unwrap();
         alone.say("together");
@@ -391,7 +391,7 @@ fn a_backup_becomes_a_store_whose_versions_go_on() {
     assert!(state.0.back().unwrap().0 > version);
 }
 
-/// The simulation depends on it.
+/// The simulation depends on this determinism.
 #[test]
 fn the_same_seed_makes_the_same_run() {
     let run = || {

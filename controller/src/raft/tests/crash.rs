@@ -1,4 +1,4 @@
-//! Crashes at every step of every write, failing disks, and disks that return less or other than was written.
+//! Crashes at every step of every write, failing disks, and disks that lose or corrupt data.
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ fn state(driver: &Driver<Words, SimDisk>) -> Vec<String> {
     driver.published().borrow().list()
 }
 
-/// Proposes the words as one group, takes a snapshot when one is due, and returns how many were answered well.
+/// Proposes the words as one group, takes a snapshot if one is due, and returns how many were acknowledged.
 fn say(driver: &mut Driver<Words, SimDisk>, words: &[String]) -> (usize, Result<(), Fault>) {
     let mut answers = Vec::new();
     let result = (|| {
@@ -56,7 +56,7 @@ fn words(sizes: &[usize], said: usize) -> Vec<String> {
     sizes.iter().enumerate().map(|(at, size)| format!("{} {}", said + at, "x".repeat(*size))).collect()
 }
 
-/// Says the groups until the disk fails, if it does, and returns what was said and how much of that was answered.
+/// Proposes the groups until the disk fails, if it does. Returns the proposed words and how many were acknowledged.
 fn say_all(driver: &mut Driver<Words, SimDisk>, groups: &[Vec<usize>]) -> (Vec<String>, usize) {
     let (mut said, mut answered) = (state(driver), driver.published().borrow().0.len());
     for group in groups {
@@ -71,7 +71,7 @@ fn say_all(driver: &mut Driver<Words, SimDisk>, groups: &[Vec<usize>]) -> (Vec<S
     (said, answered)
 }
 
-/// Everything answered, in order, and nothing that was not said.
+/// Asserts that the state has all acknowledged words, in order, and nothing that was not proposed.
 fn assert_kept(driver: &Driver<Words, SimDisk>, said: &[String], answered: usize) {
     let kept = state(driver);
     assert!(kept.len() >= answered, "{} of {answered} answered words are left", kept.len());
@@ -79,7 +79,7 @@ fn assert_kept(driver: &Driver<Words, SimDisk>, said: &[String], answered: usize
 }
 
 fn groups() -> impl Strategy<Value = Vec<Vec<usize>>> {
-    // Up to three parts a word, and snapshots of more than one batch.
+    // Words of several parts, and snapshots that need more than one batch.
     let size = prop_oneof![4 => 0..200_usize, 1 => 0..20_000_usize];
     proptest::collection::vec(proptest::collection::vec(size, 1..6), 1..25)
 }
@@ -136,7 +136,7 @@ fn a_crash_at_any_step_loses_nothing_that_was_answered() {
     }
 }
 
-/// Each record in turn is missing, flipped, or as it was at some earlier time.
+/// Each record in turn is deleted, has a bit flipped, or is replaced by an earlier version.
 #[test]
 fn a_record_that_is_not_the_one_written_is_found_out_or_does_not_count() {
     let medium = Medium::recording();
@@ -167,11 +167,11 @@ fn a_record_that_is_not_the_one_written_is_found_out_or_does_not_count() {
             found += u32::from(check("older", &|records| drop(records.insert(key.clone(), older.clone()))));
         }
     }
-    // Only what a snapshot has outdated does not count.
+    // Only damage to records that a snapshot has superseded goes undetected.
     assert!(found > 50, "{found}");
 }
 
-/// Runs the task's body over the disk.
+/// Runs the driver's task on the simulated disk.
 fn serve(medium: &Medium) -> (Store<Words>, JoinHandle<Result<(), Arc<Fault>>>) {
     let driver = open(medium).unwrap();
     let (store, queues) = connect(&driver);
@@ -180,7 +180,7 @@ fn serve(medium: &Medium) -> (Store<Words>, JoinHandle<Result<(), Arc<Fault>>>) 
 }
 
 #[tokio::test]
-async fn when_a_flush_fails_nothing_more_is_answered_well() {
+async fn after_a_failed_flush_nothing_more_is_acknowledged() {
     for (operations, effective) in [(0, false), (0, true), (1, false), (1, true), (2, false), (3, true)] {
         let medium = Medium::default();
         let (store, task) = serve(&medium);

@@ -1,4 +1,4 @@
-//! Changes of the members: what they bring about, and which are refused.
+//! Membership changes: their effects, and which are refused.
 
 use MemberChange::{AddLearner, Demote, Promote, Remove};
 use roster_model::id::PeerId;
@@ -26,7 +26,7 @@ fn a_cluster_grows_and_shrinks() {
     assert_eq!(voters(&peers, 1), [1, 2, 3, 4]);
     assert_eq!(peers.drivers[&1].status().borrow().learners, [PeerId(5)]);
     peers.change(&[Promote(PeerId(5))]).unwrap();
-    // By way of a joint configuration.
+    // Goes through a joint configuration.
     peers.change(&[Remove(PeerId(4)), Remove(PeerId(5))]).unwrap();
     peers.kill(4);
     peers.kill(5);
@@ -65,7 +65,7 @@ fn a_dead_voter_is_replaced_in_one_change() {
     peers.change(&[Remove(PeerId(3)), Promote(PeerId(4))]).unwrap();
     peers.tick(3);
     assert_eq!(voters(&peers, 4), [1, 2, 4]);
-    // The new one counts.
+    // The new voter counts toward the quorum.
     peers.kill(2);
     peers.say("on");
     peers.kill(1);
@@ -79,7 +79,7 @@ fn a_leader_that_removes_itself_hands_over() {
     for change in [vec![Remove(PeerId(1))], vec![Demote(PeerId(1))], vec![Remove(PeerId(1)), Demote(PeerId(2))]] {
         let mut peers = Peers::voters(4);
         peers.say("before");
-        // Whether most of the others know of it is for the next one to find out.
+        // Only the next leader can confirm that a quorum knows of the change.
         assert!(matches!(peers.change(&change), Err(MembersError::Lost { .. })));
         // Without waiting for an election timeout.
         let leader = peers.leader();
@@ -100,7 +100,7 @@ fn the_voter_that_is_left_leads_although_nobody_told_it_to() {
     let (answer, mut outcome) = tokio::sync::oneshot::channel();
     peers.driver(1).change_members(&[Remove(PeerId(1))], answer).unwrap();
     peers.driver(1).settle().now().unwrap();
-    // The other hears that it is alone, but not that it is to stand.
+    // The other peer learns that it is the only voter, but the MsgTimeoutNow is lost.
     while outcome.try_recv().is_err() {
         peers.deliver_one();
     }
@@ -115,7 +115,7 @@ fn the_voter_that_is_left_leads_although_nobody_told_it_to() {
 fn a_change_outlives_the_leader_that_began_it() {
     let mut peers = Peers::voters(5);
     peers.join(6);
-    // The leader logs the change, and one other hears of it.
+    // The leader logs the change, and only one follower receives it.
     let (answer, mut outcome) = tokio::sync::oneshot::channel();
     let changes = [Remove(PeerId(4)), Remove(PeerId(5)), Promote(PeerId(6))];
     peers.driver(1).change_members(&changes, answer).unwrap();
@@ -130,8 +130,8 @@ fn a_change_outlives_the_leader_that_began_it() {
     let leader = peers.elect();
     peers.tick(30);
     assert!(matches!(outcome.try_recv().unwrap(), Err(MembersError::Lost { .. })));
-    // Only the one that has the change can be elected, or one that has not and overrules it: in force or not, all agree
-    // and the configuration is not joint.
+    // The new leader either has the change or overwrites it. Either way all peers agree, and the configuration is not
+    // joint.
     peers.cut.clear();
     peers.tick(30);
     let now = voters(&peers, leader);
@@ -143,7 +143,7 @@ fn a_change_outlives_the_leader_that_began_it() {
 }
 
 #[test]
-fn what_must_not_be_is_refused() {
+fn invalid_changes_are_refused() {
     let mut peers = Peers::voters(3);
     peers.join(4);
     let refused = |peers: &mut Peers, changes: &[MemberChange]| {
@@ -164,12 +164,12 @@ fn what_must_not_be_is_refused() {
     let nobody = refused(&mut peers, &[Remove(id(1)), Remove(id(2)), Remove(id(3))]);
     assert!(matches!(nobody, MembersError::LosesQuorum { voters: 0, alive: 0 }), "{nobody:?}");
 
-    // With one voter dead, the one that is left must not go.
+    // With one voter dead, the remaining follower must not be removed.
     peers.kill(3);
     peers.tick(15);
     let fatal = refused(&mut peers, &[Remove(id(2))]);
     assert!(matches!(fatal, MembersError::LosesQuorum { voters: 2, alive: 1 }), "{fatal:?}");
-    // A learner that is away is no voter to be.
+    // An unreachable learner cannot be promoted.
     peers.kill(4);
     peers.tick(15);
     assert!(matches!(refused(&mut peers, &[Promote(id(4))]), MembersError::NotCaughtUp { .. }));
@@ -223,7 +223,7 @@ fn the_leadership_is_handed_over_on_request() {
     assert!(matches!(peers.transfer(2), Err(MembersError::Unreachable { peer: PeerId(2) })));
     peers.start(2, Begin::Joining);
     peers.tick(5);
-    // It is alive as far as anybody knows, but does not take over.
+    // The peer still appears to be alive, but does not take over.
     peers.cut.insert(2);
     assert!(matches!(peers.transfer(2), Err(MembersError::NotTaken { peer: PeerId(2) })));
     peers.say("three");

@@ -1,5 +1,5 @@
-//! Several drivers on simulated disks, and a network between them that loses nothing unless told to. Everything happens
-//! in order and at once: time is the ticks that a test gives.
+//! Several drivers on simulated disks, connected by a network that loses messages only on request. Delivery is
+//! immediate and in order, and time advances only by the ticks that a test gives.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -19,9 +19,9 @@ use super::{
     sim_disk::{Medium, SimDisk},
 };
 
-/// More than any test needs: what does not settle by then never does.
+/// More than any test needs: peers that have not settled by then never will.
 const MOST_DELIVERIES: usize = 200_000;
-/// Within so many ticks a majority that is in touch has a leader.
+/// A connected quorum elects a leader within this many ticks.
 pub(super) const ELECTED_WITHIN: usize = 100;
 
 #[derive(Clone, Debug)]
@@ -30,7 +30,7 @@ pub(super) struct Packet {
     pub(super) machine: Option<Arc<EncodedMachine>>,
 }
 
-/// What is under way, oldest first.
+/// The packets in flight, oldest first.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Wire(Arc<Mutex<VecDeque<Packet>>>);
 
@@ -43,7 +43,7 @@ impl Wire {
         self.0.lock().unwrap().len()
     }
 
-    /// Takes what is on its way to the peer out, and loses the rest.
+    /// Returns the messages in flight to the peer, and drops all others.
     pub(super) fn drain_to(&self, peer: u64) -> Vec<Message> {
         let packets = std::mem::take(&mut *self.0.lock().unwrap());
         packets.into_iter().map(|packet| packet.message).filter(|message| message.to == peer).collect()
@@ -82,9 +82,9 @@ pub(super) struct Peers {
     pub(super) media: BTreeMap<u64, Medium>,
     pub(super) drivers: BTreeMap<u64, SimDriver>,
     pub(super) wire: Wire,
-    /// Those nobody hears, and who hear nobody.
+    /// Partitioned peers, which neither send nor receive.
     pub(super) cut: BTreeSet<u64>,
-    /// Snapshots wait here instead of arriving, while there is a place.
+    /// While `Some`, snapshots are held here instead of being delivered.
     pub(super) held: Option<Vec<Packet>>,
     /// How many snapshots arrived.
     pub(super) snapshots: usize,
@@ -94,7 +94,7 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    /// Peer 1, which founded a cluster.
+    /// A new cluster with only peer 1.
     pub(super) fn one() -> Self {
         let mut peers = Self {
             media: BTreeMap::new(),
@@ -111,7 +111,7 @@ impl Peers {
         peers
     }
 
-    /// Peers 1 to `count`, all voters; one of them leads.
+    /// Peers 1 to `count`, all voters; one of them is the leader.
     pub(super) fn voters(count: u64) -> Self {
         let mut peers = Self::one();
         for peer in 2..=count {
@@ -150,7 +150,7 @@ impl Peers {
         assert_eq!(self.list(peer), self.list(self.leader()), "peer {peer} has caught up");
     }
 
-    /// As by kill -9: what is on its disk stays.
+    /// Stops the peer like `kill -9`: its disk contents remain.
     pub(super) fn kill(&mut self, peer: u64) {
         self.drivers.remove(&peer).unwrap();
     }
@@ -163,7 +163,7 @@ impl Peers {
         self.drivers[&peer].published().borrow().list()
     }
 
-    /// Delivers until nothing is under way.
+    /// Delivers packets until none is in flight.
     pub(super) fn pump(&mut self) {
         for _ in 0..MOST_DELIVERIES {
             for driver in self.drivers.values_mut() {
@@ -178,7 +178,7 @@ impl Peers {
         panic!("the peers never come to rest");
     }
 
-    /// The oldest packet, to a peer that then does what follows from it.
+    /// Delivers the oldest packet, and lets its receiver process it.
     pub(super) fn deliver_one(&mut self) {
         let packet = self.wire.take().expect("something is under way");
         let to = packet.message.to;
@@ -209,7 +209,7 @@ impl Peers {
         }
     }
 
-    /// Lets the held snapshots go, to arrive or to be lost.
+    /// Delivers or drops the held snapshots.
     pub(super) fn release(&mut self, arrive: bool) {
         for packet in self.held.take().unwrap() {
             if arrive {
@@ -230,7 +230,7 @@ impl Peers {
         }
     }
 
-    /// Of those that are in touch, in the latest term.
+    /// The peers that are not partitioned and consider themselves the leader.
     pub(super) fn leaders(&self) -> Vec<u64> {
         let in_touch = self.drivers.iter().filter(|(peer, _)| !self.cut.contains(peer));
         let leads = in_touch.filter(|(_, driver)| driver.leadership().borrow().is_self);
@@ -243,7 +243,7 @@ impl Peers {
         leaders[0]
     }
 
-    /// Ticks until those in touch have a leader, and returns it.
+    /// Ticks until the connected peers have a leader, and returns it.
     pub(super) fn elect(&mut self) -> u64 {
         for _ in 0..ELECTED_WITHIN {
             self.tick(1);
@@ -254,7 +254,7 @@ impl Peers {
         panic!("nobody was elected");
     }
 
-    /// Proposes at the peer; the answer may come with later ticks.
+    /// Proposes on the peer; the response may need more ticks.
     pub(super) fn propose(&mut self, peer: u64, word: &str) -> Said {
         let (answer, outcome) = oneshot::channel();
         self.driver(peer).propose(Words::encode_command(&word.to_owned()), answer);
@@ -262,7 +262,7 @@ impl Peers {
         outcome
     }
 
-    /// Says it to the leader, who answers well.
+    /// Proposes the word on the leader, and asserts success.
     pub(super) fn say(&mut self, word: &str) {
         let leader = self.leader();
         self.propose(leader, word).try_recv().unwrap().unwrap();
@@ -285,7 +285,7 @@ impl Peers {
         outcome.try_recv().unwrap()
     }
 
-    /// Asks the peer for a linearizable read; the answer may come with later ticks.
+    /// Starts a linearizable read on the peer; the response may need more ticks.
     pub(super) fn read(&mut self, peer: u64) -> Receiver<Result<Arc<Words>, ReadError>> {
         let (answer, outcome) = oneshot::channel();
         self.driver(peer).read_index(answer);
@@ -293,7 +293,7 @@ impl Peers {
         outcome
     }
 
-    /// After a while in touch all have the same words.
+    /// Asserts that all peers have the same words after some ticks, and returns them.
     pub(super) fn assert_same(&mut self) -> Vec<String> {
         self.tick(60);
         let words = self.list(self.leader());

@@ -1,5 +1,5 @@
-//! Power cuts under the real sled: its files as they are between any two steps, cut short anywhere, or with only some
-//! of the blocks that were not flushed. What was acknowledged is there, or the damage is told.
+//! Power failures with the real sled: its files between any two steps, truncated anywhere, or with only some of the
+//! unflushed blocks. Either all acknowledged writes are present, or opening reports corruption.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -47,7 +47,8 @@ fn image(dir: &Path) -> Image {
     files
 }
 
-/// In memory where that can be had: what is checked is what is read, and flushing it again takes most of the time.
+/// Writes the image to a directory, on tmpfs if possible: only reading is tested, and flushing would take most of the
+/// time.
 fn restore(image: &Image) -> TempDir {
     let dir = TempDir::new_in("/dev/shm").or_else(|_| TempDir::new()).unwrap();
     for (path, bytes) in image {
@@ -62,14 +63,16 @@ fn config(dir: &Path) -> StoreConfig {
     StoreConfig { snapshot_entries: 20, ..StoreConfig::new(dir) }
 }
 
-/// Small files, and no checkpoint but when the journal is full or one is asked for: a photograph must not move.
+/// Small segments, and checkpoints only when the journal is full or on request, so that files do not change during a
+/// capture.
 const PACE: Pace = Pace { idle: Duration::from_secs(3600), segment_bytes: 16 << 10, hand_over_at: u64::MAX };
 
 fn open(dir: &Path) -> Result<Driver<Words, SledDisk>, OpenError> {
     start_driver(&config(dir), SledDisk::open(dir, 7, PACE)?, Box::new(Alone), 7)
 }
 
-/// Checks an image against the words acknowledged before it was taken; returns whether they are there.
+/// Checks an image against the words acknowledged before it was taken. True if they are present, false if corruption is
+/// reported.
 fn check(image: &Image, acknowledged: &[String], what: &str) -> bool {
     let dir = restore(image);
     match open(dir.path()) {
@@ -83,14 +86,14 @@ fn check(image: &Image, acknowledged: &[String], what: &str) -> bool {
     }
 }
 
-/// A step of the disk: the files before it and after it, and how many words were acknowledged when it began.
+/// One disk step: the files before and after it, and how many words were acknowledged when it began.
 struct Scene {
     before: Image,
     after: Image,
     acknowledged: usize,
 }
 
-/// Photographs the directory after each step.
+/// A disk that captures an image of its directory after each step.
 struct Filmed {
     disk: SledDisk,
     dir: PathBuf,
@@ -98,12 +101,12 @@ struct Filmed {
     script: Script,
 }
 
-/// When sled is given what the journal holds.
+/// When the journal is checkpointed into sled.
 #[derive(Clone, Copy)]
 enum Script {
-    /// Everything after every fifth batch, with a photograph before and one after.
+    /// Completely after every fifth batch, with a capture before and after.
     CatchUp,
-    /// As in earnest: what is left of a file of the journal, once the other one is in use.
+    /// As in production: the live records of one segment, once the other is in use.
     HandOver,
 }
 
@@ -150,8 +153,8 @@ impl Disk for Filmed {
     }
 }
 
-/// Says the words one by one, over three openings of the store, and shows every step. Returns the files at rest: what
-/// happens to the journal before sled has what is in it is more than can be told.
+/// Proposes the words one by one, over three openings of the store, and passes every step to `show`. Returns the files
+/// after closing, because damage to the journal before its checkpoint cannot always be detected.
 fn film(script: Script, words: &[String], mut show: impl FnMut(Scene)) -> Image {
     let dir = TempDir::new().unwrap();
     let film = Arc::new(Mutex::new(Vec::new()));
@@ -223,7 +226,7 @@ fn a_first_start_that_was_cut_short_is_begun_again() {
 }
 
 #[test]
-fn files_cut_short_are_told() {
+fn truncated_files_are_detected() {
     let words = words(60, 2000);
     let image = film(Script::CatchUp, &words, |_| {});
     assert!(check(&image, &words, "whole"));
@@ -247,7 +250,7 @@ fn files_cut_short_are_told() {
 }
 
 #[test]
-fn files_overwritten_are_told() {
+fn overwritten_files_are_detected() {
     let words = words(60, 2000);
     let image = film(Script::CatchUp, &words, |_| {});
     let mut rng = rand::rngs::StdRng::seed_from_u64(12);
@@ -265,8 +268,8 @@ fn files_overwritten_are_told() {
     assert!(damaged > 20, "{damaged}");
 }
 
-/// The power goes while a step is under way: of each block that differs, either side may be on the disk, and the
-/// file may have its old length. What was flushed before the step is there.
+/// Power fails during a step: each changed block may have its old or new content, and the file may have its old length.
+/// Everything flushed before the step is intact.
 #[test]
 fn blocks_that_were_not_flushed_may_be_lost() {
     let words = words(50, 3000);
@@ -290,8 +293,9 @@ fn blocks_that_were_not_flushed_may_be_lost() {
     });
     assert!(in_journal.all > 100, "{in_journal:?}");
     assert_eq!(in_journal.told, 0, "a write to the journal that was cut short is no damage: {in_journal:?}");
-    // sled may reuse a segment within the step that replaces its content. Its writes reach the disk in order, which
-    // this disorder does not model, so that is told here now and then, where it would not have happened.
+    // sled may reuse a segment within the step that replaces its content. Its real writes reach the disk in order,
+    // which this random tearing does not model, so the test occasionally reports corruption that could not really
+    // happen.
     assert!(in_sled.all > 20 && 10 * in_sled.told <= in_sled.all, "{in_sled:?}");
 }
 
@@ -303,7 +307,7 @@ struct Cuts {
 
 fn tear(before: &Image, after: &Image, rng: &mut impl Rng) -> Image {
     let mut torn = Image::new();
-    // sled flushes its snapshots before it gives them their names, which appear and go in order.
+    // sled flushes its snapshots before renaming them, so they appear and disappear in order.
     let is_snapshot = |path: &Path| path.to_string_lossy().contains("snap.");
     let snapshots = if rng.random() { before } else { after };
     torn.extend(
@@ -324,9 +328,9 @@ fn tear(before: &Image, after: &Image, rng: &mut impl Rng) -> Image {
     torn
 }
 
-/// What was undone since never reaches sled; what is left does, before its file is written over.
+/// Superseded records never reach sled; live ones do, before their journal segment is overwritten.
 #[test]
-fn a_file_of_the_journal_is_handed_over_without_what_was_undone() {
+fn a_journal_segment_is_checkpointed_without_superseded_records() {
     let dir = TempDir::new().unwrap();
     let mut disk = SledDisk::open(dir.path(), 7, Script::HandOver.pace()).unwrap();
     let key = |index| Key::Entry { index, part: 0 };

@@ -1,12 +1,12 @@
-//! The whole of raft in one thread, with a seed: several drivers, each with a disk of its own, over a network that
-//! loses, delays, reorders, repeats and cuts, among peers that crash, come back with what their disks kept, stand
-//! still, join and leave. After every step [`check`] looks at everything.
+//! Deterministic simulation of a Raft cluster in one thread, from a seed. Each driver has its own disk. The network
+//! drops, delays, reorders, duplicates and partitions. Peers crash, restart from their disks, pause, join and leave.
+//! After every step, [`check`] verifies all invariants.
 //!
-//! What the disk promises (a batch is whole and there, or was never answered) is taken for granted here; the tests in
-//! `power_cut` hold sled to it.
+//! The disk's guarantee (a batch is either complete and durable, or was never acknowledged) is assumed here; the tests
+//! in `power_cut` verify it for sled.
 //!
-//! `ROSTER_SIM_SEEDS` says which seeds to run: a count (`100000`), a range (`5000..6000`), or one (`17..18`), whose
-//! trace is then printed.
+//! `ROSTER_SIM_SEEDS` selects the seeds to run: a count (`100000`), a range (`5000..6000`), or a single one (`17..18`),
+//! whose trace is then printed.
 
 mod check;
 mod clients;
@@ -31,13 +31,13 @@ use std::{
 
 use world::{Tally, Trace, World};
 
-/// As many as take some 30 seconds on two slow cores.
+/// The default number of seeds: about 30 seconds on two slow cores.
 const SEEDS: u64 = 500;
 
 /// How much of a failed run's trace is shown.
 const SHOWN_LINES: usize = 80;
 
-/// The tally, or what did not hold.
+/// Runs one seed. Returns its counters, or the violated invariant.
 fn run(seed: u64, trace: Trace) -> Result<Tally, String> {
     let result = catch_unwind(AssertUnwindSafe(|| {
         let mut world = World::new(seed, trace);
@@ -68,7 +68,7 @@ fn seeds() -> Range<u64> {
     }
 }
 
-/// Runs them all on all cores; stops at the first that fails.
+/// Runs the seeds on all cores; stops at the first failure.
 fn run_all(seeds: Range<u64>) -> Result<Tally, (u64, String)> {
     let next = AtomicU64::new(seeds.start);
     let total = Mutex::new(Tally::default());
@@ -93,7 +93,7 @@ fn run_all(seeds: Range<u64>) -> Result<Tally, (u64, String)> {
     failure.into_inner().unwrap().map_or(Ok(total.into_inner().unwrap()), Err)
 }
 
-/// A simulation in which little happens finds little.
+/// Asserts that the runs had enough activity to be able to find bugs.
 fn assert_worth(tally: &Tally, seeds: u64) {
     let Tally { writes, reads, changes, leaders, crashes, crashes_in_writes, snapshots_sent, transfers, .. } = tally;
     let each = [
@@ -111,11 +111,11 @@ fn assert_worth(tally: &Tally, seeds: u64) {
     }
 }
 
-/// Each showed a fault that is mended: of the driver, or of what this simulation took for one.
+/// Regression seeds. Each exposed a bug, in the driver or in the simulation's checks.
 const ONCE_FAILED: [u64; 3] = [3_740, 15_367, 17_806];
 
 #[test]
-fn what_once_failed_holds() {
+fn regression_seeds_pass() {
     for seed in ONCE_FAILED {
         run(seed, None).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     }
@@ -156,7 +156,7 @@ fn a_seed_makes_the_same_run_every_time() {
         let differs = first.iter().zip(&second).find(|(first, second)| first != second);
         assert_eq!(differs, None, "seed {seed}");
         assert_eq!(first.len(), second.len(), "seed {seed}");
-        // A voter that is alone has little to do.
+        // The threshold is low because a single voter has little to do.
         assert!(first.len() > 50, "seed {seed} does nothing");
     }
 }

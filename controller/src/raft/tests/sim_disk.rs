@@ -1,4 +1,4 @@
-//! A disk in memory that survives its users, crashes when told to, and lies when told to.
+//! An in-memory disk that outlives its drivers, and can simulate crashes and corruption.
 
 use std::{
     collections::BTreeMap,
@@ -22,16 +22,16 @@ pub(super) struct Medium(Arc<Mutex<Content>>);
 pub(super) struct Content {
     pub(super) records: Records,
     pub(super) witness: Witness,
-    /// The records after each write, when they are recorded.
+    /// The records after each write, if recording is enabled.
     pub(super) history: Option<Vec<Records>>,
-    /// How many operations succeed before one fails, and whether that one takes effect all the same.
+    /// How many operations succeed before one fails, and whether that one still takes effect.
     pub(super) crash: Option<(usize, bool)>,
-    /// It did fail.
+    /// The scheduled failure has happened.
     pub(super) failed: bool,
 }
 
 impl Medium {
-    /// One that remembers what it held after each write.
+    /// A medium that records its contents after each write.
     pub(super) fn recording() -> Self {
         let medium = Self::default();
         medium.content().history = Some(Vec::new());
@@ -46,12 +46,12 @@ impl Medium {
         self.content().crash = Some((operations, effective));
     }
 
-    /// A copy that goes its own way.
+    /// An independent copy.
     pub(super) fn copy(&self) -> Self {
         Self(Arc::new(Mutex::new(self.content().clone())))
     }
 
-    /// Mounts it again after a crash.
+    /// Opens the disk again after a crash.
     pub(super) fn disk(&self) -> SimDisk {
         let mut content = self.content();
         content.crash = None;
@@ -71,7 +71,7 @@ impl SimDisk {
         let mut content = self.medium.content();
         match &mut content.crash {
             Some((0, effective)) => {
-                // Once failed, always failed: the next must not even be tried.
+                // The failure is permanent: later operations fail too, and take no effect.
                 if std::mem::take(effective) {
                     effect(&mut content);
                 }

@@ -1,4 +1,4 @@
-//! The whole store, on sled.
+//! Tests of the whole store, on sled.
 
 use std::path::Path;
 
@@ -74,11 +74,11 @@ async fn snapshots_replace_the_entries_they_cover() {
         }
         running.stop().await;
     }
-    // A page that outgrew its place would have been moved to a file that nobody flushes.
+    // An oversized page would have been moved to a blob file, which sled never flushes.
     assert_eq!(std::fs::read_dir(dir.path().join("log/blobs")).unwrap().count(), 0);
 }
 
-/// What a disk that was full, or SIGKILL, left of one of sled's own snapshots.
+/// A full disk or SIGKILL can leave one of sled's own snapshots unfinished.
 #[tokio::test]
 async fn a_snapshot_that_sled_could_not_finish_is_no_damage() {
     let dir = TempDir::new().unwrap();
@@ -136,7 +136,7 @@ async fn a_directory_has_one_user_at_a_time() {
     Running::open(dir.path()).await.unwrap().stop().await;
 }
 
-/// sled drops its files on a thread of its own, so the lock may be held for a moment after the handle is gone.
+/// sled closes its files on a separate thread, so the lock may be held briefly after the handle is dropped.
 #[tokio::test]
 async fn a_file_that_sled_still_holds_is_waited_for() {
     let dir = TempDir::new().unwrap();
@@ -146,7 +146,7 @@ async fn a_file_that_sled_still_holds_is_waited_for() {
     let file = std::fs::File::options().write(true).open(dir.path().join("log/db")).unwrap();
     let held = nix::fcntl::Flock::lock(file, nix::fcntl::FlockArg::LockExclusiveNonblock).unwrap();
     let (open, ()) = tokio::join!(Running::open(dir.path()), async {
-        // Time is the subject here: long enough for an open that does not wait to have failed.
+        // A real sleep is intended: long enough for an open that does not wait to have failed.
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         drop(held);
     });
@@ -173,7 +173,7 @@ async fn a_store_belongs_to_its_peer() {
 }
 
 #[tokio::test]
-async fn after_the_end_proposals_say_so() {
+async fn proposals_after_shutdown_fail_with_shutting_down() {
     let dir = TempDir::new().unwrap();
     let running = Running::open(dir.path()).await.unwrap();
     let store = running.store.clone();

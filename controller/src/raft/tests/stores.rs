@@ -1,4 +1,4 @@
-//! Whole stores on sled, with their threads and clocks, and channels between them.
+//! Tests of several whole stores on sled, with real threads and clocks, connected by channels.
 
 use std::{
     collections::BTreeMap,
@@ -28,7 +28,7 @@ async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
     tokio::time::timeout(DEADLINE, future).await.unwrap_or_else(|_| panic!("{what} did not come"))
 }
 
-/// Who is reachable.
+/// The reachable stores.
 #[derive(Clone, Debug, Default)]
 struct Network(Arc<Mutex<BTreeMap<u64, Store<Words>>>>);
 
@@ -38,13 +38,13 @@ impl Network {
     }
 }
 
-/// What a store sends, in order; a task delivers it.
+/// A store's outgoing messages, in order; a task delivers them.
 struct Channel(mpsc::Sender<(Message, Option<Arc<EncodedMachine>>)>);
 
 impl Transport for Channel {
     fn send(&mut self, messages: Vec<Message>) {
         for message in messages {
-            // What is too much is lost.
+            // Messages are dropped when the queue is full.
             drop(self.0.try_send((message, None)));
         }
     }
@@ -133,7 +133,7 @@ impl Cluster {
         &self.peers[&peer].store
     }
 
-    /// As soon as one leads of those that run.
+    /// Waits until one of the running stores is the leader.
     async fn leader(&self) -> u64 {
         let leads = self.peers.iter().map(|(peer, running)| {
             let mut leadership = running.store.leadership();
@@ -145,7 +145,7 @@ impl Cluster {
         within("a leader", futures::future::select_all(leads)).await.0
     }
 
-    /// Says it to whoever leads, again and again: it may be said twice.
+    /// Proposes the word on the current leader, with retries, so it may be applied twice.
     async fn say(&self, word: &str) {
         let said = async {
             loop {

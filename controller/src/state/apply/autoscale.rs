@@ -1,4 +1,4 @@
-//! Numbers of replicas that follow the load, which the leader measures and decides.
+//! Autoscaling: records the replica counts that the leader derives from the measured load.
 
 use roster_model::{id::ServiceId, report::Scaled};
 
@@ -6,7 +6,7 @@ use super::Edit;
 use crate::state::Service;
 
 impl Edit<'_> {
-    /// What was measured of another number of replicas, or for another spec, is passed over.
+    /// Ignores a decision that was measured with another replica count, or that the current spec does not allow.
     pub(super) fn autoscale(&mut self, id: &ServiceId, from: u32, to: u32, why: &str) {
         let Some(service) = self.state.services.get(id) else { return };
         let allowed = service.spec.autoscale.as_ref().is_some_and(|it| (it.min..=it.max).contains(&to));

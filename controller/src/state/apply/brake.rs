@@ -1,4 +1,4 @@
-//! The brake engages and is released.
+//! Engages and releases the brake, which pauses rescheduling after a mass node failure.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -8,7 +8,7 @@ use super::Edit;
 use crate::state::brake::{Brake, WINDOW, too_many};
 
 impl Edit<'_> {
-    /// A node that was Ready no longer is, and nobody works on it.
+    /// Records that a node outside maintenance is no longer Ready, and engages the brake if too many are gone.
     pub(super) fn note_departure(&mut self, id: &NodeId) {
         let at = self.at;
         let recent = self.state.departed.iter().filter(|(_, departed)| at.since(**departed) < WINDOW);
@@ -32,7 +32,7 @@ impl Edit<'_> {
         });
     }
 
-    /// The node is back, or gone for good.
+    /// Records that the node is back or was removed, and releases the brake if few enough are still gone.
     pub(super) fn note_return(&mut self, id: &NodeId) {
         self.state.departed.remove(id);
         let Some(brake) = &mut self.state.brake else { return };
@@ -47,7 +47,7 @@ impl Edit<'_> {
         self.lift_brake("it was released by hand");
     }
 
-    /// Nothing when the timer has not run out.
+    /// Releases the brake if its timer has expired.
     pub(super) fn end_brake(&mut self) {
         if self.state.brake.as_ref().is_some_and(|brake| brake.is_over(self.at)) {
             self.lift_brake("its time has run out");
@@ -57,7 +57,7 @@ impl Edit<'_> {
     fn lift_brake(&mut self, why: &'static str) {
         if self.state.brake.take().is_some() {
             self.changed = true;
-            // They have been reckoned with: the next node alone must not engage it anew.
+            // These departures are handled: one more lost node must not engage the brake again.
             self.state.departed.clear();
             self.tell_cluster(|| format!("the brake is released: {why}"));
         }

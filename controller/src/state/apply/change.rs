@@ -1,7 +1,7 @@
-//! The edits of a plan.
+//! Applies the changes of a plan.
 //!
-//! A plan was made for exactly this `plan_base`, but agents may have reported since. A change that a report has
-//! overtaken (stop a task that has ended) is passed over; the next plan sees what became of it.
+//! A plan was made for exactly this `plan_base`, but agents may have reported since. A change that a report has made
+//! obsolete (such as stopping a terminated task) is skipped; the next plan sees the result.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,7 +38,7 @@ impl Edit<'_> {
             .collect();
         changes.iter().for_each(|change| self.change(change));
         thinned.iter().for_each(|service| self.drop_unused_specs(service));
-        // The earlier spec stays when its last task goes, but not what only its tasks needed.
+        // The earlier spec outlives its last task, but the networks and files that only its tasks needed do not.
         let earlier = |id: &ServiceId| self.state.services.get(id).is_some_and(|it| it.rollout.earlier.is_some());
         if thinned.iter().any(earlier) {
             self.drop_unused_networks();
@@ -83,7 +83,7 @@ impl Edit<'_> {
         if !known || self.state.tasks.contains_key(task) {
             return;
         }
-        // Two leaders' clocks may differ; the order of a slot's tasks must not.
+        // Keep `created` increasing within a slot, even if two leaders' clocks differ.
         let newest = self.state.newest_task(service, slot).map(|newest| newest.created.0.saturating_add(1));
         let created = newest.map_or(self.at, |after| self.at.max(roster_model::time::Timestamp(after)));
         let mut status = TaskStatus::new(TaskState::Pending, self.at);
@@ -117,7 +117,7 @@ impl Edit<'_> {
             return;
         }
         let mut next = Task::clone(task);
-        // The plan saw that there are such; what an earlier agent runs stays on the bridge of its host.
+        // The planner checked that addresses are free. An older agent gets none: its tasks stay on the host's bridge.
         if self.state.node_knows(node, Feature::Networks) {
             let Some(spec) = self.state.task_spec(task) else { return };
             let Ok(addresses) = self.state.addresses_for(&task.service, spec, id, None) else { return };
@@ -142,7 +142,7 @@ impl Edit<'_> {
         }
     }
 
-    /// What the service waited for was there when the first task of its latest spec was bound.
+    /// Records that the service's dependencies were met when the first task of its latest spec was assigned.
     fn begin(&mut self, task: &Task) {
         let begins = |service: &&Arc<Service>| {
             !service.spec.depends_on.is_empty()
@@ -231,8 +231,8 @@ impl Edit<'_> {
     }
 }
 
-/// In the words of the first release: controllers of every release make the same state of the same log. `api::events`
-/// puts them as people read them.
+/// The stop reason in the wording of the first release, because controllers of every release must compute the same
+/// state from the same log. `api::events` rewords it for display.
 fn logged(reason: &StopReason) -> &'static str {
     match reason {
         StopReason::ScaledDown => "the service was scaled down",

@@ -1,4 +1,4 @@
-//! Controllers join, change their place and their part, and go.
+//! Controllers join, change their address or role, and leave. Also changes of the cluster settings.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,7 +15,7 @@ use crate::state::{
 };
 
 impl Edit<'_> {
-    /// A controller that is not known joins; of one that is, where it is and what it runs is brought up to date.
+    /// Adds an unknown controller, or updates the address, release and protocol of a known one.
     pub(super) fn put_controller(
         &mut self,
         id: PeerId,
@@ -89,7 +89,7 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// All or none: one that stands in for another takes its vote in the same step.
+    /// Atomic, so that a spare takes over the vote of the controller it replaces in one step.
     pub(super) fn set_spares(&mut self, spares: &BTreeMap<PeerId, bool>) -> Result<(), Refusal> {
         let mut next = self.state.controllers.clone();
         for (id, spare) in spares {
@@ -111,7 +111,7 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// From now on it is to go; it is forgotten once it is out of raft's configuration.
+    /// Marks the controller as leaving. It is removed once it is out of Raft's configuration.
     pub(super) fn dismiss_controller(&mut self, id: PeerId) -> Result<(), Refusal> {
         let before = self.state.controllers.get(&id).cloned().ok_or(Refusal::NoSuchController(id))?;
         if before.leaving {

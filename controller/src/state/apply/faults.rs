@@ -1,4 +1,4 @@
-//! Faults begin and end.
+//! Records the start and end of injected faults.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -37,7 +37,7 @@ impl Edit<'_> {
             self.changed = true;
             let what = &fault.what;
             let words = match end {
-                // It only happened.
+                // An instantaneous fault needs no end event.
                 FaultEnd::Time if !fault.lasts() => continue,
                 FaultEnd::Time => format!("fault {id} has ended: {what}"),
                 FaultEnd::By(who) => format!("fault {id} was ended early by {who}: {what}"),
@@ -48,7 +48,7 @@ impl Edit<'_> {
         }
     }
 
-    /// Of the replica while it is known, else of the node.
+    /// Records the event for the affected task if it still exists, otherwise for the node.
     fn tell_fault(&mut self, what: &What, words: String) {
         let task = match what {
             What::Squeeze { task, .. } => self.state.tasks.get(task),

@@ -1,5 +1,5 @@
-//! Secrets and configs come sealed, with the stacks that declare them or by hand. A service's spec names the content it
-//! has, so that another one replaces its tasks as any other change does.
+//! Secrets and configs. They arrive encrypted (sealed), with the stacks that declare them or created manually. A
+//! service's spec names the content revision that it uses, so new content replaces its tasks like any other change.
 
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
@@ -13,7 +13,7 @@ use super::Edit;
 use crate::state::{MAX_FILES, MAX_FILES_BYTES, StoredFile, command::Refusal};
 
 impl Edit<'_> {
-    /// Those that a stack's file declares.
+    /// Stores the secrets and configs that a stack's Compose file declares.
     pub(super) fn put_files(&mut self, stack: &StackSpec) -> Result<(), Refusal> {
         for (id, source) in &stack.files {
             let known = self.state.files.get(id).cloned();
@@ -21,7 +21,8 @@ impl Edit<'_> {
                 (FileSource::External, Some(_)) => {}
                 (FileSource::External, None) => return Err(Refusal::NoSuchFile(id.clone())),
                 (FileSource::Kept { revision }, Some(known)) if known.revision == *revision => {}
-                // It was there when the stack was sealed. What is open never gets here.
+                // A kept revision existed when the stack was sealed, so the request is stale. Plaintext never gets
+                // here.
                 (FileSource::Kept { .. } | FileSource::Open(_), _) => {
                     let (base, now) = (self.state.intent_base, self.state.plan_base);
                     return Err(Refusal::Stale { base, now });
@@ -38,7 +39,7 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// The spec with the present contents of what it names.
+    /// The spec with the current revisions of the secrets and configs that it mounts.
     pub(super) fn with_contents<'s>(
         &self,
         service: &ServiceId,
@@ -55,7 +56,7 @@ impl Edit<'_> {
         Ok(Cow::Owned(spec))
     }
 
-    /// Made by hand.
+    /// Creates a secret or config that belongs to no stack.
     pub(super) fn create_file(&mut self, id: &FileId, sealed: &Sealed, replace: bool) -> Result<(), Refusal> {
         match self.state.files.get(id).cloned() {
             None => self.add_file(id, sealed, None),
@@ -71,7 +72,7 @@ impl Edit<'_> {
         }
     }
 
-    /// All or none.
+    /// Removes all of them, or none.
     pub(super) fn remove_files(&mut self, ids: &[FileId]) -> Result<(), Refusal> {
         for id in ids {
             let file = self.state.files.get(id).ok_or_else(|| Refusal::NoSuchFile(id.clone()))?;
@@ -86,7 +87,7 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// Forgets the contents that no service needs, and the files of stacks that are gone.
+    /// Removes the contents that no service needs, and the files of stacks that are gone.
     pub(super) fn drop_unused_files(&mut self) {
         if self.state.files.is_empty() {
             return;
@@ -116,7 +117,7 @@ impl Edit<'_> {
         }
     }
 
-    /// The key that contents are sealed with from now on, for good.
+    /// Sets the key that contents are encrypted with. Only the first call has an effect.
     pub(super) fn use_files_key(&mut self, id: &str) {
         if self.state.security.files_key.is_none() {
             self.changed = true;

@@ -1,4 +1,4 @@
-//! What the nodes found on their disks.
+//! Records the data that the nodes found on their disks.
 
 use std::collections::BTreeMap;
 
@@ -34,8 +34,8 @@ impl Edit<'_> {
         }
     }
 
-    /// The cluster takes over data that it had no record of, as after a restore or a reinstallation. If several nodes have
-    /// some, it cannot tell which is meant: the first replica chooses among them.
+    /// Adopts volume data that the cluster had no record of, as after a restore or a reinstallation. If several nodes
+    /// have data, the right one is unknown, so the placement of the first replica chooses among them.
     fn adopt_volume(&mut self, name: &VolumeName, found: &BTreeMap<NodeId, Option<Version>>) {
         let Some(volume) = self.state.volumes.get(name).filter(|volume| volume.all_nodes().is_empty()) else { return };
         let mut next = Volume::clone(volume);

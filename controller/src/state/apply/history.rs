@@ -1,4 +1,4 @@
-//! What was applied is remembered, and forgotten with its stack.
+//! The revision history of a stack, which is removed with the stack.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::Edit;
 use crate::state::{History, MAX_REVISIONS, MAX_REVISIONS_BYTES, Record, Revision};
 
 impl Edit<'_> {
-    /// Unless it is as the last one.
+    /// Adds a revision, unless it equals the last one.
     pub(super) fn remember(&mut self, stack: &StackSpec, record: &Record) {
         let own = stack
             .files
@@ -39,7 +39,7 @@ impl Edit<'_> {
         self.state.history.insert(stack.name.clone(), Arc::new(History { stack: stack.name.clone(), revisions }));
     }
 
-    /// The revision of this moment failed in one of its services.
+    /// Marks the revision applied at `at` as rolled back in one of its services.
     pub(super) fn mark_rolled_back(&mut self, stack: &StackName, at: Timestamp) {
         let Some(history) = self.state.history.get(stack) else { return };
         let mut history = History::clone(history);
@@ -49,7 +49,7 @@ impl Edit<'_> {
         }
     }
 
-    /// When none of its services is left.
+    /// Removes the stack's history if none of its services is left.
     pub(super) fn forget_history(&mut self, stack: &StackName) {
         if self.services_of(stack).is_empty() {
             self.state.history.remove(stack);

@@ -1,4 +1,4 @@
-//! Failures that are over are kept, to be looked at later.
+//! Stores resolved failures (incidents) for later inspection.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -8,7 +8,7 @@ use super::Edit;
 use crate::state::INCIDENTS_KEPT;
 
 impl Edit<'_> {
-    /// Those that are known already are passed over: two leaders may tell of the same.
+    /// Skips incidents that are already stored, because two leaders may report the same one.
     pub(super) fn keep_incidents(&mut self, incidents: &[Incident]) {
         let known: BTreeSet<_> = self.state.incidents.iter().map(|incident| (&incident.task, incident.at)).collect();
         let is_new = |incident: &&Incident| !known.contains(&(&incident.task, incident.at));

@@ -1,4 +1,4 @@
-//! People work on a host: what runs there stays, though its agent may be silent.
+//! Node maintenance: the node keeps its tasks, even while its agent is unreachable.
 
 use roster_model::{
     cause::Cause,
@@ -11,7 +11,7 @@ use super::Edit;
 use crate::state::command::Refusal;
 
 impl Edit<'_> {
-    /// Of a node that is under maintenance already, only the end is another one.
+    /// For a node that is already under maintenance, only the end time changes.
     pub(super) fn begin_maintenance(&mut self, id: &NodeId, until: Timestamp) -> Result<(), Refusal> {
         let node = self.state.nodes.get(id).ok_or_else(|| Refusal::NoSuchNode(id.clone()))?;
         let since = node.maintenance.map_or(self.at, |before| before.since);
@@ -21,7 +21,7 @@ impl Edit<'_> {
         }
         let next = Node { maintenance, ..Node::clone(node) };
         self.put_node(next);
-        // What is said of its tasks names the end.
+        // The tasks' causes name the old end time.
         self.forget_causes(id, |cause| matches!(cause, Cause::InMaintenance { .. }));
         self.tell_node(id, || {
             format!("node {id} is under maintenance until {until}: it keeps its tasks, even if it does not answer")
@@ -29,7 +29,7 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// A node that does not answer has vanished only now, as far as the brake is concerned.
+    /// Ends the maintenance. For the brake, a node that is still Down counts as lost only from now.
     pub(super) fn end_maintenance(&mut self, id: &NodeId, why: &str) {
         let Some(node) = self.state.nodes.get(id).filter(|node| node.maintenance.is_some()) else { return };
         let silent = node.state == NodeState::Down;

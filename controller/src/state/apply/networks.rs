@@ -1,4 +1,4 @@
-//! Networks made, changed and removed, and the services' own addresses on them.
+//! Creates, changes and removes networks, and allocates the services' virtual IP addresses on them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,7 +21,7 @@ use crate::state::{
 };
 
 impl Edit<'_> {
-    /// Those that a service of the stack uses: a file may describe more.
+    /// Stores the networks that the stack's services use; the Compose file may declare more.
     pub(super) fn put_networks(&mut self, stack: &StackSpec) -> Result<(), Refusal> {
         let connections = stack.services.values().flat_map(|service| &service.task.networks);
         let used: BTreeSet<&NetworkName> = connections.map(|connection| &connection.network).collect();
@@ -121,7 +121,7 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// Gives the services their own addresses, and takes back those of networks that they have left.
+    /// Allocates the services' virtual IP addresses, and releases those on networks that they have left.
     pub(super) fn connect(&mut self, touched: &BTreeSet<ServiceId>) -> Result<(), Refusal> {
         self.fix_addresses(touched)?;
         for id in touched {
@@ -159,7 +159,8 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// Those that specs ask for come first, so that none of them is picked for somebody else.
+    /// Reserves the static addresses in the specs. This runs first, so that none of them is allocated to another
+    /// service.
     fn fix_addresses(&mut self, touched: &BTreeSet<ServiceId>) -> Result<(), Refusal> {
         touched.iter().for_each(|id| self.state.addresses.unfix(id));
         for id in touched {
@@ -179,7 +180,7 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// Networks of stacks that no service needs any more.
+    /// Removes stack networks that no service needs any more.
     pub(super) fn drop_unused_networks(&mut self) {
         let unused =
             |network: &&Arc<Network>| network.stack.is_some() && self.state.services_on(&network.name).next().is_none();
@@ -190,7 +191,7 @@ impl Edit<'_> {
         }
     }
 
-    /// One host that cannot encrypt decides for all.
+    /// Records an event if overlay encryption turned on or off. One host that cannot encrypt disables it for all.
     pub(super) fn tell_encryption(&mut self, before: bool) {
         let now = self.state.overlay_is_encrypted();
         let is_there = self.state.nodes.values().any(|node| node.description.tunnel.is_some());
@@ -208,7 +209,7 @@ impl Edit<'_> {
         self.tell(Subject::Cluster, || message, None);
     }
 
-    /// Who is on these networks, or how, has changed: so has what their nodes are told.
+    /// Raises the generation of the nodes on networks that changed, so that they receive new assignments.
     pub(super) fn tell_networks(&mut self) {
         let renamed = std::mem::take(&mut self.renamed);
         if renamed.is_empty() {

@@ -1,4 +1,4 @@
-//! What agents say: that they are there, and how their tasks are.
+//! Commands about nodes: registration, state, availability, labels, removal and task reports.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,7 +16,7 @@ use crate::state::{
     command::Refusal,
 };
 
-/// Volumes and directories named in one message.
+/// Maximum number of volumes and directories named in one message.
 const MAX_NAMED: usize = 5;
 
 impl Edit<'_> {
@@ -68,7 +68,7 @@ impl Edit<'_> {
         }
     }
 
-    /// Not told as an event: it comes and goes with the load.
+    /// Records no event, because the value changes constantly with the load.
     pub(super) fn set_nodes_busy(&mut self, nodes: &BTreeMap<NodeId, u8>) {
         for (id, busy) in nodes {
             if let Some(node) = self.state.nodes.get(id).filter(|node| node.busy != *busy) {
@@ -95,7 +95,7 @@ impl Edit<'_> {
         match state {
             NodeState::Ready => {
                 self.tell_node(id, || format!("node {id} is Ready"));
-                // It answers again: its tasks no longer wait for it.
+                // The node is reachable again, so its tasks no longer wait for it.
                 self.forget_causes(id, |cause| {
                     cause.silent_node().is_some() || matches!(cause, Cause::Dependencies { .. })
                 });
@@ -107,7 +107,7 @@ impl Edit<'_> {
                     let stay = if expected { "; under maintenance, it keeps its tasks" } else { "" };
                     format!("node {id} is Down: it no longer answers{stay}")
                 });
-                // One that people work on says nothing about the network.
+                // A node under maintenance is expected to go down, so it does not count toward the brake.
                 if !expected {
                     self.note_departure(id);
                 }
@@ -154,7 +154,7 @@ impl Edit<'_> {
                 Availability::Drain => format!("node {id} is being drained: its tasks are moved away"),
             });
         }
-        // A pause is for afterwards.
+        // Pausing does not end the maintenance; it applies afterwards.
         if availability != Availability::Pause {
             self.end_maintenance(id, "it was ended by hand");
         }
@@ -221,7 +221,7 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// The node's tasks that not every node may have.
+    /// The node's tasks whose services have placement rules.
     fn placed_on(&self, id: &NodeId) -> Vec<Arc<Task>> {
         let is_placed = |task: &&Arc<Task>| {
             let service = self.state.services.get(&task.service);
@@ -230,7 +230,8 @@ impl Edit<'_> {
         self.state.tasks_on(id).filter(is_placed).cloned().collect()
     }
 
-    /// They may be where their service wants them again. If not, the next plan says so.
+    /// Clears the `NoNode` cause of assigned tasks, whose placement may be valid again. If not, the next plan sets it
+    /// again.
     pub(super) fn place_anew(&mut self, tasks: Vec<Arc<Task>>) {
         let stays = |task: &Task| task.node.is_some() && matches!(task.status.cause, Some(Cause::NoNode { .. }));
         for task in tasks.into_iter().filter(|task| stays(task)) {
@@ -240,7 +241,7 @@ impl Edit<'_> {
         }
     }
 
-    /// What the node's tasks wait for no longer.
+    /// Clears the causes of the node's tasks for which `over` returns true.
     pub(super) fn forget_causes(&mut self, id: &NodeId, over: impl Fn(&Cause) -> bool) {
         let waits = |task: &&Arc<Task>| task.status.cause.as_ref().is_some_and(&over);
         let waiting: Vec<Arc<Task>> = self.state.tasks_on(id).filter(waits).cloned().collect();
@@ -251,7 +252,7 @@ impl Edit<'_> {
         }
     }
 
-    /// Takes what is new in a report. Reports may come late, twice, or for tasks long gone.
+    /// Applies the new information in a task report. Reports may arrive late, twice, or for tasks that are long gone.
     pub(super) fn report(&mut self, node: &NodeId, report: &TaskReport) {
         let Some(task) = self.state.tasks.get(&report.task) else { return };
         if task.node.as_ref() != Some(node) {
@@ -277,7 +278,7 @@ impl Edit<'_> {
     }
 }
 
-/// The data that no other node has, in words.
+/// Describes the data that no other node has.
 fn only_copies(state: &ClusterState, node: &NodeId) -> Vec<String> {
     let is_only = |volume: &&Arc<Volume>| volume.has_data() && volume.nodes.keys().eq([node]);
     let volumes = state.volumes.values().filter(is_only).map(|volume| format!("volume {}", volume.name));
@@ -315,8 +316,8 @@ fn refuse_bad_label(name: &str, value: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The status after the report; `None` when the report says nothing new. An ended task stays as it ended, and only
-/// the controller decides that a task is orphaned.
+/// The status after the report; `None` if the report changes nothing. A terminal status is final, and only the
+/// controller decides that a task is orphaned.
 fn next_status(task: &Task, reported: &TaskStatus) -> Option<TaskStatus> {
     let before = &task.status;
     let backwards = reported.state < before.state || reported.state <= TaskState::Pending;
@@ -333,7 +334,7 @@ fn next_status(task: &Task, reported: &TaskStatus) -> Option<TaskStatus> {
     (next != *before).then_some(next)
 }
 
-/// No task ends without a cause, whatever the agent left out.
+/// The fallback cause if the agent reported none, because every terminated task must have one.
 fn unexplained(task: &Task, state: TaskState) -> Option<Cause> {
     let untold = || "the agent did not say".to_owned();
     Some(match (state, &task.desired) {

@@ -1,4 +1,4 @@
-//! Tasks that people run once, each in the record of a service of its own.
+//! One-off tasks (`rctl run`), each stored as a separate service record.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -48,7 +48,7 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// What runs once is never changed, nor begun anew.
+    /// Refuses if the service is a one-off, which is never changed or restarted.
     pub(super) fn refuse_one_off(&self, id: &ServiceId) -> Result<(), Refusal> {
         match self.state.services.get(id) {
             Some(service) if service.one_off.is_some() => Err(Refusal::OneOff(id.clone())),
@@ -56,7 +56,7 @@ impl Edit<'_> {
         }
     }
 
-    /// It has ended and was to be removed then.
+    /// Starts removing a finished one-off that is marked for automatic removal.
     pub(super) fn retire(&mut self, id: &ServiceId) {
         let retires = |service: &&Arc<Service>| service.one_off.as_ref().is_some_and(|it| it.remove_when_ended);
         if self.state.services.get(id).filter(retires).is_some() {

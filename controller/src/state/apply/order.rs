@@ -1,4 +1,4 @@
-//! What the order of a stack's services means for a change of their specs.
+//! The effects of `depends_on` when specs change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,8 +11,8 @@ use super::Edit;
 use crate::state::command::Refusal;
 
 impl Edit<'_> {
-    /// Begins those services anew that are to be restarted with one of these, and those that are to be with them. Jobs on
-    /// a schedule wait for their time.
+    /// Restarts, transitively, the services that depend on the `updated` ones with `restart: true`. Scheduled jobs wait
+    /// for their next run instead.
     pub(super) fn restart_followers(&mut self, updated: BTreeSet<ServiceId>) {
         let mut next: Vec<ServiceId> = updated.into_iter().collect();
         while let Some(id) = next.pop() {
@@ -30,7 +30,8 @@ impl Edit<'_> {
         }
     }
 
-    /// A file is checked before it comes here, but services that are not in it may wait for some that are.
+    /// Refuses dependency cycles. The Compose file was checked already, but services that are not in it may complete a
+    /// cycle.
     pub(super) fn refuse_circles(&self, stack: &StackName) -> Result<(), Refusal> {
         let services = self.services_of(stack).into_iter().filter_map(|id| self.state.services.get(&id));
         let specs: BTreeMap<&ServiceName, &ServiceSpec> =

@@ -1,4 +1,4 @@
-//! What people want to stand still.
+//! Pauses and unpauses tasks.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Services that people want spread evenly now.
+//! Manual requests to rebalance services.
 
 use std::collections::BTreeSet;
 

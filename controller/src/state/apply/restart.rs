@@ -1,4 +1,4 @@
-//! What people want begun anew, though its spec is the same.
+//! Restarts services and tasks without a spec change.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -18,7 +18,7 @@ impl Edit<'_> {
     }
 
     fn restart_service(&mut self, id: &ServiceId) -> Result<(), Refusal> {
-        // It would wait for people, as an update does.
+        // The restart would wait for the user, like the held update.
         if self.service_to_restart(id)?.rollout.is_held() {
             return Err(Refusal::Held(id.clone()));
         }
@@ -26,22 +26,22 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// The same task spec under a new version: every task is outdated, and the rollout replaces them.
+    /// Stores the same task spec under a new version, so every task is outdated and the rollout replaces it.
     pub(super) fn begin_anew(&mut self, id: &ServiceId) {
         let Some(service) = self.state.services.get(id) else { return };
         let mut next = Service::clone(service);
         next.spec_version = self.version;
         next.specs.insert(self.version, Arc::new(next.spec.task.clone()));
         next.published.insert(self.version, next.ports.clone());
-        // A job runs now, whatever its schedule says.
+        // A job runs now, regardless of its schedule.
         next.runs = next.runs.map(|runs| Runs { latest: Some(self.version), ..runs });
         self.put_service(next);
         self.tell_service(id, || format!("{id} is being restarted"));
         self.drop_unused_specs(id);
     }
 
-    /// What is told to stop is replaced at once. A task that has ended is marked, so that its slot is not left as it
-    /// ended.
+    /// Stops a live task, which is then replaced at once. A terminated task is marked instead, so that its slot is
+    /// refilled regardless of the restart policy.
     fn restart_task(&mut self, id: &TaskId) -> Result<(), Refusal> {
         let task = self.state.tasks.get(id).cloned().ok_or_else(|| Refusal::NoSuchTask(id.clone()))?;
         if self.service_to_restart(&task.service)?.awaits_run() {

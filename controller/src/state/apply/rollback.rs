@@ -1,4 +1,4 @@
-//! Going back to the spec before an update: by itself when one on trial fails, and when people say so.
+//! Rolls back to the spec before an update: automatically when an update on trial fails, or on request.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -28,7 +28,7 @@ impl Edit<'_> {
         let whole = self.state.clone();
         let message = match self.go_back(&service, earlier, rollout) {
             Ok(()) => format!("{id} is rolled back, for {name} failed"),
-            // An address that it had was given away: it stays as it is.
+            // The rollback is refused, for example because a former address was reassigned. The service stays as it is.
             Err(refusal) => {
                 *self.state = whole;
                 self.end_trial(&service);
@@ -51,7 +51,8 @@ impl Edit<'_> {
         self.put_service(Service { rollout, ..service.clone() });
     }
 
-    /// Of several services only those that the very last update changed: a stack's others were updated for other reasons.
+    /// Undoes the last update. Of several services, only those that the most recent update changed: the others were
+    /// updated for unrelated reasons.
     pub(super) fn undo(&mut self, services: &BTreeSet<ServiceId>, by: &str) -> Result<(), Refusal> {
         let updated = |id: &ServiceId| Some(self.state.services.get(id)?.rollout.earlier.as_ref()?.until);
         let last = services.iter().filter_map(updated).max();
@@ -73,7 +74,7 @@ impl Edit<'_> {
         self.refuse_beyond_limits()
     }
 
-    /// Tasks that still run the earlier spec stay.
+    /// Restores the earlier spec. Tasks that still run it are kept.
     fn go_back(&mut self, service: &Service, earlier: &Earlier, rollout: Rollout) -> Result<(), Refusal> {
         let id = &service.id;
         let task = self.with_contents_left(id, &earlier.spec.task)?;
@@ -94,7 +95,8 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// With the present content of secrets whose earlier one no replica had any more, and so was forgotten.
+    /// The task spec, with the current content for secrets whose earlier content was deleted because no replica used
+    /// it.
     fn with_contents_left(&self, service: &ServiceId, task: &TaskSpec) -> Result<TaskSpec, Refusal> {
         let mut task = task.clone();
         for mount in &mut task.files {

@@ -1,4 +1,4 @@
-//! What an apply makes of a service's rollout, and what people do with it afterwards.
+//! The rollout state after an apply, and the user's actions on it: pause, resume and undo.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -19,9 +19,9 @@ use crate::{
 };
 
 impl Edit<'_> {
-    /// Of a service that gets this spec.
+    /// The rollout state of a service that receives this spec.
     pub(super) fn next_rollout(&self, before: &Service, spec: &ServiceSpec) -> Rollout {
-        // Controllers of earlier releases would not keep it: theirs would be another state.
+        // Controllers of earlier releases would drop the rollout state, and the replicas of the state would diverge.
         let all_know = self.state.controllers.values().all(|controller| controller.protocol >= FEATURES);
         if before.removing || !all_know {
             return Rollout::default();
@@ -31,12 +31,12 @@ impl Edit<'_> {
         let under_way = self.is_under_way(before);
         let is_unproven = under_way || rollout.on_trial && !self.has_passed(before);
         let earlier = match &rollout.earlier {
-            // Only what surrounds its tasks is another one: that is so wherever it goes back to.
+            // Only settings outside the task spec changed, and a rollback keeps them.
             Some(earlier) if same_task => {
                 let around = ServiceSpec { task: earlier.spec.task.clone(), ..spec.clone() };
                 Some(Earlier { spec: Arc::new(around), ..earlier.clone() })
             }
-            // What was still on its way proved nothing.
+            // An unfinished update has proved nothing, so keep the rollback target from before it.
             Some(earlier) if is_unproven => Some(Earlier { until: self.at, ..earlier.clone() }),
             _ if same_task => None,
             _ => {
@@ -53,7 +53,7 @@ impl Edit<'_> {
             && earlier.as_ref().is_some_and(|it| rollout.on_trial || (under_way || !same_task) && works(it));
         let all = || u32::try_from(self.state.slots_of(&before.id).count()).unwrap_or(u32::MAX);
         let slots = before.replicas_by(spec).unwrap_or_else(all);
-        // Where the first replicas are all there are, or nothing was there before, nobody is left to wait.
+        // No canary hold if the canaries are all the replicas, or if the service had no tasks before.
         let has_others = (1..slots).contains(&spec.canary) && self.state.slots_of(&before.id).next().is_some();
         let canary = (rollout.canary || !same_task) && earlier.is_some() && has_others;
         Rollout { earlier, on_trial, canary, paused: rollout.paused.clone(), rolled_back: None, undone: None }
@@ -73,7 +73,7 @@ impl Edit<'_> {
         self.state.tracks_data() && !passes.is_empty() && !passes.contains(&false)
     }
 
-    /// Some of its tasks still run another task spec; the same one under another version is a restart.
+    /// Whether some tasks still run a different task spec. The same spec under another version is only a restart.
     fn is_under_way(&self, service: &Service) -> bool {
         let other = |spec: &Arc<_>| **spec != service.spec.task;
         let mut running = self.state.tasks_of(&service.id).filter(|task| !task.status.state.is_terminal());
@@ -97,7 +97,7 @@ impl Edit<'_> {
             RolloutAction::Pause => {
                 let is_job = |id: &&ServiceId| self.state.services[*id].spec.schedule.is_some();
                 let (jobs, others): (Vec<&ServiceId>, Vec<_>) = services.iter().partition(is_job);
-                // Of a whole stack they are left out.
+                // When a whole stack is paused, its scheduled jobs are skipped.
                 if let (Some(job), true) = (jobs.first(), others.is_empty()) {
                     return Err(Refusal::OnSchedule(ServiceId::clone(job)));
                 }
@@ -109,7 +109,7 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// Who paused it first is who is asked.
+    /// Pauses the rollout. If it is already paused, the first user stays on record as the one to ask.
     fn pause_rollout(&mut self, id: &ServiceId, by: &str) {
         let Some(service) = self.state.services.get(id).filter(|service| service.rollout.paused.is_none()) else {
             return;
@@ -120,7 +120,7 @@ impl Edit<'_> {
         self.tell_service(id, || format!("{by} paused the rollout of {id}"));
     }
 
-    /// One that was paused goes on to where its first replicas are updated, and waits there once more.
+    /// Resumes the rollout. A paused one continues only to its canary hold, and waits there again.
     fn resume_rollout(&mut self, id: &ServiceId, by: &str) {
         let Some(service) = self.state.services.get(id).filter(|service| service.rollout.is_held()) else { return };
         let canary = service.rollout.canary && service.rollout.paused.is_some();

@@ -1,4 +1,4 @@
-//! Jobs on a schedule: each run has a spec version of its own, by which its tasks are told from those of the last one.
+//! Scheduled (cron) jobs. Each run has its own spec version, which distinguishes its tasks from those of the last run.
 
 use std::sync::Arc;
 
@@ -12,7 +12,8 @@ use super::Edit;
 use crate::state::{MAX_MISSED, Runs, Service, command::LeftOut};
 
 impl Edit<'_> {
-    /// Of a service that gets this spec. A new schedule counts from now; what runs by then goes on.
+    /// The schedule state of a service that receives this spec. A new schedule starts from now; a run in progress
+    /// continues.
     pub(super) fn runs_of(&self, before: Option<&Service>, spec: &ServiceSpec) -> Option<Runs> {
         let schedule = spec.schedule.as_ref()?;
         let began = |before: &Service| before.runs.map_or(Some(before.spec_version), |runs| runs.latest);
@@ -56,7 +57,7 @@ impl Edit<'_> {
     }
 }
 
-/// Nobody counts further than the planner does.
+/// Formats a number of missed runs, which the planner counts only up to a limit.
 fn counted(runs: u32) -> String {
     if runs >= MAX_MISSED { format!("{runs} or more") } else { runs.to_string() }
 }

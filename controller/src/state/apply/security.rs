@@ -1,4 +1,4 @@
-//! Tokens, people and authorities. Every edit needs a cluster that was initialised.
+//! Join tokens, users and CAs. Every edit needs an initialised cluster.
 
 use std::sync::Arc;
 
@@ -77,8 +77,9 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// A wrong secret and an unknown token are told alike: nobody learns which ids there are. The same request again is
-    /// the same admission and uses up nothing; another one for a name that somebody holds is refused.
+    /// Admits a member by a join token. A wrong secret and an unknown token get the same error, so that token ids
+    /// cannot be probed. Repeating a request is idempotent and consumes no further use; a different request for a name
+    /// in use is refused.
     pub(super) fn use_token(&mut self, id: &str, digest: &Secret, name: &str, grant: &Grant) -> Result<(), Refusal> {
         let token = self.state.security.tokens.get(id).filter(|token| token.digest == *digest).cloned();
         let Some(mut token) = token else { return Err(Refusal::UnknownToken) };
@@ -151,7 +152,7 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// The holder's certificates are refused that were issued until now.
+    /// Revokes all certificates issued to the holder so far.
     pub(super) fn revoke(&mut self, holder: Holder) -> Result<(), Refusal> {
         let at = self.at;
         if self.state.security.cluster.is_none() {
@@ -166,7 +167,7 @@ impl Edit<'_> {
             return Err(Refusal::Limit(text));
         }
         let security = self.edit_security();
-        // Another leader, with a clock ahead of this one's, may have issued it.
+        // A leader whose clock was ahead of this one's may have issued the newest certificate.
         let newest = security.grants.remove(&holder).map(|grant| grant.issued);
         security.revoked.insert(holder, at.max(newest.unwrap_or(at)));
         Ok(())

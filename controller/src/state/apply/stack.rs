@@ -1,4 +1,4 @@
-//! What users want: stacks put and removed, services scaled.
+//! The desired state set by users: applying and removing stacks, and scaling services.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,14 +16,15 @@ use crate::state::{MAX_REPLICAS, MAX_SERVICES, MAX_WANTED, Rollout, Service, com
 
 impl Edit<'_> {
     pub(super) fn put_stack(&mut self, stack: &StackSpec, prune: bool, base: Option<Version>) -> Result<(), Refusal> {
-        // A plan's base is a `plan_base`; the controller's own plans raise that one too, and do not make a user's stale.
+        // `base` is a `plan_base`, which the controller's own plans raise too. Compare it with `intent_base`, so that
+        // those do not make a user's plan stale.
         if let Some(base) = base.filter(|base| *base < self.state.intent_base || *base > self.state.version) {
             return Err(Refusal::Stale { base, now: self.state.plan_base });
         }
         if prune {
             let named = |id: &ServiceId| stack.services.contains_key(&id.name);
             for id in self.services_of(&stack.name).into_iter().filter(|id| !named(id)) {
-                // What runs once is in no file.
+                // One-offs are never in the Compose file, so they are not pruned.
                 if self.refuse_one_off(&id).is_ok() {
                     self.begin_removal(&id);
                 }
@@ -61,7 +62,7 @@ impl Edit<'_> {
             self.drop_unused_specs(&id);
         }
         self.drop_unused_files();
-        // Their tasks are to be replaced since this command; one that is new has none.
+        // Keep only the services whose tasks this command made outdated; a new service has none.
         touched.retain(|id| {
             let version = self.state.services.get(id).map(|service| service.spec_version);
             versions.get(id).is_some_and(|before| Some(*before) != version) && self.state.tasks_of(id).next().is_some()
@@ -109,7 +110,7 @@ impl Edit<'_> {
             if before != *wanted {
                 let mut next = Service::clone(service);
                 next.spec.mode = mode;
-                // Who asked for more does not want fewer because an update fails.
+                // A rollback must not revert the replica count that the user set.
                 if let Some(earlier) = next.rollout.earlier.as_mut().filter(|it| it.spec.mode != Mode::Global) {
                     Arc::make_mut(&mut earlier.spec).mode = mode;
                 }
@@ -141,8 +142,8 @@ impl Edit<'_> {
         self.tell_service(id, || format!("{id} is being removed"));
     }
 
-    /// The service with its new spec and what to say of it; `None` when it is so already. Its ports are still to be
-    /// decided.
+    /// The service with its new spec, and the event message; `None` if nothing changes. Its ports are not allocated
+    /// yet.
     fn next_service(&self, id: &ServiceId, spec: &ServiceSpec) -> Option<(Service, String)> {
         let Some(before) = self.state.services.get(id) else {
             let service = Service {
@@ -178,7 +179,7 @@ impl Edit<'_> {
         next.version = self.version;
         next.updated_at = self.at;
         if before.spec.task != spec.task {
-            // Those that still run it stay.
+            // When returning to the earlier spec, reuse its version so that the tasks that still run it are kept.
             let earlier = before.rollout.earlier.as_ref().filter(|earlier| earlier.spec.task == spec.task);
             let runs = |version: &Version| {
                 let mut tasks = self.state.tasks_of(id).filter(|task| !task.status.state.is_terminal());
@@ -194,7 +195,8 @@ impl Edit<'_> {
         Some((next, format!("{id} {verb}")))
     }
 
-    /// Ports that specs name come first, so that a port left open never takes one that is named elsewhere.
+    /// Allocates host ports. Explicit ports come first, so that an automatic port never takes one that another spec
+    /// names.
     pub(super) fn decide_ports(&mut self, touched: &BTreeSet<ServiceId>) -> Result<(), Refusal> {
         let mut taken = Taken::default();
         for service in self.state.services.values() {
@@ -210,7 +212,8 @@ impl Edit<'_> {
         for service in &services {
             let ports = taken.decide(&service.id, service.task_spec(), &service.ports)?;
             let mut next = Service::clone(service);
-            // Brought back, but its port was given away meanwhile: running tasks publish what they were told.
+            // The service was restored, but its port was reassigned meanwhile. Running tasks publish the old port, so
+            // they must be replaced.
             if next.published.get(&next.spec_version).is_some_and(|before| *before != ports) {
                 next.spec_version = self.version;
                 next.specs.insert(self.version, Arc::new(next.spec.task.clone()));
@@ -229,7 +232,7 @@ impl Edit<'_> {
                 format!("the cluster would have {count} services, {MAX_SERVICES} are allowed: remove some first");
             return Err(Refusal::Limit(text));
         }
-        // Of those whose number follows their load, as many as there may ever be: later nobody is there to be refused.
+        // Autoscaled services count with their maximum, because a later scale-up has no user to report a refusal to.
         let staying = self.state.services.values().filter(|service| !service.removing);
         let wanted: u64 = staying.filter_map(|service| service.spec.most_replicas()).map(u64::from).sum();
         if wanted > MAX_WANTED {

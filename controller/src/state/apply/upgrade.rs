@@ -12,11 +12,12 @@ use roster_model::{
 use super::Edit;
 use crate::state::{ClusterState, Volume};
 
-/// The epoch of volumes from earlier releases. It is constant so that their marks also match a backup from before the upgrade.
+/// The epoch of volumes from earlier releases. It is constant so that their on-disk marks also match a backup from
+/// before the upgrade.
 const FIRST_EPOCH: Version = Version(0);
 
 impl ClusterState {
-    /// For a state whose controllers were replaced without a command. A state that is migrated already stays as it is.
+    /// Migrates a state whose controllers were replaced without a command. Does nothing if it is already migrated.
     pub(in crate::state) fn migrate(&mut self, at: Timestamp) {
         let version = self.version;
         if self.tracks_data() && self.volumes.values().any(|volume| volume.epoch.is_none()) {
@@ -45,7 +46,8 @@ impl Edit<'_> {
     }
 }
 
-/// Earlier releases counted every node of a global service as a holder. `None` if the tasks do not tell which are.
+/// The nodes that really hold the volume's data; earlier releases counted every node of a global service. `None` if the
+/// tasks do not show which.
 fn real_holders(state: &ClusterState, volume: &Volume) -> Option<BTreeSet<NodeId>> {
     if volume.nodes.len() < 2 {
         return None;

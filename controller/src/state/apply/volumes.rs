@@ -1,5 +1,5 @@
-//! Volumes come with the stacks that declare them or by hand, learn where their data is from the tasks that use them,
-//! and go only by hand.
+//! Volumes are created by the stacks that declare them or manually, and are removed only on request. The location of
+//! their data is derived from the tasks that use them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +18,7 @@ use super::Edit;
 use crate::state::{Hold, MAX_VOLUMES, Volume, command::Refusal};
 
 impl Edit<'_> {
-    /// Those that a stack's file declares.
+    /// Creates or updates the volumes that a stack's Compose file declares.
     pub(super) fn declare_volumes(&mut self, stack: &StackSpec) -> Result<(), Refusal> {
         for (name, spec) in &stack.volumes {
             let Some(before) = self.state.volumes.get(name).cloned() else {
@@ -44,7 +44,8 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// Removing a stack's volumes spares those that its file has stopped claiming, and those that other stacks declare.
+    /// Updates `kept_for`. Removing a stack's volumes skips those that its file no longer owns, and those that other
+    /// stacks declare.
     pub(super) fn note_kept_volumes(&mut self, stack: &StackSpec) {
         let tracked: Vec<Arc<Volume>> = self
             .state
@@ -107,10 +108,10 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// Nobody may use them from now on. All or none.
+    /// Marks all of the volumes, or none, as being removed, so that no service can start using them.
     ///
-    /// With `force`, the data of one that is used is given up if no node that answers has it: its services begin with an
-    /// empty one.
+    /// With `force`, the data of a volume in use is abandoned if no reachable node has it. Its services then start with
+    /// an empty volume.
     pub(super) fn begin_removing_volumes(&mut self, names: &BTreeSet<VolumeName>, force: bool) -> Result<(), Refusal> {
         for name in names {
             let volume = self.state.volumes.get(name).cloned().ok_or_else(|| Refusal::NoSuchVolume(name.clone()))?;
@@ -145,7 +146,7 @@ impl Edit<'_> {
         self.put_volume(next);
         for node in volume.nodes.keys().filter(|_| volume.epoch.is_some()) {
             self.abandon(volume, node, epoch);
-            // A container that still runs there would go on with the old data when its node returns.
+            // A container that still runs there would continue with the old data when its node returns.
             for task in self.users_on(name, node) {
                 self.stop_task(&task.id, &StopReason::Restarted);
             }
@@ -153,7 +154,8 @@ impl Edit<'_> {
         self.tell_volume(volume.stack.as_ref(), || format!("the data of volume {name} is given up with its nodes"));
     }
 
-    /// Later than every mark of this name. An adopted mark may be from another cluster, whose log was longer.
+    /// An epoch later than every on-disk mark for this name. An adopted mark may be from another cluster, whose log was
+    /// longer.
     fn next_epoch(&self, name: &VolumeName) -> Version {
         let current =
             self.state.volumes.get(name).and_then(|volume| volume.epoch).map(|it| Version(it.0.saturating_add(1)));
@@ -174,20 +176,20 @@ impl Edit<'_> {
         self.state.abandoned.insert((node.clone(), volume.name.clone()), before);
     }
 
-    /// Their data is gone.
+    /// Removes the records of volumes whose data has been deleted.
     pub(super) fn forget_volumes(&mut self, names: &BTreeSet<VolumeName>) {
         for name in names {
             let Some(volume) = self.state.volumes.get(name).filter(|volume| volume.removing).cloned() else { continue };
             self.changed = true;
             let epoch = self.next_epoch(name);
             self.state.volumes.remove(name);
-            // With `force`, any of them may have failed to remove it. Those that did not confirm that at once.
+            // With `force`, any node may have failed to delete the data. Those that did delete it confirm that at once.
             volume.all_nodes().into_iter().for_each(|node| self.abandon(&volume, node, epoch));
             self.tell_volume(volume.stack.as_ref(), || format!("volume {name} is removed"));
         }
     }
 
-    /// The node got data of it by hand.
+    /// Records that data was imported into the volume on this node.
     pub(super) fn fill_volume(&mut self, name: &VolumeName, node: &NodeId) -> Result<(), Refusal> {
         let volume = self.state.volumes.get(name).cloned().ok_or_else(|| Refusal::NoSuchVolume(name.clone()))?;
         if !self.state.nodes.contains_key(node) {
@@ -199,8 +201,8 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// Keeps in step where the data of the task's volumes is. A node on which no task ever ran with a volume, and none is
-    /// about to, has nothing that another should wait for.
+    /// Updates which nodes have the data of the task's volumes. A node on which no task ever ran with a volume, and
+    /// none is about to, has no data that other tasks should wait for.
     pub(super) fn note_volumes(&mut self, task: &Task) {
         let Some(node) = task.node.as_ref().filter(|_| !self.state.volumes.is_empty()) else { return };
         let Some(spec) = self.state.task_spec(task).cloned() else { return };
@@ -209,7 +211,7 @@ impl Edit<'_> {
             self.state.volumes_of(&spec).filter(|volume| volume.spec.is_local()).cloned().collect();
         for volume in volumes {
             let is_tracked = volume.epoch.is_some();
-            // Its data may just have been given up.
+            // For a stopping task, the volume's data may just have been abandoned.
             let begins = !ended && self.state.node_is_ready(node) && (!is_tracked || task.desired == Desired::Run);
             if is_tracked && matches!(task.slot, Slot::Node(_)) {
                 if begins && !volume.per_node.contains(node) {
@@ -221,7 +223,7 @@ impl Edit<'_> {
             match volume.nodes.get(node) {
                 Some(Hold::Promised) if ran => self.hold(&volume, node, Some(Hold::Filled)),
                 Some(Hold::Promised) if ended && !self.is_awaited(&volume, node) => self.hold(&volume, node, None),
-                // What was given up on a node that does not answer stays so.
+                // Data that was abandoned on an unreachable node stays abandoned.
                 None if begins => {
                     self.hold(&volume, node, Some(if ran { Hold::Filled } else { Hold::Promised }));
                 }
@@ -241,7 +243,7 @@ impl Edit<'_> {
         self.state.tasks_on(node).filter(uses).cloned().collect()
     }
 
-    /// The volume's identity on the node has changed, which is part of the assignments that use it.
+    /// Sends the node new assignments if they use the volume, because its identity is part of them and has changed.
     pub(super) fn refresh_assignments(&mut self, name: &VolumeName, node: &NodeId) {
         if !self.users_on(name, node).is_empty() {
             self.raise_generation(node);

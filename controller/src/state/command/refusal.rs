@@ -1,4 +1,8 @@
-//! Why commands are refused, in words that say what to do instead.
+//! Why commands are refused, with messages that say what to do instead.
+//!
+//! The messages of refusals that a rollback can cause (ports, addresses, unknown networks and files, limits) are copied
+//! into events, and so into the replicated state, which controllers of different releases must compute identically. Do
+//! not reword them.
 
 use std::net::Ipv4Addr;
 

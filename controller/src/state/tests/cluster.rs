@@ -1,4 +1,4 @@
-//! The commands about the cluster itself: controllers, whom it trusts, requests.
+//! Commands about the cluster itself: controllers, trust, and request deduplication.
 
 use roster_model::{
     id::{ClusterId, PeerId, Version},
@@ -44,7 +44,7 @@ fn token(id: &str, uses: u32, expires: u64) -> Command {
     Command::PutToken { id: id.to_owned(), role: TokenRole::Agent, digest, expires, uses }
 }
 
-/// Of a signing request, until a moment.
+/// A grant for the signing request `request`, valid until `expires`.
 fn grant(request: u8, expires: u64) -> Grant {
     Grant {
         serial: format!("{request:02x}"),
@@ -180,10 +180,10 @@ fn nobody_joins_under_the_name_of_another() {
     assert_eq!(apply(&mut state, use_token_as("a", "vm1", 1)), Outcome::Applied);
     let vm1 = Holder::Agent("vm1".to_owned());
     assert_eq!(refused(apply(&mut state, use_token_as("a", "vm1", 2))), Refusal::NameTaken(vm1.clone()));
-    // An answer that was lost is asked for again.
+    // A retry after a lost response.
     assert_eq!(apply(&mut state, use_token_as("a", "vm1", 1)), Outcome::Applied);
     assert_eq!(left(&state), 8);
-    // Whoever let the certificate expire may come anew.
+    // The name is free again once its certificate has expired.
     let late = Entry::new(Timestamp(5_000), use_token_as("a", "vm1", 2));
     assert_eq!(state.apply(Version(state.version.0 + 1), &late).outcome, Outcome::Applied);
     assert_eq!((left(&state), state.security.grants[&vm1].request), (7, [2; 32]));
@@ -191,7 +191,7 @@ fn nobody_joins_under_the_name_of_another() {
 }
 
 #[test]
-fn who_was_removed_does_not_renew() {
+fn a_removed_member_cannot_renew_its_certificate() {
     let mut state = founded();
     let ann = Holder::User("ann".to_owned());
     let add = |request| Command::PutUser { name: "ann".to_owned(), role: UserRole::Viewer, grant: grant(request, 99) };
@@ -204,7 +204,7 @@ fn who_was_removed_does_not_renew() {
     assert_eq!(refused(apply(&mut state, renew(3, 299))), Refusal::Removed(ann.clone()));
     assert!(state.security.refuses(&ann, removed, "03"));
 
-    // Added again: what was granted last counts even if it says the second of the removal, everything older does not.
+    // Added again: the newest certificate is valid even if dated no later than the removal; all older ones are not.
     apply(&mut state, add(4));
     assert!(!state.security.refuses(&ann, Timestamp(0), "04"));
     assert!(state.security.refuses(&ann, Timestamp(0), "02"));
@@ -212,7 +212,7 @@ fn who_was_removed_does_not_renew() {
 }
 
 #[test]
-fn who_is_behind_in_a_rotation() {
+fn a_rotation_lists_the_holders_with_old_certificates() {
     let mut state = founded();
     apply(&mut state, token("a", 9, 10_000));
     apply(&mut state, use_token_as("a", "vm1", 1));

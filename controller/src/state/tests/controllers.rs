@@ -1,4 +1,4 @@
-//! Controllers: what is known of them, and a cluster that goes on with one of them.
+//! Controller records, and recovery of a cluster from a single controller.
 
 use roster_model::{
     id::{PeerId, Version},
@@ -24,7 +24,7 @@ fn controller(id: u64) -> Command {
     }
 }
 
-/// Of three controllers, with a node.
+/// A cluster with three controllers and one node.
 fn three() -> ClusterState {
     let mut state = ClusterState::default();
     let authority =
@@ -46,7 +46,7 @@ fn events(state: &ClusterState) -> Vec<&str> {
 }
 
 #[test]
-fn a_controller_that_falls_silent_is_told_of_once() {
+fn an_unreachable_controller_is_reported_once() {
     let mut state = three();
     let silent = |silent| Command::SetControllerSilent { id: PeerId(2), silent };
     assert_eq!(apply(&mut state, silent(false)), Outcome::Unchanged);
@@ -61,10 +61,10 @@ fn a_controller_that_falls_silent_is_told_of_once() {
 }
 
 #[test]
-fn one_that_goes_on_alone_forgets_the_others_and_outruns_them() {
+fn recovery_removes_the_lost_controllers_and_advances_the_version() {
     let mut state = three();
     apply(&mut state, Command::SetSpares { spares: [(PeerId(3), true)].into() });
-    // It was about to leave when the others were lost.
+    // Controller 3 was about to leave when the others were lost.
     apply(&mut state, Command::DismissController { id: PeerId(3) });
     let lost = [PeerId(1), PeerId(2)].into();
     let next = state.recovered(PeerId(3), &lost, NOW).expect("recovered");
@@ -74,18 +74,18 @@ fn one_that_goes_on_alone_forgets_the_others_and_outruns_them() {
         assert!(next.security.is_revoked(&Holder::Controller(name.to_owned()), NOW), "{name} is not believed");
     }
     assert!(!next.security.is_revoked(&Holder::Controller("c3".to_owned()), Timestamp(0)));
-    // A million commands a second, ever since the clock began, were fewer.
+    // Higher than a million commands per second since the Unix epoch would reach.
     assert!(next.version > Version(NOW.0) && next.version > state.version);
     let generation = |state: &ClusterState| state.nodes.values().next().map(|node| node.generation);
     assert!(generation(&next) > generation(&state) && generation(&next) <= Some(next.version));
     assert!(events(&next).contains(&"controller c1 has left the cluster"));
     assert_eq!(state.controllers.len(), 3, "the one before is as it was");
 
-    // By a clock that is wrong: versions never go back all the same.
+    // Versions never decrease, even with a wrong clock.
     let again = next.recovered(PeerId(3), &lost, Timestamp(5)).expect("recovered");
     assert!(again.version > next.version);
 
-    // One that is well stays, and may vote.
+    // A controller that is not lost stays, and may vote.
     let next = state.recovered(PeerId(3), &[PeerId(1)].into(), NOW).expect("recovered");
     assert_eq!(next.controllers.keys().copied().collect::<Vec<_>>(), [PeerId(2), PeerId(3)]);
     assert!(!next.security.is_revoked(&Holder::Controller("c2".to_owned()), NOW));

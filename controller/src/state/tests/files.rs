@@ -1,4 +1,4 @@
-//! Secrets and configs: replaced like any part of a spec, kept while somebody needs them.
+//! Secrets and configs: replaced like any part of a spec, and kept while a service needs them.
 
 use roster_model::{
     id::Slot,
@@ -100,7 +100,7 @@ fn another_content_is_another_spec_and_the_old_one_goes_with_its_last_task() {
 }
 
 #[test]
-fn one_that_people_made_stays_and_nobody_elses_file_changes_it() {
+fn a_manually_created_secret_is_kept_and_no_stack_can_change_it() {
     let mut state = ClusterState::default();
     let create = |content, replace| Command::CreateFile { file: file("a"), sealed: sealed(content), replace };
     let external = bringing(&[("web", reading(&["a"]))], &[("a", FileSource::External)]);

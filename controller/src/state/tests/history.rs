@@ -1,4 +1,4 @@
-//! What was applied is kept, as long as it is not too much, and its stack is there.
+//! Applied revisions are kept within the history limits, as long as their stack exists.
 
 use super::*;
 use crate::state::{MAX_REVISIONS, MAX_REVISIONS_BYTES, Record, command::Change};

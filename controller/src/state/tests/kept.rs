@@ -1,4 +1,4 @@
-//! Of each slot the last container that failed is kept on its node, whatever becomes of its tasks.
+//! Each slot's last failed container is kept on its node, regardless of the slot's later tasks.
 
 use roster_model::{
     assignment::AssignmentSet,
@@ -17,7 +17,7 @@ fn set(state: &ClusterState) -> AssignmentSet {
     state.assignment_set(&node())
 }
 
-/// What the planner wants, until it wants nothing more at this moment.
+/// Applies plans at time `now` until the planner has nothing left to do.
 fn plan_on(state: &mut ClusterState, now: u64) {
     for seed in 0..100 {
         let plan = plan(state, &Timestamp(now).into(), seed + now);
@@ -53,7 +53,7 @@ fn the_last_failure_of_a_slot_is_kept_until_the_next_and_goes_with_its_service()
     assert_eq!(moved, failed);
     assert_eq!(ClusterState::decode(&state.encode()).expect("it is whole"), state, "a peer that begins anew agrees");
 
-    // Neither one that could not be made nor those that end well take its place, however many there are.
+    // Neither a task that never started nor any number of completed tasks replaces the kept one.
     let mut now = 1_000_000;
     for how in [(TaskState::Failed, false)].into_iter().chain(vec![(TaskState::Complete, true); HISTORY + 3]) {
         now += 1_000_000_000;

@@ -1,4 +1,4 @@
-//! Addresses are given once in the whole cluster, kept while they are needed, and free again afterwards.
+//! Addresses are unique across the cluster, kept while they are needed, and released afterwards.
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
@@ -99,7 +99,7 @@ fn nodes_are_told_who_is_on_their_networks() {
             .all(|task| task.addresses.len() == 1 && !task.addresses.values().any(|ip| Some(*ip) == address))
     );
 
-    // Nobody's task changes, and yet it is news to the node.
+    // No assigned task changes, but the node still needs an update.
     let renamed = {
         let mut db = db;
         db.task.networks[0].aliases.clear();
@@ -138,7 +138,7 @@ fn an_address_that_a_spec_asks_for_is_nobody_elses() {
     let refused = apply(&mut state, put_on(&spec, &outside));
     assert!(matches!(&refused, Outcome::Refused(Refusal::AddressOutside { .. })), "{refused:?}");
 
-    // The next one waits for the last to end.
+    // The new task waits for the old one to exit.
     let mut next = connected(web(1), Some("10.1.0.3"));
     next.task.image = "app:2".to_owned();
     apply(&mut state, put_on(&spec, &[("db", next)]));
@@ -146,7 +146,7 @@ fn an_address_that_a_spec_asks_for_is_nobody_elses() {
     assert!(state.tasks_of(&id("db")).all(|task| !matches!(task.status.cause, Some(Cause::NoNode { .. }))));
 }
 
-/// As when a service is given another name, and its address with it.
+/// This happens when a service with a static address is renamed.
 #[test]
 fn whoever_wants_an_address_that_is_still_in_use_waits_for_it() {
     let mut state = ready(vec![]);
@@ -194,7 +194,7 @@ fn what_a_network_keeps_free_is_given_to_nobody() {
     }
 }
 
-/// What ended tasks ran is history: it holds nothing back.
+/// The specs of terminated tasks do not keep a network in use.
 #[test]
 fn a_network_is_free_once_no_service_and_no_running_task_uses_it() {
     let mut state = ready(vec![]);

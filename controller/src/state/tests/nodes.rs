@@ -1,4 +1,4 @@
-//! The commands about nodes, and the brake.
+//! The commands about nodes, and the brake (the rescheduling pause).
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
@@ -47,7 +47,7 @@ fn settle(state: &mut ClusterState, node: &NodeId) -> Outcome {
     apply(state, Command::SettleNode { node: node.clone(), generation })
 }
 
-/// At a second counted from the epoch.
+/// Sets the node's state at `second` seconds after the Unix epoch.
 fn turn(state: &mut ClusterState, second: u64, node: &NodeId, to: NodeState) {
     let command = match to {
         NodeState::Down => Command::SetNodesDown { nodes: vec![node.clone()] },
@@ -156,7 +156,8 @@ fn a_singletons_node_is_removed_only_when_it_cannot_run_there() {
 
 #[test]
 fn the_brake_engages_when_more_than_half_vanish_within_a_minute() {
-    // Nodes, when each of the first goes, and how many must go until it engages.
+    // Given the node count and when each of the first nodes goes down, returns the index of the one that engages the
+    // brake.
     let engages = |count: usize, seconds: &[u64]| {
         let mut state = ClusterState::default();
         let nodes = nodes(&mut state, count);
@@ -173,7 +174,7 @@ fn the_brake_engages_when_more_than_half_vanish_within_a_minute() {
     assert_eq!(engages(4, &[100, 101]), None);
     assert_eq!(engages(4, &[100, 101, 102]), Some(2));
     assert_eq!(engages(5, &[100, 101, 102]), Some(2));
-    // Clocks of two leaders.
+    // Time may go backwards, because two leaders' clocks may differ.
     assert_eq!(engages(3, &[100, 40]), Some(1));
 }
 
@@ -213,7 +214,7 @@ fn the_brake_is_released_by_hand_by_time_or_by_those_who_return() {
 }
 
 #[test]
-fn one_host_without_encryption_is_told_of() {
+fn one_host_without_encryption_is_reported() {
     let mut state = ClusterState::default();
     let register = |state: &mut ClusterState, name: &str, key: Option<u8>| {
         let description = NodeDescription {

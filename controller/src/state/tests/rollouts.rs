@@ -1,4 +1,4 @@
-//! Taking updates back: whole, or not at all.
+//! Undoing updates, which is atomic.
 
 use roster_model::{
     id::Slot,
@@ -14,7 +14,7 @@ fn act(state: &mut ClusterState, action: RolloutAction, services: &[&str]) -> Ou
     apply(state, Command::ChangeRollout { services, action, by: "ann".to_owned() })
 }
 
-/// Reads a secret and a config of the same name and content.
+/// A stack whose service mounts a secret and a config with the same name and content.
 fn reading(content: &str) -> Command {
     let mut spec = web(1);
     let kinds = [FileKind::Secret, FileKind::Config];
@@ -46,7 +46,7 @@ fn configs_come_back_as_they_were_and_forgotten_secrets_as_they_are() {
     };
     assert_eq!(revisions(&state), ["two", "one"], "no replica had the old secret any more");
 
-    // As long as one has it, it is whole.
+    // The old secret is restored as long as a replica still uses it.
     let mut state = ClusterState::default();
     apply(&mut state, reading("one"));
     let create = Change::CreateTask {
@@ -68,7 +68,7 @@ fn configs_come_back_as_they_were_and_forgotten_secrets_as_they_are() {
 }
 
 #[test]
-fn what_was_given_away_meanwhile_is_said_and_nothing_changes() {
+fn undo_is_refused_if_the_old_port_was_reassigned() {
     let mut state = ClusterState::default();
     apply(&mut state, put(&[("web", publishing(Some(8080), None))]));
     apply(&mut state, put(&[("web", web(1))]));
@@ -81,7 +81,7 @@ fn what_was_given_away_meanwhile_is_said_and_nothing_changes() {
 }
 
 #[test]
-fn the_first_who_paused_it_is_who_is_told() {
+fn the_first_user_to_pause_stays_on_record() {
     let mut state = ClusterState::default();
     apply(&mut state, put(&[("web", web(1)), ("api", web(1))]));
     assert_eq!(act(&mut state, RolloutAction::Pause, &["web"]), Outcome::Applied);
@@ -93,7 +93,7 @@ fn the_first_who_paused_it_is_who_is_told() {
     assert_eq!(state.services[&id("web")].rollout.paused, paused, "all or none");
 }
 
-/// It would not keep what can be gone back to: no controller may.
+/// A controller of an earlier release would not store the rollback target, so no controller may.
 #[test]
 fn nothing_is_kept_beside_an_earlier_controller() {
     let mut state = ClusterState::default();

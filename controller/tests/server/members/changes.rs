@@ -1,4 +1,4 @@
-//! Controllers come, go, move, die, and change their part.
+//! Controllers join, leave, move, fail and change their role.
 
 use std::time::{Duration, Instant};
 
@@ -42,7 +42,7 @@ async fn votes_are_given_and_taken_and_the_leadership_moves() {
     }
 }
 
-/// The longest time between two answers to changes.
+/// The longest time between two responses to changes.
 async fn longest_gap(member: &Member, until: CancellationToken) -> Duration {
     let mut control = member.control();
     let (mut answered, mut longest) = (Instant::now(), Duration::ZERO);
@@ -58,8 +58,8 @@ async fn longest_gap(member: &Member, until: CancellationToken) -> Duration {
     longest
 }
 
-/// The shortest of several gaps: a busy machine makes them longer, but nothing makes an election that nobody called for
-/// shorter than its timeout of 500 ms, less the heartbeat's 100.
+/// Checks the shortest of several gaps: a busy machine makes them longer, but an election without a leadership transfer
+/// never takes less than its timeout of 500 ms minus the 100 ms heartbeat.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_stops_hands_over_before() {
     let (members, _) = three().await;
@@ -88,7 +88,7 @@ async fn a_leader_that_stops_hands_over_before() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn root_on_one_host_has_no_name_of_an_agent_on_another() {
+async fn root_cannot_enrol_the_name_of_an_agent_on_another_host() {
     let ([c1, c2, c3], founded) = three().await;
     let _agent = Agent::join_by(c1.channel.clone(), "vm1").await;
     let token: Token = founded.agent_token.parse().expect("a token");
@@ -118,7 +118,7 @@ async fn a_leader_leaves_and_comes_back_as_another() {
     assert_eq!(roles(&status), [("c2", Role::Voter), ("c3", Role::Voter)]);
     assert_eq!(c3.services().await.expect("listed"), ["hello/web"]);
 
-    // The token's address is where it was itself; the others' are known of by now.
+    // The original token has only c1's own address; a new one has the others' too.
     let token = c2.token("controller").await;
     c1.join(&token, false).await.expect("joined again");
     let status = c1.until("three voters", |status| voters(status) == 3).await;
@@ -132,15 +132,15 @@ async fn a_leader_leaves_and_comes_back_as_another() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn controllers_are_removed_by_others_down_to_the_last() {
     let ([c1, c2, c3], _) = three().await;
-    // By the leader, of the leader.
+    // The leader removes itself.
     c2.cluster().remove_controller(named("c1")).await.expect("removed");
     let status = c2.until("two voters", |status| voters(status) == 2 && status.leader != 0).await;
     assert_eq!(roles(&status), [("c2", Role::Voter), ("c3", Role::Voter)]);
-    // Whoever asks it is to ask another one.
+    // Its callers are told to ask another controller.
     let elsewhere = c1.apply("late").await.expect_err("removed");
     assert!(elsewhere.message().contains("was removed from the cluster: ask another one"), "{elsewhere}");
     assert_eq!(elsewhere.metadata().get(call::RETRY).expect("a hint"), call::RETRY_ELSEWHERE);
-    // It finds out and needs no force.
+    // It detects its removal and needs no force.
     c1.leave(false).await.expect("left");
     c1.until_it_waits().await;
     c2.cluster().remove_controller(named("c3")).await.expect("removed");
@@ -166,7 +166,7 @@ async fn a_dead_controller_is_reported_and_removed_and_the_rest_not() {
     assert!(refused.message().contains("2 voters of which 1 answer"), "{refused}");
     let refused = c1.cluster().demote(named("c2")).await.expect_err("one of two would be left");
     assert!(refused.message().contains("too few to decide anything"), "{refused}");
-    // Also where another one leads.
+    // A controller that is not the leader reports it too.
     c2.until("c3 to be missed", |status| of(status, "c3").is_some_and(|one| !one.reachable)).await;
     c2.until_event("controller c3 does not answer").await;
 
@@ -174,7 +174,7 @@ async fn a_dead_controller_is_reported_and_removed_and_the_rest_not() {
     let status = c2.until("two voters", |status| voters(status) == 2).await;
     assert_eq!(roles(&status), [("c1", Role::Voter), ("c2", Role::Voter)]);
     c1.apply("hello").await.expect("applied");
-    // It comes back, is told, and is emptied.
+    // It returns, learns of its removal and is wiped.
     let c3 = dead.start().await;
     c3.leave(false).await.expect("it is told that it was removed");
     c3.until_it_waits().await;
@@ -205,7 +205,7 @@ async fn a_spare_stands_in_for_a_dead_voter() {
     let status = c2.until("a leader", |status| matches!(leader(status), Some("c2" | "c4"))).await;
     assert!(stands_in(&status), "{status:#?}");
     c2.apply("hello").await.expect("applied");
-    // The dead one is the spare when it comes back.
+    // The dead voter is the spare when it returns.
     let c3 = dead.start().await;
     let status = c2.until("c3 to answer", |status| of(status, "c3").is_some_and(|one| one.reachable)).await;
     assert_eq!(role(&status, "c3"), Some(Role::Spare));
@@ -224,7 +224,8 @@ async fn a_controller_that_comes_back_elsewhere_is_found_again() {
     let here =
         |status: &wire::ClusterStatus| of(status, "c3").is_some_and(|one| one.address == address && one.reachable);
     c1.until("the new address", here).await;
-    // The leader, too, and at once: it has not noted for good where c3 is, and c3 does not know where c1 is. c2 does.
+    // Now the leader moves too, immediately: it has not persisted c3's address, and c3 does not know c1's. c2 knows
+    // both.
     let c1 = c1.stop().await;
     c2.until("another leader", |status| matches!(leader(status), Some("c2" | "c3"))).await;
     let elsewhere = free_address();

@@ -1,5 +1,5 @@
-//! Whatever founds, joins, leaves, restores or recovers is cut off at each of its steps. Started again, and told again
-//! where the first call was not answered, the controller is what it was to be.
+//! Crashes init, join, leave, restore and recover at each of their steps. After a restart, and a retry if the first
+//! call was not answered, the controller reaches the intended role.
 
 use roster_controller::{Step, config::Config};
 use roster_proto::wire::{self, controller::Role};
@@ -15,12 +15,12 @@ fn cut_off_at(step: Step) -> impl FnOnce(&mut Config) {
     move |config| config.cut_off_at = Some(step)
 }
 
-/// A controller that waits, and will not get past the step.
+/// A waiting controller that will crash at `step`.
 async fn start(name: &str, step: Step) -> Member {
     Member::start_with(name, cut_off_at(step)).await
 }
 
-/// The call must have been cut off, or what follows it; then the controller is stopped, and started with what it left.
+/// Checks that the call, or the work after it, was interrupted; then restarts the controller on its data directory.
 async fn crash<T: std::fmt::Debug>(member: Member, step: Step, answer: Result<T, Status>, in_the_call: bool) -> Member {
     let words = format!("cut off at {step:?}");
     match answer {
@@ -29,7 +29,7 @@ async fn crash<T: std::fmt::Debug>(member: Member, step: Step, answer: Result<T,
     }
     let (stopped, ended) = match in_the_call {
         true => member.end().await,
-        // By itself: what follows the call is done when the controller begins anew.
+        // It exits on its own, because the work after the call runs when the controller restarts.
         false => member.broken().await,
     };
     assert_eq!(ended.is_ok(), in_the_call, "{step:?}: {ended:?}");
@@ -41,7 +41,7 @@ async fn restart(stopped: Stopped) -> Member {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_is_founded_whenever_it_was_cut_off() {
+async fn init_survives_a_crash_at_any_step() {
     for step in [Step::ControllerWritten, Step::ClusterFounded, Step::ControllersToken] {
         let c1 = start("c1", step).await;
         let answer = c1.init().await;
@@ -59,7 +59,7 @@ async fn a_cluster_is_founded_whenever_it_was_cut_off() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_controller_joins_whenever_it_was_cut_off() {
+async fn join_survives_a_crash_at_any_step() {
     const STEPS: [(Step, bool); 7] = [
         (Step::JoinKeyKept, true),
         (Step::JoinAdmitted, true),
@@ -91,7 +91,7 @@ async fn a_controller_joins_whenever_it_was_cut_off() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_controller_leaves_whenever_it_was_cut_off() {
+async fn leave_survives_a_crash_at_any_step() {
     let c1 = Member::start("c1").await;
     c1.init().await.expect("founded");
     // It closes its connections once more after `init`.
@@ -104,7 +104,7 @@ async fn a_controller_leaves_whenever_it_was_cut_off() {
         let answer = c2.leave(false).await;
         let c2 = match step {
             Step::LeaveTold => crash(c2, step, answer, true).await,
-            // The controller begins anew, and fails at once at the same place.
+            // The controller restarts and immediately fails at the same step.
             _ => {
                 assert!(answer.expect_err("cut off").message().contains("cut off at"));
                 c2.broken().await.0.start().await
@@ -121,7 +121,7 @@ async fn a_controller_leaves_whenever_it_was_cut_off() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_is_restored_whenever_it_was_cut_off() {
+async fn restore_survives_a_crash_at_any_step() {
     let c1 = Member::start("c1").await;
     let founded = c1.init().await.expect("founded");
     let c1 = c1.until_leading().await;
@@ -144,7 +144,7 @@ async fn a_cluster_is_restored_whenever_it_was_cut_off() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_survivor_is_recovered_whenever_it_was_cut_off() {
+async fn recover_survives_a_crash_at_any_step() {
     let ([c1, c2, c3], _) = three().await;
     c1.apply("hello").await.expect("applied");
     let c3 = c3.stop().await;

@@ -1,4 +1,4 @@
-//! Backups, what they are restored to, and going on alone after the majority is lost.
+//! Backup, restore, and recovery after quorum is lost.
 
 use roster_proto::wire::{self, controller::Role};
 use tonic::{Code, Status};
@@ -27,7 +27,7 @@ pub(super) async fn restore(member: &Member, bytes: &[u8], force: bool) -> Resul
     member.local().restore(tokio_stream::iter(parts)).await.map(tonic::Response::into_inner)
 }
 
-/// Three controllers; an agent that runs a service, by the first of them.
+/// Three controllers, and an agent that is connected to the first and runs a service.
 async fn three_and_an_agent() -> ([Member; 3], Agent) {
     let (members, _) = three().await;
     let mut agent = Agent::join_by(members[0].channel.clone(), "vm1").await;
@@ -46,7 +46,7 @@ async fn three_and_an_agent() -> ([Member; 3], Agent) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_becomes_the_cluster_it_was_taken_of() {
     let ([c1, c2, c3], agent) = three_and_an_agent().await;
-    // A follower's is as good: it holds all that was acknowledged.
+    // A follower's backup is as good: it contains everything that was acknowledged.
     let saved = backup(&c2).await.expect("backed up");
     let before = c1.status().await.expect("status");
     c1.apply("later").await.expect("applied");
@@ -78,7 +78,7 @@ async fn a_backup_becomes_the_cluster_it_was_taken_of() {
     assert_eq!(new.services().await.expect("listed"), ["hello/web"], "what came later is lost");
     keeps_its_tasks(&new, agent).await;
 
-    // And it grows again.
+    // The restored cluster can grow again.
     let second = Member::start("c2").await;
     second.join(&new.token("controller").await, false).await.expect("joined");
     new.until("two voters", |status| voters(status) == 2).await;
@@ -119,7 +119,7 @@ async fn the_last_of_three_goes_on_alone_and_the_cluster_grows_again() {
     let refused = c3.local().recover(lost(&["c1", "c2", "c7"])).await.expect_err("there is no c7");
     assert_eq!(refused.code(), Code::InvalidArgument);
 
-    // What can be saved, is, before.
+    // First back up what can be saved.
     let mut stale = tonic::Request::new(wire::BackupRequest {});
     let metadata = roster_proto::call::STALE.parse().expect("a word");
     stale.metadata_mut().insert(roster_proto::call::CONSISTENCY, metadata);
@@ -140,7 +140,7 @@ async fn the_last_of_three_goes_on_alone_and_the_cluster_grows_again() {
         member.join(&token, false).await.expect("joined");
     }
     c3.until("three voters", |status| voters(status) == 3).await;
-    // The lost ones are not believed, also when they come back: with what they had they would be a majority.
+    // The lost controllers are rejected when they return: with their old data they would form a quorum.
     let lost = c1.start().await;
     let other = c2.start().await;
     c3.until("the others to be left alone", |status| of(status, "c1").is_none() && of(status, "c2").is_none()).await;
@@ -151,7 +151,7 @@ async fn the_last_of_three_goes_on_alone_and_the_cluster_grows_again() {
     }
 }
 
-/// The agent finds the controller and is sent the same tasks, under a generation that it has not seen.
+/// The agent reconnects and is sent the same tasks, under a generation that it has not seen.
 async fn keeps_its_tasks(member: &Member, agent: Agent) {
     let again = Agent::join_by(member.channel.clone(), "vm1").await;
     assert!(again.set.generation > agent.set.generation);

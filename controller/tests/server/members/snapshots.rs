@@ -21,7 +21,7 @@ use tonic::{Code, Status, transport::Channel};
 use super::{Member, of, rescue::backup, three, voters};
 use crate::harness::{DEADLINE, stack};
 
-/// Passes bytes on to a controller, until so many have gone there; then it breaks every connection, once.
+/// A TCP proxy to a controller that breaks every connection once, after a given number of bytes.
 struct Wire {
     address: SocketAddr,
     passed: Arc<AtomicU64>,
@@ -50,7 +50,7 @@ impl Wire {
     }
 }
 
-/// Whether it is to be broken.
+/// Proxies one connection. Returns whether all connections should be broken now.
 async fn pass(client: TcpStream, to: SocketAddr, count: Arc<AtomicU64>, broken: Arc<AtomicBool>, limit: u64) -> bool {
     let Ok(server) = TcpStream::connect(to).await else { return false };
     let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
@@ -74,7 +74,7 @@ async fn pass(client: TcpStream, to: SocketAddr, count: Arc<AtomicU64>, broken: 
     }
 }
 
-/// A stack that takes up about so many bytes.
+/// A stack of about `bytes` bytes.
 fn large(name: &str, bytes: usize) -> StackSpec {
     let mut stack = stack(name, &[("web", 0)]);
     let service = stack.services.values_mut().next().expect("a service");
@@ -84,7 +84,7 @@ fn large(name: &str, bytes: usize) -> StackSpec {
     stack
 }
 
-/// A machine that is busy with something else may leave a leader no time to be heard.
+/// Retries while there is no leader: on a busy machine, a leader's heartbeats may be late.
 async fn again_while_nobody_leads<T, F: Future<Output = Result<T, Status>>>(mut call: impl FnMut() -> F) -> T {
     let begun = Instant::now();
     loop {
@@ -111,7 +111,7 @@ async fn apply_large(member: &Member, name: &str, bytes: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_that_is_cut_off_goes_on_where_it_was() {
+async fn an_interrupted_snapshot_transfer_resumes() {
     let c1 = Member::start("c1").await;
     let founded = c1.init().await.expect("founded");
     let c1 = c1.until_leading().await;
@@ -121,7 +121,7 @@ async fn a_snapshot_that_is_cut_off_goes_on_where_it_was() {
     }
     let all = backup(&c1).await.expect("backed up").len() as u64;
     let c2 = Member::start("c2").await;
-    // The cluster knows it by a way that breaks after half of the state has come.
+    // The cluster reaches it through a proxy that breaks after half of the state.
     let wire = Wire::new(c2.address, all / 2).await;
     let request = wire::JoinRequest {
         token: founded.controller_token,
@@ -144,7 +144,7 @@ async fn a_snapshot_that_is_cut_off_goes_on_where_it_was() {
 async fn one_that_is_far_behind_catches_up_while_writes_go_on() {
     let ([c1, c2, c3], _) = three().await;
     let behind = c3.stop().await;
-    // More than is kept for those that lag: it has to be sent a snapshot.
+    // More than the log retains for lagging followers, so it needs a snapshot.
     for number in 0..24 {
         apply_large(&c1, "large", (1 << 20) + number * 60_000).await;
     }

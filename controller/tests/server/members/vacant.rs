@@ -1,4 +1,4 @@
-//! While nobody leads, and going on with those that are left.
+//! Operation without a leader, and recovery with the remaining controllers.
 
 use roster_proto::{
     call,
@@ -21,12 +21,12 @@ fn stale<T>(message: T) -> tonic::Request<T> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn logs_are_read_although_nobody_leads() {
+async fn logs_are_read_without_a_leader() {
     read_logs_without_leader(false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn logs_are_read_by_who_led_last() {
+async fn logs_are_read_through_the_former_leader() {
     read_logs_without_leader(true).await;
 }
 
@@ -43,7 +43,7 @@ async fn read_logs_without_leader(led: bool) {
     agent.until("its task", |agent| agent.set.tasks.len() == 1).await;
     agent.carry_out().await;
     assert_eq!(c3.services().await.expect("listed"), ["hello/web"], "it has what was acknowledged");
-    // One that led had the agent's session when it lost the others.
+    // A former leader had the agent's session when it lost the others.
     let _agent = led.then_some(agent);
     let (survivor, others) = if led { (c1, [c2, c3]) } else { (c3, [c1, c2]) };
     for other in others {
@@ -77,7 +77,7 @@ async fn read_logs_without_leader(led: bool) {
     let line = within("a line", lines.message()).await.expect("a line").expect("a line");
     assert_eq!((line.name.as_str(), &line.line[..]), ("web.1", &b"why it failed"[..]));
     assert_eq!(within("the end", lines.message()).await.expect("the end"), None);
-    // Nobody asks any more: it is to look for a leader again.
+    // There are no more requests, so the agent must search for a leader again.
     let end = next().await.expect_err("it ends");
     assert_eq!(end.code(), Code::Unavailable, "{end}");
     survivor.stop().await;
@@ -117,7 +117,7 @@ async fn a_spare_that_is_well_stays_when_the_cluster_is_recovered() {
     c4.apply("later").await.expect("passed on");
     assert_eq!(c4.services().await.expect("listed"), ["hello/web", "later/web"]);
 
-    // The lost ones come back as the majority that they were, and are of no use before they are emptied.
+    // The lost controllers return as the old majority, and are useless until they are wiped.
     let (c1, c2) = (c1.start().await, c2.start().await);
     for member in [&c1, &c2] {
         within("the end of its membership", member.leave(false)).await.expect("it leaves without force");

@@ -30,7 +30,7 @@ async fn controllers_are_upgraded_one_after_the_other() {
         members.insert(at, upgraded);
         members[at].apply(&format!("step{at}")).await.expect("applied");
     }
-    // The one after that needs the first one no more.
+    // The next release no longer needs the first protocol version.
     let old = members.remove(2).stop().await;
     let address = old.address.to_string();
     let newest = old.start_at(&address, speaks(ours + 1, ours + 2)).await;
@@ -58,7 +58,7 @@ async fn a_controller_of_a_release_too_far_away_is_refused_with_words() {
     strange.until_it_waits().await;
     assert_eq!(c1.status().await.expect("status").controllers.len(), 1, "nobody was admitted");
 
-    // Its release fits now; one that is a member and does not fit any more is kept out.
+    // Its release is compatible now. A member that becomes incompatible is kept out.
     let c2 = strange.stop().await.start_at("127.0.0.1:0", |_| {}).await;
     c2.join(&founded.controller_token, false).await.expect("joined");
     c1.until("two voters", |status| voters(status) == 2).await;

@@ -1,4 +1,4 @@
-//! What takes a process of its own to show: as many connections as one may have, and how much memory the slow cost.
+//! Tests that need their own process: the maximum number of connections, and the memory cost of slow readers.
 
 use std::{
     io,
@@ -22,7 +22,7 @@ use tonic::transport::Endpoint;
 
 use super::{floods::is_hung_up_on, *};
 
-/// Runs this test again in a process of its own; whether this is that one.
+/// Runs this test again in its own process. Returns whether the current process is that one.
 fn alone(test: &str) -> bool {
     const ALONE: &str = "ROSTER_TEST_ALONE";
     if std::env::var_os(ALONE).is_some() {
@@ -39,17 +39,18 @@ fn alone(test: &str) -> bool {
     false
 }
 
-/// From an address of its own: tests beside this one listen anew on ports of 127.0.0.1, which so many would take.
+/// Connects from a separate address: concurrent tests rebind ports on 127.0.0.1, which this many connections would
+/// occupy.
 async fn from_elsewhere(address: &str) -> io::Result<TcpStream> {
     let socket = TcpSocket::new_v4()?;
     socket.bind("127.66.0.1:0".parse().expect("an address"))?;
     socket.connect(address.parse().expect("an address")).await
 }
 
-/// Ten thousand, or as many as this process may have, the controller's own descriptors among them.
+/// Ten thousand, or as many as this process's file descriptor limit allows next to the controller's own.
 fn idle_connections() -> usize {
     const WANTED: u64 = 10_000;
-    // Those that the controller keeps at its end, and all else.
+    // The controller's ends of the connections, and all other file descriptors.
     const OTHERS: u64 = 2_000;
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).expect("limits");
     let limit = hard.min(WANTED + OTHERS);
@@ -78,7 +79,7 @@ async fn ten_thousand_idle_connections_keep_nobody_out() {
     }
     cluster.answers().await;
     assert!(resident() < before + 100, "from {before} MB to {} MB", resident());
-    // No more than the bound of them are kept, and those not for long.
+    // Only as many as the limit are kept, and not for long.
     let gone = async {
         for stream in idle {
             is_hung_up_on(stream).await;
@@ -89,14 +90,14 @@ async fn ten_thousand_idle_connections_keep_nobody_out() {
     cluster.stop().await;
 }
 
-/// Megabytes.
+/// Resident set size, in megabytes.
 fn resident() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").expect("the kernel tells");
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("there is one");
     line.trim().trim_end_matches(" kB").trim().parse::<usize>().expect("a number") / 1024
 }
 
-/// A connection whose reader goes away, although all else of its program goes on.
+/// A connection that stops reading while the rest of its program continues.
 struct Sleepy<S> {
     inner: S,
     asleep: Arc<AtomicBool>,
@@ -105,7 +106,7 @@ struct Sleepy<S> {
 impl<S: AsyncRead + Unpin> AsyncRead for Sleepy<S> {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.asleep.load(Ordering::Relaxed) {
-            // Looks again whenever something is to be written.
+            // Polled again whenever there is something to write.
             return Poll::Pending;
         }
         Pin::new(&mut self.inner).poll_read(context, buf)
@@ -126,7 +127,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Sleepy<S> {
     }
 }
 
-/// Lets the server send as much as it likes, and then does not read it.
+/// A client with huge flow control windows that can stop reading.
 async fn sleepy(cluster: &Secured, identity: &Identity, asleep: &Arc<AtomicBool>) -> Channel {
     const WIDE: u32 = 1 << 30;
     let (address, asleep) = (cluster.address.clone(), asleep.clone());
@@ -144,7 +145,7 @@ async fn sleepy(cluster: &Secured, identity: &Identity, asleep: &Arc<AtomicBool>
     endpoint.connect_with_connector(connector).await.expect("connected")
 }
 
-/// How many of this process's connections to the address are still there, by the kernel's own table.
+/// The number of this process's connections to the address that are still open, according to the kernel's table.
 fn connections_from(address: &str) -> usize {
     let port: u16 = address.rsplit_once(':').expect("a port").1.parse().expect("a number");
     let table = std::fs::read_to_string("/proc/self/net/tcp").expect("the kernel tells");
@@ -152,7 +153,7 @@ fn connections_from(address: &str) -> usize {
     let here = |line: &&str| {
         let mut fields = line.split_whitespace().skip(1);
         let local = fields.next().is_some_and(|local| local.ends_with(&suffix));
-        // Established: the server's half.
+        // The server's end of an established connection.
         local && fields.nth(1) == Some("01")
     };
     table.lines().filter(here).count()
@@ -186,7 +187,7 @@ async fn who_stops_reading_costs_little_and_is_dropped() {
     let open = connections_from(&cluster.address);
     let before = resident();
     asleep.store(true, Ordering::Relaxed);
-    // Each of these is tens of kilobytes of news for each of those streams.
+    // Each apply produces tens of kilobytes of updates for each of those streams.
     for round in 1..60 {
         apply(round).await;
     }

@@ -1,4 +1,4 @@
-//! What is thrown at the door: noise, halves, too much, too slow. The others are served all the while.
+//! Bad input on the TCP port: noise, truncated, oversized or slow. Other clients are still served.
 
 use rand::RngCore;
 use tokio::{
@@ -21,7 +21,7 @@ async fn noise_is_hung_up_on() {
     rand::rng().fill_bytes(&mut noise);
     let http1 = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n".to_vec();
     let http2 = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0".to_vec();
-    // A record of TLS that says it is a ClientHello, and then is not; and an empty one, over and over.
+    // A TLS record that claims to be a ClientHello but is not; and an empty record, repeated.
     let hello = [b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".as_slice(), &noise[..501]].concat();
     let records = b"\x16\x03\x01\x00\x00".repeat(1_000);
     let huge = [b"\x16\x03\x01\xff\xff\x01\xff\xff\xff".as_slice(), &noise].concat();
@@ -69,7 +69,7 @@ async fn what_is_too_large_is_refused_inside_as_well() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crowd_of_strangers_takes_turns() {
+async fn a_flood_of_anonymous_connections_keeps_no_member_out() {
     let cluster = Secured::start().await;
     let ann = cluster.person("ann", "viewer").await;
     let channel = cluster.member(&ann).await;
@@ -85,7 +85,7 @@ async fn a_crowd_of_strangers_takes_turns() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_does_not_read_holds_up_nobody() {
+async fn a_slow_reader_blocks_no_other_client() {
     let cluster = Secured::start().await;
     let slow = cluster.member(&cluster.person("slow", "viewer").await).await;
     let quick = cluster.member(&cluster.person("quick", "admin").await).await;
@@ -94,14 +94,14 @@ async fn who_does_not_read_holds_up_nobody() {
         let request = wire::WatchRequest { filter: None, after: 0 };
         unread.push(ControlClient::new(slow.clone()).watch(request).await.expect("watching").into_inner());
     }
-    // Each change is news for all of those streams.
+    // Each change produces an update for all of those streams.
     for round in 0..50_u32 {
         let stack = crate::harness::stack("hello", &[("web", round % 3 + 1)]);
         let request = wire::ApplyRequest { stack: Some(stack.into()), prune: false, base: None, ..Default::default() };
         within("an apply", ControlClient::new(quick.clone()).apply(request)).await.expect("applied");
     }
     within("a read", list(quick)).await.expect("read");
-    // And the slow one still gets there.
+    // The slow client still gets its messages.
     let first = within("the first message", unread[0].message()).await.expect("a message");
     assert!(first.is_some());
     cluster.stop().await;
@@ -114,7 +114,7 @@ async fn streams_that_are_begun_and_dropped_in_a_flood_end_their_own_connection_
     let ann = cluster.member(&cluster.person("ann", "viewer").await).await;
     for _ in 0..2_000 {
         let mut client = ControlClient::new(eve.clone());
-        // Dropped as soon as it is on its way.
+        // Dropped as soon as it is sent.
         let call = client.list_nodes(wire::ListNodesRequest {});
         let _ = tokio::time::timeout(Duration::from_micros(50), call).await;
     }

@@ -1,4 +1,4 @@
-//! Certificates that are not what they say, on both sides of a connection.
+//! Forged or invalid certificates, on both sides of a connection.
 
 use std::time::SystemTime;
 
@@ -10,7 +10,7 @@ use super::*;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// As `role/name` of `cluster`, signed at `when` for an hour.
+/// A certificate for `role/name` in `cluster`, signed at `when` and valid for an hour.
 fn signed(authority: &Authority, like: &Identity, cluster: &str, role: Role, name: &str, when: SystemTime) -> Identity {
     let key = KeyAndRequest::generate(name).expect("a key");
     let subject = Subject { cluster: cluster.to_owned(), role, name: name.to_owned() };
@@ -27,7 +27,7 @@ async fn is_not_heard(cluster: &Secured, identity: &Identity) {
 }
 
 #[tokio::test]
-async fn only_our_authority_and_only_now_makes_a_member() {
+async fn only_currently_valid_certificates_of_our_ca_are_accepted() {
     let (cluster, ours) = Secured::with_authority().await;
     let real = cluster.person("ann", "admin").await;
     let theirs = Authority::new(&real.cluster, SystemTime::now()).expect("an authority");
@@ -40,7 +40,7 @@ async fn only_our_authority_and_only_now_makes_a_member() {
     logged(&["refused a connection", "admin/late-ann", "127.0.0.1:", "certificate expired"]).await;
     is_not_heard(&cluster, &signed(&ours, &real, id, admin, "early-ann", now + 3 * HOUR)).await;
     logged(&["refused a connection", "admin/early-ann", "127.0.0.1:", "certificate not valid yet"]).await;
-    // The authority that was stolen is of this cluster, the name is not.
+    // The stolen CA is this cluster's, but the subject names another cluster.
     is_not_heard(&cluster, &signed(&ours, &real, "abcdefghij234567", admin, "other-ann", now)).await;
     logged(&["refused a connection", "admin/other-ann", "abcdefghij234567"]).await;
 
@@ -51,7 +51,7 @@ async fn only_our_authority_and_only_now_makes_a_member() {
 }
 
 #[tokio::test]
-async fn each_certificate_opens_its_own_doors() {
+async fn each_certificate_grants_only_its_own_role() {
     let cluster = Secured::start().await;
     let agent = cluster.member(&cluster.agent("door-vm1").await).await;
     let viewer = cluster.member(&cluster.person("door-eve", "viewer").await).await;
@@ -60,7 +60,7 @@ async fn each_certificate_opens_its_own_doors() {
         assert_eq!(messages.expect_err("controllers' alone").code(), Code::PermissionDenied);
         logged(&["refused a call", name, "127.0.0.1:", "/roster.v1.Raft/Messages", "that takes a controller"]).await;
 
-        // Only a controller is believed when it says that it speaks for somebody.
+        // Only a controller may act on behalf of another caller.
         let request = wire::CreateTokenRequest { role: "controller".to_owned(), lifetime: 0, uses: 1 };
         let mut request = tonic::Request::new(request);
         request.metadata_mut().insert(call::FORWARDED_FOR, "admin/root".parse().expect("a value"));
@@ -89,7 +89,7 @@ async fn a_removed_controller_is_out_at_once() {
     people::is_shut_out(&cluster, &other, open).await;
     logged(&["ended a connection", "controller/gone-c2", "was removed from the cluster"]).await;
     logged(&["refused a call", "controller/gone-c2", "127.0.0.1:", "/roster.v1.Enroll/Renew"]).await;
-    // It has seen the authority's key and may sign for itself: nobody has admitted it since.
+    // It has seen the CA's key and can sign its own certificate, but it has not been readmitted.
     let (role, later) = (Role::Controller, SystemTime::now() + Duration::from_secs(60));
     is_not_heard(&cluster, &signed(&authority, &other, &other.cluster, role, "gone-c2", later)).await;
     let again = enroll(&cluster.controller_token, join(2)).await.expect("admitted anew, by a token");
@@ -98,7 +98,7 @@ async fn a_removed_controller_is_out_at_once() {
     cluster.stop().await;
 }
 
-/// Takes connections as if it were a controller, until one shakes hands with it.
+/// Poses as a controller and accepts connections until one completes a handshake.
 async fn pose(identity: &Identity) -> (String, JoinHandle<()>) {
     let config = server_config(identity).expect("a server");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
@@ -122,7 +122,7 @@ async fn the_first_contact_falls_for_no_impostor() {
     let now = SystemTime::now();
     let mut forged = signed(&theirs, &agent, &agent.cluster, Role::Controller, "c1", now);
     let own = Identity { authorities: vec![theirs.certificate().to_vec()], ..forged.clone() };
-    // It can show our authority's certificate: everybody has that.
+    // It can present our CA's certificate, which is public.
     forged.authorities = vec![theirs.certificate().to_vec(), ours.certificate().to_vec()];
     let late = signed(&ours, &agent, &agent.cluster, Role::Controller, "c1", now - 3 * HOUR);
     for (impostor, why) in [

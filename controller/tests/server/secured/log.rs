@@ -1,4 +1,4 @@
-//! What the controllers of this process have warned of.
+//! Captures the warnings that this process's controllers log.
 
 use std::{
     io,
@@ -25,7 +25,7 @@ impl io::Write for Ear {
     }
 }
 
-/// From now on. Lines of all tests come together: names tell them apart.
+/// Starts capturing. The lines of all tests are mixed, so tests use distinct names.
 pub(super) fn listen() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {

@@ -1,4 +1,4 @@
-//! Messages that are none: inside of TLS, from somebody who has been let in, and from strangers.
+//! Malformed messages inside TLS, from authenticated and from anonymous clients.
 
 use std::{
     pin::Pin,
@@ -17,7 +17,7 @@ use tower::ServiceExt;
 
 use super::*;
 
-/// One piece, then its end; or nothing more, and no end.
+/// A body of one chunk, which then either ends or stalls forever.
 struct Raw {
     piece: Option<Bytes>,
     ends: bool,
@@ -42,7 +42,7 @@ fn post(path: &str, kind: &str, piece: &[u8], ends: bool) -> http::Request<Body>
     request.header("content-type", kind).header("te", "trailers").body(body).expect("a request")
 }
 
-/// What it says in its headers or its trailers.
+/// The gRPC status code from the response's headers or trailers.
 async fn code_of(channel: Channel, request: http::Request<Body>) -> Code {
     let answer = match channel.oneshot(request).await {
         Ok(answer) => answer,
@@ -69,7 +69,7 @@ async fn code_of(channel: Channel, request: http::Request<Body>) -> Code {
 }
 
 #[tokio::test]
-async fn messages_that_are_none_are_refused_one_by_one() {
+async fn malformed_messages_are_refused_one_by_one() {
     let cluster = Secured::start().await;
     let admin = cluster.member(&cluster.person("ann", "admin").await).await;
     let stranger = cluster.stranger().await.expect("connected");
@@ -83,7 +83,7 @@ async fn messages_that_are_none_are_refused_one_by_one() {
         b"\0\0\0\0\x05\x0a",
         b"\x01\0\0\0\x01\0",
         b"\x07\0\0\0\x01\0",
-        // A field that says it is longer than the message; and messages in messages in messages.
+        // A field that claims to be longer than the message; and deeply nested messages.
         b"\0\0\0\0\x06\x0a\xff\xff\xff\xff\x0f",
         &[b"\0\0\0\x01\0".as_slice(), &b"\x0a\xfe".repeat(128)].concat(),
     ];
@@ -115,7 +115,7 @@ async fn noise_inside_of_tls_ends_its_own_connection() {
     let noise: [Vec<u8>; 5] = [
         b"GET / HTTP/1.1\r\nHost: x\r\n\r\n".to_vec(),
         vec![0xff; 64 * 1024],
-        // A frame larger than was agreed on; a window of nothing; headers that never end.
+        // A frame larger than negotiated; a window update of zero; headers that never end.
         [preface, settings, b"\xff\xff\xff\0\0\0\0\0\x01", &[0; 1024]].concat(),
         [preface, settings, b"\0\0\x04\x08\0\0\0\0\0\0\0\0\0"].concat(),
         [preface, settings, b"\0\0\x01\x01\0\0\0\0\x01\x82", &b"\0\0\x01\x09\0\0\0\0\x01\x82".repeat(100_000)].concat(),

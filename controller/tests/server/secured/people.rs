@@ -1,4 +1,4 @@
-//! Certificates: whose count, and for what.
+//! Which certificates are accepted, and what they allow.
 
 use roster_tls::{Authority, Role, Subject, renew};
 use std::time::SystemTime;
@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use super::*;
 
 #[tokio::test]
-async fn each_role_has_its_reach() {
+async fn each_role_has_its_permissions() {
     let cluster = Secured::start().await;
     for (role, apply, token) in [("viewer", false, false), ("operator", true, false), ("admin", true, true)] {
         let channel = cluster.member(&cluster.person(&format!("{role}-1"), role).await).await;
@@ -49,7 +49,7 @@ async fn a_viewer_is_not_sent_the_password_of_a_volume() {
 }
 
 #[tokio::test]
-async fn an_agent_gets_at_its_session_alone_and_at_its_own() {
+async fn an_agent_may_open_only_its_own_session() {
     let cluster = Secured::start().await;
     let channel = cluster.member(&cluster.agent("vm1").await).await;
     let status = list(channel.clone()).await.expect_err("not an agent's");
@@ -73,7 +73,7 @@ async fn an_agent_gets_at_its_session_alone_and_at_its_own() {
 }
 
 #[tokio::test]
-async fn strangers_may_enrol_and_ask_after_our_health() {
+async fn anonymous_callers_may_enrol_and_check_health() {
     let cluster = Secured::start().await;
     let channel = cluster.stranger().await.expect("connected");
     let status = list(channel.clone()).await.expect_err("nobody");
@@ -81,7 +81,7 @@ async fn strangers_may_enrol_and_ask_after_our_health() {
     assert!(status.message().contains("join with a token"), "{status}");
     let renewed = EnrollClient::new(channel.clone()).renew(wire::RenewRequest::default()).await;
     assert_eq!(renewed.expect_err("nothing to renew").code(), Code::Unauthenticated);
-    // Speaking for somebody takes a controller's certificate.
+    // Acting on behalf of another caller requires a controller's certificate.
     let mut request = tonic::Request::new(wire::ListNodesRequest {});
     request.metadata_mut().insert("roster-forwarded-for", "admin/root".parse().expect("a value"));
     let status = ControlClient::new(channel).list_nodes(request).await.expect_err("nobody");
@@ -90,7 +90,7 @@ async fn strangers_may_enrol_and_ask_after_our_health() {
 }
 
 #[tokio::test]
-async fn who_forged_a_certificate_is_not_heard() {
+async fn a_forged_certificate_is_rejected() {
     let cluster = Secured::start().await;
     let real = cluster.person("ann", "admin").await;
     let forger = Authority::new(&real.cluster, SystemTime::now()).expect("an authority");
@@ -108,7 +108,7 @@ async fn who_forged_a_certificate_is_not_heard() {
     cluster.stop().await;
 }
 
-/// Refused on a connection that is open, and on a new one.
+/// Checks that the identity is refused both on an open connection and on a new one.
 pub(super) async fn is_shut_out(cluster: &Secured, identity: &Identity, open: Channel) {
     let shut = async {
         while admitted(open.clone()).await.is_ok() {
@@ -136,11 +136,11 @@ async fn a_certificate_ends_when_it_says() {
 }
 
 #[tokio::test]
-async fn who_is_removed_is_out_at_once() {
+async fn a_removed_user_is_locked_out_at_once() {
     let cluster = Secured::start().await;
     let eve = cluster.person("eve", "admin").await;
     let open = cluster.member(&eve).await;
-    // A stream that nobody would ask again for.
+    // A long-lived stream, which makes no further call that could be refused.
     let request = wire::WatchRequest { filter: None, after: 0 };
     let mut watch = ControlClient::new(open.clone()).watch(request).await.expect("watching").into_inner();
     cluster.root().remove_user(wire::RemoveUserRequest { name: "eve".to_owned() }).await.expect("removed");
@@ -173,7 +173,7 @@ async fn members_renew_and_stay_who_they_are() {
         let lives = |certificate: &roster_tls::Certificate| certificate.expires.since(certificate.issued).as_secs();
         assert!(lives(&was).abs_diff(lives(&is)) <= 1, "{} {}", lives(&was), lives(&is));
         assert_eq!(after.controllers, std::slice::from_ref(&cluster.address));
-        // Both count until the first one ends by itself.
+        // Both certificates are valid until the first one expires.
         cluster.member(before).await;
         cluster.member(&after).await;
     }

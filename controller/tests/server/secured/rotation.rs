@@ -1,4 +1,4 @@
-//! A new authority takes over from the old one, and nobody is left outside.
+//! CA rotation: a new CA replaces the old one without locking any member out.
 
 use roster_tls::renew;
 
@@ -26,7 +26,7 @@ async fn the_old_authority_counts_until_everybody_has_renewed() {
     assert_eq!(status.code(), Code::FailedPrecondition);
     assert!(status.message().contains("node vm1") && status.message().contains("user ann"), "{status}");
 
-    // Those who have not heard of it go on, and so does a token from before.
+    // Members that do not know of the rotation still work, and so does an earlier token.
     list(cluster.member(&ann).await).await.expect("as before");
     let late = cluster.agent("vm2").await;
     assert_eq!(late.authorities.len(), 2);
@@ -34,7 +34,7 @@ async fn the_old_authority_counts_until_everybody_has_renewed() {
     let hex = |digest: [u8; 32]| digest.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     assert_eq!(renewed.signer().map(hex).as_ref(), Some(&both[0]));
 
-    // Ann is gone for good: without her, everybody has renewed. The controller did so by itself.
+    // Remove Ann, the only holder left to renew. The controller renewed automatically.
     cluster.root().remove_user(wire::RemoveUserRequest { name: "ann".to_owned() }).await.expect("removed");
     let ended = async {
         loop {

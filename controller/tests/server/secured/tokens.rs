@@ -1,4 +1,4 @@
-//! Join tokens: what they are good for, and when no longer.
+//! Join tokens: what they allow, and when they stop being valid.
 
 use roster_tls::{EnrollError, Role, Secret, enroll_over};
 
@@ -71,13 +71,13 @@ async fn a_token_that_was_guessed_or_changed_admits_nobody() {
         assert_eq!(status.code(), Code::Unauthenticated);
         assert!(status.message().contains("not known here"), "{status}");
     }
-    // The role is what the cluster remembers, whatever the token says.
+    // The role comes from the cluster's record, whatever the token claims.
     let risen = Token { role: Role::Controller, ..known.clone() };
     let request = wire::EnrollRequest { address: "192.0.2.9:7640".to_owned(), ..enrolment("c2") };
     assert!(enroll(&risen, request).await.is_err());
     let status = cluster.root().status(wire::ClusterStatusRequest {}).await.expect("status").into_inner();
     assert_eq!(status.controllers.len(), 1, "{status:?}");
-    // A token for another cluster's authority does not even get to show its secret.
+    // A token for another cluster's CA fails before its secret is sent.
     let elsewhere = Token { authority: [7; 32], ..known };
     let error = enroll(&elsewhere, enrolment("vm1")).await.expect_err("another authority");
     assert!(matches!(error, EnrollError::Connect(_)), "{error:?}");
@@ -93,7 +93,7 @@ async fn nobody_comes_in_under_the_name_of_another() {
     assert_eq!(status.code(), Code::AlreadyExists);
     assert!(status.message().contains("has a node vm1 already"), "{status}");
 
-    // An answer that was lost: the same request again.
+    // The response was lost, so the same request is retried.
     let key = KeyAndRequest::generate("vm2").expect("a key");
     let request = || wire::EnrollRequest {
         token: cluster.agent_token.to_string(),
@@ -111,7 +111,7 @@ async fn nobody_comes_in_under_the_name_of_another() {
 }
 
 impl Secured {
-    /// As root does on the controller's host.
+    /// Enrols as root on the controller's host does.
     async fn root_enrolls(&self, key: &KeyAndRequest, name: &str) -> Result<Identity, EnrollError> {
         enroll_over(self.running.unix.clone(), again(key), &self.agent_token, enrolment(name)).await
     }
@@ -141,7 +141,7 @@ async fn the_agent_of_the_controllers_own_host_is_taken_up_as_it_runs() {
     let states: Vec<_> = listed.iter().map(|node| (node.id.as_str(), node.state())).collect();
     assert_eq!(states, [("vm1", wire::node::State::Ready)]);
 
-    // What a certificate speaks for is not root's to give again, and a token is as little use as before.
+    // Root cannot reissue a name that has a certificate, and a token still cannot either.
     let another = KeyAndRequest::generate("vm1").expect("a key");
     let error = cluster.root_enrolls(&another, "vm1").await.expect_err("vm1 has a certificate");
     assert!(matches!(&error, EnrollError::Refused(status) if status.code() == Code::AlreadyExists), "{error}");
@@ -176,7 +176,7 @@ async fn bad_names_keys_and_addresses_are_refused_with_words() {
         let error = enroll(&cluster.controller_token, request).await.expect_err("no address");
         assert!(error.to_string().contains("write HOST:PORT"), "{address:?}: {error}");
     }
-    // None of it used up a token.
+    // None of these attempts used up a token.
     let listed = cluster.root().list_tokens(wire::ListTokensRequest {}).await.expect("listed").into_inner().tokens;
     assert!(listed.iter().all(|view| [8, 1_000].contains(&view.uses_left)), "{listed:?}");
     cluster.stop().await;

@@ -1,4 +1,4 @@
-//! Three controllers whose certificates change: by a rotation of the authority, and after a long absence.
+//! Three controllers whose certificates change: through a CA rotation, and after a long downtime.
 
 use std::time::SystemTime;
 
@@ -43,7 +43,7 @@ impl Peer {
                 look_again().await;
             }
         };
-        // The end of a rotation takes its time.
+        // Completing a rotation takes a while.
         match tokio::time::timeout(2 * DEADLINE, seen).await {
             Ok(status) => status,
             Err(_) => panic!("{what} did not come about on {}; last seen: {last:#?}", self.name),
@@ -101,7 +101,7 @@ async fn leader(peers: &[Peer]) -> &Peer {
     peers.iter().find(|peer| name.is_some_and(|name| name == peer.name)).expect("it is one of them")
 }
 
-/// Renews with whoever leads.
+/// Renews the identity at the current leader.
 async fn renewed(peers: &[Peer], identity: &Identity) -> Identity {
     let config = client_config(identity).expect("a client");
     let leads = leader(peers).await;
@@ -148,7 +148,7 @@ async fn a_new_authority_takes_over_and_nobody_is_left_outside() {
     ];
     let old = ann.authorities.clone();
     assert_eq!(old.len(), 1);
-    // An agent at work, with what it has.
+    // A connected agent that uses its old certificate.
     let leads = leader(&peers).await;
     let open = connect(std::slice::from_ref(&leads.address), client_config(&agents[1]).expect("a client")).await;
     let open = open.expect("connected");
@@ -162,7 +162,7 @@ async fn a_new_authority_takes_over_and_nobody_is_left_outside() {
     assert_eq!((first.authorities.len(), &first.authorities[1]), (2, &old[0]));
     let new = vec![first.authorities[0].clone()];
     assert_eq!(first.signer(), Some(fingerprint(&new[0])));
-    // The agent that has a session is told whom to trust from now on, over that session.
+    // The connected agent receives the new set of CAs over its session.
     let told = async {
         loop {
             let message = session.message().await.expect("it goes on").expect("it goes on");
@@ -176,9 +176,9 @@ async fn a_new_authority_takes_over_and_nobody_is_left_outside() {
     assert_eq!(within("the new authority", told).await[0], new[0]);
     for peer in &peers {
         peer.until("both authorities", |status| status.authorities.len() == 2).await;
-        // Who has heard nothing goes on as before, also against the controllers' new certificates.
+        // A client that does not know of the rotation still works, also with the controllers' new certificates.
         peer.until_heard(&ann).await;
-        // Each controller has renewed: this client knows the new authority alone.
+        // Each controller has renewed: this client trusts only the new CA.
         peer.until_heard(&Identity { authorities: new.clone(), ..ann.clone() }).await;
         peer.hears(&ann).await.expect("still heard");
     }
@@ -186,7 +186,7 @@ async fn a_new_authority_takes_over_and_nobody_is_left_outside() {
     assert!(status.message().contains("node vm2") && status.message().contains("user ann"), "{status}");
     apply(&peers, "meanwhile").await;
 
-    // The last ones renew, and the old authority goes everywhere.
+    // The last holders renew, and the old CA is removed everywhere.
     let second = renewed(&peers, &agents[1]).await;
     let ann_anew = renewed(&peers, &ann).await;
     for peer in &peers {
@@ -236,7 +236,7 @@ async fn a_controller_whose_certificate_ran_out_while_it_was_off_is_heard_again(
     let c3 = Peer::start_in(dir, "c3", &address).await;
     c3.until_heard(&ann).await;
     logged(&["this controller's certificate has run out"]).await;
-    // It counts again: without it there is no majority now.
+    // It is a voter again: without it there would be no quorum now.
     c2.running.stop().await;
     let left = [c1, c3];
     apply(&left, "after").await;

@@ -1,11 +1,11 @@
-//! Tables by RFC 4180, which spreadsheets read as they are.
+//! RFC 4180 CSV output, which spreadsheets open directly.
 
 use std::{
     fmt::Display,
     io::{self, Write},
 };
 
-/// Cells until [`Row::end`].
+/// Writes the cells of one row. Finish it with [`Row::end`].
 pub(super) struct Row<'a> {
     to: &'a mut dyn Write,
     begun: bool,
@@ -16,7 +16,7 @@ impl<'a> Row<'a> {
         Self { to, begun: false }
     }
 
-    /// What no user wrote: numbers, times, our own words.
+    /// Writes a trusted value without escaping: a number, a timestamp or a fixed string.
     pub(super) fn value(&mut self, value: impl Display) -> io::Result<&mut Self> {
         if std::mem::replace(&mut self.begun, true) {
             self.to.write_all(b",")?;
@@ -25,7 +25,7 @@ impl<'a> Row<'a> {
         Ok(self)
     }
 
-    /// An empty cell for None.
+    /// Writes an empty cell for `None`.
     pub(super) fn option(&mut self, value: Option<impl Display>) -> io::Result<&mut Self> {
         match value {
             Some(value) => self.value(value),
@@ -33,7 +33,8 @@ impl<'a> Row<'a> {
         }
     }
 
-    /// What others wrote. Spreadsheets take some beginnings for a formula, but not after an apostrophe.
+    /// Writes untrusted text. Text that a spreadsheet would treat as a formula is prefixed with an apostrophe (CSV
+    /// injection).
     pub(super) fn text(&mut self, text: &str) -> io::Result<&mut Self> {
         let formula = text.starts_with(['=', '+', '-', '@', '\t', '\r']) && !is_number(text);
         let text = if formula { format!("'{text}") } else { text.to_owned() };
@@ -58,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cells_stay_what_they_are() {
+    fn cells_are_quoted_and_formulas_escaped() {
         let mut out = Vec::new();
         let mut row = Row::new(&mut out);
         for text in ["a,b", "say \"so\"", "=1+1", "-2.5", "-2+3", "@x", "+inf", "two\nlines", "", "=a,b", "\t=1"] {

@@ -1,4 +1,4 @@
-//! Why a folder cannot be used.
+//! Errors of the results directory.
 
 use std::{
     io,

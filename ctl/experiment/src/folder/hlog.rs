@@ -1,4 +1,4 @@
-//! `latency.hlog`: HdrHistogram's interval log, an interval for each second, with a tag for each step.
+//! `latency.hlog`: an HdrHistogram interval log with one interval per second and one tag per step.
 
 use std::io::{self, Write};
 
@@ -8,7 +8,7 @@ use serde::Deserialize;
 use super::{results::Results, tables::after};
 use crate::figures::Figures;
 
-/// Of a run, the histograms as they are: unpacking and packing them would take most of the time.
+/// A run's histograms, still compressed: decompressing and recompressing them would dominate the run time.
 #[derive(Deserialize)]
 struct Packed {
     steps: Vec<PackedStep>,

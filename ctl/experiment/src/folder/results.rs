@@ -1,4 +1,5 @@
-//! `results.jsonl`: a line for the experiment, then one for each run. It only grows, and a line counts once it has its end.
+//! `results.jsonl`: one line for the experiment, then one per run. Append-only; a line is committed once its newline is
+//! written.
 
 use std::{
     fs::{self, File, TryLockError},
@@ -12,33 +13,33 @@ use super::FolderError;
 use crate::{Experiment, Run};
 
 const NAME: &str = "results.jsonl";
-/// How the file begins, by which a folder is known as an experiment's.
+/// The file's prefix, which identifies a results directory.
 const BEGINNING: &[u8] = br#"{"experiment":{"#;
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Line<E, R> {
-    /// Once more where it went on with another command or in another environment.
+    /// Repeated when the experiment is resumed with a different command or environment.
     Experiment(E),
     Run(R),
 }
 
-/// The file, held as long as this lives: the kernel lets go of it whatever happens.
+/// The open file, locked for the lifetime of this value. The kernel releases the lock however the process exits.
 #[derive(Debug)]
 pub(super) struct Results {
     path: PathBuf,
     file: File,
-    /// Where the last whole line ends.
+    /// Offset of the end of the last complete line.
     end: u64,
 }
 
-/// What the file holds.
+/// The parsed contents of the file.
 #[derive(Debug, Default)]
 pub(super) struct Kept {
-    /// None: a crash left nothing whole, or the folder is new.
+    /// `None` if the directory is new, or a crash left no complete line.
     pub(super) experiment: Option<Experiment>,
     pub(super) runs: Vec<Run>,
-    /// For each time it went on in another environment: how many runs there were before.
+    /// For each time the experiment was resumed in a different environment, the number of runs before that point.
     pub(super) moved: Vec<usize>,
 }
 
@@ -65,7 +66,7 @@ impl Results {
 
     pub(super) fn begin(&mut self, experiment: &Experiment) -> Result<(), FolderError> {
         self.append(&Line::<_, &Run>::Experiment(experiment))?;
-        // The name of a new file is the folder's to keep.
+        // Sync the directory so that the new file's entry is durable.
         let dir = self.path.parent().expect("it lies in a folder");
         File::open(dir).and_then(|dir| dir.sync_all()).map_err(|error| FolderError::io("write", dir, error))
     }
@@ -78,7 +79,7 @@ impl Results {
         let mut bytes = serde_json::to_vec(line).expect("plain data");
         bytes.push(b'\n');
         let written = (|| {
-            // What a crash or a full disk cut off goes first.
+            // First truncate any partial line left by a crash or a full disk.
             self.file.set_len(self.end)?;
             self.file.seek(SeekFrom::Start(self.end))?;
             self.file.write_all(&bytes)?;
@@ -89,7 +90,7 @@ impl Results {
         Ok(())
     }
 
-    /// The runs once more, each with no more than `R` takes of it.
+    /// Reads the runs again, deserializing only the fields that `R` has.
     pub(super) fn each_run<R>(&self, mut each: impl FnMut(R) -> io::Result<()>) -> io::Result<()>
     where
         R: for<'de> Deserialize<'de>,
@@ -105,7 +106,7 @@ impl Results {
     }
 }
 
-/// Without a lock: a line that another process is writing has no end yet.
+/// Needs no lock: a line that another process is still writing has no newline yet and is ignored.
 pub(super) fn read(dir: &Path) -> Result<(Experiment, Vec<Run>), FolderError> {
     let path = dir.join(NAME);
     let missing = || FolderError::Missing(dir.to_owned());
@@ -118,7 +119,7 @@ pub(super) fn read(dir: &Path) -> Result<(Experiment, Vec<Run>), FolderError> {
     Ok((kept.experiment.ok_or_else(missing)?, kept.runs))
 }
 
-/// With the place where the last whole line ends. None: no experiment wrote this.
+/// Returns the contents and the end offset of the last complete line, or `None` if this is not a results file.
 fn load(file: &File, path: &Path) -> Result<Option<(Kept, u64)>, FolderError> {
     let failed = |error| FolderError::io("read", path, error);
     let mut beginning = Vec::new();
@@ -147,12 +148,12 @@ fn load(file: &File, path: &Path) -> Result<Option<(Kept, u64)>, FolderError> {
     Ok(Some((kept, lines.end)))
 }
 
-/// Has a value for each thing that varies.
+/// Whether the run has a value for each varied parameter.
 fn fits(run: &Run, experiment: Option<&Experiment>) -> bool {
     experiment.is_some_and(|experiment| experiment.vary.len() == run.cell.len())
 }
 
-/// Hidden files do not count: none of ours could take their place.
+/// Whether the directory contains other files. Hidden files are ignored because no result file could overwrite them.
 fn has_others(dir: &Path) -> Result<bool, FolderError> {
     let failed = |error| FolderError::io("read", dir, error);
     for entry in fs::read_dir(dir).map_err(failed)? {
@@ -164,11 +165,11 @@ fn has_others(dir: &Path) -> Result<bool, FolderError> {
     Ok(false)
 }
 
-/// One after another, in the same memory.
+/// Line reader that reuses one buffer.
 struct Lines<'a> {
     from: BufReader<&'a File>,
     line: Vec<u8>,
-    /// Of the last one, from 1.
+    /// 1-based number of the last line read.
     number: usize,
     end: u64,
 }

@@ -1,4 +1,4 @@
-//! The figures as tables: `runs.csv`, `steps.csv`, `seconds.csv`, and `events.json`.
+//! Exports the results as `runs.csv`, `steps.csv`, `seconds.csv` and `events.json`.
 
 use std::io::{self, Write};
 
@@ -79,7 +79,7 @@ pub(super) fn events(to: &mut dyn Write, runs: &[Figures]) -> io::Result<()> {
     writeln!(to)
 }
 
-/// The moment at which a second of a step began.
+/// The start time of the given second of a step.
 pub(super) fn after(begun: Timestamp, seconds: usize) -> Timestamp {
     begun.saturating_add(SignedDuration::from_secs(seconds as i64)).unwrap_or(begun)
 }
@@ -93,7 +93,7 @@ fn kind(kind: Kind) -> &'static str {
     }
 }
 
-/// With a prefix, for a service may be called `run`.
+/// Writes the headers of the varied parameters. They get a prefix because a service may be named `run`.
 fn varied(row: &mut Row, experiment: &Experiment) -> io::Result<()> {
     for varied in &experiment.vary {
         row.text(&format!("vary.{}", varied.name))?;

@@ -1,4 +1,4 @@
-//! SVG without colours or sizes of letters: these are the page's.
+//! Renders plots as SVG. Colours and font sizes come from the page's style sheet.
 
 use std::fmt::Write;
 
@@ -9,13 +9,14 @@ use super::{
 };
 use crate::html::Text;
 
-/// From one name to the next below it.
+/// Line height of the legend.
 const LINE: f64 = 18.0;
 
-/// Room for the upward axis' values: plots below each other begin at the same place.
+/// Minimum width of the y-axis tick labels, so that stacked plots align.
 const LEAST: f64 = 50.0;
 
-/// For wide pages and for phones. The letters are as large in both, and the style sheet shows one of them.
+/// Draws the plot twice, for wide screens and for phones, with the same font size. The style sheet shows one of the
+/// two.
 pub(crate) fn draw(plot: &Plot) -> String {
     let height = |tall: f64| if plot.low { tall * 0.58 } else { tall };
     let wide = Canvas::new(plot, "wide", 760.0, height(370.0)).draw(plot);
@@ -27,16 +28,16 @@ struct Canvas {
     class: &'static str,
     width: f64,
     height: f64,
-    /// Of the area within the axes.
+    /// Edges of the plot area inside the axes.
     left: f64,
     right: f64,
     top: f64,
     bottom: f64,
-    /// Where the name of the upward axis stands.
+    /// The y coordinate of the y-axis title.
     heading: f64,
     x: Scale,
     y: Scale,
-    /// Names stand at the ends of their lines.
+    /// Whether series labels are placed at the ends of their lines rather than in a legend above the plot.
     beside: bool,
     out: String,
 }
@@ -114,7 +115,7 @@ impl Canvas {
                 Scale::Slots(count) => fit(text, (right - left) / count as f64 - 6.0),
                 _ => text.clone(),
             };
-            // Numbers cannot be cut: one that would touch the one before is left out.
+            // Numbers cannot be truncated, so skip a label that would overlap the previous one.
             if at - width(&text) / 2.0 < free {
                 continue;
             }
@@ -129,7 +130,7 @@ impl Canvas {
         }
     }
 
-    /// Those that would cover each other's text share one: `2–4`.
+    /// Draws the event markers. Markers whose labels would overlap share one label: `2–4`.
     fn moments(&mut self, marks: &[Mark]) {
         let mut moments: Vec<(f64, &str)> = marks
             .iter()
@@ -163,7 +164,7 @@ impl Canvas {
             }
             Mark::Line { style, points } => {
                 let parts = points.split(Option::is_none).filter(|part| !part.is_empty());
-                // Without length, a place between two gaps would not be seen.
+                // The zero-length segment makes an isolated point between two gaps visible.
                 let path: String = parts.map(|part| self.path(part.iter().flatten().copied()) + "h0").collect();
                 self.add(format_args!("<path class=\"line s{}\" d=\"{path}\"/>", style % STYLES));
             }
@@ -193,7 +194,7 @@ impl Canvas {
                     Text(text)
                 ));
             }
-            // Drawn together, below all others.
+            // Event markers are drawn together, underneath all other marks.
             Mark::Moment { .. } => {}
         }
     }

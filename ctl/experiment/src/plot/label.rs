@@ -1,15 +1,15 @@
-//! Room for words.
+//! Label sizing and placement.
 
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
-/// How wide letters are at the plots' size, with some to spare: the reader's font is not known.
+/// Character width at the plots' font size, with a margin because the reader's font is unknown.
 const LETTER: f64 = 7.2;
 
 pub(super) fn width(text: &str) -> f64 {
     text.width() as f64 * LETTER
 }
 
-/// The end of the text where there is no room for all: names of images differ there.
+/// Truncates the text to fit, keeping its end because that is where image names differ.
 pub(super) fn fit(text: &str, room: f64) -> String {
     if width(text) <= room {
         return text.to_owned();
@@ -26,7 +26,7 @@ pub(super) fn fit(text: &str, room: f64) -> String {
     }
 }
 
-/// A line of text that begins at x, around the height y.
+/// The box of a one-line label that starts at x and is vertically centred on y.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Room {
     pub(super) x: f64,
@@ -34,12 +34,12 @@ pub(super) struct Room {
     pub(super) width: f64,
 }
 
-/// Moves those up that would cover one below; the lowest stay where they are.
+/// Moves labels up until they no longer overlap those below. The lowest ones stay in place.
 pub(super) fn apart(mut rooms: Vec<Room>, height: f64) -> Vec<Room> {
     let mut order: Vec<usize> = (0..rooms.len()).collect();
     order.sort_by(|a, b| rooms[*b].y.total_cmp(&rooms[*a].y));
     for (placed, at) in order.iter().enumerate() {
-        // From the lowest, each placed one may push it further up.
+        // Each label already placed, starting with the lowest, may push this one further up.
         for below in &order[..placed] {
             let (below, above) = (rooms[*below], &mut rooms[*at]);
             let beside = above.x >= below.x + below.width || below.x >= above.x + above.width;

@@ -1,4 +1,4 @@
-//! From values to places, and round values on the way.
+//! Axis scales: maps values to positions and chooses round tick values.
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Scale {
@@ -10,12 +10,12 @@ pub(crate) enum Scale {
         from: f64,
         to: f64,
     },
-    /// As many things beside each other, from 0.
+    /// A categorical axis with this many categories, numbered from 0.
     Slots(usize),
 }
 
 impl Scale {
-    /// From zero to a round value that is not below the highest, with its ticks.
+    /// A linear scale from zero to a round value of at least `highest`, with its ticks.
     pub(crate) fn from_zero(highest: f64) -> (Self, Vec<f64>) {
         let highest = if highest > 0.0 { highest } else { 1.0 };
         let step = round_step(highest / 5.0);
@@ -23,7 +23,7 @@ impl Scale {
         (Self::Linear { from: 0.0, to: steps * step }, (0..=steps as u32).map(|at| f64::from(at) * step).collect())
     }
 
-    /// Around all values, each above zero, from one round value to another.
+    /// A logarithmic scale with round bounds that covers all values, which must be positive.
     pub(crate) fn logarithmic(values: impl Iterator<Item = f64>) -> (Self, Vec<f64>) {
         let (low, high) = values.fold((f64::MAX, 0.0_f64), |(low, high), value| (low.min(value), high.max(value)));
         let (low, high) = if low <= high { (low.max(1.0), high.max(1.0)) } else { (1.0, 10.0) };
@@ -44,7 +44,7 @@ impl Scale {
         (scale, ticks)
     }
 
-    /// 0 at its beginning, 1 at its end.
+    /// The relative position of a value: 0 at the start of the axis, 1 at its end.
     pub(crate) fn place(self, value: f64) -> f64 {
         match self {
             Self::Linear { from, to } => (value - from) / (to - from),

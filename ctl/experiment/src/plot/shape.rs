@@ -1,8 +1,9 @@
-//! A shape for each style, for those who cannot tell the colours apart.
+//! A marker shape for each style, for readers who cannot distinguish the colours.
 
 use super::{STYLES, Style};
 
-/// The path of a shape with this radius around a place. Where colours begin anew, their shapes are others.
+/// The SVG path of a marker with this radius, centred on (x, y). When the colours repeat, they are paired with
+/// different shapes.
 pub(super) fn path(style: Style, x: f64, y: f64, radius: f64) -> String {
     let corners: &[(f64, f64)] = match (style + style / STYLES) % STYLES {
         0 => {

@@ -1,4 +1,4 @@
-//! What the functions draw, as it is.
+//! Snapshot tests of the SVG output.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What each number of replicas carries, or each value of what else varies.
+//! Report section on the capacity for each replica count, or for each value of the other varied parameters.
 
 use super::page::{Page, Table, number, words};
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
     statistics::{Fit, Verdict},
 };
 
-/// Places at which the fitted curve is drawn.
+/// Number of line segments in the fitted curve.
 const CURVE: u32 = 48;
 
 pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid, runs: &[Figures]) {
@@ -51,7 +51,7 @@ fn fit(series: &Series, seed: u64) -> Option<Fit> {
     Fit::new(&points, &curve(series), seed)
 }
 
-/// From the fewest replicas that were measured to the most: beyond them, nobody knows.
+/// The x values of the fitted curve. They span only the measured replica counts, to avoid extrapolating.
 fn curve(series: &Series) -> Vec<f64> {
     let counts = || series.places.iter().filter_map(|place| place.replicas).map(f64::from);
     let (Some(first), Some(last)) = (counts().next(), counts().next_back()) else { return Vec::new() };
@@ -65,7 +65,7 @@ fn plot(grid: &Grid, fits: &[Option<Fit>], each: bool) -> Plot {
     let mut names = Vec::new();
     let mut highest = 0.0_f64;
     for (style, (series, fit)) in grid.series.iter().zip(fits).enumerate() {
-        // Beside each other where they are at the same number of replicas.
+        // Offset the series horizontally so that they do not overlap at the same replica count.
         let aside =
             if grid.service.is_some() { (style as f64 - (grid.series.len() - 1) as f64 / 2.0) * 7.0 } else { 0.0 };
         let curve = curve(series);
@@ -77,7 +77,7 @@ fn plot(grid: &Grid, fits: &[Option<Fit>], each: bool) -> Plot {
         }
         let mut end = None;
         for place in &series.places {
-            // Of compared experiments, one may not have varied the replicas.
+            // In a comparison, one of the experiments may not have varied the replica count.
             let Some(x) = (if grid.service.is_some() { place.replicas.map(f64::from) } else { Some(style as f64) })
             else {
                 continue;
@@ -87,7 +87,7 @@ fn plot(grid: &Grid, fits: &[Option<Fit>], each: bool) -> Plot {
             for run in place.runs.iter().filter(|run| run.kind == Kind::Capacity) {
                 let y = run.capacity.unwrap_or(0.0) / share;
                 let kind = if run.doubts.is_empty() { Point::Run } else { Point::Doubtful };
-                // All can be counted, also those that ended at the same rate.
+                // Spread out runs with equal capacity so that each stays visible.
                 let alike = heights.iter().filter(|height| **height == y).count();
                 heights.push(y);
                 marks.push(Mark::Point { style, at: (x, y), kind, aside: aside - 9.0 - 5.0 * alike as f64 });
@@ -154,7 +154,7 @@ fn explanation(runs: &[Figures], fits: &[Option<Fit>]) -> String {
     text
 }
 
-/// The columns that name a place.
+/// The columns that identify a cell.
 fn named(grid: &Grid) -> Vec<super::page::Column> {
     let series = grid.series.iter().any(|series| !series.name.is_empty()).then(|| words("With"));
     let replicas = grid.service.map(|_| number("Replicas"));
@@ -206,7 +206,7 @@ fn per_replica(grid: &Grid) -> Table {
     Table { caption: "Capacity per replica".to_owned(), columns, rows }
 }
 
-/// Each value beside the first of its kind, with the same number of replicas and all else alike.
+/// Compares each value of a parameter with its first value, at the same replica count and with all else equal.
 fn compared(page: &mut Page, grid: &Grid) {
     let mut columns = named(grid);
     columns.extend([words("Compared with"), number("Times as much"), number("Interval"), words("So it carries")]);

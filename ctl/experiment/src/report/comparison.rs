@@ -1,4 +1,4 @@
-//! Experiments side by side: one more thing that varies is which experiment it was.
+//! Compares experiments by treating the experiment itself as one more varied parameter.
 
 use std::collections::BTreeSet;
 
@@ -12,10 +12,10 @@ use crate::{
     statistics::Verdict,
 };
 
-/// What an experiment did not vary.
+/// Placeholder for a parameter that an experiment did not vary.
 const NOTHING: &str = "–";
 
-/// A page that compares the others with the first, without a verdict where the runs cannot tell.
+/// Renders a page that compares the other experiments with the first. Gives no verdict where the runs are inconclusive.
 pub fn compare(experiments: &[(Experiment, Vec<Run>)]) -> String {
     let mut page = Page::new("Experiments compared");
     page.heading(1, "Experiments compared");
@@ -50,7 +50,8 @@ pub fn compare(experiments: &[(Experiment, Vec<Run>)]) -> String {
     page.finish()
 }
 
-/// What the others carry beside the first, with the most replicas that both had. None: nothing can be compared.
+/// Compares the others' capacity with the first's, at the highest replica count that both measured. `None` if nothing
+/// is comparable.
 fn verdict(joined: &Experiment, runs: &[Figures]) -> Option<String> {
     let grid = Grid::new(joined, runs);
     let last = grid.pairs().map(|(at, ..)| at).max()?;
@@ -75,7 +76,7 @@ fn verdict(joined: &Experiment, runs: &[Figures]) -> Option<String> {
     (!sentences.is_empty()).then(|| sentences.join(" "))
 }
 
-/// Their own names, and more where these do not tell them apart.
+/// The experiments' names. Duplicates are disambiguated by start time, then by a number.
 fn names(experiments: &[(Experiment, Vec<Run>)]) -> Vec<String> {
     let mut names: Vec<String> = Vec::new();
     for (experiment, runs) in experiments {
@@ -88,7 +89,7 @@ fn names(experiments: &[(Experiment, Vec<Run>)]) -> Vec<String> {
     names
 }
 
-/// As one that varied all that any of them did. None: there are none.
+/// Merges the experiments into one that varies all of their parameters. `None` if there are no experiments.
 fn joined(experiments: &[(Experiment, Vec<Run>)], names: &[String]) -> Option<Experiment> {
     let mut joined = experiments.first()?.0.clone();
     let mut vary: Vec<Varied> = Vec::new();

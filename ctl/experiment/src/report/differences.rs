@@ -1,4 +1,4 @@
-//! What was not alike in experiments that are compared.
+//! Report section on how the compared experiments differ in setup.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::page::{Page, Table, words};
 use crate::{Experiment, Run, answer::limit};
 
-/// Rows: more would hide what matters.
+/// Maximum number of rows: more would bury the important ones.
 const MOST: usize = 40;
 
 pub(super) fn write(page: &mut Page, experiments: &[(Experiment, Vec<Run>)], names: &[String]) {
@@ -52,7 +52,7 @@ pub(super) fn write(page: &mut Page, experiments: &[(Experiment, Vec<Run>)], nam
     }
 }
 
-/// Of each text, the lines that another one lacks.
+/// Returns, for each text, the lines that are missing from at least one other text.
 fn own_lines(texts: &[String]) -> Vec<String> {
     let everywhere = |line: &&str| texts.iter().all(|text| text.lines().any(|other| other.trim() == *line));
     let own =
@@ -66,7 +66,7 @@ fn flatten(path: String, value: &Value, leaves: &mut BTreeMap<String, String>) {
         Value::Object(fields) => fields.iter().for_each(|(name, value)| flatten(below(name), value, leaves)),
         Value::Array(items) => {
             for (at, value) in items.iter().enumerate() {
-                // By their names, for hosts may come in another order.
+                // Key the items by name, because hosts may be listed in a different order.
                 let name = value.get("name").and_then(Value::as_str).map_or_else(|| at.to_string(), str::to_owned);
                 flatten(below(&name), value, leaves);
             }

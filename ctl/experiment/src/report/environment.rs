@@ -1,4 +1,4 @@
-//! Whatever was noted of the environment, as lists and tables.
+//! Report section on the recorded environment, as lists and tables.
 
 use serde_json::{Map, Value};
 
@@ -41,7 +41,7 @@ fn pairs<'a>(caption: &str, pairs: impl Iterator<Item = (&'a String, &'a Value)>
     Table { caption: caption.to_owned(), columns: vec![words("Name"), words("Value")], rows }
 }
 
-/// A row for each, and a column for each field that any of them has.
+/// A table with one row per item and one column per field that any item has.
 fn alike(caption: &str, items: &[&Map<String, Value>]) -> Table {
     let mut fields: Vec<&String> = Vec::new();
     for field in items.iter().flat_map(|item| item.keys()) {
@@ -49,7 +49,7 @@ fn alike(caption: &str, items: &[&Map<String, Value>]) -> Table {
             fields.push(field);
         }
     }
-    // What names them stands first.
+    // The name column comes first.
     fields.sort_by_key(|field| *field != "name");
     let row = |item: &&Map<String, Value>| {
         fields.iter().map(|field| item.get(*field).map(text).unwrap_or_default()).collect()

@@ -1,4 +1,4 @@
-//! How long answers take at each rate.
+//! Report section on the latency at each rate.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::{
     statistics::median,
 };
 
-/// A line of a plot: all runs of one cell.
+/// One line of a plot: all runs of one cell.
 struct Curve<'a> {
     name: String,
     place: &'a Place<'a>,
@@ -29,7 +29,7 @@ pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
          missing where there were too few requests to tell."
     );
     if grid.service.is_none() {
-        // Nothing but names: all lines fit into one plot.
+        // No replica count varies, so all lines fit into one plot.
         let curves: Vec<Curve> =
             grid.places().map(|(series, place)| Curve { name: series.name.clone(), place }).collect();
         page.figure(&[plot(experiment, &curves, "")], &caption);
@@ -46,7 +46,7 @@ pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
     fold(page, experiment, grid);
 }
 
-/// The percentile that the plots show: the one that is limited, if any is.
+/// The percentile to plot: the first one in the limit, or p99.
 pub(super) fn told(experiment: &Experiment) -> f64 {
     let limited = experiment.limit.iter().flat_map(|limit| &limit.latency).next();
     limited.map_or(99.0, |bound| bound.percentile)
@@ -56,14 +56,14 @@ pub(super) fn index(experiment: &Experiment, percentile: f64) -> usize {
     percentiles(experiment).iter().position(|other| *other == percentile).expect("all that is limited is computed")
 }
 
-/// Of the runs that can be trusted.
+/// The steps of the cell's valid runs, except fault runs.
 fn steps<'a>(place: &'a Place<'a>) -> impl Iterator<Item = &'a StepFigures> {
     place.runs.iter().filter(|run| run.kind != Kind::Faults && run.doubts.is_empty()).flat_map(|run| &run.steps)
 }
 
-/// The steps of all runs at each rate, from the lowest.
+/// The steps of all runs, grouped by ascending rate.
 fn by_rate<'a>(place: &'a Place<'a>) -> Vec<(f64, Vec<&'a StepFigures>)> {
-    // The bits of positive numbers are in their order.
+    // Positive floats sort in the same order as their bit patterns.
     let mut all: BTreeMap<u64, Vec<&StepFigures>> = BTreeMap::new();
     for step in steps(place) {
         all.entry(step.rate.to_bits()).or_default().push(step);

@@ -1,4 +1,4 @@
-//! What users' own generators said, as it is.
+//! Report section with the verbatim output of custom generators.
 
 use super::page::Page;
 use crate::{figures::Figures, grid::Grid};

@@ -1,4 +1,4 @@
-//! The parts of which pages are made. All text that comes in stays text.
+//! Building blocks of the HTML pages. All input text is escaped.
 
 use std::fmt::Write;
 
@@ -9,14 +9,14 @@ use crate::{
 
 const STYLE: &str = include_str!("style.css");
 
-/// One file that loads nothing and runs nothing.
+/// A self-contained HTML file without external resources or scripts.
 #[derive(Debug)]
 pub(super) struct Page {
     title: String,
     body: String,
 }
 
-/// The first column names the row.
+/// The first column is the row header.
 #[derive(Debug)]
 pub(super) struct Table {
     pub(super) caption: String,
@@ -57,7 +57,7 @@ impl Page {
         self.add(format_args!("<p>{}</p>", Text(text)))
     }
 
-    /// `answer`, `note` or `quiet`
+    /// A paragraph with the CSS class `answer`, `note` or `quiet`.
     pub(super) fn special(&mut self, class: &str, text: &str) -> &mut Self {
         self.add(format_args!("<p class=\"{class}\">{}</p>", Text(text)))
     }
@@ -66,7 +66,7 @@ impl Page {
         self.add(format_args!("<pre tabindex=\"0\"><code>{}</code></pre>", Text(text)))
     }
 
-    /// Plots with one explanation.
+    /// One or more plots with a shared caption.
     pub(super) fn figure(&mut self, plots: &[Plot], caption: &str) -> &mut Self {
         let drawn: String = plots.iter().map(draw).collect();
         self.add(format_args!("<figure>\n{drawn}<figcaption>{}</figcaption>\n</figure>", Text(caption)))
@@ -92,7 +92,7 @@ impl Page {
         self.add(format_args!("</tbody>\n</table>\n</div>"))
     }
 
-    /// What few want to read, one click or key away.
+    /// A collapsed section for details that few readers need.
     pub(super) fn folded(&mut self, summary: &str, fill: impl FnOnce(&mut Self)) -> &mut Self {
         self.add(format_args!("<details>\n<summary>{}</summary>", Text(summary)));
         fill(self);

@@ -1,4 +1,4 @@
-//! The answer for a terminal.
+//! The result summary for the terminal.
 
 use unicode_width::UnicodeWidthStr;
 
@@ -40,11 +40,11 @@ pub fn summary(experiment: &Experiment, runs: &[Run]) -> String {
     if let Some(missing) = missing(experiment, &runs) {
         out.push_str(&format!("\n{missing}\n"));
     }
-    // What others wrote must not steer the terminal.
+    // Untrusted text must not inject terminal escape sequences.
     out.chars().map(|c| if c.is_control() && c != '\n' { ' ' } else { c }).collect()
 }
 
-/// Columns as wide as their widest cell; numbers, which are in the second and the last, at the right.
+/// Pads each column to its widest cell. The numeric columns (second and last) are right-aligned.
 fn table(rows: &[[String; 4]]) -> String {
     let widths = [0, 1, 2, 3].map(|at| rows.iter().map(|row| row[at].width()).max().unwrap_or(0));
     let mut out = String::new();

@@ -1,4 +1,4 @@
-//! What happened in runs with faults, second by second.
+//! Report section with a per-second timeline of each fault run.
 
 use jiff::Timestamp;
 
@@ -14,7 +14,7 @@ use crate::{
     plot::{Axis, Mark, Name, Plot, Scale},
 };
 
-/// Of all seconds, those that may lack a percentile until a lower one is shown.
+/// Fraction of the seconds that may have too few requests for a percentile before a lower percentile is shown instead.
 const LACKING: f64 = 0.2;
 
 pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
@@ -34,7 +34,7 @@ pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
     }
 }
 
-/// Seconds with the moment at which each began, counted from the beginning of measuring.
+/// The run's seconds, each with its offset from the start of the measurement.
 fn seconds(run: &Figures) -> Vec<(f64, &Requests)> {
     let Some(first) = run.steps.first() else { return Vec::new() };
     let of = run.steps.iter().flat_map(|step| {
@@ -63,7 +63,7 @@ fn one(page: &mut Page, experiment: &Experiment, run: &Figures) {
         scale,
         ticks: ticks.iter().filter(|tick| **tick <= last + 1.0).map(|tick| (*tick, rate(*tick))).collect(),
     };
-    // Before and after, there is no place for them in the plots; the table has them.
+    // Events outside the measured period do not fit in the plots; the table still lists them.
     let moments = |named: bool| -> Vec<Mark> {
         let numbered = events.iter().enumerate().filter(|(_, (x, _))| (0.0..=last + 1.0).contains(x));
         let text = |at: usize| if named { (at + 1).to_string() } else { String::new() };
@@ -89,7 +89,7 @@ fn one(page: &mut Page, experiment: &Experiment, run: &Figures) {
     });
 }
 
-/// The one that is limited, or the highest below it that most seconds have enough requests for.
+/// Index of the percentile to show: the limit's, or the highest lower one for which most seconds have enough requests.
 fn percentile(experiment: &Experiment, seconds: &[(f64, &Requests)]) -> usize {
     let lacking = |at: usize| seconds.iter().filter(|(_, second)| second.latency[at].is_none()).count() as f64;
     let wanted = latency::index(experiment, latency::told(experiment));
@@ -149,7 +149,7 @@ fn latencies(
             ticks: ticks.into_iter().map(|tick| (tick, time(tick))).collect(),
         },
         marks,
-        // As wide as those of the plot above, so that the seconds are below each other.
+        // Pad the label to about the width of those in the plot above, so that the time axes align.
         names: end.map(|at| Name { style: 3, text: format!("{name:<8}"), at }).into_iter().collect(),
         low: true,
     }

@@ -1,20 +1,21 @@
-//! The median, and where that of all possible runs lies.
+//! The sample median and a distribution-free confidence interval for the true median.
 
 use super::{Interval, middle, sorted};
 
-/// What five runs give, from the smallest to the largest. Fewer give no interval that deserves the name.
+/// Minimum confidence level: that of the range from minimum to maximum of five runs. Fewer runs give no useful
+/// interval.
 const ENOUGH: f64 = 0.9375;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Median {
     pub value: f64,
-    /// None: too few runs.
+    /// `None` if there are too few runs.
     pub interval: Option<Interval>,
-    /// The probability with which the interval holds the true median; 0 where there is none.
+    /// The probability that the interval contains the true median; 0 if there is no interval.
     pub confidence: f64,
 }
 
-/// None without values.
+/// Returns `None` if there are no values.
 pub fn median(values: &[f64]) -> Option<Median> {
     let sorted = sorted(values);
     let last = sorted.len().checked_sub(1)?;
@@ -28,9 +29,10 @@ pub fn median(values: &[f64]) -> Option<Median> {
     })
 }
 
-/// How many values may be left out at each end, and the confidence that remains.
+/// How many values may be dropped at each end of the sorted sample, and the resulting confidence level.
 ///
-/// Each value is below the true median with probability 1/2, whatever the distribution: how many are is binomial.
+/// Each value is below the true median with probability 1/2 for any distribution, so the number of such values is
+/// binomial.
 fn ranks(count: usize) -> Option<(usize, f64)> {
     let mut chance = 0.5_f64.powi(count as i32);
     let mut outside = 0.0;
@@ -71,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn of_few_and_of_many() {
+    fn median_of_small_and_larger_samples() {
         assert_eq!(median(&[]), None);
         assert_eq!(median(&[3.0, 1.0]).unwrap(), Median { value: 2.0, interval: None, confidence: 0.0 });
         let of_five = median(&[5.0, 1.0, 4.0, 2.0, 3.0]).unwrap();

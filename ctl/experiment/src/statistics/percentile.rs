@@ -1,12 +1,13 @@
 //! How many requests a percentile needs.
 
-/// With so many, the slowest is above the percentile with 95 % probability: with fewer, nothing bounds it.
+/// The sample size at which the slowest request exceeds the percentile with 95 % probability. Smaller samples give no
+/// upper bound for it.
 pub fn needed(percentile: f64) -> u64 {
     let below = percentile / 100.0;
     match below {
         ..=0.0 => 1,
         1.0.. => u64::MAX,
-        // The chance that all of them are below it is at most 5 %.
+        // The probability that all samples are below the percentile must be at most 5 %.
         _ => (0.05_f64.ln() / below.ln()).ceil() as u64,
     }
 }

@@ -1,6 +1,7 @@
-//! How two groups of values mix when both come from the same place (Mann and Whitney).
+//! The exact null distribution of the Mann-Whitney U statistic.
 
-/// The probability of each number of pairs, from none to all, in which the value of the first group is the larger.
+/// The probability of each value of U: the number of pairs, from none to all, in which the first group's value is
+/// larger.
 pub(super) fn distribution(first: usize, second: usize) -> Vec<f64> {
     let pairs = first * second;
     // The arrangements are the coefficients of a Gaussian binomial: factors (1 - q^(second+i)) / (1 - q^i).
@@ -18,7 +19,8 @@ pub(super) fn distribution(first: usize, second: usize) -> Vec<f64> {
     ways.iter().map(|ways| ways / all).collect()
 }
 
-/// The most pairs at one end of the distribution that together are rarer than half of `error`. None: not even one is.
+/// The two-sided critical value: the largest U whose cumulative probability is at most half of `error`. `None` if there
+/// is none.
 pub(super) fn tail(first: usize, second: usize, error: f64) -> Option<usize> {
     let mut sum = 0.0;
     let rare = distribution(first, second).into_iter().take_while(|chance| {

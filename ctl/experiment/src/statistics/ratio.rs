@@ -1,15 +1,15 @@
-//! How many times as much one of two things carries as the other.
+//! The ratio of two capacities, with a confidence interval.
 
 use super::{Interval, middle, ranks, sorted};
 
-/// The share of equal pairs that are called different.
+/// Significance level: the fraction of comparisons of equal systems that report a difference.
 const ERROR: f64 = 0.05;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Ratio {
-    /// Of the medians.
+    /// The ratio of the medians.
     pub value: f64,
-    /// None: too few runs; it takes four of each.
+    /// `None` if there are too few runs; each side needs four.
     pub interval: Option<Interval>,
 }
 
@@ -30,10 +30,10 @@ impl Ratio {
     }
 }
 
-/// None where either has no values, or where the median to compare with is zero.
+/// Returns `None` if either sample is empty or the baseline's median is zero.
 ///
-/// The interval leaves out as many of the ratios of all pairs at each end as a rank test allows (Hodges and Lehmann). That
-/// holds the error for any distribution, and needs no random numbers.
+/// The interval is the Hodges-Lehmann one: from the sorted ratios of all pairs, it drops as many at each end as the
+/// rank test allows. This keeps the error rate for any distribution and needs no random numbers.
 pub fn ratio(of: &[f64], to: &[f64]) -> Option<Ratio> {
     let (of, to) = (sorted(of), sorted(to));
     if of.is_empty() || to.is_empty() || middle(&to) <= 0.0 {
@@ -43,13 +43,13 @@ pub fn ratio(of: &[f64], to: &[f64]) -> Option<Ratio> {
     let interval = ranks::tail(of.len(), to.len(), ERROR).map(|left_out| {
         let mut pairs: Vec<f64> = of.iter().flat_map(|of| to.iter().map(|to| of_pair(*of, *to))).collect();
         pairs.sort_by(f64::total_cmp);
-        // With many runs the ratio of the medians may lie beyond it by a hair.
+        // With many runs, the ratio of the medians may lie just outside the interval.
         Interval { low: pairs[left_out].min(value), high: pairs[pairs.len() - 1 - left_out].max(value) }
     });
     Some(Ratio { value, interval })
 }
 
-/// Some runs carry nothing; they count like others.
+/// The ratio of one pair. Runs with zero capacity count too, so 0/0 is 1.
 fn of_pair(of: f64, to: f64) -> f64 {
     if of == to { 1.0 } else { of / to }
 }
@@ -60,7 +60,7 @@ mod tests {
 
     use super::*;
 
-    /// Capacities as they are measured: close to the best, and now and then far below.
+    /// Realistic capacities: mostly close to the best, occasionally far below it.
     fn capacities(random: &mut StdRng, best: f64) -> Vec<f64> {
         (0..6).map(|_| best * (1.0 + 0.05 * random.random::<f64>().max(1e-9).ln())).collect()
     }
@@ -88,14 +88,14 @@ mod tests {
     }
 
     #[test]
-    fn few_runs_tell_nothing() {
+    fn few_runs_are_inconclusive() {
         let few = ratio(&[20.0, 21.0], &[10.0, 10.0, 10.0]).unwrap();
         assert_eq!((few.value, few.interval, few.verdict()), (2.05, None, Verdict::CannotTell));
         assert_eq!(ratio(&[1.0], &[0.0]), None);
     }
 
     #[test]
-    fn runs_that_carry_nothing_count() {
+    fn runs_with_zero_capacity_count() {
         let half = [0.0, 0.0, 0.0, 20.0, 20.0, 20.0];
         assert_eq!(ratio(&half, &[10.0; 6]).unwrap().verdict(), Verdict::CannotTell);
         assert_eq!(ratio(&[10.0; 6], &half).unwrap().interval, Some(Interval { low: 0.5, high: f64::INFINITY }));

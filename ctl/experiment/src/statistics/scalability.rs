@@ -1,4 +1,4 @@
-//! The Universal Scalability Law: what N replicas carry when they wait for each other and have to agree.
+//! The Universal Scalability Law: the throughput of N replicas under contention and coherency costs.
 
 use std::collections::BTreeMap;
 
@@ -7,26 +7,26 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 use super::{Interval, sorted};
 
 const RESAMPLED: usize = 500;
-/// Of fewer runs for a number of replicas, resampled ones are too much alike to show a band.
+/// Minimum runs per replica count for a confidence band. With fewer, the bootstrap samples are too similar.
 const RUNS: usize = 5;
 
 /// C(N) = λN / (1 + σ(N−1) + κN(N−1))
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Law {
-    /// λ: what one replica carries.
+    /// λ: the throughput of one replica.
     pub one: f64,
-    /// σ: the share of the work that only one replica can do at a time.
+    /// σ: the serial fraction of the work, which only one replica can do at a time.
     pub contention: f64,
-    /// κ: what each pair of replicas costs to agree.
+    /// κ: the coordination cost per pair of replicas.
     pub coherency: f64,
 }
 
-/// The law, and between what the fits to resampled runs lie.
+/// The fitted law and its bootstrap confidence band.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Fit {
     pub law: Law,
-    /// At each place that was asked for; none where there are too few runs. With 6 runs for each number of replicas it
-    /// holds the true law in about 9 of 10 cases.
+    /// One interval per requested replica count; empty if there are too few runs. With 6 runs per replica count, it
+    /// contains the true law in about 9 of 10 cases.
     pub band: Vec<Interval>,
 }
 
@@ -36,7 +36,8 @@ impl Law {
         self.one * replicas / (1.0 + self.contention * others + self.coherency * replicas * others)
     }
 
-    /// From (replicas, carried). None below three different numbers of replicas: three unknowns would fit anything.
+    /// Fits (replicas, throughput) points. Returns `None` for fewer than three distinct replica counts, where three
+    /// unknowns would fit anything.
     pub fn fit(points: &[(f64, f64)]) -> Option<Self> {
         let points: Vec<(f64, f64)> = points.iter().copied().filter(|(_, carried)| *carried > 0.0).collect();
         let mut counts: Vec<u64> = points.iter().map(|(replicas, _)| replicas.to_bits()).collect();
@@ -45,8 +46,8 @@ impl Law {
         if counts.len() < 3 {
             return None;
         }
-        // N/X = 1/λ + σ/λ (N−1) + κ/λ N(N−1) is linear. A coefficient that would be negative is zero: of those that leave
-        // out some, the best one without negative ones is the solution.
+        // N/X = 1/λ + σ/λ (N−1) + κ/λ N(N−1) is linear. Non-negative least squares: fit each subset of the terms, and
+        // take the best fit that has no negative coefficient.
         let best = [&[0, 1, 2][..], &[0, 1], &[0, 2], &[0]]
             .into_iter()
             .filter_map(|columns| least_squares(&points, columns))
@@ -71,7 +72,7 @@ impl Fit {
         let mut random = StdRng::seed_from_u64(seed);
         let laws: Vec<Law> = (0..RESAMPLED)
             .filter_map(|_| {
-                // As many for each number of replicas as were measured.
+                // Draw as many runs for each replica count as were measured.
                 let again: Vec<(f64, f64)> = runs
                     .values()
                     .flat_map(|runs| runs.iter().map(|_| runs[random.random_range(0..runs.len())]).collect::<Vec<_>>())
@@ -88,9 +89,9 @@ impl Fit {
     }
 }
 
-/// The coefficients, zero for columns that are left out, and the sum of squares that remains.
+/// Returns the coefficients (zero for omitted columns) and the residual sum of squares.
 fn least_squares(points: &[(f64, f64)], columns: &[usize]) -> Option<([f64; 3], f64)> {
-    // Runs scatter by a share of what they carry, so errors count as shares too.
+    // Runs scatter in proportion to their throughput, so minimize the relative error.
     let rows: Vec<[f64; 3]> = points
         .iter()
         .map(|(replicas, carried)| {
@@ -117,7 +118,7 @@ fn least_squares(points: &[(f64, f64)], columns: &[usize]) -> Option<([f64; 3], 
     Some((coefficients, rows.iter().map(error).sum()))
 }
 
-/// By elimination; the last column is the right side. None where it has no single solution.
+/// Gauss-Jordan elimination; the last column is the right-hand side. `None` if there is no unique solution.
 fn solve(mut rows: Vec<Vec<f64>>) -> Option<Vec<f64>> {
     let size = rows.len();
     for column in 0..size {
@@ -154,7 +155,7 @@ mod tests {
 
     #[test]
     fn no_coefficient_is_negative() {
-        // More than twice as much with twice the replicas.
+        // Superlinear scaling: twice the replicas give more than twice the throughput.
         let law = Law::fit(&[(1.0, 100.0), (2.0, 210.0), (4.0, 450.0)]).unwrap();
         assert_eq!((law.contention, law.coherency), (0.0, 0.0));
         assert!((100.0..113.0).contains(&law.one), "{law:?}");

@@ -1,14 +1,15 @@
-//! Whether what was measured had settled.
+//! Checks whether a time series is in a steady state.
 
 use super::{middle, ranks, sorted};
 
-/// Neighbouring seconds resemble each other: a long series counts as so many values, not as one for each second.
+/// Adjacent seconds are autocorrelated, so a long series is reduced to at most this many values.
 const PARTS: usize = 20;
-/// By how much the halves may differ.
+/// Maximum ratio between the medians of the two halves.
 const ALIKE: f64 = 1.25;
 const ERROR: f64 = 0.01;
 
-/// The medians of both halves, where these are not alike: by more than a quarter, and more surely than chance explains.
+/// Returns the medians of both halves if they differ by more than a quarter and the difference is statistically
+/// significant.
 pub fn halves(values: &[f64]) -> Option<(f64, f64)> {
     let parts: Vec<f64> =
         values.chunks(values.len().div_ceil(PARTS).max(1)).map(|part| middle(&sorted(part))).collect();

@@ -1,4 +1,4 @@
-//! What a folder keeps, and what it refuses.
+//! Tests of what a results directory stores and what it rejects.
 
 use std::{fs, path::Path};
 
@@ -26,7 +26,7 @@ fn filled(dir: &Path) -> (Experiment, Vec<Run>) {
 }
 
 #[test]
-fn goes_on_where_it_stopped() {
+fn resumes_where_it_stopped() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("new/results");
     let (mut experiment, mut runs) = filled(&dir);
@@ -57,7 +57,7 @@ fn a_crash_in_the_midst_of_a_write_loses_only_that_run() {
         fs::write(&path, &whole[..cut]).unwrap();
         let kept = ends.iter().filter(|end| **end <= cut).count() - 1;
         assert_eq!(Folder::read(dir.path()).unwrap().1, runs[..kept], "cut at {cut}");
-        // Opening it writes other files as well, so not at every byte.
+        // Opening also writes other files, which is too slow to do at every offset.
         if cut % 97 == 0 && kept < runs.len() {
             let (mut folder, before) = Folder::open(dir.path(), &experiment).unwrap();
             assert_eq!(before, runs[..kept]);
@@ -68,7 +68,7 @@ fn a_crash_in_the_midst_of_a_write_loses_only_that_run() {
 }
 
 #[test]
-fn a_crash_while_it_is_made_leaves_a_folder_that_can_be_made() {
+fn a_crash_during_creation_leaves_a_usable_directory() {
     let dir = tempfile::tempdir().unwrap();
     let (experiment, _) = filled(dir.path());
     let whole = fs::read(dir.path().join("results.jsonl")).unwrap();
@@ -106,7 +106,7 @@ fn another_experiment_is_refused_with_what_differs() {
 }
 
 #[test]
-fn files_of_others_stay() {
+fn unrelated_files_are_left_untouched() {
     let (experiment, _) = some();
     for (name, text) in [("notes.txt", "mine"), ("results.jsonl", "{\"time\":1}\n"), ("results.jsonl", "mine")] {
         let dir = tempfile::tempdir().unwrap();

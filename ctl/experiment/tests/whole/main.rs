@@ -1,4 +1,4 @@
-//! The crate as `rctl experiment` uses it.
+//! Tests of the crate's public API, as `rctl experiment` uses it.
 
 mod folder;
 mod report;

@@ -1,10 +1,10 @@
-//! What people read.
+//! Tests of the HTML report and the terminal summary.
 
 use roster_experiment::{Experiment, Folder, Run, compare, summary};
 
 use crate::sample::{Sample, experiment, limit_of};
 
-/// What runs found, without what they measured on the way.
+/// Capacity runs that have only a result and no steps.
 fn found(experiment: &Experiment, of: impl Fn(&[String], u32) -> f64) -> Vec<Run> {
     let mut cells = vec![Vec::new()];
     for varied in &experiment.vary {
@@ -109,9 +109,9 @@ fn a_run_with_a_remark_counts() {
     assert!(page(&experiment, &runs).contains("web.1 used 3 times as much processor time as &lt;web.2&gt;"));
 }
 
-/// A page with all that there can be, in which users' text tries to be more than text.
+/// Renders a page with every section, with HTML injection attempts in all user-supplied text.
 #[test]
-fn the_page_loads_nothing_and_text_stays_text() {
+fn the_page_loads_nothing_and_escapes_user_text() {
     let evil = "<b onclick='x'>\"shop";
     let mut experiment = experiment(&[("web", &["1", "2", "4"]), ("IMAGE", &["shop:1", evil])]);
     experiment.name = evil.to_owned();

@@ -1,5 +1,5 @@
-//! Made-up results of a service whose replicas share a database: each carries 700 requests a second, and costs the others
-//! something.
+//! Synthetic results for a service whose replicas share a database: each sustains 700 requests per second and slows the
+//! others down slightly.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +41,7 @@ pub(crate) fn experiment(vary: &[(&str, &[&str])]) -> Experiment {
     }
 }
 
-/// Requests a second that so many replicas carry.
+/// The requests per second that this many replicas sustain.
 pub(crate) fn limit_of(replicas: f64) -> f64 {
     700.0 * replicas / (1.0 + 0.05 * (replicas - 1.0) + 0.002 * replicas * (replicas - 1.0))
 }
@@ -50,7 +50,7 @@ pub(crate) struct Sample {
     random: StdRng,
     clock: Timestamp,
     number: u32,
-    /// Of a step.
+    /// Duration of a step.
     pub(crate) seconds: usize,
 }
 
@@ -60,12 +60,12 @@ impl Sample {
         Self { random: StdRng::seed_from_u64(7), clock, number: 0, seconds }
     }
 
-    /// Rises until the limit is missed twice.
+    /// A run that raises the rate until the limit is missed twice.
     pub(crate) fn capacity(&mut self, repetition: u32, cell: &[&str], limit: f64) -> Run {
         let limit = limit * (1.0 + 0.06 * (self.random.random::<f64>() - 0.5));
         let mut run = self.run(repetition, cell, Kind::Capacity);
         let mut missed = 0;
-        // The lower rates of a strong cell say nothing that the higher ones do not.
+        // Skip the low rates of a high-capacity cell: they add no information.
         let mut rate = FIRST_RATE;
         while rate * RISE.powi(7) < limit {
             rate *= RISE;
@@ -88,7 +88,7 @@ impl Sample {
         run
     }
 
-    /// A replica dies after 20 seconds, and a host is cut off from 30 to 40.
+    /// A fault run: a replica is killed after 20 seconds, and a host is partitioned from second 30 to 40.
     pub(crate) fn faults(&mut self, repetition: u32, cell: &[&str], limit: f64) -> Run {
         let mut run = self.run(repetition, cell, Kind::Faults);
         let seconds = std::mem::replace(&mut self.seconds, 80);
@@ -129,11 +129,11 @@ impl Sample {
         }
     }
 
-    /// For each second the share that fails, and how much slower the others are.
+    /// `trouble` returns, for each second, the fraction of requests that fail and the slowdown factor of the rest.
     fn step(&mut self, rate: f64, limit: f64, trouble: impl Fn(usize) -> (f64, f64)) -> Step {
         let begun = self.clock;
         let load = (rate / limit).min(0.99);
-        // Above the limit, more wait each second.
+        // Above capacity, requests queue up.
         let waiting = 30.0 * (rate / limit - 1.0).max(0.0);
         let typical = 2500.0 * (1.0 + 0.45 * load.powi(3) / (1.0 - load).sqrt() + waiting);
         let seconds: Vec<Second> = (0..self.seconds)
@@ -152,7 +152,7 @@ impl Sample {
         let failed = (sent as f64 * failing) as u64;
         let mut latency = Histogram::<u64>::new_with_bounds(1, 60_000_000, 3).unwrap();
         for _ in failed..sent {
-            // Skewed as latencies are: most are near the typical one, a few far above.
+            // Right-skewed like real latencies: most are near the median, a few far above it.
             let slow = -self.random.random::<f64>().max(1e-9).ln();
             latency.saturating_record((typical * (0.6 + 0.3 * slow + 0.12 * slow.powi(2))) as u64);
         }

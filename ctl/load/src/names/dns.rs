@@ -1,4 +1,4 @@
-//! Questions to name servers (RFC 1035): by UDP, and by TCP where the answer is too long for that.
+//! DNS client (RFC 1035): queries over UDP, and falls back to TCP if the response is truncated.
 
 use std::{
     io::{self, Read, Write},
@@ -13,9 +13,9 @@ use hickory_proto::{
 
 use super::{super::random::random, NameError, files::ResolvConf};
 
-/// For one answer of one server.
+/// Timeout for one response from one server.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Datagrams get lost.
+/// Attempts per server, because datagrams can be lost.
 const ROUNDS: usize = 2;
 const LARGEST_MESSAGE: usize = 65535;
 
@@ -27,7 +27,7 @@ pub(super) fn look_up(name: &str, conf: &ResolvConf) -> Result<Vec<IpAddr>, Name
     for candidate in conf.candidates(name) {
         let mut asked = Name::from_utf8(&candidate).map_err(|_| NameError::Invalid(candidate.clone()))?;
         asked.set_fqdn(true);
-        // As in `preferred`: IPv6 only where there is nothing else.
+        // Use IPv6 only if there is no IPv4 address, as `preferred` does.
         for kind in [RecordType::A, RecordType::AAAA] {
             match ask_all(&conf.servers, &asked, kind) {
                 Ok(found) if found.is_empty() => {}
@@ -39,7 +39,7 @@ pub(super) fn look_up(name: &str, conf: &ResolvConf) -> Result<Vec<IpAddr>, Name
     Err(failure.unwrap_or_else(|| NameError::Unknown(name.to_owned())))
 }
 
-/// The first server that knows, or knows that there is nothing.
+/// Queries the servers in turn until one returns addresses or reports that there are none.
 fn ask_all(servers: &[SocketAddr], name: &Name, kind: RecordType) -> Result<Vec<IpAddr>, NameError> {
     let mut last = Ok(Vec::new());
     for server in servers.iter().cycle().take(servers.len() * ROUNDS) {
@@ -55,7 +55,7 @@ fn ask_all(servers: &[SocketAddr], name: &Name, kind: RecordType) -> Result<Vec<
     last
 }
 
-/// Also those of the names that it is another name for, which a server adds.
+/// All addresses in the response, including those of CNAME targets that the server adds.
 fn addresses(answer: &Message) -> Vec<IpAddr> {
     let address = |data: &RData| match data {
         RData::A(address) => Some(IpAddr::V4(address.0)),
@@ -93,7 +93,7 @@ fn ask_by_udp(server: SocketAddr, question: &Message, bytes: &[u8]) -> io::Resul
             Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => continue,
             Err(error) => return Err(error),
         };
-        // Others, or to an earlier question, are nothing to go by.
+        // Ignore datagrams that are malformed or belong to another query.
         if let Ok(answer) = Message::from_vec(&buffer[..length])
             && answer.metadata.id == question.metadata.id
             && answer.queries == question.queries
@@ -127,7 +127,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers so many questions: `web.lan` has 40 addresses, which only TCP can carry; `six.lan` has one of IPv6.
+    /// The test server's response: `web.lan` has 40 addresses, which need TCP; `six.lan` has one IPv6 address.
     fn answer(question: &[u8], by_udp: bool) -> Vec<u8> {
         let mut message = Message::from_vec(question).unwrap();
         message.metadata.message_type = MessageType::Response;
@@ -164,7 +164,7 @@ mod tests {
             let mut buffer = [0; 512];
             for _ in 0..udp_questions {
                 let (length, from) = socket.recv_from(&mut buffer).unwrap();
-                // Of somebody who guesses.
+                // A spoofed response.
                 socket.send_to(&[0; 12], from).unwrap();
                 socket.send_to(&answer(&buffer[..length], true), from).unwrap();
             }
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn long_answers_come_by_tcp() {
+    fn truncated_responses_are_retried_over_tcp() {
         let (conf, server) = serve(1, 1);
         let found = look_up("web", &conf).unwrap();
         assert_eq!((found.len(), found[39]), (40, "10.0.0.40".parse().unwrap()));
@@ -191,15 +191,15 @@ mod tests {
     }
 
     #[test]
-    fn ipv6_is_for_want_of_ipv4() {
+    fn ipv6_is_used_only_without_ipv4() {
         let (conf, server) = serve(2, 0);
         assert_eq!(look_up("six", &conf).unwrap(), [IpAddr::V6(Ipv6Addr::LOCALHOST)]);
         server.join().unwrap();
     }
 
     #[test]
-    fn failures_say_whose_they_are() {
-        // Two kinds of addresses, of `nobody.lan` and `nobody`.
+    fn errors_name_their_cause() {
+        // A and AAAA queries for both `nobody.lan` and `nobody`.
         let (conf, server) = serve(4, 0);
         let error = look_up("nobody", &conf).unwrap_err();
         assert!(matches!(&error, NameError::Unknown(name) if name == "nobody"), "{error}");

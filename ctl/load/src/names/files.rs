@@ -10,7 +10,7 @@ use super::{NameError, preferred};
 
 const PORT: u16 = 53;
 
-/// A file that is not there says nothing.
+/// Reads a file, treating a missing one as empty.
 pub(super) fn read(path: &Path) -> Result<String, NameError> {
     match fs::read(path) {
         Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
@@ -19,7 +19,7 @@ pub(super) fn read(path: &Path) -> Result<String, NameError> {
     }
 }
 
-/// What the text of `/etc/hosts` has for a name.
+/// Looks up a name in the contents of `/etc/hosts`.
 pub(super) fn addresses(hosts: &str, name: &str) -> Vec<IpAddr> {
     let name = name.strip_suffix('.').unwrap_or(name);
     let mut found: Vec<IpAddr> = Vec::new();
@@ -38,9 +38,9 @@ pub(super) fn addresses(hosts: &str, name: &str) -> Vec<IpAddr> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ResolvConf {
     pub(super) servers: Vec<SocketAddr>,
-    /// What is put behind short names.
+    /// Search domains, appended to short names.
     pub(super) search: Vec<String>,
-    /// A name with fewer dots is short.
+    /// The `ndots` option: a name with fewer dots is short.
     pub(super) dots: usize,
 }
 
@@ -54,7 +54,7 @@ impl ResolvConf {
                     let address = words.next().and_then(|word| word.parse::<IpAddr>().ok());
                     found.servers.extend(address.map(|address| SocketAddr::new(address, PORT)));
                 }
-                // The last line counts.
+                // The last such line wins.
                 Some("search" | "domain") => found.search = words.map(str::to_owned).collect(),
                 Some("options") => {
                     let dots = words.filter_map(|word| word.strip_prefix("ndots:")?.parse().ok()).next_back();
@@ -66,7 +66,7 @@ impl ResolvConf {
         found
     }
 
-    /// What to ask for, one after the other.
+    /// The names to query, in order.
     pub(super) fn candidates(&self, name: &str) -> Vec<String> {
         if let Some(whole) = name.strip_suffix('.') {
             return vec![whole.to_owned()];

@@ -1,4 +1,4 @@
-//! How it ends: by itself, when told to, and when it cannot measure.
+//! How the program exits: normally, on a signal, and when it cannot measure.
 
 use std::{
     io::{BufRead, BufReader},
@@ -25,7 +25,7 @@ fn millis_since_1970() -> u64 {
 }
 
 #[test]
-fn people_get_a_summary() {
+fn prints_a_human_readable_summary() {
     let server = Server::start(|number| match number {
         0..10 => ("HTTP/1.1 500 Internal Server Error\r\nContent-Length: 0\r\n\r\n", true),
         _ => (OK, true),
@@ -37,13 +37,13 @@ fn people_get_a_summary() {
         text.starts_with("requests   400 in 1.0 s, 400 a second\nfailed     10 (2.50 %): 10 status 500\n"),
         "{text}"
     );
-    // 390 answers tell of the slowest hundredth, not of the slowest thousandth.
+    // 390 responses are enough for p99 but not for p99.9.
     assert!(text.contains("p99 ") && !text.contains("p99.9") && text.contains("longest"), "{text}");
 }
 
 #[test]
 fn a_server_that_refuses_is_no_measurement() {
-    // Bound, so that nobody else gets the port, but not listening.
+    // Bound so that no other process gets the port, but not listening.
     let socket = socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None).unwrap();
     bind(std::os::fd::AsRawFd::as_raw_fd(&socket), &SockaddrIn::new(127, 0, 0, 1, 0)).unwrap();
     let address: SockaddrIn = getsockname(std::os::fd::AsRawFd::as_raw_fd(&socket)).unwrap();
@@ -56,7 +56,7 @@ fn a_server_that_refuses_is_no_measurement() {
 }
 
 #[test]
-fn answers_that_do_not_come_are_given_up_in_time() {
+fn requests_without_a_response_time_out() {
     let server = Server::start(|number| {
         if number > 0 {
             std::thread::sleep(Duration::from_secs(60));
@@ -72,7 +72,7 @@ fn answers_that_do_not_come_are_given_up_in_time() {
 }
 
 #[test]
-fn a_signal_ends_it_with_what_it_has() {
+fn a_signal_stops_it_with_partial_results() {
     let server = Server::simple();
     let mut child = Command::new(PROGRAM)
         .args([&server.url, "--rate", "100", "--for", "5m", "--json"])
@@ -80,7 +80,7 @@ fn a_signal_ends_it_with_what_it_has() {
         .spawn()
         .unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    // The first second is told while the others are measured.
+    // The first second is printed while later ones are still being measured.
     assert!(lines.next().unwrap().unwrap().starts_with(r#"{"second":0,"#));
     kill(Pid::from_raw(child.id().cast_signed()), Signal::SIGTERM).unwrap();
     let last = lines.last().unwrap().unwrap();
@@ -89,7 +89,7 @@ fn a_signal_ends_it_with_what_it_has() {
 }
 
 #[test]
-fn it_ends_with_whoever_reads_its_output() {
+fn it_exits_when_stdout_is_closed() {
     let server = Server::simple();
     let mut child = Command::new(PROGRAM)
         .args([&server.url, "--rate", "1", "--for", "5m", "--at", &(millis_since_1970() + 60_000).to_string()])
@@ -97,12 +97,12 @@ fn it_ends_with_whoever_reads_its_output() {
         .spawn()
         .unwrap();
     drop(child.stdout.take());
-    // It would not write anything for minutes.
+    // It would not write anything for minutes, so it must notice the closed pipe without writing.
     assert_eq!(child.wait().unwrap().signal(), Some(Signal::SIGPIPE as i32));
 }
 
 #[test]
-fn it_begins_when_told() {
+fn it_starts_at_the_given_time() {
     let server = Server::start(|_| (OK, true));
     let at = |at: u64| run(&[&server.url, "--rate", "10", "--for", "100ms", "--at", &at.to_string()]);
     let begin = millis_since_1970() + 1500;

@@ -1,4 +1,4 @@
-//! What is measured is what the server did.
+//! Checks that the measurements match the server's actual behaviour.
 
 use std::{
     collections::BTreeSet,
@@ -12,7 +12,8 @@ use super::{
     server::{OK, Server},
 };
 
-/// A closed generator would see one slow request for each connection, and none of those that were due meanwhile.
+/// No coordinated omission: a closed-loop generator would see one slow request per connection and miss all those due
+/// during the pause.
 #[test]
 fn a_pause_of_the_server_shows_in_all_requests_that_were_due() {
     const BEFORE: Duration = Duration::from_secs(1);
@@ -33,7 +34,7 @@ fn a_pause_of_the_server_shows_in_all_requests_that_were_due() {
     assert!(measured.percentile(100.0) > 1900.0, "longest {}", measured.percentile(100.0));
 }
 
-/// 100 answers a second, however many connections there are.
+/// The server handles 100 requests per second, regardless of the number of connections.
 #[test]
 fn requests_beyond_what_a_server_can_do_wait_ever_longer() {
     let one = Mutex::new(());
@@ -65,7 +66,7 @@ fn what_fails_is_counted_by_reason() {
 }
 
 #[test]
-fn every_way_to_end_an_answer_is_understood() {
+fn every_response_framing_is_supported() {
     let server = Server::start(|number| match number % 4 {
         0 => ("HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\nok", false),
         1 => ("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\no\r\n1\r\nk\r\n0\r\n\r\n", true),
@@ -85,7 +86,7 @@ fn connections_are_renewed_one_after_the_other_and_no_request_is_lost() {
     assert_eq!((measured.sent(), measured.answered()), (1500, 1500));
 
     let moments = server.connections.lock().unwrap();
-    // Each lives for half a second, but for the first ones; on a machine that is busy, some live longer.
+    // Each connection lives for half a second, except the initial ones; on a busy machine some live longer.
     assert!((3 * CONNECTIONS..=8 * CONNECTIONS).contains(&moments.len()), "{} connections", moments.len());
     let renewed = &moments[CONNECTIONS..];
     let tenths: BTreeSet<u128> = renewed.iter().map(|at| (*at - moments[0]).as_millis() / 100).collect();
@@ -99,14 +100,14 @@ fn at_the_highest_rate_each_connection_sends_when_it_has_an_answer() {
         (OK, true)
     });
     let measured = measure(&server.url, &["--rate", "max", "--for", "1s", "--connections", "4"]);
-    // 4 connections with at most 200 answers a second each.
+    // 4 connections with at most 200 responses per second each.
     assert!((100..=804).contains(&measured.sent()), "{} requests", measured.sent());
     assert_eq!(measured.sent(), measured.answered());
     assert!(measured.percentile(0.0) >= 5.0);
 }
 
 #[test]
-fn a_rate_beyond_the_generator_is_told_and_loses_nothing() {
+fn an_overloaded_generator_warns_and_counts_every_request() {
     let server = Server::simple();
     let measured = measure(&server.url, &["--rate", "200000", "--for", "100ms", "--connections", "20"]);
     assert_eq!(measured.sent(), 20_000);

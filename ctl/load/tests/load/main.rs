@@ -1,4 +1,4 @@
-//! The program against small servers on loopback.
+//! Runs the program against small servers on loopback.
 
 mod endings;
 mod figures;
@@ -14,7 +14,7 @@ use roster_experiment::{
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_roster-load");
 
-/// What `--json` has printed.
+/// The parsed output of `--json`.
 #[derive(Debug)]
 struct Measured {
     seconds: Vec<(u64, Second)>,
@@ -53,7 +53,7 @@ impl Measured {
         self.seconds.iter().map(|(_, second)| second.sent).sum()
     }
 
-    /// Of all seconds, by reason.
+    /// The number of failures with this reason, over all seconds.
     fn errors(&self, reason: &str) -> u64 {
         self.seconds.iter().filter_map(|(_, second)| second.errors.get(reason)).sum()
     }
@@ -62,7 +62,7 @@ impl Measured {
         self.seconds.iter().map(|(_, second)| second.latency.histogram().len()).sum()
     }
 
-    /// Milliseconds, of all seconds together.
+    /// A latency percentile over all seconds, in milliseconds.
     fn percentile(&self, percentile: f64) -> f64 {
         let mut all = self.seconds[0].1.latency.histogram();
         for (_, second) in &self.seconds[1..] {

@@ -1,10 +1,10 @@
-//! Names, with files of the test in place of the machine's. Needs root, to mount them.
+//! Name resolution, with test files bind-mounted over the machine's. Needs root to mount them.
 
 use std::{fs, process::Command};
 
 use super::{PROGRAM, server::Server};
 
-/// With an empty `/etc/resolv.conf`, so that nobody is asked.
+/// Runs with this `/etc/hosts` and an empty `/etc/resolv.conf`, so that no DNS server is queried.
 fn run(hosts: &str, url: &str) -> (Option<i32>, String) {
     let folder = tempfile::tempdir().unwrap();
     let [hosts_file, resolv_conf] = ["hosts", "resolv.conf"].map(|name| folder.path().join(name));

@@ -1,4 +1,4 @@
-//! HTTP servers that behave as a test wants, with a thread for each connection.
+//! Scriptable HTTP servers for tests, with one thread per connection.
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -13,15 +13,16 @@ use std::{
 
 pub(crate) const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
 
-/// Until the test's process ends.
+/// Runs until the test process exits.
 pub(crate) struct Server {
     pub(crate) url: String,
-    /// When connections came.
+    /// The time at which each connection was accepted.
     pub(crate) connections: Arc<Mutex<Vec<Instant>>>,
 }
 
 impl Server {
-    /// `answer` gets the request's number, from 0, and gives what is written, and whether the connection stays.
+    /// `answer` receives the 0-based request number and returns the raw response and whether to keep the connection
+    /// open.
     pub(crate) fn start(answer: impl Fn(u64) -> (&'static str, bool) + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let url = format!("http://{}/", listener.local_addr().unwrap());
@@ -43,7 +44,7 @@ impl Server {
     }
 }
 
-/// Until the client has had enough, which shows as an error or as the end of its requests.
+/// Serves requests until the client disconnects, which shows as an error or EOF.
 fn serve(connection: &TcpStream, count: &AtomicU64, answer: &impl Fn(u64) -> (&'static str, bool)) {
     let mut reader = BufReader::new(connection);
     let mut writer = connection;

@@ -9,7 +9,7 @@ fn words(line: &str) -> Vec<OsString> {
     std::iter::once("rctl").chain(line.split_whitespace()).map(OsString::from).collect()
 }
 
-/// Whether the grammar knows all of it; a value that stands for another may be refused.
+/// Whether the parser accepts the command line. Placeholder values may fail validation.
 fn is_ours(line: &str) -> bool {
     match command().try_get_matches_from(words(line)) {
         Ok(_) => true,
@@ -41,9 +41,9 @@ fn every_argument_has_a_word_of_help() {
     }
 }
 
-/// Each row: what is carried out is a command of ours, and so is all that is recommended.
+/// Every alias expands to a valid rctl command, and every hint recommends only valid commands.
 #[test]
-fn what_is_said_to_foreign_words_is_right() {
+fn aliases_and_hints_name_valid_commands() {
     let commands = Cli::command();
     for (typed, answer) in foreign::WORDS {
         let first: Vec<&str> = typed.split(' ').collect();
@@ -72,7 +72,7 @@ fn what_is_said_to_foreign_words_is_right() {
     }
 }
 
-/// What people typed first who tried rctl, and what they get.
+/// The commands that new users of rctl typed first, and the results.
 #[test]
 fn what_people_type_first_gets_the_right_answer() {
     let lines = [
@@ -178,7 +178,7 @@ fn the_command_is_found_behind_global_options() {
     assert_eq!(begins("--context"), 2);
 }
 
-/// The commands, options, values and arguments of a release: whoever uses them in a script goes on doing so.
+/// The commands, options, values and arguments of every release must keep working, because scripts use them.
 #[test]
 fn everything_that_was_released_is_still_understood() {
     let mut grammar = command();

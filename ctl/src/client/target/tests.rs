@@ -18,7 +18,7 @@ fn config(in_use: Option<&str>) -> Config {
     }
 }
 
-/// Options and variables as one writes them on a command line, and what is made of them.
+/// Describes the choice that results from options and variables, written as on a command line.
 fn chosen(words: &str, in_use: Option<&str>) -> String {
     let mut wishes = Wishes::default();
     for word in words.split_whitespace() {
@@ -48,7 +48,7 @@ fn chosen(words: &str, in_use: Option<&str>) -> String {
     format!("{place}{shown}{warning}")
 }
 
-/// Every pair of what can name a cluster, the context in use beside it, and what makes sense of three.
+/// Covers every pair of cluster selectors, with and without a current context, and the meaningful triples.
 #[test]
 fn each_combination_leads_where_the_help_says() {
     let names = [
@@ -86,7 +86,7 @@ fn each_combination_leads_where_the_help_says() {
 }
 
 #[test]
-fn what_only_the_host_itself_may_do_never_goes_by_another_controller() {
+fn local_commands_never_use_a_remote_controller() {
     let local = |wishes: Wishes| {
         wishes.local_target().map(|target| target.endpoints[0].to_string()).map_err(|error| error.to_string())
     };

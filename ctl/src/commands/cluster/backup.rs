@@ -1,4 +1,4 @@
-//! `cluster backup` and `cluster restore`: bytes between a file and the cluster.
+//! `cluster backup` and `cluster restore`: stream the state between a file and the cluster.
 
 use std::{fmt::Write, path::Path};
 
@@ -16,7 +16,7 @@ use crate::{
     render::list::bytes,
 };
 
-/// Well below gRPC's 4 MiB message limit, large enough not to matter.
+/// Well below gRPC's 4 MiB message limit, and large enough that the overhead is negligible.
 const CHUNK: usize = 256 << 10;
 
 pub(super) async fn backup(file: &Path, client: &mut ClusterClient<Transport>) -> Result<Ending, Error> {
@@ -26,7 +26,7 @@ pub(super) async fn backup(file: &Path, client: &mut ClusterClient<Transport>) -
         return Ok(Ending::Done);
     }
     let file = &file::meant(file, "write - for standard output")?;
-    // Beside the file, so that an earlier backup stays until this one is whole.
+    // Write to a temporary file next to it, so that an earlier backup survives until this one is complete.
     let unfinished = unfinished(file)?;
     let written = async {
         let mut out = tokio::fs::OpenOptions::new()
@@ -55,7 +55,7 @@ pub(super) async fn backup(file: &Path, client: &mut ClusterClient<Transport>) -
             Ok(Ending::Done)
         }
         Err(error) => {
-            // What it failed with says more than that this fails as well.
+            // The original error matters more than a failed cleanup.
             let _ = tokio::fs::remove_file(&unfinished).await;
             Err(error)
         }
@@ -98,7 +98,7 @@ pub(super) async fn restore(args: Restore, wishes: &Wishes) -> Result<Ending, Er
             Ok(data) => Some(wire::RestoreRequest { data, ..Default::default() }),
             Err(error) => {
                 if let Some(tell) = tell.take() {
-                    // Nobody listens any more only when the call has failed already.
+                    // Fails only if the call has already failed.
                     let _ = tell.send(error);
                 }
                 None
@@ -114,7 +114,7 @@ pub(super) async fn restore(args: Restore, wishes: &Wishes) -> Result<Ending, Er
     };
     let parts = futures::stream::once(std::future::ready(first)).chain(pieces);
     let answer = client::local(wishes).await?.restore(parts).await;
-    // Why the file could not be read matters more than what the controller made of its end.
+    // A read error matters more than the controller's complaint about the truncated file.
     if let Ok(error) = failure.await {
         return Err(Error::io(format!("cannot read {}", file.display()), error));
     }

@@ -1,4 +1,5 @@
-//! What is done on the host itself: the controller there is told by its unix socket, the agent by its data directory.
+//! Commands that run on the host itself. They reach its controller through the unix socket, and its agent through the
+//! data directory.
 
 use std::{
     fmt::Write,
@@ -19,7 +20,7 @@ use crate::{
     error::{Ending, Error},
 };
 
-/// A controller that was told something begins anew, which takes a moment.
+/// How long to wait for the controller, which restarts after `init`.
 const BEGINS_ANEW: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -53,7 +54,7 @@ pub(super) async fn init(args: Init, wishes: &Wishes) -> Result<Ending, Error> {
          On each host that runs containers, as root:\n    rctl cluster join {agent_token} --agent\n\n\
          `rctl token ls` lists the tokens, `rctl user add` lets people in from elsewhere.\n"
     );
-    // The tokens are shown once: first of all they are printed.
+    // The tokens are shown only once, so print them before reporting any error.
     write_out(&out)?;
     match agent {
         Ok(_) => Ok(Ending::Done),
@@ -69,8 +70,8 @@ fn address_line(address: &str) -> String {
     if address.is_empty() { String::new() } else { format!("Other hosts reach it at {address}.\n") }
 }
 
-/// Explains a failed connection if all addresses in the token are this host's own, as where all hosts have the same address
-/// on a NAT interface.
+/// Adds a hint to a connection error if all addresses in the token are this host's own, as happens when all hosts have
+/// the same address on a NAT interface.
 fn with_address_hint(error: Error, token: &Token) -> Error {
     let is_own = |address: &String| {
         let address = address.parse::<SocketAddr>();
@@ -87,15 +88,15 @@ fn with_address_hint(error: Error, token: &Token) -> Error {
     ))
 }
 
-/// Enrols this host's agent, by way of this host's controller: the agent may have a session there, by the socket that
-/// only root may use, and only there this host's root may have its node's name.
+/// Enrolls this host's agent through this host's controller. The agent may already have a session there, over the
+/// root-only socket, and only over that socket may this host's root claim the node's name.
 async fn adopt_agent(token: &str, agent: &AgentDir, controller: &Transport) -> Result<NodeId, Error> {
     let token: Token = token.parse().map_err(|error: roster_tls::InvalidToken| Error::Refused(error.to_string()))?;
     let candidate = Candidate::new(&token, agent)?;
     let give_up = Instant::now() + BEGINS_ANEW;
     let identity = loop {
         match candidate.ask_here(candidate.key()?, controller).await {
-            // It has yet to begin anew, or to lead.
+            // The controller has not restarted or become the leader yet.
             Err(EnrollError::Refused(status)) if goes_on(&status) && Instant::now() < give_up => sleep(PAUSE).await,
             ended => break ended.map_err(refused)?,
         }
@@ -121,7 +122,8 @@ async fn join_agent(args: Join, wishes: &Wishes) -> Result<Ending, Error> {
     let candidate = Candidate::new(&args.token, &args.agent)?;
     let identity = match candidate.ask(candidate.key()?).await {
         Err(EnrollError::Refused(status)) if status.code() == Code::AlreadyExists => {
-            // Perhaps by this very agent, which without a certificate has found the controller of its own host.
+            // The name may be taken by this same agent, which connected to its own host's controller without a
+            // certificate.
             candidate.ask_own(candidate.key()?, wishes).await.ok_or(status)?
         }
         Err(error @ EnrollError::Connect(_)) => return Err(with_address_hint(refused(error), &args.token)),
@@ -136,7 +138,7 @@ async fn join_agent(args: Join, wishes: &Wishes) -> Result<Ending, Error> {
     Ok(Ending::Done)
 }
 
-/// This host's agent, which is to get a certificate.
+/// This host's agent, as a candidate for a certificate.
 struct Candidate<'a> {
     token: &'a Token,
     node: NodeId,
@@ -146,7 +148,7 @@ struct Candidate<'a> {
 impl<'a> Candidate<'a> {
     fn new(token: &'a Token, agent: &AgentDir) -> Result<Self, Error> {
         let (node, directory) = (node_name(agent)?, IdentityDir(agent.agent_data_dir.join("identity")));
-        // What is there is looked at first: a token has a limited number of uses.
+        // Check the existing identity first, because a token has a limited number of uses.
         let present = directory.load().map_err(|error| Error::Usage(told(&error)))?;
         if let Some(present) = present.filter(|present| present.cluster != token.cluster) {
             return Err(Error::Usage(format!(
@@ -158,7 +160,7 @@ impl<'a> Candidate<'a> {
         Ok(Self { token, node, directory })
     }
 
-    /// At the addresses in the token.
+    /// Enrolls at the addresses in the token.
     async fn ask(&self, key: KeyAndRequest) -> Result<Identity, EnrollError> {
         enroll_with(key, self.token, self.request()).await
     }
@@ -167,13 +169,14 @@ impl<'a> Candidate<'a> {
         enroll_over(controller.clone(), key, self.token, self.request()).await
     }
 
-    /// `None`: this host has no controller, or it does not know better than those that were asked before.
+    /// Enrolls through this host's controller. `None` if there is none, or if it also refuses.
     async fn ask_own(&self, key: KeyAndRequest, wishes: &Wishes) -> Option<Identity> {
         let controller = wishes.local_target().ok()?.connect_at_once().await.ok()?;
         self.ask_here(key, &controller).await.ok()
     }
 
-    /// Kept, so that a call that is cut off can be made again: for another key the name would be taken.
+    /// The key is stored so that an interrupted call can be retried: with a different key, the name would already be
+    /// taken.
     fn key(&self) -> Result<KeyAndRequest, Error> {
         let key = self.directory.key_to_join(&self.token.cluster, self.node.as_str());
         key.map_err(|error| Error::Usage(told(&error)))
@@ -237,7 +240,7 @@ pub(super) async fn recover(lost: Vec<String>, sure: Sure, wishes: &Wishes) -> R
     let mut client = client::local(wishes).await?;
     let request = wire::RecoverRequest { lost };
     let plan = match client.plan_recovery(request.clone()).await {
-        // A controller of the release before finds out only when it does it.
+        // A controller of the previous release cannot plan a recovery in advance.
         Err(status) if status.code() == Code::Unimplemented => {
             wire::RecoveryPlan { lost: request.lost.clone(), kept: Vec::new() }
         }

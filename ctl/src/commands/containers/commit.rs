@@ -1,4 +1,4 @@
-//! `commit`: an image of a container.
+//! `commit`: creates an image from a container.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,7 @@ pub(in crate::commands) async fn run(args: Commit, wishes: &Wishes) -> Result<En
     Ok(Ending::Done)
 }
 
-/// Each as an instruction of a Dockerfile.
+/// Parses each `--change` as a Dockerfile instruction.
 pub(in crate::commands) fn changes(instructions: &[String]) -> Result<Vec<wire::ImageChange>, Error> {
     let mut found = Vec::new();
     for instruction in instructions {
@@ -66,7 +66,7 @@ fn change(instruction: &str) -> Result<Vec<Change>, String> {
     })
 }
 
-/// A list as JSON, or a line for a shell.
+/// Parses the exec form (a JSON list) or the shell form.
 fn program(text: &str) -> Result<wire::StringList, String> {
     let values = match text.starts_with('[') {
         true => serde_json::from_str(text).map_err(|error| format!("the list is no JSON: {error}"))?,
@@ -75,7 +75,7 @@ fn program(text: &str) -> Result<wire::StringList, String> {
     Ok(wire::StringList { values })
 }
 
-/// NAME=VALUE, several of them, or NAME and the rest of the line.
+/// Parses one or more `NAME=VALUE`, or `NAME` followed by the rest of the line as the value.
 fn pairs(text: &str) -> Result<Vec<wire::NamedValue>, String> {
     let words = command_words(text)?;
     let pair = |name: &str, value: &str| wire::NamedValue { name: name.to_owned(), value: value.to_owned() };

@@ -47,7 +47,7 @@ impl ChangeView {
     }
 }
 
-/// As they come, except as a document, which is one.
+/// Prints changes as they arrive; JSON and YAML are collected into one document.
 pub(in crate::commands) async fn diff(args: Diff, wishes: &Wishes) -> Result<Ending, Error> {
     let (mut containers, _) = client::containers(wishes).await?;
     let mut stream =
@@ -77,7 +77,7 @@ pub(in crate::commands) async fn export(args: Export, wishes: &Wishes) -> Result
     Ok(Ending::Done)
 }
 
-/// The file that an archive is to go to, if it is one.
+/// The output file for an archive; `None` means standard output.
 pub(in crate::commands) fn output(wanted: Option<PathBuf>) -> Result<Option<PathBuf>, Error> {
     if wanted.is_none() && io::stdout().is_terminal() {
         return Err(Error::Usage(
@@ -88,7 +88,7 @@ pub(in crate::commands) fn output(wanted: Option<PathBuf>) -> Result<Option<Path
     wanted.map(|path| file::meant(&path, instead)).transpose()
 }
 
-/// Writes an archive as it comes, to the file or to standard output.
+/// Streams an archive to the file or to standard output.
 pub(in crate::commands) async fn save<T>(
     stream: Streaming<T>,
     data: fn(T) -> Bytes,
@@ -100,7 +100,7 @@ pub(in crate::commands) async fn save<T>(
     }
 }
 
-/// Under another name until it is whole, so that a file of that name is always a whole archive.
+/// Writes to a temporary name and renames at the end, so that `path` never holds a partial archive.
 async fn into_file<T>(stream: Streaming<T>, data: fn(T) -> Bytes, path: &Path) -> Result<(), Error> {
     let shown = path.display().to_string();
     let failed = |error| Error::io(format!("cannot write {shown}"), error);
@@ -112,7 +112,7 @@ async fn into_file<T>(stream: Streaming<T>, data: fn(T) -> Bytes, path: &Path) -
     match written.and_then(|()| fs::rename(&part, path).map_err(failed)) {
         Ok(()) => Ok(()),
         Err(error) => {
-            // What failed first is what matters.
+            // The original error matters more than a failed cleanup.
             let _ = fs::remove_file(&part);
             Err(error)
         }

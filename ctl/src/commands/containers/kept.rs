@@ -1,4 +1,4 @@
-//! `debug --info`: what is known of the last container of a replica that failed.
+//! `debug --info`: details of a replica's last failed container, which the node retains ("kept").
 
 use roster_proto::wire;
 
@@ -18,7 +18,7 @@ pub(in crate::commands) async fn tell(args: Debug, wishes: &Wishes) -> Result<En
     Ok(Ending::Done)
 }
 
-/// Its task.
+/// The task id of the target's last failed container.
 pub(in crate::commands) async fn task(target: String, wishes: &Wishes) -> Result<String, Error> {
     let (mut containers, _) = client::containers(wishes).await?;
     let answer = containers.kept(wire::KeptRequest { target }).await?.into_inner();

@@ -1,4 +1,4 @@
-//! `stats`: a look each second; two looks make the rates.
+//! `stats`: takes a sample every second and computes rates from consecutive samples.
 
 use std::{
     collections::BTreeMap,
@@ -44,7 +44,7 @@ async fn look_on(args: Stats, mut containers: Containers) -> Result<Ending, Erro
         ticks.tick().await;
         let request = wire::StatsRequest { targets: args.targets.clone() };
         let answer = match containers.stats(request).await {
-            // What was looked at is gone for good.
+            // The target has been removed.
             Err(status) if status.code() == tonic::Code::NotFound && !first => return Ok(Ending::Done),
             answer => answer?.into_inner(),
         };
@@ -52,7 +52,7 @@ async fn look_on(args: Stats, mut containers: Containers) -> Result<Ending, Erro
         views.sort_by(|a, b| (&a.stack, &a.name, &a.id).cmp(&(&b.stack, &b.name, &b.id)));
         let only = |task: wire::TaskUsage| Some((task.task?.task, task.usage?));
         before = answer.tasks.into_iter().filter_map(only).collect();
-        // The first look alone has no rates.
+        // The first sample has no rates yet.
         if !first || screen.in_place {
             screen.show(&views, &answer.failures)?;
         }
@@ -66,7 +66,7 @@ async fn look_on(args: Stats, mut containers: Containers) -> Result<Ending, Erro
     }
 }
 
-/// Drawn in place on a terminal, written one below the other elsewhere.
+/// Redraws in place on a terminal; elsewhere prints one table after another.
 struct Screen<'a> {
     format: Format,
     shape: &'a Shape,
@@ -97,7 +97,8 @@ impl<'a> Screen<'a> {
         let text = table + &failures.collect::<String>();
         let (width, height) = terminal_size::terminal_size_of(io::stdout())
             .map_or((80, 24), |(width, height)| (usize::from(width.0), usize::from(height.0)));
-        // What does not fit would scroll, and could not be drawn over. Cut to the width: a line that wraps is two.
+        // Lines that scroll off the screen cannot be redrawn. Truncate to the width too, because a wrapped line counts
+        // twice.
         let lines: Vec<&str> = text.lines().take(height.saturating_sub(1).max(1)).collect();
         let mut out = io::stdout().lock();
         let mut draw = || {
@@ -106,7 +107,7 @@ impl<'a> Screen<'a> {
                 write!(out, "\x1b[{}A", self.drawn)?;
             }
             for line in &lines {
-                // Erase to the end of the line: what was there before may be longer.
+                // Erase to the end of the line, because the previous content may be longer.
                 writeln!(out, "{}\x1b[K", cut(&usage::unstyled(line), width))?;
             }
             write!(out, "\x1b[J")?;

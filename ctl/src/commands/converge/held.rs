@@ -1,11 +1,11 @@
-//! Has an update come to rest half-way, where people are to say how it goes on?
+//! Detects an update that is on hold, paused or after its canaries, until a user decides how to continue.
 
 use roster_model::{
     report::{RolloutHold, ServiceView},
     task::{Desired, Task},
 };
 
-/// All that was begun of it is up, and nothing more comes by itself.
+/// Whether all replicas started so far are up, and the update will not continue automatically.
 pub(super) fn rests(view: &ServiceView, tasks: &[Task]) -> bool {
     let begun = match &view.hold {
         None => return false,

@@ -1,7 +1,7 @@
-//! When has a replica without a healthcheck run long enough to be believed?
+//! Decides when a replica without a healthcheck has run long enough to count as up.
 //!
-//! It has only its running to show for it, so it must have run for its service's `monitor`, as Docker wants it of every
-//! replica. One with a healthcheck is believed as soon as that is passed.
+//! Uptime is its only sign of health, so it must run for its service's `monitor` period, which Docker requires of every
+//! replica. A replica with a healthcheck counts as soon as that passes.
 
 use std::{
     collections::BTreeMap,
@@ -15,14 +15,14 @@ use roster_model::{
     time::Timestamp,
 };
 
-/// Since when the replicas have been running, by this machine's steady clock.
+/// When each replica started running, by this machine's monotonic clock.
 #[derive(Debug, Default)]
 pub(super) struct Settling {
     running: BTreeMap<TaskId, Instant>,
 }
 
 impl Settling {
-    /// When all that run have done so long enough; `settle` stands in for what their specs say.
+    /// The time at which all running replicas will have run long enough. `settle` overrides their specs' `monitor`.
     pub(super) fn over(
         &mut self,
         services: &[ServiceView],
@@ -43,8 +43,8 @@ impl Settling {
     }
 }
 
-/// What this change began has not run for longer than it is known. For what ran before only the clocks of its host and
-/// of this machine can tell.
+/// A task that this change started counts from when it was first seen. An older task's uptime has to come from its
+/// host's wall clock and this machine's.
 fn began(view: &ServiceView, task: &Task, since: Version, (here, now): (Instant, Timestamp)) -> Instant {
     let replaced = task.spec_version >= since;
     let added = view.version >= since && task.created >= view.updated_at;

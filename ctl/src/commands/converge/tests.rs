@@ -68,7 +68,7 @@ fn gave_up() -> Option<Cause> {
 }
 
 #[test]
-fn removing_what_has_given_up_is_not_stuck() {
+fn removing_a_failed_service_is_not_stuck() {
     let mut doomed = view("hello/web", 0, 1);
     doomed.removing = true;
     let seen = Seen { services: vec![doomed], tasks: vec![task("hello/web", 1, TaskState::Failed, gave_up())] };
@@ -76,7 +76,7 @@ fn removing_what_has_given_up_is_not_stuck() {
 }
 
 #[test]
-fn what_an_older_spec_gave_up_says_nothing_of_the_new_one() {
+fn a_failure_of_an_older_spec_is_ignored() {
     let seen = Seen {
         services: vec![view("hello/web", 0, 0)],
         tasks: vec![task("hello/web", 1, TaskState::Failed, gave_up())],
@@ -85,13 +85,13 @@ fn what_an_older_spec_gave_up_says_nothing_of_the_new_one() {
 }
 
 #[test]
-fn a_service_whose_every_slot_rests_and_one_failed_is_stuck() {
+fn a_service_with_a_permanently_failed_replica_is_stuck() {
     let seen = Seen { services: vec![view("hello/web", 1, 1)], tasks: Vec::new() };
     assert!(matches!(goal(&["hello/web"], &[]).judge(Version(4), &seen), Verdict::Stuck));
 }
 
 #[test]
-fn who_waits_for_what_never_comes_is_stuck() {
+fn a_dependency_that_can_never_be_met_is_stuck() {
     let waits = |never, updated| {
         let unmet = vec![Unmet { service: "db".parse().unwrap(), condition: Condition::Healthy, never }];
         let tasks = vec![task("hello/web", 1, TaskState::Pending, Some(Cause::Dependencies { unmet }))];
@@ -107,7 +107,7 @@ fn who_waits_for_what_never_comes_is_stuck() {
 }
 
 #[test]
-fn the_replica_that_failed_is_told_before_those_that_wait() {
+fn failed_replicas_are_listed_before_waiting_ones() {
     let tasks = vec![
         task("hello/db", 1, TaskState::Complete, Some(Cause::Exited { code: 0 })),
         task("hello/web", 1, TaskState::Starting, None),
@@ -119,7 +119,7 @@ fn the_replica_that_failed_is_told_before_those_that_wait() {
     assert_eq!(told, ["web.3", "web.2", "web.1"]);
 }
 
-/// Of a service whose one replica runs since then, by its host's clock.
+/// The remaining settle time of a service whose only replica started at `NOW`, by its host's clock.
 fn settles(since: Version, settle: Option<Duration>, alter: impl Fn(&mut ServiceView, &mut Task)) -> Duration {
     let mut service = view("hello/web", 1, 0);
     let mut replica = task("hello/web", 1, TaskState::Running, None);
@@ -139,13 +139,13 @@ fn a_replica_without_a_healthcheck_must_run_for_its_monitor() {
 }
 
 #[test]
-fn what_ran_before_an_unchanged_apply_is_believed_by_its_age() {
+fn uptime_from_before_an_unchanged_apply_counts() {
     let age = |seconds: u64| {
         move |_: &mut ServiceView, task: &mut Task| task.status.started = Some(Timestamp(NOW.0 - seconds * 1_000_000))
     };
     assert_eq!(settles(Version(9), None, age(60)), Duration::ZERO);
     assert_eq!(settles(Version(9), None, age(2)), Duration::from_secs(3));
-    // Made by this change: a host's clock that is behind makes it no older.
+    // For a task that this change created, a host clock that is behind does not shorten the wait.
     assert_eq!(settles(Version(4), None, age(60)), Duration::from_secs(5));
 }
 
@@ -161,7 +161,7 @@ fn a_replacement_has_its_own_time() {
     assert_eq!(settling.over(&service, &[replica], Version(4), None, (later, NOW)), first + Duration::from_secs(3));
 }
 
-/// Of two replicas, `updated` have the new spec, and both run.
+/// A service with two running replicas, of which `updated` have the new spec.
 fn half_way(updated: u32, hold: RolloutHold) -> Seen {
     let service = ServiceView { updated, converged: false, hold: Some(hold), ..view("hello/web", 2, 0) };
     let tasks = [1, 2].map(|slot| task("hello/web", slot, TaskState::Running, None)).to_vec();
@@ -169,7 +169,7 @@ fn half_way(updated: u32, hold: RolloutHold) -> Seen {
 }
 
 #[test]
-fn an_update_that_waits_for_people_has_come_to_its_end_for_now() {
+fn an_update_on_hold_stops_the_wait() {
     let judge = |seen: &Seen| goal(&["hello/web"], &[]).judge(Version(4), seen);
     let canary = || RolloutHold::Canary { replicas: 1 };
     assert!(matches!(judge(&half_way(0, canary())), Verdict::NotYet), "it has not begun");
@@ -186,7 +186,7 @@ fn an_update_that_waits_for_people_has_come_to_its_end_for_now() {
 }
 
 #[test]
-fn whoever_waits_is_told_that_somebody_took_the_update_back() {
+fn an_undone_update_is_reported_to_the_waiter() {
     let judge = |version| {
         let undone = Some(Undone { version: Version(version), at: NOW, by: "operator/ann".to_owned() });
         let seen = Seen { services: vec![ServiceView { undone, ..view("hello/web", 2, 0) }], tasks: Vec::new() };

@@ -1,4 +1,4 @@
-//! Does a replica wait for another service that will not come to what it waits for?
+//! Detects a replica that is waiting for a dependency that will never be met.
 
 use roster_model::{
     cause::{Cause, Unmet},
@@ -6,7 +6,7 @@ use roster_model::{
     task::Task,
 };
 
-/// What a task says may be older than the change that is watched: it counts while the specs still say the same.
+/// A task's cause may predate the watched change, so it counts only if the current specs still have that dependency.
 pub(super) fn waits_in_vain(services: &[ServiceView], task: &Task) -> bool {
     let Some(Cause::Dependencies { unmet }) = task.status.cause.as_ref().filter(|_| task.node.is_none()) else {
         return false;

@@ -1,4 +1,4 @@
-//! What an experiment varies, as stacks: one for each combination of values.
+//! The cells of an experiment: one stack for each combination of the varied values.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -13,11 +13,11 @@ use crate::{
     error::Error,
 };
 
-/// What nobody would wait for.
+/// More combinations would take unreasonably long.
 const MAX_CELLS: usize = 500;
-/// A label of all services of such a stack: one that lacks it is somebody's own, whatever it is called.
+/// Set on all services of an experiment's stack. A stack without it belongs to a user, whatever its name.
 pub(super) const LABEL: &str = "roster.experiment";
-/// The service of the generators.
+/// The name of the load generator service.
 pub(super) const GENERATORS: &str = "roster-load";
 
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub(super) struct Cells {
 }
 
 impl Cells {
-    /// Reads the Compose file once for each combination, so that all that is wrong is told before anything runs.
+    /// Reads the Compose file once for each combination, so that errors are reported before anything runs.
     pub(super) fn read(definition: &Definition, stack: &str) -> Result<Self, Error> {
         let environment: BTreeMap<String, String> = std::env::vars_os()
             .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
@@ -72,7 +72,7 @@ impl Cells {
         }
     }
 
-    /// A variable whose name is mistyped would vary nothing, and hours be spent on that.
+    /// Finds a variable that has no effect. A mistyped name would vary nothing and waste hours.
     fn without_effect(&self, file: &Path) -> Option<String> {
         let mut variables = self.vary.iter().enumerate().filter(|(_, varied)| !varied.is_replicas);
         let idle = variables.find(|(at, varied)| {
@@ -118,7 +118,7 @@ fn scale(stack: &mut StackSpec, service: &str, count: &str) -> Result<(), Error>
     let spec = stack.services.iter_mut().find(|(name, _)| name.as_str() == service).map(|(_, spec)| spec);
     match spec {
         Some(ServiceSpec { mode: mode @ Mode::Replicated { .. }, autoscale, .. }) => {
-            // Measured is what so many carry.
+            // Disable autoscaling: the experiment measures the throughput of exactly this many replicas.
             (*mode, *autoscale) = (Mode::Replicated { replicas }, None);
             Ok(())
         }
@@ -128,7 +128,7 @@ fn scale(stack: &mut StackSpec, service: &str, count: &str) -> Result<(), Error>
     }
 }
 
-/// Generators that wait to be told what to send: one on each node with that label; without one, a single one.
+/// Idle load generators that wait for commands: one on each node with the label, or a single one without a label.
 pub(super) fn generators(image: &str, from: Option<&(String, String)>) -> ServiceSpec {
     let mut generators = ServiceSpec::of_image(image, 1);
     generators.task.command = Some(vec!["--idle".to_owned()]);
@@ -139,7 +139,7 @@ pub(super) fn generators(image: &str, from: Option<&(String, String)>) -> Servic
     generators
 }
 
-/// The user's own, which runs once.
+/// The user's own generator, which runs once.
 pub(super) fn own_generator(image: &str, command: Option<&Vec<String>>) -> ServiceSpec {
     let mut generator = ServiceSpec::of_image(image, 1);
     generator.task.command = command.cloned();
@@ -147,7 +147,7 @@ pub(super) fn own_generator(image: &str, command: Option<&Vec<String>>) -> Servi
     generator
 }
 
-/// Adds what makes the load to the nodes with that label, which are then its own alone.
+/// Adds the load generators to the stack. The nodes with the label are reserved for them.
 pub(super) fn add(
     stack: &mut StackSpec,
     mut generators: ServiceSpec,
@@ -183,7 +183,7 @@ pub(super) fn add(
     Ok(())
 }
 
-/// What the stacks are called, so that nobody takes them for the real one.
+/// The name of the experiment's stacks, chosen so that they cannot be mistaken for the real stack.
 pub(super) fn stack_name(experiment: &str) -> StackName {
     let allowed = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
     let name: String = experiment.chars().take(40).map(allowed).collect();

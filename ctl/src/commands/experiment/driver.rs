@@ -1,4 +1,4 @@
-//! One run of an experiment: a fresh stack, the load, and nothing left behind.
+//! One run of an experiment: deploys a fresh stack, applies the load, and cleans up.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -33,13 +33,13 @@ use crate::{
     render::table::clean,
 };
 
-/// Within which a stack must be up, and gone.
+/// Timeout for a stack to come up, or to be removed.
 const PATIENCE: Duration = Duration::from_secs(3 * 60);
-/// A replica without a healthcheck that ran so long is up.
+/// A replica without a healthcheck counts as up after running this long.
 const SETTLED: Duration = Duration::from_secs(1);
-/// Between looks at a generator that ends by itself.
+/// Poll interval while waiting for the user's generator to exit.
 const LOOK: Duration = Duration::from_millis(500);
-/// Bytes that are kept of what it says: the last.
+/// How many bytes are kept from the end of the generator's output.
 const MOST_OUTPUT: usize = 1 << 20;
 
 pub(super) struct Driver<'a> {
@@ -52,7 +52,7 @@ pub(super) struct Driver<'a> {
 }
 
 impl Driver<'_> {
-    /// `before`: the runs so far, by which a run with faults finds its rate.
+    /// `before`: the earlier runs, from which a run with faults derives its rate.
     pub(super) async fn run(
         &mut self,
         planned: &Planned,
@@ -81,7 +81,7 @@ impl Driver<'_> {
                 (begun, found, None)
             }
             Load::Own { .. } => {
-                // Its program begins when the others are up.
+                // The generator starts only once the other services are up.
                 let mut others = stack.clone();
                 others.services.remove(&ServiceName::new(GENERATORS).expect("it is one"));
                 self.raise(&others).await?;
@@ -91,7 +91,7 @@ impl Driver<'_> {
             }
         };
         let remarks = match planned.kind {
-            // Replicas that had to begin anew have done less, which says nothing of how the load was shared.
+            // Restarted replicas have done less work, which says nothing about load balancing.
             Kind::Faults => Vec::new(),
             _ => uneven::remarks(self.wishes, name).await?,
         };
@@ -125,7 +125,7 @@ impl Driver<'_> {
         match apply::converged(&mut self.client, carried, waiting, true).await {
             Ok(_) => Ok(()),
             Err(Error::NotConverged(words)) => {
-                // What it says first is for stacks that stay.
+                // Drop the first line, whose advice applies only to stacks that are kept.
                 let why = words.split_once('\n').map_or(words.as_str(), |(_, why)| why);
                 let name = &stack.name;
                 Err(Error::Refused(format!("the stack {name} did not come up, and was removed:\n{why}")))
@@ -134,7 +134,7 @@ impl Driver<'_> {
         }
     }
 
-    /// Until the user's own generator has ended, however it does.
+    /// Runs the user's own generator until it exits, successfully or not.
     async fn run_own(&mut self, stack: &StackSpec) -> Result<Output, Error> {
         self.apply(stack).await?;
         let filter = target::by_service(&format!("{}/{GENERATORS}", stack.name));
@@ -161,7 +161,7 @@ impl Driver<'_> {
         Ok(Output { ending, text: String::from_utf8_lossy(&text).into_owned() })
     }
 
-    /// Removes the stack with its volumes, if it is there.
+    /// Removes the stack and its volumes, if it exists.
     pub(super) async fn clear(&mut self, stack: &str) -> Result<(), Error> {
         let filter = target::by_stack(Some(stack.to_owned()));
         let services = match client::services(&self.client, wire::ListServicesRequest { filter: Some(filter) }).await {

@@ -1,4 +1,4 @@
-//! Faults at their moments while the load goes on.
+//! Injects the scheduled faults while the load is running.
 
 use jiff::Timestamp;
 use roster_experiment::{Cell, Event, Kind, Run};
@@ -15,22 +15,22 @@ use crate::{
     render::{self, usage::escaped_lines},
 };
 
-/// Of what a cell carries: busy, with some power left to recover by.
+/// The load as a fraction of the cell's capacity: busy, with some headroom for recovery.
 const SHARE: f64 = 0.7;
 
-/// By what the same cell carried without faults, if only about; None: it is not known.
+/// The rate for a run with faults, from the cell's approximate throughput without faults; `None` if that is unknown.
 pub(super) fn rate(cell: &Cell, before: &[Run]) -> Option<f64> {
     let of_cell = || before.iter().filter(|run| run.cell == *cell);
     let mut capacities: Vec<f64> = of_cell().filter_map(|run| run.capacity).collect();
     capacities.sort_by(f64::total_cmp);
     let median = capacities.get(capacities.len() / 2).map(|capacity| capacity * SHARE);
-    // At given rates, the highest that held.
+    // With fixed rates, use the highest one that met the limit.
     let held = of_cell().filter(|run| run.kind == Kind::Rates).flat_map(|run| &run.steps);
     let held = held.filter(|step| step.held != Some(false)).map(|step| step.rate).max_by(f64::total_cmp);
     median.or(held)
 }
 
-/// Each at its moment from now; what has begun ends by itself, whatever becomes of rctl.
+/// Injects each fault at its offset from now. An injected fault expires automatically, even if rctl exits.
 pub(super) async fn inflict(planned: &[PlannedFault], stack: &str, wishes: &Wishes) -> Result<Vec<Event>, Error> {
     let begun = Instant::now();
     let mut planned: Vec<&PlannedFault> = planned.iter().collect();
@@ -40,7 +40,7 @@ pub(super) async fn inflict(planned: &[PlannedFault], stack: &str, wishes: &Wish
         tokio::time::sleep_until(begun + fault.at).await;
         let at = Timestamp::now();
         let text = inflict_one(fault, stack, wishes).await?;
-        // Of what befalls a replica, the stack's own events tell.
+        // The stack's own events already report the throttling or freezing of a replica.
         if !matches!(fault.what, Fault::Squeeze { .. } | Fault::Freeze(_)) {
             events.push(Event { at, text });
         }
@@ -48,7 +48,7 @@ pub(super) async fn inflict(planned: &[PlannedFault], stack: &str, wishes: &Wish
     Ok(events)
 }
 
-/// In words, what was done.
+/// Injects one fault and returns its description.
 async fn inflict_one(fault: &PlannedFault, stack: &str, wishes: &Wishes) -> Result<String, Error> {
     let replica = |name: &str| format!("{stack}/{name}");
     let wanted = match &fault.what {
@@ -82,7 +82,7 @@ async fn inflict_one(fault: &PlannedFault, stack: &str, wishes: &Wishes) -> Resu
     Ok(render::fault::begun(&begun).trim_end().to_owned())
 }
 
-/// `vm3`, or `node of web.2`.
+/// Resolves a node name (`vm3`) or `node of web.2`.
 async fn node_of(name: &str, stack: &str, wishes: &Wishes) -> Result<String, Error> {
     let Some(replica) = name.strip_prefix("node of ") else { return Ok(name.to_owned()) };
     let filter = target::by_task(&format!("{stack}/{}", replica.trim()));

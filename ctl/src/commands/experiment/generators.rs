@@ -1,4 +1,4 @@
-//! The programs that make the load: one on each node that is for them.
+//! The load generators: one on each node that is reserved for them.
 
 use std::time::Duration;
 
@@ -20,17 +20,17 @@ use crate::{
     error::Error,
 };
 
-/// The program's place in the image that rctl packs.
+/// The program's path in the image that rctl builds.
 pub(super) const PROGRAM: &str = "/roster-load";
 
 pub(super) struct Generators {
     client: LiveClient<Transport>,
     tasks: Vec<Task>,
-    /// What is the same for all steps.
+    /// The arguments common to all steps.
     arguments: Vec<String>,
 }
 
-/// A time at one rate, over all generators.
+/// The measurements of one period at one rate, merged over all generators.
 #[derive(Debug)]
 pub(super) struct Measured {
     pub(super) rate: f64,
@@ -38,7 +38,7 @@ pub(super) struct Measured {
     pub(super) seconds: Vec<Second>,
     pub(super) late: u64,
     pub(super) busy: f64,
-    /// Why a generator, not the service, may have been the limit.
+    /// Why a generator, not the service, may have been the bottleneck.
     pub(super) limited: Option<String>,
 }
 
@@ -56,7 +56,7 @@ impl Generators {
         Ok(Self { client: client::live(wishes).await?, tasks, arguments: arguments(http) })
     }
 
-    /// Each sends its part of the rate, all at the same time.
+    /// Runs all generators concurrently, each with an equal share of the rate.
     pub(super) async fn send(&self, rate: f64, length: Duration, seed: u64) -> Result<Measured, Error> {
         let begun = Timestamp::now();
         let part = rate / self.tasks.len() as f64;
@@ -69,7 +69,7 @@ impl Generators {
         let mut seconds = Vec::new();
         let mut ends = Vec::new();
         for (answer, task) in answers.iter().zip(&self.tasks) {
-            // It also fails if no request was answered, which is a measurement all the same.
+            // A generator also fails if no request got a response, but that is still a valid measurement.
             let (its, end) = parse(&answer.stdout).ok_or_else(|| {
                 let unreadable = || format!("cannot read what {} measured", task.name());
                 Error::Refused(answer.failure.clone().unwrap_or_else(unreadable))
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_without_its_end_is_none() {
+    fn output_without_an_end_line_is_rejected() {
         let end = r#"{"end":true,"late":80,"busy":0.4,"connections":12,"limited":null}"#;
         assert!(
             parse(format!("{end}\n").as_bytes()).is_some_and(|(seconds, end)| seconds.is_empty() && end.late == 80)

@@ -1,4 +1,4 @@
-//! The generators' image: one program, packed here and sent to the nodes.
+//! The load generator's image: a single program, packaged by rctl and sent to the nodes.
 
 use std::{env, fs, path::PathBuf};
 
@@ -13,10 +13,10 @@ use crate::{client::Client, commands::all, error::Error};
 
 /// Well below gRPC's 4 MiB message limit.
 const CHUNK: usize = 256 << 10;
-/// The file of a generator that does not lie beside rctl.
+/// Environment variable with the generator's path, if it is not next to rctl.
 const VARIABLE: &str = "ROSTER_LOAD";
 
-/// Sends it where it is not yet, and returns its name.
+/// Sends the image to the nodes that lack it, and returns its name.
 pub(super) async fn provide(client: &mut Client, nodes: &[String]) -> Result<String, Error> {
     let path = program()?;
     let program = fs::read(&path).map_err(|error| Error::io(format!("cannot read {}", path.display()), error))?;
@@ -57,7 +57,7 @@ fn program() -> Result<PathBuf, Error> {
     }
 }
 
-/// As `docker save` writes it.
+/// An image archive in the format of `docker save`.
 fn archive(name: &str, program: &[u8]) -> std::io::Result<Vec<u8>> {
     let layer = tar(&[(PROGRAM.trim_start_matches('/'), program, 0o755)])?;
     let config = json!({
@@ -88,7 +88,7 @@ fn tar(files: &[(&str, &[u8], u32)]) -> std::io::Result<Vec<u8>> {
     archive.into_inner()
 }
 
-/// As images name it, by the ELF header's `e_machine`: the program may be for other machines than this one.
+/// The OCI architecture name, from the ELF header's `e_machine`, because the program may be built for other machines.
 fn architecture(program: &[u8]) -> &'static str {
     match program.get(18..20) {
         Some([0xb7, 0]) => "arm64",

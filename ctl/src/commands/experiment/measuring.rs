@@ -1,4 +1,4 @@
-//! What is sent in a run, step by step.
+//! The load steps of a run.
 
 use std::time::{Duration, Instant};
 
@@ -11,21 +11,21 @@ use super::{
 };
 use crate::{client::Wishes, compose::experiment::PlannedFault, error::Error};
 
-/// Of the rough look: the first rate, and how long each is tried.
+/// The first rate of the coarse search, and how long each of its rates is tried.
 const FIRST: f64 = 20.0;
 const LOOK: Duration = Duration::from_millis(500);
-/// The search begins a little below what the rough look found.
+/// The search begins slightly below the result of the coarse search.
 const BELOW: f64 = 0.9;
-/// The rest of the warm-up: busy, and not overloaded.
+/// The fraction of that result used for the rest of the warm-up: busy, but not overloaded.
 const WARM: f64 = 0.7;
-/// A step is prolonged up to so many times until it has enough requests for the limit's percentile.
+/// A step is extended by up to this factor to get enough requests for the limit's percentile.
 const MOST_STEPS: u32 = 6;
 
 pub(super) struct Measuring<'a> {
     pub(super) generators: Generators,
     pub(super) experiment: &'a Experiment,
     pub(super) pace: Pace,
-    /// Of the run.
+    /// The run's number.
     pub(super) number: u32,
     pub(super) progress: &'a Progress,
 }
@@ -39,7 +39,7 @@ pub(super) struct Findings {
 }
 
 impl Findings {
-    /// False: the limit was missed.
+    /// Records a step. Returns false if the limit was missed.
     fn add(&mut self, measured: Measured, limit: Option<&Limit>) -> bool {
         let Measured { rate, begun, seconds, late, busy, limited } = measured;
         let held = limit.map(|limit| limit.is_kept(&seconds));
@@ -52,7 +52,7 @@ impl Findings {
 }
 
 impl Measuring<'_> {
-    /// Finds the highest rate that keeps the limit. The warm-up, which is thrown away, tells where to begin.
+    /// Finds the highest rate that meets the limit. The warm-up is discarded, but determines the starting rate.
     pub(super) async fn capacity(&mut self) -> Result<Findings, Error> {
         let Some(limit) = &self.experiment.limit else { return Ok(Findings::default()) };
         let begun = Instant::now();
@@ -78,7 +78,7 @@ impl Measuring<'_> {
         Ok(found)
     }
 
-    /// At the rates that the file names.
+    /// Measures at the rates given in the experiment file.
     pub(super) async fn rates(&mut self, rates: &[f64]) -> Result<Findings, Error> {
         let mut found = Findings::default();
         self.warm_up(rates.first().copied().unwrap_or(FIRST), Instant::now()).await?;
@@ -89,7 +89,7 @@ impl Measuring<'_> {
         Ok(found)
     }
 
-    /// At one rate, until all faults are over and a little longer.
+    /// Measures at one rate until all faults have ended, plus the recovery time.
     pub(super) async fn with_faults(
         &mut self,
         rate: Option<f64>,
@@ -118,7 +118,7 @@ impl Measuring<'_> {
         self.generators.send(rate, length, self.seed(index + 1)).await
     }
 
-    /// What is left of the warm-up that began then.
+    /// Runs the rest of the warm-up that started at `begun`.
     async fn warm_up(&self, rate: f64, begun: Instant) -> Result<(), Error> {
         let left = self.pace.warm_up.saturating_sub(begun.elapsed());
         if left > LOOK {
@@ -128,7 +128,7 @@ impl Measuring<'_> {
         Ok(())
     }
 
-    /// Of the gaps between requests: others for each step, and the same when the run is repeated.
+    /// The seed for the intervals between requests: different for each step, but the same when the run is repeated.
     fn seed(&self, step: usize) -> u64 {
         self.experiment.seed.wrapping_add(u64::from(self.number) << 32).wrapping_add((step as u64) << 16)
     }

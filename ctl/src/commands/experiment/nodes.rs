@@ -1,4 +1,4 @@
-//! The nodes of an experiment: which of them make the load, and what a reader of the results may want to know of them.
+//! The nodes of an experiment: which ones generate the load, and their description for the report.
 
 use roster_model::node::{Availability, Node, NodeState};
 use serde_json::{Value, json};
@@ -7,9 +7,9 @@ use crate::{client::Client, commands::node, error::Error};
 
 pub(super) struct Nodes {
     all: Vec<Node>,
-    /// On which the generators may run.
+    /// The nodes on which the generators may run.
     pub(super) generators: Vec<String>,
-    /// No other containers of the experiment run there.
+    /// The generators have dedicated nodes: no other containers of the experiment run there.
     pub(super) are_apart: bool,
 }
 
@@ -38,7 +38,7 @@ impl Nodes {
         }
     }
 
-    /// What stays the same for as long as nobody changes the hosts.
+    /// A description of the hosts that changes only when the hosts do.
     pub(super) fn environment(&self) -> Value {
         let node = |node: &Node| {
             let is = &node.description;

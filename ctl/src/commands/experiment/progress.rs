@@ -1,4 +1,4 @@
-//! What a person sees while an experiment runs: a line for each run, and on a terminal what goes on now.
+//! Progress output of an experiment: a line for each run and, on a terminal, the current activity.
 
 use std::{
     io::{self, IsTerminal, Write},
@@ -12,7 +12,7 @@ use crate::render::style::{BUSY, FAINT};
 pub(super) struct Progress {
     is_terminal: bool,
     begun: Instant,
-    /// What the runs so far were expected to take.
+    /// The estimated duration of the completed runs.
     expected: Duration,
     left: Duration,
 }
@@ -22,12 +22,12 @@ impl Progress {
         Self { is_terminal: io::stderr().is_terminal(), begun: Instant::now(), expected: Duration::ZERO, left }
     }
 
-    /// Replaces the line that is not yet final.
+    /// Replaces the transient status line.
     pub(super) fn now(&self, text: &str) {
         if self.is_terminal {
             // ECMA-48: erase the line.
             anstream::eprint!("\r\x1b[2K{FAINT}{text}{FAINT:#}");
-            // What cannot be shown is no reason to stop measuring.
+            // A failed write to the terminal is no reason to stop measuring.
             let _ = io::stderr().flush();
         }
     }
@@ -55,14 +55,14 @@ impl Progress {
         }
     }
 
-    /// By how long the runs took so far.
+    /// The remaining time, scaled by how long the completed runs really took.
     fn left(&self) -> Duration {
         let factor = match self.expected.is_zero() {
             true => 1.0,
             false => self.begun.elapsed().as_secs_f64() / self.expected.as_secs_f64(),
         };
         let seconds = self.left.as_secs_f64() * factor;
-        // Whole minutes, and seconds only at the end.
+        // Round to whole minutes, except in the last two.
         Duration::from_secs(if seconds > 120.0 { (seconds / 60.0).round() as u64 * 60 } else { seconds as u64 })
     }
 }

@@ -1,4 +1,4 @@
-//! `experiment report`, and what is said at the end of a run.
+//! `experiment report`, and the summary printed after an experiment.
 
 use std::{fs, path::Path};
 
@@ -11,7 +11,7 @@ use crate::{
     error::{Ending, Error},
 };
 
-/// Lies in the second folder, whose results are compared with those of the first.
+/// Written to the second directory, whose results are compared with those of the first.
 const COMPARISON: &str = "comparison.html";
 
 pub(super) fn run(args: &ReportExperiments) -> Result<Ending, Error> {
@@ -28,7 +28,7 @@ pub(super) fn run(args: &ReportExperiments) -> Result<Ending, Error> {
     write_out(&format!("{}\n", path.display())).map(|()| Ending::Done)
 }
 
-/// The answer, and where to read more.
+/// Prints the summary and the report's path.
 pub(super) fn tell(experiment: &Experiment, runs: &[Run], report: &Path) -> Result<Ending, Error> {
     write_out(&told(experiment, runs, report))?;
     let steps = || runs.iter().filter(|run| run.kind == Kind::Rates).flat_map(|run| &run.steps);

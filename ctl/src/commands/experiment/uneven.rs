@@ -1,5 +1,5 @@
-//! Whether a service's replicas shared the work evenly. Published ports choose a replica for each connection, and nodes may
-//! differ: then more replicas carry less than they could.
+//! Checks whether a service's replicas shared the work evenly. Published ports balance per connection, and nodes may
+//! differ in speed, so additional replicas may add less throughput than they could.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +11,12 @@ use crate::{
     error::Error,
 };
 
-/// So many times as much work as another one's is told.
+/// The ratio of CPU time between two replicas from which an imbalance is reported.
 const UNEVEN: f64 = 1.5;
-/// Nanoseconds of processor time. Those that used less have done nothing to speak of.
+/// CPU time in nanoseconds. A service whose replicas all used less counts as idle.
 const BUSY: u64 = 1_000_000_000;
 
-/// By the processor time since the stack's start, in words.
+/// Describes imbalances in CPU time since the stack started.
 pub(super) async fn remarks(wishes: &Wishes, stack: &str) -> Result<Vec<String>, Error> {
     let (mut containers, _) = client::containers(wishes).await?;
     let used = containers.stats(wire::StatsRequest { targets: vec![stack.to_owned()] }).await?.into_inner();

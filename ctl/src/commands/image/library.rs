@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// Letters of an instruction in a table.
+/// Maximum number of characters of an instruction in the table.
 const INSTRUCTION: usize = 80;
 
 pub(super) async fn tag(reference: String, name: String, wishes: &Wishes) -> Result<(), Error> {
@@ -47,7 +47,7 @@ async fn details(
     Ok((image.try_into()?, config, layers))
 }
 
-/// In the names that Docker's programs use.
+/// Prints the image's details with the field names that Docker uses.
 pub(super) async fn inspect(
     reference: String,
     node: Option<String>,
@@ -76,7 +76,7 @@ pub(super) async fn inspect(
     write_out(&Format::Json.document(&document).unwrap_or_default())
 }
 
-/// The last step first, as Docker shows it.
+/// Prints the last step first, like Docker.
 pub(super) async fn history(reference: String, wishes: &Wishes) -> Result<(), Error> {
     let (_, config, layers) = details(reference, None, wishes).await?;
     write_out(&steps(&config, &layers).render())
@@ -96,7 +96,7 @@ fn steps(config: &Value, layers: &[wire::ImageLayer]) -> Table {
             cut(&clean(&by), INSTRUCTION),
         ]);
     }
-    // Of builders that write no history.
+    // Layers without a history entry, from builders that write none.
     rows.extend(sizes.map(|size| ["-".to_owned(), bytes(size), "-".to_owned()]));
     let mut table = Table::new(["CREATED", "SIZE", "STEP"]);
     rows.into_iter().rev().for_each(|row| table.row(row.map(Into::into)));

@@ -1,4 +1,4 @@
-//! `attach`: the container's own program.
+//! `attach`: connects to the container's main process.
 
 use roster_proto::wire::{self, live_client::LiveClient, live_work::Work};
 

@@ -1,4 +1,4 @@
-//! `cp`: files into a container and out of it.
+//! `cp`: copies files to and from a container.
 
 use std::{
     fs::File,
@@ -29,7 +29,7 @@ use crate::{
     error::{Ending, Error},
 };
 
-/// Of an archive that is sent, and on its way to where it is unpacked.
+/// The size of an archive chunk, and how many chunks may be queued.
 const PIECE: u32 = 64 * 1024;
 const PIECES: usize = 8;
 
@@ -55,7 +55,7 @@ pub(in crate::commands) async fn run(args: Cp, mut client: LiveClient<Transport>
                 _ => (true, false),
             };
             let work = Work::CopyIn(wire::CopyIn { path, archive, contents });
-            // What is not here is told before anything happens there.
+            // Report a missing source before anything happens in the container.
             let packed = match from {
                 Place::Here(from) => Some(packed(&from, follow || contents)?),
                 _ => None,
@@ -91,7 +91,7 @@ fn broke(error: tokio::task::JoinError) -> Error {
     Error::io("the copying broke", io::Error::other(error))
 }
 
-/// To standard output.
+/// Streams the archive to standard output.
 async fn streamed(mut replies: Streaming<wire::LiveResponse>) -> Result<Ending, Error> {
     let mut stdout = tokio::io::stdout();
     loop {
@@ -108,7 +108,7 @@ async fn streamed(mut replies: Streaming<wire::LiveResponse>) -> Result<Ending, 
     }
 }
 
-/// Where it goes here. A container's files may be anything: no link is followed on the way.
+/// The local destination. The container's files are untrusted, so no symlink is followed while extracting.
 fn place(to: &Path, contents: bool) -> Result<(Root, Target), Error> {
     let open = |dir: &Path| {
         let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
@@ -122,7 +122,7 @@ fn place(to: &Path, contents: bool) -> Result<(Root, Target), Error> {
         return Err(Error::Usage(format!("there is no directory {}", to.display())));
     };
     let parent = to.parent().unwrap_or(Path::new(""));
-    // With its slash, which says that it is to be a directory.
+    // Keep a trailing slash, which requires the destination to be a directory.
     let mut path = name.to_owned();
     if to.as_os_str().as_encoded_bytes().ends_with(b"/") {
         path.push("/");
@@ -138,7 +138,7 @@ async fn unpacked(mut replies: Streaming<wire::LiveResponse>, to: PathBuf, conte
     let mut received = Box::pin(async {
         loop {
             match next(&mut replies).await? {
-                // When nobody takes it, the unpacking says why.
+                // If the receiver is gone, the extraction reports why.
                 Output::Stdout(data) => _ = pieces.send(Some(data)).await,
                 Output::Exit(exit) => {
                     let _ = pieces.send(None).await;
@@ -150,7 +150,7 @@ async fn unpacked(mut replies: Streaming<wire::LiveResponse>, to: PathBuf, conte
     });
     tokio::select! {
         unpacked = &mut unpacking => match unpacked.map_err(broke)? {
-            // Why it is not whole is the other end's to say.
+            // The archive is incomplete: prefer the remote side's error, which says why.
             Err(error @ (TreeError::Archive(_) | TreeError::BrokenOff(_))) => {
                 received.await?;
                 Err(told(error))
@@ -168,7 +168,7 @@ async fn unpacked(mut replies: Streaming<wire::LiveResponse>, to: PathBuf, conte
 
 type Packed = (mpsc::Receiver<Bytes>, JoinHandle<Result<(), TreeError>>);
 
-/// The archive of what is here, as it is made.
+/// Starts archiving a local path, and returns the stream of chunks.
 fn packed(from: &Path, follow: bool) -> Result<Packed, Error> {
     let cannot = |error| Error::io(format!("cannot copy {}", from.display()), error);
     from.symlink_metadata().map_err(cannot)?;
@@ -185,7 +185,7 @@ fn packed(from: &Path, follow: bool) -> Result<Packed, Error> {
     Ok((archive, packing))
 }
 
-/// The archive, or standard input, as far as there is room for it.
+/// Sends the archive, or standard input, within the flow control window.
 async fn sent(mut call: Call, mut packed: Option<Packed>) -> Result<Ending, Error> {
     let credit = Semaphore::new(INPUT_WINDOW as usize);
     let requests = call.requests;
@@ -211,7 +211,7 @@ async fn sent(mut call: Call, mut packed: Option<Packed>) -> Result<Ending, Erro
             }
         }
         if let Some((_, packing)) = &mut packed {
-            // Half an archive must not look like a whole one.
+            // Do not signal the end after an error: a partial archive must not look complete.
             packing.await.map_err(broke)?.map_err(told)?;
         }
         say(&requests, Input::End(wire::LiveEnd {})).await;
@@ -232,7 +232,7 @@ async fn sent(mut call: Call, mut packed: Option<Packed>) -> Result<Ending, Erro
     }
 }
 
-/// From a thread that may block.
+/// A blocking writer to a channel.
 struct Sender(mpsc::Sender<Bytes>);
 
 impl Write for Sender {
@@ -248,7 +248,7 @@ impl Write for Sender {
     }
 }
 
-/// On a thread that may block; `None` is the end.
+/// A blocking reader from a channel; `None` marks the end.
 struct Receiver {
     pieces: mpsc::Receiver<Option<Bytes>>,
     current: Bytes,

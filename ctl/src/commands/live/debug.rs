@@ -1,4 +1,4 @@
-//! `debug`: a program of the node's in a container, also in one that has failed.
+//! `debug`: runs one of the node's programs in a running or failed container.
 
 use std::io::{self, IsTerminal};
 
@@ -21,7 +21,7 @@ pub(in crate::commands) async fn run(args: Debug, client: LiveClient<Transport>)
     let Debug { mut inside, failed, target, command, .. } = args;
     let at_terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
     inside.tty |= at_terminal;
-    // A shell without a command reads what it is to do.
+    // Without a command, the shell reads its commands from stdin.
     inside.interactive |= at_terminal || command.is_empty();
     let (input, terminal) = (inside.interactive, inside.tty);
     exec::must_be_at_terminal(terminal, input)?;

@@ -1,19 +1,19 @@
-//! The keys that leave a terminal, found among what is typed. Pure.
+//! Detects the detach key sequence in terminal input. Does no I/O.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// More is not typed by mistake, nor by intention.
+/// Maximum length of the sequence; no user would type a longer one.
 const LONGEST: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DetachKeys {
     keys: Vec<u8>,
-    /// How many of them were typed last, and are held back.
+    /// How many keys of the sequence have matched so far and are held back.
     typed: usize,
 }
 
 impl DetachKeys {
-    /// As docker writes them: `ctrl-p,ctrl-q`, `ctrl-a,d`.
+    /// Parses Docker's syntax: `ctrl-p,ctrl-q`, `ctrl-a,d`.
     pub fn parse(text: &str) -> Result<Self, String> {
         let wrong = |key: &str| {
             format!(
@@ -24,7 +24,7 @@ impl DetachKeys {
             ([letter], _) if letter.is_ascii_alphabetic() => Ok(*letter),
             (_, Some([letter])) if letter.is_ascii_alphabetic() => Ok(letter.to_ascii_lowercase() - b'a' + 1),
             (_, Some([b'@'])) => Ok(0),
-            // As in ASCII, which has them behind the letters.
+            // In ASCII, these control characters follow those of the letters.
             (_, Some([sign @ (b'[' | b'\\' | b']' | b'^' | b'_')])) => Ok(sign - b'@'),
             _ => Err(wrong(key)),
         };
@@ -35,7 +35,7 @@ impl DetachKeys {
         Ok(Self { keys, typed: 0 })
     }
 
-    /// What goes on to the program, and whether the keys were typed. What may be their beginning is held back.
+    /// Returns the input to forward, and whether the sequence was completed. A partial match is held back.
     pub(super) fn filter(&mut self, typed: &[u8]) -> (Bytes, bool) {
         let mut passed = BytesMut::with_capacity(typed.len() + self.typed);
         for byte in typed {
@@ -59,7 +59,7 @@ impl DetachKeys {
     }
 }
 
-/// As they are written.
+/// Formats the keys in the syntax that `parse` accepts.
 impl std::fmt::Display for DetachKeys {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         for (at, key) in self.keys.iter().enumerate() {
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn they_are_found_however_they_come_and_nothing_else_is_lost() {
+    fn the_sequence_is_found_across_reads_and_no_other_input_is_lost() {
         let told = |keys: &str, pieces: &[&[u8]]| {
             let mut keys = DetachKeys::parse(keys).expect("keys");
             let (mut passed, mut left) = (Vec::new(), false);

@@ -1,4 +1,4 @@
-//! `exec`: one more program in a running container.
+//! `exec`: runs another program in a running container.
 
 use std::{
     env,
@@ -17,7 +17,7 @@ use crate::{
 
 pub(in crate::commands) async fn run(args: Exec, client: LiveClient<Transport>) -> Result<Ending, Error> {
     let Exec { inside, detach, leaving, target, command } = args;
-    // Nobody is there to type.
+    // A detached program gets no input.
     let (input, terminal) = (inside.interactive && !detach, inside.tty);
     must_be_at_terminal(terminal, input)?;
     let program = wire::Program {
@@ -53,7 +53,7 @@ pub(in crate::commands) async fn run(args: Exec, client: LiveClient<Transport>) 
     }
 }
 
-/// A person who wants a terminal there must have one here.
+/// `-it` requires that rctl's own stdin is a terminal.
 pub(super) fn must_be_at_terminal(tty: bool, interactive: bool) -> Result<(), Error> {
     if tty && interactive && !io::stdin().is_terminal() {
         return Err(Error::Usage(
@@ -63,7 +63,7 @@ pub(super) fn must_be_at_terminal(tty: bool, interactive: bool) -> Result<(), Er
     Ok(())
 }
 
-/// A name without a value is taken from rctl's environment, if it is there.
+/// A name without a value takes it from rctl's environment, if it is set there.
 pub(super) fn environment(wanted: &[String]) -> Result<Vec<String>, Error> {
     let mut found = Vec::with_capacity(wanted.len());
     for variable in wanted {

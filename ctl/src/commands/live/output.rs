@@ -1,18 +1,18 @@
-//! Programs in containers whose output rctl itself reads.
+//! Runs a program in a container and captures its output for rctl's own use.
 
 use roster_proto::wire::{self, live_client::LiveClient, live_output::Output, live_work::Work};
 
 use super::session::{Call, next};
 use crate::{client::Transport, error::Error};
 
-/// What a program said, and how it ended.
+/// A program's output and result.
 pub(in crate::commands) struct Said {
     pub(in crate::commands) stdout: Vec<u8>,
     /// Why it failed, if it did.
     pub(in crate::commands) failure: Option<String>,
 }
 
-/// Runs it to its end. Dropping the future ends the program.
+/// Runs a program until it exits. Dropping the future kills the program.
 pub(in crate::commands) async fn output(
     mut client: LiveClient<Transport>,
     task: String,

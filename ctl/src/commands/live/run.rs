@@ -1,7 +1,8 @@
-//! `run`: one task of a service's spec, with another command.
+//! `run`: a one-off task with a service's spec and another command.
 //!
-//! Guarantees: its program begins when rctl watches, so that nothing it prints is missed and nothing it reads is lost;
-//! why it does not begin is said, also when nobody is to watch it. Absent: going on after a break, for which `rctl attach` and `rctl logs` are.
+//! Guarantees: the program starts only once rctl is attached, so no output is missed and no input is lost; if it does
+//! not start, the reason is printed, even with `--detach`. Deliberately absent: reconnecting after a broken connection,
+//! which is what `rctl attach` and `rctl logs` are for.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -31,7 +32,8 @@ use crate::{
     terminal,
 };
 
-/// It has ended, or is being ended; its record goes when its node says so.
+/// Timeout for removing the task. It has exited or is being stopped, and its record is deleted when its node confirms
+/// that.
 const FORGOTTEN: Duration = Duration::from_secs(30);
 
 pub(in crate::commands) async fn run(args: Run, wishes: &Wishes) -> Result<Ending, Error> {
@@ -60,7 +62,7 @@ pub(in crate::commands) async fn run(args: Run, wishes: &Wishes) -> Result<Endin
         Begun::Waits(task) => watch(&args, client::live(wishes).await?, &id, &task).await,
         Begun::Ended(task) => ended(&id, &task).map(Left::Ended),
     };
-    // What is not removed here, when it has ended, the controller removes.
+    // If rctl does not remove the task here, the controller removes it once it has exited.
     if args.rm && matches!(ending, Ok(Left::Ended(_))) {
         forget(&mut control, &id).await?;
     }
@@ -77,7 +79,7 @@ pub(in crate::commands) async fn run(args: Run, wishes: &Wishes) -> Result<Endin
     }
 }
 
-/// By Ctrl-C, or as `timeout` does it.
+/// Waits for Ctrl-C, or for SIGTERM, such as from `timeout`.
 async fn told_to_stop(terminate: &mut Signal) {
     tokio::select! {
         _ = tokio::signal::ctrl_c() => {}
@@ -85,7 +87,7 @@ async fn told_to_stop(terminate: &mut Signal) {
     }
 }
 
-/// Who comes from docker names an image, and is shown how to run one.
+/// Docker users pass an image instead of a service; the error shows them how to run one.
 fn refused(service: &str, status: tonic::Status) -> Error {
     let is_name = service.split('/').all(|part| ServiceName::new(part).is_ok());
     let is_missing = status.code() == tonic::Code::NotFound && !status.message().contains("did you mean");
@@ -132,12 +134,12 @@ fn request(args: &Run) -> Result<wire::RunRequest, Error> {
 }
 
 enum Begun {
-    /// Its program, for rctl; or it runs, when nobody wants to watch it.
+    /// The program is waiting for rctl to attach; or, with `--detach`, it is running.
     Waits(TaskId),
     Ended(Box<Task>),
 }
 
-/// Says what it waits for until it is made, or has ended without.
+/// Waits until the container is created or the task has terminated, and prints what it is waiting for.
 async fn begun(client: &mut Client, id: &ServiceId, version: u64) -> Result<Begun, Error> {
     let mut patience = Patience::default();
     let (mut last, mut told) = (version.saturating_sub(1), String::new());
@@ -157,7 +159,7 @@ async fn begun(client: &mut Client, id: &ServiceId, version: u64) -> Result<Begu
         let services: Vec<ServiceView> = all(message.services)?;
         let tasks: Vec<Task> = all(message.tasks)?;
         let task = tasks.into_iter().find(|task| task.service == *id);
-        // With --rm what has ended may be on its way out.
+        // Check this first: with --rm, a terminated task may already be being removed.
         if let Some(task) = task.as_ref().filter(|task| task.status.state.is_terminal()) {
             return Ok(Begun::Ended(Box::new(task.clone())));
         }
@@ -205,7 +207,7 @@ fn lost(id: &ServiceId, why: &str) -> Error {
     ))
 }
 
-/// Before its program could begin.
+/// Reports a task that terminated before its program could start.
 fn ended(id: &ServiceId, task: &Task) -> Result<Ending, Error> {
     let cause = task.status.cause.as_ref();
     let words = cause.map_or_else(|| task.status.state.to_string(), |cause| list::cause(cause, now()));
@@ -218,7 +220,7 @@ fn ended(id: &ServiceId, task: &Task) -> Result<Ending, Error> {
     }
 }
 
-/// Waits until it is gone. That it is gone already is as good.
+/// Removes the task and waits until it is gone. Succeeds if it is already gone.
 async fn forget(client: &mut Client, id: &ServiceId) -> Result<(), Error> {
     let version = match client.remove_service(wire::RemoveServiceRequest { service: id.to_string() }).await {
         Ok(answer) => answer.into_inner().version,

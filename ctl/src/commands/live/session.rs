@@ -1,7 +1,7 @@
-//! One live call: standard streams, signals and the terminal on this side, a container on the other.
+//! One live call, which connects the local standard streams, signals and terminal to a container.
 //!
-//! Guarantees: no more is read from standard input than the other end has room for; signals and the terminal's new sizes
-//! get through whatever else is stuck; what the program wrote is written before its end is told.
+//! Guarantees: standard input is read only as far as the remote side's window allows; signals and terminal resizes get
+//! through even if other data is blocked; all of the program's output is written before its exit is reported.
 
 use std::{
     io::{self, IsTerminal},
@@ -28,55 +28,55 @@ use crate::{
     terminal::{self, Raw},
 };
 
-/// Read from standard input at a time.
+/// Maximum bytes per read from standard input.
 const PIECE: u32 = 32 * 1024;
-/// Messages on their way out.
+/// Capacity of the queue of outgoing messages.
 const QUEUE: usize = 4;
-/// So many times a user must want to interrupt a program that does not listen until rctl goes away, and ends it so.
+/// After this many interrupts that the program ignores, rctl exits, which kills an `exec` program.
 const PATIENCE: u32 = 3;
-/// In which the other end must answer that what it runs goes on, and took what was typed before.
+/// Timeout for the remote side to confirm a detach, and that it received all earlier input.
 const LETTING_GO: Duration = Duration::from_secs(10);
-/// The same of what goes on anyhow.
+/// The same timeout for a program that keeps running even without that confirmation.
 const LEAVING: Duration = Duration::from_secs(1);
 
 pub(super) struct Session {
     pub(super) target: String,
-    /// The last container of it that failed is meant.
+    /// Use the target's last failed container.
     pub(super) failed: bool,
     pub(super) work: Work,
-    /// Standard input is passed on.
+    /// Forward standard input.
     pub(super) input: bool,
-    /// The other end has a terminal; `None`: if its own program has one.
+    /// Whether the remote side has a terminal; `None`: if the container's main process has one.
     pub(super) terminal: Option<bool>,
-    /// Signals are passed on.
+    /// Forward signals.
     pub(super) signals: bool,
-    /// What leaves it, where it may go on without its watcher.
+    /// The detach keys, if the program can keep running without rctl.
     pub(super) detach: Option<DetachKeys>,
-    /// It goes on without its watcher, however he leaves.
+    /// The program keeps running however rctl disconnects.
     pub(super) lasting: bool,
-    /// A person is told how to leave what may not be meant to end.
+    /// Print how to detach, because the user may not intend to stop the program.
     pub(super) explains: bool,
 }
 
-/// How a call ended that did not fail.
+/// How a call finished without an error.
 pub(super) enum Left {
-    /// With the program.
+    /// The program exited.
     Ended(Ending),
-    /// Not with the program, which goes on; the container's name.
+    /// The user detached and the program keeps running; holds the container's name.
     Detached(String),
-    /// By a user who would not wait for the program any longer.
+    /// A signal made rctl stop waiting for the program.
     Insisted(Ending),
 }
 
 impl Session {
     pub(super) async fn watch(self, mut client: LiveClient<Transport>) -> Result<Left, Error> {
-        // Before anything begins: no signal is missed.
+        // Install the handlers first, so that no signal is missed.
         let signals = Signals::listen().map_err(|error| Error::io("cannot listen for signals", error))?;
         let begun_detached = matches!(&self.work, Work::Program(program) if program.detached);
         let stack = self.target.split_once('/').map(|(stack, _)| format!("{stack}/")).unwrap_or_default();
         let Call { requests, mut replies, mut target } =
             Call::open(&mut client, self.target, self.failed, self.work).await?;
-        // As it must be named again.
+        // Keep the stack prefix, so that the name works in the commands that messages suggest.
         target.name.insert_str(0, &stack);
         let terminal = self.terminal.unwrap_or(target.terminal);
         let raw = match self.input && terminal && io::stdin().is_terminal() {
@@ -110,7 +110,7 @@ impl Session {
             Ok(Over::Signal(number)) => {
                 return Ok(Left::Insisted(Ending::Program(u8::try_from(128 + number).unwrap_or(u8::MAX))));
             }
-            // What goes on without its watcher has ended for nobody.
+            // A broken connection does not stop a program that outlives its session.
             Err(Error::BrokenOff(words)) if self.lasting => {
                 return Err(Error::Refused(format!("the connection broke: {words}")));
             }
@@ -123,7 +123,7 @@ impl Session {
     }
 }
 
-/// A terminal in raw mode does not return to the line's beginning by itself.
+/// The line ending: a terminal in raw mode does not add the carriage return.
 fn ending(raw: bool) -> &'static str {
     if raw { "\r\n" } else { "\n" }
 }
@@ -143,9 +143,9 @@ fn how_to_leave(name: &str, detach: Option<&DetachKeys>, signals: bool) -> Strin
 
 enum Over {
     Exit(wire::LiveExit),
-    /// The other end sees to it that what it runs goes on.
+    /// The remote side confirmed the detach; the program keeps running.
     LetGo,
-    /// The user typed what leaves it.
+    /// The user typed the detach keys.
     Keys,
     Signal(i32),
 }
@@ -166,7 +166,7 @@ impl Call {
     ) -> Result<Self, Error> {
         let (requests, mut queue) = mpsc::channel(QUEUE);
         let begin = wire::LiveBegin { target, failed, work: Some(wire::LiveWork { work: Some(work) }) };
-        // The queue is empty and has room for it.
+        // Cannot block or fail: the queue is empty and still open.
         let _ = requests.send(wire::LiveRequest { part: Some(live_request::Part::Begin(begin)) }).await;
         let queue = futures::stream::poll_fn(move |context| queue.poll_recv(context));
         let mut replies = client.open(queue).await?.into_inner();
@@ -184,7 +184,7 @@ impl Call {
     }
 }
 
-/// The next that the other end says.
+/// Receives the next message from the remote side.
 pub(super) async fn next(replies: &mut Streaming<wire::LiveResponse>) -> Result<Output, Error> {
     let reply = replies.message().await.map_err(broken_off)?;
     let reply = reply.ok_or_else(|| broken_off(tonic::Status::unavailable("it was closed without a reason")))?;
@@ -196,7 +196,7 @@ pub(super) async fn next(replies: &mut Streaming<wire::LiveResponse>) -> Result<
     }
 }
 
-/// What the other end took.
+/// Returns flow control credit for the input that the remote side consumed.
 pub(super) fn grant(credit: &Semaphore, taken: &wire::LiveTaken) {
     credit.add_permits(usize::try_from(taken.bytes.min(INPUT_WINDOW)).unwrap_or(0));
     if taken.closed {
@@ -204,13 +204,14 @@ pub(super) fn grant(credit: &Semaphore, taken: &wire::LiveTaken) {
     }
 }
 
-/// False: the call has ended, and its last word is on the way.
+/// Sends input. Returns false if the call has finished; its final response is still to come.
 pub(super) async fn say(requests: &mpsc::Sender<wire::LiveRequest>, input: Input) -> bool {
     let part = live_request::Part::Input(wire::LiveInput { input: Some(input) });
     requests.send(wire::LiveRequest { part: Some(part) }).await.is_ok()
 }
 
-/// What the user typed is at the other end when it answers; what does not last goes on only if it hears of this.
+/// Requests a detach. The response confirms that all input arrived. Unless `lasting`, the program survives only if the
+/// request arrives.
 async fn let_go(
     requests: &mpsc::Sender<wire::LiveRequest>,
     replies: &mut Streaming<wire::LiveResponse>,
@@ -225,7 +226,7 @@ async fn let_go(
     tokio::time::timeout(if lasting { LEAVING } else { LETTING_GO }, answered).await.unwrap_or_else(silent)
 }
 
-/// It was asked to let the program go on, and did or did not.
+/// The error for a detach request whose outcome is unknown.
 fn unsure(name: &str, error: &Error) -> Error {
     let words = match error {
         Error::BrokenOff(words) => format!("the connection broke: {words}"),
@@ -234,7 +235,7 @@ fn unsure(name: &str, error: &Error) -> Error {
     Error::Refused(format!("{words}\nthe program may still run in {name}: `rctl top {name}` shows it"))
 }
 
-/// Writes what the other end says, up to its last word.
+/// Writes the remote side's output until its final message.
 async fn show(replies: &mut Streaming<wire::LiveResponse>, credit: &Semaphore) -> Result<Over, Error> {
     let (mut stdout, mut stderr) = (tokio::io::stdout(), tokio::io::stderr());
     loop {
@@ -257,7 +258,7 @@ async fn write(to: &mut (impl AsyncWriteExt + Unpin), data: &Bytes) -> io::Resul
     to.flush().await
 }
 
-/// An agent that refuses what was asked says why; what went away takes the program with it.
+/// Distinguishes a lost connection, which kills the program, from a refusal by the agent, which has its own message.
 fn broken_off(status: tonic::Status) -> Error {
     match status.code() {
         tonic::Code::Unavailable | tonic::Code::Cancelled | tonic::Code::Unknown | tonic::Code::Internal => {
@@ -277,7 +278,7 @@ struct Feeding {
 }
 
 impl Feeding {
-    /// Ends only when the user insists, by a signal, or, with `None`, detaches.
+    /// Forwards input and signals. Returns only when a signal makes rctl quit (`Some`), or the user detaches (`None`).
     async fn feed(mut self, credit: &Semaphore) -> Result<Option<i32>, Error> {
         let mut stdin = tokio::io::stdin();
         let mut buffer = vec![0; PIECE as usize];
@@ -291,7 +292,7 @@ impl Feeding {
                             continue;
                         }
                         Received::Resized => continue,
-                        // Nobody is left to see it, or to say when it should end.
+                        // The terminal is gone, so no user is left to watch or stop the program.
                         Received::Signal(number @ nix::libc::SIGHUP) => return Ok(Some(number)),
                         Received::Signal(number) if !self.proxy => return Ok(Some(number)),
                         Received::Signal(number) => number,
@@ -334,7 +335,8 @@ impl Feeding {
     }
 }
 
-/// `None`: nobody reads at the other end any more. Safe to cancel: what was read stays with `stdin`.
+/// Reads from stdin; `None` if the remote side has stopped reading. Cancel safe: data already read stays buffered in
+/// `stdin`.
 async fn next_piece(stdin: &mut tokio::io::Stdin, buffer: &mut [u8], credit: &Semaphore) -> io::Result<Option<usize>> {
     let Ok(mut room) = credit.acquire_many(PIECE).await else { return Ok(None) };
     let read = stdin.read(buffer).await?;
@@ -349,7 +351,7 @@ enum Received {
     Signal(i32),
 }
 
-/// The signals that are passed on, and that of a terminal's new size.
+/// Handlers for the forwarded signals and for SIGWINCH.
 struct Signals(Vec<(i32, Signal)>);
 
 impl Signals {

@@ -1,25 +1,25 @@
-//! Lines too long to come in one piece. Their parts are put one after the other, and another replica's line that comes
-//! in between does not end up in the middle of one.
+//! Joins the parts of lines that are too long for one message, and keeps another replica's line from being printed in
+//! the middle of one.
 
 use roster_model::{id::TaskId, report::LogLine};
 
-/// Of standard output and standard error, whose line was not ended.
+/// For stdout and stderr, the task whose last printed line is incomplete.
 #[derive(Debug, Default)]
 pub(super) struct Unfinished([Option<TaskId>; 2]);
 
-/// Where a line, or part of one, is to be put.
+/// Where to print a line, or part of one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Place {
-    /// On a line of its own.
+    /// On a new line.
     New,
-    /// Behind what was printed last.
+    /// Appended to the previous output.
     GoesOn,
-    /// As `New`, once the line of another replica's is ended.
+    /// On a new line, after terminating another replica's incomplete line.
     AfterAnother,
 }
 
 impl Unfinished {
-    /// To be asked once for each that is printed.
+    /// Call exactly once for each line that is printed.
     pub(super) fn place(&mut self, line: &LogLine) -> Place {
         let printed = &mut self.0[line.stream as usize];
         let place = match printed.take() {
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_go_on_and_others_begin_anew() {
+    fn parts_are_joined_and_other_tasks_start_a_new_line() {
         let mut unfinished = Unfinished::default();
         let mut place = |task: &str, stream, partial| {
             let (task, name) = (task.parse().expect("an id"), String::new());

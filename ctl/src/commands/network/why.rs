@@ -1,4 +1,4 @@
-//! `network why`: what a name means to the containers of a service, or why they do not find it. Pure.
+//! `network why`: explains how a name resolves for a service's containers, or why it does not. Does no I/O.
 
 use std::collections::BTreeSet;
 
@@ -10,18 +10,18 @@ use roster_model::{
 };
 use serde::Serialize;
 
-/// Everything of the cluster that has not ended.
+/// The cluster's services, and its tasks that have not terminated.
 #[derive(Debug)]
 pub(super) struct Known {
     pub(super) services: Vec<ServiceView>,
     pub(super) tasks: Vec<Task>,
-    /// What is wrong with the nodes.
+    /// The nodes' warnings.
     pub(super) warnings: Vec<(NodeId, String)>,
 }
 
 #[derive(Debug, Serialize)]
 pub(super) struct Finding {
-    /// The name stands for something of the cluster.
+    /// The name resolves to something in the cluster.
     pub(super) found: bool,
     pub(super) reasons: Vec<String>,
 }
@@ -31,7 +31,7 @@ pub(super) struct Finding {
 struct Bearer<'a> {
     service: &'a ServiceView,
     network: &'a NetworkName,
-    /// The name is this replica's alone.
+    /// Set if the name belongs to this one replica.
     replica: Option<&'a Task>,
 }
 
@@ -105,7 +105,7 @@ impl Known {
         bearers
     }
 
-    /// With what may keep it from answering all the same.
+    /// A successful lookup, with anything that may still keep the target from responding.
     fn found(&self, asker: &ServiceView, Bearer { service, network, replica }: Bearer<'_>) -> Finding {
         let (whom, behind): (_, Vec<&Task>) = match replica {
             Some(task) => (format!("{}.{}", service.id, task.slot), vec![task]),
@@ -139,7 +139,7 @@ impl Known {
     }
 }
 
-/// Those whose names it knows; `Err`: the setting that leaves it none.
+/// The networks whose names the service can resolve. `Err`: the setting that leaves it with none.
 fn networks_of(service: &ServiceView) -> Result<Vec<NetworkName>, &'static str> {
     let spec = &service.spec.task;
     match spec.network {

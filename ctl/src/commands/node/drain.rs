@@ -1,5 +1,5 @@
-//! `node drain`: has everything moved off nodes, and tells what moved where and what does not, until they are empty or
-//! the time is over.
+//! `node drain`: moves all tasks off nodes, and reports which moved where and which are stuck, until the nodes are
+//! empty or the timeout expires.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,9 +27,9 @@ use crate::{
     render::{list as lists, table::clean},
 };
 
-/// Between two looks at what is left.
+/// Poll interval for the remaining tasks.
 const LOOK: Duration = Duration::from_millis(250);
-/// Tasks that are named when they do not leave.
+/// Maximum number of stuck tasks that are listed.
 const TASKS_TOLD: usize = 5;
 
 pub(super) async fn drain(args: Drain, client: &mut Client) -> Result<Ending, Error> {
@@ -60,7 +60,7 @@ pub(super) async fn drain(args: Drain, client: &mut Client) -> Result<Ending, Er
     Err(Error::NotConverged(stays(&left, &departure.services, waited, &names)))
 }
 
-/// Of several, none takes what leaves another: all are paused before the first is emptied.
+/// With several nodes, pauses all of them first, so that none receives the tasks that leave another.
 async fn begin(client: &mut Client, names: &BTreeSet<String>) -> Result<(), Error> {
     let known = listed(client).await?.nodes;
     let node = |name: &String| known.iter().find(|node| node.id.as_str() == *name).ok_or_else(|| no_such(name));
@@ -74,18 +74,18 @@ async fn begin(client: &mut Client, names: &BTreeSet<String>) -> Result<(), Erro
     Ok(())
 }
 
-/// What has left the nodes, and what was said of it.
+/// Tracks the tasks that leave the nodes, and what was already reported.
 #[derive(Debug, Default)]
 struct Departure {
     here: BTreeMap<TaskId, Task>,
-    /// Gone, and not known to be anywhere else yet.
+    /// Tasks that have left, but whose new node is not known yet.
     away: BTreeMap<(ServiceId, Slot), Task>,
     stuck: BTreeSet<TaskId>,
     services: Vec<ServiceView>,
 }
 
 impl Departure {
-    /// The tasks that are still there when the time is over, or as soon as their data keeps all of them there.
+    /// Returns the remaining tasks at the timeout, or as soon as all of them are pinned by their volumes.
     async fn watch(
         &mut self,
         client: &mut Client,
@@ -119,7 +119,7 @@ impl Departure {
         }
     }
 
-    /// Says where those went that left.
+    /// Reports the new nodes of the tasks that left.
     async fn follow(&mut self, client: &Client) -> Result<(), Error> {
         let services: BTreeSet<ServiceId> = self.away.keys().map(|(service, _)| service.clone()).collect();
         for service in services {
@@ -137,7 +137,7 @@ impl Departure {
                     (None, Some(cause)) => Some(format!("left, and waits: {}", lists::cause(cause, now()))),
                     (None, None) => None,
                 },
-                // A replica's next task is about to be made.
+                // The replica's replacement is about to be created.
                 Some(same) if matches!(same.slot, Slot::Replica(_)) && same.desired != Desired::Run => None,
                 _ => Some("has ended".to_owned()),
             };
@@ -157,7 +157,7 @@ async fn left_on(client: &Client, nodes: &BTreeSet<String>) -> Result<Vec<Task>,
     let mut left = Vec::new();
     for node in nodes {
         let filter = wire::Filter { node: Some(node.clone()), ..Default::default() };
-        // A task that has another beside it stands for no slot any more, and yet may run here.
+        // A task that already has a replacement no longer holds its slot, but may still run here.
         let request = wire::ListTasksRequest { filter: Some(filter), all: true };
         let tasks: Vec<Task> = all(client::tasks(client, request).await?.tasks)?;
         left.extend(tasks.into_iter().filter(|task| !task.status.state.is_terminal()));
@@ -165,7 +165,7 @@ async fn left_on(client: &Client, nodes: &BTreeSet<String>) -> Result<Vec<Task>,
     Ok(left)
 }
 
-/// Several stacks may have a `db.1`.
+/// Includes the stack, because several stacks may have a `db.1`.
 fn full_name(task: &Task) -> String {
     format!("{}/{}", task.service.stack, task.name())
 }
@@ -176,7 +176,7 @@ fn left_behind(services: &[ServiceView], gone: &Task) -> String {
     view.zip(gone.node.as_ref()).map(said).unwrap_or_default()
 }
 
-/// The data that no node has which could take the task.
+/// The reason, if every other node rejects the task because it lacks the task's data.
 fn kept_by(task: &Task) -> Option<&RejectReason> {
     let Some(Cause::NoNode { rejections }) = &task.status.cause else { return None };
     let others = || rejections.iter().filter(|it| Some(&it.node) != task.node.as_ref()).map(|it| &it.reason);

@@ -1,4 +1,4 @@
-//! Of files that are not applied yet.
+//! `why --file`: explains the placement of Compose files that are not applied yet.
 
 use roster_model::report::{ServicePlan, StackPlan};
 use roster_proto::wire;
@@ -17,7 +17,7 @@ pub(super) async fn run<F>(args: Why, connect: impl FnOnce() -> F) -> Result<End
 where
     F: Future<Output = Result<Client, Error>>,
 {
-    // The file first: its mistakes are told without a controller.
+    // Load the file first, so that its errors are reported without a controller.
     let loaded = compose::load(&args.files, &args.reading.options())?;
     warn(&loaded.warnings);
     // Where a replica can run does not depend on its image, so none is built.
@@ -35,7 +35,7 @@ where
     Ok(Ending::Done)
 }
 
-/// With its stack or without.
+/// Finds a service by its name, with or without the stack.
 fn named(plan: StackPlan, name: &str) -> Result<ServicePlan, Error> {
     let is_named =
         |service: &&ServicePlan| service.service.name.as_str() == name || service.service.to_string() == name;

@@ -1,4 +1,4 @@
-//! Of a node.
+//! `why` for a node.
 
 use roster_model::{id::NodeId, task::Task};
 use roster_proto::wire;
@@ -20,7 +20,7 @@ pub(super) async fn run(client: &mut Client, name: &str, format: Format) -> Resu
     let Some(place) = listed.nodes.iter().position(|node| node.id.as_str() == name) else { return Ok(None) };
     let node = listed.nodes.swap_remove(place);
     let filter = wire::Filter { node: Some(name.to_owned()), ..Default::default() };
-    // All of them: what is elsewhere says why it is not here.
+    // All tasks, because those on other nodes explain why they are not on this one.
     let tasks: Vec<Task> = all(client::tasks(client, wire::ListTasksRequest::default()).await?.tasks)?;
     let is_braked = listed.brake.is_some_and(|brake| brake.nodes.iter().any(|braked| braked == name));
     let known = KnownNode {

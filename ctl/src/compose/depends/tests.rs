@@ -42,9 +42,9 @@ fn a_link_means_an_order_too() {
     assert_eq!(all, BTreeMap::from([("db".to_owned(), healthy), ("job".to_owned(), linked)]));
 }
 
-/// Thousands of services, each of which waits for many others.
+/// Thousands of services with many dependency cycles.
 #[test]
-fn large_circles_are_told_in_short() {
+fn large_cycles_are_reported_briefly() {
     let service = |n: usize| format!("  s{n}: {{image: a, depends_on: [s{}, s{}]}}\n", (n + 1) % 3000, (n + 7) % 3000);
     let text = format!("services:\n{}", (0..3000).map(service).collect::<String>());
     let problems = stack(&text).expect_err("a circle").to_string();

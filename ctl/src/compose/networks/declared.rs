@@ -1,4 +1,4 @@
-//! `networks` at the top of the file.
+//! The top-level `networks` section.
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
@@ -18,9 +18,9 @@ use crate::compose::{
     yaml::{Entry, Node, Value},
 };
 
-/// Options that mean the MTU: Docker's, and the short one of its own networks.
+/// Driver options that set the MTU: Docker's standard name, and its short form.
 const MTU: [&str; 2] = ["com.docker.network.driver.mtu", "mtu"];
-/// There is one kind of network, which is what each of these is used for.
+/// Roster has only one kind of network, which covers the uses of all these drivers.
 const DRIVERS: [(&str, ()); 3] = [("bridge", ()), ("overlay", ()), ("default", ())];
 
 pub(super) fn read(context: &mut Context<'_>, networks: Option<&Entry>, stack: &StackName) -> Declared {
@@ -34,7 +34,7 @@ pub(super) fn read(context: &mut Context<'_>, networks: Option<&Entry>, stack: &
     if !declared.contains_key(DEFAULT_NETWORK)
         && let Ok(name) = NetworkName::of_stack(stack, DEFAULT_NETWORK)
     {
-        // The file may describe it under another key.
+        // The file may declare the default network under another key.
         let described = declared.values().find(|(known, _)| *known == name).cloned();
         let network = described.unwrap_or((name, Some(NetworkSpec::default())));
         declared.insert(DEFAULT_NETWORK.to_owned(), network);
@@ -80,7 +80,7 @@ fn checked(
     .ok()
 }
 
-/// `true`, or the old form that holds the name.
+/// Reads `external`: a boolean, or the legacy mapping that holds the name.
 fn external(context: &mut Context<'_>, fields: &Fields<'_>) -> (bool, Option<(String, Span)>) {
     let Some(node) = fields.get("external") else { return (false, None) };
     match &node.value {
@@ -99,7 +99,7 @@ fn spec(context: &mut Context<'_>, fields: &Fields<'_>, name: &NetworkName, whol
     }
     let mut flag = |key| fields.get(key).and_then(|node| Some((context.boolean(node, key)?, node.span)));
     let internal = flag("internal").is_some_and(|(internal, _)| internal);
-    // Every network is so.
+    // Every network is attachable, so only validate the value.
     flag("attachable");
     let (ipv4, ipv6) = (flag("enable_ipv4"), flag("enable_ipv6"));
     if let Some((_, span)) = ipv4.filter(|(wanted, _)| !wanted) {
@@ -159,7 +159,7 @@ fn mtu(context: &mut Context<'_>, node: &Node) -> Option<u32> {
     mtu
 }
 
-/// Where its values stand.
+/// Reads `ipam` into `spec` and returns the source location of each value.
 fn ipam(context: &mut Context<'_>, node: &Node, spec: &mut NetworkSpec) -> BTreeMap<&'static str, Span> {
     let mut spans = BTreeMap::new();
     let Some(fields) = context.fields(node, &IPAM) else { return spans };
@@ -203,7 +203,7 @@ fn is_ipv6(text: &str) -> bool {
     text.contains(':')
 }
 
-/// Who has an IPv4 address there has the IPv6 address that follows from it, so nothing else can be chosen.
+/// IPv6 addresses are derived from the IPv4 addresses, so only the subnet can be configured.
 fn subnet6(context: &mut Context<'_>, node: &Node, fields: &Fields<'_>, before: Option<Subnet6>) -> Option<Subnet6> {
     if before.is_some() {
         context.not_supported(node.span, "a second IPv6 subnet for one network", "remove it");
@@ -223,7 +223,7 @@ fn subnet6(context: &mut Context<'_>, node: &Node, fields: &Fields<'_>, before: 
         .ok()
 }
 
-/// Docker takes any address of the subnet for the subnet.
+/// As in Docker, any address within the subnet may be used to write the subnet.
 fn subnet(context: &mut Context<'_>, node: &Node, key: &str) -> Option<Subnet> {
     let text = context.word(node, key)?;
     text.parse()

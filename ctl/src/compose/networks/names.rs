@@ -16,7 +16,7 @@ use crate::compose::{
     yaml::{Node, Value},
 };
 
-/// What a container that shares another's network cannot have for itself.
+/// Keys that a container cannot set if it shares another container's network namespace.
 const OF_NETWORK: [&str; 7] = ["hostname", "domainname", "extra_hosts", "dns", "dns_search", "dns_opt", "links"];
 
 pub(super) fn read(
@@ -112,12 +112,12 @@ pub(in crate::compose) fn extra_hosts(context: &mut Context<'_>, node: &Node) ->
             hosts.push(ExtraHost { name, address });
         }
     }
-    // Their order counts within a name alone. Files that a program wrote have them by name.
+    // Order matters only among the addresses of one name. Sort by name, as generated files do.
     hosts.sort_by(|a, b| a.name.cmp(&b.name));
     hosts
 }
 
-/// An address may be in brackets.
+/// Parses an IP address, optionally in brackets, or `host-gateway`.
 pub(crate) fn host_address(text: &str) -> Option<HostAddress> {
     match text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text) {
         "host-gateway" => Some(HostAddress::Gateway),
@@ -125,7 +125,8 @@ pub(crate) fn host_address(text: &str) -> Option<HostAddress> {
     }
 }
 
-/// `SERVICE` or `SERVICE:ALIAS`. The first says what is so already.
+/// Reads links as `SERVICE` or `SERVICE:ALIAS`. The first form adds no name, because services already resolve by
+/// theirs.
 fn links(context: &mut Context<'_>, node: &Node, services: &BTreeSet<ServiceName>) -> BTreeMap<String, ServiceName> {
     let mut links = BTreeMap::new();
     for item in context.list(node, "links").unwrap_or_default() {
@@ -143,7 +144,7 @@ fn links(context: &mut Context<'_>, node: &Node, services: &BTreeSet<ServiceName
     links
 }
 
-/// It opens nothing, for on a network all ports are open: what is no port is a mistake all the same.
+/// `expose` has no effect, because all ports are open within a network. Invalid ports are still reported.
 fn expose(context: &mut Context<'_>, node: &Node) {
     for (text, span) in one_or_more(context, node, "expose") {
         let ports = text.split_once('/').map_or(text.as_str(), |(ports, _)| ports);

@@ -1,11 +1,11 @@
-//! What several files become, in Compose's values.
+//! Tests of merging several files, compared as Compose values.
 
 use serde_json::{Value as Json, json};
 
 use super::*;
 use crate::compose::json;
 
-/// The files of a spec merged, each by its text.
+/// Merges the files, given as texts.
 fn merged(files: &[&str]) -> Result<Json, String> {
     let mut diagnostics = Diagnostics::default();
     let mut resolver = Resolver::new(&mut diagnostics);
@@ -20,7 +20,7 @@ fn merged(files: &[&str]) -> Result<Json, String> {
     Ok(json::value(&root))
 }
 
-/// One service of two files.
+/// Merges the definitions of one service from two files.
 fn service(base: &str, over: &str) -> Json {
     let file = |service: &str| format!("services: {{a: {{{service}}}}}");
     merged(&[&file(base), &file(over)]).unwrap_or_else(|problems| panic!("{base}\n{over}\n{problems}"))["services"]["a"]
@@ -30,7 +30,7 @@ fn service(base: &str, over: &str) -> Json {
 #[test]
 fn each_key_is_merged_in_its_own_way() {
     let cases = [
-        // What is not said again stays; a value is replaced, and null changes nothing.
+        // Keys that are not repeated stay; a scalar is replaced, and null changes nothing.
         ("image: a, init: true", "image: b", json!({"image": "b", "init": true})),
         ("image: a", "image: null", json!({"image": "a"})),
         (
@@ -39,7 +39,7 @@ fn each_key_is_merged_in_its_own_way() {
             json!({"deploy": {"replicas": 3, "mode": "replicated"}}),
         ),
         ("group_add: [a]", "group_add: [a, b]", json!({"group_add": ["a", "a", "b"]})),
-        // A command is one whole.
+        // A command is replaced as a whole.
         ("command: [a, b]", "command: c", json!({"command": "c"})),
         ("entrypoint: a", "entrypoint: null", json!({"entrypoint": null})),
         (
@@ -52,7 +52,7 @@ fn each_key_is_merged_in_its_own_way() {
         ("environment: [A=1, B=2]", "environment: [B=3, C]", json!({"environment": ["A=1", "B=3", "C"]})),
         ("environment: {A: 1, B: 2}", "environment: [B=3, C]", json!({"environment": {"A": 1, "B": "3", "C": null}})),
         ("labels: [A=1=2, B]", "labels: {B: 3}", json!({"labels": {"A": "1=2", "B": 3}})),
-        // What is mounted at one place is there once, and keeps its turn.
+        // Mounts are unique by target and keep their position.
         (
             "volumes: [./a:/x, './b:/x/y:ro']",
             "volumes: [{type: tmpfs, target: /x/}, ./c:/z]",
@@ -70,7 +70,7 @@ fn each_key_is_merged_in_its_own_way() {
             json!({"secrets": [{"source": "c", "target": "/run/secrets/a"}, "b"]}),
         ),
         ("ports: ['80:80']", "ports: ['81:81']", json!({"ports": ["80:80", "81:81"]})),
-        // One, or a list.
+        // A single value or a list.
         ("dns: 1.1.1.1", "dns: [8.8.8.8, 1.1.1.1]", json!({"dns": ["1.1.1.1", "8.8.8.8"]})),
         (
             "env_file: a.env",
@@ -94,7 +94,7 @@ fn each_key_is_merged_in_its_own_way() {
         ),
         ("logging: {driver: a, options: {x: 1}}", "logging: {driver: b}", json!({"logging": {"driver": "b"}})),
         ("build: .", "build: {args: {A: 1}}", json!({"build": {"context": ".", "args": {"A": 1}}})),
-        // What the later file says about the earlier.
+        // `!reset` and `!override`.
         ("ports: ['80:80'], image: a", "ports: !reset []", json!({"image": "a"})),
         ("environment: [A=1, B=2]", "environment: {A: !reset null}", json!({"environment": {"B": "2"}})),
         ("ports: ['80:80']", "ports: !override ['81:81']", json!({"ports": ["81:81"]})),
@@ -135,19 +135,19 @@ fn what_cannot_be_merged_is_told_with_both_places() {
 
     1 error; nothing was changed
     "#);
-    // Nothing that is wrong in itself gets lost.
+    // The merge must not drop an invalid value.
     let said = merged(&["services: {a: {environment: {A: 1}}}", "services: {a: {environment: [B: 2]}}"]);
     assert!(said.expect_err("a mapping in a list").contains("1.yaml:1:29"));
 }
 
 #[test]
-fn a_service_begins_as_the_one_that_it_extends() {
+fn a_service_inherits_from_the_one_it_extends() {
     let file = "services:\n  a: {extends: b, ports: ['1:1'], labels: !reset null}\n  b: {extends: {service: c}, image: b}\n  \
                 c: {image: c, ports: ['2:2'], labels: {x: 1}, init: true}";
     let services = merged(&[file]).expect("no circle")["services"].take();
     assert_eq!(services["a"], json!({"image": "b", "ports": ["2:2", "1:1"], "init": true}));
     assert_eq!(services["b"], json!({"image": "b", "ports": ["2:2"], "labels": {"x": 1}, "init": true}));
-    // What an extending service takes away, it takes from earlier files too.
+    // A `!reset` in an extending service also applies to earlier files.
     let earlier = "services: {a: {labels: {y: 1}}}";
     assert_eq!(merged(&[earlier, file]).expect("two files")["services"]["a"].get("labels"), None);
 

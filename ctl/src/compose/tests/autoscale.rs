@@ -1,4 +1,4 @@
-//! `x-autoscale`, and what is wrong with it.
+//! Parsing and validation of `x-autoscale`.
 
 use roster_model::spec::{Autoscale, Measure};
 

@@ -10,7 +10,7 @@ use crate::{
     compose::{Options, problem::Diagnostics, read},
 };
 
-/// The service's image, and from what it is built.
+/// The service's image name and build definition.
 fn built(service: &str) -> Result<(String, Recipe), String> {
     let options = Options { environment: [("TOKEN".to_owned(), "t".to_owned())].into(), ..Options::default() };
     let mut diagnostics = Diagnostics::default();

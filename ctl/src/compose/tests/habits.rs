@@ -1,4 +1,4 @@
-//! What people's files have that no specification asks for, and Docker takes.
+//! Constructs in real-world files that the specification does not require but Docker accepts.
 
 use super::*;
 
@@ -7,7 +7,7 @@ fn task(body: &str) -> roster_model::spec::TaskSpec {
 }
 
 #[test]
-fn values_that_mean_nothing_are_nothing() {
+fn empty_values_count_as_unset() {
     assert_eq!(task("dns_search: ''\ndns: ''").names, Default::default());
     assert_eq!(task("entrypoint: ['']").entrypoint, Some(vec![]));
     let port = &task("ports: [':443:443']").ports[0];
@@ -37,7 +37,7 @@ fn a_container_may_be_named_where_a_service_is_meant() {
 }
 
 #[test]
-fn a_list_may_be_closed_as_far_left_as_it_began() {
+fn a_closing_bracket_may_align_with_its_key() {
     let text = "services:
   web:
     image: nginx
@@ -66,7 +66,7 @@ fn no_number_of_warnings_hides_an_error() {
 }
 
 #[test]
-fn options_of_a_volume_without_their_comma_are_told_and_mean_nothing() {
+fn volume_options_without_a_comma_warn_and_are_ignored() {
     for (option, help) in [("roz", "write `ro,z`"), ("rwZ", "write `rw,Z`")] {
         let text = format!("services: {{web: {{image: nginx, volumes: ['/a:/a:{option}']}}}}");
         let (stack, warnings) = read_with(&text, &[]).expect("Docker Compose takes it");

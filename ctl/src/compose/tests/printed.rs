@@ -1,9 +1,9 @@
-//! What programs print of a file is the same stack.
+//! A generated Compose file loads as the same stack as its source.
 
 use super::*;
 
 const WRITTEN: &str = include_str!("../../../tests/printed/written.yaml");
-/// By Docker Compose 2.26, in /srv/shop.
+/// Output of Docker Compose 2.26, run in /srv/shop.
 const PRINTED_BY_DOCKER: &str = include_str!("../../../tests/printed/docker-compose-config.yaml");
 
 #[test]
@@ -22,7 +22,7 @@ fn hosts_are_the_same_in_any_order() {
 
 /// `dns_search: ""` becomes a list.
 #[test]
-fn a_list_of_nothing_is_nothing() {
+fn a_list_of_empty_strings_is_empty() {
     assert_eq!(service("dns: ['']\ndns_search: ['']\ndns_opt: ['']").task.names, Default::default());
 }
 

@@ -1,4 +1,4 @@
-//! Rights, the kernel's part, limits.
+//! Privileges, kernel settings and resource limits.
 
 use super::*;
 
@@ -58,7 +58,7 @@ fn what_a_container_may_do_is_read_in_every_notation() {
 }
 
 #[test]
-fn a_seccomp_profile_goes_along_without_its_blanks() {
+fn a_seccomp_profile_is_embedded_without_white_space() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).expect("written");
     file("mine.json", "{\n  \"defaultAction\": \"SCMP_ACT_ALLOW\",\n  \"syscalls\": []\n}\n");
@@ -70,7 +70,7 @@ fn a_seccomp_profile_goes_along_without_its_blanks() {
 }
 
 #[test]
-fn the_kernels_part_is_read_in_every_notation() {
+fn kernel_settings_are_read_in_every_notation() {
     let kernel = |text: &str| service(text).task.kernel;
     let both = |soft, hard| Ulimit { soft, hard };
     let ulimits = kernel("ulimits: {nproc: 65535, core: -1, nofile: {soft: 20000, hard: 40000}}").ulimits;
@@ -114,7 +114,7 @@ fn limits_of_the_service_itself_are_those_of_deploy() {
 }
 
 #[test]
-fn a_file_that_would_become_a_folder_is_warned_of() {
+fn a_missing_file_that_would_become_a_directory_warns() {
     let said = |volume: &str| said(&format!("services: {{web: {{image: nginx, volumes: ['{volume}']}}}}"));
     let missing = "/srv/shop/app.conf is not on this machine: a node without it makes a folder in its place";
     assert_eq!(said("./app.conf:/etc/app.conf:ro"), [missing]);

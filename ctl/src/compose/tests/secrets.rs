@@ -1,10 +1,10 @@
-//! `secrets` and `configs`, as services write them and as the file declares them.
+//! `secrets` and `configs`: their use in services and their top-level declarations.
 
 use roster_model::spec::{Content, FileKind, FileMount, FileSource};
 
 use super::*;
 
-/// What is brought, and where the service `web` sees it.
+/// The secrets and configs sent to the cluster, and the mounts of the service `web`.
 fn files(text: &str, environment: &[(&str, &str)]) -> (Vec<(String, FileSource)>, Vec<FileMount>) {
     let (mut stack, warnings) = read_with(text, environment).unwrap_or_else(|problems| panic!("{text}\n{problems}"));
     assert!(warnings.is_empty(), "{warnings:#?}");
@@ -20,7 +20,7 @@ fn open(text: &str) -> FileSource {
 fn each_comes_from_where_the_file_says() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("password.txt");
-    // Byte by byte: a program may read its end as part of it.
+    // Content is preserved byte for byte, because a program may treat the line ending as part of it.
     std::fs::write(&path, b"geheim\r\n\xff").expect("written");
     let text = format!(
         "name: shop

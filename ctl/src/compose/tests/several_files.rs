@@ -1,4 +1,4 @@
-//! Specs of several files.
+//! Projects that consist of several files.
 
 use super::*;
 
@@ -12,7 +12,7 @@ fn sources(loaded: &Loaded, service: &str) -> Vec<String> {
 }
 
 #[test]
-fn paths_begin_at_the_first_file_s_folder_and_for_others_specs_at_their_own() {
+fn paths_are_relative_to_the_first_file_or_to_the_included_or_extended_one() {
     let written = [
         (
             "main/compose.yaml",
@@ -41,14 +41,14 @@ fn paths_begin_at_the_first_file_s_folder_and_for_others_specs_at_their_own() {
     assert_eq!(loaded.stack.name.as_str(), "m");
     let image = |name: &str| loaded.stack.services[&ServiceName::new(name).expect("a name")].task.image.clone();
     assert_eq!((image("web"), image("one"), image("two")), ("base".to_owned(), "one:1".to_owned(), "two:2".to_owned()));
-    // The extended file was named relative to the first file's folder, and has its own.
+    // The path of the extended file is relative to the first file's directory; paths inside it are relative to its own.
     assert_eq!(sources(&loaded, "web"), ["FOLDER/main/x", "FOLDER/base/z", "FOLDER/main/y"]);
     assert_eq!(sources(&loaded, "one"), ["FOLDER/one/x"]);
     assert_eq!(sources(&loaded, "two"), ["FOLDER/x", "FOLDER/y"]);
     let environment =
         |name: &str| loaded.stack.services[&ServiceName::new(name).expect("a name")].task.environment.clone();
     assert_eq!(environment("web"), BTreeMap::from([("FROM".into(), "main".into()), ("Z".into(), "1".into())]));
-    // Who includes wins over the included spec's own `.env`.
+    // The including project's variables override the included one's `.env`.
     assert_eq!(environment("one"), BTreeMap::from([("FROM".into(), "main".into()), ("TAG".into(), "1".into())]));
 }
 
@@ -107,7 +107,7 @@ fn services_with_profiles_are_there_when_asked_for() {
 }
 
 #[test]
-fn who_names_a_service_that_is_left_out_is_told_its_profile() {
+fn a_reference_to_a_disabled_service_reports_its_profile() {
     let with = |key: &str| said(&format!("services: {{a: {{image: a, {key}}}, b: {{image: b, profiles: [debug]}}}}"));
     for key in ["depends_on: [b]", "network_mode: 'service:b'"] {
         assert_eq!(with(key), ["the service b is left out, for its profile debug is not active"], "{key}");

@@ -1,11 +1,11 @@
-//! How services are updated, and what becomes of updates that fail.
+//! Update settings, including the handling of failed updates.
 
 use roster_model::spec::{FailureAction, Mode, RestartCondition, UpdateOrder};
 
 use super::*;
 
 #[test]
-fn an_update_that_fails_goes_back_on_request() {
+fn a_failed_update_can_roll_back() {
     let spec = service(
         "deploy: {update_config: {failure_action: rollback, max_failure_ratio: 0.25}, \
          rollback_config: {parallelism: 0, order: start-first, failure_action: continue}}",
@@ -34,14 +34,14 @@ fn a_job_is_not_started_again_after_its_end() {
 }
 
 #[test]
-fn the_first_replicas_are_fewer_than_all() {
+fn canary_replicas_must_be_fewer_than_all() {
     let spec = |first: u32, replicas: u32| {
         format!("services: {{web: {{image: a, x-canary: {first}, deploy: {{replicas: {replicas}}}}}}}")
     };
     let canary = |text: &str| read_with(text, &[]).expect("it is right").0.services.values().map(|it| it.canary).sum();
     assert_eq!((canary(&spec(2, 5)), said(&spec(2, 5))), (2_u32, vec![]));
     assert_eq!(said(&spec(0, 5)), Vec::<String>::new());
-    // It stays in the spec: there may be more replicas one day.
+    // The value stays in the spec, because the service may be scaled up later.
     assert_eq!(canary(&spec(3, 3)), 3_u32);
     assert_eq!(said(&spec(3, 3)), ["`x-canary: 3` has no effect: the service has no more than 3 replicas"]);
 }

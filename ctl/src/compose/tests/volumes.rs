@@ -1,4 +1,4 @@
-//! Named volumes, as services write them and as the file declares them.
+//! Named volumes: their use in services and their top-level declarations.
 
 use roster_model::spec::{FileSystem, VolumeSpec};
 
@@ -18,7 +18,7 @@ fn volume(name: Option<&str>, target: &str) -> Mount {
 }
 
 #[test]
-fn services_mean_the_volumes_of_their_stack() {
+fn volume_keys_resolve_to_stack_volumes() {
     let (declared, mounts) = volumes(
         "name: shop
 services:
@@ -74,13 +74,13 @@ volumes:
 }
 
 #[test]
-fn what_asks_docker_is_told_that_there_is_none() {
+fn mounting_the_docker_socket_warns() {
     let text = "services: {web: {image: nginx, volumes: ['/var/run/docker.sock:/var/run/docker.sock:ro']}}\n";
     assert_eq!(said(text), ["the service uses Docker's socket, and Roster runs without Docker"]);
 }
 
 #[test]
-fn the_name_of_an_external_volume_may_stand_where_it_stood_long_ago() {
+fn an_external_volume_accepts_the_legacy_name_syntax() {
     let (declared, _) = volumes(
         "services: {web: {image: nginx, volumes: ['a:/a', 'b:/b']}}
 volumes:

@@ -1,4 +1,4 @@
-//! Join tokens and people.
+//! Renders join tokens and users.
 
 use roster_model::{cause::Brief, time::Timestamp};
 use roster_proto::wire;
@@ -44,7 +44,7 @@ pub fn tokens(tokens: &[wire::TokenView], now: Timestamp) -> Table {
     table
 }
 
-/// How often and how long, as a part of a sentence.
+/// The token's remaining uses and lifetime, as part of a sentence.
 pub fn token_limits(token: &wire::TokenView, now: Timestamp) -> String {
     let times = if token.uses_left == 1 { "once".to_owned() } else { format!("{} times", token.uses_left) };
     format!(", {times}, within {}", Brief(Timestamp(token.expires).since(now)))

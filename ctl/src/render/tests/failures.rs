@@ -1,4 +1,4 @@
-//! Failures, whole and in part.
+//! Rendering of incidents, with complete and partial timings.
 
 use roster_model::incident::{Incident, Steps, Successor};
 

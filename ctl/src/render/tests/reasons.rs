@@ -1,4 +1,4 @@
-//! Why replicas are where they are, would be, or cannot be.
+//! Rendering of `why`: actual, planned and impossible placements.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ fn choice(on: &str, reason: ChoiceReason, able: &[&str]) -> Choice {
     Choice { node: node(on), reason, able: able.iter().map(|name| node(name)).collect(), rejections }
 }
 
-/// Two that run, of which the second took the place of one that failed.
+/// Two running tasks, of which the second replaced a failed one.
 fn placed() -> (Vec<Task>, BTreeMap<String, Choice>) {
     let mut tasks = vec![task(1, "aaaa", TaskState::Running, None), task(2, "bbbb", TaskState::Running, None)];
     tasks[1].node = Some(node("vm2"));

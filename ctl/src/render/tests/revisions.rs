@@ -1,4 +1,4 @@
-//! What was applied, and what came of it.
+//! Rendering of revisions, in `history` and `why`.
 
 use roster_model::report::{Revision, RolledBack};
 

@@ -1,4 +1,4 @@
-//! Updates that wait for people, and how two revisions differ.
+//! Rendering of updates on hold, and of the differences between revisions.
 
 use std::fmt::Write;
 

@@ -1,4 +1,4 @@
-//! Spec files that were printed and are read again.
+//! Round trips of printed Compose files.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use roster_model::{
 
 use super::*;
 
-/// What `inspect --compose` prints is a Compose file again: read back, it is the same spec.
+/// The output of `inspect --compose` is a Compose file that loads as the same spec.
 #[test]
 fn a_printed_file_reads_back_as_the_same_stack() {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/good/shop.yaml");
@@ -57,7 +57,7 @@ fn a_printed_file_reads_back_as_the_same_stack() {
     assert_eq!((&read.stack, read.warnings), (&stack, vec![]), "{text}");
 }
 
-/// Gives it some, which are then as a controller tells of them.
+/// Adds volumes to the stack, and returns them as a controller would report them.
 fn volumes_of(stack: &mut StackSpec) -> Vec<VolumeView> {
     let file_system = FileSystem { kind: "nfs".into(), options: String::new(), device: "files:/srv".into() };
     let labels = [("team".to_owned(), "$shop".to_owned())].into();

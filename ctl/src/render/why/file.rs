@@ -1,4 +1,4 @@
-//! Which nodes would take the replicas of files that are not applied yet.
+//! Renders `why --file`: which nodes would take the replicas of files that are not applied yet.
 
 use std::{collections::BTreeMap, fmt::Write};
 
@@ -25,13 +25,13 @@ use crate::render::{
 #[derive(Debug)]
 pub struct Foreseen {
     pub services: Vec<ServicePlan>,
-    /// By STACK/SERVICE.SLOT.
+    /// Placement decisions, by `STACK/SERVICE.SLOT`.
     pub choices: BTreeMap<String, Choice>,
 }
 
 #[derive(Debug, Serialize)]
 pub struct FileWhy {
-    /// Every replica would find a node.
+    /// Whether every replica could be placed.
     pub fits: bool,
     pub replicas: Vec<ForeseenReplica>,
 }
@@ -42,13 +42,13 @@ pub struct ForeseenReplica {
     pub service: String,
     pub slot: String,
     pub node: Option<String>,
-    /// Why it would find none, or what it waits for.
+    /// Why the replica could not be placed, or what it would wait for.
     pub cause: Option<Why>,
-    /// Why it would be on that node.
+    /// Why the replica would be placed on that node.
     pub choice: Option<ChoiceView>,
 }
 
-/// The replicas that there would be. What the file leaves out is not asked about.
+/// The replicas that would exist after the apply, without those of services that are not in the file.
 fn wanted(service: &ServicePlan) -> impl Iterator<Item = &SlotPlan> {
     let in_file = !matches!(service.action, ServiceAction::Remove | ServiceAction::NotInFile);
     service.slots.iter().filter(move |slot| in_file && slot.action != SlotAction::Stop)
@@ -102,7 +102,7 @@ pub fn why(foreseen: &Foreseen, now: Timestamp) -> String {
     out
 }
 
-/// Those without a node come first. What waits for the same is told of together.
+/// Groups replicas with the same cause. Groups without a node come first.
 fn alike<'a>(slots: &[&'a SlotPlan]) -> Vec<Vec<&'a SlotPlan>> {
     let mut groups: Vec<Vec<&SlotPlan>> = Vec::new();
     for slot in slots {

@@ -1,4 +1,4 @@
-//! What a node does: its state, its room, what is on it and why, and why other things are not.
+//! Renders `why` for a node: its state, its free capacity, why its tasks are on it, and why other services are not.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,20 +24,20 @@ use crate::render::{
     views::{EventView, NodeView},
 };
 
-/// Tasks that are listed, and services that are not there.
+/// Maximum number of entries in the lists of tasks and of absent services.
 const LISTED: usize = 12;
 
 #[derive(Debug)]
 pub struct KnownNode {
     pub node: Node,
     pub load: Load,
-    /// Too many nodes vanished with it: nothing is moved off it.
+    /// The brake (rescheduling pause) holds its tasks, because too many nodes went Down together with it.
     pub is_braked: bool,
-    /// Of the whole cluster.
+    /// All tasks of the cluster.
     pub tasks: Vec<Task>,
-    /// By task.
+    /// Placement decisions, by task id.
     pub choices: BTreeMap<String, Choice>,
-    /// The last, oldest first.
+    /// The most recent events, oldest first.
     pub events: Vec<Event>,
 }
 
@@ -45,10 +45,10 @@ pub struct KnownNode {
 pub struct NodeWhy {
     #[serde(flatten)]
     pub node: NodeView,
-    /// In words: whether it takes tasks, and why not.
+    /// A sentence on whether the node accepts tasks, and if not, why.
     pub message: String,
     pub on_it: Vec<PlacedTask>,
-    /// By service: why none of its replicas is there.
+    /// For each absent service, why none of its replicas is on the node.
     pub not_on_it: BTreeMap<String, String>,
     pub events: Vec<EventView>,
 }
@@ -71,7 +71,7 @@ impl KnownNode {
         self.tasks.iter().filter(here)
     }
 
-    /// Of a node that takes tasks. One that takes none says so itself.
+    /// Why services are absent. Empty if the node accepts no tasks, because its state already explains that.
     fn not_on_it(&self) -> BTreeMap<&ServiceId, String> {
         if (self.node.state, self.node.current_availability()) != (NodeState::Ready, Availability::Active) {
             return BTreeMap::new();

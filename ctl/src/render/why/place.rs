@@ -1,4 +1,4 @@
-//! Why replicas are on their nodes, in a line or two.
+//! Explains in a line or two why replicas are on their nodes.
 
 use std::{collections::BTreeMap, fmt::Write};
 
@@ -7,10 +7,10 @@ use serde::Serialize;
 
 use crate::render::table::clean;
 
-/// Nodes that are named of those that could take it, and of those that cannot.
+/// Maximum number of nodes named as able to take a replica, and as unable to.
 const NAMED: usize = 3;
 
-/// For programs, with the words that people read.
+/// A placement decision for JSON and YAML, with its human-readable message.
 #[derive(Debug, Serialize)]
 pub struct ChoiceView {
     pub message: String,
@@ -24,7 +24,7 @@ impl From<&Choice> for ChoiceView {
     }
 }
 
-/// Of replicas that fare alike: their nodes with what decided, and whether others would do.
+/// For a group of replicas, prints their nodes with the deciding reason, and whether other nodes could take them.
 pub(super) fn places<'a>(out: &mut String, replicas: impl Iterator<Item = (&'a str, Option<&'a Choice>)>) {
     let mut nodes: Vec<&str> = Vec::new();
     let mut reasons: Vec<(String, Vec<&str>)> = Vec::new();
@@ -48,9 +48,9 @@ pub(super) fn places<'a>(out: &mut String, replicas: impl Iterator<Item = (&'a s
     }
 }
 
-/// What there is to say of nodes that none of the replicas is on.
+/// Summarizes the nodes that none of the replicas is on.
 fn others(choice: &Choice, taken: &[&str]) -> Option<String> {
-    // Where one thing alone decides, it is in the way everywhere else.
+    // If a single requirement decides the node, it rules out all others, so there is nothing to add.
     if matches!(choice.reason, ChoiceReason::Global | ChoiceReason::Partner { .. } | ChoiceReason::Volume { .. }) {
         return None;
     }
@@ -59,7 +59,7 @@ fn others(choice: &Choice, taken: &[&str]) -> Option<String> {
     if !able.is_empty() {
         parts.push(format!("{} could take it, too", some_of(&able)));
     }
-    // Most nodes lack the same.
+    // Group by reason, because most nodes are rejected for the same one.
     let mut reasons: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for rejection in choice.rejections.iter().filter(|rejection| !taken.contains(&rejection.node.as_str())) {
         reasons.entry(rejection.reason.to_string()).or_default().push(rejection.node.as_str());

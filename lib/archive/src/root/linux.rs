@@ -1,4 +1,4 @@
-//! By openat2(2), which resolves a whole path at once, and descriptors that name a file without opening it (O_PATH).
+//! Path resolution with openat2(2), which resolves a whole path at once, and `O_PATH` file descriptors.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -17,27 +17,27 @@ use nix::{
 use super::Root;
 use crate::links;
 
-/// How often the kernel may say that the tree changed while it looked.
+/// Maximum attempts when the kernel reports that the tree changed during resolution.
 const TRIES: usize = 128;
 
-/// What is in a tree, found and not yet opened: the very same, whatever has its name by now.
+/// An `O_PATH` handle to a file. It refers to the same inode even if the name is replaced.
 #[derive(Debug)]
 pub(crate) struct Found(OwnedFd);
 
 impl Root {
-    /// Of a symbolic link there itself, unless `follow`.
+    /// Finds `path`. A final symlink is not followed unless `follow` is set.
     pub(crate) fn find(&self, path: &Path, follow: bool) -> nix::Result<Found> {
         let mut flags = OFlag::O_PATH;
         flags.set(OFlag::O_NOFOLLOW, !follow);
         self.open(path, flags).map(Found)
     }
 
-    /// A directory to make and to find something in.
+    /// Opens a directory for creating and looking up entries.
     pub(crate) fn directory(&self, path: &Path) -> nix::Result<OwnedFd> {
         self.open(path, OFlag::O_PATH | OFlag::O_DIRECTORY)
     }
 
-    /// A directory to be changed itself.
+    /// Opens a directory for changing its own metadata.
     pub(crate) fn open_directory(&self, path: &Path) -> nix::Result<OwnedFd> {
         self.open(path, OFlag::O_RDONLY | OFlag::O_DIRECTORY)
     }
@@ -66,7 +66,7 @@ impl Root {
 }
 
 impl Found {
-    /// In a directory, by its name there; never what a link leads to.
+    /// Finds an entry of a directory by name, without following a symlink.
     pub(crate) fn below(parent: &OwnedFd, name: &OsStr) -> nix::Result<Self> {
         openat(parent, name, OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty()).map(Self)
     }
@@ -75,23 +75,23 @@ impl Found {
         fstat(&self.0)
     }
 
-    /// Where it leads, if it is a symbolic link.
+    /// The target, if this is a symlink.
     pub(crate) fn link(&self) -> nix::Result<OsString> {
         readlinkat(&self.0, "")
     }
 
-    /// To read from.
+    /// Opens the file for reading.
     pub(crate) fn open(&self, flags: OFlag) -> io::Result<File> {
         let flags = flags | OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NOCTTY;
         Ok(nix::fcntl::open(self.path().as_str(), flags, Mode::empty()).map(File::from)?)
     }
 
-    /// What is in it, if it is a directory: `_opened` is what [`Self::open`] made of it.
+    /// Access to this directory's entries. `_opened` is the result of [`Self::open`].
     pub(crate) fn inside(&self, _opened: &File) -> io::Result<Inside<'_>> {
         Ok(Inside(&self.0))
     }
 
-    /// By which the kernel knows it, for calls that take no such descriptor.
+    /// The `/proc/self/fd` path, for syscalls that do not accept an `O_PATH` descriptor.
     pub(crate) fn path(&self) -> String {
         format!("/proc/self/fd/{}", self.0.as_raw_fd())
     }

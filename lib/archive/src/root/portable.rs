@@ -1,4 +1,4 @@
-//! Name by name, as the kernel would: each directory is opened without following a link, and links are followed by hand.
+//! Path resolution component by component: each directory is opened with `O_NOFOLLOW`, and symlinks are resolved here.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -17,10 +17,10 @@ use nix::{
 
 use super::{Root, is_dir, kind};
 
-/// Links on the way to one file, as Linux counts them.
+/// The maximum number of symlinks in one path, as on Linux.
 const MAX_LINKS: usize = 40;
 
-/// What is in a tree, found and not yet opened.
+/// A file that was found but not opened yet.
 #[derive(Debug)]
 pub(crate) struct Found {
     parent: Rc<OwnedFd>,
@@ -28,24 +28,24 @@ pub(crate) struct Found {
 }
 
 impl Root {
-    /// Of a symbolic link there itself, unless `follow`.
+    /// Finds `path`. A final symlink is not followed unless `follow` is set.
     pub(crate) fn find(&self, path: &Path, follow: bool) -> nix::Result<Found> {
         let (parent, name) = self.walk(path, follow)?;
         Ok(Found { parent: Rc::new(parent), name: name.unwrap_or_else(|| ".".into()) })
     }
 
-    /// A directory to make and to find something in.
+    /// Opens a directory for creating and looking up entries.
     pub(crate) fn directory(&self, path: &Path) -> nix::Result<OwnedFd> {
-        // What ends so is no link, and is a directory.
+        // A path that ends in `.` must resolve to a directory.
         self.walk(&path.join("."), true).map(|(directory, _)| directory)
     }
 
-    /// A directory to be changed itself.
+    /// Opens a directory for changing its own metadata.
     pub(crate) fn open_directory(&self, path: &Path) -> nix::Result<OwnedFd> {
         self.directory(path)
     }
 
-    /// The directory that it is in, and its name there; none, if the directory itself is meant.
+    /// Returns the parent directory and the final name; no name if the path refers to that directory itself.
     fn walk(&self, path: &Path, follow: bool) -> nix::Result<(OwnedFd, Option<OsString>)> {
         let bytes = path.as_os_str().as_bytes();
         if bytes.starts_with(b"/") && !self.follows {
@@ -94,7 +94,7 @@ impl Root {
     }
 }
 
-/// The last one first. A slash at the end says, as a dot does, that it is a directory.
+/// The path's components in reverse order. A trailing slash becomes `.`, which requires a directory.
 fn parts(path: &[u8]) -> Vec<OsString> {
     let mut parts: Vec<_> = path
         .split(|byte| *byte == b'/')
@@ -109,18 +109,18 @@ impl Found {
         fstatat(&*self.parent, self.name.as_os_str(), AtFlags::AT_SYMLINK_NOFOLLOW)
     }
 
-    /// Where it leads, if it is a symbolic link.
+    /// The target, if this is a symlink.
     pub(crate) fn link(&self) -> nix::Result<OsString> {
         readlinkat(&*self.parent, self.name.as_os_str())
     }
 
-    /// To read from.
+    /// Opens the file for reading.
     pub(crate) fn open(&self, flags: OFlag) -> io::Result<File> {
         let flags = flags | OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NOCTTY | OFlag::O_NOFOLLOW;
         Ok(openat(&*self.parent, self.name.as_os_str(), flags, Mode::empty()).map(File::from)?)
     }
 
-    /// What is in it, if it is a directory: `opened` is what [`Self::open`] made of it.
+    /// Access to this directory's entries. `opened` is the result of [`Self::open`].
     pub(crate) fn inside(&self, opened: &File) -> io::Result<Inside> {
         Ok(Inside(Rc::new(opened.try_clone()?.into())))
     }

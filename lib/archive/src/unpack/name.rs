@@ -1,4 +1,4 @@
-//! What the entries of an archive are called.
+//! Names of archive entries.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -11,7 +11,7 @@ use crate::{MAX_DEPTH, TreeError, read::printable};
 /// PATH_MAX.
 const MAX_PATH: usize = 4096;
 
-/// An entry's path, taken apart into plain names. `x`, `./x` and `/x` are the same; a `..` takes back the name before it.
+/// An entry's path, split into plain components. `x`, `./x` and `/x` are the same; `..` removes the previous component.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Name(pub(super) Vec<OsString>);
 

@@ -72,7 +72,7 @@ fn what_cannot_be_expanded_is_refused() {
 
 proptest! {
     #[test]
-    fn any_text_is_answered(text in "[$a{}:?+#%/*'\"\\\\ -]{0,24}") {
+    fn no_text_makes_it_panic(text in "[$a{}:?+#%/*'\"\\\\ -]{0,24}") {
         _ = expand(&text);
     }
 }

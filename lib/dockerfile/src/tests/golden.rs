@@ -1,4 +1,4 @@
-//! Files as people write them, and what is to be done for them.
+//! Snapshot tests: realistic Dockerfiles and the steps that they produce.
 
 use std::fmt::Write;
 

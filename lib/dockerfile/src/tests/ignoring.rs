@@ -2,7 +2,7 @@ use proptest::prelude::*;
 
 use crate::Ignore;
 
-/// Patterns, what they leave out, and what they do not.
+/// Each row has patterns, paths that they exclude, and paths that they keep.
 const TABLE: &[(&str, &[&str], &[&str])] = &[
     ("node_modules", &["node_modules", "node_modules/a/b.js"], &["web/node_modules", "node_modules2"]),
     ("/target/", &["target", "target/debug"], &["a/target"]),
@@ -54,14 +54,14 @@ fn a_directory_is_skipped_unless_an_exception_can_match_in_it() {
 }
 
 #[test]
-fn malformed_patterns_are_told_with_their_line() {
+fn malformed_patterns_report_their_line() {
     assert_eq!(Ignore::parse("a\n[b").unwrap_err().to_string(), "line 2: a [ is not closed");
     assert_eq!(Ignore::parse("!").unwrap_err().to_string(), "line 1: a pattern must follow !");
 }
 
 proptest! {
     #[test]
-    fn any_pattern_is_answered(pattern in "[ab*?/!\\[\\]\\\\^-]{0,24}", path in "[ab/]{0,24}") {
+    fn no_pattern_makes_it_panic(pattern in "[ab*?/!\\[\\]\\\\^-]{0,24}", path in "[ab/]{0,24}") {
         if let Ok(ignore) = Ignore::parse(&pattern) {
             ignore.leaves_out(&path);
         }

@@ -1,4 +1,4 @@
-//! Single properties of the steps that a Dockerfile expands to.
+//! Tests of individual properties of the steps that a Dockerfile expands to.
 
 use crate::{Action, Graph, MountKind, Options, RunStep, Scene, Sharing, Source, decode, parse};
 

@@ -10,7 +10,7 @@ fn problem(text: &str) -> String {
 }
 
 #[test]
-fn problems_are_told_with_their_line() {
+fn errors_report_their_line() {
     for (text, expected) in [
         ("", "line 1: it has no FROM"),
         ("# only a comment", "line 1: it has no FROM"),
@@ -80,7 +80,7 @@ fn files_that_expand_too_far_are_refused() {
 }
 
 #[test]
-fn a_stage_that_is_not_there_is_told_with_those_that_are() {
+fn an_unknown_target_lists_the_named_stages() {
     let file = parse("FROM a AS build\nFROM b").unwrap();
     let error = Graph::new(file, Options { target: Some("test".into()), ..Options::default() }).unwrap_err();
     assert_eq!(error.text, "there is no stage \"test\" to build: there are build");
@@ -88,7 +88,7 @@ fn a_stage_that_is_not_there_is_told_with_those_that_are() {
 
 proptest! {
     #[test]
-    fn any_file_is_answered(lines in proptest::collection::vec(
+    fn no_file_makes_it_panic(lines in proptest::collection::vec(
         prop_oneof![
             Just("FROM scratch"), Just("FROM a AS b"), Just("COPY --from=b . ."), Just("RUN <<A cat"), Just("A"),
             Just("RUN a \\"), Just("# b"), Just("ENV a=$b ${c:-d}"), Just("ONBUILD COPY <<A /x"), Just("ARG x=1 y"),

@@ -1,4 +1,4 @@
-//! Handshakes between identities that fit and identities that do not.
+//! Handshakes with valid and invalid identities.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::{
 
 struct Both {
     server: Result<Accepted<TcpStream>, AcceptError>,
-    /// With TLS 1.3 a client learns of its refusal with the first bytes it reads.
+    /// With TLS 1.3 a client learns that it was rejected only on its first read.
     client: std::io::Result<()>,
 }
 
@@ -61,7 +61,7 @@ async fn members_know_each_other() {
 }
 
 #[tokio::test]
-async fn a_stranger_with_the_digest_is_let_in_as_a_stranger() {
+async fn an_anonymous_client_with_the_ca_digest_is_accepted() {
     let authority = authority();
     let controller = identity(&authority, Role::Controller, "c1");
     let stranger = anonymous_client_config(CLUSTER, authority.digest()).expect("a client");
@@ -71,7 +71,7 @@ async fn a_stranger_with_the_digest_is_let_in_as_a_stranger() {
 }
 
 #[tokio::test]
-async fn a_stranger_believes_only_what_its_token_names() {
+async fn an_anonymous_client_trusts_only_the_tokens_ca() {
     let (ours, theirs) = (authority(), authority());
     let controller = identity(&ours, Role::Controller, "c1");
     let agent = identity(&ours, Role::Agent, "vm1");
@@ -84,7 +84,7 @@ async fn a_stranger_believes_only_what_its_token_names() {
         assert!(shake(serve(server), stranger).await.client.is_err());
     }
 
-    // Shows the right authority, but a certificate of its own making.
+    // Presents the right CA, but a forged certificate.
     let mut forger = identity(&theirs, Role::Controller, "c1");
     forger.certificates.push(ours.certificate().to_vec());
     let stranger = anonymous_client_config(CLUSTER, ours.digest()).expect("a client");
@@ -107,7 +107,7 @@ async fn a_client_talks_to_controllers_of_its_cluster_only() {
 async fn a_bad_certificate_of_a_client_is_refused_and_named() {
     let (ours, theirs) = (authority(), authority());
     let controller = identity(&ours, Role::Controller, "c1");
-    // Each trusts our controller, so that the refusal is the server's.
+    // Each client trusts our controller, so that it is the server that rejects.
     let trusting = |mut identity: Identity| {
         identity.authorities = vec![ours.certificate().to_vec()];
         identity
@@ -143,7 +143,7 @@ async fn both_authorities_count_while_one_replaces_the_other() {
 }
 
 #[tokio::test]
-async fn who_knows_only_the_old_authority_believes_what_the_new_one_signs() {
+async fn peers_that_know_only_the_old_ca_trust_the_new_one() {
     let (old, new) = (authority(), authority());
     let cross = old.cross_sign(&new, std::time::SystemTime::now()).expect("signed");
     let crossed = |mut identity: Identity| {
@@ -153,7 +153,7 @@ async fn who_knows_only_the_old_authority_believes_what_the_new_one_signs() {
     let mut controller = crossed(identity(&new, Role::Controller, "c1"));
     controller.authorities.push(old.certificate().to_vec());
 
-    // A member that has not heard of the rotation, and strangers with tokens from before and after.
+    // A member that does not know about the rotation, and anonymous clients with tokens from before and after it.
     let late = identity(&old, Role::Agent, "vm1");
     let both = shake(serve(&controller), ask(&late)).await;
     assert!(both.client.is_ok() && both.server.is_ok());
@@ -161,7 +161,7 @@ async fn who_knows_only_the_old_authority_believes_what_the_new_one_signs() {
         let stranger = anonymous_client_config(CLUSTER, pinned.digest()).expect("a client");
         shake(serve(&controller), stranger).await.client.expect("the token's authority vouches");
     }
-    // And a controller that has not heard of it, asked by a member that has renewed.
+    // A controller that does not know about the rotation, called by a member that has renewed.
     let late = identity(&old, Role::Controller, "c2");
     let mut renewed = crossed(identity(&new, Role::Agent, "vm1"));
     renewed.authorities.push(old.certificate().to_vec());
@@ -172,7 +172,7 @@ async fn who_knows_only_the_old_authority_believes_what_the_new_one_signs() {
     assert!(renewed.is_due(std::time::SystemTime::now().into()).expect("readable"), "another one signs");
 }
 
-/// Shakes hands until it is dropped, and forgets what it accepted when the peer does.
+/// Accepts TLS connections until it is aborted, and keeps them open.
 async fn controller(identity: &Identity) -> (String, tokio::task::JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let address = listener.local_addr().expect("bound").to_string();
@@ -192,7 +192,7 @@ async fn controller(identity: &Identity) -> (String, tokio::task::JoinHandle<()>
 async fn a_silent_address_does_not_hold_up_the_others() {
     let authority = authority();
     let (good, serving) = controller(&identity(&authority, Role::Controller, "c1")).await;
-    // Accepts and says nothing, as a stopped process does.
+    // Accepts connections but never responds, like a stopped process.
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let closed = TcpListener::bind("127.0.0.1:0").await.expect("bind").local_addr().expect("bound").to_string();
     let addresses = [silent.local_addr().expect("bound").to_string(), closed, good];
@@ -242,7 +242,7 @@ async fn a_node_talks_to_the_node_that_it_means() {
     for server in [&other, &forged, &person] {
         assert!(shake(serve(server), call(&other, "vm1")).await.client.is_err(), "{server:?}");
     }
-    // Nobody comes without a certificate, or with one of another cluster.
+    // Clients without a certificate, or with one of another cluster, are rejected.
     let mut stranger = identity(&theirs, Role::Agent, "vm3");
     stranger.authorities = vec![ours.certificate().to_vec()];
     assert!(shake(serve(&one), call(&stranger, "vm1")).await.server.is_err());

@@ -1,4 +1,4 @@
-//! Tokens, certificates, files.
+//! Tests of tokens, certificates and identity files.
 
 use std::{fs, os::unix::fs::PermissionsExt, time::SystemTime};
 
@@ -29,7 +29,7 @@ fn a_token_that_was_cut_or_changed_is_refused_with_words() {
     let text = token().to_string();
     for end in 0..text.len() {
         let error = text[..end].parse::<Token>();
-        // Only an end of the last part can go unnoticed, where base64 happens to be whole: then an address is missing.
+        // Only truncation of the last part can go unnoticed, if the base64 is still valid; then an address is missing.
         if let Ok(cut) = error {
             assert!(cut.addresses.len() <= 2 && cut.secret == text.parse::<Token>().expect("whole").secret);
         }
@@ -66,7 +66,7 @@ fn a_certificate_says_who_and_how_long() {
     let one = identity(&authority, Role::Operator, "eve");
     let certificate = one.certificate().expect("readable");
     assert_eq!(certificate.subject, subject(Role::Operator, "eve"));
-    // Whole seconds.
+    // Certificates store whole seconds.
     assert!(certificate.issued.since(before) <= Duration::from_secs(2), "{certificate:?}");
     assert_eq!(certificate.expires.since(certificate.issued), HOUR);
     assert_eq!(one.renew_at().expect("readable").since(certificate.issued), HOUR / 3 * 2);
@@ -90,7 +90,7 @@ fn a_request_decides_nothing_but_its_key() {
     assert!(signed.subject_alternative_name().expect("readable").is_none());
     assert_eq!(Certificate::read(&der).expect("readable").subject, subject(Role::Viewer, "eve"));
 
-    // A key of another kind, a request that its key has not signed, and noise.
+    // A key of another type, a request with a bad signature, and garbage.
     let other = KeyPair::generate_for(&rcgen::PKCS_ED25519).expect("a key");
     let other = CertificateParams::default().serialize_request(&other).expect("a request");
     let mut forged = request.der().to_vec();
@@ -148,7 +148,7 @@ fn the_key_of_an_attempt_that_was_cut_off_is_used_again() {
     assert_eq!(fs::metadata(&path).expect("it is kept").permissions().mode() & 0o777, 0o600);
     let again = dir.key_to_join(CLUSTER, "vm1").expect("a key");
     assert!(first.key_pem == again.key_pem && first.request_der == again.request_der);
-    // Somebody else, or elsewhere, is asked anew; so it is after what no crash leaves behind.
+    // A different name or cluster gets a new key, and so does a damaged file.
     let other = dir.key_to_join(CLUSTER, "vm2").expect("a key");
     assert!(first.request_der != other.request_der);
     assert!(other.request_der != dir.key_to_join("other", "vm2").expect("a key").request_der);

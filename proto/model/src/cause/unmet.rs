@@ -1,4 +1,4 @@
-//! What a task waits for in other services.
+//! The unmet `depends_on` conditions of a task.
 
 use std::fmt;
 
@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 use super::Cause;
 use crate::{id::ServiceName, spec::Condition};
 
-/// A service that is not yet as another one waits for.
+/// A dependency whose condition is not met yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unmet {
     pub service: ServiceName,
     pub condition: Condition,
-    /// Why it will not come to that by itself.
+    /// Why the condition will not be met without intervention.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub never: Option<Never>,
 }
@@ -20,14 +20,14 @@ pub struct Unmet {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Never {
-    /// Neither its spec nor its image has one, so it never gets healthy.
+    /// Neither its spec nor its image has a healthcheck, so it never becomes healthy.
     NoHealthcheck,
-    /// By its restart policy it is not started again.
+    /// It has terminated, and its restart policy does not restart it.
     Ended { last: Box<Cause> },
 }
 
 impl Unmet {
-    /// Behind "waits for".
+    /// Formats the list to follow "waits for".
     pub fn list(unmet: &[Self]) -> String {
         let told: Vec<String> = unmet.iter().map(ToString::to_string).collect();
         match told.split_last() {

@@ -1,4 +1,4 @@
-//! How the number of a service's replicas follows its load (`x-autoscale`).
+//! Autoscaling: how a service's replica count follows its load (`x-autoscale`).
 
 use std::{fmt, time::Duration};
 
@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Mode, ServiceSpec, rules::Unfit};
 
-/// As [`Autoscale::target`] counts.
+/// The scale of [`Autoscale::target`].
 pub const MILLI: u64 = 1_000;
-/// Before there are fewer replicas.
+/// Default delay before scaling down.
 pub const DOWN_AFTER: Duration = Duration::from_secs(60);
 pub const MAX_DOWN_AFTER: Duration = Duration::from_secs(3600);
 
@@ -17,29 +17,29 @@ pub struct Autoscale {
     pub min: u32,
     pub max: u32,
     pub measure: Measure,
-    /// What each replica is to bear, in thousandths of a percent or of a request a second.
+    /// The target per replica, in thousandths of a percent or of a request per second.
     pub target: u64,
-    /// So long the load must have allowed fewer replicas before there are fewer.
+    /// How long the load must stay low enough before scaling down.
     pub down_after: Duration,
 }
 
-/// What is measured of each replica.
+/// The metric that is measured for each replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Measure {
-    /// Percent of the processors that it reserves, or else may use, or else of one.
+    /// Percent of its CPU reservation, or else of its limit, or else of one core.
     Cpu,
-    /// Percent of the memory that it reserves, or else may use.
+    /// Percent of its memory reservation, or else of its limit.
     Memory,
-    /// Percent of the time in which some of it waited for a processor.
+    /// Percent of the time in which at least one of its processes waited for a CPU (PSI).
     Pressure,
-    /// Requests a second.
+    /// Requests per second.
     Requests,
 }
 
 impl Measure {
     pub const ALL: [Self; 4] = [Self::Cpu, Self::Memory, Self::Pressure, Self::Requests];
 
-    /// Its key in a spec file.
+    /// The key in a Compose file.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Cpu => "cpu",
@@ -51,8 +51,8 @@ impl Measure {
 }
 
 impl Autoscale {
-    /// What contradicts the rest of the service's spec, each with the key that it is about. `on_networks`: the service is
-    /// on networks of its own.
+    /// Returns the conflicts with the rest of the service's spec, each with the key that it concerns. `on_networks`:
+    /// the service is attached to networks, and sets no `network_mode`.
     pub fn problems(&self, spec: &ServiceSpec, on_networks: bool) -> Vec<(&'static str, Unfit)> {
         let mut found = Vec::new();
         let mut refuse = |key, what: &str, help: &str| found.push((key, Unfit::new(what, help)));
@@ -93,19 +93,19 @@ impl Autoscale {
 }
 
 impl ServiceSpec {
-    /// What 100 % of its processors are, in thousand-millionths of one.
+    /// The amount of CPU that counts as 100%, in billionths of a core.
     pub fn cpu_share(&self) -> u64 {
         let resources = &self.task.resources;
         resources.reservations.nano_cpus.or(resources.limits.nano_cpus).unwrap_or(1_000_000_000)
     }
 
-    /// What 100 % of its memory are, in bytes.
+    /// The amount of memory that counts as 100%, in bytes.
     pub fn memory_share(&self) -> Option<u64> {
         let resources = &self.task.resources;
         resources.reservations.memory.or(resources.limits.memory)
     }
 
-    /// As many as it may ever have by this spec; `None`: one on every node.
+    /// The maximum replica count that this spec allows. `None`: one per node.
     pub fn most_replicas(&self) -> Option<u32> {
         match (self.mode, &self.autoscale) {
             (Mode::Global, _) => None,
@@ -115,7 +115,7 @@ impl ServiceSpec {
     }
 }
 
-/// Of thousandths: `50`, `0.5`.
+/// Formats thousandths as a decimal number: `50`, `0.5`.
 #[derive(Clone, Copy, Debug)]
 pub struct Thousandths(pub u64);
 
@@ -126,7 +126,7 @@ impl fmt::Display for Thousandths {
     }
 }
 
-/// `2 to 10 replicas, 50 requests a second for each`
+/// `2 to 10 replicas, 50 requests per second per replica`
 impl fmt::Display for Autoscale {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let target = Thousandths(self.target);

@@ -1,4 +1,4 @@
-//! Secrets and configs: files that the cluster keeps, and shows in the containers that need them.
+//! Secrets and configs: files that the cluster stores and mounts into the containers that need them.
 
 use std::{fmt, path::PathBuf};
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::FileName;
 
-/// The largest file.
+/// Maximum size of a secret or config.
 pub const MAX_FILE: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -26,7 +26,7 @@ impl FileKind {
     }
 }
 
-/// In the whole cluster. A secret and a config may have the same name.
+/// Identifies a secret or config in the cluster. A secret and a config may have the same name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FileId {
     pub kind: FileKind,
@@ -39,11 +39,11 @@ impl fmt::Display for FileId {
     }
 }
 
-/// One of them in a container.
+/// A secret or config as it is mounted in a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileMount {
     pub file: FileId,
-    /// Which content: tells two apart, and nothing else of them. The controller fills it in.
+    /// Identifies the version of the content, and reveals nothing else about it. Set by the controller.
     pub revision: String,
     pub target: PathBuf,
     pub uid: u32,
@@ -52,7 +52,7 @@ pub struct FileMount {
     pub mode: u32,
 }
 
-/// What no log, error or debug output may show.
+/// Plaintext content, which must not appear in logs, errors or debug output.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Content(pub Bytes);
 
@@ -62,24 +62,24 @@ impl fmt::Debug for Content {
     }
 }
 
-/// A content that only who has the cluster's key can read.
+/// Content that is encrypted with the cluster's key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sealed {
     pub revision: String,
-    /// Of the content, in bytes.
+    /// Size of the plaintext in bytes.
     pub size: u64,
     pub bytes: Bytes,
 }
 
-/// What a stack's file says of one that its services use.
+/// Where the content of a stack's secret or config comes from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FileSource {
-    /// It is not the stack's: it must be there already.
+    /// It does not belong to the stack and must already exist.
     External,
-    /// On its way to the controller, which seals it. There is no way to write it down.
+    /// Plaintext on its way to the controller, which encrypts it. This variant cannot be serialized.
     #[serde(skip)]
     Open(Content),
-    /// The controller has this one already: it need not go through the log again.
+    /// The controller already has this revision, so it need not go through the Raft log again.
     Kept {
         revision: String,
     },

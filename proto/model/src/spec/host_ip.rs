@@ -1,4 +1,4 @@
-//! How an address of a host is stored: as its bytes, of which there were four before there could be sixteen.
+//! Serializes a host IP address as its 4 or 16 bytes, which is compatible with data from before IPv6 support.
 
 use std::net::IpAddr;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 pub(crate) fn serialize<S: Serializer>(address: &Option<IpAddr>, serializer: S) -> Result<S::Ok, S::Error> {
     match address {
         Some(IpAddr::V6(six)) if !serializer.is_human_readable() => serializer.serialize_some(&six.octets()),
-        // An address of IPv4 alone is written without its version.
+        // An IPv4 address is written without a version tag.
         Some(IpAddr::V4(four)) => Some(four).serialize(serializer),
         all => all.serialize(serializer),
     }

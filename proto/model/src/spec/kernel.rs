@@ -1,4 +1,4 @@
-//! Kernel settings of a container that neither give nor take rights, and what control groups know beside limits.
+//! A container's kernel settings that do not affect its privileges, and cgroup settings other than limits.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct KernelSettings {
-    /// By names of setrlimit(2) in lower case without `RLIMIT_`.
+    /// Keyed by the setrlimit(2) name, in lower case and without `RLIMIT_`.
     pub ulimits: BTreeMap<String, Ulimit>,
     pub sysctls: BTreeMap<String, String>,
-    /// Bytes of `/dev/shm`; `None`: 64 MiB.
+    /// Size of `/dev/shm` in bytes. `None`: 64 MiB.
     pub shm_size: Option<u64>,
     pub oom_score_adj: Option<i32>,
 }
@@ -22,15 +22,15 @@ pub struct Ulimit {
     pub hard: Option<u64>,
 }
 
-/// What is not said is the kernel's default.
+/// cgroup settings other than limits and reservations. An unset field keeps the kernel's default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Controls {
-    /// Bytes of memory and swap together; `None`: as much as memory alone, so none of it is swapped.
+    /// Limit on memory plus swap, in bytes. `None`: equal to the memory limit, so nothing is swapped.
     pub memory_swap: Option<MemorySwap>,
-    /// Per cent; control groups v1 only.
+    /// Percent. cgroup v1 only.
     pub swappiness: Option<u32>,
-    /// Control groups v1 only.
+    /// cgroup v1 only.
     pub oom_kill_disable: bool,
     pub cpu_shares: Option<u64>,
     /// Microseconds.
@@ -47,16 +47,16 @@ pub enum MemorySwap {
     Bytes(u64),
 }
 
-/// Devices by their paths on the node.
+/// Block I/O settings, by device path on the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BlockIo {
     pub weight: Option<u16>,
     pub device_weights: BTreeMap<PathBuf, u16>,
-    /// Bytes a second.
+    /// Bytes per second.
     pub read_bps: BTreeMap<PathBuf, u64>,
     pub write_bps: BTreeMap<PathBuf, u64>,
-    /// Operations a second.
+    /// Operations per second.
     pub read_iops: BTreeMap<PathBuf, u64>,
     pub write_iops: BTreeMap<PathBuf, u64>,
 }

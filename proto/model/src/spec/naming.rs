@@ -1,14 +1,14 @@
-//! What networks and names may be: the same rules for `rctl` and the controller.
+//! Validation of networks and DNS names, shared by `rctl` and the controller.
 
 use std::net::Ipv4Addr;
 
 use super::{NetworkSpec, rules::Unfit};
 use crate::subnet::Subnet;
 
-/// The least that IPv4 needs (RFC 791), and the most that a packet can have.
+/// From the minimum that IPv4 needs (RFC 791) to the maximum packet size.
 const MTUS: std::ops::RangeInclusive<u32> = 576..=65_535;
 
-/// A name as DNS has them, though with `_`, which names of services may hold.
+/// Validates a DNS name. `_` is allowed, because service names may contain it.
 pub fn host_name(name: &str) -> Result<(), Unfit> {
     let is_label = |label: &str| {
         (1..=63).contains(&label.len())
@@ -24,7 +24,7 @@ pub fn host_name(name: &str) -> Result<(), Unfit> {
     Err(Unfit::new(format_args!("{shown:?} is not a name that can be looked up"), help))
 }
 
-/// As resolv.conf(5) has it: one word.
+/// Validates a resolv.conf(5) option, which must be a single word.
 pub fn dns_option(option: &str) -> Result<(), Unfit> {
     if (1..=64).contains(&option.len()) && option.chars().all(|c| c.is_ascii_graphic() && c != '#' && c != ';') {
         return Ok(());
@@ -33,7 +33,7 @@ pub fn dns_option(option: &str) -> Result<(), Unfit> {
 }
 
 impl NetworkSpec {
-    /// All that is wrong with it, each with the key where it is to be told.
+    /// Returns all errors, each with the key at which to report it.
     pub fn problems(&self) -> Vec<(&'static str, Unfit)> {
         let mut found = Vec::new();
         let mut inside = |key, what: &str, address: Ipv4Addr| match self.subnet {

@@ -1,4 +1,4 @@
-//! Networks that containers share, and what a container finds there by name.
+//! Container networks and name resolution settings.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,48 +14,48 @@ use crate::{
     subnet6::Subnet6,
 };
 
-/// What a stack's file calls the network of the services that name none.
+/// The Compose key of the network for services that name none.
 pub const DEFAULT_NETWORK: &str = "default";
 
-/// What users want of a network. What they leave open, the controller decides once and keeps.
+/// The desired settings of a network. The controller chooses unset values once and keeps them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NetworkSpec {
-    /// `None`: the controller picks one that no host uses.
+    /// `None`: the controller picks a subnet that no host uses.
     pub subnet: Option<Subnet>,
-    /// The host, as its containers see it. `None`: the first address of the subnet.
+    /// The host's address as seen from its containers. `None`: the first address of the subnet.
     pub gateway: Option<Ipv4Addr>,
-    /// Where replicas and services get their addresses from; `None`: anywhere in the subnet.
+    /// The range from which replica and service addresses are allocated. `None`: the whole subnet.
     pub ip_range: Option<Subnet>,
-    /// Never given to a container, each by the name of whatever has it.
+    /// Addresses that are never allocated to a container, by the name of their holder (`aux_addresses`).
     pub reserved: BTreeMap<String, Ipv4Addr>,
-    /// No way outside, and no name from there.
+    /// No access to external networks, and no resolution of external names.
     pub internal: bool,
-    /// `None`: that of the host's uplink.
+    /// `None`: the MTU of the host's uplink.
     pub mtu: Option<u32>,
-    /// `None`: its containers have IPv4 alone.
+    /// `None`: IPv4 only.
     #[serde(skip_serializing_if = "is_default")]
     pub ipv6: Option<Subnet6>,
     pub labels: BTreeMap<String, String>,
 }
 
-/// A container's part in a network.
+/// A container's attachment to a network.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Connection {
     pub network: NetworkName,
-    /// Further names of the service there; several services may share one.
+    /// Additional DNS names of the service on this network. Several services may share one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub aliases: BTreeSet<String>,
-    /// `None`: the controller picks one.
+    /// `None`: the controller allocates an address.
     #[serde(default, skip_serializing_if = "is_default")]
     pub address: Option<Ipv4Addr>,
-    /// Its address on the network of the highest one is what the rest of the world is spoken to from. Of equals the first
-    /// by name.
+    /// Outbound traffic uses the container's address on the network with the highest priority. Ties go to the first
+    /// network by name.
     #[serde(default, skip_serializing_if = "is_default")]
     pub gateway_priority: i32,
 }
 
-/// What a container finds by name beside the services of its networks.
+/// A container's name resolution settings, in addition to the service names of its networks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Names {
@@ -64,15 +64,15 @@ pub struct Names {
     /// Lines of its `/etc/hosts`, in order.
     #[serde(skip_serializing_if = "is_default")]
     pub extra_hosts: Vec<ExtraHost>,
-    /// Name servers to ask in place of the host's.
+    /// DNS servers to use instead of the host's.
     #[serde(skip_serializing_if = "is_default")]
     pub dns: Vec<IpAddr>,
-    /// Empty: the host's; a `.` alone: none.
+    /// Empty: the host's search domains. A single `.`: no search domains.
     #[serde(skip_serializing_if = "is_default")]
     pub dns_search: Vec<String>,
     #[serde(skip_serializing_if = "is_default")]
     pub dns_options: Vec<String>,
-    /// What it alone calls other services of its stack.
+    /// Aliases for other services of the stack, visible only to this container.
     #[serde(skip_serializing_if = "is_default")]
     pub links: BTreeMap<String, ServiceName>,
 }
@@ -85,15 +85,15 @@ pub struct ExtraHost {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HostAddress {
-    /// `host-gateway`: the host, as the container sees it.
+    /// `host-gateway`: the host's address as seen from the container.
     Gateway,
     Ip(IpAddr),
 }
 
-/// What a service's name stands for on its networks.
+/// What a service's name resolves to on its networks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EndpointMode {
-    /// One address, which spreads over the replicas.
+    /// One virtual IP address, which is load-balanced across the replicas.
     #[default]
     Virtual,
     /// `dnsrr`: the addresses of the replicas.
@@ -101,12 +101,12 @@ pub enum EndpointMode {
 }
 
 impl super::TaskSpec {
-    /// `HOSTNAME.DOMAINNAME`, if the service has both. Other containers find the service by it.
+    /// `HOSTNAME.DOMAINNAME`, if the service has both. Other containers can resolve the service by this name.
     pub fn full_host_name(&self) -> Option<String> {
         Some(format!("{}.{}", self.common_host_name()?, self.names.domainname.as_ref()?))
     }
 
-    /// That of all its replicas: one with placeholders differs between them.
+    /// The hostname that all replicas share. `None` if it has placeholders, because it then differs between replicas.
     pub fn common_host_name(&self) -> Option<&String> {
         self.hostname.as_ref().filter(|name| !super::placeholders::has_any(name))
     }

@@ -1,4 +1,4 @@
-//! Which services of a stack wait for which others: the same rules for `rctl` and the controller.
+//! Validation of the `depends_on` order within a stack, shared by `rctl` and the controller.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -7,27 +7,27 @@ use serde::{Deserialize, Serialize};
 use super::{HealthTest, ServiceSpec, rules::Unfit};
 use crate::id::ServiceName;
 
-/// Services of a circle that are told, and circles: the rest is like them.
+/// Maximum number of cycles to report, and of services to list per cycle.
 const MAX_TOLD: usize = 10;
 
 /// How a service depends on another one of its stack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dependency {
     pub condition: Condition,
-    /// It is restarted after the other one was updated, or restarted by people.
+    /// Restart the service after the dependency was updated, or restarted by a user.
     pub restart: bool,
-    /// Otherwise it also starts when there is no such service, or when that one fails.
+    /// If false, the service starts even if the dependency does not exist or fails.
     pub required: bool,
 }
 
-/// What the other service must have come to.
+/// The state that the dependency must reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Condition {
     #[serde(rename = "service_started")]
     Started,
     #[serde(rename = "service_healthy")]
     Healthy,
-    /// It has run to its end, with exit code 0.
+    /// The dependency has exited with code 0.
     #[serde(rename = "service_completed_successfully")]
     Completed,
 }
@@ -35,7 +35,7 @@ pub enum Condition {
 impl Condition {
     pub const ALL: [Self; 3] = [Self::Started, Self::Healthy, Self::Completed];
 
-    /// As Compose writes it.
+    /// The name in a Compose file.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Started => "service_started",
@@ -45,7 +45,7 @@ impl Condition {
     }
 }
 
-/// Behind "waits for db to".
+/// The text follows "waits for db to".
 impl fmt::Display for Condition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
@@ -57,13 +57,13 @@ impl fmt::Display for Condition {
 }
 
 impl ServiceSpec {
-    /// The services of the stack that come before it: those it depends on, and the one whose namespaces it shares.
+    /// The services of the stack that must start first: its dependencies, and the one whose namespaces it shares.
     pub fn comes_after(&self) -> impl Iterator<Item = &ServiceName> {
         self.depends_on.keys().chain(self.task.shares_with())
     }
 }
 
-/// What stands against one dependency.
+/// An invalid dependency.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Misfit {
     pub service: ServiceName,
@@ -71,9 +71,9 @@ pub struct Misfit {
     pub unfit: Unfit,
 }
 
-/// All that stands against the order that the services ask for.
+/// Returns all errors in the services' dependencies.
 ///
-/// `is_named`: there is a service of this name, though it may not be among those whose spec is known.
+/// `is_named`: whether a service of this name exists, even if its spec is not in `services`.
 pub fn problems(services: &BTreeMap<ServiceName, ServiceSpec>, is_named: impl Fn(&ServiceName) -> bool) -> Vec<Misfit> {
     let mut found = Vec::new();
     for (name, service) in services {
@@ -113,7 +113,7 @@ fn of_one(
     })
 }
 
-/// Told where one of its services says that it waits: sharing alone makes no circles.
+/// Reports a cycle at one of its `depends_on` entries. Namespace sharing alone cannot form a cycle.
 fn of_circle(services: &BTreeMap<ServiceName, ServiceSpec>, circle: &[&ServiceName]) -> Option<Misfit> {
     let depends = |(one, next): &(&ServiceName, &ServiceName)| {
         services.get(*one).is_some_and(|service| service.depends_on.contains_key(*next))
@@ -124,12 +124,12 @@ fn of_circle(services: &BTreeMap<ServiceName, ServiceSpec>, circle: &[&ServiceNa
     Some(Misfit { service: service.clone(), dependency: dependency.clone(), unfit })
 }
 
-/// Who waits for whom.
+/// The edges of a cycle: each service with the one that it waits for.
 fn pairs<'a>(circle: &[&'a ServiceName]) -> impl Iterator<Item = (&'a ServiceName, &'a ServiceName)> {
     circle.iter().copied().zip(circle.iter().copied().cycle().skip(1))
 }
 
-/// A circle in words.
+/// Formats a cycle for a message.
 pub fn told(circle: &[&ServiceName]) -> String {
     let mut told: Vec<String> =
         pairs(circle).take(MAX_TOLD).map(|(one, next)| format!("{one} waits for {next}")).collect();
@@ -137,9 +137,9 @@ pub fn told(circle: &[&ServiceName]) -> String {
     told.join(", ")
 }
 
-/// Circles of two services and more, as long as there are few.
+/// Finds dependency cycles of two or more services, up to a maximum number.
 pub fn circles<'a>(services: &BTreeMap<&'a ServiceName, &'a ServiceSpec>) -> Vec<Vec<&'a ServiceName>> {
-    // Each one's place on the path that is being followed; `None`: all that it waits for was looked at.
+    // Each service's index on the current search path. `None`: all its dependencies have been visited.
     let mut seen: BTreeMap<&ServiceName, Option<usize>> = BTreeMap::new();
     let mut circles = Vec::new();
     for (&first, &spec) in services {

@@ -9,7 +9,7 @@ use crate::id::{ServiceId, Slot};
 /// The limit of sethostname(2).
 const MAX_HOSTNAME: usize = 64;
 
-/// What the placeholders stand for in one task.
+/// The values of the placeholders for one task.
 #[derive(Clone, Copy, Debug)]
 pub struct Values<'a> {
     pub service: &'a ServiceId,
@@ -37,7 +37,7 @@ enum Field<'a> {
 }
 
 impl<'a> Field<'a> {
-    /// From the text between the braces.
+    /// Parses the text between the braces.
     fn parse(text: &'a str) -> Option<Self> {
         Some(match text.trim() {
             ".Service.ID" => Self::ServiceId,
@@ -89,7 +89,7 @@ fn replace<'t>(text: &'t str, value: impl Fn(Field<'_>) -> String) -> Cow<'t, st
     if done == 0 { Cow::Borrowed(text) } else { Cow::Owned(out + &text[done..]) }
 }
 
-/// The text with one letter for each placeholder, to check the rest of it before the values are known.
+/// Replaces each placeholder with one letter, so that the rest can be validated before the values are known.
 pub fn masked(text: &str) -> Cow<'_, str> {
     replace(text, |_| "x".to_owned())
 }

@@ -1,6 +1,6 @@
 //! `deploy.placement`: on which nodes a service's tasks may run, and how they are spread.
 //!
-//! None of it is the agents' business, so a change of it replaces no task that may stay where it is.
+//! Agents never see these rules, so changing them does not replace tasks that may stay on their node.
 
 use std::{fmt, str::FromStr};
 
@@ -14,11 +14,11 @@ pub struct Placement {
     /// A node must meet them all.
     #[serde(default, skip_serializing_if = "is_default")]
     pub constraints: Vec<Constraint>,
-    /// Replicas are spread evenly over the values that nodes have of the first, within each value over those of the next,
-    /// and so on.
+    /// Replicas are spread evenly over the values of the first node attribute, within each value over those of the
+    /// next, and so on.
     #[serde(default, skip_serializing_if = "is_default")]
     pub spread: Vec<Attribute>,
-    /// 0: as many as there is room for.
+    /// 0: no limit.
     #[serde(default, skip_serializing_if = "is_default")]
     pub max_replicas_per_node: u32,
 }
@@ -27,27 +27,27 @@ pub struct Placement {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Constraint {
     pub attribute: Attribute,
-    /// Else the node must have any other value, or none.
+    /// If false, the node must have a different value, or none.
     pub equal: bool,
     pub value: String,
 }
 
-/// What can be said of a node.
+/// A node attribute that placement rules can refer to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Attribute {
     Id,
     Hostname,
-    /// `manager` where a controller runs too, else `worker`.
+    /// `manager` if the host also runs a controller, otherwise `worker`.
     Role,
     Os,
     Architecture,
-    /// Of all labels that the node has.
+    /// Any label of the node (`node.labels`).
     Label(String),
-    /// Of those that its agent was started with.
+    /// A label that the node's agent was started with (`engine.labels`).
     OwnLabel(String),
 }
 
-/// Why a text is no constraint, or no attribute.
+/// Why a constraint or attribute cannot be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlacementError {
     #[error("it has neither `==` nor `!=`")]
@@ -76,7 +76,7 @@ const LABEL: &str = "node.labels.";
 const OWN_LABEL: &str = "engine.labels.";
 
 impl Attribute {
-    /// The node's value; `None` where it has no such label.
+    /// Returns the node's value, or `None` if it has no such label.
     pub fn of<'a>(&self, node: &'a Node, has_controller: bool) -> Option<&'a str> {
         let own = |name: &String| node.description.labels.get(name).map(String::as_str);
         match self {
@@ -102,7 +102,7 @@ impl Constraint {
     }
 }
 
-/// One name for each processor that the kernel, Go and people call differently.
+/// Normalizes an architecture name, because the kernel, Go and users spell them differently.
 fn architecture(name: &str) -> String {
     let name = name.to_ascii_lowercase();
     match name.as_str() {

@@ -1,4 +1,4 @@
-//! What a container may do beyond, or less than, the default, and what of the host it sees.
+//! A container's privileges, where they differ from the default, and its access to the host.
 
 use std::{collections::BTreeSet, path::PathBuf};
 
@@ -9,14 +9,14 @@ use crate::id::ServiceName;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Rights {
-    /// Every capability and device, no filter of system calls, nothing of the kernel masked or read-only.
+    /// All capabilities and devices, no seccomp profile, and no masked or read-only kernel paths.
     pub privileged: bool,
     /// Supplementary groups: names, looked up in the container's own group file, or numbers.
     pub group_add: Vec<String>,
-    /// Names without `CAP_`, in capitals; `ALL`.
+    /// Upper-case names without `CAP_`, or `ALL`.
     pub cap_add: BTreeSet<String>,
     pub cap_drop: BTreeSet<String>,
-    /// No program gets more rights by being executed. `None`: so it is, unless the container is privileged.
+    /// Executing a program cannot gain privileges. `None`: true, unless the container is privileged.
     pub no_new_privileges: Option<bool>,
     pub seccomp: Seccomp,
     /// The name of a profile that the node has loaded, or `unconfined`.
@@ -24,7 +24,7 @@ pub struct Rights {
     /// `systempaths=unconfined`: nothing below `/proc` and `/sys` is masked or read-only.
     pub unmasked: bool,
     pub devices: Vec<Device>,
-    /// Device numbers it may use without having them: `c 189:* rmw`.
+    /// Device cgroup rules, which allow access without creating a device node: `c 189:* rmw`.
     pub device_rules: Vec<String>,
     /// Devices by their names in the nodes' CDI files: `nvidia.com/gpu=0`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -33,7 +33,7 @@ pub struct Rights {
     pub pid: PidMode,
 }
 
-/// The filter of system calls.
+/// The seccomp profile.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Seccomp {
     #[default]
@@ -48,7 +48,7 @@ pub struct Device {
     /// Absolute, on the node: a device, or a directory of devices.
     pub source: PathBuf,
     pub target: PathBuf,
-    /// Some of `r`, `w` and `m` (make nodes of it).
+    /// Any of `r` (read), `w` (write) and `m` (mknod).
     pub access: String,
 }
 
@@ -56,21 +56,21 @@ pub struct Device {
 pub enum IpcMode {
     #[default]
     Private,
-    /// Of its own, and without `/dev/shm`.
+    /// A private namespace without `/dev/shm`.
     None,
     Host,
-    /// That of the same replica of another service of the stack.
+    /// Shares the IPC namespace of the same-numbered replica of another service of the stack.
     Service(ServiceName),
 }
 
-/// Which processes it sees and may signal.
+/// The container's PID namespace, which determines the processes that it can see and signal.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PidMode {
-    /// Its own.
+    /// A private namespace.
     #[default]
     Private,
     Host,
-    /// Those of the same replica of another service of the stack, too.
+    /// Shares the PID namespace of the same-numbered replica of another service of the stack.
     Service(ServiceName),
 }
 

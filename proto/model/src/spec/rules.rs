@@ -1,11 +1,11 @@
-//! What single values of a spec may be, the same for `rctl`, which tells it with the value's place, and for the
-//! controller, whom others may ask too.
+//! Validation of single spec values. It is shared by `rctl`, which reports errors with their position in the file, and
+//! the controller, which other clients may call too.
 
 use std::{fmt, path::Path};
 
 use super::{IpcMode, NetworkMode, Ulimit};
 
-/// Of linux/capability.h, without `CAP_`.
+/// The names in linux/capability.h, without `CAP_`.
 pub const CAPABILITIES: [&str; 41] = [
     "AUDIT_CONTROL",
     "AUDIT_READ",
@@ -51,7 +51,7 @@ pub const CAPABILITIES: [&str; 41] = [
 ];
 pub const ALL_CAPABILITIES: &str = "ALL";
 
-/// Of setrlimit(2), in lower case without `RLIMIT_`.
+/// The names in setrlimit(2), in lower case and without `RLIMIT_`.
 pub const ULIMITS: [&str; 16] = [
     "as",
     "core",
@@ -71,25 +71,25 @@ pub const ULIMITS: [&str; 16] = [
     "stack",
 ];
 
-/// Those of `/proc/sys/kernel` that each IPC namespace has for itself: ipc_namespaces(7).
+/// The sysctls under `/proc/sys/kernel` that are per IPC namespace, see ipc_namespaces(7).
 const IPC_SYSCTLS: [&str; 8] = ["msgmax", "msgmnb", "msgmni", "sem", "shm_rmid_forced", "shmall", "shmmax", "shmmni"];
-/// A name or value of a sysctl, a device rule, a set of processors and the like.
+/// Maximum length of a sysctl name or value, a device rule, a cpuset and similar values.
 const MAX_WORD: usize = 512;
-/// More than any machine has.
+/// Highest CPU number in a cpuset: more than any machine has.
 const MAX_PROCESSOR: u32 = 8191;
 pub const WEIGHTS: std::ops::RangeInclusive<u16> = 10..=1000;
 pub const OOM_SCORES: std::ops::RangeInclusive<i32> = -1000..=1000;
-/// Microseconds; the kernel takes no others.
+/// Microseconds. The kernel rejects other values.
 pub const CPU_PERIODS: std::ops::RangeInclusive<u64> = 1_000..=1_000_000;
 pub const MIN_CPU_QUOTA: u64 = 1_000;
-/// The kernel clamps others.
+/// The kernel clamps other values.
 pub const CPU_SHARES: std::ops::RangeInclusive<u64> = 2..=262_144;
-/// Smaller ones hold not even one page.
+/// A smaller size would not hold even one page.
 pub const MIN_SHM: u64 = 4096;
-/// Bytes: a file system needs some for itself, and the bigger it is the longer it takes to make.
+/// Allowed disk limits in bytes: a file system has some overhead, and a larger one takes longer to create.
 const DISKS: std::ops::RangeInclusive<u64> = 8 << 20..=1 << 40;
 
-/// What is wrong with a value, and what to do.
+/// Why a value is invalid, and how to fix it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what}: {help}")]
 pub struct Unfit {
@@ -103,12 +103,12 @@ impl Unfit {
     }
 }
 
-/// The beginning of what somebody sent, fit for a message.
+/// Truncates and quotes user input for an error message.
 fn shown(text: &str) -> String {
     format!("{:?}", text.chars().take(60).collect::<String>())
 }
 
-/// As the spec holds it: in capitals, without `CAP_`.
+/// Normalizes a capability to its form in the spec: upper case, without `CAP_`.
 pub fn capability(text: &str) -> Result<String, Unfit> {
     let upper = text.to_ascii_uppercase();
     let name = upper.strip_prefix("CAP_").unwrap_or(&upper);
@@ -121,7 +121,7 @@ pub fn capability(text: &str) -> Result<String, Unfit> {
     ))
 }
 
-/// Bytes of disk that a container may fill.
+/// Validates a container's disk limit.
 pub fn disk(bytes: u64) -> Result<(), Unfit> {
     if DISKS.contains(&bytes) {
         return Ok(());
@@ -132,11 +132,11 @@ pub fn disk(bytes: u64) -> Result<(), Unfit> {
     ))
 }
 
-/// A group by its name or number.
+/// Validates a group name or GID.
 pub fn group(text: &str) -> Result<(), Unfit> {
     let bad = |c: char| c.is_whitespace() || c.is_control() || matches!(c, '/' | ':' | ',');
     let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    // The last id means "unchanged" to the kernel.
+    // The kernel interprets the highest ID as "unchanged".
     let out_of_range = is_number && text.parse::<u32>().map_or(true, |id| id == u32::MAX);
     if text.is_empty() || text.len() > MAX_WORD || text.contains(bad) || out_of_range {
         return Err(Unfit::new(
@@ -160,11 +160,11 @@ pub fn ulimit(name: &str, limit: Ulimit) -> Result<(), Unfit> {
     Ok(())
 }
 
-/// Only what a namespace of the container's own has for itself.
+/// Validates a sysctl. Only sysctls of the container's own namespaces are allowed.
 pub fn sysctl(name: &str, value: &str, network: &NetworkMode, ipc: &IpcMode) -> Result<(), Unfit> {
     let shown_name = shown(name);
     let refused = |why: &str, help: &str| Err(Unfit::new(format_args!("the sysctl {shown_name} {why}"), help));
-    // As sysctl.d(5): the first separator is the one that separates.
+    // As in sysctl.d(5), the first separator in the name determines which one is used.
     let separator = name.chars().find(|c| matches!(c, '.' | '/')).unwrap_or('.');
     let parts: Vec<&str> = name.split(separator).collect();
     let is_name = |part: &&str| {
@@ -215,7 +215,7 @@ fn ipc_sysctl(shown_name: &str, ipc: &IpcMode) -> Result<(), Unfit> {
     }
 }
 
-/// The part after the last colon of `devices`.
+/// Validates the part after the last colon of a `devices` entry.
 pub fn device_access(text: &str) -> Result<(), Unfit> {
     let once = ['r', 'w', 'm'].iter().all(|letter| text.matches(*letter).count() <= 1);
     if (1..=3).contains(&text.len()) && text.chars().all(|c| matches!(c, 'r' | 'w' | 'm')) && once {
@@ -227,9 +227,9 @@ pub fn device_access(text: &str) -> Result<(), Unfit> {
     ))
 }
 
-/// A device by the name that the nodes' CDI files have for it: `nvidia.com/gpu=0`.
+/// Validates a CDI device name, such as `nvidia.com/gpu=0`.
 pub fn cdi_device(name: &str) -> Result<(), Unfit> {
-    // The colon is for parts of a device: `nvidia.com/gpu=0:1`.
+    // A colon selects a partition of a device: `nvidia.com/gpu=0:1`.
     let plain = |part: &str, more: &str| {
         let ends = |c: char| c.is_ascii_alphanumeric();
         part.starts_with(ends) && part.ends_with(ends) && part.chars().all(|c| ends(c) || more.contains(c))
@@ -246,7 +246,7 @@ pub fn cdi_device(name: &str) -> Result<(), Unfit> {
     ))
 }
 
-/// `c 189:* rmw`.
+/// Validates a device cgroup rule, such as `c 189:* rmw`.
 pub fn device_rule(text: &str) -> Result<(), Unfit> {
     let number = |text: &str| text == "*" || text.parse::<u32>().is_ok();
     let fits = match text.split(' ').collect::<Vec<_>>()[..] {
@@ -266,7 +266,7 @@ pub fn device_rule(text: &str) -> Result<(), Unfit> {
     ))
 }
 
-/// A list of processors as cpuset(7) has it.
+/// Validates a CPU list in the format of cpuset(7).
 pub fn cpuset(text: &str) -> Result<(), Unfit> {
     let number = |text: &str| text.parse::<u32>().ok().filter(|number| *number <= MAX_PROCESSOR);
     let range = |part: &str| match part.split_once('-') {
@@ -282,7 +282,7 @@ pub fn cpuset(text: &str) -> Result<(), Unfit> {
     ))
 }
 
-/// A path of the node, as a spec may name one.
+/// Validates the path of a device on the node.
 pub fn host_path(path: &Path) -> Result<(), Unfit> {
     let climbs = path.components().any(|part| part == std::path::Component::ParentDir);
     let text = path.to_string_lossy();
@@ -308,7 +308,7 @@ pub fn apparmor(profile: &str) -> Result<(), Unfit> {
     ))
 }
 
-/// The name that an agent knows an OCI runtime by.
+/// Validates the name of an OCI runtime that is configured on agents.
 pub fn runtime(name: &str) -> Result<(), Unfit> {
     let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if (1..=63).contains(&name.len()) && name.chars().all(fits) && name.starts_with(|c: char| c.is_ascii_alphanumeric())
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn small_words_have_their_forms() {
+    fn short_values_are_validated() {
         assert!(all(&["r", "rw", "rwm", "mw"], |text| device_access(text).is_ok()));
         assert!(all(&["", "x", "rr", "rwmr", "r w"], |text| device_access(text).is_err()));
         assert!(all(&["c 1:3 r", "a *:* rwm", "b 8:* m"], |text| device_rule(text).is_ok()));

@@ -1,7 +1,7 @@
-//! When a job runs: in cron's words, by the clock of a time zone.
+//! Job schedules: a cron expression and a time zone.
 //!
-//! croner reads the words and knows the calendar, jiff the time zones. When clocks are set forward, a run whose time is
-//! left out takes place right after that; when they are set back, one at a fixed time takes place once.
+//! croner parses the expression and handles the calendar, and jiff handles time zones. When clocks go forward, a run
+//! whose time is skipped starts right after the gap. When they go back, a run at a fixed time starts only once.
 
 mod zoned;
 
@@ -18,9 +18,9 @@ use self::zoned::Zoned;
 use super::{is_default, rules::Unfit};
 use crate::time::Timestamp;
 
-/// Longer ones are no expressions.
+/// Maximum length of a cron expression.
 const MAX_CRON: usize = 200;
-/// What each field may hold, in their order.
+/// The name and the help text of each field, in order.
 const FIELDS: [(&str, &str); 5] = [
     ("minute", "write 0 to 59, several (0,30), a range (0-29) or a step (*/15)"),
     ("hour", "write 0 to 23, several (8,20), a range (8-17) or a step (*/2)"),
@@ -35,27 +35,26 @@ const NICKNAMES: &str = "write one of @hourly, @daily, @midnight, @weekly, @mont
 pub struct Schedule {
     /// Five fields, or a nickname such as `@daily`.
     pub cron: String,
-    /// By its name in the IANA's database.
+    /// An IANA time zone name.
     pub time_zone: String,
     #[serde(default, skip_serializing_if = "is_default")]
     pub overlap: Overlap,
-    /// A run that could not begin for longer than this is left out. `None`: the last one that was missed is made up for,
-    /// however late.
+    /// A run that is delayed by more than this is skipped. `None`: the most recent missed run is started, however late.
     #[serde(default, skip_serializing_if = "is_default")]
     pub starting_deadline: Option<Duration>,
 }
 
-/// What becomes of a run that is due while the last one goes on.
+/// What to do when a run is due while the previous one is still running.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Overlap {
-    /// It does not take place.
+    /// Skip the new run.
     #[default]
     Skip,
-    /// It takes the place of that one, which is stopped.
+    /// Stop the previous run and start the new one.
     Replace,
 }
 
-/// The moments of a schedule.
+/// Computes the run times of a schedule.
 #[derive(Clone, Debug)]
 pub struct Times {
     cron: Cron,
@@ -63,7 +62,7 @@ pub struct Times {
 }
 
 impl Schedule {
-    /// In UTC, with every other field at its default.
+    /// A schedule in UTC, with every other field at its default.
     pub fn of(cron: impl Into<String>) -> Self {
         let time_zone = "UTC".to_owned();
         Self { cron: cron.into(), time_zone, overlap: Overlap::default(), starting_deadline: None }
@@ -75,13 +74,13 @@ impl Schedule {
 }
 
 impl Times {
-    /// The first after this moment; `None` when there is none.
+    /// The first run time after `after`, if there is one.
     pub fn next(&self, after: Timestamp) -> Option<Timestamp> {
         let next = self.cron.find_next_occurrence(&Zoned::at(after, &self.zone)?, false).ok()?;
         next.moment()
     }
 
-    /// The last up to this moment, itself included.
+    /// The last run time at or before `until`.
     pub fn last(&self, until: Timestamp) -> Option<Timestamp> {
         let last = self.cron.find_previous_occurrence(&Zoned::at(until, &self.zone)?, true).ok()?;
         last.moment()
@@ -96,7 +95,7 @@ pub fn time_zone(name: &str) -> Result<TimeZone, Unfit> {
     TimeZone::get(name).map_err(unknown)
 }
 
-/// Says which field is wrong.
+/// Parses a cron expression. The error names the invalid field.
 pub fn cron(text: &str) -> Result<Cron, Unfit> {
     let parser = CronParser::builder()
         .seconds(Seconds::Disallowed)
@@ -128,7 +127,7 @@ pub fn cron(text: &str) -> Result<Cron, Unfit> {
         }
         return Err(Unfit::new(format!("{} is no expression of cron", quoted()), ORDER));
     };
-    // From any moment on: what does not come in the years that croner looks through never does.
+    // Any start time will do: a date that does not occur in the years that croner searches never occurs.
     let start = Zoned::at(Timestamp(0), &TimeZone::UTC);
     if start.is_some_and(|start| cron.find_next_occurrence(&start, false).is_err()) {
         return Err(Unfit::new(format!("{} never comes", quoted()), "choose a day that its month has"));

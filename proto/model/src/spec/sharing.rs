@@ -1,13 +1,13 @@
-//! Which services of a stack can share the namespaces of which others: the same rules for `rctl` and the controller.
+//! Validation of namespace sharing between the services of a stack, shared by `rctl` and the controller.
 
 use std::collections::BTreeMap;
 
 use super::{IpcMode, Mode, NetworkMode, PidMode, ServiceSpec, UpdateOrder, rules::Unfit};
 use crate::id::ServiceName;
 
-/// All that stands against it, each with the service where it is to be told.
+/// Returns all errors, each with the service at which to report it.
 ///
-/// `is_named`: there is a service of this name, though it may not be among those whose spec is known.
+/// `is_named`: whether a service of this name exists, even if its spec is not in `services`.
 pub fn problems(
     services: &BTreeMap<ServiceName, ServiceSpec>,
     is_named: impl Fn(&ServiceName) -> bool,

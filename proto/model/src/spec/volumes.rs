@@ -1,4 +1,4 @@
-//! Volumes: what they are, and which of them a task needs.
+//! Volume definitions, and the volumes that a task needs.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{Mode, Mount, ServiceSpec, TaskSpec};
 use crate::id::VolumeName;
 
-/// File systems whose data is on no node, so that every node has it. Whatever is not known counts as a node's own.
+/// Network and cluster file systems, whose data every node can reach. Any other type counts as node-local.
 const REMOTE: [&str; 13] = [
     "9p",
     "afs",
@@ -24,15 +24,15 @@ const REMOTE: [&str; 13] = [
     "smb3",
 ];
 
-/// What a volume is, whoever uses it.
+/// The definition of a volume, independent of the services that use it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeSpec {
-    /// `None`: a folder of the node's own.
+    /// `None`: a directory on the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file_system: Option<FileSystem>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// It is not the stack's: it must be there already.
+    /// The volume does not belong to the stack and must already exist.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub external: bool,
 }
@@ -48,9 +48,9 @@ pub struct FileSystem {
 }
 
 impl FileSystem {
-    /// For screens, logs and viewers.
+    /// The options with passwords redacted, for display, logs and viewers.
     pub fn options_without_password(&self) -> String {
-        // Two commas are one of the password's.
+        // Two commas are an escaped comma within the password.
         let options = self.options.replace(",,", "\0");
         let shown = options.split(',').map(|option| match option.split_once('=') {
             Some((key @ ("password" | "password2" | "pass" | "secret"), _)) => format!("{key}=********"),
@@ -61,14 +61,14 @@ impl FileSystem {
 }
 
 impl VolumeSpec {
-    /// Its data is where it was first used, and nowhere else.
+    /// Whether the data exists only on the node where the volume was first used.
     pub fn is_local(&self) -> bool {
         self.file_system.as_ref().is_none_or(|mounted| !REMOTE.contains(&mounted.kind.as_str()))
     }
 }
 
 impl Mount {
-    /// Where it is in the container.
+    /// The mount point in the container.
     pub fn target(&self) -> &Path {
         match self {
             Mount::Bind { target, .. } | Mount::Tmpfs { target, .. } | Mount::Volume { target, .. } => target,
@@ -77,7 +77,7 @@ impl Mount {
 }
 
 impl TaskSpec {
-    /// The volumes it names; a replica's own are not among them.
+    /// The named volumes that the task mounts. Anonymous volumes are excluded.
     pub fn volumes(&self) -> impl Iterator<Item = &VolumeName> {
         self.mounts.iter().filter_map(|mount| match mount {
             Mount::Volume { name, .. } => name.as_ref(),
@@ -127,12 +127,12 @@ pub fn is_socket_name(path: &Path) -> bool {
 }
 
 impl ServiceSpec {
-    /// It never has more than one replica.
+    /// Whether the service never has more than one replica.
     pub fn is_single(&self) -> bool {
         self.most_replicas().is_some_and(|most| most <= 1)
     }
 
-    /// The sources of the bind mounts that a replica only runs with the data of.
+    /// The bind mount sources that pin a replica to the node that has their data.
     pub fn pinned_sources(&self) -> impl Iterator<Item = &Path> {
         let by_default = |source: &Path| self.is_single() && self.task.writable_sources().any(|it| it == source);
         let is_pinned = move |source: &&Path| self.pins.get(*source).copied().unwrap_or_else(|| by_default(source));

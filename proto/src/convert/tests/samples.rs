@@ -1,4 +1,4 @@
-//! Values with something in every field, so that whatever is lost on the way is missed.
+//! Values with every field set, so that a field that is lost in a conversion fails the tests.
 
 use std::{collections::BTreeMap, net::Ipv4Addr, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Weights and throttles of block devices.
+//! Block I/O weights and throttles.
 
 use oci_spec::runtime::{LinuxBlockIo, LinuxThrottleDevice};
 
@@ -37,7 +37,7 @@ pub(super) fn add(block: &LinuxBlockIo, table: &mut Table) -> Result<(), StartEr
     Ok(())
 }
 
-/// By the scheduler that heeds weights: BFQ, whose file has its name, or else CFQ (v1) or the cost model (v2).
+/// Uses the I/O scheduler that supports weights: BFQ (files named `bfq`), CFQ (v1) or the cost model (v2).
 fn add_weight(weight: u16, table: &mut Table) {
     match table.version {
         Version::V1 => {
@@ -66,7 +66,7 @@ fn add_device_weight(number: &str, weight: u16, table: &mut Table) {
     }
 }
 
-/// Only CFQ knew leaves; it left the kernel in 5.0, and there the file's absence is the refusal.
+/// Only CFQ had leaf weights. It was removed in Linux 5.0, where the missing file causes the error.
 fn add_leaf_weight(file: &str, value: String, table: &mut Table) -> Result<(), StartError> {
     if table.version == Version::V2 {
         return Err(only_v1("blockIO.leafWeight"));
@@ -78,7 +78,7 @@ fn add_leaf_weight(file: &str, value: String, table: &mut Table) -> Result<(), S
 fn add_throttle(v1: &str, v2: &str, device: &LinuxThrottleDevice, table: &mut Table) -> Result<(), StartError> {
     let number = number(device.major(), device.minor())?;
     match (table.version, device.rate()) {
-        // There, zero is no limit.
+        // On v1, zero means no limit.
         (Version::V1, rate) => {
             table.set("blkio", &format!("blkio.throttle.{v1}_device"), format!("{number} {rate}"));
         }
@@ -88,7 +88,7 @@ fn add_throttle(v1: &str, v2: &str, device: &LinuxThrottleDevice, table: &mut Ta
     Ok(())
 }
 
-/// The straight line from 10..=1000 to the 1..=10000 of `io.weight`.
+/// Maps 10..=1000 linearly to the 1..=10000 of `io.weight`.
 fn cost_weight(weight: u16) -> u32 {
     1 + (u32::from(weight) - u32::from(*WEIGHTS.start())) * 9_999 / u32::from(WEIGHTS.end() - WEIGHTS.start())
 }

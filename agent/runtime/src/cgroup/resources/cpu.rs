@@ -1,11 +1,11 @@
-//! Shares, quotas and sets of processors.
+//! CPU shares, quotas and cpusets.
 
 use oci_spec::runtime::LinuxCpu;
 
 use super::{Table, only_v1};
 use crate::{cgroup::Version, error::StartError};
 
-/// What the kernel takes of shares; it clamps others.
+/// The range of shares that the kernel accepts; it clamps other values.
 const SHARES: std::ops::RangeInclusive<u64> = 2..=262_144;
 
 pub(super) fn add(cpu: &LinuxCpu, table: &mut Table) -> Result<(), StartError> {
@@ -73,8 +73,8 @@ fn add_v2(cpu: &LinuxCpu, table: &mut Table) -> Result<(), StartError> {
     Ok(())
 }
 
-/// v1's 2..=262144 as v2's 1..=10000, with one's default, 1024, as the other's, 100: the powers of 10 are a parabola over
-/// the powers of 2 that goes through these three. Other runtimes have the same one.
+/// Converts v1 shares (2..=262144, default 1024) to a v2 weight (1..=10000, default 100): log10 of the weight is the
+/// quadratic in log2 of the shares through these three points. Other runtimes use the same formula.
 fn weight(shares: u64) -> u64 {
     let power = (shares.clamp(*SHARES.start(), *SHARES.end()) as f64).log2();
     10f64.powf((power * power + 125.0 * power - 126.0) / 612.0).ceil() as u64

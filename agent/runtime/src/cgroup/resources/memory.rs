@@ -1,19 +1,19 @@
-//! Memory, and swap, which a config counts together with memory as v1 does and v2 does not.
+//! Memory and swap limits. A config's swap limit includes memory, as on v1; on v2 it does not.
 
 use oci_spec::runtime::LinuxMemory;
 
 use super::{Absent, Table, bad, only_v1};
 use crate::{cgroup::Version, error::StartError};
 
-/// In a config: no limit.
+/// The config value for "no limit".
 const NONE: i64 = -1;
-/// The kernel's range since 5.8.
+/// The kernel's maximum since 5.8.
 const MOST_SWAPPINESS: u64 = 200;
 
 pub(super) fn add(memory: &LinuxMemory, table: &mut Table) -> Result<(), StartError> {
     let limit = said("memory.limit", memory.limit())?;
     let reservation = said("memory.reservation", memory.reservation())?;
-    // Without a limit of memory there is none of both together.
+    // Unlimited memory implies unlimited memory plus swap.
     let swap = said("memory.swap", memory.swap())?.or(limit.filter(|limit| *limit == NONE));
     if let (Some(limit), Some(swap)) = (limit, swap)
         && swap != NONE
@@ -99,7 +99,7 @@ fn said(field: &str, bytes: Option<i64>) -> Result<Option<i64>, StartError> {
     }
 }
 
-/// For `checkBeforeUpdate`: v2 would take a limit below what is used, and kill.
+/// Implements `checkBeforeUpdate`: v2 would accept a limit below the current usage and OOM-kill processes.
 pub(in crate::cgroup) fn refuse_less_than_used(memory: &LinuxMemory, used: u64) -> Result<(), StartError> {
     match memory.limit() {
         Some(limit) if u64::try_from(limit).is_ok_and(|limit| limit > 0 && limit < used) => Err(bad(

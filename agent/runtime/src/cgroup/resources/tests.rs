@@ -34,7 +34,7 @@ fn a_negative_number_of_pids_is_no_limit() {
 }
 
 #[test]
-fn processors_are_limited_by_each_versions_names() {
+fn cpu_limits_use_each_versions_files() {
     let json = r#"{"cpu": {"shares": 1024, "quota": 50000, "period": 100000, "burst": 1000, "idle": 1,
                            "cpus": "0-1", "mems": "0"}}"#;
     let v1 = ["cpu.shares 1024", "cpu.cfs_period_us 100000", "cpu.cfs_quota_us 50000", "cpu.cfs_burst_us 1000"];
@@ -46,16 +46,16 @@ fn processors_are_limited_by_each_versions_names() {
 }
 
 #[test]
-fn no_quota_is_said_in_each_versions_words() {
+fn an_unlimited_quota_uses_each_versions_syntax() {
     assert_eq!(lines(V1, r#"{"cpu": {"quota": -1}}"#), ["cpu.cfs_quota_us -1"]);
     assert_eq!(lines(V2, r#"{"cpu": {"quota": -1}}"#), ["cpu.max max"]);
     assert_eq!(lines(V2, r#"{"cpu": {"period": 50000}}"#), ["cpu.max max 50000"]);
     assert_eq!(lines(V2, r#"{"cpu": {"quota": 7000}}"#), ["cpu.max 7000"]);
 }
 
-/// As Docker's `update` says it of all that was not asked for.
+/// `docker update` sends zero for everything that it does not change.
 #[test]
-fn zero_leaves_what_there_is() {
+fn zero_leaves_limits_unchanged() {
     let json = r#"{"pids": {"limit": 0}, "memory": {"limit": 0, "swap": 0, "reservation": 0},
                    "cpu": {"quota": 0, "period": 0, "shares": 0, "realtimeRuntime": 0, "realtimePeriod": 0, "cpus": ""}}"#;
     for version in [V1, V2] {
@@ -102,7 +102,7 @@ fn without_a_limit_of_memory_there_is_none_of_swap() {
 }
 
 #[test]
-fn zero_bytes_are_not_said() {
+fn zero_bytes_mean_unset() {
     assert_eq!(
         lines(V1, r#"{"memory": {"limit": 0, "swap": 0, "reservation": 0, "kernel": 5}}"#),
         Vec::<String>::new()
@@ -133,7 +133,7 @@ fn what_v2_lacks_for_memory_is_refused_there() {
 }
 
 #[test]
-fn a_limit_below_what_is_used_is_refused_for_who_asks() {
+fn check_before_update_rejects_a_limit_below_usage() {
     let memory = |limit: i64| serde_json::from_str(&format!(r#"{{"limit": {limit}}}"#)).unwrap();
     assert!(refuse_less_than_used(&memory(100), 101).is_err());
     for limit in [-1, 0, 101] {

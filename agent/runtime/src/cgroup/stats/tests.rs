@@ -15,7 +15,7 @@ fn json(stats: &Stats) -> Value {
 }
 
 #[test]
-fn v1_files_become_figures() {
+fn v1_files_become_metrics() {
     let files = [
         ("cpu.stat", "nr_periods 9\nnr_throttled 2\nthrottled_time 300\n"),
         ("cpuacct.usage", "1000\n"),
@@ -42,7 +42,7 @@ fn v1_files_become_figures() {
 }
 
 #[test]
-fn v2_files_become_the_same_figures_in_the_units_of_v1() {
+fn v2_files_become_the_same_metrics_in_v1_units() {
     let files = [
         ("cpu.stat", "usage_usec 5\nuser_usec 3\nsystem_usec 2\nnr_periods 1\nnr_throttled 1\nthrottled_usec 7\n"),
         ("cpu.pressure", "some avg10=1.50 avg60=0.00 avg300=0.00 total=77\n"),

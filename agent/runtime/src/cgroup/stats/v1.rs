@@ -1,4 +1,4 @@
-//! From the files of v1.
+//! Statistics from cgroup v1 files.
 
 use super::{Blkio, BlkioEntry, Cpu, CpuUsage, Entry, Files, Memory, Stats, Throttling, device};
 
@@ -55,7 +55,7 @@ fn entry(files: &Files<'_>, prefix: &str) -> Entry {
     }
 }
 
-/// What is throttled is all there is, whichever scheduler a device has.
+/// The throttle files count all I/O, regardless of the device's scheduler.
 fn blkio(files: &Files<'_>) -> Blkio {
     let entries = |name: &str| {
         let text = files.text(&format!("blkio.throttle.{name}_recursive"));
@@ -68,7 +68,7 @@ fn blkio(files: &Files<'_>) -> Blkio {
     }
 }
 
-/// Lines such as `8:0 Read 4096`. A last one adds them all up, and belongs to no device.
+/// Parses lines such as `8:0 Read 4096`. The last line is a total without a device.
 fn entries(text: &str) -> Vec<BlkioEntry> {
     let entry = |line: &str| {
         let mut words = line.split_ascii_whitespace();

@@ -1,4 +1,4 @@
-//! From the files of v2, in the units and sums of v1.
+//! Statistics from cgroup v2 files, converted to the units and sums of v1.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +55,7 @@ fn memory(files: &Files<'_>) -> Memory {
     }
 }
 
-/// How often the limit was met.
+/// How often the limit was reached.
 fn failures(files: &Files<'_>, events: &str) -> Option<u64> {
     files.table(events)?.get("max").copied()
 }

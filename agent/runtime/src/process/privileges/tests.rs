@@ -19,7 +19,7 @@ fn become_it(process: &Process) -> Result<Vec<LeftOut>, StartError> {
     take_on(&Ids::of(process.user())?, process)
 }
 
-/// What the kernel says a process has after it took that on.
+/// The given `/proc/self/status` fields of a child after it has applied `process`.
 fn seen(process: &Process, fields: &[&str]) -> Vec<String> {
     let seen = in_child(|| {
         let left_out = become_it(process).unwrap();
@@ -98,7 +98,7 @@ fn the_umask_is_the_users() {
 }
 
 #[test]
-fn new_privileges_are_forbidden_by_themselves() {
+fn forbidding_new_privileges_is_a_separate_step() {
     let user = process(serde_json::json!({"uid": 1234}), serde_json::json!({}));
     let seen = in_child(|| {
         become_it(&user).unwrap();
@@ -109,7 +109,7 @@ fn new_privileges_are_forbidden_by_themselves() {
     assert_eq!(seen, "01");
 }
 
-/// As one that an unprivileged user makes: one user, one group, and setgroups denied.
+/// Enters a user namespace as an unprivileged user would create it: one user, one group, and setgroups denied.
 fn enter_lone_user_namespace() {
     unshare(CloneFlags::CLONE_NEWUSER).unwrap();
     fs::write("/proc/self/setgroups", "deny").unwrap();
@@ -126,7 +126,7 @@ fn in_lone_user_namespace(user: serde_json::Value) -> String {
 }
 
 #[test]
-fn where_setgroups_is_denied_only_who_wants_groups_fails() {
+fn denied_setgroups_fails_only_if_groups_are_requested() {
     assert_eq!(in_lone_user_namespace(serde_json::json!({"uid": 0})), "");
     let error = in_lone_user_namespace(serde_json::json!({"uid": 0, "additionalGids": [0]}));
     assert!(error.contains("must not deny setgroups"), "{error}");

@@ -25,7 +25,7 @@ fn a_scheduler_is_read_as_the_kernel_wants_it() {
 }
 
 #[test]
-fn a_scheduler_the_kernel_would_bend_is_refused() {
+fn a_scheduler_the_kernel_would_clamp_is_refused() {
     assert!(refused(serde_json::json!({"policy": "SCHED_OTHER", "nice": 20})).contains("nice must be"));
     assert!(refused(serde_json::json!({"policy": "SCHED_OTHER", "priority": 1})).contains("have a priority"));
     assert!(refused(serde_json::json!({"policy": "SCHED_FIFO"})).contains("from 1 to 99"));
@@ -66,7 +66,7 @@ fn a_personality_holds_for_the_process_and_takes_no_flags() {
     let mut personality: LinuxPersonality = serde_json::from_value(serde_json::json!({"domain": "LINUX32"})).unwrap();
     let seen = in_child(|| {
         set_personality(&personality).unwrap();
-        // SAFETY: this value only asks, personality(2).
+        // SAFETY: this value only queries the personality, personality(2).
         unsafe { libc::personality(0xffff_ffff) }.to_string()
     });
     assert_eq!(seen, PER_LINUX32.to_string());

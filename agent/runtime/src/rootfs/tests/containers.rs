@@ -1,4 +1,4 @@
-//! A bundle on disk, and a child that makes its root and looks around in it.
+//! Test helpers: a bundle on disk, and a child that builds its root and inspects it.
 
 use std::{
     fs,
@@ -31,7 +31,7 @@ pub(super) struct Bundle {
 impl Bundle {
     pub(super) fn new() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        // The owner of a user namespace has to pass, too.
+        // A user namespace's root must be able to traverse it too.
         fs::set_permissions(dir.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755)).expect("its mode");
         let bundle = Self { dir, config: json!({ "ociVersion": "1.2.0", "root": { "path": "rootfs" } }) };
         for name in ["etc", "proc", "dev", "sys", "tmp"] {
@@ -53,7 +53,7 @@ impl Bundle {
         self.dir.path()
     }
 
-    /// A place in the image's files.
+    /// A path inside the image.
     pub(super) fn image(&self, path: &str) -> PathBuf {
         self.dir.path().join("rootfs").join(path)
     }
@@ -76,13 +76,13 @@ impl Bundle {
         Root::make(self.path(), &spec, sources, options)
     }
 
-    /// Becomes the container, which the calling process must be ready for.
+    /// Switches to the container's root. The calling process must have its own mount namespace.
     pub(super) fn enter(&self) {
         let root = self.make(&Options::default()).expect("a root");
         root.enter(&self.spec(), Way::Pivot).expect("to enter it");
     }
 
-    /// What `inside` finds in the container.
+    /// Runs `inside` in the container.
     #[track_caller]
     pub(super) fn run(&self, inside: impl FnOnce()) {
         in_child(|| {
@@ -91,7 +91,7 @@ impl Bundle {
         });
     }
 
-    /// Why the root cannot be made.
+    /// Asserts that building the root fails for this reason.
     #[track_caller]
     pub(super) fn fails_with(&self, reason: &str) {
         in_child(|| {
@@ -102,14 +102,14 @@ impl Bundle {
     }
 }
 
-/// Runs `body` in a child with its own mounts, which the host's do not learn of. What panics there panics here.
+/// Runs `body` in a child with a private mount namespace. A panic in the child fails the test.
 #[track_caller]
 pub(super) fn in_child(body: impl FnOnce()) {
     let (mut reader, mut writer) = std::io::pipe().expect("a pipe");
     // SAFETY: fork(2) of libc leaves the child a usable allocator, and nothing else of other threads is used in it.
     match unsafe { nix::unistd::fork() }.expect("a child") {
         ForkResult::Child => {
-            // A panic could wait for ever for a lock that a thread of the harness had, of which there are none here.
+            // A panic could block forever on a lock held by a harness thread, which does not exist in the child.
             nix::unistd::alarm::set(20);
             let ran = catch_unwind(AssertUnwindSafe(|| {
                 unshare(CloneFlags::CLONE_NEWNS).expect("a mount namespace");
@@ -121,7 +121,7 @@ pub(super) fn in_child(body: impl FnOnce()) {
                 let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("it panicked");
                 writer.write_all(text.as_bytes()).expect("to tell");
             }
-            // SAFETY: ends this copy of the test at once, without what the harness would do at its end.
+            // SAFETY: exits the child immediately, without running the harness's exit handlers.
             unsafe { libc::_exit(i32::from(ran.is_err())) };
         }
         ForkResult::Parent { child } => {
@@ -138,7 +138,7 @@ pub(super) fn mount_flags(path: impl AsRef<Path>, flags: MsFlags) {
     nix::mount::mount(None::<&str>, path.as_ref(), None::<&str>, flags, None::<&str>).expect("to change a mount");
 }
 
-/// What mountinfo says of the uppermost mount on a path: its options, and its optional fields.
+/// The options and optional fields from mountinfo for the topmost mount on a path.
 pub(super) fn mount_info(path: &str) -> (Vec<String>, String) {
     let text = fs::read_to_string("/proc/self/mountinfo").expect("mountinfo");
     let line = text.lines().rfind(|line| line.split(' ').nth(4) == Some(path));

@@ -91,7 +91,7 @@ fn a_device_of_the_spec_takes_the_place_of_a_default_one() {
     });
 }
 
-/// As engines name it among all of a host's.
+/// Engines list `/dev/ptmx` along with all other host devices.
 #[test]
 fn pseudo_terminals_are_the_containers_own_whatever_the_spec_says() {
     let bundle = Bundle::new().mounts(json!([proc(), dev(&["nosuid", "mode=755"])]));
@@ -125,7 +125,7 @@ fn a_device_that_the_host_lacks_cannot_be_bound() {
     let nowhere = json!([{ "path": "/dev/nowhere", "type": "c", "major": 240, "minor": 77 }]);
     let bundle = Bundle::new().mounts(json!([dev(&["nodev"])])).with("linux", json!({ "devices": nowhere }));
     bundle.fails_with("no char device 240:77");
-    // Another device of the name is not taken for it.
+    // A host device with the same name but another number is not used.
     let only = json!([{ "path": "/dev/null", "type": "c", "major": 240, "minor": 77 }]);
     let bundle = bundle.with("linux", json!({ "devices": only }));
     bundle.fails_with("no char device 240:77");
@@ -182,7 +182,7 @@ fn in_a_user_namespace_everything_is_there_too() {
     }
 }
 
-/// As the first process of new namespaces but for the network, root being mapped to itself.
+/// Runs `body` as the first process of new user, mount and pid namespaces, with root mapped to itself.
 fn in_user_namespace(body: impl FnOnce()) {
     let flags = CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWPID;
     let (wait, go) = std::io::pipe().expect("a pipe");
@@ -194,10 +194,10 @@ fn in_user_namespace(body: impl FnOnce()) {
             let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(body));
             let text = ran.as_ref().err().and_then(|panic| panic.downcast_ref::<String>());
             if let Some(text) = text {
-                // Past the harness's capture, which nobody reads here.
+                // Bypass the harness's output capture, which is never read in the child.
                 std::io::Write::write_all(&mut std::io::stderr(), text.as_bytes()).expect("to tell");
             }
-            // SAFETY: ends this copy of the test at once.
+            // SAFETY: exits the child immediately.
             unsafe { libc::_exit(i32::from(ran.is_err())) };
         }
         sys::Forked::Parent { child, pidfd } => {

@@ -1,4 +1,4 @@
-//! Images that would rather have something mounted elsewhere.
+//! Hostile images that try to redirect mounts.
 
 use std::{fs, os::unix::fs::symlink, path::Path};
 
@@ -44,7 +44,7 @@ fn a_link_of_the_image_stays_in_the_image() {
 }
 
 #[test]
-fn links_that_lead_in_a_circle_are_an_error() {
+fn a_symlink_loop_is_an_error() {
     let bundle = mounting_on("/a", "/file");
     symlink("b", bundle.image("a")).expect("a link");
     symlink("a", bundle.image("b")).expect("a link");
@@ -137,7 +137,7 @@ fn a_mask_holds_although_the_directory_of_the_procfs_is_swapped() {
         unshare(CloneFlags::CLONE_NEWNS).expect("a mount namespace");
         let inside = namespace();
         let root = bundle.make(&Options::default()).expect("a root");
-        // By one who shares the image's files and has none of these mounts.
+        // Simulates a process that shares the image's files but has none of these mounts.
         setns(outside, CloneFlags::CLONE_NEWNS).expect("to leave");
         fs::rename(bundle.image("proc"), bundle.image("elsewhere")).expect("to swap");
         symlink("fake", bundle.image("proc")).expect("a link");

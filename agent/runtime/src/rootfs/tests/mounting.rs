@@ -94,7 +94,7 @@ fn a_source_that_does_not_exist_is_named() {
 }
 
 #[test]
-fn ro_is_of_the_top_and_rro_of_the_whole_tree() {
+fn ro_applies_to_the_top_mount_and_rro_recursively() {
     let bundle = Bundle::new();
     let volume = bundle.volume("volume");
     fs::create_dir(volume.join("sub")).expect("a directory");
@@ -133,7 +133,7 @@ fn a_mount_has_the_attributes_that_its_options_say() {
 }
 
 #[test]
-fn what_the_file_system_does_not_know_is_told_in_its_own_words() {
+fn an_unknown_option_reports_the_file_systems_message() {
     let options = json!(["sync", "size=1m", "nonsense=1"]);
     let bundle = Bundle::new();
     let bundle = bundle.mounts(json!([{ "destination": "/a", "type": "tmpfs", "options": options }]));
@@ -296,9 +296,9 @@ fn the_root_is_propagated_as_the_spec_says() {
     for (name, expected) in [("shared", "shared:"), ("rshared", "shared:"), ("private", ""), ("slave", "master:")] {
         let bundle = Bundle::new().mounts(json!([proc()])).with("linux", json!({ "rootfsPropagation": name }));
         in_child(|| {
-            // Also what the bundle lies on.
+            // Includes the mount that holds the bundle.
             mount_flags("/", MsFlags::MS_REC | MsFlags::MS_SHARED);
-            // There is only a slave as long as there is its master.
+            // A slave mount stays one only while its master exists.
             let _host = fs::File::open("/proc/self/ns/mnt").expect("the namespace");
             unshare(CloneFlags::CLONE_NEWNS).expect("a mount namespace");
             bundle.enter();
@@ -318,7 +318,7 @@ fn a_root_can_be_entered_without_pivoting() {
         let root = bundle.make(&Options::default()).expect("a root");
         root.enter(&bundle.spec(), Way::MoveOver).expect("to enter it");
         assert_eq!(fs::read_to_string("/etc/os").expect("the file"), "image");
-        // The way out of a plain chroot(2).
+        // The classic escape from a plain chroot(2).
         fs::create_dir("/jail").expect("a directory");
         nix::unistd::chroot("/jail").expect("a root");
         for _ in 0..20 {
@@ -397,14 +397,14 @@ fn paths_are_masked_and_made_read_only() {
         assert_eq!(fs::read_dir("/proc/bus").expect("a directory").count(), 0);
         assert!(has("/proc/fs", "ro") && has("/proc/bus", "ro") && has("/proc/sys", "ro"));
         assert!(is_read_only("/proc/sys/kernel/hostname") && is_read_only("/etc/file"));
-        // The host's node is not this root's to change.
+        // The container's root must not be able to change the host's device node.
         let changed = fs::set_permissions("/etc/secret", PermissionsExt::from_mode(0o600));
         assert_eq!(changed.expect_err("a failure").raw_os_error(), Some(libc::EROFS));
     });
 }
 
 #[test]
-fn a_label_is_refused_where_nobody_would_heed_it() {
+fn a_mount_label_is_refused_without_selinux() {
     let bundle = Bundle::new().with("linux", json!({ "mountLabel": "system_u:object_r:svirt_sandbox_file_t:s0" }));
     if !Path::new("/sys/fs/selinux/enforce").exists() {
         bundle.fails_with("does not run SELinux");

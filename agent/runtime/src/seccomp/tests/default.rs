@@ -1,4 +1,4 @@
-//! The default profile, in words and in the kernel.
+//! Tests of the default profile, both interpreted and in the kernel.
 
 use std::{
     collections::HashSet,
@@ -30,13 +30,13 @@ fn with(capabilities: &[Capability]) -> Filter {
     compile(&default_profile(&HashSet::from_iter(capabilities.iter().copied()))).unwrap()
 }
 
-/// One argument, the others zero.
+/// A syscall with one argument; the others are zero.
 fn call(number: libc::c_long, arg: u64) -> impl FnOnce() -> libc::c_long {
     // SAFETY: with null pointers and no descriptors the calls used here at most fail.
     move || unsafe { libc::syscall(number, arg, 0u64, 0u64, 0u64, 0u64, 0u64) }
 }
 
-/// A misspelt name would be skipped in silence. On x86-64 all names exist but for those of 32-bit ARM.
+/// A misspelled name would be skipped silently. On x86-64 all names exist except those of 32-bit ARM.
 #[test]
 #[cfg(target_arch = "x86_64")]
 fn every_name_is_one_of_a_system_call() {
@@ -152,7 +152,7 @@ fn what_programs_use_is_allowed() {
         // SAFETY: plain integers.
         let socket = move || unsafe { libc::syscall(libc::SYS_socket, family, libc::SOCK_DGRAM, 0) };
         let ended = outcome(&filter, socket);
-        // The kernel may be without IPv6.
+        // The kernel may lack IPv6.
         assert!([Ended::Code(0), Ended::Code(libc::EAFNOSUPPORT)].contains(&ended), "family {family}: {ended:?}");
     }
 }
@@ -200,7 +200,7 @@ fn what_the_default_profile_costs() {
     }
 }
 
-/// In a process of its own, with no_new_privs.
+/// Times `step` in a fresh process with no_new_privs.
 fn first(step: &mut dyn FnMut()) -> Duration {
     let (reader, writer) = io::pipe().unwrap();
     let open = super::filter(serde_json::json!({ "defaultAction": "SCMP_ACT_ALLOW" }));

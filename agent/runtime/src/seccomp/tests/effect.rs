@@ -1,4 +1,4 @@
-//! Filters in the kernel: each in a child, which tells by its exit code.
+//! Tests of filters in the kernel. Each runs in a child, which reports through its exit code.
 
 use nix::{
     libc,
@@ -10,7 +10,7 @@ use serde_json::json;
 use super::{Filter, compile, filter};
 use crate::{seccomp::default_profile, sys};
 
-/// What a child exits with that could not load its filter: no error number is as large.
+/// The exit code of a child that could not load its filter; larger than any errno.
 const NOT_LOADED: i32 = 200;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -19,12 +19,12 @@ pub(super) enum Ended {
     Signal(i32),
 }
 
-/// In a child, which exits with what it returns.
+/// Runs `body` in a child, which exits with the returned value.
 fn in_child(body: impl FnOnce() -> i32) -> Ended {
     // SAFETY: the child runs `body`, which takes no lock that another thread may hold but the allocator's, which
     // fork(3) takes care of, and exits.
     match unsafe { fork() }.unwrap() {
-        // SAFETY: ends the child without running what the parent registered for its own end.
+        // SAFETY: exits the child without running the parent's exit handlers.
         ForkResult::Child => unsafe { libc::_exit(body()) },
         ForkResult::Parent { child } => match waitpid(child, None).unwrap() {
             WaitStatus::Exited(_, code) => Ended::Code(code),
@@ -51,13 +51,13 @@ pub(super) fn outcome(filter: &Filter, call: impl FnOnce() -> libc::c_long) -> E
     under(filter, || code(call()))
 }
 
-/// For calls of plain integers.
+/// A syscall whose arguments are plain integers.
 fn plain(number: libc::c_long, args: [u64; 2]) -> impl FnOnce() -> libc::c_long {
     // SAFETY: promised by the tests: no pointers.
     move || unsafe { libc::syscall(number, args[0], args[1]) }
 }
 
-/// Allows all but sched_yield.
+/// A filter that allows everything except sched_yield.
 fn yielding(action: &str) -> Filter {
     filter(json!({
         "defaultAction": "SCMP_ACT_ALLOW",
@@ -144,7 +144,7 @@ fn getpid_of_i386() -> libc::c_long {
     call_of_i386(20)
 }
 
-/// In the 32-bit convention; its arguments are whatever the registers hold.
+/// Makes a syscall through the 32-bit ABI; its arguments are whatever the registers hold.
 #[cfg(target_arch = "x86_64")]
 fn call_of_i386(number: i64) -> i64 {
     let result: i64;
@@ -188,7 +188,7 @@ fn the_kernel_takes_every_flag() {
 }
 
 #[test]
-fn loading_without_the_right_to_says_what_it_takes() {
+fn loading_without_privileges_names_what_is_needed() {
     use caps::{CapSet, Capability};
     let (reader, writer) = std::io::pipe().unwrap();
     let ended = in_child(|| {

@@ -1,4 +1,4 @@
-//! What profiles mean, without the kernel.
+//! Tests of profile semantics, without the kernel.
 
 use nix::libc;
 use oci_spec::runtime::LinuxSeccompAction;
@@ -11,7 +11,7 @@ use crate::seccomp::{
 };
 
 const ALLOW: u32 = libc::SECCOMP_RET_ALLOW;
-/// Those of system calls, and some beyond.
+/// All syscall numbers, and some beyond.
 const NUMBERS: std::ops::RangeInclusive<u32> = 0..=600;
 
 #[test]
@@ -182,7 +182,7 @@ fn foreign_calls_are_refused_whatever_the_native_call_of_that_number_gets() {
     }
 }
 
-/// By the kernel's tables: 20 is getpid on i386 and writev on x86-64, 39 mkdir there and getpid here.
+/// In the kernel's tables, 20 is getpid on i386 and writev on x86-64; 39 is mkdir on i386 and getpid on x86-64.
 #[test]
 #[cfg(target_arch = "x86_64")]
 fn listed_architectures_get_the_same_answers_by_their_own_numbers() {
@@ -291,7 +291,7 @@ fn what_the_kernel_could_not_take_is_refused() {
     assert!(compile(&profile(with((0..500).map(|value| rule(0, value)).collect()))).is_ok());
 }
 
-/// What that crate has learned goes from our list.
+/// A name must be removed from our list once the `syscalls` crate knows it.
 #[test]
 fn no_name_is_listed_that_the_crate_knows() {
     use std::str::FromStr;

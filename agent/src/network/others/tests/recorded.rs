@@ -1,5 +1,5 @@
-//! Rules as the real programs made them: firewalld 1.3.3 with the bridge in its zone `trusted` (without what is for IPv6),
-//! and Docker 20.10 by iptables-legacy, publishing port 7070.
+//! Rules recorded from the real programs: firewalld 1.3.3 with the bridge in its `trusted` zone (IPv6 rules omitted),
+//! and Docker 20.10 with iptables-legacy, publishing port 7070.
 
 use super::*;
 
@@ -7,7 +7,7 @@ const FIREWALLD: &str = include_str!("firewalld.json");
 const DOCKER: &str = include_str!("docker.iptables");
 const TRUST: &str = "firewall-cmd --permanent --zone=trusted --change-interface=roster0 && firewall-cmd --reload";
 
-/// Whether containers get out, and whether they can ask a name server of the host.
+/// Whether containers can reach the outside, and whether they can query a DNS server on the host.
 fn is_open(ruleset: &str) -> (bool, bool) {
     let others = Others::read(ruleset.as_bytes(), &scope()).unwrap();
     for barrier in others.barriers.iter().chain(&others.silencers) {
@@ -36,13 +36,13 @@ fn firewalld_is_open_to_what_its_zone_lets_through() {
     // With `--set-default-zone=trusted`.
     let default = |zone| format!(r#""expr": [{{"goto": {{"target": "filter_FWD_{zone}"}}"#);
     assert_eq!(is_open(&replaced(&in_no_zone, &default("public"), &default("trusted"))), (true, false));
-    // As NetworkManager does it, the uplink is in the zone for all that are in none, and its members reach each other.
+    // As with NetworkManager: the uplink is in the default zone, whose members can reach each other.
     let reject =
         r#"{"rule": {"family": "inet", "table": "firewalld", "chain": "filter_FWD_public", "expr": [{"reject""#;
     let accept =
         format!("{}{}, {{\"accept\": null}}]}}}},\n{reject}", &reject[..reject.len() - 9], is(OUT, r#""eth0""#));
     assert_eq!(is_open(&replaced(&in_no_zone, reject, &accept)), (true, false));
-    // A policy for whatever goes to Docker's containers says nothing of the way out.
+    // A policy for traffic to Docker's containers does not affect outbound traffic.
     let policy =
         accept.replace("eth0", "docker0").replace(r#""accept": null"#, r#""jump": {"target": "filter_FWD_trusted"}"#);
     assert_eq!(is_open(&replaced(&in_no_zone, reject, &policy)), (false, false));
@@ -81,7 +81,7 @@ fn rules_of_iptables_legacy_are_seen() {
     let mended = "-A DOCKER-USER -o roster0 -j ACCEPT\n-A DOCKER-USER -i roster0 -j ACCEPT\n-A DOCKER-USER -j RETURN";
     let mended = replaced(DOCKER, "-A DOCKER-USER -j RETURN", mended);
     assert_eq!(read(&mended).barriers, []);
-    // The same of IPv6 has its own programs.
+    // IPv6 has separate commands.
     let six = Others::read_legacy(&Saved { six: DOCKER.to_owned(), ..Saved::default() }, &scope());
     assert_eq!(six.owner(7070, Protocol::Tcp, None), None);
     assert!(six.barriers[0].six && six.barriers[0].remedy.starts_with("ip6tables-legacy -I DOCKER-USER"), "{six:?}");

@@ -1,21 +1,21 @@
-//! Writes programs for the kernel's BPF machine, so that building Roster needs no compiler for it. Pure.
+//! A minimal BPF assembler, so that building Roster needs no BPF compiler. Pure.
 //!
-//! The numbers are those of RFC 9669 and linux/bpf.h.
+//! The opcodes and constants are from RFC 9669 and linux/bpf.h.
 
 use std::os::fd::{AsRawFd, BorrowedFd};
 
 use roster_runtime::sys::Instruction;
 
-/// Calls overwrite 0 to 5 and keep the others.
+/// A BPF register. Calls clobber registers 0 to 5 and preserve the others.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Register(pub(super) u8);
 
-/// What a call returns, and what the program does.
+/// Holds the return value of a call, and that of the program.
 pub(super) const RESULT: Register = Register(0);
-/// The stack is below it.
+/// The frame pointer. The stack is below it.
 pub(super) const FRAME: Register = Register(10);
 
-/// An address: a register and a distance from it.
+/// A memory address: a base register and an offset.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place(pub(super) Register, pub(super) i16);
 
@@ -35,7 +35,7 @@ pub(super) enum Width {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Value<'a> {
-    /// With its sign, in 64 bits.
+    /// An immediate, sign-extended to 64 bits.
     Number(i32),
     Wide(u64),
     In(Register),
@@ -78,7 +78,7 @@ pub(super) enum Helper {
     CoarseNanoseconds = 160,
 }
 
-/// The jumps to a place that is still to come.
+/// A forward label: the jumps to a position that has not been emitted yet.
 #[derive(Debug, Default)]
 pub(super) struct Label(Vec<usize>);
 
@@ -92,10 +92,10 @@ const JUMP: u8 = 0x05;
 const CALL: u8 = 0x85;
 const EXIT: u8 = 0x95;
 const BY_REGISTER: u8 = 0x08;
-/// In the place of a source: the constant is a map's descriptor.
+/// As the source register, marks the immediate as a map's file descriptor.
 const IS_MAP: Register = Register(1);
 const UNUSED: Register = Register(0);
-/// For operands that are in no register.
+/// Scratch registers for operands that are not in a register.
 const LEFT: Register = Register(4);
 const RIGHT: Register = Register(5);
 
@@ -128,7 +128,7 @@ impl Assembler {
         self.emit(STORE | width as u8, base, source, offset, 0);
     }
 
-    /// In the widest pieces that both places are aligned for: the kernel refuses others.
+    /// Copies in the widest units for which both addresses are aligned, because the verifier rejects unaligned access.
     pub(super) fn copy(&mut self, to: Place, from: Place, bytes: i16) {
         let (width, step) = if (to.1 | from.1 | bytes) % 4 == 0 { (Width::U32, 4) } else { (Width::U16, 2) };
         for offset in (0..bytes).step_by(step) {
@@ -140,7 +140,7 @@ impl Assembler {
         self.with_operand(COMPUTE | operation as u8, target, value);
     }
 
-    /// Leaves its lower 16 bits, in the network's order.
+    /// Converts the register's lower 16 bits to network byte order and clears the rest.
     pub(super) fn put_in_network_order(&mut self, target: Register) {
         self.emit(TO_BIG_ENDIAN, target, UNUSED, 0, 16);
     }
@@ -159,7 +159,7 @@ impl Assembler {
         to.0.push(self.0.len() - 1);
     }
 
-    /// Its jumps lead here.
+    /// Binds the label to the current position.
     pub(super) fn place(&mut self, label: Label) {
         for jump in label.0 {
             self.0[jump].offset = i16::try_from(self.0.len() - jump - 1).expect("these programs are short");

@@ -1,8 +1,8 @@
-//! The programs of the fast path. Pure.
+//! The BPF programs of the fast path. Pure.
 //!
-//! [`forward`] sees every packet that arrives at the router. If there is no entry for it, it notes how the packet looked
-//! and leaves it to the kernel. [`learn`] sees it again when it leaves, on the same processor, and makes an entry of the
-//! difference. Those of the [`shortcut`] do the same with the tunnel's headers.
+//! [`forward`] sees every packet that arrives at the router. On a cache miss it records the packet's headers and leaves
+//! the packet to the kernel. [`learn`] sees the packet again on egress, on the same CPU, and stores the difference as a
+//! cache entry. The programs of the [`shortcut`] do the same for the tunnel's headers.
 
 pub(super) mod shortcut;
 
@@ -23,7 +23,7 @@ use super::{
 };
 use crate::network::naming::HOST_MAC;
 
-/// Of an entry, in nanoseconds: less than TCP waits before it sends something again.
+/// Lifetime of a cache entry in nanoseconds: shorter than TCP's retransmission timeout.
 const LIFETIME: i32 = 100_000_000;
 
 /// Offsets in a packet: Ethernet, IPv4 without options, TCP.
@@ -32,7 +32,7 @@ mod header {
     pub(super) const SOURCE_MAC: i16 = 6;
     pub(super) const KIND: i16 = 12;
     pub(super) const IP: i16 = 14;
-    /// Its lowest two bits are those of ECN.
+    /// The TOS byte. Its lowest two bits are the ECN field.
     pub(super) const SERVICE: i16 = 15;
     pub(super) const IP_LENGTH: i16 = 16;
     pub(super) const FRAGMENT: i16 = 20;
@@ -42,7 +42,7 @@ mod header {
     /// Both addresses, then both ports.
     pub(super) const ENDS: i16 = 26;
     pub(super) const TCP: i16 = 34;
-    /// Of the sequence and of the acknowledgement.
+    /// The sequence and acknowledgement numbers.
     pub(super) const NUMBERS: i16 = 38;
     pub(super) const DATA_OFFSET: i16 = 46;
     pub(super) const FLAGS: i16 = 47;
@@ -50,21 +50,24 @@ mod header {
     pub(super) const SIZE: i32 = 54;
 }
 
-/// Offsets in an entry. It begins with its key, which is how a packet arrives.
+/// Offsets in a cache entry. It starts with its key, which describes the packet as it arrives.
 mod entry {
     pub(super) const IN_INTERFACE: i16 = 0;
-    /// The end of the sender's hardware address: in the tunnel, the host that it came through.
+    /// The last four bytes of the source MAC address. In the tunnel, they identify the host that the packet came
+    /// through.
     pub(super) const IN_SENDER: i16 = 4;
     pub(super) const IN_ENDS: i16 = 8;
     pub(super) const OUT_INTERFACE: i16 = 20;
     pub(super) const OUT_MACS: i16 = 24;
     pub(super) const OUT_ENDS: i16 = 36;
     pub(super) const EXPIRES: i16 = 48;
-    /// TCP's numbers, by which the packet is recognised when it leaves.
+    /// The TCP sequence and acknowledgement numbers, which identify the packet on egress.
     pub(super) const NUMBERS: i16 = 56;
-    /// Of the packet on the wire. The kernel must see larger ones, which may not fit the way.
+    /// The packet's length on the wire. Larger packets must go through the kernel, because they may exceed the path
+    /// MTU.
     pub(super) const LENGTH: i16 = 64;
-    /// The host's interface by which it left in the tunnel, or 0; and the headers that it had got on the way.
+    /// The host interface through which the tunnelled packet left, or 0. `OUTER` holds the outer headers that it had
+    /// there.
     pub(super) const UPLINK: i16 = 68;
     pub(super) const OUTER: i16 = 74;
 }
@@ -88,13 +91,13 @@ const ENTRY: Place = Place(Register(7), 0);
 const LENGTH: Register = Register(8);
 const NEXT_INTERFACE: Register = Register(9);
 
-/// On the stack. The headers lie so that their addresses are aligned.
+/// Stack slots. The headers are placed so that their IP addresses are aligned.
 const HEADERS: Place = Place(FRAME, -62);
 const KEY: Place = Place(FRAME, -88);
 const INDEX: Place = Place(FRAME, -96);
 
 const FIN_SYN_RST: i32 = 0b111;
-/// TC_ACT_UNSPEC and TC_ACT_SHOT of linux/pkt_cls.h. Programs of others still get their turn.
+/// TC_ACT_UNSPEC and TC_ACT_SHOT of linux/pkt_cls.h. With TC_ACT_UNSPEC, other filters still run.
 const GO_ON: i32 = -1;
 const DROP: i32 = 2;
 /// BPF_F_PSEUDO_HDR.
@@ -102,21 +105,21 @@ const IN_PSEUDO_HEADER: i32 = 0x10;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Maps<'a> {
-    /// The entries by their keys.
+    /// The cache entries, by key.
     pub(super) flows: BorrowedFd<'a>,
-    /// For each processor, the beginning of an entry for the last packet that had none.
+    /// Per CPU, the partial entry for the last packet that missed the cache.
     pub(super) missed: BorrowedFd<'a>,
 }
 
-/// How a packet gets into a container.
+/// How a packet is redirected into a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Redirect {
     Transmit,
-    /// Without the queue between the two ends of its pair of interfaces.
+    /// Skips the queue between the two ends of the veth pair.
     ToPeer,
 }
 
-/// `to_host`: the router's interface that leads there.
+/// The ingress program. `to_host`: the router's interface toward the host.
 pub(super) fn forward(maps: Maps<'_>, redirect: Redirect, to_host: u32) -> Vec<Instruction> {
     let (mut code, [mut outdated, mut missed, mut end]) = (begin(), <[Label; 3]>::default());
     shortcut::take_over(&mut code);
@@ -146,7 +149,7 @@ pub(super) fn learn(maps: Maps<'_>) -> Vec<Instruction> {
     read_headers(&mut code, 0, &mut end);
     code.jump_if(At(U8, HEADERS.plus(header::FLAGS)), SharesBits, Number(FIN_SYN_RST), &mut end);
     find_missed(&mut code, maps, &mut end);
-    // Of packets that arrive together, only the last is noted.
+    // Of packets that arrive in one batch, only the last is recorded.
     code.jump_if(At(U32, ARRIVED_BY), Differs, At(U32, ENTRY.plus(entry::IN_INTERFACE)), &mut end);
     jump_unless_same(&mut code, HEADERS.plus(header::NUMBERS), ENTRY.plus(entry::NUMBERS), NUMBERS_SIZE, &mut end);
 
@@ -169,14 +172,14 @@ fn begin() -> Assembler {
     code
 }
 
-/// Fills [`HEADERS`] and [`LENGTH`], from what begins `offset` bytes into the packet.
+/// Fills [`HEADERS`] and [`LENGTH`] from the frame that starts `offset` bytes into the packet.
 fn read_headers(code: &mut Assembler, offset: i32, unusual: &mut Label) {
     code.call(Helper::LoadBytes, &[In(PACKET), Number(offset), AddressOf(HEADERS), Number(header::SIZE)]);
     code.jump_if(In(RESULT), Differs, Number(0), unusual);
     jump_unless_plain(code, HEADERS, nix::libc::IPPROTO_TCP, unusual);
     code.jump_if(At(U8, HEADERS.plus(header::TTL)), AtMost, Number(1), unusual);
 
-    // Of a packet that is still to be cut into segments, one of these counts.
+    // For a GSO packet, use the length of one segment.
     let mut whole = Label::default();
     code.set(LENGTH, At(U32, PACKET_LENGTH));
     code.compute(LENGTH, Add, Number(-offset));
@@ -189,7 +192,7 @@ fn read_headers(code: &mut Assembler, offset: i32, unusual: &mut Label) {
     code.place(whole);
 }
 
-/// Unless these are the headers of a whole packet of IPv4, without options.
+/// Jumps unless the headers are those of an unfragmented IPv4 packet without options.
 fn jump_unless_plain(code: &mut Assembler, headers: Place, protocol: i32, to: &mut Label) {
     const IPV4: u16 = (nix::libc::ETH_P_IP as u16).to_be();
     const WITHOUT_OPTIONS: i32 = 0x45;
@@ -214,12 +217,12 @@ fn find_entry(code: &mut Assembler, maps: Maps<'_>, arrived_by: Value<'_>, none:
     code.jump_if(In(RESULT), Above, At(U64, ENTRY.plus(entry::EXPIRES)), outdated);
 }
 
-/// Into [`HEADERS`] and [`NEXT_INTERFACE`]. Nothing is read from the entry after this.
+/// Copies the entry into [`HEADERS`] and [`NEXT_INTERFACE`]. The entry is not read after this.
 fn read_entry(code: &mut Assembler, gone: &mut Label) {
     code.copy(HEADERS.plus(header::MACS), ENTRY.plus(entry::OUT_MACS), MACS_SIZE);
     code.copy(HEADERS.plus(header::ENDS), ENTRY.plus(entry::OUT_ENDS), ENDS_SIZE);
     code.set(NEXT_INTERFACE, At(U32, ENTRY.plus(entry::OUT_INTERFACE)));
-    // The map may have given the entry's memory to another connection meanwhile.
+    // The LRU map may have reused the entry's memory for another connection in the meantime.
     jump_unless_same(code, KEY, ENTRY, KEY_SIZE as i16, gone);
 }
 
@@ -227,14 +230,14 @@ fn keep_entry(code: &mut Assembler, maps: Maps<'_>) {
     code.call(Helper::MapUpdate, &[Map(maps.flows), AddressOf(ENTRY), AddressOf(ENTRY), Number(0)]);
 }
 
-/// For a packet that takes the usual way. Else later ones would overtake it, and a new connection go the way of the last with
-/// its ports.
+/// Deletes the entry when a packet takes the normal path. Otherwise later packets would overtake it, and a new
+/// connection would follow the entry of an old one with the same ports.
 fn forget_entry(code: &mut Assembler, maps: Maps<'_>) {
     code.call(Helper::MapDelete, &[Map(maps.flows), AddressOf(KEY)]);
 }
 
-/// Puts [`HEADERS`] into the packet, one hop older, and mends the checksums for what differs from [`KEY`]. Only the first
-/// write can fail, for want of memory.
+/// Writes [`HEADERS`] into the packet with a decremented TTL, and updates the checksums for the differences from
+/// [`KEY`]. Only the first write can fail, when memory is short.
 fn write_headers(code: &mut Assembler, untouched: &mut Label) {
     const ONE_HOP: u16 = 0x0100_u16.to_be();
     const PORTS: i16 = header::TCP - header::ENDS;
@@ -260,12 +263,12 @@ fn write_headers(code: &mut Assembler, untouched: &mut Label) {
     }
 }
 
-/// Interfaces that lead to containers are known by their hardware address.
+/// Jumps unless the output interface leads to a container, which its MAC address shows.
 fn jump_unless_to_container(code: &mut Assembler, to: &mut Label) {
     code.jump_if(At(U8, HEADERS.plus(header::SOURCE_MAC)), Differs, Number(HOST_MAC[0].into()), to);
 }
 
-/// Ends the program.
+/// Redirects the packet and exits the program.
 fn send(code: &mut Assembler, redirect: Redirect) {
     if redirect == Redirect::ToPeer {
         let mut other = Label::default();
@@ -284,7 +287,7 @@ fn find_missed(code: &mut Assembler, maps: Maps<'_>, none: &mut Label) {
     take_entry(code, none);
 }
 
-/// Makes what was looked up the [`ENTRY`].
+/// Makes the result of a map lookup the [`ENTRY`].
 fn take_entry(code: &mut Assembler, none: &mut Label) {
     code.jump_if(In(RESULT), Equal, Number(0), none);
     code.set(ENTRY.0, In(RESULT));

@@ -1,11 +1,11 @@
-//! The fast path's shortcut between hosts: packets that are not encrypted go straight between the router and the host's
-//! uplink, past the tunnel's device and the host's routing and firewall.
+//! The fast path's shortcut between hosts: unencrypted packets go directly between the router and the host's uplink,
+//! bypassing the VXLAN device and the host's routing and firewall.
 //!
-//! Like the rest, it only repeats for a tenth of a second what happened to a packet that took the usual way. So a firewall
-//! that drops the tunnel's packets stops them.
+//! Like the rest of the fast path, it only repeats for 100 ms what happened to a packet on the normal path. So a
+//! firewall that drops the tunnel's packets still stops them.
 //!
-//! The uplink is not ours. The programs there go with the agent's process, and nothing is left to clean up; without them
-//! no entry is renewed, and packets take the tunnel's device again.
+//! Roster does not own the uplink, so the programs on it are detached when the agent exits and leave nothing to clean
+//! up. Without them no entry is refreshed, and packets go through the VXLAN device again.
 
 use std::{
     io,
@@ -20,22 +20,22 @@ use super::{
 };
 use crate::network::{Network, NetworkError, naming, netlink::Link, router::tunnel::Tunnel};
 
-/// The first kernels that can do it: for what leaves, and for what arrives.
+/// The minimum kernel versions for the outbound and the inbound shortcut.
 const OUT: Linux = Linux(6, 7);
 const IN: Linux = Linux(7, 3);
 
 #[derive(Debug)]
 pub(super) struct Shortcut {
     way: Way,
-    /// They keep the programs on the uplink.
+    /// The BPF links that keep the programs attached to the uplink.
     links: Vec<OwnedFd>,
 }
 
 impl Network {
-    /// Lets the host send on what the router hands over. Before the router carries anything: an interface drops all packets
-    /// for a moment when it gets its first filter.
+    /// Installs the host's program that forwards the packets that the router hands over. Call this before the router
+    /// carries traffic: an interface briefly drops all packets when it gets its first filter.
     ///
-    /// It stays, for the router goes on handing packets over for a moment when the agent has ended.
+    /// The program stays installed, because the router keeps handing packets over for a moment after the agent exits.
     pub(super) async fn prepare_shortcut(&self, linux: Linux) -> Result<(), FastPathError> {
         if linux < OUT {
             return Ok(());
@@ -46,7 +46,7 @@ impl Network {
         Ok(self.netlink.set_ingress_filter(to_router, relay.as_fd()).await?)
     }
 
-    /// Opens, moves or closes it, as the tunnel and the uplink now are.
+    /// Opens, moves or closes the shortcut to match the current tunnel and uplink.
     pub(super) async fn tend_shortcut(&self, path: &mut FastPath, tunnel: Option<&Tunnel>) -> Result<(), NetworkError> {
         let wanted = match tunnel.filter(|_| path.linux >= OUT) {
             Some(tunnel) => self.way_past(tunnel).await.map_err(NetworkError::netlink("find the host's uplink"))?,
@@ -69,7 +69,8 @@ impl Network {
         Ok(())
     }
 
-    /// None by an uplink that is no Ethernet, takes too few segments, or whose filters would miss packets.
+    /// The interfaces for a shortcut. `None` if the uplink is not Ethernet, supports too few segments, or has filters
+    /// that would be bypassed.
     async fn way_past(&self, tunnel: &Tunnel) -> Result<Option<Way>, rtnetlink::Error> {
         let Some(end) = tunnel.plain_end() else { return Ok(None) };
         let addresses = self.netlink.addresses().await?;

@@ -1,6 +1,6 @@
-//! The small changes that come and go with replicas, as data: nft(8) reads them as text, and the kernel takes them as
-//! netlink messages (linux/netfilter/nf_tables.h). There may be many a second. To run nft for each takes some 5 ms, and
-//! three times as long until its socket is closed.
+//! Incremental rule changes for replicas that start and stop, as data. They can be rendered as text for nft(8) or sent
+//! to the kernel as netlink messages (linux/netfilter/nf_tables.h). There may be many per second, and running nft takes
+//! about 5 ms, or three times that until its socket is closed.
 
 use std::{
     fmt::{self, Write},
@@ -18,7 +18,7 @@ use crate::network::{
     rules::AFFINITY_SEED,
 };
 
-/// What is larger takes long in any case, and more than a socket's buffer.
+/// Larger changes are left to nft: they are slow anyway and would not fit in the socket buffer.
 const MOST_ELEMENTS: usize = 500;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub(in crate::network) struct Edit {
 pub(super) enum What {
     Add(&'static str, Vec<Element>),
     Delete(&'static str, Vec<Element>),
-    /// A chain that leads to one of several containers.
+    /// A chain that load-balances across several containers.
     Spread {
         chain: String,
         containers: Vec<IpAddr>,
@@ -43,7 +43,7 @@ pub(super) enum What {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Element {
     One(IpAddr),
-    /// An address beside itself.
+    /// An address concatenated with itself, to match hairpin traffic.
     Twice(IpAddr),
     To(IpAddr, IpAddr),
     Goto(IpAddr, String),
@@ -51,7 +51,7 @@ pub(super) enum Element {
     Mark(Ipv4Addr),
 }
 
-/// Whether all of it is done: if not, nft may do it, or say why not.
+/// Applies the edits over netlink and returns whether it did. If not, nft can apply them or explain the error.
 pub(in crate::network) fn apply(netfilter: &Netfilter, edits: &[Edit]) -> io::Result<bool> {
     let sizes = edits.iter().map(|edit| match &edit.what {
         What::Add(_, elements) | What::Delete(_, elements) => elements.len(),
@@ -107,7 +107,7 @@ impl fmt::Display for Element {
     }
 }
 
-// Kinds of messages.
+// Message types.
 const NEWCHAIN: u16 = 3;
 const DELCHAIN: u16 = 5;
 const NEWRULE: u16 = 6;
@@ -115,18 +115,18 @@ const DELRULE: u16 = 8;
 const NEWSET: u16 = 9;
 const NEWSETELEM: u16 = 12;
 const DELSETELEM: u16 = 14;
-/// Of most messages, this attribute is the table, and of most lists, an element.
+/// Attribute 1 is the table name in most messages, and an element in most lists.
 const TABLE_NAME: u16 = 1;
 const LIST_ELEMENT: u16 = 1;
 
-/// An anonymous map of the same batch.
+/// The name template of an anonymous map in the same batch.
 const MAP: &str = "__map%d";
 const ANONYMOUS_CONSTANT_MAP: u32 = 1 | 2 | 8;
-/// How nft numbers the types of what it shows.
+/// nft's data type IDs, which it uses when listing rules.
 const TYPE_INTEGER: u32 = 4;
 const TYPE_IPV4: u32 = 7;
 const TYPE_IPV6: u32 = 8;
-/// Notes of nft for itself: the map's keys are in the host's order of bytes, its values in the network's.
+/// Byte orders in nft's user data: the map's keys are in host byte order, its values in network byte order.
 const ORDER_HOST: u32 = 1;
 const ORDER_NETWORK: u32 = 2;
 
@@ -135,7 +135,7 @@ const NETWORK_HEADER: u32 = 1;
 const GOTO: i32 = -4;
 
 impl Edit {
-    /// `number` tells the batch's anonymous maps apart.
+    /// `number` identifies this edit's anonymous map within the batch.
     fn messages(&self, number: u32) -> Vec<Message> {
         let message = |message, flags, mut attributes: Vec<DefaultNla>| {
             attributes.insert(0, text(TABLE_NAME, TABLE));
@@ -204,7 +204,7 @@ impl Edit {
                         number_of(3, length),
                         number_of(4, count),
                         number_of(5, AFFINITY_SEED),
-                        // By Jenkins.
+                        // Jenkins hash.
                         number_of(7, 0),
                     ],
                 ),
@@ -217,7 +217,7 @@ impl Edit {
             }
         };
         let lookup = [text(1, MAP), number_of(2, REGISTER), number_of(3, REGISTER), number_of(4, map)];
-        // Of the destination.
+        // Destination NAT.
         let nat = [number_of(1, 1), number_of(2, self.spelling.family.into()), number_of(3, REGISTER)];
         turn.into_iter().chain([expression("lookup", lookup), expression("nat", nat)]).collect()
     }

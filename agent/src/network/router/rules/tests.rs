@@ -30,7 +30,7 @@ fn rules(targets: &[(u8, &[u8])]) -> Rules {
 }
 
 #[test]
-fn a_change_says_only_what_differs() {
+fn a_change_contains_only_the_differences() {
     let before = rules(&[(200, &[2]), (201, &[3, 4]), (202, &[5]), (203, &[])]);
     let after = rules(&[(200, &[2]), (201, &[3]), (202, &[5, 6]), (204, &[])]);
     let expected = "\
@@ -73,7 +73,7 @@ fn the_kernel_takes_a_change_as_nft_would_have_made_it() {
         for (before, after) in stages.iter().zip(&stages[1..]) {
             assert!(apply(&netfilter, &before.edits(after).unwrap()).unwrap());
             let changed = run("nft list ruleset");
-            // None of it can be done twice.
+            // Applying the same edits again must fail and change nothing.
             let again = apply(&netfilter, &before.edits(after).unwrap());
             assert!(again.is_err() && run("nft list ruleset") == changed, "{again:?}");
             nft::load(&after.full(true)).await.unwrap();
@@ -83,11 +83,11 @@ fn the_kernel_takes_a_change_as_nft_would_have_made_it() {
 }
 
 #[test]
-fn a_network_more_is_loaded_with_everything() {
+fn adding_a_network_reloads_everything() {
     let text = Rules::none(uplink()).to(&rules(&[]));
     assert!(text.starts_with("add table ip roster\ndelete table ip roster\n"), "{text}");
     assert!(text.contains("elements = { 10.1.0.0/24 . 10.1.0.0/24, 10.2.0.0/24 . 10.2.0.0/24 }"), "{text}");
-    // The gateway stands for the host, but not where there is no way outside.
+    // The gateway is DNATed to the host, except on internal networks.
     assert!(
         text.ends_with("add element ip roster single { 10.1.0.1 : 10.209.0.1, 169.254.1.1 : 10.209.0.1 }\n"),
         "{text}"
@@ -95,7 +95,7 @@ fn a_network_more_is_loaded_with_everything() {
 }
 
 #[test]
-fn who_has_ipv6_is_led_to_by_it_and_one_client_to_the_same() {
+fn ipv6_backends_and_client_affinity_are_rendered() {
     let mut network = settings("10.1.0.0/24", false);
     network.ipv6 = Some("fd12::/64".parse().unwrap());
     let targets = |affinity| [(ip(200), target(&[2, 3], affinity))].into();
@@ -111,7 +111,7 @@ fn who_has_ipv6_is_led_to_by_it_and_one_client_to_the_same() {
 }
 
 #[test]
-fn a_flow_is_astray_once_its_container_has_left() {
+fn a_flow_is_stale_once_its_container_has_left() {
     let flow = |to, answers| Flow {
         from: (ip(9).into(), 1),
         to: (ip(to).into(), 53),
@@ -124,7 +124,7 @@ fn a_flow_is_astray_once_its_container_has_left() {
 }
 
 #[test]
-fn flows_are_looked_at_only_when_a_change_may_lead_them_astray() {
+fn conntrack_is_scanned_only_when_a_change_may_make_flows_stale() {
     let before = rules(&[(200, &[2, 3]), (201, &[])]);
     let strands = |targets: &[(u8, &[u8])]| before.strand(&rules(targets));
     assert!(!strands(&[(200, &[2, 3, 4]), (201, &[5])]), "more containers take nothing from anyone");

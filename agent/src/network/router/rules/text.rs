@@ -1,4 +1,4 @@
-//! The rules of one version of IP as nft(8) reads them.
+//! Renders the rules of one IP version for nft(8).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,16 +24,16 @@ pub(in crate::network) const TABLE: &str = "roster";
 
 const QUESTION: &str = "meta l4proto { tcp, udp } th dport 53";
 
-/// How the two versions of IP differ.
+/// The nftables names and numbers that differ between IPv4 and IPv6.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Spelling {
-    /// Of the table and of its packets.
+    /// The name of the table's family and of the IP header.
     pub(super) ip: &'static str,
-    /// The same as a number.
+    /// The family's number.
     pub(super) family: u8,
     address: &'static str,
     icmp: &'static str,
-    /// By number: not every host has the names of protocols.
+    /// A number, because not every host can resolve protocol names.
     icmp_protocol: u8,
 }
 
@@ -49,7 +49,7 @@ impl Spelling {
 }
 
 impl Table {
-    /// The whole table, in the place of whatever there is.
+    /// A batch that replaces the whole table.
     pub(super) fn full(&self) -> String {
         let Spelling { ip, address, icmp, icmp_protocol, .. } = self.spelling;
         let (host, uplink) = (self.host, self.uplink);
@@ -60,7 +60,7 @@ impl Table {
                 "  iifname != {UPLINK} ip daddr {0} {QUESTION} accept\n  ct status dnat ip daddr {0} accept\n",
                 names::ADDRESS
             ),
-            // They are asked for by IPv4. What was encrypted is the tunnel's, and from the hosts alone.
+            // DNS queries use IPv4. Packets from WireGuard belong to the tunnel and can come only from cluster hosts.
             Range::Six(_) => format!("  iifname {WIREGUARD} accept\n"),
         };
         let guard = match self.uplink {
@@ -147,7 +147,8 @@ table {ip} {TABLE} {{
         text
     }
 
-    /// What makes `next` of this one, where only containers and hosts differ; all of it where more does.
+    /// A batch that turns this table into `next`: incremental if only containers and hosts differ, otherwise a full
+    /// reload.
     pub(super) fn to(&self, next: &Self) -> String {
         if self.differs_by_elements(next) { self.change(next) } else { next.full() }
     }
@@ -161,7 +162,7 @@ table {ip} {TABLE} {{
         self.edits(next).iter().map(Edit::to_string).collect()
     }
 
-    /// What makes `next` of this one, where only containers and hosts differ.
+    /// The edits that turn this table into `next`, if only containers and hosts differ.
     pub(super) fn edits(&self, next: &Self) -> Vec<Edit> {
         let mut edits = Vec::new();
         let mut edit = |what: What| {
@@ -191,12 +192,12 @@ table {ip} {TABLE} {{
         edits
     }
 
-    /// What is otherwise in `other`, or not there.
+    /// The targets that are different or missing in `other`.
     fn beside<'a>(&'a self, other: &Self) -> Vec<(&'a IpAddr, &'a Target)> {
         self.targets.iter().filter(|(address, target)| other.targets.get(*address) != Some(*target)).collect()
     }
 
-    /// Containers that may meet themselves behind a virtual address.
+    /// Containers that may reach themselves through a virtual address (hairpin).
     fn sharing_one(&self) -> BTreeSet<IpAddr> {
         let containers = self.targets.values().flat_map(|target| &target.containers);
         containers.copied().filter(|address| *address != self.host).collect()

@@ -1,4 +1,4 @@
-//! Where published ports and names lead.
+//! The backends of published ports and DNS names.
 
 use roster_model::{
     network::{Endpoint, NetworkSettings},
@@ -10,7 +10,7 @@ use super::*;
 use crate::{network::Beyond, runtime::Started};
 
 #[test]
-fn ports_lead_to_what_is_up_and_stays() {
+fn ports_forward_only_to_serving_containers() {
     let address = |last| Ipv4Addr::new(10, 0, 0, last);
     let mut set = AssignmentSet::default();
     let mut tasks = BTreeMap::new();
@@ -46,7 +46,7 @@ fn ports_lead_to_what_is_up_and_stays() {
 }
 
 #[test]
-fn names_lead_to_what_runs_and_away_before_it_stops() {
+fn a_container_leaves_dns_before_it_stops() {
     let network: NetworkName = "shop_default".parse().unwrap();
     let settings = NetworkSettings {
         subnets: vec!["10.1.0.0/24".parse().unwrap()],
@@ -82,7 +82,7 @@ fn names_lead_to_what_runs_and_away_before_it_stops() {
         });
     assert_eq!(found.collect::<Vec<_>>(), [(2, true), (3, false)]);
     assert_eq!(behind, [id("healthy"), id("starting")].into());
-    // Whoever is led to waits with its end until it is no longer.
+    // An exposed container is not stopped until it is no longer exposed.
     let told = tasks.get_mut(&id("told")).unwrap();
     told.facts.exposed = true;
     let wish = Wish::of(&set, &id("told"));
@@ -91,9 +91,9 @@ fn names_lead_to_what_runs_and_away_before_it_stops() {
     assert!(matches!(next(&id("told"), wish, Footing::default(), told, at(NOW)).step, Some(Step::Stop { .. })));
 }
 
-/// Names lead to whom the controller counts on, ports only to those that are ready, and every way is kept.
+/// DNS includes the replicas that the controller counts on, ports include only ready ones, and all routes are kept.
 #[test]
-fn what_runs_elsewhere_is_led_to_as_far_as_it_can_be_counted_on() {
+fn remote_replicas_are_exposed_according_to_their_state() {
     let network: NetworkName = "shop_default".parse().unwrap();
     let host = |last| Ipv4Addr::new(192, 0, 2, last);
     let address = |last| Ipv4Addr::new(10, 1, 0, last);
@@ -156,7 +156,7 @@ fn what_runs_elsewhere_is_led_to_as_far_as_it_can_be_counted_on() {
     assert_eq!(ports(&known), [(8080, vec![(address(2), 80)])], "mode host answers on its own host alone");
     assert!(known.directory.beyond.networks.is_empty());
 
-    // A host that is on none of the networks answers for published ports, even if their node is silent.
+    // A host that is on none of the networks still serves published ports, even if the replicas' node is unresponsive.
     let stranger = exposure(&AssignmentSet::default(), &remote(&all[2..]));
     assert_eq!(ports(&stranger), [(8080, vec![(address(4), 80)])]);
     assert_eq!(stranger.directory.beyond.networks.keys().collect::<Vec<_>>(), [&network]);

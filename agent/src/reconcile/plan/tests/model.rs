@@ -1,5 +1,5 @@
-//! A host in a few maps, an agent that may crash at any step, and a world that does as it likes. Whatever happened,
-//! once it stops happening the plan converges, and on the way certain things were never done.
+//! A model-based test: a host as a few maps, an agent that may crash at any step, and random external events. Once the
+//! events stop, the plan must converge, and no invariant may have been violated on the way.
 
 use proptest::prelude::*;
 
@@ -15,20 +15,20 @@ const TASKS: [&str; 3] = ["a", "b", "c"];
 enum Event {
     Want(usize, Desired),
     Leave(usize),
-    /// As `Leave`, and if it failed it is to be kept.
+    /// Like `Leave`, but a failed container is to be kept.
     LeaveForInspection(usize),
-    /// It is to be kept no longer.
+    /// The container is no longer to be kept.
     Drop(usize),
     Pause(usize, bool),
-    /// The controller is there, and its set is in force.
+    /// The controller is connected, and its set is authoritative.
     Connect,
-    /// The node holds a lease, or no longer.
+    /// The node gains or loses its lease.
     Lease(bool),
     Exit(usize),
     Sicken(usize),
     Acknowledge(usize),
     Pass(u64),
-    /// The n-th step of the plan, counted around.
+    /// Executes the n-th step of the plan, modulo the number of steps.
     Step(usize, How),
     Crash,
 }
@@ -39,7 +39,7 @@ enum How {
     Fails {
         transient: bool,
     },
-    /// Has its effect, but the agent dies before it knows.
+    /// The step takes effect, but the agent dies before it learns the result.
     KillsAgent,
 }
 
@@ -77,7 +77,7 @@ impl Host {
         match event {
             Event::Want(task, desired) => {
                 let name = TASKS[*task];
-                // A stop is never taken back, and what left the set does not return.
+                // A stop is never revoked, and a task that left the set does not return.
                 let stopping = self.set.tasks.get(&id(name)).is_some_and(|old| old.desired != Desired::Run);
                 let returns = !self.set.tasks.contains_key(&id(name)) && self.starts.contains_key(&id(name));
                 if !stopping && !returns {
@@ -192,7 +192,7 @@ impl Host {
         }
     }
 
-    /// What must never be done.
+    /// Asserts the invariants that a step must not violate.
     fn check(&self, step: &Step) {
         let Some(task) = step.task() else { return };
         let wanted = self.set.tasks.get(task);
@@ -267,7 +267,7 @@ impl Host {
                 self.containers.extend(kept.then(|| (task.clone(), Phase::Kept)));
                 return Done::Kept(kept);
             }
-            // Programs of the model ignore the stop signal.
+            // The model's containers ignore the stop signal.
             Step::Stop { task, .. } => _ = self.frozen.remove(task),
             Step::Abandon { .. } | Step::Forget { .. } => {}
         }
@@ -303,7 +303,7 @@ impl Host {
         }
     }
 
-    /// Nothing happens any more but what the plan says.
+    /// Executes the plan without further events until it converges.
     fn come_to_rest(&mut self) {
         self.happen(&Event::Connect);
         self.happen(&Event::Lease(true));

@@ -1,4 +1,4 @@
-//! One task in every situation: what the plan does about it and what is reported.
+//! One task in every situation: the planned step and the reported status.
 
 use std::fmt::Write;
 
@@ -27,7 +27,7 @@ fn unwanted(title: &'static str, authoritative: bool, phase: Phase) -> Scenario 
     Scenario { title, desired: None, authoritative, kept: false, local }
 }
 
-/// The controller's set names the task as one that is kept.
+/// The controller's set lists the task as kept for inspection.
 fn to_keep(title: &'static str, phase: Phase) -> Scenario {
     Scenario { kept: true, ..unwanted(title, true, phase) }
 }
@@ -259,7 +259,7 @@ fn every_situation_has_its_step() {
     insta::assert_snapshot!(text);
 }
 
-/// By hours, as when a time server answers at last.
+/// The wall clock jumps by hours, as when NTP finally synchronizes.
 #[test]
 fn setting_the_clock_hastens_and_delays_nothing() {
     let told = assignment("a", down());

@@ -1,4 +1,4 @@
-//! What CDI files want of a bundle beside devices and variables. Pure.
+//! Converts the mounts and hooks of CDI specs for a bundle. No I/O.
 
 use oci_spec::{
     OciSpecError,
@@ -13,7 +13,7 @@ pub(super) fn mounts(described: &[Mount]) -> Result<Vec<OciMount>, OciSpecError>
     let mut described: Vec<&Mount> = described.iter().collect();
     described.sort_by_key(|mount| mount.container_path.components().count());
     let oci = |it: &Mount| {
-        // The type that a file gives a bind mount means nothing.
+        // The type of a bind mount in a CDI spec is ignored.
         let binds = it.options.iter().any(|option| matches!(option.as_str(), "bind" | "rbind"));
         let typ = it.kind.as_deref().filter(|_| !binds).unwrap_or("bind");
         mount(&it.container_path.to_string_lossy(), typ, Some(&it.host_path), it.options.clone())

@@ -1,4 +1,4 @@
-//! Control groups, ulimits and sysctls. Pure.
+//! Cgroup resources, ulimits and sysctls. No I/O.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -14,11 +14,11 @@ use roster_model::spec::{BlockIo, MemorySwap, NetworkMode, Resources, TaskSpec};
 
 use crate::runtime::linux::devices::HostDevices;
 
-/// Microseconds: the kernel's and Docker's default.
+/// The CFS period in microseconds: the kernel's and Docker's default.
 const CPU_PERIOD: u64 = 100_000;
-/// Microseconds: the kernel refuses less.
+/// The smallest CFS quota that the kernel accepts, in microseconds.
 const SMALLEST_QUOTA: u64 = 1_000;
-/// As Docker has it in a network of the container's own: everybody may bind every port, and ping.
+/// Docker's defaults for a container's own network namespace: any user may bind any port, and ping.
 const NETWORK_SYSCTLS: [(&str, &str); 2] =
     [("net.ipv4.ip_unprivileged_port_start", "0"), ("net.ipv4.ping_group_range", "0 2147483647")];
 
@@ -36,13 +36,12 @@ pub(super) fn resources(wanted: &Resources, devices: &HostDevices) -> Result<Lin
     let cpu = cpu(wanted)?;
     resources.set_cpu(Some(cpu).filter(|cpu| *cpu != LinuxCpu::default()));
     let block = block(&wanted.controls.block, devices)?;
-    // Without a limit too: what it reads and writes is counted then.
+    // Set even without a limit, so that the container's I/O is accounted.
     resources.set_block_io(Some(block));
     Ok(resources)
 }
 
-/// The limit of memory holds for memory and swap together, where nothing else is said: a container that is out of
-/// memory is killed, not swapped.
+/// By default the memory limit covers memory and swap together, so a container that exceeds it is killed, not swapped.
 fn memory(wanted: &Resources) -> Result<LinuxMemory, OciSpecError> {
     let controls = &wanted.controls;
     let mut memory = LinuxMemoryBuilder::default().build()?;
@@ -109,7 +108,7 @@ fn block(wanted: &BlockIo, devices: &HostDevices) -> Result<LinuxBlockIo, OciSpe
     Ok(block)
 }
 
-/// Those that are not named are the agent's own.
+/// Limits that the spec does not set are inherited from the agent.
 pub(super) fn rlimits(task: &TaskSpec) -> Result<Vec<PosixRlimit>, OciSpecError> {
     let limit = |limit: Option<u64>| limit.unwrap_or(u64::MAX);
     task.kernel
@@ -120,19 +119,19 @@ pub(super) fn rlimits(task: &TaskSpec) -> Result<Vec<PosixRlimit>, OciSpecError>
         .collect()
 }
 
-/// The controller has checked the name.
+/// The controller has validated the name.
 fn rlimit(name: &str) -> Option<PosixRlimitType> {
     serde_json::from_value(format!("RLIMIT_{}", name.to_ascii_uppercase()).into()).ok()
 }
 
 pub(super) fn sysctls(task: &TaskSpec) -> HashMap<String, String> {
-    // Another container's network may be the host's.
+    // A network namespace shared with another container may be the host's.
     let has_own = !matches!(task.network, NetworkMode::Host | NetworkMode::Service(_));
     let defaults = NETWORK_SYSCTLS.iter().filter(|_| has_own);
     let mut sysctls: HashMap<String, String> =
         defaults.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     for (name, value) in &task.kernel.sysctls {
-        // The same one may be written in two ways.
+        // A sysctl name may be written with dots or slashes.
         sysctls.retain(|default, _| default.replace('.', "/") != name.replace('.', "/"));
         sysctls.insert(name.clone(), value.clone());
     }

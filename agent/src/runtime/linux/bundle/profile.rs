@@ -1,4 +1,4 @@
-//! A seccomp profile in Docker's format as runtime-spec's, for one container on one node. Pure.
+//! Converts a seccomp profile from Docker's format to runtime-spec's, for one container on one node. No I/O.
 
 use std::collections::HashSet;
 
@@ -10,10 +10,10 @@ use roster_model::{
 use roster_runtime::{error::StartError, seccomp};
 use serde_json::{Value, json};
 
-/// What an entry of a profile may depend on.
+/// The host properties that a profile's conditions may test.
 #[derive(Clone, Copy, Debug)]
 pub struct Platform {
-    /// Of the kernel: 6.1.
+    /// The kernel's major and minor version, such as 6.1.
     pub kernel: (u32, u32),
 }
 
@@ -24,7 +24,7 @@ impl Platform {
     }
 }
 
-/// As Go has it, which Docker's profiles are written for.
+/// The architecture by its Go name, which Docker's profiles use.
 fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -33,7 +33,7 @@ fn architecture() -> &'static str {
     }
 }
 
-/// `6.1.0-13-amd64`.
+/// Parses a kernel release such as `6.1.0-13-amd64`.
 fn kernel_version(release: &str) -> Option<(u32, u32)> {
     let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(str::parse::<u32>);
     Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
@@ -64,7 +64,7 @@ pub(super) fn of_text(
     serde_json::from_value(document).map_err(|error| refused(error.to_string()))
 }
 
-/// Those of the profile whose programs this node can run.
+/// The profile's architectures that this node can run.
 fn architectures(profile: &Profile) -> Vec<Value> {
     let own: Vec<Value> = seccomp::architectures().into_iter().map(|one| json!(one)).collect();
     let mapped = profile.arch_map.iter().filter(|map| own.first().is_some_and(|native| *native == map.architecture));
@@ -91,7 +91,7 @@ fn call(entry: &Syscalls) -> Value {
     call
 }
 
-/// All that it must have, and nothing of what it must not.
+/// Whether an entry applies: all of its `includes` conditions hold, and none of its `excludes`.
 fn applies(entry: &Syscalls, has: &HashSet<Capability>, platform: &Platform) -> Result<bool, String> {
     let capability = |name: &String| match rules::capability(name).ok().and_then(|name| name.parse::<Capability>().ok())
     {

@@ -1,4 +1,4 @@
-//! What the container may do: capabilities, system calls, what of the kernel it sees, devices. Pure.
+//! The container's privileges (`Rights`): capabilities, seccomp, masked and read-only paths, and devices. No I/O.
 
 use std::collections::HashSet;
 
@@ -50,8 +50,8 @@ pub(super) const MASKED_PATHS: [&str; 12] = [
 
 pub(super) const READONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
-/// Docker's rules: what is added counts more than what is dropped, but `ALL` on either side counts least; a privileged
-/// container has everything.
+/// Follows Docker's rules: `cap_add` overrides `cap_drop`, and a named capability overrides `ALL` on either side. A
+/// privileged container has all capabilities.
 pub(super) fn capabilities(rights: &Rights) -> HashSet<Capability> {
     let named = |name: &String| name.parse::<Capability>().ok();
     let all = || rules::CAPABILITIES.iter().filter_map(|name| name.parse::<Capability>().ok()).collect();
@@ -77,7 +77,7 @@ pub(super) fn no_new_privileges(rights: &Rights) -> bool {
     rights.no_new_privileges.unwrap_or(!rights.privileged)
 }
 
-/// A privileged container has no filter but one that it was given.
+/// A privileged container has no seccomp profile unless the spec gives it one.
 pub(super) fn seccomp(
     rights: &Rights,
     capabilities: &HashSet<Capability>,
@@ -91,8 +91,8 @@ pub(super) fn seccomp(
     }
 }
 
-/// Whether devices are kept away by a control group. Otherwise there are no nodes in the container that could be
-/// opened, nor a place where one could be made, which costs nothing.
+/// Whether device access is controlled by the devices cgroup. Otherwise the container has no device nodes to restrict
+/// and no mount on which a new one would work, which has no overhead.
 pub(super) fn controls_devices(rights: &Rights) -> bool {
     rights.privileged || !rights.devices.is_empty() || !rights.cdi.is_empty() || !rights.device_rules.is_empty()
 }
@@ -116,7 +116,7 @@ fn kind(is_block: bool) -> LinuxDeviceType {
     if is_block { LinuxDeviceType::B } else { LinuxDeviceType::C }
 }
 
-/// For the devices control group.
+/// The rules for the devices cgroup.
 pub(super) fn device_rules(rights: &Rights, devices: &HostDevices) -> Result<Vec<LinuxDeviceCgroup>, OciSpecError> {
     let every = |allow| LinuxDeviceCgroupBuilder::default().allow(allow).access("rwm").build();
     if rights.privileged {
@@ -143,7 +143,7 @@ pub(super) fn device_rules(rights: &Rights, devices: &HostDevices) -> Result<Vec
     Ok(rules)
 }
 
-/// The controller has checked the form: `c 189:* rmw`.
+/// Parses a rule such as `c 189:* rmw`. The controller has validated the syntax.
 fn parsed_rule(rule: &str) -> Result<Option<LinuxDeviceCgroup>, OciSpecError> {
     let mut words = rule.split(' ');
     let (Some(kind), Some(numbers), Some(access)) = (words.next(), words.next(), words.next()) else {
@@ -155,7 +155,7 @@ fn parsed_rule(rule: &str) -> Result<Option<LinuxDeviceCgroup>, OciSpecError> {
         "c" => LinuxDeviceType::C,
         _ => LinuxDeviceType::A,
     };
-    // -1 is any.
+    // -1 is the wildcard.
     let number = |text: &str| text.parse::<i64>().unwrap_or(-1);
     let rule = LinuxDeviceCgroupBuilder::default().allow(true).typ(typ).major(number(major)).minor(number(minor));
     rule.access(access).build().map(Some)

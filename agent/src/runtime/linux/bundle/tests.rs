@@ -143,7 +143,7 @@ fn the_rest_follows_the_spec_and_the_image() {
     let annotations = spec.annotations().as_ref().expect("annotations");
     assert_eq!(annotations[ANNOTATION_CREATE], "/host");
     assert_eq!(annotations[ANNOTATION_INIT], "true");
-    // It survives its own file format.
+    // The spec survives a JSON round trip.
     let text = serde_json::to_string(&spec).expect("json");
     assert_eq!(serde_json::from_str::<Spec>(&text).expect("parses"), spec);
 }
@@ -182,7 +182,7 @@ fn every_capability_of_a_spec_is_one_of_the_bundles() {
 }
 
 #[test]
-fn a_privileged_container_is_held_back_by_nothing() {
+fn a_privileged_container_has_no_restrictions() {
     let mut task = TaskSpec::of_image("i");
     task.rights.privileged = true;
     let spec = json_of(task, &HostDevices::default());

@@ -1,4 +1,4 @@
-//! What goes on in a container beside its own program, and what its files are.
+//! Running additional processes in a container, and accessing its files.
 
 use std::{fs, path::PathBuf, sync::Arc, time::Duration};
 
@@ -20,7 +20,7 @@ use crate::runtime::{
 impl Containers {
     pub async fn probe(&self, task: &TaskId, command: &[String], timeout: Duration) -> Result<Probed, RuntimeError> {
         if self.is_frozen_by_fault(task) {
-            // Nothing begins there, nor would it answer.
+            // A frozen container cannot run the probe, so behave like a timeout.
             tokio::time::sleep(timeout).await;
             return Ok(Probed { code: None, output: String::new() });
         }
@@ -39,7 +39,7 @@ impl Containers {
         Ok(foreign.map(|runtime| runtime.to_string()))
     }
 
-    /// As its configuration has them.
+    /// The container's layers, topmost first, from its `config.json`.
     pub fn layers(&self, task: &TaskId) -> Result<Vec<PathBuf>, RuntimeError> {
         let bundle = self.kept_bundle(task).unwrap_or_else(|| self.bundle(task));
         if !bundle.config().exists() {
@@ -56,7 +56,7 @@ impl Containers {
         }
     }
 
-    /// What the container has for `/`, with all that is mounted in it.
+    /// Opens the container's root directory, including its mounts.
     pub(in crate::runtime::linux) fn root(&self, task: &TaskId) -> Result<Root, LiveError> {
         if let Some(kept) = self.kept_bundle(task) {
             return self.kept_root(&kept);
@@ -68,14 +68,14 @@ impl Containers {
         is_ours(&bundle)?;
         let init = running.init.pidfd().map_err(cannot)?.ok_or_else(not_running)?;
         let root = fs::File::open(format!("/proc/{}/root", running.init.pid)).map_err(cannot)?;
-        // That it still runs now says that it was its root.
+        // If init is still running, the pid was not reused and this is its root.
         match sys::wait_readable(&init, Duration::ZERO).map_err(cannot)? {
             true => Err(not_running()),
             false => Ok(Root::whole(root)),
         }
     }
 
-    /// Runs one more program in the container, to its end or until its caller detaches.
+    /// Runs an additional program in the container, until it exits or its caller detaches.
     pub(in crate::runtime::linux) async fn run_program(
         self: &Arc<Self>,
         task: &TaskId,
@@ -95,7 +95,7 @@ impl Containers {
         let shim = self.shim.live(&Call::Live { bundle: self.bundle(task).0, cgroup: cgroup.0, group })?;
         let result = live::run(shim, &live::order(program), true, input, output).await;
         if let Err(LiveError::ShimDied) = result {
-            // It would have done so.
+            // Remove the program's cgroup, which the shim would normally do.
             blocking(move || own.remove().map_err(|error| failed("clear the program's cgroup".to_owned(), error)))
                 .await?;
         }
@@ -103,7 +103,8 @@ impl Containers {
     }
 }
 
-/// What a container of another runtime is like inside, only that runtime knows: its first process may be a whole kernel.
+/// Fails for a container of an external runtime. Only that runtime can enter it, because its init process may be a
+/// whole VM kernel.
 fn is_ours(bundle: &BundleDir) -> Result<(), LiveError> {
     let foreign = bundle.foreign();
     match foreign.map_err(|source| LiveError::Io { doing: "read which runtime made the container", source })? {

@@ -1,16 +1,16 @@
 //! Failed containers that are kept for inspection.
 //!
 //! ```text
-//! DATA/kept/TASK/  the upper directory, the generated /etc files, config.json with these places, kept.json; where its
-//!                  disk is limited, the former two on what is mounted at files/, which is in the file disk
-//! DATA/logs/TASK/  its log, which is not pruned meanwhile
+//! DATA/kept/TASK/  the upper directory, the generated /etc files, config.json with these paths, and kept.json; with a
+//!                  disk limit, the first two are on the file system image `disk`, which is mounted at files/
+//! DATA/logs/TASK/  its log, which is not pruned while the container is kept
 //! ```
 //!
-//! Which are kept is the controller's to say, of each slot one; here is only that, and a bound on their number.
+//! The controller decides which containers to keep, one per slot. This module only keeps them and limits their number.
 //!
-//! Guarantees: a container is kept from the moment its directory has its place, by one rename; whatever is interrupted
-//! before that is begun again, or removed. Of a disk that is nearly full nothing is kept. What somebody looks into by
-//! `rctl debug` stays until he has done.
+//! Guarantees: a container counts as kept once a single rename has moved its directory into place; work interrupted
+//! before that is redone or removed. Nothing is kept on a nearly full disk. A container stays for as long as an
+//! `rctl debug` session uses it.
 
 use std::{
     fs, io,
@@ -49,17 +49,17 @@ use crate::{
     },
 };
 
-/// Failed containers kept on one node where nothing else is said.
+/// Default maximum number of failed containers kept on one node.
 pub const KEPT: usize = 32;
-/// The file that makes a directory that of a kept container.
+/// The file that marks a directory as a kept container.
 const RECORD: &str = "kept.json";
-/// Of one whose disk is limited: the file that is its disk, and where that is mounted.
+/// For a container with a disk limit: its file system image, and that image's mount point.
 const DISK: &str = "disk";
 pub(super) const FILES: &str = "files";
-/// For whoever looks into it already.
+/// How long to wait for an earlier debug session to finish.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// What is known of a kept container beside its files.
+/// The metadata stored with a kept container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeptRecord {
     pub started: Timestamp,
@@ -67,19 +67,19 @@ pub struct KeptRecord {
     pub figures: Figures,
 }
 
-/// The last that its control groups said. Absent is what the kernel did not count.
+/// The final statistics of its cgroups. `None` means that the kernel did not account the value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Figures {
-    /// Nanoseconds of processors.
+    /// CPU time in nanoseconds.
     pub cpu: Option<u64>,
-    /// Bytes at the most.
+    /// Peak memory usage in bytes.
     pub memory_peak: Option<u64>,
     pub memory_limit: Option<u64>,
-    /// Processes that were killed for memory.
+    /// Number of processes killed by the OOM killer.
     pub oom_kills: u64,
-    /// Processes and threads at the most.
+    /// Peak number of processes and threads.
     pub pids_peak: Option<u64>,
-    /// Bytes.
+    /// Block I/O in bytes.
     pub read: Option<u64>,
     pub written: Option<u64>,
 }
@@ -111,7 +111,7 @@ fn recorded(bundle: &BundleDir) -> io::Result<Option<KeptRecord>> {
     record::read(&bundle.file(RECORD))
 }
 
-/// Held while somebody looks into it.
+/// Held during a debug session in a kept container.
 struct Inspection {
     containers: Arc<Containers>,
     task: TaskId,
@@ -132,7 +132,7 @@ impl Containers {
         self.kept_dir().join(task.as_str())
     }
 
-    /// Where what is kept of it lies, if it is.
+    /// The directory of the kept container, if the task has one.
     pub(super) fn kept_bundle(&self, task: &TaskId) -> Option<BundleDir> {
         let place = self.kept_place(task);
         place.is_dir().then_some(BundleDir(place))
@@ -142,7 +142,8 @@ impl Containers {
         self.kept_bundle(task).is_some()
     }
 
-    /// Ends everything of it but what is kept. False: it is removed, for there was nothing to keep, or no room.
+    /// Tears down everything except the files to keep. Returns false if the container was removed instead, because
+    /// there was nothing to keep or no space.
     pub async fn keep(self: &Arc<Self>, task: &TaskId) -> Result<bool, RuntimeError> {
         let lock = self.lock(task);
         let _guard = lock.lock().await;
@@ -164,7 +165,7 @@ impl Containers {
                 return self.tear_down(task).map(|()| false);
             }
             self.take_disk_along(task).map_err(step)?;
-            // Last: from now on it is kept, and nothing else of it is left.
+            // The rename comes last: after it the container counts as kept, so everything else must already be gone.
             self.tear_down_all_but(task, &self.layer_dir(task))?;
             fs::rename(self.layer_dir(task), self.kept_place(task)).map_err(step)?;
         }
@@ -179,7 +180,7 @@ impl Containers {
         }
     }
 
-    /// Writes beside its files what is to be known of it. False: it never came to be a container.
+    /// Writes the container's metadata next to its files. Returns false if the container never started.
     fn set_aside(&self, task: &TaskId) -> io::Result<bool> {
         let (bundle, dir) = (self.bundle(task), self.layer_dir(task));
         let aside = BundleDir(dir.clone());
@@ -195,7 +196,7 @@ impl Containers {
         let mut spec = bundle.spec().map_err(io::Error::other)?;
         let files = self.kept_place(task).join(if self.disks.of(task).exists() { FILES } else { "" });
         move_places(&mut spec, &dir, &files);
-        // They may be on a disk of their own that is full; what is written down now is beside that.
+        // The container's own disk may be full, so move its mount aside and write the metadata outside of it.
         disk::move_mount(&dir, &dir.join(FILES))?;
         fs::write(aside.config(), serde_json::to_vec(&spec)?)?;
         match fs::create_dir(aside.rootfs()) {
@@ -207,7 +208,7 @@ impl Containers {
         Ok(true)
     }
 
-    /// The oldest go first where there are too many, and one each time while the disk is nearly full.
+    /// Evicts the oldest kept containers beyond the limit, and at least one per call while the disk is nearly full.
     pub(super) fn make_room(&self) -> Result<(), RuntimeError> {
         let dir = self.kept_dir();
         let step = |error: io::Error| failed(format!("make room in {}", dir.display()), error);
@@ -231,7 +232,7 @@ impl Containers {
         Ok(())
     }
 
-    /// Ends what sessions of an agent of before may have left running, and mounts what the host's last start has not.
+    /// Kills processes left by an earlier agent's debug sessions, and mounts the disks again after a reboot.
     pub(super) fn ready_kept(&self) -> Result<(), RuntimeError> {
         let step = |error: io::Error| failed("ready the kept containers".to_owned(), error);
         for entry in fs::read_dir(self.kept_dir()).map_err(step)? {
@@ -256,7 +257,7 @@ impl Containers {
         self.inspected.borrow().contains(task)
     }
 
-    /// The one before may be about to end.
+    /// Starts an exclusive debug session. Waits briefly, because the previous one may be about to finish.
     async fn inspect(self: &Arc<Self>, task: &TaskId) -> Option<Inspection> {
         let mut all = self.inspected.subscribe();
         let begun = async {
@@ -275,7 +276,7 @@ impl Containers {
         recorded(&BundleDir(self.kept_place(task)))
     }
 
-    /// Runs a program of the host's in it, to its end.
+    /// Runs a program from the host in a kept container, until it exits.
     pub(in crate::runtime::linux) async fn run_in_kept(
         self: &Arc<Self>,
         task: &TaskId,
@@ -290,10 +291,10 @@ impl Containers {
             return Err(live::stays());
         }
         let lock = self.lock(task);
-        // Not while it is being removed.
+        // Wait for any removal in progress.
         let guard = lock.lock().await;
         let bundle = self.kept_bundle(task).ok_or_else(|| LiveError::NotRunning(task.to_string()))?;
-        // Its files can be mounted to be written to only once at a time.
+        // Its layers can have only one writable mount at a time.
         let inspection = self.inspect(task).await.ok_or(LiveError::Inspected)?;
         drop(guard);
         let cannot = |source| LiveError::Io { doing: "ready the kept container's files", source };
@@ -301,13 +302,13 @@ impl Containers {
         let spec = bundle.spec().map_err(LiveError::Start)?;
         let resources = spec.linux().as_ref().and_then(|linux| linux.resources().clone()).unwrap_or_default();
         let cgroup = self.hierarchies.create(&self.group(task), &resources, true).map_err(LiveError::Start)?;
-        // However this future ends, also by being dropped.
+        // Cleans up however this future finishes, including cancellation.
         let _cleared = Cleared { inspection: Some(inspection) };
         let shim = self.shim.live(&Call::Kept { bundle: bundle.0, cgroup: cgroup.0 })?;
         live::run(shim, &live::order(program), false, input, output).await
     }
 
-    /// What it had for `/`, without what was mounted in it; to be read only.
+    /// Opens the kept container's root read-only, without its mounts.
     pub(super) fn kept_root(&self, bundle: &BundleDir) -> Result<Root, LiveError> {
         let cannot = |source| LiveError::Io { doing: "open the kept container's root", source };
         let layers = layers_of(&bundle.spec().map_err(LiveError::Start)?);
@@ -316,7 +317,7 @@ impl Containers {
     }
 }
 
-/// Empties the group and lets the container go.
+/// On drop, kills the debug session's cgroup and releases the container.
 struct Cleared {
     inspection: Option<Inspection>,
 }
@@ -336,7 +337,7 @@ impl Drop for Cleared {
     }
 }
 
-/// An overlay that is not flushed to the disk leaves a work directory that no other one takes.
+/// Recreates the work directory, because a `volatile` overlay leaves one that a later mount refuses.
 fn renew_work(bundle: &BundleDir) -> io::Result<()> {
     let work = if bundle.file(DISK).exists() { bundle.file(FILES).join("work") } else { bundle.file("work") };
     match fs::remove_dir_all(&work) {
@@ -351,10 +352,10 @@ fn mount_disk(bundle: &BundleDir) -> io::Result<()> {
     if disk.exists() { disk::mount_again(&disk, &bundle.file(FILES)) } else { Ok(()) }
 }
 
-/// The layers, uppermost first, as one file system that nobody else sees; with an upper and a work directory it may be
-/// written to. `place` is a directory to mount on for a moment.
+/// Mounts the layers (topmost first) as a private overlay and returns its root. It is writable if an upper and a work
+/// directory are given. `place` is a temporary mount point.
 pub(crate) fn merged(layers: &[PathBuf], writes: Option<(&Path, &Path)>, place: &Path) -> io::Result<fs::File> {
-    // A thread of its own may leave the agent's mount namespace; what it has opened outlives that.
+    // A separate thread can leave the agent's mount namespace, and the descriptor that it opens outlives the thread.
     let mounted = std::thread::scope(|scope| scope.spawn(|| mounted_alone(layers, writes, place)).join());
     mounted.unwrap_or_else(|_| Err(io::Error::other("the thread that mounts it broke")))
 }
@@ -373,7 +374,7 @@ fn mounted_alone(layers: &[PathBuf], writes: Option<(&Path, &Path)>, place: &Pat
         Some([upper, work]) => {
             let (upper, work) = (upper.as_raw_fd(), work.as_raw_fd());
             data.push_str(&format!(",upperdir=/proc/self/fd/{upper},workdir=/proc/self/fd/{work}"));
-            // As containers are mounted: `crate::layers` can read what comes out.
+            // Use the same options as for containers, so that `crate::layers` can read the result.
             data.push_str(",redirect_dir=off,metacopy=off");
         }
         None => flags |= MsFlags::MS_RDONLY,
@@ -384,7 +385,7 @@ fn mounted_alone(layers: &[PathBuf], writes: Option<(&Path, &Path)>, place: &Pat
     Ok(root)
 }
 
-/// The layers of a root file system, the one that is written to first.
+/// The layers of a root file system, the writable one first.
 pub(super) fn layers_of(spec: &Spec) -> Vec<PathBuf> {
     let mounts = spec.mounts().as_deref().unwrap_or_default();
     let root = mounts.iter().find(|mount| mount.destination() == Path::new("/"));
@@ -394,7 +395,7 @@ pub(super) fn layers_of(spec: &Spec) -> Vec<PathBuf> {
     layers.concat()
 }
 
-/// The layers of every container of these directories, made and kept: no image may be deleted from under them.
+/// The layers of all current and kept containers in these directories. The image store must not delete them.
 pub fn layers_in_use(data_dir: &Path, run_dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut layers = Vec::new();
     for dir in [data_dir.join("kept"), run_dir.join("tasks")] {
@@ -405,7 +406,7 @@ pub fn layers_in_use(data_dir: &Path, run_dir: &Path) -> io::Result<Vec<PathBuf>
         for entry in entries {
             match BundleDir(entry?.path()).spec() {
                 Ok(spec) => layers.extend(layers_of(&spec)),
-                // Half made, or gone meanwhile: it has none mounted.
+                // Partly created or just removed, so it has no layers mounted.
                 Err(error) => tracing::debug!(%error, "a container without a configuration"),
             }
         }
@@ -413,7 +414,7 @@ pub fn layers_in_use(data_dir: &Path, run_dir: &Path) -> io::Result<Vec<PathBuf>
     Ok(layers)
 }
 
-/// The paths below `from` as they are once that is called `to`.
+/// Rewrites the spec's paths below `from` for a rename of that directory to `to`.
 fn move_places(spec: &mut Spec, from: &Path, to: &Path) {
     let moved = |path: &Path| path.strip_prefix(from).ok().map(|rest| to.join(rest));
     let mut mounts = spec.mounts().clone().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! A container that runs: seen, waited for, asked to end, made to stand still.
+//! Lifecycle of a running container: inspect, wait, stop, signal and freeze.
 
 use std::{fs, io, sync::Arc, time::Duration};
 
@@ -19,13 +19,13 @@ use crate::{
     },
 };
 
-/// How long processes may take to stand still: those that wait for a disk do only when it has answered.
+/// Timeout for freezing. A process in disk I/O only freezes once that I/O completes.
 const FREEZE_PATIENCE: Duration = Duration::from_secs(5);
-/// Between two looks at a container that waits for somebody to attach.
+/// Poll interval for a container that waits for a client to attach.
 const HELD_LOOK: Duration = Duration::from_millis(100);
 
 impl Containers {
-    /// Resolves when the container has ended.
+    /// Resolves when the container has exited.
     pub async fn ended(self: &Arc<Self>, task: &TaskId) -> Result<Ended, RuntimeError> {
         let bundle = self.bundle(task);
         let unreadable = |error| failed(format!("read the records in {}", bundle.0.display()), error);
@@ -37,12 +37,13 @@ impl Containers {
         if let Some(ended) = bundle.ended().map_err(unreadable)? {
             return Ok(ended);
         }
-        // Whatever of the container outlived its shim must not go on unwatched.
+        // Kill any processes that outlived the shim, so that none runs unsupervised.
         self.kill(task).await?;
         Ok(Ended { how: Exit::ShimLost, at: clock::now() })
     }
 
-    /// Looked at now and again: hardly any waits for longer than a moment.
+    /// Waits until the container no longer waits for a client to attach. Polling is enough, because that is rarely
+    /// long.
     pub async fn begun(&self, task: &TaskId) {
         let held = self.bundle(task).held();
         while held.exists() {
@@ -58,23 +59,23 @@ impl Containers {
             _ => unreadable(error),
         })?;
         let spec = config::parse(&config).map_err(|error| unreadable(error.into()))?;
-        // What has not begun cannot be asked to end.
+        // A program that has not started cannot handle the stop signal.
         let signal = if bundle.held().exists() { nix::libc::SIGKILL } else { stop_signal(&spec)? };
         let (this, task) = (self.clone(), task.clone());
         blocking(move || {
             this.signal(&task, signal)?;
-            // The signal is what it finds first when it goes on.
+            // Thaw after signalling, so that the signal is the first thing that the process handles.
             if this.is_frozen(&task) { this.thaw(&task) } else { Ok(()) }
         })
         .await
     }
 
-    /// Returns when every process stands still; when some do not in time, all go on.
+    /// Returns once all processes are frozen. If some do not freeze in time, all are thawed.
     pub fn freeze(&self, task: &TaskId) -> Result<(), RuntimeError> {
         if self.see(task)?.is_none() {
             return Ok(());
         }
-        // What people want of it goes before a fault, at whose end it would go on.
+        // A user's pause replaces a freeze fault, which would otherwise thaw the container when it expires.
         self.end_freeze(task).map_err(|error| failed("end the fault that has frozen it".to_owned(), error))?;
         let frozen = self.hierarchies.freeze(&self.group(task), FREEZE_PATIENCE);
         frozen.map_err(|error| RuntimeError { cause: cause(error), transient: true })
@@ -85,20 +86,20 @@ impl Containers {
         thawed.map_err(|error| RuntimeError { cause: cause(error), transient: true })
     }
 
-    /// Where the host has no freezer, nothing was ever frozen.
+    /// False on a host without the freezer controller.
     pub(in crate::runtime::linux) fn is_frozen(&self, task: &TaskId) -> bool {
         self.hierarchies.is_frozen(&self.group(task)).unwrap_or(false)
     }
 
-    /// To its first process; false: it has ended. One that stands still gets it when it goes on, but for SIGKILL.
-    /// Blocks, under another runtime for as long as that takes.
+    /// Sends a signal to the init process. Returns false if it has exited. A frozen container receives any signal but
+    /// SIGKILL only when it is thawed. Blocks; with an external runtime, for as long as that takes.
     pub fn signal(&self, task: &TaskId, signal: i32) -> Result<bool, RuntimeError> {
         let bundle = self.bundle(task);
         let unreadable = |error| failed(format!("read the records in {}", bundle.0.display()), error);
         let Some(running) = bundle.running().map_err(unreadable)? else { return Err(unknown(task)) };
         let step = || format!("send signal {signal} to the container");
         if let Some(runtime) = bundle.foreign().map_err(unreadable)? {
-            // Its first process may be no process of the container's, but a sandbox around it.
+            // The init process may be the runtime's sandbox rather than a process of the container.
             if !running.init.is_running() {
                 return Ok(false);
             }
@@ -107,7 +108,7 @@ impl Containers {
         }
         let Some(init) = running.init.pidfd().map_err(|error| failed(step(), error))? else { return Ok(false) };
         match sys::pidfd_send_signal(init, signal) {
-            // On cgroup v1 even that waits until it is thawed.
+            // On cgroup v1, even SIGKILL is delivered only after a thaw.
             Ok(()) if signal == nix::libc::SIGKILL && self.is_frozen(task) => self.thaw(task).map(|()| true),
             Ok(()) => Ok(true),
             Err(error) if error.raw_os_error() == Some(nix::libc::ESRCH) => Ok(false),

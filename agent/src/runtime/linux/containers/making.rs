@@ -1,4 +1,4 @@
-//! From an assignment and an unpacked image to a container that runs.
+//! Creates and starts a container from an assignment and an unpacked image.
 
 use std::{fs, io, os::unix::fs::PermissionsExt, path::PathBuf, sync::Arc};
 
@@ -27,7 +27,8 @@ use crate::{
 };
 
 impl Containers {
-    /// Makes the container and runs it; what was half made before is torn down first, what already runs stays.
+    /// Creates and starts the container. Leftovers of an earlier attempt are removed first; a running container is left
+    /// alone.
     pub async fn start(
         self: &Arc<Self>,
         assignment: &Assignment,
@@ -38,7 +39,8 @@ impl Containers {
         let assignment = &*with_declared(assignment, image.config);
         let lock = self.lock(&assignment.task);
         let _guard = lock.lock().await;
-        // What is mounted for them is needed until the container has it. Servers that do not answer hold up nobody else.
+        // Temporary volume mounts must stay until the container has its own. Mount before taking a permit, so that an
+        // unresponsive file server does not delay other starts.
         let volumes = self.volumes.ready(assignment, self.layers_of(&image)).await?;
         let _permit = self.starts.acquire().await.expect("the semaphore is never closed");
         let kept = self.files.ready(&assignment.spec.files).map_err(not_ready)?;
@@ -54,7 +56,7 @@ impl Containers {
             }
             let result = this.make(&assignment, &spec, &files, address);
             if result.is_err() {
-                // The failure is told; what this cannot clean up is listed as broken, to be removed again.
+                // Report the original error. Whatever cleanup fails to remove is listed as broken and removed later.
                 let _ = this.tear_down(&assignment.task);
             }
             result
@@ -64,7 +66,7 @@ impl Containers {
         started
     }
 
-    /// Uppermost first.
+    /// The image's layers and the base layer, topmost first.
     fn layers_of(&self, image: &RootImage<'_>) -> Vec<PathBuf> {
         image.layers.iter().rev().chain([&self.base]).cloned().collect()
     }
@@ -118,7 +120,7 @@ impl Containers {
             self.disks.make(task, size, &dir)?;
         }
         let made = || -> io::Result<()> {
-            // What `/` looks like in the container.
+            // The upper directory's mode becomes that of `/` in the container.
             fs::create_dir(dir.join("upper"))?;
             fs::set_permissions(dir.join("upper"), fs::Permissions::from_mode(etc::ENTERABLE))?;
             fs::create_dir(dir.join("work"))?;
@@ -157,7 +159,7 @@ impl Containers {
         }
     }
 
-    /// Of one that shares another's network: where the other's generated files lie, and its host name.
+    /// For a container that shares another's network: the directory of the other's generated files, and its host name.
     pub fn generated_files(&self, assignment: &Assignment) -> Result<Option<(PathBuf, String)>, RuntimeError> {
         let NetworkMode::Service(_) = assignment.spec.network else { return Ok(None) };
         let dir = self.layer_dir(assignment.shares_with.as_ref().ok_or_else(severed)?);
@@ -168,7 +170,7 @@ impl Containers {
         }
     }
 
-    /// The container whose namespaces it shares, which must run.
+    /// The container whose namespaces this one shares. It must be running.
     fn partner(&self, assignment: &Assignment) -> Result<Option<Partner>, RuntimeError> {
         let rights = &assignment.spec.rights;
         let (ipc, pid) = (matches!(rights.ipc, IpcMode::Service(_)), matches!(rights.pid, PidMode::Service(_)));
@@ -186,7 +188,7 @@ impl Containers {
         Ok(Some(Partner { init: seen.init, ipc, pid, network }))
     }
 
-    /// The other runtime that the spec asks for.
+    /// The external runtime that the spec selects, if any.
     fn foreign(&self, assignment: &Assignment) -> Result<Option<&ForeignRuntime>, RuntimeError> {
         let Some(name) = &assignment.spec.runtime else { return Ok(None) };
         let known = self.config.runtimes.get(name).map(Some);
@@ -203,12 +205,13 @@ impl Containers {
     }
 }
 
-/// A secret or config comes with the session that brings the set.
+/// The error for a missing secret or config. It is transient, because they arrive on the same session as the assignment
+/// set.
 pub(in crate::runtime::linux) fn not_ready(error: FilesError) -> RuntimeError {
     failed("bring its secrets and configs".to_owned(), error)
 }
 
-/// The namespaces that were to be shared are gone: no failure of the container's own.
+/// The error for shared namespaces that no longer exist. It does not count as a failure of this container.
 pub(in crate::runtime::linux) fn severed() -> RuntimeError {
     RuntimeError { cause: Cause::Stopped { reason: StopReason::Severed }, transient: false }
 }

@@ -1,4 +1,4 @@
-//! Removing a container, whatever of it there is.
+//! Removes a container, however much of it exists.
 
 use std::{
     io,
@@ -20,13 +20,14 @@ use crate::runtime::{
     },
 };
 
-/// Looking through all kept logs costs more than removing a container: done once in so many.
+/// Logs are pruned once per this many removals, because scanning them costs more than a removal.
 const REMOVALS_PER_PRUNE: u64 = 16;
-/// How long the shim of a container that was killed may take to write its records and go.
+/// How long the shim of a killed container may take to write its records and exit.
 const SHIM_DEADLINE: Duration = Duration::from_secs(5);
 
 impl Containers {
-    /// Kills what still runs and removes every trace but the log; of a kept one not while somebody looks into it.
+    /// Kills remaining processes and removes everything but the log. Fails for a kept container with an active debug
+    /// session.
     pub async fn remove(self: &Arc<Self>, task: &TaskId) -> Result<(), RuntimeError> {
         let lock = self.lock(task);
         let _guard = lock.lock().await;
@@ -48,13 +49,14 @@ impl Containers {
             .map_err(|error| failed("delete the oldest logs".to_owned(), error))
     }
 
-    /// Whether there is anything to tear down, for a fifth of the system calls. What cannot be looked at may be there.
+    /// Whether there is anything to tear down, at a fifth of the syscalls. A path that cannot be checked counts as
+    /// present.
     pub(super) fn has_traces(&self, task: &TaskId) -> bool {
         let places = [self.layer_dir(task), self.disks.of(task), self.bundle(task).0, self.kept_place(task)];
         places.iter().any(|place| place.try_exists().unwrap_or(true)) || self.hierarchies.has(&self.group(task))
     }
 
-    /// Idempotent; goes on past errors.
+    /// Idempotent; continues after errors.
     pub(super) fn tear_down(&self, task: &TaskId) -> Result<(), RuntimeError> {
         self.tear_down_all_but(task, Path::new(""))
     }
@@ -88,7 +90,7 @@ impl Containers {
         Err(failed(format!("remove task {task}"), errors.join("; ")))
     }
 
-    /// What the shim of a container of another runtime's did not come to.
+    /// Has an external runtime delete the container, in case its shim did not.
     fn delete_foreign(&self, task: &TaskId) -> io::Result<()> {
         let bundle = self.bundle(task);
         let Some(runtime) = bundle.foreign()? else { return Ok(()) };
@@ -99,7 +101,7 @@ impl Containers {
         runtime.call(&places, "delete", &["--force"], &[]).map_err(io::Error::other)
     }
 
-    /// Lets it write its records; a shim that takes too long is killed.
+    /// Waits for the shim to write its records and exit, and kills it after a timeout.
     pub(super) fn end_shim(&self, task: &TaskId) -> io::Result<()> {
         let Some(running) = self.bundle(task).running()? else { return Ok(()) };
         let Some(shim) = running.shim.pidfd()? else { return Ok(()) };

@@ -1,15 +1,15 @@
-//! `/etc/hosts` of a container, as Docker writes it. Pure.
+//! Generates a container's `/etc/hosts` as Docker does. No I/O.
 
 use std::net::{IpAddr, Ipv4Addr};
 
 use roster_model::spec::{ExtraHost, HostAddress, Names};
 
-/// Where a name stands that no network knows, as Debian has it.
+/// The address for a host name that has no network address, following Debian's convention.
 const OWN_NAME: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
 
-/// For a container with a network of its own. `host` is what `host-gateway` stands for.
+/// The hosts file of a container with its own network namespace. `host` is the address of `host-gateway`.
 pub(super) fn own(hostname: &str, names: &Names, addresses: &[Ipv4Addr], host: Ipv4Addr, has_ipv6: bool) -> String {
-    // Where there is no such address, programs that try it first for `localhost` fail.
+    // Omit `::1` without IPv6, because programs that try it first for `localhost` would fail.
     let ipv6 = match has_ipv6 {
         true => {
             "::1\tlocalhost ip6-localhost ip6-loopback\nfe00::0\tip6-localnet\nff02::1\tip6-allnodes\n\
@@ -23,7 +23,7 @@ pub(super) fn own(hostname: &str, names: &Names, addresses: &[Ipv4Addr], host: I
     format!("127.0.0.1\tlocalhost\n{ipv6}{}{own}", extra(names, host))
 }
 
-/// For a container on the host's network, which has a name that the host need not know.
+/// The hosts file of a host-network container: the host's file, plus the container's host name if it is missing.
 pub(super) fn of_host(mut hosts: String, hostname: &str, names: &Names) -> String {
     let has_name = |line: &str| {
         let entry = line.split('#').next().unwrap_or_default();
@@ -40,7 +40,7 @@ pub(super) fn of_host(mut hosts: String, hostname: &str, names: &Names) -> Strin
     hosts + &more
 }
 
-/// The full name first: that is what `hostname -f` prints.
+/// The FQDN comes first, because `hostname -f` prints the first name.
 fn own_names(hostname: &str, names: &Names) -> String {
     match &names.domainname {
         Some(domain) => format!("{hostname}.{domain} {hostname}"),

@@ -1,4 +1,4 @@
-//! Watching a container's own program, by its shim.
+//! Attaches to a container's main process through its shim.
 
 use std::{
     collections::VecDeque,
@@ -28,9 +28,10 @@ use crate::runtime::{
     linux::{containers::Containers, readiness::process_end},
 };
 
-/// Larger than any packet of a shim's.
+/// Larger than any packet that a shim sends.
 const PACKET: usize = 64 * 1024;
-/// Of what a container wrote last, kept for a slow reader: more than its pipes and the shim's socket hold.
+/// Buffer for a container's final output when the reader is slow. It exceeds what the pipes and the shim's socket can
+/// hold.
 const LAST_BYTES: usize = 4 << 20;
 
 pub(in crate::runtime::linux) async fn attach(
@@ -46,7 +47,7 @@ pub(in crate::runtime::linux) async fn attach(
     let reads = reads.map(Stream::new).transpose().map_err(cannot("use the container's input"))?.map(Arc::new);
     let terminal = reads.clone().filter(|_| tag == TERMINAL);
     if let (Some(terminal), Some(size)) = (&terminal, &wanted.terminal) {
-        // Twice, so that it changes and a program that fills the screen draws it anew.
+        // Resize twice, so that the size changes and a full-screen program redraws.
         let (rows, columns) = cells(size);
         let resized = terminal.resize(rows, columns.saturating_sub(1)).and_then(|()| terminal.resize(rows, columns));
         resized.map_err(cannot("resize the terminal"))?;
@@ -55,7 +56,7 @@ pub(in crate::runtime::linux) async fn attach(
         sink: reads.filter(|_| wanted.input),
         terminal,
         recipient: Recipient::Container(containers.clone(), task.clone()),
-        // The program goes on when its watchers leave, and may have others.
+        // Do not close stdin: the program keeps running after this client leaves, and other clients may be attached.
         ends: false,
         may_detach: true,
         waiting: VecDeque::new(),
@@ -71,7 +72,7 @@ pub(in crate::runtime::linux) async fn attach(
             return super::detached(&output).await;
         }
     };
-    // The shim ends the conversation when the end is on record; what is on record may be gone by now.
+    // The shim closes the connection after recording the exit. The record may already have been removed.
     let last = match (last, containers.phase(task)) {
         (Some(last), _) => last,
         (None, Ok(Phase::Ended(ended))) => Last { ended, words: String::new() },
@@ -81,13 +82,13 @@ pub(in crate::runtime::linux) async fn attach(
     if !last.words.is_empty() {
         exit.message = last.words;
     }
-    // Nobody is left to tell when this fails.
+    // If this fails, the client is gone.
     let _ = output.send(said(Output::Exit(exit))).await;
     Ok(())
 }
 
-/// Passes on what the shim shows, at the reader's pace, up to what it says last. Once the container has ended everything
-/// is taken from the shim at once, for its end is waited for; the reader then has it from here.
+/// Forwards the shim's output at the reader's pace, and returns its final message. Once the container has exited, the
+/// rest is buffered here at once, because the shim's exit is being waited for.
 async fn show(shim: &Stream, ended: impl Future<Output = ()>, output: &LiveOutput) -> Result<Option<Last>, LiveError> {
     let mut ended = std::pin::pin!(ended);
     let (mut packet, mut has_ended) = (vec![0; PACKET], false);
@@ -115,7 +116,7 @@ async fn show(shim: &Stream, ended: impl Future<Output = ()>, output: &LiveOutpu
                 }
             }
             room = output.reserve(), if !waiting.is_empty() => {
-                // Nobody is left to tell.
+                // The client is gone.
                 let Ok(room) = room else { return std::future::pending().await };
                 if let Some((length, piece)) = waiting.pop_front() {
                     bytes -= length;
@@ -127,7 +128,7 @@ async fn show(shim: &Stream, ended: impl Future<Output = ()>, output: &LiveOutpu
     }
 }
 
-/// When the container's first process has. One that cannot be looked at is taken to run on.
+/// Resolves when the container's init process has exited. Never resolves if that cannot be determined.
 async fn ended(bundle: &Path) {
     let running = BundleDir(bundle.to_owned()).running().ok().flatten();
     let has_ended = match running.map(|running| running.init.pidfd()) {
@@ -175,7 +176,7 @@ async fn greeting(shim: &Stream) -> io::Result<(u8, Option<OwnedFd>)> {
         let mut received = None;
         for control in message.cmsgs()? {
             if let ControlMessageOwned::ScmRights(numbers) = control {
-                // SAFETY: the kernel just made it for us; there is room for one.
+                // SAFETY: the kernel just created the descriptor for us, and the buffer has room for only one.
                 received = numbers.into_iter().map(|number| unsafe { OwnedFd::from_raw_fd(number) }).next();
             }
         }

@@ -16,12 +16,12 @@ use nix::{
 use roster_shim::report::{LiveReport, Order};
 use tokio::{io::Interest, net::UnixStream};
 
-/// Bytes of a report: an error message and little else.
+/// Maximum size of a report, which holds little more than an error message.
 const REPORT_LIMIT: usize = 256 * 1024;
-/// The descriptors that come with a report.
+/// Maximum number of file descriptors sent with a report.
 const MOST: usize = 3;
 
-/// Closed, it ends the program, unless that was detached from.
+/// The control socket. Closing it kills the program, unless the client has detached.
 #[derive(Debug)]
 pub(super) struct Control {
     socket: Arc<UnixStream>,
@@ -48,12 +48,12 @@ impl Control {
         Signals(self.socket.clone())
     }
 
-    /// The descriptors that came since this was last asked.
+    /// Takes the file descriptors received since the last call.
     pub(super) fn received(&mut self) -> Vec<OwnedFd> {
         std::mem::take(&mut self.received)
     }
 
-    /// `None`: it has died. Safe to cancel.
+    /// Reads the next report, or `None` if the shim has died. Cancel-safe.
     pub(super) async fn report(&mut self) -> io::Result<Option<LiveReport>> {
         loop {
             if let Some(end) = self.read.iter().position(|byte| *byte == b'\n') {
@@ -104,7 +104,7 @@ fn receive(socket: &UnixStream) -> io::Result<(Vec<u8>, Vec<OwnedFd>)> {
     let mut descriptors = Vec::new();
     for control in message.cmsgs()? {
         if let ControlMessageOwned::ScmRights(numbers) = control {
-            // SAFETY: the kernel just made them for us.
+            // SAFETY: the kernel just created these descriptors for us.
             descriptors.extend(numbers.into_iter().map(|number| unsafe { OwnedFd::from_raw_fd(number) }));
         }
     }

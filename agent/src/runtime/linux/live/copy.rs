@@ -1,7 +1,7 @@
-//! Files into a container and out of it, as tar archives.
+//! Copies files into and out of a container, as tar archives.
 //!
-//! The tree is read and made by the agent, from outside: the container needs no tar, and its processes, which may change
-//! the tree meanwhile, can mislead it to nothing but other files of the same container ([`roster_archive::Root`]).
+//! The agent reads and writes the files from outside, so the container needs no tar. Processes that change the tree
+//! concurrently can redirect it only to other files of the same container ([`roster_tree::Root`]).
 
 use std::{
     io::{self, BufWriter, Read, Write},
@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 
 use super::{LiveError, LiveInput, LiveOutput, said};
 
-/// Of an archive that is sent.
+/// Chunk size of an outgoing archive.
 const PIECE: usize = 64 * 1024;
 
 pub(in crate::runtime::linux) async fn copy_out(
@@ -36,7 +36,7 @@ pub(in crate::runtime::linux) async fn copy_in(
     mut input: LiveInput,
     output: LiveOutput,
 ) -> Result<(), LiveError> {
-    // As many pieces as there are; their bytes are bounded by the caller's credit.
+    // The capacity is generous, because the caller's flow-control window bounds the bytes.
     let (pieces, archive) = mpsc::channel(1024);
     let archive = Receiver { pieces: archive, current: Bytes::new(), ended: false, taken: 0, output: output.clone() };
     let path = PathBuf::from(wanted.path);
@@ -74,12 +74,12 @@ async fn blocking<T: Send + 'static>(
 
 async fn end(left_out: LeftOut, output: &LiveOutput) -> Result<(), LiveError> {
     let exit = wire::LiveExit { code: 0, message: left_out.words().unwrap_or_default() };
-    // Nobody is left to tell when this fails.
+    // If this fails, the client is gone.
     let _ = output.send(said(Output::Exit(exit))).await;
     Ok(())
 }
 
-/// To the caller, at the pace at which that reads. On a thread that may block.
+/// A blocking writer to the caller, with backpressure.
 struct Sender(LiveOutput);
 
 impl Write for Sender {
@@ -100,12 +100,12 @@ enum Piece {
     End,
 }
 
-/// From the caller, who is told what was taken. On a thread that may block.
+/// A blocking reader of the caller's data, which acknowledges consumed bytes.
 struct Receiver {
     pieces: mpsc::Receiver<Piece>,
     current: Bytes,
     ended: bool,
-    /// Not told yet.
+    /// Bytes consumed but not yet acknowledged.
     taken: u64,
     output: LiveOutput,
 }
@@ -116,7 +116,7 @@ impl Read for Receiver {
             match self.pieces.blocking_recv() {
                 Some(Piece::Data(data)) => self.current = data,
                 Some(Piece::End) => self.ended = true,
-                // The caller broke off: half an archive must not look like a whole one.
+                // The caller disconnected. A truncated archive must not look complete.
                 None => return Err(io::ErrorKind::ConnectionAborted.into()),
             }
         }

@@ -14,7 +14,7 @@ use tokio::io::unix::AsyncFd;
 pub(super) struct Stream(AsyncFd<OwnedFd>);
 
 impl Stream {
-    /// Must be called within a runtime. The descriptor must share its flags with nobody else who cares.
+    /// Must be called within a tokio runtime. Sets `O_NONBLOCK`, which affects every duplicate of the descriptor.
     pub(super) fn new(fd: OwnedFd) -> io::Result<Self> {
         let flags = OFlag::from_bits_retain(fcntl(&fd, FcntlArg::F_GETFL)?);
         fcntl(&fd, FcntlArg::F_SETFL(flags | OFlag::O_NONBLOCK))?;
@@ -23,12 +23,12 @@ impl Stream {
         registered.map(Self).map_err(|error| io::Error::other(error.to_string()))
     }
 
-    /// Zero at the end. Safe to cancel.
+    /// Returns 0 at EOF. Cancel-safe.
     pub(super) async fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         self.read_with(|fd| read(fd, buffer)).await
     }
 
-    /// One read of another kind.
+    /// Performs one read with a custom function once the descriptor is readable.
     pub(super) async fn read_with<T>(&self, mut read: impl FnMut(&OwnedFd) -> io::Result<T>) -> io::Result<T> {
         loop {
             let mut ready = self.0.readable().await?;
@@ -38,7 +38,7 @@ impl Stream {
         }
     }
 
-    /// `None`: there is nothing now.
+    /// Reads without waiting. Returns `None` if no data is available.
     pub(super) fn read_now(&self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
         match read(self.0.get_ref(), buffer) {
             Ok(length) => Ok(Some(length)),
@@ -47,7 +47,7 @@ impl Stream {
         }
     }
 
-    /// Writes what there is room for. Safe to cancel.
+    /// Writes as much as fits. Cancel-safe.
     pub(super) async fn write(&self, bytes: &[u8]) -> io::Result<usize> {
         loop {
             let mut ready = self.0.writable().await?;
@@ -57,20 +57,20 @@ impl Stream {
         }
     }
 
-    /// [`io::ErrorKind::WouldBlock`]: there is no room now.
+    /// Writes without waiting. Fails with [`io::ErrorKind::WouldBlock`] if the buffer is full.
     pub(super) fn write_now(&self, bytes: &[u8]) -> io::Result<usize> {
         Ok(unistd::write(self.0.get_ref(), bytes)?)
     }
 
-    /// Of a terminal.
+    /// Sets the window size of a terminal.
     pub(super) fn resize(&self, rows: u16, columns: u16) -> io::Result<()> {
         let size = nix::libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
         sys::set_window_size(self.0.get_ref(), &size)
     }
 }
 
-/// A terminal that nobody has open at its other end any more is at its end: EIO. So is a socket whose other end closed
-/// with something unread.
+/// Treats two errors as EOF: EIO from a terminal whose other side is closed, and ECONNRESET from a socket whose peer
+/// closed with unread data.
 fn read(fd: &OwnedFd, buffer: &mut [u8]) -> io::Result<usize> {
     match unistd::read(fd, buffer) {
         Err(Errno::EIO | Errno::ECONNRESET) => Ok(0),

@@ -1,13 +1,13 @@
-//! Long lines, put together again from the pieces in which the log has them. Pure.
+//! Reassembles long lines from their pieces in the log. No I/O.
 
 use roster_model::report::LogStream;
 
 use super::Entry;
 
-/// Bytes of the longest line that comes whole; of one that is longer come parts, all but the last marked as such.
+/// Maximum length of a reassembled line. A longer one is delivered in parts, all but the last marked as partial.
 pub(super) const LONGEST_LINE: usize = 1 << 20;
 
-/// Of each stream, the pieces of a line whose end was not seen yet.
+/// The pieces of each stream's unfinished line.
 #[derive(Debug, Default)]
 pub(super) struct Joiner([Option<Begun>; 2]);
 
@@ -20,8 +20,8 @@ struct Begun {
 }
 
 impl Joiner {
-    /// Takes the next entry of the log; hands on the line that ends with it, or a part of one that is too long. Either has
-    /// the moment of its last piece.
+    /// Adds the next log entry. Passes to `take` the line that it completes, or a part of a line that is too long.
+    /// Either has the timestamp of its last piece.
     pub(super) fn add<T>(&mut self, entry: Entry<'_>, take: impl FnOnce(Entry<'_>) -> T) -> Option<T> {
         let slot = &mut self.0[entry.stream as usize];
         let Entry { nanos, stream, partial, line: piece } = entry;
@@ -40,12 +40,12 @@ impl Joiner {
         }
     }
 
-    /// There are pieces of a line that goes on.
+    /// Whether any stream has an unfinished line.
     pub(super) fn has_begun(&self) -> bool {
         self.0.iter().any(Option::is_some)
     }
 
-    /// What there is of them, marked as parts.
+    /// Takes the unfinished lines, marked as partial.
     pub(super) fn parts<T>(&mut self, take: impl Fn(Entry<'_>) -> T) -> Vec<T> {
         let begun = self.0.iter_mut().filter_map(Option::take);
         begun.map(|Begun { stream, nanos, line }| take(Entry { nanos, stream, partial: true, line: &line })).collect()

@@ -1,7 +1,7 @@
 //! Reading a container's log while it is written and rotated.
 //!
-//! Files are held open, so that rotation moves nothing away under the reader. Waiting is done by inotify(7), of which a
-//! host has few; more readers than that look by the clock.
+//! Files are held open, so that rotation does not affect the reader. Followers wait with inotify(7). A host has few
+//! inotify instances, so further followers poll.
 
 use std::{
     collections::VecDeque,
@@ -31,24 +31,25 @@ use tokio_util::sync::CancellationToken;
 use super::{Entry, LOG_FILES, file_name, join::Joiner, tail::start_of_last};
 use crate::runtime::linux::readiness::register;
 
-/// Batches read ahead of whoever takes them.
+/// Number of batches read ahead of the consumer.
 const BATCHES_AHEAD: usize = 1;
-/// Bytes read at a time, and so about the most of one batch.
+/// Bytes read at a time, which roughly bounds the size of a batch.
 const BLOCK: usize = 32 * 1024;
-/// A user has 128 inotify instances unless told otherwise, inotify(7), and root's are not for the agent alone.
+/// Maximum number of inotify instances used. The default limit is 128 per user (inotify(7)), and other root processes
+/// need some.
 const INSTANCES: usize = 32;
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
-/// How long a follower waits for the end of a long line before it gets what there is.
+/// How long a follower waits for the end of a long line before it gets the partial line.
 const LONG_LINE_PATIENCE: Duration = Duration::from_secs(1);
-/// Bytes after which what has no line end is given up as no line of ours.
+/// Data longer than this without a newline is discarded as not being a log entry.
 const LONGEST_ENTRY: usize = 1 << 20;
 
-/// Which log, and what its lines are to be called.
+/// A log to read, and the name to label its lines with.
 #[derive(Clone, Debug)]
 pub struct LogSource {
     pub dir: PathBuf,
     pub task: TaskId,
-    /// `web.2`.
+    /// The replica's name, such as `web.2`.
     pub name: String,
 }
 
@@ -59,17 +60,17 @@ impl LogSource {
     }
 }
 
-/// Which lines of it.
+/// Selects the lines of a log to read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogQuery {
-    /// Only lines written at or after this moment.
+    /// Only lines written at or after this time.
     pub since: Option<Timestamp>,
-    /// Only lines written at or before this moment. Whoever follows stops the stream when it has come.
+    /// Only lines written at or before this time. A follower must stop the stream itself once that time has passed.
     pub until: Option<Timestamp>,
-    /// Only the last so many of these lines, before following begins.
+    /// Only the last N of these lines, before following begins.
     pub tail: Option<u64>,
-    /// Go on with new lines until stopped. Otherwise what is written from now on is left out, or a container that writes
-    /// faster than it is read would have no last line.
+    /// Keep streaming new lines until stopped. Otherwise lines written after the call are omitted, because the stream
+    /// would never end for a container that writes faster than it is read.
     pub follow: bool,
 }
 
@@ -81,10 +82,10 @@ pub enum LogError {
     Read { dir: PathBuf, source: io::Error },
 }
 
-/// Batches of lines, oldest first.
+/// Streams a log in batches of lines, oldest first.
 ///
-/// A stream that follows ends after `stop` fires, with everything that was written until then: fire it when the
-/// container has ended. Must be called within a tokio runtime; dropping the stream ends the reading.
+/// A following stream ends after `stop` is cancelled, with everything written until then: cancel it when the container
+/// has exited. Must be called within a tokio runtime. Dropping the stream stops the reader.
 pub fn read_logs(
     source: LogSource,
     query: LogQuery,
@@ -97,7 +98,7 @@ pub fn read_logs(
             _ => LogError::Read { dir: source.dir.clone(), source: source_error },
         };
         if let Err(error) = send_all(&source, query, stop, &sender).await {
-            // Whoever dropped the stream wants no error either.
+            // If the stream was dropped, the error is not needed either.
             let _ = sender.send(Err(failed(error))).await;
         }
     });
@@ -107,10 +108,10 @@ pub fn read_logs(
 type Sender = mpsc::Sender<Result<Vec<LogLine>, LogError>>;
 
 async fn send_all(source: &LogSource, query: LogQuery, stop: CancellationToken, to: &Sender) -> io::Result<()> {
-    // Watched before the first read: what is written in between wakes the first wait.
+    // Start watching before the first read, so that a write in between wakes the first wait.
     let watch = if query.follow { Some(Watch::on(source)?) } else { None };
     let mut reader = Reader::open(source.clone(), query)?;
-    // Since when a long line's end is waited for.
+    // When the wait for the end of a long line began.
     let mut begun = None;
     loop {
         let stopped = stop.is_cancelled();
@@ -135,7 +136,7 @@ async fn send_all(source: &LogSource, query: LogQuery, stop: CancellationToken, 
         let over = stopped || reader.past_until;
         let watch = watch.as_ref().filter(|_| !over);
         let is_late = begun.is_some_and(|begun: Instant| begun.elapsed() >= LONG_LINE_PATIENCE);
-        // A line that ends after the last wanted moment is later than that.
+        // Do not flush partial lines once past `until`: a line that ends after it counts as later.
         if watch.is_none() && !reader.past_until || is_late {
             let parts = reader.take_parts();
             if !parts.is_empty() && to.send(Ok(parts)).await.is_err() {
@@ -153,10 +154,10 @@ async fn send_all(source: &LogSource, query: LogQuery, stop: CancellationToken, 
     }
 }
 
-/// What tells that a log may have grown.
+/// Signals that a log may have grown.
 enum Watch {
     Inotify(Instance),
-    /// For those who follow beyond [`INSTANCES`], and where the host has no instance left.
+    /// Polling, for followers beyond [`INSTANCES`] and when the host has no inotify instance left.
     Clock,
 }
 
@@ -177,7 +178,7 @@ impl Watch {
             tokio::time::sleep(LOOK_AGAIN).await;
             return Ok(());
         };
-        // What changed does not matter: only that something did.
+        // The content of the events does not matter, only that there are some.
         let mut told = [0; 4096];
         let mut ready = events.readable().await?;
         match ready.try_io(|inotify| Ok(nix::unistd::read(inotify.get_ref(), &mut told)?)) {
@@ -187,11 +188,11 @@ impl Watch {
     }
 }
 
-/// `None` only while it is dropped.
+/// An inotify instance and its permit. `None` only during drop.
 struct Instance(Option<(AsyncFd<OwnedFd>, SemaphorePermit<'static>)>);
 
 impl Drop for Instance {
-    /// The kernel takes 10 ms and more to close one: nobody is to wait for that.
+    /// Closes the instance on a blocking thread, because the kernel takes 10 ms or more to do so.
     fn drop(&mut self) {
         if let (Some((events, permit)), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
             let inotify = events.into_inner();
@@ -207,16 +208,16 @@ struct Reader {
     source: LogSource,
     since: u64,
     until: u64,
-    /// A later line was seen: nothing more is wanted.
+    /// A line after `until` was seen, so reading is finished.
     past_until: bool,
     /// Oldest first; the last one may still grow.
     files: VecDeque<File>,
-    /// Bytes that are wanted of the last file, unless that is all there will be.
+    /// Remaining bytes to read from the last file, or `None` when following.
     left: Option<u64>,
-    /// The beginning of an entry whose end is not written yet.
+    /// The start of an entry whose newline has not been read yet.
     unfinished: Vec<u8>,
     joiner: Joiner,
-    /// Whole lines that are not wanted, though what follows them begins before.
+    /// Complete lines to skip, which lie between the pieces of a wanted long line.
     pass_over: u64,
 }
 
@@ -224,7 +225,7 @@ impl Reader {
     fn open(source: LogSource, query: LogQuery) -> io::Result<Self> {
         let mut files = open_files(&source)?;
         let since = query.since.map_or(0, |since| since.0.saturating_mul(1000));
-        // To the end of the microsecond that was named.
+        // Include the whole microsecond.
         let until = query.until.map_or(u64::MAX, |until| until.0.saturating_mul(1000).saturating_add(999));
         let lengths = files.iter().map(|file| Ok(file.metadata()?.len())).collect::<io::Result<Vec<_>>>()?;
         let pass_over = query.tail.map_or(Ok(0), |tail| keep_last(&mut files, &lengths, tail, until))?;
@@ -235,7 +236,7 @@ impl Reader {
         Ok(Self { source, since, until, past_until: false, files, left, unfinished, joiner, pass_over })
     }
 
-    /// `None` at the end of what is written.
+    /// Returns `None` at the current end of the log.
     fn next_batch(&mut self) -> io::Result<Option<Vec<LogLine>>> {
         let mut block = vec![0; BLOCK];
         loop {
@@ -266,7 +267,7 @@ impl Reader {
             if self.files.len() == 1 {
                 return Ok(None);
             }
-            // A file that has a successor grows no more, but may have grown between the read and the look.
+            // A rotated file no longer grows, but it may have grown between the read and the check for a newer one.
             let length = self.files[0].read(&mut block)?;
             self.unfinished.extend_from_slice(&block[..length]);
             if length == 0 {
@@ -277,13 +278,13 @@ impl Reader {
         }
     }
 
-    /// Opens what was begun after the file at hand.
+    /// Opens the files that were created after the current one.
     fn take_up_newer(&mut self) -> io::Result<()> {
         let Some(current) = self.files.back() else { return Ok(()) };
         let current = identity(current)?;
         let mut found = open_files(&self.source)?;
         let identities = found.iter().map(identity).collect::<io::Result<Vec<_>>>()?;
-        // Not among them: it was rotated away, and all there is now is newer.
+        // If the current file is not among them, it was rotated out and all of them are newer.
         let newer = identities.iter().position(|found| *found == current).map_or(0, |at| at + 1);
         self.files.extend(found.drain(newer..));
         Ok(())
@@ -296,7 +297,7 @@ impl Reader {
         if self.unfinished.len() > LONGEST_ENTRY {
             self.unfinished.clear();
         }
-        // What is no entry is not told: only a damaged disk could have written it.
+        // Invalid entries are skipped silently, because only disk corruption can produce them.
         let mut entries = whole.split(|byte| *byte == b'\n').filter_map(Entry::parse).peekable();
         let until = self.until;
         let mut lines = Vec::new();
@@ -312,7 +313,7 @@ impl Reader {
         lines
     }
 
-    /// What there is of lines that go on, when nobody is to wait for the rest.
+    /// Takes the unfinished lines, for when the reader will not wait for the rest.
     fn take_parts(&mut self) -> Vec<LogLine> {
         let (since, source) = (self.since, &self.source);
         let mut parts = self.joiner.parts(|entry| source.line(entry));
@@ -328,9 +329,10 @@ fn identity(file: &File) -> io::Result<(u64, u64)> {
 
 /// All files of a log, oldest first.
 ///
-/// Opened newest first: a rotation in between then shows a file twice, which is seen, and never hides one.
+/// They are opened newest first, so that a concurrent rotation can show a file twice, which is detected, but never hide
+/// one.
 fn open_files(source: &LogSource) -> io::Result<VecDeque<File>> {
-    // Told apart from a log whose first file is not there yet.
+    // Distinguish a missing log from one whose first file does not exist yet.
     source.dir.metadata()?;
     let mut files: VecDeque<File> = VecDeque::new();
     let mut seen = Vec::new();
@@ -350,7 +352,8 @@ fn open_files(source: &LogSource) -> io::Result<VecDeque<File>> {
     Ok(files)
 }
 
-/// Positions the files at the last `lines` lines up to `until`, and drops those before; how many lines to pass over then.
+/// Seeks to the last `lines` lines up to `until`, and drops earlier files. Returns the number of lines to skip from
+/// there.
 fn keep_last(files: &mut VecDeque<File>, lengths: &[u64], lines: u64, until: u64) -> io::Result<u64> {
     let end = |(file, length): (&File, &u64)| match until {
         u64::MAX => Ok(*length),
@@ -363,9 +366,9 @@ fn keep_last(files: &mut VecDeque<File>, lengths: &[u64], lines: u64, until: u64
     Ok(start.pass_over)
 }
 
-/// Where the first line that was written after `until` begins, by halves; the file's end if there is none.
+/// Binary search for the offset of the first line written after `until`. Returns the file's end if there is none.
 fn first_after(file: &File, until: u64) -> io::Result<u64> {
-    // Lines that begin before `low` are not after it, those that begin at `high` or later are.
+    // Invariant: lines that start before `low` are not after `until`; lines that start at `high` or later are.
     let (mut low, mut high) = (0, file.metadata()?.len());
     while low < high {
         let middle = low + (high - low) / 2;
@@ -377,7 +380,7 @@ fn first_after(file: &File, until: u64) -> io::Result<u64> {
         let end = behind_line_end(file, start)?.unwrap_or(high);
         let mut line = vec![0; usize::try_from(end - start).unwrap_or(LONGEST_ENTRY).min(LONGEST_ENTRY)];
         let length = file.read_at(&mut line, start)?;
-        // What is no entry is nobody's: it is passed over.
+        // Skip invalid entries.
         if Entry::parse(&line[..length]).is_some_and(|entry| entry.nanos > until) {
             high = middle;
         } else {
@@ -387,7 +390,7 @@ fn first_after(file: &File, until: u64) -> io::Result<u64> {
     Ok(low)
 }
 
-/// The place after the first line end at or behind `from`.
+/// The offset just past the first newline at or after `from`.
 fn behind_line_end(file: &File, mut from: u64) -> io::Result<Option<u64>> {
     let mut block = [0; 4096];
     loop {

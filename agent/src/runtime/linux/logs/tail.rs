@@ -1,7 +1,7 @@
-//! Where in a log its last lines begin, found from its end backwards.
+//! Finds where the last N lines of a log start, by scanning backwards from its end.
 //!
-//! A long line is in pieces, between which the other stream's may lie. So the place from which to read may have whole
-//! lines behind it that are not among the last: how many is told too.
+//! A long line is stored in pieces, and entries of the other stream may lie between them. So complete lines after the
+//! start offset may not be among the last N. Their number is returned too.
 
 use std::{collections::VecDeque, fs::File, io, os::unix::fs::FileExt};
 
@@ -9,25 +9,26 @@ use super::{Entry, join::LONGEST_LINE};
 
 /// Bytes read at a time.
 const BLOCK: usize = 32 * 1024;
-/// Enough of an entry to know what it is: moment, stream and kind.
+/// Enough bytes of an entry to parse its timestamp, stream and partial flag.
 const HEAD: usize = 64;
 
-/// From where to read.
+/// The position at which to start reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Start {
-    /// Of the files, oldest first.
+    /// Index of the file, oldest first.
     pub(super) file: usize,
     pub(super) offset: u64,
-    /// Whole lines to pass over.
+    /// Number of complete lines to skip.
     pub(super) pass_over: u64,
 }
 
 struct Search {
     wanted: u64,
-    /// Of each stream: an entry was seen; the one seen last belongs to a wanted line, which may begin earlier.
+    /// Per stream: whether an entry was seen (`seen`), and whether the last one seen belongs to a wanted line that may
+    /// start earlier (`open`).
     seen: [bool; 2],
     open: [bool; 2],
-    /// Whole lines seen that are not wanted.
+    /// Number of complete lines seen that are not wanted.
     unwanted: u64,
     start: Option<Start>,
     /// Bytes read since the last wanted line's end was found.
@@ -35,10 +36,10 @@ struct Search {
 }
 
 impl Search {
-    /// Takes in the entry before the last one that was seen; false: it was the last to be looked at.
+    /// Processes the next entry, going backwards. Returns false when the search is finished.
     fn see(&mut self, file: usize, offset: u64, entry: Entry<'_>) -> bool {
         let stream = entry.stream as usize;
-        // A piece that nothing follows is the end of what there is of its line.
+        // A stream's final piece counts as the end of a line, even if it is partial.
         let ends = !entry.partial || !self.seen[stream];
         self.seen[stream] = true;
         if ends {
@@ -57,7 +58,7 @@ impl Search {
     }
 }
 
-/// `ends`: up to where each file counts. `None`: there are no more lines than so many.
+/// `ends` is the offset at which each file's search starts. Returns `None` if the whole log is wanted.
 pub(super) fn start_of_last(files: &VecDeque<File>, ends: &[u64], lines: u64) -> io::Result<Option<Start>> {
     if lines == 0 {
         let last = files.len().saturating_sub(1);
@@ -74,11 +75,11 @@ pub(super) fn start_of_last(files: &VecDeque<File>, ends: &[u64], lines: u64) ->
     Ok(search.start.filter(|_| search.wanted == 0))
 }
 
-/// False: all is found.
+/// Searches one file backwards. Returns false when the search is finished.
 fn search_file(search: &mut Search, index: usize, file: &File, mut end: u64) -> io::Result<bool> {
-    // The beginning of what lies behind the block, for an entry whose head lies across its border.
+    // The start of the following block, for an entry whose header crosses the block boundary.
     let mut behind = Vec::new();
-    // Before the last line end there is an entry whose own end is not written yet.
+    // The first entry found, after the last newline, is not completely written yet.
     let mut is_whole = false;
     while end > 0 {
         let from = end.saturating_sub(BLOCK as u64);
@@ -93,7 +94,7 @@ fn search_file(search: &mut Search, index: usize, file: &File, mut end: u64) -> 
             }
             let head = &block[at..block.len().min(at + HEAD)];
             let head = head.split(|byte| *byte == b'\n').next().unwrap_or_default();
-            // What is no entry is passed over, as in reading.
+            // Skip invalid entries, as the reader does.
             let entry = Entry::parse(head).filter(|_| is_whole);
             is_whole = true;
             if entry.is_some_and(|entry| !search.see(index, from + at as u64, entry)) {
@@ -101,7 +102,7 @@ fn search_file(search: &mut Search, index: usize, file: &File, mut end: u64) -> 
             }
         }
         search.looked_back += length;
-        // Only the other stream's silence can lead so far: no line that comes whole is that long.
+        // Stop: no reassembled line is this long, so one stream has simply been silent.
         if search.wanted == 0 && search.looked_back > 2 * LONGEST_LINE {
             return Ok(false);
         }
@@ -112,7 +113,7 @@ fn search_file(search: &mut Search, index: usize, file: &File, mut end: u64) -> 
     Ok(true)
 }
 
-/// The place after the last line end before `end`.
+/// The offset just past the last newline before `end`.
 fn last_line_end(file: &File, mut end: u64) -> io::Result<u64> {
     while end > 0 {
         let from = end.saturating_sub(BLOCK as u64);

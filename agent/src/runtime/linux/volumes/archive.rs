@@ -1,4 +1,4 @@
-//! A volume's files as a tar archive, and back.
+//! Exports and imports a volume's files as a tar archive.
 
 use std::{
     fs::{self, File},
@@ -14,12 +14,12 @@ use tar::{EntryType, Header};
 use super::{VolumeError, failed};
 use crate::image::decompress;
 
-/// Its own folder comes first, as `.`.
+/// Writes the archive. The volume's root directory is the first entry, named `.`.
 pub(super) fn write(volume: &Path, to: impl Write) -> Result<(), TreeError> {
     pack(&top(volume)?, Path::new("."), false, to).map(drop)
 }
 
-/// Adds what is in the archive, however that is packed, and replaces what is there under the same names.
+/// Extracts a plain or compressed archive into the volume, replacing files of the same names.
 pub(super) fn read(volume: &Path, from: impl Read) -> Result<(), TreeError> {
     let mut from = decompress(from, "the archive").map_err(TreeError::BrokenOff)?;
     let mut head = Vec::with_capacity(size_of::<Header>());
@@ -32,7 +32,7 @@ pub(super) fn read(volume: &Path, from: impl Read) -> Result<(), TreeError> {
         .map_err(|source| TreeError::Io { action: "set the owner of", path: volume.to_owned(), source })
 }
 
-/// Makes a volume of the archive, which is on disk completely or not at all.
+/// Creates a volume from the archive, atomically and durably.
 pub(super) fn create(home: &Path, from: impl Read) -> Result<(), VolumeError> {
     let step = || failed(format!("import into {}", home.display()));
     let mode = fs::Permissions::from_mode(0o755);
@@ -47,12 +47,12 @@ pub(super) fn create(home: &Path, from: impl Read) -> Result<(), VolumeError> {
 }
 
 fn top(volume: &Path) -> Result<Root, TreeError> {
-    // Its links were made by containers, for which they lead elsewhere.
+    // Its symlinks were created by containers, and would resolve differently on the host.
     let open = |source: io::Error| TreeError::Io { action: "open", path: volume.to_owned(), source };
     Ok(Root::strict(File::open(volume).map_err(open)?))
 }
 
-/// Owner, group and mode of the folder itself, which unpacking leaves as they are, where the archive begins with it.
+/// The owner, group and mode of the root directory, if that is the archive's first entry. Unpacking does not set them.
 fn own(head: &[u8]) -> Option<(u32, u32, u32)> {
     let mut header = Header::new_old();
     header.as_mut_bytes().copy_from_slice(head.get(..size_of::<Header>())?);

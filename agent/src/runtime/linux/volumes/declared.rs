@@ -1,11 +1,11 @@
-//! An image's `VOLUME`: data that is to outlive its containers, whether their spec says so or not.
+//! An image's `VOLUME` paths: data that must outlive its containers, even if their spec does not say so.
 
 use std::{borrow::Cow, path::Path, sync::Arc};
 
 use oci_spec::image::ImageConfiguration;
 use roster_model::{assignment::Assignment, spec::Mount};
 
-/// The assignment with a volume of the replica's own at each such place, unless something else is mounted there.
+/// Adds a per-replica volume to the assignment for each `VOLUME` path on which nothing else is mounted.
 pub(in crate::runtime::linux) fn with_declared<'a>(
     assignment: &'a Assignment,
     image: &ImageConfiguration,

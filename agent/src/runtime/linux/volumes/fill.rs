@@ -1,8 +1,9 @@
-//! An empty volume begins with the image's files, with their owners and modes, and with those of the folder itself.
+//! Populates an empty volume with the image's files, preserving their owners and modes and those of the directory
+//! itself.
 //!
-//! On the node's own disk a crash at any moment leaves no half of them: they are copied beside the volume (`begun`), which
-//! is renamed once they are whole (`whole`), and then moved into it one by one. Elsewhere a copy that fails is taken back,
-//! for what is there counts as whole.
+//! On the node's own disk this is crash-safe: the files are copied to a directory next to the volume (`begun`), which
+//! is renamed once it is complete (`whole`), and are then moved into the volume one by one. On other file systems a
+//! failed copy is rolled back, because a non-empty volume counts as populated.
 
 use std::{
     fs::{self, File},
@@ -26,19 +27,19 @@ use crate::runtime::linux::disk::private_dir;
 const BEGUN: &str = "begun";
 const WHOLE: &str = "whole";
 
-/// `home` is the volume's, where it is on the node's own disk.
+/// Whether the volume needs to be populated. `home` is its directory, if it is on the node's own disk.
 pub(super) fn is_wanted(home: Option<&Path>, data: &Path) -> io::Result<bool> {
     match fs::read_dir(data) {
-        // A server need not let root in where the container's user may go.
+        // A file server may deny root access that the container's user has.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied && home.is_none() => Ok(false),
         entries => Ok(home.is_some_and(|home| home.join(WHOLE).exists()) || entries?.next().is_none()),
     }
 }
 
-/// Shows the image's files at `place`.
+/// Mounts the image's layers read-only at `place`.
 pub(super) fn mount_image(layers: &[PathBuf], place: &Path) -> io::Result<()> {
     let layers = layers.iter().map(File::open).collect::<io::Result<Vec<_>>>()?;
-    // By descriptor they take little of the one page that mount(2) has for options.
+    // Descriptor paths are short, which matters because mount(2) options are limited to one page.
     let paths: Vec<String> = layers.iter().map(|layer| format!("/proc/self/fd/{}", layer.as_raw_fd())).collect();
     let options = format!("lowerdir={}", paths.join(":"));
     let flags = MsFlags::MS_RDONLY | MsFlags::MS_NODEV | MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
@@ -49,7 +50,7 @@ fn is_directory(from: &OwnedFd) -> io::Result<bool> {
     Ok(SFlag::from_bits_truncate(fstat(from)?.st_mode) & SFlag::S_IFMT == SFlag::S_IFDIR)
 }
 
-/// Straight into it.
+/// Copies the files directly into `data`.
 pub(super) fn at_once(from: &OwnedFd, data: &Path) -> io::Result<()> {
     if !is_directory(from)? {
         return Ok(());
@@ -58,7 +59,8 @@ pub(super) fn at_once(from: &OwnedFd, data: &Path) -> io::Result<()> {
     fs::set_permissions(data, fs::Permissions::from_mode(fstat(from)?.st_mode & 0o7777))
 }
 
-/// The same, where a server has a say in who owns what: it is asked first, so that it does not end half way.
+/// Copies the files to another file system, whose server may restrict ownership. Tries chown first, so that the copy
+/// does not fail halfway.
 pub(super) fn elsewhere(from: &OwnedFd, data: &Path) -> io::Result<()> {
     if !is_directory(from)? {
         return Ok(());
@@ -81,7 +83,7 @@ pub(super) fn elsewhere(from: &OwnedFd, data: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes from the volume, which was empty, what is named as the image's files are.
+/// Rolls back a failed copy: removes the entries with the image's names from the volume, which was empty before.
 fn take_back(from: &OwnedFd, data: &Path) -> io::Result<()> {
     for entry in fs::read_dir(format!("/proc/self/fd/{}", from.as_raw_fd()))? {
         let copy = data.join(entry?.file_name());
@@ -110,7 +112,7 @@ pub(super) fn by_steps(from: &OwnedFd, home: &Path, data: &Path) -> io::Result<(
         private_dir(&begun)?;
         at_once(from, &begun)?;
         if fs::read_dir(&begun)?.next().is_some() {
-            // Or the names could be on the disk before what is in the files.
+            // Sync first, or the rename could reach the disk before the files' data.
             syncfs(File::open(&begun)?)?;
         }
         fs::rename(&begun, &whole)?;
@@ -118,7 +120,7 @@ pub(super) fn by_steps(from: &OwnedFd, home: &Path, data: &Path) -> io::Result<(
     for entry in fs::read_dir(&whole)? {
         let entry = entry?;
         let place = data.join(entry.file_name());
-        // What another container has made there meanwhile is newer.
+        // Keep anything that another container has created there in the meantime, because it is newer.
         if fs::symlink_metadata(&place).is_err() {
             fs::rename(entry.path(), place)?;
         }

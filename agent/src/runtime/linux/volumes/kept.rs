@@ -1,4 +1,4 @@
-//! What there is of volumes on this node.
+//! Lists and removes the volumes on this node.
 
 use std::{
     collections::HashSet,
@@ -14,7 +14,7 @@ use super::{VolumeError, Volumes, failed, mark::Mark};
 use crate::runtime::linux::{disk, trash::Trash};
 
 impl Volumes {
-    /// Those, or all; with how much is in them if that is asked for.
+    /// Lists the named volumes, or all if `names` is empty. `measure` adds their sizes.
     pub(in crate::runtime::linux) fn list(
         &self,
         names: &[VolumeName],
@@ -28,11 +28,11 @@ impl Volumes {
         let (mut found, mounted) = (Vec::new(), self.mount_points().map_err(failed(step()))?);
         for entry in entries {
             let entry = entry.map_err(failed(step()))?;
-            // A name that is no volume's is not ours to judge.
+            // Ignore names that are not valid volume names.
             let name = entry.file_name().into_string().ok().and_then(|name| VolumeName::new(name).ok());
             let Some(name) = name.filter(|name| names.is_empty() || names.contains(name)) else { continue };
             let path = entry.path().join("data");
-            // An import that has not ended yet.
+            // Skip an import that has not finished yet.
             if fs::symlink_metadata(&path).is_err() {
                 continue;
             }
@@ -48,7 +48,7 @@ impl Volumes {
         Ok(found)
     }
 
-    /// Its files are deleted in the background.
+    /// Removes a volume. Its files are deleted in the background.
     pub(in crate::runtime::linux) fn remove(&self, name: &VolumeName, trash: &Trash) -> Result<(), VolumeError> {
         let home = self.home(name);
         let mounted = self.mount_points().map_err(failed(format!("remove volume {name}")))?;
@@ -60,7 +60,7 @@ impl Volumes {
         removed.map_err(failed(format!("remove volume {name}")))
     }
 
-    /// Those below the directory of all volumes, relative to it.
+    /// The mount points below the volumes directory, relative to it.
     fn mount_points(&self) -> io::Result<Vec<PathBuf>> {
         let top = match self.dir.canonicalize() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -69,7 +69,7 @@ impl Volumes {
         Ok(mount_points()?.iter().filter_map(|path| path.strip_prefix(&top).ok()).map(Path::to_owned).collect())
     }
 
-    /// Not `data` itself, which is unmounted when the volume is removed.
+    /// The mount points inside a volume, except `data` itself, which is unmounted when the volume is removed.
     fn inside(&self, name: &VolumeName, mounted: &[PathBuf]) -> Vec<String> {
         let data = Path::new(name.as_str()).join("data");
         let inside = mounted.iter().filter(|path| path.starts_with(name.as_str()) && **path != data);
@@ -77,7 +77,7 @@ impl Volumes {
     }
 }
 
-/// Bytes on the disk. What changes meanwhile counts or not.
+/// Disk usage in bytes. Concurrent changes may or may not be counted.
 fn size(top: &Path) -> io::Result<u64> {
     let mut left: Vec<PathBuf> = vec![top.to_owned()];
     let (mut bytes, mut seen) = (0, HashSet::new());

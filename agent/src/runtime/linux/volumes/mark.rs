@@ -1,5 +1,5 @@
-//! The mark beside a volume's data tells it from another directory of the same name: one on a new disk, one from before a
-//! restore, or one whose data was given up.
+//! The mark file next to a volume's data distinguishes it from another directory of the same name: one on a new disk,
+//! one from before a restore, or one whose data was abandoned.
 
 use std::{
     fs::{self, File},
@@ -25,13 +25,13 @@ const MAX_KEPT_NAME: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Mark {
     pub(super) epoch: Version,
-    /// A user has put `data` on another file system. Without that, it is only the empty mount point.
+    /// A user has mounted another file system on `data`. If that is absent, `data` is only the empty mount point.
     #[serde(default)]
     mounted: bool,
 }
 
 impl Mark {
-    /// Volumes of earlier releases have none, nor have those that users restore by hand.
+    /// Returns `None` if there is no mark, as for volumes of earlier releases and those restored by hand.
     pub(super) fn read(home: &Path) -> io::Result<Option<Self>> {
         match fs::read(home.join(MARK)) {
             Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes)?)),
@@ -40,7 +40,7 @@ impl Mark {
         }
     }
 
-    /// Durable on return, with the entries of `home` and `home` itself.
+    /// Writes the mark. On return it is durable, as are `home` and its entries.
     fn write(epoch: Version, home: &Path) -> io::Result<()> {
         let mark = Self { epoch, mounted: is_mounted(home) };
         let mut file = File::create(home.join("mark.new"))?;
@@ -51,14 +51,14 @@ impl Mark {
     }
 }
 
-/// Also through a symbolic link.
+/// Whether `data` is on another file system, mounted directly or reached through a symlink.
 fn is_mounted(home: &Path) -> bool {
     let device = |path: &Path| fs::metadata(path).ok().map(|stat| stat.dev());
     device(&home.join("data")).is_some_and(|data| Some(data) != device(home))
 }
 
 impl Volumes {
-    /// Makes sure that `data` is this volume's. It is only created on a node that has never had it.
+    /// Verifies that `data` belongs to this volume. It is only created on a node that has never had it.
     pub(super) fn claim(&self, name: &VolumeName, identity: Option<VolumeIdentity>) -> Result<(), VolumeError> {
         let _guard = self.marking.lock().unwrap_or_else(PoisonError::into_inner);
         let (home, data) = (self.home(name), self.home(name).join("data"));
@@ -80,7 +80,7 @@ impl Volumes {
         create().map_err(failed(format!("create the directory {}", data.display())))
     }
 
-    /// What the node has in place of the volume's data, if it does not have that.
+    /// Describes what the node has instead of the volume's data, or returns `None` if it has the right data.
     fn describe_mismatch(&self, name: &VolumeName, identity: VolumeIdentity, mark: Option<Mark>) -> Option<String> {
         let (home, node) = (self.home(name), &self.node);
         let (data, file) = (home.join("data"), home.join(MARK));
@@ -111,7 +111,7 @@ impl Volumes {
         Ok(())
     }
 
-    /// Marks the place of a volume that is about to be imported. False if it has data already.
+    /// Writes the mark for a volume that is about to be imported. Returns false if it already has data.
     pub(super) fn reserve(&self, name: &VolumeName, identity: VolumeIdentity) -> Result<bool, VolumeError> {
         let _guard = self.marking.lock().unwrap_or_else(PoisonError::into_inner);
         let home = self.home(name);
@@ -123,7 +123,8 @@ impl Volumes {
         marked.map(|()| true).map_err(failed(format!("mark volume {name}")))
     }
 
-    /// Data that was given up is renamed first. Under its new name it is listed, and users can export or remove it.
+    /// Reads the mark, after renaming any abandoned data. That is listed under its new name, so users can export or
+    /// remove it.
     fn current_mark(&self, name: &VolumeName, identity: VolumeIdentity) -> Result<Option<Mark>, VolumeError> {
         let home = self.home(name);
         let step = format!("read {} (delete it to use the data beside it anyway)", home.join(MARK).display());

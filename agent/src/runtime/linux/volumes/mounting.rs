@@ -1,4 +1,4 @@
-//! Other file systems, by mount(8), which knows the helpers that NFS and CIFS need.
+//! Mounts other file systems with mount(8), which runs the helpers that NFS and CIFS need.
 
 use std::{net::IpAddr, path::Path, process::Stdio, time::Duration};
 
@@ -15,13 +15,13 @@ use tokio::process::Command;
 
 use super::VolumeError;
 
-/// A server that does not answer must not hold up the container for ever.
+/// Timeout, so that an unresponsive server does not block the container forever.
 const DEADLINE: Duration = Duration::from_secs(30);
-/// Programs that mount(8) needs, and the package that has them.
+/// File system types that need a mount helper, and the package that provides it.
 const HELPERS: [(&str, &str); 4] =
     [("nfs", "nfs-common"), ("nfs4", "nfs-common"), ("cifs", "cifs-utils"), ("smb3", "cifs-utils")];
 
-/// What people can do about it, by what the programs say.
+/// Hints for the user, by a substring of the error output.
 const ADVICE: [(&str, &str); 5] = [
     ("Resource temporarily unavailable", "this node may not know the server's name: try its address"),
     ("access denied by server", "the server has no such folder, or does not export it to this node"),
@@ -30,11 +30,11 @@ const ADVICE: [(&str, &str); 5] = [
     ("mount error(22)", "one of the volume's options is unknown, or has a wrong value"),
 ];
 
-/// How mount(8) is called, but for where.
+/// The arguments of mount(8), without the mount point.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Call {
     arguments: Vec<String>,
-    /// For mount.cifs(8), which takes it from its environment too: arguments are there for all to see.
+    /// Passed to mount.cifs(8) in its environment, because arguments are visible to all users.
     password: Option<String>,
 }
 
@@ -45,12 +45,12 @@ impl Call {
         let mut options: Vec<&str> = options.split(',').collect();
         let password = if is_cifs { take_password(&mut options) } else { None };
         options.retain(|option| !option.is_empty());
-        // As it is written for Docker, which does without mount(8).
+        // Support the `addr=` option as it is written for Docker, which does not use mount(8).
         let address = options.iter().position(|option| option.starts_with("addr="));
         let address = address.filter(|_| is_cifs || kind.starts_with("nfs")).map(|at| (at, &options[at][5..]));
         let mut device = device.clone();
         if let Some((at, address)) = address
-            // mount.cifs(8) takes an address, and the device's name may matter to the server.
+            // mount.cifs(8) accepts an IP address itself, and the name in the device may matter to the server.
             && (!is_cifs || address.parse::<IpAddr>().is_err())
             && let Some(from) = if is_cifs { on_host(&device, address) } else { exported_by(&device, address) }
         {
@@ -64,14 +64,14 @@ impl Call {
         if !options.is_empty() {
             arguments.extend(["-o".to_owned(), options.join(",")]);
         }
-        // A device of that name is no option.
+        // Keep a device name that starts with a hyphen from being parsed as an option.
         arguments.push("--".to_owned());
         arguments.push(if device.is_empty() { "none".to_owned() } else { device });
         Self { arguments, password }
     }
 }
 
-/// As the kernel reads it, which Docker leaves it to: two commas are one of the password's.
+/// Extracts the password option with the kernel's syntax, on which Docker relies: two commas stand for a literal comma.
 fn take_password(options: &mut Vec<&str>) -> Option<String> {
     let value =
         |option: &str| option.strip_prefix("password=").or_else(|| option.strip_prefix("pass=")).map(str::to_owned);
@@ -85,13 +85,13 @@ fn take_password(options: &mut Vec<&str>) -> Option<String> {
     Some(password)
 }
 
-/// `:/srv` or `NAME:/srv`, of the server at that address.
+/// Rewrites an NFS device, `:/srv` or `NAME:/srv`, to use the server at `address`.
 fn exported_by(device: &str, address: &str) -> Option<String> {
     let path = if device.starts_with(':') { device } else { &device[device.find(":/")?..] };
     Some(if address.contains(':') { format!("[{address}]{path}") } else { format!("{address}{path}") })
 }
 
-/// `//NAME/share`, of the server with that name.
+/// Rewrites a CIFS device, `//NAME/share`, to use the server `name`.
 fn on_host(device: &str, name: &str) -> Option<String> {
     let (_, share) = device.strip_prefix("//")?.split_once('/')?;
     Some(format!("//{name}/{share}"))
@@ -117,7 +117,8 @@ pub(super) async fn mount(
     let call = Call::of(file_system);
     let mut command = Command::new("mount");
     if kind.starts_with("nfs") {
-        // Or it tries for two minutes before it says why it cannot. What the volume's options say comes later, and counts.
+        // Otherwise mount.nfs retries for two minutes before it reports the error. The volume's own options come later
+        // and override this.
         command.args(["-o", "retry=0"]);
     }
     command.args(&call.arguments).arg(at).env_clear().env("PATH", PATH).env("LC_ALL", "C").current_dir("/");
@@ -129,7 +130,7 @@ pub(super) async fn mount(
     let group = Group(child.id());
     match tokio::time::timeout(DEADLINE, child.wait_with_output()).await {
         Ok(output) => {
-            // Whoever is left of it serves the mount.
+            // Do not kill the group: any remaining process, such as a FUSE daemon, serves the mount.
             std::mem::forget(group);
             let output = output.map_err(failed)?;
             if output.status.success() {
@@ -141,21 +142,21 @@ pub(super) async fn mount(
     }
 }
 
-/// mount(8) and the program that it called, which would go on trying without it.
+/// The process group of mount(8), killed on drop, because its helper would otherwise keep retrying.
 struct Group(Option<u32>);
 
 impl Drop for Group {
     fn drop(&mut self) {
         if let Some(leader) = self.0.and_then(|id| i32::try_from(id).ok()) {
-            // Those that have ended need none.
+            // Ignore errors: the processes may already have exited.
             _ = killpg(Pid::from_raw(leader), Signal::SIGKILL);
         }
     }
 }
 
-/// What mount(8) said, for people.
+/// Turns the error output of mount(8) into a message for the user.
 fn reason(said: &str, at: &Path) -> String {
-    // Its own place says nothing to people, nor does where its manual is.
+    // Remove the temporary mount point and the reference to the manual, which do not help the user.
     let said = said.replace(&format!("{}: ", at.display()), "");
     let lines = said.lines().filter(|line| !line.starts_with("Refer to the "));
     let said = lines.flat_map(str::split_whitespace).collect::<Vec<_>>().join(" ");
@@ -204,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn two_commas_are_one_of_the_password() {
+    fn two_commas_in_a_password_are_a_literal_comma() {
         for (written, meant) in
             [("password=a b,,c\"=d", "a b,c\"=d"), ("pass=", ""), ("password=a,,,,b", "a,,b"), ("password=a,,", "a,")]
         {
@@ -215,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn what_mount_says_comes_with_what_to_do() {
+    fn mount_errors_come_with_advice() {
         let said = "mount error(13): Permission denied\nRefer to the mount.cifs(8) manual page (e.g. man mount.cifs)\n";
         let told = "mount error(13): Permission denied: check `username` and `password` in the volume's options";
         assert_eq!(reason(said, Path::new("/run/1")), told);

@@ -1,4 +1,5 @@
-//! The sources of bind mounts. The agent remembers which it has created: no other node has what is written there.
+//! The sources of bind mounts. The agent records which ones it has created, because no other node has the data written
+//! there.
 //!
 //! ```text
 //! DATA/sources/HASH     empty; named after the SHA-256 of a directory's path
@@ -23,7 +24,8 @@ use sha2::{Digest, Sha256};
 use super::{VolumeError, Volumes, failed};
 use crate::runtime::linux::disk::private_dir;
 
-/// By statfs(2): NFS, SMB, CIFS, SMB2, Ceph, 9P, OCFS2, GFS2, Lustre and AFS. FUSE may be local.
+/// The statfs(2) magic numbers of NFS, SMB, CIFS, SMB2, Ceph, 9P, OCFS2, GFS2, Lustre and AFS. FUSE is left out because
+/// it may be local.
 const NETWORK_FILE_SYSTEMS: [u32; 10] = [
     0x6969,
     0x517b,
@@ -37,7 +39,8 @@ const NETWORK_FILE_SYSTEMS: [u32; 10] = [
     0x5346_414f,
 ];
 
-/// What this node has at a path. Neither of the two holds on a network file system, which other nodes may mount too.
+/// The state of a bind mount's source on this node. Both fields are false on a network file system, which other nodes
+/// may mount too.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Source {
     pub is_empty: bool,
@@ -45,11 +48,11 @@ pub struct Source {
 }
 
 impl Volumes {
-    /// A source must exist, unless it is to be created.
+    /// Checks that the source exists, or creates it if `create` is set.
     pub(super) fn provide(&self, source: &Path, target: &Path, create: bool) -> Result<(), VolumeError> {
         let is_absent =
             |error: &io::Error| matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory);
-        // Whatever else is wrong is reported when it is mounted.
+        // Any other error is reported when the source is mounted.
         if !fs::symlink_metadata(source).is_err_and(|error| is_absent(&error)) {
             return Ok(());
         }
@@ -72,7 +75,7 @@ impl Volumes {
         created().map_err(failed(format!("make the bind mount's source {}", source.display())))
     }
 
-    /// `None`: there is nothing.
+    /// Returns `None` if the path does not exist.
     pub(in crate::runtime::linux) fn inspect(&self, source: &Path) -> Option<Source> {
         let file_system = statfs(source).ok()?.filesystem_type().0;
         // The field's type differs between architectures; the magic numbers have 32 bits.
@@ -89,8 +92,8 @@ impl Volumes {
     }
 }
 
-/// A socket that is not there is not mounted. A directory in its place would be of no use to the container, and would keep
-/// the socket's owner from starting later.
+/// Drops bind mounts of sockets that do not exist. A directory created in a socket's place would be useless to the
+/// container, and would keep the socket's owner from starting later.
 pub(in crate::runtime::linux) fn without_absent_sockets(assignment: &Assignment) -> Cow<'_, Assignment> {
     let is_absent = |mount: &Mount| matches!(mount, Mount::Bind { source, create_source: true, .. } if is_socket_name(source) && !source.exists());
     let mut assignment = Cow::Borrowed(assignment);

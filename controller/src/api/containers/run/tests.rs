@@ -62,7 +62,7 @@ fn it_is_the_services_spec_once() {
 }
 
 #[test]
-fn what_is_said_takes_the_place_of_what_the_service_says() {
+fn request_overrides_the_services_spec() {
     let entrypoint = Some(wire::StringList { values: vec!["sh".into()] });
     let env = [("MODE".to_owned(), "once".to_owned())].into();
     let name = Some("migration".to_owned());
@@ -79,13 +79,13 @@ fn what_is_said_takes_the_place_of_what_the_service_says() {
 fn the_same_request_is_the_same_one_off() {
     assert_eq!(made(request(&["x"]), "one").0, made(request(&["x"]), "one").0);
     assert_ne!(made(request(&["x"]), "one").0, made(request(&["x"]), "other").0);
-    // Whatever the service's name is, the one-off's is one too.
+    // The one-off's name is valid for any service name.
     let long = "a".repeat(63);
     assert!(ServiceName::new(format!("{}-run-{}", stem(&long), suffix(Some("one")))).is_ok());
 }
 
 #[test]
-fn what_cannot_be_is_refused() {
+fn invalid_requests_are_refused() {
     let refused = |request: wire::RunRequest, words: &str| {
         let status = command(&state(), request, Some("one")).expect_err("it cannot be");
         assert!(status.message().contains(words), "{status:?}");

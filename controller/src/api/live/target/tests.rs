@@ -78,7 +78,7 @@ fn a_service_means_its_lowest_replica_that_runs() {
     assert_eq!(bench.found("cache"), "a3 +0");
     bench.report("a2", TaskState::Running, None);
     assert_eq!(bench.found("hello/cache"), "a2 +1");
-    // One that is about to be stopped is the last choice.
+    // A task that is about to be stopped is the last choice.
     bench.change(vec![Change::StopTask { task: "a2".parse().expect("an id"), reason: StopReason::ScaledDown }]);
     assert_eq!(bench.found("cache"), "a3 +0");
     assert_eq!(bench.found("worker"), "no replica of shop/worker runs: it has none");
@@ -93,10 +93,10 @@ fn a_replica_and_a_task_mean_themselves() {
     assert_eq!(bench.found("cache.1"), "there is no task \"cache.1\": there are no tasks yet");
     bench.report("b2", TaskState::Failed, Some(Cause::Exited { code: 3 }));
     assert_eq!(bench.found("hello/web.2"), "web.2 (b2) is Failed: exited with code 3; it must be Running");
-    // A replacement that does not run yet is no reason to take the one that ended.
+    // A replacement that is not running yet is still preferred to the task that exited.
     bench.add("b3", "hello/web", 2);
     assert_eq!(bench.found("hello/web.2"), "web.2 (b3) is Assigned; it must be Running");
-    // Of two services only those count that have such a replica.
+    // Of two services with this name, only those that have the replica are considered.
     assert_eq!(bench.found("web.1"), "b1 +0");
     assert_eq!(bench.found("web.7"), "there is no task \"web.7\"; `rctl ps` lists what there is");
     bench.add("b4", "shop/web", 1);
@@ -108,7 +108,7 @@ fn a_replica_and_a_task_mean_themselves() {
 }
 
 #[test]
-fn what_is_not_there_is_told_by_its_likeliest_reading() {
+fn unknown_name_is_reported_by_its_likeliest_interpretation() {
     let mut bench = Bench::new(&[("c1x", "hello/cache", 1), ("c1y", "hello/cache", 2)]);
     bench.report("c1x", TaskState::Running, None);
     assert_eq!(bench.found("cach"), "there is no service \"cach\": did you mean \"cache\"?");

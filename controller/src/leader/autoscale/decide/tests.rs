@@ -1,4 +1,4 @@
-//! Scenarios as text, and what holds for every load.
+//! Text scenarios, and properties that hold for every load.
 //!
 //! ```text
 //! service min=N max=N requests|cpu|memory|pressure=N [down_after=SECONDS] [replicas=N]
@@ -65,7 +65,7 @@ impl Stage {
         }
     }
 
-    /// What falls on replicas that do not count is not seen.
+    /// The load on uncounted replicas is not observed.
     fn bear(&mut self, total: &str, seconds: &str) {
         let total: u64 = total.parse().expect("a number");
         for _ in 0..seconds.parse::<u32>().expect("a number") {
@@ -107,8 +107,8 @@ scenarios! {
 }
 
 proptest! {
-    /// Whatever the load does: never outside of `min` and `max`, never up and down within `down_after`; and once it is
-    /// constant, the number settles and is right.
+    /// For any load, the count stays within `min` and `max` and never goes up and then down within `down_after`. Under
+    /// constant load it settles on the right value.
     #[test]
     fn the_number_stays_in_its_bounds_and_settles(
         min in 1..20_u32,
@@ -143,7 +143,7 @@ proptest! {
         }
         let end = &settled[settled.len() - 20..];
         prop_assert!(end.iter().all(|count| *count == replicas), "it does not settle: {settled:?}");
-        // Each bears at most 5 % more than it should, and one fewer would each bear more than they should.
+        // Each replica is at most 5 % over the target, and with one replica fewer each would be over the target.
         let total = last * MILLI;
         prop_assert!(replicas == max || total * 100 <= target * (100 + BAND) * u64::from(replicas));
         prop_assert!(replicas == min || total > target * u64::from(replicas - 1), "{replicas} for {last}");

@@ -1,4 +1,4 @@
-//! A cluster without agents, whose failures are timed by a clock of the tests.
+//! Tests with a cluster without agents, whose failures are timed by a test clock.
 
 use roster_model::{
     node::{Capacity, NodeState},
@@ -10,7 +10,7 @@ use roster_proto::wire;
 use super::*;
 use crate::plan::tests::world::{World, node_id, service_id};
 
-/// Two nodes and a service with one replica, which runs.
+/// Two nodes and a service with one running replica.
 struct Stage {
     world: World,
     watch: Watch,
@@ -37,7 +37,7 @@ impl Stage {
     fn look_at(&mut self, millis: u64) -> Vec<Incident> {
         self.now = millis;
         let begun = self.begun;
-        // Every node was heard of a second before.
+        // Every node's last message was one second ago.
         let heard = |_: &NodeId| Some(begun + Duration::from_millis(millis.saturating_sub(1_000)));
         let now = self.begun + Duration::from_millis(millis);
         let look = Look { state: &self.world.state, now, wall: self.world.now, heard: &heard };
@@ -49,7 +49,7 @@ impl Stage {
         self.world.state.newest_task(&service_id("web"), &slot).cloned().expect("there is one")
     }
 
-    /// The agent's words come at this moment, and the state has them then.
+    /// The agent's report arrives at this time and is applied to the state immediately.
     fn report(&mut self, millis: u64, state: TaskState, timing: wire::Timing) {
         let task = self.task();
         let mut status = TaskStatus::new(state, self.world.now);
@@ -77,14 +77,14 @@ fn steps(of: [Option<u64>; 6]) -> Steps {
 #[test]
 fn every_step_of_a_failure_is_timed_and_they_add_up() {
     let mut stage = Stage::new();
-    // It ended at 98, and the state had it at 103.
+    // The task exited at 98 ms, and the state showed it at 103 ms.
     stage.fail(100);
     assert_eq!(stage.look_at(103), []);
     let open = stage.watch.open();
     assert_eq!((open.len(), open[0].steps.detect, open[0].sum), (1, Some(5_000), None));
     stage.world.plan();
     assert_eq!(stage.look_at(110), []);
-    // It was up at 129, though that was in the state only at 140.
+    // The replacement was up at 129 ms, although the state showed it only at 140 ms.
     stage.start(130);
     let over = stage.look_at(140);
     let [incident] = over.as_slice() else { panic!("{over:#?}") };
@@ -126,7 +126,7 @@ fn what_comes_back_with_its_node_was_not_replaced() {
 }
 
 #[test]
-fn what_people_want_is_no_failure() {
+fn requested_stops_are_not_failures() {
     let mut stage = Stage::new();
     let mut spec = ServiceSpec::of_image("app:2", 1);
     stage.world.put(&[("web", spec.clone())], false);
@@ -170,7 +170,7 @@ fn a_leader_that_came_later_leaves_out_what_it_did_not_see() {
 }
 
 #[test]
-fn a_replica_that_nobody_wants_back_is_told_of_without_a_successor() {
+fn a_removed_replica_is_reported_without_a_successor() {
     let mut stage = Stage::new();
     stage.fail(100);
     assert_eq!(stage.look_at(101), []);

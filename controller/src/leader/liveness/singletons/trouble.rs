@@ -1,4 +1,4 @@
-//! What happens to the simulated world, by its dice.
+//! Random fault injection for the simulation.
 
 use std::time::Duration;
 

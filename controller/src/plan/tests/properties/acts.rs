@@ -1,4 +1,4 @@
-//! What people, agents and crashes do.
+//! The user actions, agent reports and crashes that the property tests generate.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,10 +26,10 @@ use crate::state::{
 };
 
 pub(super) const NODES: [&str; 3] = ["a", "b", "c"];
-/// The first rolls out stop-first, the second start-first, the third is global, the fourth publishes a port, the fifth
-/// is a singleton, the sixth shares the namespaces of the first, the seventh runs to its end, and the last waits for
-/// that, for the first, and for the second as long as that does not fail. The fourth and the fifth use one volume. The
-/// second does not always want the first node, and the seventh not always many replicas on one.
+/// `calm` updates stop-first, `eager` start-first, `everywhere` is global, `open` publishes a port, `only` is a
+/// singleton, `beside` shares the namespaces of `calm`, and `ends` runs to completion. `late` depends on `ends`, on
+/// `calm`, and optionally on `eager`. `open` and `only` use the same volume. Some specs of `eager` exclude the first
+/// node, and some of `ends` limit the replicas per node.
 pub(super) const SERVICES: [&str; 8] = ["calm", "eager", "everywhere", "open", "only", "beside", "ends", "late"];
 pub(super) const ONE_OFFS: [&str; 3] = ["once", "job", "last"];
 
@@ -58,7 +58,7 @@ pub(super) enum Act {
         service: &'static str,
         action: RolloutAction,
     },
-    /// What runs once, is forgotten at its end or not, and may be there already.
+    /// Runs a one-off, with or without automatic removal. Its name may already be in use.
     Once {
         name: usize,
         service: usize,
@@ -79,7 +79,7 @@ pub(super) enum Act {
         node: usize,
         seconds: u64,
     },
-    /// Its leases have run out.
+    /// The node's leases have expired.
     Fence {
         node: usize,
     },
@@ -88,11 +88,11 @@ pub(super) enum Act {
         force: bool,
     },
     ReleaseBrake,
-    /// People want it spread evenly.
+    /// The user requests rebalancing.
     Rebalance {
         service: usize,
     },
-    /// Whether that is done by itself.
+    /// Turns automatic rebalancing on or off.
     Rebalancing {
         on: bool,
     },
@@ -114,7 +114,7 @@ pub(super) enum Act {
     Advance {
         millis: u64,
     },
-    /// Somebody sets the controller's clock, or another one leads, whose clock differs.
+    /// The controller's clock is adjusted, or a new leader has a different clock.
     SetClock {
         seconds: i64,
     },
@@ -308,7 +308,7 @@ pub(super) fn perform(world: &mut World, act: &Act) {
     }
 }
 
-/// Any state, also backwards, of a task that may have ended long ago.
+/// Reports an arbitrary state, even an earlier one, for a task that may have terminated long ago.
 pub(super) fn report(world: &mut World, task: usize, state: u8, health: u8) {
     let count = world.state.tasks.len();
     let Some(task) = (count > 0).then(|| world.state.tasks.values().nth(task % count)).flatten().cloned() else {

@@ -1,4 +1,4 @@
-//! Updates of every kind, while people hold them and take them back: what they promise holds at every moment.
+//! Updates of every kind keep their guarantees at every step, while the user pauses, resumes and undoes them.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -65,7 +65,7 @@ fn slots_with(world: &World, version: Version) -> usize {
     live.filter(|task| task.spec_version == version).map(|task| &task.slot).collect::<BTreeSet<_>>().len()
 }
 
-/// Those that nobody has told to stop.
+/// The live tasks of this spec version that have not been asked to stop.
 fn undisturbed(world: &World, version: Version) -> BTreeSet<TaskId> {
     let tasks = world.state.tasks_of(&service_id("web"));
     let stays = tasks.filter(|task| task.spec_version == version && task.desired == Desired::Run);
@@ -133,7 +133,7 @@ proptest! {
             let now = undisturbed(&world, old);
             prop_assert!(stay.is_subset(&now), "{stay:?} were to stay: {now:?}");
         } else {
-            // A paused one goes on to where its first replicas are updated.
+            // Resume twice, because a paused rollout first continues only to its canary hold.
             act(&mut world, RolloutAction::Resume);
             act(&mut world, RolloutAction::Resume);
             settle(&mut world);

@@ -1,4 +1,4 @@
-//! What must hold after every act, whoever looks.
+//! Invariants that must hold after every action.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,8 +27,8 @@ pub(super) fn live(state: &ClusterState, service: &str, slot: &Slot) -> Vec<Task
     state.tasks_in(&service_id(service), slot).filter(|task| live(task)).map(|task| Task::clone(task)).collect()
 }
 
-/// No task leaves a node that the brake holds, or that people work on, unless they want it stopped. Singletons have
-/// ended with their lease.
+/// No task is orphaned on a node under the brake or maintenance, unless it is meant to stop. Maintenance does not keep
+/// singletons, which stop when their lease expires.
 pub(super) fn assert_brake_holds(before: &ClusterState, changes: &[Change], clock: &Clock) {
     let stopped: BTreeSet<&TaskId> = changes
         .iter()
@@ -51,7 +51,7 @@ pub(super) fn assert_brake_holds(before: &ClusterState, changes: &[Change], cloc
     }
 }
 
-/// What waits for others is bound to a node only when these are there.
+/// A service with dependencies is assigned to a node only when they are met.
 pub(super) fn assert_order_holds(before: &ClusterState, changes: &[Change]) {
     let late = service_id("late");
     let made = |id: &TaskId| {
@@ -79,8 +79,8 @@ pub(super) fn assert_order_holds(before: &ClusterState, changes: &[Change]) {
     assert!(ended || began || !wanted("ends"), "it has not run to its end: {changes:#?}");
 }
 
-/// Where singletons may run, as only an onlooker of all nodes could know: from when they are bound until their end is
-/// reported, their node is fenced, or it has settled without them.
+/// Tracks where singletons may be running, with a global view of all nodes: from assignment until their exit is
+/// reported, their node is fenced, or the node has settled without them.
 #[derive(Debug, Default)]
 pub(super) struct Onlooker {
     may_run: BTreeMap<TaskId, NodeId>,
@@ -106,8 +106,8 @@ impl Onlooker {
     }
 }
 
-/// When tasks ended, by the time that passed: what fails again and again is not started sooner than its policy says,
-/// whoever sets clocks.
+/// Tracks when tasks terminated, in monotonic time, to check that a repeatedly failing task is not restarted sooner
+/// than its policy allows, however clocks are adjusted.
 #[derive(Debug, Default)]
 pub(super) struct Patience {
     ended: BTreeMap<TaskId, Timestamp>,
@@ -135,7 +135,7 @@ impl Patience {
     }
 }
 
-/// What runs once has one task, from its being wanted to its being forgotten.
+/// Checks that a one-off has only one task between its creation and its removal.
 #[derive(Debug, Default)]
 pub(super) struct Runs(BTreeMap<(ServiceId, Version), BTreeSet<TaskId>>);
 
@@ -155,14 +155,14 @@ pub(super) fn assert_sound(world: &World, last: &Act) {
     for service in SERVICES {
         for slot in world.state.slots_of(&service_id(service)) {
             let live = live(&world.state, service, slot);
-            // One that is updated start-first, and those that may move for an even spread.
+            // Two for the service that updates start-first, and for those that may be rebalanced.
             let most = if matches!(service, "calm" | "eager" | "late") { 2 } else { 1 };
             assert!(live.len() <= most, "after {last:?}, {} tasks may run in {service}.{slot}: {live:#?}", live.len());
         }
     }
 }
 
-/// Of each slot its own node keeps the last container that failed, and nobody keeps any other.
+/// Each slot's last failed container is kept on its node, and no other container is kept anywhere.
 pub(super) fn assert_one_is_kept(state: &ClusterState, last: &Act) {
     let kept = |node: &'static str| {
         state.assignment_set(&node_id(node)).kept.into_iter().map(move |task| (node_id(node), task))

@@ -1,4 +1,4 @@
-//! Nodes join, and services are spread evenly again: with no more moves than that takes, and then nothing moves.
+//! After nodes join, services are rebalanced with the minimum number of moves, and then nothing moves.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -32,7 +32,7 @@ fn nodes_of(world: &World) -> BTreeMap<Slot, NodeId> {
     tasks.collect()
 }
 
-/// Until nothing is to be done any more, whatever time it takes; how often replicas changed their nodes.
+/// Plans and advances time until nothing is left to do. Returns how often replicas changed nodes.
 fn come_to_rest(world: &mut World) -> usize {
     let (mut moves, mut before) = (0, nodes_of(world));
     for _ in 0..ROUNDS {
@@ -64,7 +64,7 @@ fn differ_by<'a>(counts: impl Iterator<Item = &'a usize> + Clone) -> usize {
     counts.clone().max().copied().unwrap_or_default() - counts.min().copied().unwrap_or_default()
 }
 
-/// The least number of moves after which no two differ by two.
+/// The minimum number of moves after which no two nodes differ by two replicas.
 fn least_moves(counts: &BTreeMap<NodeId, usize>) -> usize {
     let mut sorted: Vec<usize> = counts.values().copied().collect();
     sorted.sort_unstable_by(|one, other| other.cmp(one));
@@ -95,7 +95,7 @@ proptest! {
         }
     }
 
-    /// Zones of any size, and nodes without room.
+    /// Zones of any size, and nodes without free capacity.
     #[test]
     fn zones_come_first_and_reservations_hold(
         first in vec((0..3_u8, 1..5_u64), 1..5),
@@ -117,7 +117,7 @@ proptest! {
         put(&mut world, first.len()..nodes.len());
         let moves = come_to_rest(&mut world);
         prop_assert!(moves <= replicas as usize, "{} moves of {} replicas", moves, replicas);
-        // What differs by more must be full.
+        // A node or zone may be more than one replica behind only if it is full.
         let zone = |node: &NodeId| world.state.nodes[node].description.labels["zone"].clone();
         let (by_node, by_zone) = (counts(&world, 0..nodes.len(), NodeId::clone), counts(&world, 0..nodes.len(), zone));
         let is_full = |node: &NodeId| by_node[node] as u64 * 1_000_000_000 >= world.state.nodes[node].description.capacity.nano_cpus;

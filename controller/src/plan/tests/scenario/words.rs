@@ -1,4 +1,4 @@
-//! Reads the words that follow a step's verb: states, options, sizes and times.
+//! Parses the arguments of a scenario step: states, options, sizes and durations.
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
@@ -83,7 +83,7 @@ pub(super) fn change_spec(spec: &mut ServiceSpec, options: &[&str]) {
                 spec.placement.spread = attributes.collect();
             }
             "most-on-node" => spec.placement.max_replicas_per_node = number(),
-            // With `_` for the spaces.
+            // In the value, `_` stands for a space.
             "schedule" if value == "none" => spec.schedule = None,
             "schedule" => {
                 spec.restart.condition = RestartCondition::OnFailure;
@@ -116,7 +116,7 @@ pub(super) fn change_spec(spec: &mut ServiceSpec, options: &[&str]) {
     }
 }
 
-/// Mounted where its name says.
+/// A named volume mounted at `/NAME`.
 fn volume(name: &str) -> Mount {
     let target = Path::new("/").join(name);
     let name = Some(name.parse().expect("a name"));
@@ -188,7 +188,7 @@ fn size(text: &str) -> u64 {
     }
 }
 
-/// `+3600s`, in microseconds.
+/// Parses a signed duration such as `+3600s` into microseconds.
 pub(super) fn signed(text: &str) -> i64 {
     let micros = |text| i64::try_from(duration(text).as_micros()).expect("not that long");
     text.strip_prefix('-').map_or_else(|| micros(text.trim_start_matches('+')), |text| -micros(text))

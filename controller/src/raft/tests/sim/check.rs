@@ -1,7 +1,7 @@
-//! What must hold after every step of every peer. Each check panics with what it found.
+//! The invariants checked after every step of every peer. A failed check panics with details.
 //!
-//! The oracle sees every peer's raft, disk and machine, and every answer, and remembers what it has seen: whatever
-//! follows must fit.
+//! The oracle observes every peer's Raft state, disk and machine, and every response. It records them, and checks each
+//! later observation against that history.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -24,15 +24,15 @@ use crate::raft::{
     record::{self, Fields, Head, Key, Snapshot, unseal},
 };
 
-/// What the oracle knows of one run of one peer: how far it has looked.
+/// How far the oracle has checked one peer since that peer last started.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
-    /// The terms of the entries it has compared.
+    /// The terms of the entries compared so far.
     terms: BTreeMap<u64, u64>,
     commit: u64,
     marks: usize,
     version: u64,
-    /// The last term it led.
+    /// The last term in which the peer was the leader.
     pub(super) led: Option<u64>,
 }
 
@@ -40,18 +40,18 @@ pub(super) struct Seen {
 pub(super) struct Oracle {
     leaders: BTreeMap<u64, u64>,
     votes: HashMap<(u64, u64), u64>,
-    /// By index and term: what it holds, and the term of the entry before it. That these never differ is log
-    /// matching, by induction.
+    /// By index and term: the entry's digest, and the term of the previous entry. If these never differ between peers,
+    /// the Log Matching property follows by induction.
     entries: HashMap<(u64, u64), (Digest, u64)>,
     /// By index: the entry's term, and the term in which it was first seen to be committed.
     committed: BTreeMap<u64, (u64, u64)>,
-    /// What the machine was given, in order: version, number, and the machine's hash afterwards.
+    /// The applied commands, in order: version, number, and the machine's hash afterwards.
     applied: Vec<(u64, u64, u64)>,
     numbers: BTreeSet<u64>,
-    /// By number: the version that was answered.
+    /// The acknowledged version of each command, by number.
     acknowledged: BTreeMap<u64, u64>,
     refused: BTreeSet<u64>,
-    /// The highest version that was answered, to a writer or to a reader.
+    /// The highest version returned to any writer or reader.
     known: u64,
 }
 
@@ -64,7 +64,7 @@ fn digest(entry: &Entry) -> Digest {
 }
 
 impl Oracle {
-    /// Looks at a peer after a step.
+    /// Checks a peer after a step.
     pub(super) fn observe(&mut self, seen: &mut Seen, raft: &Raft<Log<SimDisk>>, ledger: &Arc<Ledger>) {
         self.check_entries(seen, raft);
         self.check_commit(seen, raft);
@@ -75,7 +75,7 @@ impl Oracle {
         self.check_applied(seen, raft.id, ledger);
     }
 
-    /// One leader per term, and it has all that was committed in the terms before.
+    /// Election Safety and Leader Completeness: one leader per term, which has all entries committed in earlier terms.
     fn check_leader(&mut self, raft: &Raft<Log<SimDisk>>) {
         let (peer, term) = (raft.id, raft.term);
         let leader = *self.leaders.entry(term).or_insert(peer);
@@ -90,7 +90,7 @@ impl Oracle {
         }
     }
 
-    /// Looks at the entries that are new to this peer.
+    /// Checks the entries that are new on this peer.
     fn check_entries(&mut self, seen: &mut Seen, raft: &Raft<Log<SimDisk>>) {
         let log = &raft.raft_log;
         let (first, last) = (log.first_index(), log.last_index());
@@ -113,7 +113,7 @@ impl Oracle {
         seen.terms = seen.terms.split_off(&first);
     }
 
-    /// What is committed stays.
+    /// Committed entries never change.
     fn check_commit(&mut self, seen: &mut Seen, raft: &Raft<Log<SimDisk>>) {
         let log = &raft.raft_log;
         let commit = log.committed;
@@ -127,7 +127,7 @@ impl Oracle {
         seen.commit = commit;
     }
 
-    /// All machines are given the same commands, each once.
+    /// All machines apply the same commands, each once.
     pub(super) fn check_applied(&mut self, seen: &mut Seen, peer: u64, ledger: &Arc<Ledger>) {
         let length = ledger.len();
         assert!(length >= seen.marks, "peer {peer}: its state went back");
@@ -141,7 +141,7 @@ impl Oracle {
         }
         if length > seen.marks {
             let (version, _, hash) = &mut self.applied[length - 1];
-            // The hash is of the first to get there.
+            // The first peer to reach this position sets the expected hash.
             if *hash == 0 {
                 *hash = ledger.hash();
             }
@@ -151,8 +151,7 @@ impl Oracle {
         seen.version = ledger.version();
     }
 
-    /// A message leaves: what it promises must be on the sender's disk.
-    /// `head` is what the sender's disk held.
+    /// Checks that what an outgoing message promises is on the sender's disk. `head` is that disk's head at send time.
     pub(super) fn check_promise(&mut self, message: &Message, head: &Head) {
         let (from, to, term) = (message.from, message.to, message.term);
         match message.get_msg_type() {
@@ -160,8 +159,8 @@ impl Oracle {
             MessageType::MsgRequestVoteResponse if !message.reject => self.check_vote(from, term, to, head),
             MessageType::MsgAppendResponse if !message.reject => {
                 let (last, index) = (head.last_index, message.index);
-                // Unless a later leader took it away before the peer came to answer: for the old one, who can no longer
-                // decide anything with it, that is as if it had answered first.
+                // Unless a later leader truncated the entry before the peer responded. To the old leader, which can no
+                // longer commit anything, that is the same as a response sent before the truncation.
                 let is_outdated = head.term > term;
                 assert!(
                     last >= index || is_outdated,
@@ -184,7 +183,7 @@ impl Oracle {
         );
     }
 
-    /// A writer was answered. `known` is what [`Self::known`] was when it asked.
+    /// Checks an acknowledged write. `known` is the value of [`Self::known`] when it was requested.
     pub(super) fn acknowledge(&mut self, number: u64, version: u64, position: usize, known: u64) {
         let found = self.applied.get(position.wrapping_sub(1)).map(|(version, number, _)| (*version, *number));
         assert_eq!(found, Some((version, number)), "command {number} was answered, but not applied there");
@@ -194,24 +193,24 @@ impl Oracle {
         self.known = self.known.max(version);
     }
 
-    /// A writer was told that nothing was logged.
+    /// Checks a write that was refused as not logged.
     pub(super) fn refuse(&mut self, number: u64) {
         assert!(!self.numbers.contains(&number), "command {number} was refused and yet applied");
         self.refused.insert(number);
     }
 
-    /// A reader was answered. `known` is what [`Self::known`] was when it asked.
+    /// Checks a completed read. `known` is the value of [`Self::known`] when it was requested.
     pub(super) fn check_read(&mut self, peer: u64, version: u64, known: u64) {
         assert!(version >= known, "peer {peer}: read version {version}, though {known} was answered before");
         self.known = self.known.max(version);
     }
 
-    /// The highest version anybody has been told of.
+    /// The highest version returned to any client.
     pub(super) fn known(&self) -> u64 {
         self.known
     }
 
-    /// The answered command must be on the disks of a majority.
+    /// An acknowledged command must be on the disks of a quorum.
     pub(super) fn check_majority<'a>(&self, version: u64, voters: &ConfState, medium: impl Fn(&u64) -> &'a Medium) {
         let term = self.committed.get(&version).map(|(term, _)| *term);
         let term = term.unwrap_or_else(|| panic!("version {version} was answered, but is not committed"));
@@ -230,7 +229,7 @@ impl Oracle {
         self.acknowledged.contains_key(&number)
     }
 
-    /// Everything answered is in the machine.
+    /// Every acknowledged command must be in the machine.
     pub(super) fn check_final(&self, ledger: &Ledger) {
         let present: BTreeMap<_, _> = ledger.since(0).map(|(version, number)| (number, version)).collect();
         for (number, version) in &self.acknowledged {
@@ -246,7 +245,7 @@ pub(super) fn disk_head(medium: &Medium) -> Head {
     payload.and_then(Head::from_bytes).expect("a peer has a log")
 }
 
-/// Whether the disk has the entry, by itself or in a snapshot.
+/// Whether the disk has the entry, directly or in a snapshot.
 fn disk_holds(medium: &Medium, index: u64, term: u64) -> bool {
     let content = medium.content();
     let read = |key: Key| {
@@ -259,7 +258,7 @@ fn disk_holds(medium: &Medium, index: u64, term: u64) -> bool {
         return true;
     }
     let Ok(link) = record::join(|part| Key::Entry { index, part }, read) else { return false };
-    // The chain comes first.
+    // The chain checksum comes first.
     let mut fields = Fields(&link);
     fields.u32().and_then(|_| Entry::parse_from_bytes(fields.0).ok()).is_some_and(|entry| entry.term == term)
 }

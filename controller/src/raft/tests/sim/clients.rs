@@ -1,5 +1,5 @@
-//! The clients: they write, read and change the members wherever they think they should, and hold every answer against
-//! what had been answered before they asked.
+//! The simulated clients. They send writes, reads and membership changes, and check every response against the
+//! responses given before their request.
 
 use std::sync::Arc;
 
@@ -23,12 +23,12 @@ use crate::raft::{
 /// How many proposals may share a step.
 const GROUP: usize = 4;
 
-/// Members and learners at most.
+/// Maximum number of voters and learners together.
 const MOST_PEERS: usize = 7;
 
 type Receiver<T, E> = oneshot::Receiver<Result<T, E>>;
 
-/// A question under way. `known` is the highest version that had been answered to anyone when it was asked.
+/// A pending request. `known` is the highest version returned to any client when it was sent.
 pub(super) enum Ask {
     Write { number: u64, known: u64, answer: Receiver<(Version, usize), ProposeError> },
     Read { known: u64, answer: Receiver<Arc<Ledger>, ReadError> },
@@ -36,7 +36,7 @@ pub(super) enum Ask {
     Transfer { answer: Receiver<(), MembersError> },
 }
 
-/// What became of an [`Ask`].
+/// The response to an [`Ask`].
 enum Heard {
     Write { number: u64, known: u64, outcome: Result<(Version, usize), ProposeError> },
     Read { known: u64, outcome: Result<Arc<Ledger>, ReadError> },
@@ -44,7 +44,7 @@ enum Heard {
     Transfer(Result<(), MembersError>),
 }
 
-/// `None` as long as there is no answer. Nobody is left without one by a driver that runs.
+/// `None` until the response arrives. A running driver must never drop a request.
 fn poll<T, E>(answer: &mut Receiver<T, E>) -> Option<Result<T, E>> {
     match answer.try_recv() {
         Ok(outcome) => Some(outcome),
@@ -70,7 +70,7 @@ impl Ask {
 }
 
 impl World {
-    /// A client asks something of a peer, mostly of one that thinks it leads.
+    /// Sends a random request to a peer, usually one that considers itself the leader.
     pub(super) fn request(&mut self) {
         let (leaders, running) = (self.leaders(), self.running());
         let among = if !leaders.is_empty() && self.rng.random_bool(0.8) { &leaders } else { &running };
@@ -78,7 +78,7 @@ impl World {
         if self.rng.random_ratio(self.plan.changes, 100) {
             self.change(peer);
         } else if self.rng.random_bool(0.3) {
-            // Readers ask anybody.
+            // Reads go to any peer.
             let peer = *running.choose(&mut self.rng).expect("one is");
             self.read(peer);
         } else {
@@ -125,7 +125,7 @@ impl World {
         });
     }
 
-    /// Proposes a change of the members, which may be a foolish one.
+    /// Proposes a random membership change, which may be invalid.
     fn change(&mut self, peer: u64) {
         let Some(driver) = self.peers[&peer].driver.as_ref().filter(|driver| driver.is_leader()) else { return };
         let (voters, learners) = (driver.conf.voters.clone(), driver.conf.learners.clone());
@@ -168,7 +168,7 @@ impl World {
         self.act(peer, &format!("is asked for {changes:?}"), |driver| driver.change_members(&changes, tell));
     }
 
-    /// A new peer, that waits to be contacted.
+    /// Creates a peer that waits to be contacted.
     pub(super) fn join(&mut self) -> u64 {
         self.create(Beginning::Joining)
     }
@@ -185,7 +185,8 @@ impl World {
         self.peers.get_mut(&peer).expect("peers stay").asks.push(ask);
     }
 
-    /// Takes the answers that have come. With `voters`, those who must have agreed are known for sure.
+    /// Checks the responses that have arrived. `voters` is given when the voters that must have agreed are known for
+    /// certain.
     pub(super) fn hear_answers(&mut self, peer: u64, voters: Option<&ConfState>) {
         let asks = &mut self.peers.get_mut(&peer).expect("peers stay").asks;
         let mut heard = Vec::new();

@@ -1,16 +1,16 @@
-//! What goes wrong, and how it ends.
+//! Injects faults, and clears them.
 
 use rand::{Rng, seq::IndexedRandom};
 
 use super::{network::Weather, peer::Peer, plan::Fault, world::World};
 
-/// Milliseconds that most faults last at most.
+/// Maximum duration of most faults, in milliseconds.
 const SHORT: u64 = 400;
 /// Long enough for several elections.
 const LONG: u64 = 4_000;
 
 impl World {
-    /// One of the run's kinds of faults, against a random peer or the leader.
+    /// Injects one of the run's fault kinds, on a random peer or the leader.
     pub(super) fn fault(&mut self) {
         let Some(fault) = self.plan.faults.choose(&mut self.rng).copied() else { return };
         let peers = self.running();
@@ -52,7 +52,7 @@ impl World {
         }
     }
 
-    /// Cuts the group off from all others, in both directions.
+    /// Partitions the group from all other peers, in both directions.
     fn split(&mut self, group: &[u64], until: u64) {
         for other in self.peers.keys().filter(|peer| !group.contains(peer)) {
             for peer in group {
@@ -62,7 +62,7 @@ impl World {
         }
     }
 
-    /// Ends all faults.
+    /// Clears all faults.
     pub(super) fn calm_down(&mut self) {
         self.note(|_| "the faults are over".to_owned());
         self.calm = true;

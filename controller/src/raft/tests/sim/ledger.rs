@@ -1,19 +1,19 @@
-//! The machine the simulation replicates: which command it was given, and where in the log.
+//! The state machine that the simulation replicates: it records each command and its log index.
 
 use roster_model::id::Version;
 
 use super::super::super::{Machine, Undecodable};
 
-/// Every command it was given, in order, and a hash over all of that: two ledgers of one length and hash are equal.
+/// All applied commands, in order, and a hash of them: two ledgers with the same length and hash are equal.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ledger {
     marks: imbl::Vector<(u64, u64)>,
     hash: u64,
-    /// How many bytes its commands carried. A snapshot carries as many, so that some have many parts.
+    /// The total padding bytes of all commands. A snapshot has as much padding, so that some have many parts.
     ballast: u64,
 }
 
-/// A command: its number, which no other command has, and how many bytes it carries besides.
+/// A command: its unique number, and how many bytes of padding it carries.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Mark {
     pub(super) number: u64,
@@ -29,7 +29,7 @@ impl Ledger {
         self.hash
     }
 
-    /// Where in the log the last command lies.
+    /// The log index of the last command.
     pub(super) fn version(&self) -> u64 {
         self.marks.last().map_or(0, |(version, _)| *version)
     }

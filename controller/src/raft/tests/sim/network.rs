@@ -1,17 +1,17 @@
-//! The network between the peers: late, out of order, twice, or never; and links that are cut one way.
+//! The simulated network: delays, reorders, duplicates and drops messages, and cuts links in one direction.
 
 use std::collections::BTreeMap;
 
 use rand::{Rng, rngs::StdRng};
 
-/// What the links are like throughout a run.
+/// The network conditions of a run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Weather {
     pub(super) lost: f64,
     pub(super) twice: f64,
-    /// Milliseconds, most of the time.
+    /// The usual maximum delay, in milliseconds.
     pub(super) delay: u64,
-    /// How many take far longer: what was sent in one term arrives in another.
+    /// The share of messages that take far longer, so that one sent in one term arrives in another.
     pub(super) astray: f64,
 }
 
@@ -32,7 +32,7 @@ impl Weather {
 #[derive(Debug)]
 pub(super) struct Network {
     pub(super) weather: Weather,
-    /// From whom to whom nothing gets through, and until when.
+    /// The cut links, by sender and receiver, and until when.
     cuts: BTreeMap<(u64, u64), u64>,
 }
 
@@ -56,7 +56,7 @@ impl Network {
         self.cuts.get(&(from, to)).is_some_and(|until| now < *until)
     }
 
-    /// When the copies of a message that is sent now arrive, if any does.
+    /// The arrival times of the copies of a message sent now; empty if it is lost.
     pub(super) fn arrivals(&self, rng: &mut StdRng, now: u64, from: u64, to: u64) -> Vec<u64> {
         let Weather { lost, twice, delay, astray } = self.weather;
         if self.is_cut(now, from, to) || rng.random_bool(lost) {

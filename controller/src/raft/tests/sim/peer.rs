@@ -1,4 +1,4 @@
-//! One peer: its disk, its driver while it runs, and what waits at its doors.
+//! One simulated peer: its disk, its driver while it runs, and its message queues.
 
 use std::sync::{Arc, Mutex};
 
@@ -23,32 +23,32 @@ pub(super) type SimDriver = Driver<Ledger, SimDisk>;
 
 pub(super) struct Peer {
     pub(super) medium: Medium,
-    /// Not while it is stopped.
+    /// `None` while the peer is stopped.
     pub(super) driver: Option<SimDriver>,
-    /// Counts its stops: what was scheduled before one does not concern it afterwards.
+    /// The incarnation number, incremented on each stop. Events scheduled for an earlier one are ignored.
     pub(super) life: u64,
     pub(super) seen: Seen,
     pub(super) inbox: Vec<Sent>,
     pub(super) outbox: Outbox,
     pub(super) asks: Vec<Ask>,
-    /// Milliseconds; clocks are not all equally fast.
+    /// The tick interval in milliseconds; it varies between peers to model clock drift.
     pub(super) tick: u64,
     pub(super) paused_until: u64,
-    /// When it is to come back after the crash within a write that awaits it.
+    /// How long the peer stays down after its scheduled crash during a write.
     pub(super) down_for: u64,
     pub(super) is_retired: bool,
 }
 
-/// A message under way, with what its sender's disk held when it was sent.
+/// A message in flight, with the head of its sender's disk at send time.
 #[derive(Clone, Debug)]
 pub(super) struct Sent {
     pub(super) message: Message,
     pub(super) head: Head,
-    /// Of a MsgSnapshot.
+    /// Set for a MsgSnapshot.
     pub(super) machine: Option<Arc<EncodedMachine>>,
 }
 
-/// Where a driver's messages wait until its step is over.
+/// Buffers a driver's messages until its step is over.
 #[derive(Clone, Debug)]
 pub(super) struct Outbox {
     medium: Medium,
@@ -87,7 +87,7 @@ impl Transport for Outbox {
 }
 
 impl Peer {
-    /// With a disk on which a log begins.
+    /// Creates a peer with a new log on its disk.
     pub(super) fn new(id: u64, beginning: Beginning, tick: u64) -> Self {
         let medium = Medium::default();
         Log::create(medium.disk(), id, beginning, Ledger::default().encode()).now().expect("the disk is new");
@@ -106,7 +106,7 @@ impl Peer {
         }
     }
 
-    /// A driver for what the disk holds.
+    /// Starts a driver from the disk's contents.
     pub(super) fn open(&mut self, seed: u64, policy: SnapshotPolicy) -> Result<SimDriver, String> {
         self.seen = Seen::default();
         self.paused_until = 0;

@@ -1,5 +1,5 @@
-//! What a run is made of: drawn from the seed, a different mixture each time. A run that has every kind of fault at
-//! once rarely gets far, so each kind is left out of about half of them.
+//! The parameters of a run, chosen from the seed. A run with every kind of fault at once rarely makes progress, so each
+//! kind is left out of about half of the runs.
 
 use rand::{Rng, rngs::StdRng, seq::IndexedRandom};
 
@@ -9,19 +9,19 @@ use crate::raft::driver::SnapshotPolicy;
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     pub(super) voters: u64,
-    /// Milliseconds of faults; afterwards all is well and the cluster has to recover.
+    /// How long faults are injected, in milliseconds; afterwards the cluster must recover.
     pub(super) duration: u64,
     pub(super) weather: Weather,
     pub(super) snapshots: SnapshotPolicy,
-    /// Milliseconds between two requests of clients, on average.
+    /// Average time between client requests, in milliseconds.
     pub(super) request_every: u64,
-    /// How many bytes a command carries at most.
+    /// Maximum padding per command, in bytes.
     pub(super) ballast: usize,
-    /// Milliseconds between two faults, on average.
+    /// Average time between faults, in milliseconds.
     pub(super) fault_every: u64,
     /// May be empty.
     pub(super) faults: Vec<Fault>,
-    /// How many requests in a hundred change the members.
+    /// The percentage of requests that are membership changes.
     pub(super) changes: u32,
 }
 
@@ -29,19 +29,19 @@ pub(super) struct Plan {
 pub(super) enum Fault {
     /// Stops a peer between two steps.
     Crash,
-    /// Stops it within one of its next writes; that write may reach the disk or not.
+    /// Stops a peer during one of its next writes, which may or may not reach the disk.
     CrashInWrite,
-    /// Stops all of them at once.
+    /// Stops all peers at once.
     PowerCut,
-    /// Nothing gets from one to another.
+    /// Drops all messages from one peer to another.
     CutOneWay,
-    /// Nothing gets to or from a peer.
+    /// Drops all messages to and from a peer.
     Isolate,
-    /// Two groups.
+    /// Partitions the peers into two groups.
     Split,
-    /// A peer's clock and network stand still; it does not know.
+    /// Freezes a peer's clock and network without the peer noticing.
     Pause,
-    /// The leader is asked to hand over.
+    /// Requests a leadership transfer.
     Transfer,
 }
 

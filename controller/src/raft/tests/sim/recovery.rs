@@ -1,4 +1,5 @@
-//! How a run begins, all well, and how it has to end: the faults are over, and the cluster is well again by itself.
+//! The start and end of a run: bootstrapping a healthy cluster, and checking that it recovers automatically after the
+//! faults.
 
 use roster_model::id::PeerId;
 
@@ -6,7 +7,7 @@ use super::{peer::SimDriver, world::World};
 use crate::raft::{log::Beginning, members::MemberChange};
 
 impl World {
-    /// A first peer, which the others join.
+    /// Bootstraps the cluster: creates a first peer, which the others join.
     pub(super) fn found(&mut self) {
         let founder = self.create(Beginning::Alone { index: 0 });
         let others: Vec<u64> = (1..self.plan.voters).map(|_| self.join()).collect();
@@ -38,7 +39,7 @@ impl World {
         self.peers[&peer].driver.as_ref().expect("it runs")
     }
 
-    /// What is not well yet. Has the leader write once more.
+    /// Describes what has not recovered yet, if anything. Makes the leader perform one more write.
     pub(super) fn trouble(&mut self) -> Option<String> {
         let leader = self.leaders().into_iter().max_by_key(|peer| self.driver(*peer).node.raft.term);
         let Some(leader) = leader else { return Some("nobody leads".to_owned()) };
@@ -65,7 +66,7 @@ impl World {
         None
     }
 
-    /// Everything that was answered is there.
+    /// Checks that every acknowledged write is present.
     pub(super) fn check_end(&self) {
         for id in self.leaders() {
             self.oracle.check_final(&self.driver(id).published.borrow());

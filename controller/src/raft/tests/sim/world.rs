@@ -1,6 +1,6 @@
-//! The world of one run: peers with their disks and clocks, what is under way between them, and what happens when.
+//! The state of one simulation run: the peers with their disks and clocks, the messages in flight, and the event queue.
 //!
-//! One thread, one source of chance: the same seed makes the same run.
+//! One thread and one random number generator, so the same seed gives the same run.
 
 use std::{
     collections::BTreeMap,
@@ -24,19 +24,19 @@ use crate::raft::{
     tests::Now,
 };
 
-/// Milliseconds after the faults within which all must be well.
+/// The cluster must recover within this many milliseconds after the faults end.
 const RECOVERY: u64 = 30_000;
 
-/// Milliseconds between two looks at whether it is.
+/// Milliseconds between two checks for recovery.
 const LOOK_EVERY: u64 = 100;
 
-/// How many milliseconds a peer's thread may take to get to a message, which then shares a flush with others.
+/// Maximum delay, in milliseconds, before a peer handles a message, which then shares a flush with others.
 const INBOX: u64 = 3;
 
-/// What happened, one line each; nobody writes it down unless asked to.
+/// The event trace, one line per event; `None` unless tracing was requested.
 pub(super) type Trace = Option<Arc<Mutex<Vec<String>>>>;
 
-/// How much runs did, so that it is noticed when they do nothing.
+/// Activity counters, to detect runs that do nothing.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Tally {
     pub(super) steps: u64,
@@ -44,7 +44,7 @@ pub(super) struct Tally {
     pub(super) reads: u64,
     pub(super) changes: u64,
     pub(super) transfers: u64,
-    /// Writes, reads and changes that were answered with an error.
+    /// Writes, reads and membership changes that returned an error.
     pub(super) failures: u64,
     pub(super) leaders: u64,
     pub(super) crashes: u64,
@@ -57,19 +57,19 @@ pub(super) struct Tally {
 pub(super) struct World {
     pub(super) rng: StdRng,
     pub(super) now: u64,
-    /// By time, and within it by order of scheduling.
+    /// The event queue, ordered by time and then by scheduling order.
     agenda: BTreeMap<(u64, u64), Event>,
     scheduled: u64,
-    /// Also those that are gone.
+    /// All peers, including retired ones.
     pub(super) peers: BTreeMap<u64, Peer>,
     pub(super) network: Network,
     pub(super) plan: Plan,
     pub(super) oracle: Oracle,
     pub(super) tally: Tally,
-    /// There are no faults, and clients ask nothing.
+    /// No faults are injected and clients send no requests.
     pub(super) calm: bool,
     pub(super) next_number: u64,
-    /// The one that has to go through after all faults.
+    /// The write that must succeed after all faults have ended.
     pub(super) last_write: Option<u64>,
     trace: Trace,
 }
@@ -80,7 +80,7 @@ pub(super) enum Event {
         life: u64,
     },
     Arrive(Sent),
-    /// The peer's thread turns to what has arrived, or goes on with what it has begun.
+    /// The peer processes its inbox, or continues unfinished work.
     Turn {
         peer: u64,
         life: u64,
@@ -90,14 +90,14 @@ pub(super) enum Event {
         life: u64,
         work: SnapshotWork<Ledger>,
     },
-    /// The transport tells what became of a snapshot, ...
+    /// The transport reports the result of a snapshot transfer.
     SnapshotSent {
         peer: u64,
         life: u64,
         to: u64,
         ok: bool,
     },
-    /// ... and that it cannot reach a peer.
+    /// The transport reports that it cannot reach a peer.
     Unreachable {
         peer: u64,
         life: u64,
@@ -106,7 +106,7 @@ pub(super) enum Event {
     Start {
         peer: u64,
     },
-    /// It was removed from the cluster and its machine goes elsewhere.
+    /// The peer was removed from the cluster and is shut down permanently.
     Retire {
         peer: u64,
     },
@@ -129,7 +129,7 @@ impl Event {
         }
     }
 
-    /// For which of the peer's lives it is meant, when not for any.
+    /// The peer incarnation that the event is for; `None` if it is for any.
     fn life(&self) -> Option<u64> {
         match self {
             Self::Tick { life, .. }
@@ -207,7 +207,7 @@ impl World {
         self.now = end;
     }
 
-    /// Runs until there is no more trouble.
+    /// Runs until the closure reports no remaining problem; panics on timeout.
     pub(super) fn wait_for(&mut self, what: &str, mut trouble: impl FnMut(&mut Self) -> Option<String>) {
         let deadline = self.now + RECOVERY;
         while let Some(trouble) = trouble(self) {
@@ -302,7 +302,7 @@ impl World {
         }
     }
 
-    /// Lays a message into the inbox; the peer's thread takes everything in it at once.
+    /// Puts a message into the inbox; the peer later processes the whole inbox at once.
     fn arrive(&mut self, sent: Sent) {
         let delay = self.rng.random_range(0..=INBOX);
         let Some(peer) = self.peers.get_mut(&sent.message.to).filter(|peer| peer.driver.is_some()) else { return };
@@ -330,7 +330,7 @@ impl World {
         });
     }
 
-    /// A step of one peer: does something to its driver and lets it settle. Then looks at it.
+    /// One step of a peer: runs an action on its driver, lets it settle, and checks the invariants.
     pub(super) fn act(&mut self, id: u64, what: &str, action: impl FnOnce(&mut SimDriver) -> Result<(), Fault>) {
         let Some(peer) = self.peers.get_mut(&id) else { return };
         let Some(driver) = &mut peer.driver else { return };
@@ -342,7 +342,7 @@ impl World {
             Ok(()) => self.look(id, &voters),
             Err(Fault::Disk(_)) if self.peers[&id].medium.content().failed => {
                 self.tally.crashes_in_writes += 1;
-                // What it applied and answered before that still counts.
+                // What the peer applied and acknowledged before the crash must still be checked.
                 let peer = self.peers.get_mut(&id).expect("peers stay");
                 let ledger = peer.driver.as_ref().map(|driver| driver.published.borrow().clone());
                 ledger.into_iter().for_each(|ledger| self.oracle.check_applied(&mut peer.seen, id, &ledger));
@@ -354,7 +354,7 @@ impl World {
         }
     }
 
-    /// After a step that went well.
+    /// Checks a peer after a successful step, and schedules its follow-up work.
     pub(super) fn look(&mut self, id: u64, voters: &ConfState) {
         let peer = self.peers.get_mut(&id).expect("it has just made a step");
         let Some(driver) = &mut peer.driver else { return };
@@ -376,7 +376,7 @@ impl World {
         }
     }
 
-    /// Gives the network what the driver gave its transport, whatever became of the driver since.
+    /// Passes the driver's outgoing messages to the network, even if the driver has crashed since.
     pub(super) fn dispatch(&mut self, id: u64) {
         let (life, sent) = (self.peers[&id].life, self.peers[&id].outbox.take());
         for sent in sent {
@@ -386,7 +386,7 @@ impl World {
             self.tally.lost += u64::from(arrivals.is_empty());
             if sent.machine.is_some() {
                 self.tally.snapshots_sent += 1;
-                // Whoever sent it may be told that it failed although it arrived, never the reverse.
+                // The sender may see a failure although the snapshot arrived, but never the reverse.
                 let ok = !arrivals.is_empty() && self.rng.random_bool(0.9);
                 let delay = arrivals.first().map_or(100, |time| time - self.now) + self.about(5);
                 self.schedule(delay, Event::SnapshotSent { peer: id, life, to, ok });
@@ -399,7 +399,7 @@ impl World {
         }
     }
 
-    /// Stops a peer at once. What it had not answered stays open.
+    /// Stops a peer at once. Its pending requests get no response.
     pub(super) fn crash(&mut self, id: u64, down_for: u64) {
         if self.stop(id) {
             self.tally.crashes += 1;
@@ -422,7 +422,7 @@ impl World {
         peer.driver.take().is_some()
     }
 
-    /// Opens its disk again, unless it runs.
+    /// Restarts the peer from its disk, unless it is running or retired.
     pub(super) fn start(&mut self, id: u64) {
         let seed = self.rng.random();
         let policy = self.plan.snapshots;
@@ -445,7 +445,7 @@ impl World {
         self.peers.iter().filter(|(_, peer)| peer.driver.is_some()).map(|(id, _)| *id).collect()
     }
 
-    /// Those that think they lead.
+    /// The peers that consider themselves the leader.
     pub(super) fn leaders(&self) -> Vec<u64> {
         let leads = |peer: &Peer| peer.driver.as_ref().is_some_and(SimDriver::is_leader);
         self.peers.iter().filter(|(_, peer)| leads(peer)).map(|(id, _)| *id).collect()

@@ -36,7 +36,7 @@ fn there_is_a_stack_for_each_combination() {
 }
 
 #[test]
-fn what_cannot_vary_is_told_before_anything_runs() {
+fn invalid_vary_entries_are_rejected_before_anything_runs() {
     let refused = |vary: &str| cells(vary).err().unwrap_or_else(|| panic!("{vary} is accepted"));
     assert!(refused("{TGA: [1, 2]}").starts_with("`vary`: TGA is neither a service of"));
     assert!(refused("{web: [1, 2], TGA: [1, 2]}").starts_with("`vary`: TGA is neither"));
@@ -47,7 +47,7 @@ fn what_cannot_vary_is_told_before_anything_runs() {
 }
 
 #[test]
-fn generators_reach_every_service_and_keep_to_themselves() {
+fn generators_join_every_network_and_get_dedicated_nodes() {
     let (_, mut stack, _) = cells("{web: [1]}").unwrap().stacks.remove(0);
     let from = ("role".to_owned(), "load".to_owned());
     add(&mut stack, generators("roster-load:1", Some(&from)), Some(&from)).unwrap();
@@ -61,7 +61,7 @@ fn generators_reach_every_service_and_keep_to_themselves() {
 }
 
 #[test]
-fn stacks_say_what_they_are_for() {
+fn stack_names_end_in_experiment() {
     for (experiment, stack) in
         [("shop", "shop-experiment"), ("Ünser Test_2", "nser-test-2-experiment"), ("--", "experiment")]
     {

@@ -1,7 +1,7 @@
 use super::*;
 use crate::spec::{Healthcheck, NetworkMode, PidMode};
 
-/// `web: db cache?` has web wait for db to be healthy, and for cache if there is one.
+/// `web: db cache?` makes web wait for db to be healthy, and for cache if that exists.
 fn stack(lines: &[&str]) -> BTreeMap<ServiceName, ServiceSpec> {
     let name = |text: &str| text.parse::<ServiceName>().expect("a name");
     let service = |line: &&str| {
@@ -23,12 +23,12 @@ fn told(services: &BTreeMap<ServiceName, ServiceSpec>) -> Vec<String> {
 }
 
 #[test]
-fn an_order_is_no_circle_however_its_ways_meet() {
+fn a_diamond_of_dependencies_is_not_a_cycle() {
     assert_eq!(told(&stack(&["a: b c", "b: d", "c: d b", "d:"])), [""; 0]);
 }
 
 #[test]
-fn every_circle_is_told_where_it_is_asked_for() {
+fn every_cycle_is_reported_at_one_of_its_dependencies() {
     assert_eq!(
         told(&stack(&["a: b", "b: c", "c: a", "x: y", "y: x", "z: z a"])),
         [
@@ -40,7 +40,7 @@ fn every_circle_is_told_where_it_is_asked_for() {
 }
 
 #[test]
-fn who_shares_namespaces_waits_too() {
+fn sharing_namespaces_counts_as_a_dependency() {
     let circle = "a -> b: these services wait for each other in a circle: a waits for b, b waits for a";
     let a: ServiceName = "a".parse().expect("a name");
     let told = |share: &dyn Fn(&mut ServiceSpec)| {
@@ -53,22 +53,22 @@ fn who_shares_namespaces_waits_too() {
 }
 
 #[test]
-fn a_service_that_is_not_there_may_only_be_named_when_it_need_not_be() {
+fn only_an_optional_dependency_may_be_missing() {
     assert_eq!(told(&stack(&["a: b c?"])), ["a -> b: `depends_on`: there is no service b in the file"]);
     assert_eq!(problems(&stack(&["a: b"]), |_| true), [], "it is there, and broken in itself");
 }
 
 #[test]
-fn nobody_gets_healthy_without_a_healthcheck() {
+fn waiting_for_health_requires_a_healthcheck() {
     let mut services = stack(&["a: b", "b:"]);
     let b = services.values_mut().last().expect("b");
     b.task.healthcheck = Some(Healthcheck { test: HealthTest::Disabled, ..Healthcheck::default() });
     assert_eq!(told(&services), ["a -> b: a waits for b to be healthy, whose healthcheck is disabled"]);
 }
 
-/// Of ten thousand services in a row, each of which also waits for all that came before it by a few steps.
+/// A ring of ten thousand services, each of which also waits for the first one.
 #[test]
-fn long_circles_are_told_in_short() {
+fn long_cycles_are_abbreviated() {
     let lines: Vec<String> = (0..10_000).map(|n| format!("s{n}: s{} s0", (n + 1) % 10_000)).collect();
     let told = told(&stack(&lines.iter().map(String::as_str).collect::<Vec<_>>()));
     assert!(told.len() <= MAX_TOLD + 1 && told.iter().all(|line| line.len() < 400), "{told:#?}");

@@ -40,7 +40,7 @@ fn a_constraint_is_met_or_not() {
         ("node.platform.arch == amd64", true),
         ("node.platform.arch != x86_64", false),
         ("node.platform.arch == aarch64", false),
-        // What people say of a node beats what its agent says.
+        // Labels set by users override the agent's labels.
         ("node.labels.disk == ssd", true),
         ("engine.labels.disk == ssd", false),
         ("engine.labels.disk == hdd", true),

@@ -5,7 +5,7 @@ fn at(text: &str) -> Timestamp {
     Timestamp(u64::try_from(moment.as_microsecond()).expect("after 1970"))
 }
 
-/// The runs from this moment on.
+/// Returns the next `count` run times after `from`.
 fn runs(cron: &str, zone: &str, from: &str, count: usize) -> Vec<String> {
     let times = Schedule { time_zone: zone.to_owned(), ..Schedule::of(cron) }.times().expect("a good schedule");
     let mut last = at(from);
@@ -17,14 +17,14 @@ fn runs(cron: &str, zone: &str, from: &str, count: usize) -> Vec<String> {
 }
 
 #[test]
-fn crons_words_are_understood() {
+fn cron_expressions_are_parsed() {
     for (cron, expected) in [
         ("0 3 * * *", ["2026-01-31T03:00Z", "2026-02-01T03:00Z"]),
         ("@daily", ["2026-01-31T00:00Z", "2026-02-01T00:00Z"]),
         ("*/15 8-17 * * mon-thu", ["2026-02-02T08:00Z", "2026-02-02T08:15Z"]),
         ("30 6 1,15 JAN,jul *", ["2026-07-01T06:30Z", "2026-07-15T06:30Z"]),
         ("0 0 L * *", ["2026-01-31T00:00Z", "2026-02-28T00:00Z"]),
-        // As cron has it: either day.
+        // As in cron, either day field may match.
         ("0 12 1 * SUN", ["2026-02-01T12:00Z", "2026-02-08T12:00Z"]),
         // Stored schedules keep this meaning; `+` gives that of crontab.
         ("0 3 */2 * MON", ["2026-01-31T03:00Z", "2026-02-01T03:00Z"]),
@@ -36,13 +36,13 @@ fn crons_words_are_understood() {
 }
 
 #[test]
-fn clocks_that_are_set_neither_lose_nor_repeat_a_run() {
+fn daylight_saving_changes_neither_skip_nor_repeat_a_run() {
     // Forward on 29 March, from 2 to 3 o'clock; back on 25 October, from 3 to 2.
     let runs = |cron, from| runs(cron, "Europe/Berlin", from, 3);
     let daily = "30 2 * * *";
     assert_eq!(runs(daily, "2026-03-28T00:00:00Z"), ["2026-03-28T01:30Z", "2026-03-29T01:00Z", "2026-03-30T00:30Z"]);
     assert_eq!(runs(daily, "2026-10-24T00:00:00Z"), ["2026-10-24T00:30Z", "2026-10-25T00:30Z", "2026-10-26T01:30Z"]);
-    // Every hour is every hour.
+    // An hourly job runs in every elapsed hour.
     let hourly = "0 * * * *";
     assert_eq!(runs(hourly, "2026-03-29T00:00:00Z"), ["2026-03-29T01:00Z", "2026-03-29T02:00Z", "2026-03-29T03:00Z"]);
     assert_eq!(runs(hourly, "2026-10-24T23:00:00Z"), ["2026-10-25T00:00Z", "2026-10-25T01:00Z", "2026-10-25T02:00Z"]);

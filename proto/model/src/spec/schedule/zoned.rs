@@ -1,4 +1,4 @@
-//! jiff's moments with a time zone, as croner wants to be shown them. Its own support is for a later jiff.
+//! Adapts jiff's zoned times to croner's trait. croner's built-in support needs a later version of jiff.
 
 use std::cmp::Ordering;
 
@@ -18,7 +18,7 @@ use crate::time::Timestamp;
 pub(super) struct Zoned(jiff::Zoned);
 
 impl Zoned {
-    /// `None`: beyond all years that jiff knows.
+    /// `None`: outside jiff's range of years.
     pub(super) fn at(moment: Timestamp, zone: &TimeZone) -> Option<Self> {
         let micros = i64::try_from(moment.0).ok()?;
         Some(Self(jiff::Timestamp::from_microsecond(micros).ok()?.to_zoned(zone.clone())))

@@ -1,11 +1,12 @@
-//! The programs of the [shortcut](crate::network::router::fast_path::shortcut), and what the router's own do for it. Pure.
+//! The BPF programs of the [shortcut](crate::network::router::fast_path::shortcut), and the code that it adds to the
+//! router's programs. Pure.
 //!
-//! Out: [`learn`] sees a packet a third time, at the uplink, and adds the tunnel's headers to its entry. With these the router
-//! [encapsulates](encapsulate) later ones itself. In: at the uplink, [`decapsulate`] does all the router's work for a packet
-//! that has an entry.
+//! Outbound: [`learn`] sees a packet a third time, at the uplink, and adds the tunnel's headers to its entry. With
+//! these, the router [encapsulates](encapsulate) later packets itself. Inbound: at the uplink, [`decapsulate`] does all
+//! of the router's work for a packet that has an entry.
 //!
-//! A program can send only by interfaces of its own namespace. So it hands the packet over to the other end of the pair that
-//! joins host and router, where another one [takes it over](take_over) and sends it on.
+//! A program can redirect only to interfaces in its own namespace. So it hands the packet over to the other end of the
+//! veth pair between host and router, where another program [takes it over](take_over) and forwards it.
 
 use std::net::SocketAddrV4;
 
@@ -40,26 +41,26 @@ mod outer {
     pub(super) const SIZE: i16 = 50;
 }
 
-/// On the stack, below all else. There is room for the inner Ethernet header after the outer ones.
+/// Stack slots below all others. There is room for the inner Ethernet header after the outer headers.
 const OUTER: Place = Place(FRAME, -162);
 const UPLINK: Place = Place(FRAME, -168);
 const OPPOSITE_KEY: Place = Place(FRAME, -192);
 
-/// Of struct __sk_buff.
+/// More fields of struct __sk_buff.
 const ADDRESSED_TO: Place = Place(PACKET, 4);
 const HAS_VLAN: Place = Place(PACKET, 20);
 const SEGMENTS: Place = Place(PACKET, 164);
 
-/// Into so many an uplink must be able to cut a packet. Before Linux 6.19, its limit is not checked for what a program has
-/// encapsulated.
+/// The number of GSO segments that an uplink must support. Before Linux 6.19, the uplink's limit is not checked for
+/// packets that a BPF program has encapsulated.
 pub(in super::super) const MOST_SEGMENTS: u16 = 64;
 
-/// The priority of a packet that is handed over; its mark is the interface to send it by. Nobody else can set them: they
-/// are wiped from what is sent into a pair of interfaces.
+/// The priorities of a packet that is handed over; its mark is the output interface. No other sender can forge them,
+/// because they are cleared when a packet is sent into a veth pair.
 const FOR_SENDING: i32 = 0x7268_0001;
 const FOR_CONTAINER: i32 = 0x7268_0002;
 
-/// Both bits: a router on the way was congested.
+/// The ECN bits. Both set means that a router on the path was congested.
 const ECN: i32 = 0b11;
 
 /// BPF_ADJ_ROOM_MAC, and the flags BPF_F_ADJ_ROOM_* of linux/bpf.h.
@@ -67,28 +68,28 @@ const AFTER_ETHERNET: i32 = 1;
 const FIXED_GSO: u64 = 1;
 const ENCAP_IPV4_UDP_ETHERNET: u64 = 1 << 1 | 1 << 4 | 1 << 6 | (header::IP as u64) << 56;
 const NO_CSUM_RESET: u64 = 1 << 5;
-/// Without it a large packet would go on passing for a tunnel's, and be cut up wrongly.
+/// Without this flag, a GSO packet would still be treated as tunnelled and be segmented incorrectly.
 const DECAP_L4_UDP: u64 = 1 << 10;
 
-/// The interfaces that the shortcut joins, and what arrives by the first.
+/// The interfaces that the shortcut connects, and the tunnel endpoint on the uplink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in super::super) struct Way {
-    /// The host's, which has the address of `end`.
+    /// The host interface that has the address of `end`.
     pub(in super::super) uplink: u32,
-    /// The host's end of the router's pair.
+    /// The host's end of the router's veth pair.
     pub(in super::super) to_router: u32,
-    /// In the router.
+    /// The VXLAN device in the router.
     pub(in super::super) tunnel: u32,
     pub(in super::super) end: SocketAddrV4,
 }
 
-/// For what leaves by the uplink.
+/// The uplink's egress program.
 pub(in super::super) fn learn(maps: Maps<'_>, way: Way) -> Vec<Instruction> {
     let (mut code, mut end) = (begin(), Label::default());
     find_missed(&mut code, maps, &mut end);
     code.jump_if(At(U32, ENTRY.plus(entry::OUT_INTERFACE)), Differs, Wide(way.tunnel.into()), &mut end);
     code.jump_if(At(U32, ENTRY.plus(entry::UPLINK)), Differs, Number(0), &mut end);
-    // The host's rules have a plan with it, such as a share of the bandwidth.
+    // Skip packets that the host's rules have marked or prioritized, for example for traffic shaping.
     for place in [MARK, PRIORITY] {
         code.jump_if(At(U32, place), Differs, Number(0), &mut end);
     }
@@ -103,31 +104,32 @@ pub(in super::super) fn learn(maps: Maps<'_>, way: Way) -> Vec<Instruction> {
     code.end_with(GO_ON)
 }
 
-/// For what arrives by the uplink.
+/// The uplink's ingress program.
 pub(in super::super) fn decapsulate(maps: Maps<'_>, way: Way) -> Vec<Instruction> {
     /// BPF_CSUM_LEVEL_DEC.
     const ONE_LESS: i32 = 2;
     let (mut code, [mut outdated, mut lost, mut other, mut end]) = (begin(), <[Label; 4]>::default());
     code.jump_if(At(U32, ADDRESSED_TO), Differs, Number(nix::libc::PACKET_HOST.into()), &mut end);
     read_both_headers(&mut code, way, outer::DESTINATION, &mut end);
-    // Entries are for the hosts that the firewall lets in, and know them by their hardware addresses in the tunnel.
+    // Entries exist only for hosts that the firewall allows, and are keyed by tunnel MAC address, so the outer source
+    // must match it.
     for half in [0, 2] {
         let sender = At(U16, HEADERS.plus(header::SOURCE_MAC + 2 + half));
         code.jump_if(At(U16, OUTER.plus(outer::SOURCE + half)), Differs, sender, &mut end);
     }
     find_entry(&mut code, maps, Wide(way.tunnel.into()), &mut end, &mut outdated);
-    // The tunnel's device passes such news on to the packet inside.
+    // Leave congestion marks to the VXLAN device, which copies them to the inner packet.
     code.set(RESULT, At(U8, OUTER.plus(header::SERVICE)));
     code.compute(RESULT, And, Number(ECN));
     code.jump_if(In(RESULT), Equal, Number(ECN), &mut outdated);
-    // It also takes apart several packets that a network card has joined.
+    // The VXLAN device also splits packets that a NIC has coalesced.
     length_from(&mut code, outer::SIZE + header::IP);
     code.jump_if(In(RESULT), Differs, At(U16, HEADERS.plus(header::IP_LENGTH)), &mut outdated);
     super::read_entry(&mut code, &mut end);
     jump_unless_answered_here(&mut code, maps, &mut end);
 
     adjust_room(&mut code, -outer::SIZE, FIXED_GSO | NO_CSUM_RESET | DECAP_L4_UDP, &mut end);
-    // If the card has checked only the outer checksum, the inner one is still to be checked.
+    // If the NIC verified only the outer checksum, the inner one still has to be verified.
     code.call(Helper::ChecksumLevel, &[In(PACKET), Number(ONE_LESS)]);
     write_headers(&mut code, &mut lost);
     code.store(U32, MARK, In(NEXT_INTERFACE));
@@ -144,14 +146,14 @@ pub(in super::super) fn decapsulate(maps: Maps<'_>, way: Way) -> Vec<Instruction
     code.end_with(GO_ON)
 }
 
-/// For what the host gets from the router.
+/// The host's ingress program for packets from the router.
 pub(in super::super) fn relay() -> Vec<Instruction> {
     let mut code = begin();
     take_over(&mut code);
     code.end_with(GO_ON)
 }
 
-/// Ends the program for a packet that was handed over.
+/// Redirects a packet that was handed over, and exits the program. Other packets continue.
 pub(super) fn take_over(code: &mut Assembler) {
     for (priority, redirect) in [(FOR_SENDING, Helper::Redirect), (FOR_CONTAINER, Helper::RedirectToPeer)] {
         let mut other = Label::default();
@@ -165,8 +167,8 @@ pub(super) fn take_over(code: &mut Assembler) {
     }
 }
 
-/// Unless the connection's opposite direction leaves by this interface, as it is. Else the hosts may speak by IPsec or a VPN,
-/// and what has made the entry came that way.
+/// Jumps unless the connection's reverse direction leaves through this interface unmodified. Otherwise the hosts may be
+/// using IPsec or a VPN, through which the packet that created the entry arrived.
 fn jump_unless_answered_here(code: &mut Assembler, maps: Maps<'_>, to: &mut Label) {
     let (ends, opposite) = (HEADERS.plus(header::ENDS), OPPOSITE_KEY.plus(entry::IN_ENDS));
     code.store(U32, OPPOSITE_KEY.plus(entry::IN_INTERFACE), In(NEXT_INTERFACE));
@@ -183,20 +185,20 @@ fn jump_unless_answered_here(code: &mut Assembler, maps: Maps<'_>, to: &mut Labe
 /// Fills [`UPLINK`] and [`OUTER`] from the entry.
 pub(super) fn read_entry(code: &mut Assembler, gone: &mut Label) {
     code.store(U32, UPLINK, At(U32, ENTRY.plus(entry::UPLINK)));
-    // Two bytes more make whole words of it.
+    // Copy two more bytes, to make whole words.
     code.copy(OUTER.plus(-2), ENTRY.plus(entry::OUTER - 2), outer::SIZE + 2);
-    // Its successor may have got its memory meanwhile, and begins without them.
+    // A new entry may have reused this one's memory in the meantime, and starts without outer headers.
     code.jump_if(At(U32, UPLINK), Differs, At(U32, ENTRY.plus(entry::UPLINK)), gone);
 }
 
-/// Ends the program, unless the packet is one to send as it is.
+/// Encapsulates and redirects the packet and exits the program, unless the packet must be sent as it is.
 pub(super) fn encapsulate(code: &mut Assembler, to_host: u32) {
     const LONGEST: i32 = u16::MAX as i32 - outer::SIZE as i32;
     let [mut lost, mut untouched] = <[Label; 2]>::default();
     code.jump_if(At(U32, UPLINK), Equal, Number(0), &mut untouched);
     code.jump_if(At(U32, PACKET_LENGTH), Above, Number(LONGEST), &mut untouched);
     code.jump_if(At(U32, SEGMENTS), Above, Number(MOST_SEGMENTS.into()), &mut untouched);
-    // Both headers must say the same of ECN (RFC 6040).
+    // The inner and outer ECN bits must match (RFC 6040).
     code.set(RESULT, At(U8, OUTER.plus(header::SERVICE)));
     code.compute(RESULT, Xor, At(U8, HEADERS.plus(header::SERVICE)));
     code.jump_if(In(RESULT), SharesBits, Number(ECN), &mut untouched);
@@ -222,7 +224,7 @@ pub(super) fn encapsulate(code: &mut Assembler, to_host: u32) {
     code.place(untouched);
 }
 
-/// Fills [`OUTER`], and what [`read_headers`] does, for a packet of this tunnel that has the host's address at `own`.
+/// Fills [`OUTER`] and calls [`read_headers`], for a packet of this tunnel that has the host's address at offset `own`.
 fn read_both_headers(code: &mut Assembler, way: Way, own: i16, other: &mut Label) {
     let word = |bytes| Wide(u32::from_ne_bytes(bytes).into());
     code.jump_if(At(U32, HAS_VLAN), Differs, Number(0), other);
@@ -236,7 +238,7 @@ fn read_both_headers(code: &mut Assembler, way: Way, own: i16, other: &mut Label
     read_headers(code, outer::SIZE.into(), other);
 }
 
-/// Puts into [`RESULT`] how long the packet is from there on, as a header would say it.
+/// Puts the packet's length from `offset` on into [`RESULT`], in network byte order.
 fn length_from(code: &mut Assembler, offset: i16) {
     code.set(RESULT, At(U32, PACKET_LENGTH));
     code.compute(RESULT, Add, Number((-offset).into()));
@@ -248,7 +250,7 @@ fn adjust_room(code: &mut Assembler, bytes: i16, flags: u64, untouched: &mut Lab
     code.jump_if(In(RESULT), Differs, Number(0), untouched);
 }
 
-/// Ends the program.
+/// Hands the packet over to the veth's other end and exits the program.
 fn hand_over(code: &mut Assembler, purpose: i32, by: u32) {
     code.store(U32, PRIORITY, Number(purpose));
     code.call(Helper::RedirectToPeer, &[Wide(by.into()), Number(0)]);

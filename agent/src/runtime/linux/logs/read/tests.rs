@@ -50,7 +50,7 @@ async fn tail_and_since_reach_back_over_files() {
 }
 
 #[test]
-fn what_is_written_meanwhile_is_for_those_who_follow() {
+fn only_followers_get_lines_written_after_opening() {
     let dir = tempfile::tempdir().expect("tempdir");
     write(dir.path(), 0, 1..=3);
     let open = |follow| {
@@ -77,7 +77,7 @@ async fn tail_reads_backwards_in_blocks() {
     assert_eq!((tail.len(), tail.first(), tail.last()), (5_000, Some(&15_001), Some(&20_000)));
 }
 
-/// `o` and `e` are the streams; a capital letter is a piece of a line that goes on.
+/// `o` and `e` are stdout and stderr. A capital letter is a partial piece of a line.
 fn write_pieces(dir: &Path, file: u32, from: u64, pieces: &str) {
     let mut out = Vec::new();
     for (number, piece) in (from..).zip(pieces.chars()) {
@@ -101,7 +101,7 @@ async fn texts(dir: &Path, query: LogQuery) -> Vec<String> {
 #[tokio::test]
 async fn long_lines_come_whole_and_count_once() {
     let dir = tempfile::tempdir().expect("tempdir");
-    // Over two files, and with lines of the other stream between the pieces.
+    // The lines span two files, with lines of the other stream between their pieces.
     write_pieces(dir.path(), 1, 1, "oOeO");
     write_pieces(dir.path(), 0, 5, "EoeoOe");
     let all = ["o1 @1", "e3 @3", "O2 O4 o6 @6", "E5 e7 @7", "o8 @8", "e10 @10", "O9 ...@9"];
@@ -153,7 +153,7 @@ async fn until_ends_the_log_and_tail_counts_back_from_there() {
     }
     let between = LogQuery { since: Some(Timestamp(2)), ..until(5) };
     assert_eq!(all(dir.path(), between).await, [2, 3, 4, 5]);
-    // A follower has had enough with the first later line.
+    // A follower stops at the first line after `until`.
     assert_eq!(all(dir.path(), LogQuery { follow: true, ..until(5) }).await, [1, 2, 3, 4, 5]);
 }
 
@@ -210,7 +210,7 @@ async fn more_followers_than_the_host_has_inotify_instances_see_every_line() {
 }
 
 #[tokio::test]
-async fn a_log_that_is_not_there_is_told() {
+async fn a_missing_log_is_reported() {
     let dir = tempfile::tempdir().expect("tempdir");
     let source = LogSource { dir: dir.path().join("none"), ..source(dir.path()) };
     let mut stream = std::pin::pin!(read_logs(source, LogQuery::default(), CancellationToken::new()));
