@@ -135,7 +135,7 @@ impl Builder {
         events: mpsc::Sender<wire::BuildEvent>,
     ) -> Result<(), Failure> {
         let tidied = self.tidy();
-        tidied.map_err(|error| Failure::Unavailable(format!("cannot tidy what builds keep: {error}")))?;
+        tidied.map_err(|error| Failure::Unavailable(format!("cannot prune build contexts and caches: {error}")))?;
         stages::build(self.clone(), order, input, events).await
     }
 

@@ -29,9 +29,9 @@ const CGROUP: &str = "/sys/fs/cgroup";
 
 #[derive(Debug, thiserror::Error)]
 pub enum CapacityError {
-    #[error("cannot ask the kernel for {what}: {source}")]
+    #[error("cannot query the kernel for {what}: {source}")]
     Kernel { what: &'static str, source: io::Error },
-    #[error("{MEMINFO} has no line MemTotal: is /proc mounted?")]
+    #[error("{MEMINFO} has no MemTotal line: is /proc mounted?")]
     NoMemory,
 }
 
@@ -198,7 +198,7 @@ fn is_bridge_of_others(name: &str) -> bool {
 /// The CPUs that this process may use (sched_getaffinity), and therefore its containers too.
 fn nano_cpus() -> Result<u64, CapacityError> {
     let cores = std::thread::available_parallelism()
-        .map_err(|source| CapacityError::Kernel { what: "the number of its cores", source })?;
+        .map_err(|source| CapacityError::Kernel { what: "its CPU count", source })?;
     Ok(cores.get() as u64 * 1_000_000_000)
 }
 

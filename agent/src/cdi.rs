@@ -208,7 +208,7 @@ impl Found {
             let is_taken = self.devices.get(&name).is_some_and(|other| other.rank == rank);
             let described = Described { rank, file: self.shared.len(), edits };
             if is_taken || devices.insert(name.clone(), described).is_some() {
-                return Err(format!("{name} is described twice in this folder"));
+                return Err(format!("{name} is described twice in this directory"));
             }
         }
         self.shared.push(content.container_edits);
@@ -226,7 +226,7 @@ impl Found {
         let (mut edits, mut files) = (Edits::default(), BTreeSet::new());
         for name in names {
             let described = self.devices.get(name).ok_or_else(|| {
-                let reason = "no CDI file of this node describes it: `rctl node inspect` lists what there is";
+                let reason = "no CDI file of this node describes it: `rctl node inspect` lists the available devices";
                 StartError::impossible(format!("giving the container {name}"), reason)
             })?;
             let shared = self.shared.get(described.file).filter(|_| files.insert(described.file));
@@ -258,7 +258,7 @@ fn read(path: &Path) -> Result<Content, String> {
         }
     };
     if !content.cdi_version.starts_with("0.") && !content.cdi_version.starts_with("1.") {
-        return Err(format!("its cdiVersion is {:?}, and this agent knows 1.1 and earlier", content.cdi_version));
+        return Err(format!("its cdiVersion is {:?}, and this agent supports 1.1 and earlier", content.cdi_version));
     }
     if content.devices.len() > MOST_DEVICES {
         return Err(format!("it has more than {MOST_DEVICES} devices"));
@@ -269,7 +269,7 @@ fn read(path: &Path) -> Result<Content, String> {
 fn text(path: &Path) -> io::Result<String> {
     // Check the type first: opening a FIFO blocks until it has a writer.
     if !fs::metadata(path)?.is_file() {
-        return Err(io::Error::other("it is no regular file"));
+        return Err(io::Error::other("it is not a regular file"));
     }
     let mut text = String::new();
     File::open(path)?.take(LARGEST + 1).read_to_string(&mut text)?;

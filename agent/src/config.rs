@@ -53,10 +53,10 @@ pub struct Cli {
 const EXAMPLES: &str = "Examples:
   Join the controller on this machine:
       roster-agent
-  A second agent on the same machine, with everything of its own:
+  A second agent on the same machine, with separate resources:
       roster-agent --node two --data-dir /var/lib/roster/two --run-dir /run/roster/two \\
           --cgroup-parent roster-two --bridge roster1 --subnet 10.210.0.0/16 \\
-          --nft-table roster-two --metrics none
+          --nft-table roster_two --metrics none
   After the agent has stopped, remove its containers and everything else that it created:
       roster-agent clean --purge
 
@@ -64,7 +64,7 @@ Signals:
   SIGTERM, SIGINT  stop the agent and leave its containers running
 
 Exit status:
-  0  told to stop    1  could not start or go on    2  wrong usage";
+  0  stopped by a signal    1  could not start or continue    2  usage error";
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
@@ -288,14 +288,14 @@ pub struct Config {
 pub enum ConfigError {
     #[error(transparent)]
     Capacity(#[from] CapacityError),
-    #[error("the host name does not make a node name: {0}; give one with --node")]
+    #[error("the host name is not a valid node name: {0}; set one with --node")]
     Node(#[from] InvalidId),
     #[error("cannot read the host's boot ID or the run directory")]
     Instance(#[source] io::Error),
     #[error("cannot use this node's identity")]
     Identity(#[from] IdentityError),
     #[error(
-        "this host has joined its cluster as node {certified}: leave out --node {asked}, or join again with --node {asked}"
+        "this host has joined its cluster as node {certified}: omit --node {asked}, or join again with --node {asked}"
     )]
     OtherNode { certified: String, asked: NodeId },
 }
@@ -356,7 +356,7 @@ fn controller(text: &str) -> Result<String, String> {
     let address = text.strip_prefix("http://").map(|rest| rest.trim_end_matches('/'));
     match address.and_then(|address| address.replace("localhost", "127.0.0.1").parse::<SocketAddr>().ok()) {
         Some(address) if address.ip().is_loopback() => Ok(format!("http://{address}")),
-        Some(_) => Err("only loopback addresses are allowed, for the connection is not encrypted".to_owned()),
+        Some(_) => Err("only loopback addresses are allowed, because the connection is not encrypted".to_owned()),
         None => Err("write unix:///PATH or http://ADDRESS:PORT".to_owned()),
     }
 }
@@ -367,18 +367,18 @@ fn metrics(text: &str) -> Result<Metrics, String> {
     }
     match text.parse::<SocketAddr>() {
         Ok(address) if address.ip().is_loopback() => Ok(Metrics(Some(address))),
-        Ok(_) => Err("only loopback addresses are allowed, for everybody could read them otherwise".to_owned()),
-        Err(_) => Err("write ADDRESS:PORT, as 127.0.0.1:9641, or none".to_owned()),
+        Ok(_) => Err("only loopback addresses are allowed, because anyone could read the metrics otherwise".to_owned()),
+        Err(_) => Err("write ADDRESS:PORT, such as 127.0.0.1:9641, or none".to_owned()),
     }
 }
 
 fn name_server(text: &str) -> Result<Ipv4Addr, String> {
     match text.parse::<Ipv4Addr>() {
         Ok(address) if address.is_loopback() || address.is_unspecified() => {
-            Err("in a container this address means the container: give one that others reach".to_owned())
+            Err("in a container this address is the container itself: use one that containers can reach".to_owned())
         }
         Ok(address) => Ok(address),
-        Err(_) => Err("write an IPv4 address, for containers have no IPv6".to_owned()),
+        Err(_) => Err("write an IPv4 address, because not all containers have IPv6".to_owned()),
     }
 }
 
@@ -391,13 +391,13 @@ fn advertised_address(text: &str) -> Result<Ipv4Addr, String> {
 }
 
 fn runtime(text: &str) -> Result<(String, ForeignRuntime), String> {
-    let (name, program) = text.split_once('=').ok_or("write NAME=PROGRAM, as runsc=/usr/bin/runsc")?;
+    let (name, program) = text.split_once('=').ok_or("write NAME=PROGRAM, such as runsc=/usr/bin/runsc")?;
     rules::runtime(name).map_err(|unfit| unfit.what)?;
     Ok((name.to_owned(), program.parse()?))
 }
 
 fn disk(text: &str) -> Result<u64, String> {
-    const FORM: &str = "write a size as 512m, 10g or 1t";
+    const FORM: &str = "write a size such as 512m, 10g or 1t";
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let scale = match text[digits.len()..].to_ascii_lowercase().as_str() {
         "m" => 1u64 << 20,

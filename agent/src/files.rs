@@ -40,7 +40,7 @@ pub struct Files {
 
 #[derive(Debug, thiserror::Error)]
 pub enum FilesError {
-    #[error("the {0} has not come from the controller yet")]
+    #[error("the {0} has not been received from the controller yet")]
     Missing(String),
     #[error("cannot keep secrets and configs in memory, at {}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },

@@ -223,7 +223,10 @@ impl ImageStore {
     }
 
     async fn brought(&self, reference: &str, id: Digest) -> Result<Image, ImageError> {
-        let gone = || ImageError::NotFound { reference: reference.to_owned(), place: "it was removed at once".into() };
+        let gone = || ImageError::NotFound {
+            reference: reference.to_owned(),
+            place: "it was removed right after it arrived".into(),
+        };
         self.image(id).await?.ok_or_else(gone)
     }
 

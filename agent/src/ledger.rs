@@ -128,7 +128,7 @@ pub fn read_set(directory: &Path) -> Result<Option<AssignmentSet>, LedgerError> 
 pub fn open_remote(directory: &Path) -> (RemoteFile, Option<Remote>) {
     let file = RemoteFile::new(directory.join(REMOTE));
     let known = file.read().unwrap_or_else(|error| {
-        tracing::warn!("{}; the containers of other hosts are found again with the next session", Chain(&error));
+        tracing::warn!("{}; the next session restores the list of other hosts' containers", Chain(&error));
         None
     });
     (file, known)

@@ -58,7 +58,7 @@ pub enum RunError {
     Ledger(#[from] LedgerError),
     #[error(transparent)]
     Metrics(#[from] MetricsError),
-    #[error("{controller} is no address of a controller: {source}")]
+    #[error("{controller} is not a valid controller address: {source}")]
     Controller { controller: String, source: tonic::transport::Error },
     #[error("the metrics server failed")]
     MetricsServer(#[source] std::io::Error),
@@ -141,7 +141,7 @@ pub async fn run<R: Runtime, S: Services>(
     };
     let ((), (), (), scraped) =
         tokio::join!(reconciler.run(shutdown.clone()), sessions.run(shutdown.clone()), written, scrapes);
-    info!("agent stopped; its containers run on");
+    info!("agent stopped; its containers keep running");
     scraped.map_err(RunError::MetricsServer)
 }
 
@@ -169,7 +169,7 @@ async fn write_changes(
         };
         let Ok((written, took)) = tokio::task::spawn_blocking(write).await else { continue };
         if let Err(error) = written {
-            warn!("{}; after a restart, other hosts' containers are found with the next session", Chain(&error));
+            warn!("{}; after a restart, other hosts' containers are unknown until the next session", Chain(&error));
         }
         tokio::select! {
             () = tokio::time::sleep(took * PAUSE) => {}
@@ -183,7 +183,7 @@ fn open_ledger(
 ) -> Result<(ledger::SetFile, ledger::Journal, Option<roster_model::assignment::AssignmentSet>), LedgerError> {
     let (set_file, journal, remembered) = ledger::open(directory)?;
     for damage in &remembered.damage {
-        error!("{}; it counts as empty, and nothing is stopped on its word", Chain(damage));
+        error!("{}; it is treated as empty, and no container is stopped because of it", Chain(damage));
     }
     match &remembered.set {
         Some(set) => info!(generation = set.generation.0, tasks = set.tasks.len(), "the ledger has a set"),

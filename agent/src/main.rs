@@ -47,19 +47,19 @@ type Failure = Box<dyn std::error::Error>;
 
 #[derive(Debug, thiserror::Error)]
 enum StartError {
-    #[error("must run as root, for it makes namespaces, cgroups and network links: use sudo")]
+    #[error("must run as root, because it creates namespaces, cgroups and network links: use sudo")]
     NotRoot,
     #[error("another agent uses {}: stop it, or choose another --run-dir", .0.display())]
     Locked(PathBuf),
     #[error("cannot lock {}: {source}", path.display())]
     Lock { path: PathBuf, source: io::Error },
-    #[error("cannot find roster-shim: {0}; give its place with --shim")]
+    #[error("cannot find roster-shim: {0}; set its path with --shim")]
     NoShim(io::Error),
     #[error(transparent)]
     Authority(#[from] BadAuthority),
-    #[error("cannot remove what an unfinished build left: {0}")]
+    #[error("cannot remove the leftovers of an unfinished build: {0}")]
     Builds(String),
-    #[error("some things could not be removed; run it again, or remove them by hand:\n  {}", .0.join("\n  "))]
+    #[error("some things could not be removed; run it again, or remove them manually:\n  {}", .0.join("\n  "))]
     Leftovers(Vec<String>),
 }
 
@@ -127,7 +127,7 @@ async fn serve(flags: &Flags) -> Result<(), Failure> {
     let host = Host::open(flags).await?;
     let config = flags.config(&host.network, host.runtime.files(), host.runtime.cdi())?;
     if let Err(error) = host.builder.clear().await {
-        tracing::warn!(%error, "what earlier builds left stays until the next start");
+        tracing::warn!(%error, "cannot remove the leftovers of earlier builds until the next start");
     }
     let membership = Arc::new(Membership::new(&flags.data_dir, config.node.clone()));
     let images = host.images.clone();
@@ -260,7 +260,7 @@ fn shutdown_on_signal() -> io::Result<CancellationToken> {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
-        info!("told to stop");
+        info!("received a stop signal");
         told.cancel();
     });
     Ok(shutdown)

@@ -191,7 +191,7 @@ impl Membership {
         match fs::metadata(&path) {
             Ok(found) => Ok(Some(Stamp { inode: found.ino(), changed: (found.ctime(), found.ctime_nsec()) })),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(source) => Err(IdentityError::File { verb: "look at", path, source }),
+            Err(source) => Err(IdentityError::File { verb: "stat", path, source }),
         }
     }
 

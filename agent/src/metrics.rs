@@ -60,21 +60,21 @@ impl Default for Metrics {
         registry.register("starts", "Container starts by result", metrics.starts.clone());
         registry.register_with_unit(
             "start_duration",
-            "From asking the runtime for a container to its program running",
+            "Time from requesting a container from the runtime until its process runs",
             Unit::Seconds,
             metrics.start_duration.clone(),
         );
         registry.register_with_unit(
             "exposure_duration",
-            "From news of containers on any host to names and published ports leading to them",
+            "Time from a container change on any host until DNS and published ports reflect it",
             Unit::Seconds,
             metrics.exposure_duration.clone(),
         );
-        registry.register("failed_steps", "Steps that failed and are tried again", metrics.failed_steps.clone());
+        registry.register("failed_steps", "Steps that failed and are retried", metrics.failed_steps.clone());
         registry.register("probes", "Health probes by result", metrics.probes.clone());
         registry.register("session_up", "1 while a controller is connected", metrics.session_up.clone());
         registry.register("sessions", "Sessions opened", metrics.sessions.clone());
-        registry.register("generation", "Of the assignment set in force", metrics.generation.clone());
+        registry.register("generation", "Generation of the current assignment set", metrics.generation.clone());
         metrics
     }
 }

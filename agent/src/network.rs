@@ -164,11 +164,11 @@ impl Network {
     /// Operates in the network namespace of the calling threads, which must all be in the same one.
     pub async fn open(config: NetworkConfig) -> Result<Self, NetworkError> {
         let invalid = |what, value: &String, rule| NetworkError::Config { what, value: value.clone(), rule };
-        naming::check_bridge(&config.bridge).map_err(|rule| invalid("name of a bridge", &config.bridge, rule))?;
-        naming::check_table(&config.table).map_err(|rule| invalid("name of a table", &config.table, rule))?;
+        naming::check_bridge(&config.bridge).map_err(|rule| invalid("bridge name", &config.bridge, rule))?;
+        naming::check_table(&config.table).map_err(|rule| invalid("table name", &config.table, rule))?;
         let scope = Scope { table: config.table.clone(), bridge: config.bridge.clone(), subnet: config.subnet };
         let keys = Keys::of_host(&config.run_dir).unwrap_or_else(|error| {
-            warn!("cannot tell whether this host can encrypt what it sends to others: {error}; it does not");
+            warn!("cannot detect whether this host supports encryption between hosts: {error}; assuming it does not");
             None
         });
         if let Err(error) = nft::delete_chain(IPV4, &config.table, rules::OBSOLETE_CHAIN) {
@@ -220,7 +220,7 @@ impl Network {
         let path = self.netns_path(task);
         let netns = netns::open_or_create(path.clone(), netns::ON_BRIDGE)
             .await
-            .map_err(NetworkError::file("make or open the network namespace", &path))?;
+            .map_err(NetworkError::file("create or open the network namespace", &path))?;
         let name = naming::veth(&self.config.bridge, task);
         let address = match self.existing_pair(&name, bridge, &netns).await? {
             Some(address) => address,
@@ -354,9 +354,12 @@ impl Network {
 async fn end_flows(end: impl FnOnce() -> io::Result<usize> + Send + 'static) {
     match blocking(end).await {
         Ok(0) => {}
-        Ok(count) => debug!(count, "ended UDP flows whose way has changed"),
+        Ok(count) => debug!(count, "deleted stale UDP conntrack entries"),
         Err(error) => {
-            warn!("cannot end UDP flows: {}; clients that go on sending may not reach a new container", Chain(&error));
+            warn!(
+                "cannot delete UDP conntrack entries: {}; active clients may not reach a new container",
+                Chain(&error)
+            );
         }
     }
 }

@@ -241,7 +241,7 @@ impl<R: Runtime> Reconciler<R> {
             }
         }
         if running > 0 {
-            info!(running, "took back the containers that were running");
+            info!(running, "adopted the running containers");
         }
     }
 
@@ -379,7 +379,7 @@ impl<R: Runtime> Reconciler<R> {
                 local.begin(&step, Moment::now());
                 upkeep.step_number += 1;
                 let number = upkeep.step_number;
-                debug!(%task, step = %step.verb(), "begins");
+                debug!(%task, step = %step.verb(), "starting a step");
                 let (runtime, permits) = (self.parts.runtime.clone(), self.permits.of(step.verb()));
                 upkeep.step = Some(self.work.spawn(async move {
                     let _permit = permits.acquire_owned().await;

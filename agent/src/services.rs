@@ -214,7 +214,7 @@ impl Services for HostServices {
         let ids = self.ids(in_use).await;
         if all {
             let forgotten = self.builder.forget().await;
-            forgotten.map_err(|error| Failure::Unavailable(format!("cannot remove what builds keep: {error}")))?;
+            forgotten.map_err(|error| Failure::Unavailable(format!("cannot remove the build cache: {error}")))?;
         }
         let (images, bytes) = self.images.prune(all, ids).await?;
         let images = self.told(&images).into_iter().map(Into::into).collect();
@@ -233,7 +233,7 @@ impl Services for HostServices {
         let node = NodeId::new(offer.node).map_err(|error| Failure::Invalid(error.to_string()))?;
         let offered = self.images.offer(&offer.reference, node, offer.ticket)?;
         let Some(offered) = offered else {
-            return Err(Failure::NotFound(format!("{} is not to be had directly from here", offer.reference)));
+            return Err(Failure::NotFound(format!("{} is not available directly from this node", offer.reference)));
         };
         if told.send(wire::ImageOffered { port: offered.port.into() }).is_ok() {
             std::future::pending::<()>().await;
@@ -301,12 +301,12 @@ async fn of_each(
         let seen = runtime.see(&id);
         let looked = tokio::task::spawn_blocking(move || match seen {
             Ok(Some(seen)) => look(&seen).map_err(|error| error.to_string()),
-            Ok(None) => Err("it runs no more".to_owned()),
+            Ok(None) => Err("it is no longer running".to_owned()),
             Err(error) => Err(error.to_string()),
         });
         let answer = match looked.await {
             Ok(answer) => answer.unwrap_or_else(Answer::Refused),
-            Err(error) => return Err(Failure::Unavailable(format!("looking at {task} broke: {error}"))),
+            Err(error) => return Err(Failure::Unavailable(format!("inspecting {task} failed: {error}"))),
         };
         if answers.send(wire::ContainerAnswer { task, answer: Some(answer) }).await.is_err() {
             break;

@@ -94,15 +94,15 @@ enum SessionError {
     Refused(tonic::Status),
     #[error("it closed the session")]
     Closed,
-    #[error("it did not answer the greeting within {0:?}")]
+    #[error("it did not respond to the handshake within {0:?}")]
     Silent(Duration),
-    #[error("it did not answer a heartbeat")]
+    #[error("it did not acknowledge a heartbeat")]
     Lost,
     #[error("it sent {0}")]
     Unexpected(&'static str),
-    #[error("it sent what cannot be: {0}")]
+    #[error("it sent an invalid message: {0}")]
     Malformed(#[from] ConvertError),
-    #[error("its changes do not fit together: {0}")]
+    #[error("it sent a diff that does not apply: {0}")]
     Mismatch(#[from] DiffMismatch),
     #[error("this node's identity has changed")]
     NewIdentity,
@@ -260,7 +260,7 @@ impl<S: Services> Sessions<S> {
         let Err(error) = end;
         trail.follow(&controller, &error, begun.elapsed());
         match error {
-            SessionError::NewIdentity => info!(controller, "this node's identity is new: opening a new session"),
+            SessionError::NewIdentity => info!(controller, "this node's identity has changed: opening a new session"),
             error => self.tell(trail, &format!("{controller}: {}", Chain(&error))),
         }
     }
@@ -314,7 +314,7 @@ impl<S: Services> Sessions<S> {
         let mut description = self.description.clone();
         match capacity::addresses(&self.bridge) {
             Ok(addresses) => description.addresses = addresses,
-            Err(error) => warn!("{error}; the controllers are told those of before"),
+            Err(error) => warn!("{error}; reporting the previous addresses to the controllers"),
         }
         let Changing { warnings, claims, routes6, devices, tunnel, tunnel_key } = self.changing();
         NodeDescription { warnings, claims, routes6, devices, tunnel, tunnel_key, ..description }

@@ -72,7 +72,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         );
         let before = cpu_ticks()?;
         tokio::time::sleep(IDLE).await;
-        println!("     idle: {} ticks of processor time in {} s", cpu_ticks()? - before, IDLE.as_secs());
+        println!("     idle: {} ticks of CPU time in {} s", cpu_ticks()? - before, IDLE.as_secs());
         shutdown.cancel();
         task.ended().await?;
     }

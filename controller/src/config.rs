@@ -25,18 +25,18 @@ Examples:
   Start with the defaults, as root:
       roster-controller
 
-  Start a second one beside it, for a trial:
+  Start a second controller on the same host, for testing:
       roster-controller --data-dir /tmp/trial --socket /tmp/trial/controller.sock --metrics none
 
-  Say more about agents' sessions, as JSON for a log collector:
+  Log more about agents' sessions, as JSON for a log collector:
       roster-controller --log info,roster_controller::dispatch=debug --log-format json
 
 Signals:
-  SIGTERM, SIGINT   stop in order: end sessions and calls, close the log
+  SIGTERM, SIGINT   shut down gracefully: end sessions and calls, close the log
 
 Exit codes:
-  0  stopped as asked
-  1  could not start or could not go on; the last line on stderr says why and what to do
+  0  stopped on request
+  1  could not start or could not continue; the last line on stderr says why and what to do
   2  the command line is wrong
 
 Files:
@@ -146,7 +146,7 @@ pub enum AddressError {
     #[error("write it as ADDRESS:PORT, for example 127.0.0.1:7640")]
     Unreadable,
     #[error(
-        "{0} can be reached from other machines, and nobody is asked for a certificate here: use 127.0.0.1:{port} or [::1]:{port}",
+        "{0} can be reached from other machines, and this endpoint has no authentication: use 127.0.0.1:{port} or [::1]:{port}",
         port = .0.port()
     )]
     NotLoopback(SocketAddr),
@@ -241,7 +241,7 @@ mod tests {
     fn unauthenticated_endpoints_are_loopback_only() {
         for address in ["0.0.0.0:7640", "192.0.2.7:7640", "[::]:7640"] {
             let error = parse(&["--metrics", address]).expect_err("must be refused");
-            assert!(error.contains("nobody is asked for a certificate here: use 127.0.0.1:7640"), "{error}");
+            assert!(error.contains("this endpoint has no authentication: use 127.0.0.1:7640"), "{error}");
             parse(&["--listen", address]).expect("TLS guards it");
         }
         let config = parse(&["--listen", "[::1]:0", "--metrics", "none"]).expect("loopback is fine");

@@ -107,9 +107,9 @@ impl Dispatch for Dispatcher {
 
     async fn answer(&self, request: Request<Streaming<wire::AnswerPart>>) -> Result<Response<wire::AnswerAck>, Status> {
         let mut parts = request.into_inner();
-        let first = tokio::time::timeout(FIRST_MESSAGE, parts.message())
-            .await
-            .map_err(|_| Status::deadline_exceeded("the first part did not come: it must name the request"))??;
+        let first = tokio::time::timeout(FIRST_MESSAGE, parts.message()).await.map_err(|_| {
+            Status::deadline_exceeded("timed out waiting for the first part: it must name the request")
+        })??;
         let Some(wire::answer_part::Part::RequestId(id)) = first.and_then(|first| first.part) else {
             return Err(Status::invalid_argument("the first part must name the request"));
         };
@@ -163,11 +163,11 @@ pub(crate) async fn not_cancelled() {
 }
 
 fn no_request(id: &str) -> Status {
-    Status::not_found(format!("request {id:?} is not open: its caller went away, or it was taken up before"))
+    Status::not_found(format!("request {id:?} is not open: its caller disconnected, or it was already claimed"))
 }
 
 fn caller_gone() -> Status {
-    Status::cancelled("the caller went away")
+    Status::cancelled("the caller disconnected")
 }
 
 /// The caller's upload as a stream for the agent. Ends with an error if the caller aborted.
@@ -179,7 +179,7 @@ fn chunks(pieces: mpsc::Receiver<Piece>) -> impl Stream<Item = Result<wire::Chun
             Some(Piece::Input(input)) => wire::Chunk { input: Some(input), ..Default::default() },
             Some(Piece::Build(message)) => wire::Chunk { build: Some(*message), ..Default::default() },
             Some(Piece::End) => return None,
-            None => return Some((Err(Status::aborted("the caller broke off: the rest is missing")), None)),
+            None => return Some((Err(Status::aborted("the caller aborted: the upload is incomplete")), None)),
         };
         Some((Ok(chunk), Some(pieces)))
     })

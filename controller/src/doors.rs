@@ -76,8 +76,8 @@ impl fmt::Display for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.who {
             Who::Local => f.write_str("root on this host")?,
-            Who::Loopback => f.write_str("somebody on this host")?,
-            Who::Stranger => f.write_str("somebody without a certificate")?,
+            Who::Loopback => f.write_str("a local process")?,
+            Who::Stranger => f.write_str("a client without a certificate")?,
             Who::Member(certificate) => write!(f, "{}", certificate.subject)?,
         }
         match self.address {
@@ -159,7 +159,7 @@ impl Doors {
         }
         let named = for_whom.split_once('/').and_then(|(role, name)| Some((role.parse().ok()?, name)));
         let (role, name): (Role, _) =
-            named.ok_or_else(|| Status::invalid_argument("whom the call is made for is unclear"))?;
+            named.ok_or_else(|| Status::invalid_argument("the forwarded call does not name a valid caller"))?;
         // The forwarding controller may not yet know of a removal that is known here.
         if for_whom != ROOT {
             refuse_holder(&self.state.borrow(), role, name).map_err(Status::unauthenticated)?;
@@ -176,7 +176,9 @@ impl Doors {
             Who::Local | Who::Loopback | Who::Member(_) => return Ok(None),
         };
         self.turns.take(who, bound).map(Some).ok_or_else(|| {
-            Status::resource_exhausted(format!("{bound} of your calls are under way already: wait for some to end"))
+            Status::resource_exhausted(format!(
+                "{bound} of your calls are already in progress: wait for some to finish"
+            ))
         })
     }
 }
@@ -223,7 +225,7 @@ fn refuse_holder(state: &ClusterState, role: Role, name: &str) -> Result<(), Str
     }
     match (&holder, state.security.users.get(name)) {
         (Holder::User(name), Some(user)) if !same_role(user.role, role) => {
-            Err(format!("user {name} is {} now: the certificate is of another role", user.role))
+            Err(format!("user {name} is {} now: the certificate is for another role", user.role))
         }
         _ => Ok(()),
     }
@@ -284,7 +286,7 @@ where
                     tracing::warn!(%caller, method = path, reason = status.message(), "refused a call");
                 })
             }
-            None => Err(Status::internal("this connection has no caller: a door is built wrongly")),
+            None => Err(Status::internal("this connection has no caller: the listener is set up incorrectly")),
         };
         let (turn, origin) = match admitted {
             Ok(admitted) => admitted,

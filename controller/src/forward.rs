@@ -156,7 +156,7 @@ where
             let leads = self.forward.leadership.borrow().is_self;
             return match leads || self.kind == Kind::Overview {
                 true => self.here(Request::from_parts(parts, body)).await,
-                false => retry_safe("the controller that was asked no longer leads: try again").into_http(),
+                false => retry_safe("the controller that was asked is no longer the leader: try again").into_http(),
             };
         }
         if self.kind == Kind::Change && !parts.headers.contains_key(call::REQUEST_ID) {
@@ -237,7 +237,7 @@ where
             biased;
             tried = answer => tried,
             () = self.moved(leader) => {
-                let status = retry_same_id("the leader changed while the call was under way: try again");
+                let status = retry_same_id("the leader changed while the call was in progress: try again");
                 Tried::Lost { again: Again::Perhaps, status }
             }
         };
@@ -259,14 +259,14 @@ where
     async fn there(&self, peer: u64, mut request: Request<Body>) -> Tried {
         let origin = request.extensions().get::<Origin>().map_or("nobody", |origin| &origin.caller);
         let Ok(origin) = HeaderValue::from_str(origin) else {
-            return Tried::Answered(Status::invalid_argument("the caller's name cannot be passed on").into_http());
+            return Tried::Answered(Status::invalid_argument("the caller's name cannot be forwarded").into_http());
         };
         request.headers_mut().insert(call::FORWARDED_FOR, origin);
         request.extensions_mut().clear();
         let channel = match self.forward.peers.connect(peer).await {
             Ok(channel) => channel,
             Err(error) => {
-                let status = retry_safe(format!("cannot pass the call on: {error}; try again"));
+                let status = retry_safe(format!("cannot forward the call: {error}; try again"));
                 return Tried::Lost { again: Again::Safely, status };
             }
         };
@@ -275,7 +275,7 @@ where
             Err(error) => {
                 self.forward.peers.failed(peer);
                 let again = Again::of_transport(&error);
-                let words = format!("the leader went away: {}; try again", chain(&error));
+                let words = format!("lost the connection to the leader: {}; try again", chain(&error));
                 let status = if again == Again::Safely { retry_safe(words) } else { retry_same_id(words) };
                 Tried::Lost { again, status }
             }

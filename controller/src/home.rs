@@ -40,8 +40,8 @@ pub enum HomeError {
     #[error("cut off at {0:?}")]
     CutOff(Step),
     #[error(
-        "{dir} says that this controller is of cluster {cluster}, but what it knew of it is gone: it must not come back \
-         with an empty log. Bring the whole directory back; or remove this controller from the cluster on another one \
+        "{dir} belongs to a controller of cluster {cluster}, but its Raft log is missing: it must not come back \
+         with an empty log. Restore the whole directory; or remove this controller from the cluster on another one \
          (`rctl cluster remove`), empty the directory and join again"
     )]
     StoreGone { dir: PathBuf, cluster: String },

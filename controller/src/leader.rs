@@ -82,7 +82,7 @@ impl Reconciler {
                     retry = *RETRY.start();
                 }
                 Err(error) => {
-                    tracing::warn!(error = chain(&error), again_in = ?retry, "a pass failed");
+                    tracing::warn!(error = chain(&error), again_in = ?retry, "a reconcile pass failed");
                     tokio::time::sleep(retry).await;
                     retry = (retry * 2).min(*RETRY.end());
                     self.states.mark_changed();

@@ -101,7 +101,7 @@ const HANDING_OVER: Duration = Duration::from_secs(1);
 pub enum RunError {
     #[error(transparent)]
     Listen(#[from] ListenError),
-    #[error("cannot make --data-dir: run as root, or choose one this user may make")]
+    #[error("cannot create --data-dir: run as root, or choose a directory that this user may create")]
     DataDir(#[source] std::io::Error),
     #[error(transparent)]
     Open(#[from] OpenError),
@@ -111,7 +111,7 @@ pub enum RunError {
     Home(#[from] home::HomeError),
     #[error(transparent)]
     Found(#[from] local::FoundError),
-    #[error("{0} says nothing of this controller's id: it is not a controller's")]
+    #[error("{0} contains no controller id: it is not a controller's identity")]
     NoPeer(std::path::PathBuf),
     #[error("the controller's identity cannot be used")]
     Tls(#[source] roster_tls::TlsError),
@@ -135,7 +135,7 @@ pub async fn run(config: Config, listeners: Listeners, shutdown: CancellationTok
     private_directory(&config.data_dir).map_err(RunError::DataDir)?;
     let config = Arc::new(config);
     while live(&config, &listeners, &shutdown).await? == Next::Again {
-        tracing::info!("the controller starts over with what it has become");
+        tracing::info!("the controller restarts in its new role");
     }
     Ok(())
 }
@@ -268,9 +268,9 @@ async fn hand_over(cluster: &Cluster) {
     let status = cluster.raft_status();
     let Some(next) = status.successor().filter(|_| status.leader == Some(status.id)) else { return };
     match tokio::time::timeout(HANDING_OVER, cluster.transfer_leadership(next)).await {
-        Ok(Ok(())) => tracing::info!(%next, "handed the lead over"),
-        Ok(Err(error)) => tracing::warn!(%next, error = status::chain(&error), "could not hand the lead over"),
-        Err(_) => tracing::warn!(%next, "the lead was not taken over in time"),
+        Ok(Ok(())) => tracing::info!(%next, "transferred leadership"),
+        Ok(Err(error)) => tracing::warn!(%next, error = status::chain(&error), "could not transfer leadership"),
+        Err(_) => tracing::warn!(%next, "the leadership transfer timed out"),
     }
 }
 
@@ -449,12 +449,12 @@ async fn close(servers: &mut JoinSet<Result<(), RunError>>) {
     let closed = tokio::time::timeout(CLOSING, async {
         while let Some(ended) = servers.join_next().await {
             if let Ok(Err(error)) = ended {
-                tracing::warn!(error = status::chain(&error), "a server did not close well");
+                tracing::warn!(error = status::chain(&error), "a server did not shut down cleanly");
             }
         }
     });
     if closed.await.is_err() {
-        tracing::warn!("calls are still under way and are cut off");
+        tracing::warn!("aborting calls that are still in progress");
         servers.shutdown().await;
     }
 }

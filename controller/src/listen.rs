@@ -85,7 +85,7 @@ impl UnixSocket {
             return Err(ListenError::Path(path.to_owned()));
         };
         let failed = |verb| move |source| ListenError::Socket { verb, path: path.to_owned(), source };
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(parent).map_err(failed("make the directory of"))?;
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(parent).map_err(failed("create the directory of"))?;
         refuse_live(path)?;
 
         // Bound under another name and renamed: the socket appears with its final mode, and replaces a stale one in
@@ -99,8 +99,8 @@ impl UnixSocket {
         }
         let listener = UnixListener::bind(&fresh).map_err(failed("bind"))?;
         fs::set_permissions(&fresh, fs::Permissions::from_mode(0o600)).map_err(failed("restrict"))?;
-        let inode = fs::symlink_metadata(&fresh).map_err(failed("look at"))?.ino();
-        fs::rename(&fresh, path).map_err(failed("put in place"))?;
+        let inode = fs::symlink_metadata(&fresh).map_err(failed("stat"))?.ino();
+        fs::rename(&fresh, path).map_err(failed("rename the socket to"))?;
         Ok(Self { listener, path: path.to_owned(), inode })
     }
 
@@ -112,7 +112,10 @@ impl UnixSocket {
                 match listener.accept().await {
                     Ok((stream, _)) => match stream.peer_cred() {
                         Ok(peer) if peer_may_connect(peer.uid(), own) => return Some((Ok(stream), listener)),
-                        Ok(peer) => tracing::warn!(uid = peer.uid(), "refused a connection: neither root nor my user"),
+                        Ok(peer) => tracing::warn!(
+                            uid = peer.uid(),
+                            "refused a connection: neither root nor the controller's user"
+                        ),
                         Err(error) => tracing::warn!(%error, "refused a connection: its peer is unknown"),
                     },
                     Err(error) => {
@@ -149,7 +152,7 @@ fn refuse_live(path: &Path) -> Result<(), ListenError> {
             _ => Err(ListenError::InUse(path.to_owned())),
         },
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(source) => Err(ListenError::Socket { verb: "look at", path: path.to_owned(), source }),
+        Err(source) => Err(ListenError::Socket { verb: "stat", path: path.to_owned(), source }),
     }
 }
 

@@ -77,7 +77,7 @@ impl Local {
             let _one = one;
             work.await
         });
-        let done = done.await.map_err(|error| Status::internal(format!("the work broke: {error}")))?;
+        let done = done.await.map_err(|error| Status::internal(format!("the operation failed: {error}")))?;
         Ok(Response::new(done?))
     }
 
@@ -89,7 +89,7 @@ impl Local {
         let host = nix::unistd::gethostname().map_err(|errno| LocalError::HostName(errno.to_string()))?;
         let host = host.to_string_lossy().to_lowercase();
         let first = host.split('.').next().unwrap_or_default().to_owned();
-        first.parse().map_err(|_| LocalError::HostName(format!("{host:?} is no name for a controller")))
+        first.parse().map_err(|_| LocalError::HostName(format!("{host:?} is not a valid controller name")))
     }
 
     /// Fails if wiping this controller would lose data.
@@ -189,7 +189,7 @@ impl Local {
             }
         };
         if !matches!(self.here, Here::Member(..)) {
-            tracing::info!(cluster = %founded.cluster, name = %first.name, address = first.address, "founded a cluster");
+            tracing::info!(cluster = %founded.cluster, name = %first.name, address = first.address, "initialised a cluster");
             self.life.begin_anew();
         }
         Ok(wire::InitResponse {

@@ -20,7 +20,7 @@ enum Fatal {
     Telemetry(#[from] telemetry::TelemetryError),
     #[error("cannot start the runtime")]
     Runtime(#[source] std::io::Error),
-    #[error("cannot raise the limit of open files")]
+    #[error("cannot raise the open file limit")]
     Files(#[source] nix::errno::Errno),
     #[error("cannot turn core dumps off")]
     Cores(#[source] nix::Error),

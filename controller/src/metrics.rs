@@ -47,10 +47,10 @@ impl Metrics {
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register(
             "propose_seconds",
-            "From proposing a command to its being durable and applied",
+            "Time from proposing a command until it is durable and applied",
             self.propose_seconds.clone(),
         );
-        registry.register("plan_seconds", "Computing one plan", self.plan_seconds.clone());
-        registry.register("stale_plans", "Plans refused because the state had moved on", self.stale_plans.clone());
+        registry.register("plan_seconds", "Time to compute one plan", self.plan_seconds.clone());
+        registry.register("stale_plans", "Plans refused because the state had changed", self.stale_plans.clone());
     }
 }

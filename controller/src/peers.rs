@@ -64,7 +64,7 @@ pub struct Me {
 /// Why a controller cannot be reached.
 #[derive(Debug, thiserror::Error)]
 pub enum Unreachable {
-    #[error("nobody knows where controller {0} is")]
+    #[error("no address is known for controller {0}")]
     NoAddress(PeerId),
     #[error("cannot connect")]
     Connect(#[from] roster_tls::ConnectError),

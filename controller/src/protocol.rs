@@ -29,7 +29,7 @@ pub(crate) fn misfit(own: &RangeInclusive<u32>, who: &str, release: &str, newest
         oldest => format!("versions {oldest} to {newest}"),
     };
     let what = if newest > *own.end() {
-        "upgrade the older controllers first, by one release at a time"
+        "upgrade the older controllers first, one release at a time"
     } else {
         "upgrade that one first"
     };

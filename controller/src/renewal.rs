@@ -43,7 +43,7 @@ enum RenewError {
     NoLeader,
     #[error("the leader {0} has no address")]
     NoAddress(PeerId),
-    #[error("keeping the identity broke")]
+    #[error("saving the identity failed")]
     Broken(#[from] tokio::task::JoinError),
 }
 
@@ -65,7 +65,7 @@ pub(crate) async fn keep_fresh(own: OwnIdentity, cluster: Cluster, connections: 
                 connections.end_others_than(&trusted);
             }
             Ok(false) => {}
-            Err(error) => tracing::error!(error = chain(&error), "cannot keep the cluster's authorities"),
+            Err(error) => tracing::error!(error = chain(&error), "cannot save the cluster's CAs"),
         }
         if Instant::now() >= try_at && is_due(&own, &state, cluster.now()) {
             match renew(&own, &cluster, &state).await {
@@ -139,7 +139,9 @@ async fn renew(own: &OwnIdentity, cluster: &Cluster, state: &ClusterState) -> Re
         cluster.change(Command::PutGrant { holder, grant }).await?;
         renewed
     } else if present.certificate()?.expires <= cluster.now() {
-        tracing::warn!("this controller's certificate has run out: it signs one for itself to be heard");
+        tracing::warn!(
+            "this controller's certificate has expired: it signs a new one itself so that its peers accept it"
+        );
         sign_own(&present, state)?.0
     } else {
         let leader = leadership.leader.ok_or(RenewError::NoLeader)?;

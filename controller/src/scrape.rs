@@ -30,7 +30,7 @@ impl Collector for Observed {
     fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), fmt::Error> {
         let state = self.cluster.read();
         let leadership = *self.cluster.leadership().borrow();
-        gauge(&mut encoder, "raft_term", "The present term", leadership.term)?;
+        gauge(&mut encoder, "raft_term", "The current term", leadership.term)?;
         gauge(&mut encoder, "raft_leader", "1 when this controller leads", u64::from(leadership.is_self))?;
         gauge(&mut encoder, "raft_applied", "Log position of the last command applied", state.version.0)?;
         gauge(&mut encoder, "sessions", "Agents connected now", self.sessions.count() as u64)?;

@@ -147,7 +147,7 @@ impl Services {
     ) -> Result<(), ServeError> {
         let open = listener.local_addr().is_ok_and(|address| address.ip().is_loopback());
         if !open {
-            tracing::warn!("--listen is for others, who are sent away: this controller is of no cluster yet");
+            tracing::warn!("connections to --listen are refused: this controller is not in a cluster yet");
             shutdown.run_until_cancelled(doors::closed_door(&listener)).await;
             return Ok(());
         }

@@ -46,7 +46,7 @@ pub(crate) async fn ask(broker: &Arc<Broker>, node: &NodeId, asked: Asked) -> Re
 /// `None` if there is no response in time. Callers treat that as unknown, never as an empty disk.
 pub(crate) async fn ask_briefly(broker: &Arc<Broker>, node: &NodeId, asked: Asked) -> Option<Vec<Answer>> {
     let answer = tokio::time::timeout(SURVEY_TIMEOUT, ask(broker, node, asked)).await.ok()?;
-    answer.inspect_err(|error| tracing::debug!(%node, %error, "the node did not say what it has on its disk")).ok()
+    answer.inspect_err(|error| tracing::debug!(%node, %error, "the node did not report the contents of its disk")).ok()
 }
 
 /// The nodes that can be queried.

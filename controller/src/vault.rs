@@ -40,20 +40,20 @@ pub enum VaultError {
     #[error("{0} is damaged: remove it, and the controller gets another copy from the others")]
     Damaged(PathBuf),
     #[error(
-        "no controller that answers has the key that secrets and configs are sealed with ({0}): start the others, or \
-         bring keys/ back in the data directory of one"
+        "no controller that answers has the encryption key for secrets and configs ({0}): start the others, or \
+         restore keys/ in the data directory of one"
     )]
     NoKey(String),
     #[error(
-        "secrets and configs need a key that most controllers have, and only {kept} of {all} could take it: start the \
+        "secrets and configs need a key that most controllers have, and only {kept} of {all} could store it: start the \
          others, then try again"
     )]
     TooFew { kept: usize, all: usize },
-    #[error("the {0} does not open with the cluster's key: its content is damaged")]
+    #[error("the {0} cannot be decrypted with the cluster's key: its content is damaged")]
     Sealed(FileId),
-    #[error("cannot seal secrets on this machine")]
+    #[error("cannot encrypt secrets on this machine")]
     Cipher,
-    #[error("this controller stops")]
+    #[error("this controller is stopping")]
     Stopping,
     #[error(transparent)]
     Change(#[from] ChangeError),

@@ -138,7 +138,7 @@ pub fn repository(text: &str, folder: &Path) -> Result<Option<String>, Error> {
         Some(Ok(_)) => Ok(Some(text)),
         Some(Err(problem)) => Err(Error::Usage(problem)),
         None if text.contains("://") => Err(Error::Usage(format!(
-            "{text} is neither a folder nor a git repository, which ends in .git: unpack it first"
+            "{text} is neither a directory nor a git repository (ending in .git): extract it first"
         ))),
         None => Ok(None),
     }
@@ -193,7 +193,7 @@ pub async fn build(
         let built = attempt(client, recipe, node, project, screen, &mut lost).await;
         match lost {
             Some(node) if attempts < MAX_ATTEMPTS => {
-                screen.say(&format!("warning: node {node} went away; building again\n"))
+                screen.say(&format!("warning: node {node} was lost; restarting the build\n"))
             }
             _ => return built,
         }
@@ -264,14 +264,14 @@ async fn attempt(
             _ = clock.tick(), if screen.is_live() => {
                 let mut now = progress.running(Instant::now());
                 now.extend(supply.sending().map(|bytes| format!("sending files: {}", list::bytes(bytes))));
-                now.extend((!image.is_empty()).then(|| "passing the image on".to_owned()));
+                now.extend((!image.is_empty()).then(|| "distributing the image".to_owned()));
                 screen.show(&now);
                 continue;
             }
         };
         let reply = match reply {
             Ok(Some(reply)) => reply.part,
-            Ok(None) => return Err(Error::Refused("the connection was closed before the build ended".to_owned())),
+            Ok(None) => return Err(Error::Refused("the connection was closed before the build finished".to_owned())),
             Err(status) => return Err(supply.known().unwrap_or_else(|| status.into())),
         };
         match reply {
@@ -332,17 +332,17 @@ async fn fetched(address: String, recipe: &Recipe) -> Result<(Recipe, Checkout),
 fn read(recipe: &Recipe) -> Result<(String, String, Option<PathBuf>), Error> {
     let file = match (&recipe.dockerfile, &recipe.folder) {
         (_, Some(folder)) if !folder.is_dir() => {
-            return Err(Error::Refused(format!("there is no folder {} to build from", folder.display())));
+            return Err(Error::Refused(format!("the build context directory {} does not exist", folder.display())));
         }
         (Dockerfile::Text(text), _) => return Ok((text.clone(), "Dockerfile".to_owned(), None)),
         (Dockerfile::File(Some(file)), _) => file.clone(),
         (Dockerfile::File(None), Some(folder)) => folder.join("Dockerfile"),
-        (Dockerfile::File(None), None) => return Err(Error::Usage("name the folder to build from".to_owned())),
+        (Dockerfile::File(None), None) => return Err(Error::Usage("specify the build context directory".to_owned())),
     };
     match input::read_file(&file, roster_dockerfile::MAX_BYTES) {
         Ok(bytes) => Ok((text_of(&file, bytes)?, file.display().to_string(), Some(file))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            Err(Error::Refused(format!("there is no {}; --file names another Dockerfile", file.display())))
+            Err(Error::Refused(format!("there is no {}; use --file to specify another Dockerfile", file.display())))
         }
         Err(error) => Err(Error::io(format!("cannot read {}", file.display()), error)),
     }

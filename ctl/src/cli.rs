@@ -58,37 +58,37 @@ use crate::{
 };
 
 const EXAMPLES: &str = "\
-Which cluster (the first of these that is given decides):
+Cluster selection (the first of these that is set applies):
   --endpoint           that controller, with the credentials of --credentials or --context
   --context            that context's controllers
-  --credentials        the controllers that the file names
-  ROSTER_ENDPOINT      as --endpoint. A warning says so if it leads away from the context in use
-  ROSTER_CREDENTIALS   as --credentials, with the same warning
-  ROSTER_CONTEXT       as --context
+  --credentials        the controllers listed in the file
+  ROSTER_ENDPOINT      like --endpoint; warns if it overrides the current context
+  ROSTER_CREDENTIALS   like --credentials, with the same warning
+  ROSTER_CONTEXT       like --context
   rctl context use     that context's controllers
   none of them         this host's controller, at /run/roster/controller.sock
 
 Examples:
-  rctl plan spec.yaml            what an apply would do
-  rctl apply spec.yaml           do it, and wait until it is done
+  rctl plan spec.yaml            preview an apply
+  rctl apply spec.yaml           apply, and wait until it is done
   rctl ps                        every replica, and why it is not running
-  rctl logs -f web               what all replicas of web print
+  rctl logs -f web               follow the logs of all replicas of web
   rctl exec -it web.2 sh         a shell in one of them
   rctl run --rm web ./migrate    another command with the same image and settings
-  rctl cp web.2:/var/log .       files out of it
-  rctl scale web=5               more of it
+  rctl cp web.2:/var/log .       copy files out of a container
+  rctl scale web=5               run five replicas
   rctl rm hello                  remove the whole stack
 
 Exit codes:
-  0    done
+  0    success
   1    an error, which is printed
   2    `plan` only: there are changes to apply
-  3    applied, but not as wanted in time; what is wrong is printed
-  130  Ctrl-C stopped the waiting, not the change
-`exec` and `run` exit with the code of the program they ran; their --help says more.";
+  3    applied, but did not converge in time; the cause is printed
+  130  Ctrl-C stopped the wait, not the change
+`exec` and `run` exit with the code of the program they ran; see their --help.";
 
 #[derive(Debug, Parser)]
-#[command(name = "rctl", version, about = "Run containers on one host or many, as a Compose file says", after_help = EXAMPLES)]
+#[command(name = "rctl", version, about = "Run containers from a Compose file on one host or many", after_help = EXAMPLES)]
 #[command(max_term_width = 100, disable_help_subcommand = true, arg_required_else_help = true)]
 pub struct Cli {
     #[command(flatten)]
@@ -144,8 +144,8 @@ pub enum Color {
 pub enum Command {
     /// Make the cluster match a Compose file
     #[command(after_help = "\
-Shows the plan, carries out that plan (and plans again if the cluster changed in between), then waits until every \
-replica is up. Services of the stack that are missing from the file are shown, and removed only with --prune.
+Shows the plan, applies it (planning again if the cluster changed in between), then waits until every replica is up. \
+Services of the stack that are missing from the file are listed, and removed only with --prune.
 
 Examples:
   rctl apply spec.yaml
@@ -161,7 +161,7 @@ Exit codes: 0 nothing to do, 2 there are changes, 1 an error.
 
 Examples:
   rctl plan spec.yaml
-  rctl plan spec.yaml; test $? -ne 1 && echo the file is right
+  rctl plan spec.yaml; test $? -ne 1 && echo the file is valid
   rctl plan -o json spec.yaml")]
     Plan(Plan),
 
@@ -171,16 +171,16 @@ Examples:
 
     /// Validate and merge Compose files, or manage the configs stored in the cluster
     #[command(after_help = "\
-All files are merged, with their variables, `include`, `extends` and profiles resolved and all paths absolute. Applying \
-what is printed changes nothing. The text of secrets that the files hold as `content` is printed too. No controller is \
-asked.
+Merges all files, resolves variables, `include`, `extends` and profiles, and makes all paths absolute. Applying the \
+output is equivalent to applying the files. Secrets that the files define inline as `content` are printed too. No \
+controller is contacted.
 
 Examples:
   rctl config
-  rctl config -q compose.yaml && echo right
+  rctl config -q compose.yaml && echo valid
   rctl config -f compose.yaml -f compose.prod.yaml --profile debug
   rctl config --images -f compose.yaml
-  rctl config ls                 the configs that the cluster keeps")]
+  rctl config ls                 the configs stored in the cluster")]
     Config(Config),
 
     /// List the revisions of stacks, and what each one changed
@@ -201,10 +201,10 @@ Examples:
   rctl ps                              all stacks
   rctl ps hello                        one stack
   rctl ps web                          one service
-  rctl ps -a web                       also tasks that ended and were replaced
+  rctl ps -a web                       also tasks that exited and were replaced
   rctl ps -o wide                      more columns
-  rctl ps --filter state=running -q    only the ids of what runs
-  rctl ps -o json                      for programs")]
+  rctl ps --filter state=running -q    only the ids of running tasks
+  rctl ps -o json                      for scripts")]
     Ps(Ps),
 
     /// Explain why replicas are running or not
@@ -221,20 +221,20 @@ Examples:
 
     /// Show details of a service, a task or a node
     #[command(after_help = "\
-TARGET is a service (web, hello/web), a replica (web.2), a task's id or its beginning, or a node.
+TARGET is a service (web, hello/web), a replica (web.2), a task id or id prefix, or a node.
 
 Examples:
   rctl inspect web
   rctl inspect web.2                       with the earlier tasks of this replica
-  rctl inspect --compose hello             the whole stack as a file, which `rctl apply` takes again
+  rctl inspect --compose hello             the whole stack as a Compose file for `rctl apply`
   rctl inspect -o json vm1
   rctl inspect --format '{{.Pid}}' web.2")]
     Inspect(Inspect),
 
     /// Show container logs
     #[command(after_help = "\
-TARGET is a service or a whole stack (all replicas, each line prefixed), a replica (web.2) or a task's id. Following \
-a service includes replicas that start later. Into a file or a pipe go the bytes that the container wrote.
+TARGET is a service or a whole stack (all replicas, each line prefixed), a replica (web.2) or a task id. Following a \
+service includes replicas that start later. When redirected to a file or a pipe, the container's bytes are unchanged.
 
 Examples:
   rctl logs web
@@ -266,7 +266,7 @@ Examples:
 
     /// Change the number of replicas of services
     #[command(after_help = "\
-Either all of them change or, if one is refused, none. Services with x-autoscale refuse: their load decides.
+The change is atomic: if one service is rejected, none is scaled. Services with x-autoscale cannot be scaled manually.
 
 Examples:
   rctl scale web=5
@@ -306,7 +306,7 @@ Examples:
 
     /// Remove stacks or services, with their containers
     #[command(after_help = "\
-Volumes stay, and a later apply finds their data again.
+Volumes are kept, and a later apply reuses their data.
 
 Examples:
   rctl rm hello          the whole stack
@@ -392,7 +392,7 @@ Examples:
 
     /// Print the completion script for a shell
     #[command(after_help = "\
-The script asks rctl while you type, so services, replicas, nodes and contexts complete as well.
+The script calls rctl as you type, so it also completes services, replicas, nodes and contexts.
 
 Examples:
   rctl completion bash > /etc/bash_completion.d/rctl

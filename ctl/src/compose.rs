@@ -205,8 +205,8 @@ fn given(files: &[impl AsRef<Path>], options: &Options, diagnostics: &mut Diagno
         Ok(folder) => context::clean(&folder),
         Err(error) => {
             diagnostics
-                .general(format!("cannot tell the folder of the spec: {error}"))
-                .help("change into a folder that exists");
+                .general(format!("cannot determine the directory of the Compose file: {error}"))
+                .help("change to a directory that exists");
             return None;
         }
     };
@@ -318,7 +318,7 @@ fn services(
         let span = fields.entry("services").map_or(root.span, |entry| entry.key_span);
         context
             .error(span, "the file has no services")
-            .help("write `services:` and below it, indented, each by its name");
+            .help("add `services:` and define each service, indented, below it");
         return None;
     };
     let entries = context.mapping(node, "`services`")?;
@@ -334,7 +334,7 @@ fn services(
     let mut images = Images::default();
     for entry in entries {
         let name = ServiceName::new(entry.key.as_str()).map_err(|invalid| {
-            let message = format!("the service's name {} is not allowed", quoted(&entry.key));
+            let message = format!("the service name {} is not allowed", quoted(&entry.key));
             context.error(entry.key_span, message).help(invalid.rule);
         });
         if let Some(service) = service::read(context, entry) {

@@ -44,12 +44,13 @@ impl Config {
     pub fn path() -> Result<PathBuf, Error> {
         let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
         if let Some(path) = set("ROSTER_CONFIG") {
-            return std::path::absolute(&path).map_err(|error| Error::io("cannot tell where ROSTER_CONFIG is", error));
+            return std::path::absolute(&path)
+                .map_err(|error| Error::io("cannot resolve the path in ROSTER_CONFIG", error));
         }
         let base = set("XDG_CONFIG_HOME").filter(|path| path.is_absolute());
         match base.or_else(|| set("HOME").map(|home| home.join(".config"))) {
             Some(base) => Ok(base.join("roster/config.yaml")),
-            None => Err(Error::Usage("cannot tell where contexts are kept: set HOME, or ROSTER_CONFIG".to_owned())),
+            None => Err(Error::Usage("cannot locate the configuration file: set HOME, or ROSTER_CONFIG".to_owned())),
         }
     }
 
@@ -77,7 +78,7 @@ impl Config {
         }
         let document = compose::document(&path.display().to_string(), &text)?;
         serde_json::from_value(document).map_err(|error| {
-            Error::Usage(format!("{}: {error}; `rctl context set` writes it as it must be", path.display()))
+            Error::Usage(format!("{}: {error}; `rctl context set` writes the correct format", path.display()))
         })
     }
 
@@ -123,9 +124,9 @@ impl Config {
     }
 
     pub fn get(&self, name: &str) -> Result<&Context, Error> {
-        self.contexts.get(name).ok_or_else(|| {
-            Error::NotFound(format!("there is no context {name:?}: `rctl context ls` lists what there is"))
-        })
+        self.contexts
+            .get(name)
+            .ok_or_else(|| Error::NotFound(format!("there is no context {name:?}: `rctl context ls` lists them")))
     }
 }
 

@@ -13,7 +13,7 @@ pub enum Error {
     Spec(#[from] compose::Problems),
     #[error(
         "cannot reach a controller at {endpoint}: {reason}\n\
-         Start one (`systemctl start roster-controller`, or `deploy/quickstart` in a checkout), or name a cluster with \
+         Start one (`systemctl start roster-controller`, or `deploy/quickstart` in a checkout), or select a cluster with \
          --context or --endpoint."
     )]
     Unreachable { endpoint: String, reason: String },
@@ -31,7 +31,7 @@ pub enum Error {
     /// The cluster changed between the plan and the apply.
     #[error("{0}")]
     Stale(String),
-    #[error("rctl cannot read the controller's answer ({0}); are both of the same version? See `rctl version`")]
+    #[error("rctl cannot read the controller's response ({0}); do their versions match? See `rctl version`")]
     Answer(#[from] ConvertError),
     #[error("{what}: {source}")]
     Io { what: String, source: io::Error },

@@ -167,7 +167,7 @@ impl Logins {
 
 /// Runs a credential helper. `None`: it has no credentials for that registry.
 fn call(helper: &str, deed: &str, input: &[u8]) -> Result<Option<Value>, Error> {
-    let cannot = |error| Error::io(format!("cannot run {helper}, which keeps the logins"), error);
+    let cannot = |error| Error::io(format!("cannot run the credential helper {helper}"), error);
     let mut child = Command::new(helper)
         .arg(deed)
         .stdin(Stdio::piped())

@@ -175,7 +175,7 @@ impl http_body::Body for Reader {
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let mut tape = self.tape.lock().unwrap_or_else(PoisonError::into_inner);
         if tape.reader != self.number {
-            return Poll::Ready(Some(Err(Status::cancelled("the call was made again elsewhere"))));
+            return Poll::Ready(Some(Err(Status::cancelled("the call was retried at another controller"))));
         }
         tape.next(context)
     }

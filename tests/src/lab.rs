@@ -60,7 +60,7 @@ pub enum Error {
     Start { command: String, source: io::Error },
     #[error("{command} failed: {stderr}")]
     Command { command: String, stderr: String },
-    #[error("{program} prints what cannot be read: {source}")]
+    #[error("cannot parse the output of {program}: {source}")]
     Unreadable { program: &'static str, source: serde_json::Error },
     #[error("there is no lab {0:?}: deploy/lab up")]
     NoLab(String),
@@ -76,15 +76,15 @@ pub enum Error {
     Size,
     #[error("lab {name:?} has {hosts} hosts, {controllers} of them with a controller: it can grow, but not shrink")]
     Smaller { name: String, hosts: u8, controllers: u8 },
-    #[error("no machines can be made here: {0}")]
+    #[error("cannot create virtual machines here: {0}")]
     NoMachines(String),
     #[error("lab {name:?} has hosts of the other kind: deploy/lab down removes it")]
     OtherKind { name: String },
-    #[error("the name of a lab is 1 to 16 small letters, digits and '-', beginning with a letter; {0:?} is not")]
+    #[error("the name of a lab is 1 to 16 lower-case letters, digits and '-', beginning with a letter; {0:?} is not")]
     Name(String),
     #[error("{0} cannot be cut off from itself: name another host, or none for all of them")]
     FromItself(String),
-    #[error("waited too long for {0}")]
+    #[error("timed out waiting for {0}")]
     Late(String),
     #[error("this kernel has no netem (sch_netem), so packets cannot be delayed: give a --rate or a --loss")]
     NoNetem,

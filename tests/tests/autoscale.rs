@@ -96,7 +96,7 @@ fn five_times_the_load_has_its_replicas_within_ten_seconds() {
     eprintln!("right after {:?}: {:#?}", step.elapsed(), decisions(&trial));
 
     let why = trial.ok(&["why", "web"]);
-    assert!(why.contains("requests a second, 40 wanted for each"), "{why}");
+    assert!(why.contains("requests per second, target 40 per replica"), "{why}");
     let plan = trial.rctl(&["plan", &trial.spec_file().to_string_lossy()]);
     assert!(plan.code == 0 && plan.stdout.contains("x-autoscale decides how many"), "{plan:?}");
     trial.apply(SHOP);
@@ -119,7 +119,7 @@ fn five_times_the_load_has_its_replicas_within_ten_seconds() {
     drop((before, load));
     until_there_are(&trial, 2, Duration::from_secs(30));
     let why = trial.ok(&["why", "web"]);
-    assert!(why.contains("to 2 ") && why.contains("for 5s at most"), "{why}");
+    assert!(why.contains("to 2 ") && why.contains("for 5s, target"), "{why}");
     trial.down();
 }
 
@@ -136,20 +136,20 @@ fn cpu_is_measured_and_a_missing_metric_is_reported() {
     // Each replica uses its full CPU limit, however many there are.
     until_there_are(&cluster, 3, wait::PATIENCE);
     let why = cluster.ok(&["why", "web"]);
-    assert!(why.contains("% cpu in all, 40 % wanted for each"), "{why}");
+    assert!(why.contains("% CPU in total, target 40 % per replica"), "{why}");
 
     // A kernel without PSI reports no CPU pressure, and then no scaling happens.
     cluster.apply(&spec("{max: 6, pressure: 1, down_after: 1s}"));
     if cluster.json(&["stats", "web", "--no-stream", "-o", "json"])[0]["pressure"].is_null() {
         wait::until("the reason to be told", || {
             let why = cluster.ok(&["why", "web"]);
-            if why.contains("tells no cpu pressure (PSI)") { Ok(()) } else { Err(why) }
+            if why.contains("does not report CPU pressure (PSI)") { Ok(()) } else { Err(why) }
         });
         assert_eq!(replicas(&cluster).0, 3);
     } else {
         until_there_are(&cluster, 6, wait::PATIENCE);
         let why = cluster.ok(&["why", "web"]);
-        assert!(why.contains("% cpu pressure in all, 1 % wanted for each"), "{why}");
+        assert!(why.contains("% CPU pressure in total, target 1 % per replica"), "{why}");
     }
     cluster.apply(&spec("{max: 2, cpu: 40}"));
     until_there_are(&cluster, 2, wait::PATIENCE);

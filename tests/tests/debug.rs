@@ -58,7 +58,7 @@ fn what_failed_last_is_kept_until_the_next_failure_and_goes_with_its_service() {
     number(&shared, 2);
     let task = cluster.until_running(1).remove(0);
     let failed = until_kept(&cluster, "/left", "1\n");
-    assert!(failed.contains("in web.1 (") && failed.contains("since it failed: exited with code 3"), "{failed}");
+    assert!(failed.contains("in web.1 (") && failed.contains("after it failed: exited with code 3"), "{failed}");
 
     // The replica name refers to the running container, and `--failed` selects the kept one.
     let running = task["id"].as_str().expect("an id");
@@ -85,7 +85,7 @@ fn what_failed_last_is_kept_until_the_next_failure_and_goes_with_its_service() {
         cluster.ok(&["inspect", "web.1"]).contains(&format!("its files, as {id} left them: rctl debug --failed web.1"))
     );
     let told = cluster.ok(&["debug", "--info", "web.1"]);
-    for words in [id, "exited with code 3", "at the most"] {
+    for words in [id, "exited with code 3", "at peak"] {
         assert!(told.contains(words), "{words} is missing in:\n{told}");
     }
     let told: Value = serde_json::from_str(&cluster.ok(&["debug", "--info", "-o", "json", "web.1"])).expect("json");

@@ -131,7 +131,7 @@ fn an_experiment_that_was_stopped_goes_on() {
     lab.cluster.ok(&["apply", &own_stack.to_string_lossy()]);
     fs::remove_dir_all(lab.cluster.path("results")).expect("ours");
     let refused = lab.run(own);
-    assert!(refused.code == 1 && refused.stderr.contains("that no experiment made"), "{refused:?}");
+    assert!(refused.code == 1 && refused.stderr.contains("that no experiment created"), "{refused:?}");
     assert_eq!(lab.cluster.until_running(1).len(), 1, "it runs on");
     lab.cluster.ok(&["rm", "shop-experiment"]);
 

@@ -133,8 +133,8 @@ fn a_cut_locks_nobody_out_and_daemons_can_be_killed() {
     });
     assert!(answers(&trial, "h2"), "others still reach it");
     let listed = trial.ok(&["fault", "ls"]);
-    assert!(listed.contains("h2 does not answer"), "{listed}");
-    refused(&trial, &["fault", "end", "--all"], "ends by itself at");
+    assert!(listed.contains("h2 does not respond"), "{listed}");
+    refused(&trial, &["fault", "end", "--all"], "expires at");
     // Simulate a reboot.
     trial.kill("h2");
     trial.start("h2");

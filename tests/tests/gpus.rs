@@ -60,7 +60,7 @@ containerEdits:
     cluster.ok(&["restart", "--detach", "s"]);
     wait::until("the hook's failure", || {
         let said = cluster.ok(&["ps"]);
-        if said.contains("createRuntime hook /bin/sh: it ended with exit code 3") { Ok(()) } else { Err(said) }
+        if said.contains("createRuntime hook /bin/sh: it exited with code 3") { Ok(()) } else { Err(said) }
     });
     cluster.ok(&["rm", "a"]);
     cluster.until_no_traces();

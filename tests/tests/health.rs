@@ -32,7 +32,7 @@ fn a_replica_that_turns_unhealthy_is_replaced_and_says_why() {
     let other = cluster.tasks().into_iter().find(|task| task["name"] != *victim).expect("the other");
     assert!(before.iter().any(|task| task["pid"] == other["pid"]), "the other replica was left alone");
     let history = cluster.ok(&["inspect", &victim]);
-    assert!(history.contains("Before it in this slot:") && history.contains("unhealthy"), "{history}");
+    assert!(history.contains("Earlier tasks in this slot:") && history.contains("unhealthy"), "{history}");
     cluster.down();
 }
 
@@ -47,7 +47,7 @@ fn a_crash_loop_backs_off_and_gives_up_as_told() {
     let output = cluster.rctl(&["apply", "--timeout=60s", &file.to_string_lossy()]);
     assert_eq!(output.code, 3, "{output:?}");
     for words in [
-        "its restart policy allows no further try",
+        "its restart policy allows no more retries",
         "bad.1",
         "gave up after 2 restarts: exited with code 3",
         "| I always fail",

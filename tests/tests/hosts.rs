@@ -309,7 +309,7 @@ fn hosts_with_two_interfaces_use_the_one_that_leads_to_the_cluster() {
     for flag in ["--controller", "--agent"] {
         wait::until("the join to name the cause", || {
             let output = trial.on("h2").rctl(&["cluster", "join", &token(&printed, flag), flag]);
-            let is_explained = output.stderr.contains("The token leads to this host itself (10.0.2.15:7640)");
+            let is_explained = output.stderr.contains("The token points to this host itself (10.0.2.15:7640)");
             if is_explained { Ok(()) } else { Err(output) }
         });
     }

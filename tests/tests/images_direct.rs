@@ -16,8 +16,8 @@ use roster_tests::{
 /// Size of the file `/data`.
 const DATA: usize = 24 << 20;
 const DIRECT: &str = "got the image from another node reference=";
-const BY_CONTROLLER: &str = "got the image from another node, by way of the controller";
-const TROUBLE: &str = "another node did not give the image";
+const BY_CONTROLLER: &str = "got the image from another node, through the controller";
+const TROUBLE: &str = "cannot fetch the image from another node";
 
 /// Loads a large image onto these nodes only.
 fn load(trial: &Trial, nodes: &[&str]) {

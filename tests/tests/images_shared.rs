@@ -85,7 +85,7 @@ fn two_nodes_keep_an_image_and_all_run_what_its_name_means_now() {
     let archive = image(&trial, folder.path(), "shop:1");
     let loaded = trial.rctl(&["image", "load", &archive]);
     assert_eq!((loaded.code, loaded.stdout.lines().count()), (0, 2), "{loaded:?}");
-    assert_eq!(loaded.stderr, "Other nodes get it from there when they need it.\n");
+    assert_eq!(loaded.stderr, "Other nodes fetch the image from there when they need it.\n");
     assert_eq!(holders(&trial, "shop:1").values().map(Vec::len).collect::<Vec<_>>(), [2]);
     trial.apply(&everywhere("shop:1"));
     trial.until_running(4);

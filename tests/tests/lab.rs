@@ -155,7 +155,7 @@ fn the_script_refuses_what_is_wrong() {
     };
     for (words, said) in [
         (&["status"][..], "there is no lab \"absent\": deploy/lab up"),
-        (&["--name", "../x", "status"], "1 to 16 small letters"),
+        (&["--name", "../x", "status"], "1 to 16 lower-case letters"),
         (&["up", "0"], "a lab has 1 to 200 hosts"),
         (&["up", "5", "--controllers", "2"], "an odd number"),
     ] {

@@ -44,7 +44,10 @@ fn apply_scale_update_remove() {
     let plan = cluster.rctl(&["plan", &three.to_string_lossy()]);
     assert_eq!(
         (plan.code, plan.stdout.as_str()),
-        (0, "= hello/web  unchanged\n    keep web.1 … web.3 on vm1\nNothing to do: stack hello is as the file says.\n")
+        (
+            0,
+            "= hello/web  unchanged\n    keep web.1 … web.3 on vm1\nNothing to do: stack hello already matches the file.\n"
+        )
     );
 
     // Every replica responds with its name on the published port on loopback.
@@ -278,7 +281,7 @@ fn an_update_that_fails_is_rolled_back() {
     let failed = cluster.rctl(&["apply", &bad.to_string_lossy()]);
     assert_eq!(failed.code, 3, "{failed:?}");
     for said in
-        ["rolled back", "s/web runs its earlier spec again, for web.1", "exited with code 3", "| no such database"]
+        ["rolled back", "s/web runs its earlier spec again, because web.1", "exited with code 3", "| no such database"]
     {
         assert!(failed.stderr.contains(said), "{said}: {failed:?}");
     }
@@ -345,7 +348,7 @@ fn earlier_revisions_are_listed_and_applied_again() {
     assert!(unknown.code == 1 && unknown.stderr.contains("stack s has no revision 9, but 1 to 5"), "{unknown:?}");
     cluster.ok(&["rm", "s"]);
     let gone = cluster.rctl(&["history", "s"]);
-    assert!(gone.code == 1 && gone.stderr.contains("nothing is known"), "{gone:?}");
+    assert!(gone.code == 1 && gone.stderr.contains("there is no revision history"), "{gone:?}");
     cluster.down();
 }
 

@@ -86,7 +86,7 @@ fn traffic_is_encrypted_with_keys_that_are_renewed(trial: &Trial) {
     // The agent's session must have lasted for a minute.
     wait::within(wait::PATIENCE * 3, "the key to be renewed", || {
         let log = host.log(Daemon::Agent);
-        if log.contains("renewed the key") { Ok(()) } else { Err(log) }
+        if log.contains("rotated this host's WireGuard key") { Ok(()) } else { Err(log) }
     });
     every_replica_answers_through_every_host(trial);
 }

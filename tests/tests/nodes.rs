@@ -93,7 +93,7 @@ fn a_service_waits_for_a_node_with_its_runtime() {
     cluster.until_running(1);
     assert!(cluster.ok(&["node", "inspect", "vm1"]).contains("Runtimes:     other\n"));
     let said = cluster.rctl(&["exec", "s", "true"]);
-    assert!(said.stderr.contains("another runtime made the container"), "{said:?}");
+    assert!(said.stderr.contains("another runtime created the container"), "{said:?}");
     cluster.ok(&["rm", "a"]);
     cluster.until_no_traces();
     cluster.down();

@@ -104,9 +104,10 @@ fn services_start_in_order_at_first_after_a_failure_and_in_an_update() {
     let file = cluster.spec(&update);
     let failed = cluster.rctl(&["apply", "--timeout=0", &file.to_string_lossy()]);
     assert_eq!(failed.code, 3, "{failed:?}");
-    for words in
-        ["0 of 1 updated, waits for migrate to complete (it has ended for good: exited with code 3)", "| no such table"]
-    {
+    for words in [
+        "0 of 1 updated, waits for migrate to complete (it will not be restarted: exited with code 3)",
+        "| no such table",
+    ] {
         assert!(failed.stderr.contains(words), "{words:?} is missing in {failed:#?}");
     }
     assert_eq!(pid(&task(&cluster, "web.1")), pid(&web));

@@ -330,7 +330,7 @@ fn plans_name_networks_that_are_full_or_taken(trial: &Trial) {
         output.stdout + &output.stderr
     };
     let told = plan("10.8.0.0/28");
-    assert!(told.contains("10.8.0.0/28 has 13 addresses to give, and 21 are wanted"), "{told}");
+    assert!(told.contains("10.8.0.0/28 has 13 usable addresses, and 21 are needed"), "{told}");
     trial.done(run(trial.done(trial.host("h2").command("ip")).args(["route", "add", "10.9.3.0/24", "dev", "eth0"])));
     wait::until("the plan to name host and route", || {
         let told = plan("10.9.0.0/16");

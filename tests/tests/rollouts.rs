@@ -218,7 +218,7 @@ fn revisions_are_compared_field_by_field() {
     for (arguments, why) in [
         (&["diff", "shop", "1..9"][..], "stack shop has no revision 9, but 1 to 3"),
         (&["diff", "shop", "one"], "write two revisions as 3..5"),
-        (&["diff", "shp", "1..2"], "nothing is known of what was applied to a stack shp"),
+        (&["diff", "shp", "1..2"], "there is no revision history for stack shp"),
     ] {
         let refused = cluster.rctl(arguments);
         assert!(refused.code != 0 && refused.stderr.contains(why), "{arguments:?}: {refused:?}");

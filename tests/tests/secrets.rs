@@ -69,7 +69,7 @@ fn only_the_container_sees_what_is_in_a_secret() {
     assert!(refused.code != 0 && refused.stderr.contains("Read-only file system"), "{refused:?}");
     let motd = cluster.spec_file().to_string_lossy().into_owned();
     let refused = cluster.rctl(&["cp", &motd, "web.1:/run/secrets/password"]);
-    assert!(refused.code == 1 && refused.stderr.contains("is mounted there"), "{refused:?}");
+    assert!(refused.code == 1 && refused.stderr.contains("is a mount point"), "{refused:?}");
     assert_eq!(read(&cluster, "/run/secrets/password"), PASSWORD);
     let mounts = cluster.ok(&["exec", "web.1", "cat", "/proc/self/mountinfo"]);
     let secret = mounts.lines().find(|line| line.contains(" /run/secrets/password ")).unwrap_or_default();
@@ -144,10 +144,10 @@ fn a_manually_created_secret_can_be_used_by_compose_files() {
     let external = "name: shop\nservices: {web: {image: roster-hello, network_mode: none, init: true, command: sleep inf, \
                     secrets: [key]}}\nsecrets: {key: {external: true}}\n";
     let missing = cluster.rctl(&["apply", &cluster.spec(external).to_string_lossy()]);
-    assert!(missing.code == 1 && missing.stderr.contains("`rctl secret create key FILE` makes it"), "{missing:?}");
+    assert!(missing.code == 1 && missing.stderr.contains("`rctl secret create key FILE` creates it"), "{missing:?}");
     assert_eq!(cluster.ok(&["secret", "create", "key", &file("one")]), "key\n");
     let twice = cluster.rctl(&["secret", "create", "key", &file("two")]);
-    assert!(twice.code == 1 && twice.stderr.contains("`--replace` gives it another content"), "{twice:?}");
+    assert!(twice.code == 1 && twice.stderr.contains("`--replace` replaces its content"), "{twice:?}");
     cluster.apply(external);
     assert_eq!(read(&cluster, "/run/secrets/key"), "one");
 

@@ -135,7 +135,7 @@ fn why_explains_actual_and_planned_placement() {
     kill(Pid::from_raw(pid(&victim).cast_signed()), Signal::SIGKILL).expect("it runs");
     until_replaced(&trial, &victim);
     let why = trial.ok(&["why", "picky/s.1"]);
-    let replaced = format!("it took the place of {}, which ended on h2", text(&victim, "id"));
+    let replaced = format!("it replaced {}, which terminated on h2", text(&victim, "id"));
     assert!(why.contains(&replaced) && why.contains("SIGKILL"), "{why}");
 
     let node = trial.ok(&["why", "h3"]);

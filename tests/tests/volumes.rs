@@ -64,7 +64,7 @@ fn data_stays_until_the_user_removes_it() {
     let archive = cluster.path("data.tar").to_string_lossy().into_owned();
     let exported = cluster.rctl(&["volume", "export", "shop_data", "-o", &archive]);
     assert!(exported.code == 0 && exported.stderr.contains("warning: shop/db uses shop_data"), "{exported:?}");
-    assert_eq!(cluster.ok(&["volume", "import", "copy", &archive]), "copy has the files, on vm1\n");
+    assert_eq!(cluster.ok(&["volume", "import", "copy", &archive]), "imported the files into copy on vm1\n");
     let copied = cluster.path("agent/volumes/copy/data/starts");
     assert_eq!(fs::read_to_string(copied).expect("imported"), "start\n".repeat(3));
     let broken = cluster.path("broken.tar");
@@ -94,7 +94,7 @@ fn data_stays_until_the_user_removes_it() {
     cluster.ok(&["rm", "--volumes", "shop"]);
     assert_eq!(cluster.ok(&["volume", "ls", "-q"]), "copy\n");
     cluster.ok(&["volume", "rm", "copy"]);
-    assert_eq!(cluster.ok(&["volume", "prune", "--all"]), "no volume is unused\n");
+    assert_eq!(cluster.ok(&["volume", "prune", "--all"]), "no unused volumes\n");
     cluster.down();
 }
 

@@ -46,7 +46,7 @@ pub(crate) unsafe fn cross<T>(
     way: impl FnOnce() -> Result<T, StartError>,
 ) -> Result<Crossed<T>, StartError> {
     // The pid has its own pipe: the new process may write to the channel before the intermediate one does.
-    let (born, bore) = pipe2(OFlag::O_CLOEXEC).step(|| "make a pipe".to_owned())?;
+    let (born, bore) = pipe2(OFlag::O_CLOEXEC).step(|| "create a pipe".to_owned())?;
     // SAFETY: promised by the caller.
     match unsafe { sys::fork_into(0, None) }.step(|| "fork".to_owned())? {
         sys::Forked::Child => {
@@ -59,7 +59,7 @@ pub(crate) unsafe fn cross<T>(
             let told = match forked {
                 Ok((made, sys::Forked::Child)) => return Ok(Crossed::Process(made, process)),
                 Ok((_, sys::Forked::Parent { child, .. })) => {
-                    File::from(bore).write_all(&child.to_ne_bytes()).step(|| "tell the maker".to_owned())
+                    File::from(bore).write_all(&child.to_ne_bytes()).step(|| "send the pid to the parent".to_owned())
                 }
                 Err(error) => Err(error),
             };
@@ -72,9 +72,9 @@ pub(crate) unsafe fn cross<T>(
             drop((process, group, bore));
             let mut pid = [0; size_of::<u32>()];
             let told = File::from(born).read_exact(&mut pid);
-            sys::wait(&pidfd).step(|| "wait for the bridge".to_owned())?;
+            sys::wait(&pidfd).step(|| "wait for the intermediate process".to_owned())?;
             if told.is_err() {
-                return Err(match maker.hear().step(|| "hear from the bridge".to_owned())? {
+                return Err(match maker.hear().step(|| "read from the intermediate process".to_owned())? {
                     Some(Word::Failed(error)) => error,
                     _ => killed(),
                 });
@@ -89,5 +89,8 @@ pub(crate) unsafe fn cross<T>(
 
 /// Duplicates the cgroup's file descriptor for [`cross`], because the join handles move to the new process.
 pub(crate) fn group_of(door: &Door) -> Result<Option<OwnedFd>, StartError> {
-    door.directory().map(|fd| fd.try_clone_to_owned()).transpose().step(|| "keep the cgroup".to_owned())
+    door.directory()
+        .map(|fd| fd.try_clone_to_owned())
+        .transpose()
+        .step(|| "duplicate the cgroup's file descriptor".to_owned())
 }

@@ -59,7 +59,7 @@ pub enum Word {
 impl Word {
     /// Parses a packet and the file descriptor sent with it. Returns `None` for an empty packet, which means EOF.
     pub fn parse(packet: &[u8], descriptor: Option<OwnedFd>) -> io::Result<Option<Self>> {
-        let misheard = || io::Error::new(io::ErrorKind::InvalidData, "an unknown word from the container's process");
+        let misheard = || io::Error::new(io::ErrorKind::InvalidData, "unknown message from the container's process");
         let Some((tag, text)) = packet.split_first() else { return Ok(None) };
         Ok(Some(match tag {
             b'n' => Word::Namespaces,
@@ -174,7 +174,7 @@ impl Channel {
 
     /// Asks the parent to do its part, and waits until it is done.
     pub fn ask(&self, word: &Word) -> Result<(), StartError> {
-        let step = || "wait for the container's maker".to_owned();
+        let step = || "wait for the parent process".to_owned();
         self.say(word).step(step)?;
         match self.hear().step(step)? {
             Some(Word::Go) => Ok(()),
@@ -183,7 +183,7 @@ impl Channel {
     }
 
     pub(crate) fn hear_filter(&self) -> Result<Filter, StartError> {
-        let step = || "be given the seccomp filter by the container's maker".to_owned();
+        let step = || "receive the seccomp filter from the parent process".to_owned();
         match self.hear().step(step)? {
             Some(Word::Filter(filter)) => Ok(filter),
             _ => Err(io::Error::other("it is gone")).step(step),
@@ -267,14 +267,14 @@ fn received(messages: impl Iterator<Item = ControlMessageOwned>) -> Option<Owned
 
 /// Parent side: reads messages until EOF, and succeeds if the program was executed.
 pub fn await_exec(channel: &Channel, mut warn: impl FnMut(String)) -> Result<(), StartError> {
-    let step = || "hear from the container's process".to_owned();
+    let step = || "read from the container's process".to_owned();
     let mut executing = false;
     loop {
         match channel.hear().step(step)? {
             Some(Word::Executing) => executing = true,
             Some(Word::Warning(words)) => warn(words),
             Some(Word::Failed(error)) => return Err(error),
-            Some(other) => return Err(io::Error::other(format!("it says {other:?}"))).step(step),
+            Some(other) => return Err(io::Error::other(format!("unexpected message {other:?}"))).step(step),
             None if executing => return Ok(()),
             None => return Err(killed()),
         }
@@ -283,17 +283,19 @@ pub fn await_exec(channel: &Channel, mut warn: impl FnMut(String)) -> Result<(),
 
 pub fn killed() -> StartError {
     let error = "its first process was killed before it could run the program".to_owned();
-    StartError::Step { step: "make the container".to_owned(), error }
+    StartError::Step { step: "create the container".to_owned(), error }
 }
 
 /// Requests SIGKILL when the parent dies, and fails if the parent is already dead.
 pub fn die_with(maker: &Channel) -> Result<(), StartError> {
-    let step = || "ask to die with the container's maker".to_owned();
+    let step = || "set the parent-death signal".to_owned();
     sys::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as libc::c_ulong).step(step)?;
     let mut polled = [PollFd::new(maker.as_fd(), PollFlags::empty())];
     poll(&mut polled, PollTimeout::ZERO).step(step)?;
     match polled[0].revents() {
-        Some(events) if events.contains(PollFlags::POLLHUP) => Err(io::Error::other("it is dead")).step(step),
+        Some(events) if events.contains(PollFlags::POLLHUP) => {
+            Err(io::Error::other("the parent has exited")).step(step)
+        }
         _ => Ok(()),
     }
 }

@@ -51,7 +51,7 @@ struct Cli {
 const EXAMPLES: &str = "\
 Examples:
   roster-runtime spec                     write a config.json to start from
-  roster-runtime run web                  run the bundle in this folder as the container web
+  roster-runtime run web                  run the bundle in this directory as the container web
   roster-runtime exec -t web sh           a shell in it
   dockerd --add-runtime roster=/usr/bin/roster-runtime --exec-opt native.cgroupdriver=cgroupfs
   docker run --runtime roster ...";
@@ -226,7 +226,7 @@ fn dispatch(cli: Cli) -> Outcome {
     let Some(command) = cli.command else { return Ok(0) };
     if cli.global.systemd_cgroup {
         return Err(Error::Refused(
-            "--systemd-cgroup: systemd is not asked to make cgroups: have the caller use the driver \"cgroupfs\" \
+            "--systemd-cgroup: the systemd cgroup driver is not supported: use the driver \"cgroupfs\" \
              (dockerd: --exec-opt native.cgroupdriver=cgroupfs)"
                 .to_owned(),
         ));

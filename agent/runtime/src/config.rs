@@ -116,7 +116,7 @@ impl Capabilities {
                 let known =
                     Capability::deserialize(IntoDeserializer::<serde_json::Error>::into_deserializer(name.as_str()));
                 if known.is_err() {
-                    warn(&format!("left out of the {set} capabilities: {name:?}: there is no such one"));
+                    warn(&format!("left out of the {set} capabilities: {name:?}: unknown capability"));
                 }
                 known.ok()
             };
@@ -204,7 +204,8 @@ pub fn check(spec: &Spec) -> Result<(), StartError> {
     let refuse = |what: &str, reason: &str| Err(StartError::impossible(format!("config.json, {what}"), reason));
     let major = spec.version().split('.').next().unwrap_or_default();
     if major != "1" {
-        let reason = format!("{:?} is not understood: 1.x is, in full from {OLDEST} to {NEWEST}", spec.version());
+        let reason =
+            format!("{:?} is not supported: use 1.x, fully supported from {OLDEST} to {NEWEST}", spec.version());
         return refuse("ociVersion", &reason);
     }
     let Some(linux) = spec.linux() else { return refuse("linux", "it is missing: no namespaces are named") };
@@ -218,7 +219,7 @@ pub fn check(spec: &Spec) -> Result<(), StartError> {
         return refuse("linux.netDevices", "not supported: leave it out");
     }
     if spec.windows().is_some() || spec.solaris().is_some() || spec.vm().is_some() {
-        return refuse("windows, solaris, vm", "this runtime makes Linux containers");
+        return refuse("windows, solaris, vm", "this runtime supports only Linux containers");
     }
     spec.process().as_ref().map_or(Ok(()), check_process)
 }
@@ -227,11 +228,11 @@ pub fn check_process(process: &Process) -> Result<(), StartError> {
     let refuse = |field: &str, reason: String| Err(StartError::impossible(format!("process.{field}"), reason));
     let cwd = process.cwd();
     if !cwd.is_absolute() {
-        return refuse("cwd", format!("{:?} is no absolute path: begin it with /", cwd.display().to_string()));
+        return refuse("cwd", format!("{:?} is not an absolute path: start it with /", cwd.display().to_string()));
     }
     let has_name = |variable: &&String| variable.split_once('=').is_some_and(|(name, _)| !name.is_empty());
     if let Some(variable) = process.env().iter().flatten().find(|variable| !has_name(variable)) {
-        return refuse("env", format!("{variable:?} is no variable: write NAME=VALUE"));
+        return refuse("env", format!("{variable:?} is not a valid variable: use NAME=VALUE"));
     }
     let Some(affinity) = process.exec_cpu_affinity() else { return Ok(()) };
     let lists = [affinity.initial(), affinity.cpu_affinity_final()];

@@ -123,7 +123,7 @@ fn live(birth: &mut Birth<'_>, spec: &Spec) -> Result<Infallible, StartError> {
         die_with(&birth.channel)?;
     }
     // No process in the container may inspect this one while it still holds host resources.
-    sys::prctl(libc::PR_SET_DUMPABLE, 0).step(|| "hide the process".to_owned())?;
+    sys::prctl(libc::PR_SET_DUMPABLE, 0).step(|| "make the process non-dumpable".to_owned())?;
     signal::reset().step(|| "reset signals".to_owned())?;
     umask(UMASK);
     let process = spec.process().as_ref();
@@ -149,8 +149,8 @@ fn live(birth: &mut Birth<'_>, spec: &Spec) -> Result<Infallible, StartError> {
     // Before the wait, which may be long: do not hold on to a lock or a pipe that the caller had open.
     birth.channel.keep_alone(first, ended.as_mut().into_iter().chain(start.as_mut().map(Listener::descriptor)))?;
     if let Some(listener) = start {
-        signal::end_by_the_usual().step(|| "heed signals".to_owned())?;
-        birth.channel.say(&Word::Waiting).step(|| "tell the container's maker".to_owned())?;
+        signal::end_by_the_usual().step(|| "install signal handlers".to_owned())?;
+        birth.channel.say(&Word::Waiting).step(|| "report to the parent process".to_owned())?;
         // From now on, messages go to the process that starts the container.
         birth.channel = listener.accept().step(|| "wait to be started".to_owned())?;
     }
@@ -254,7 +254,7 @@ fn make_root(birth: &mut Birth<'_>, spec: &Spec) -> Result<Option<OwnedFd>, Star
         Some(terminal) => terminal::take(terminal).step(|| "take the terminal".to_owned())?,
         None => {
             // Otherwise it would stay in the parent's process group, whose members can signal it across pid namespaces.
-            nix::unistd::setsid().step(|| "begin a session".to_owned())?;
+            nix::unistd::setsid().step(|| "create a session".to_owned())?;
             let stdio = std::mem::replace(&mut birth.stdio, Stdio::Inherited);
             stdio.place().step(|| "connect standard input and output".to_owned())?;
         }
@@ -264,7 +264,7 @@ fn make_root(birth: &mut Birth<'_>, spec: &Spec) -> Result<Option<OwnedFd>, Star
     }
     root.enter(spec, way)?;
     if !birth.keep_keyring {
-        sys::new_session_keyring().step(|| "make a session keyring".to_owned())?;
+        sys::new_session_keyring().step(|| "create a session keyring".to_owned())?;
     }
     Ok(terminal)
 }
@@ -319,7 +319,7 @@ fn annotation<'a>(spec: &'a Spec, name: &str) -> Option<&'a String> {
 pub fn create_sources(spec: &Spec) -> Result<(), StartError> {
     let Some(sources) = annotation(spec, ANNOTATION_CREATE) else { return Ok(()) };
     for source in sources.lines().filter(|source| !Path::new(source).exists()) {
-        fs::create_dir_all(source).step(|| format!("make the bind mount's source {source}"))?;
+        fs::create_dir_all(source).step(|| format!("create the bind mount's source {source}"))?;
     }
     Ok(())
 }

@@ -80,7 +80,7 @@ impl Entered {
 /// # Safety
 /// The calling process must have one thread only.
 pub unsafe fn enter(mut entry: Entry<'_>) -> Result<Entered, StartError> {
-    let ends = Channel::pair().step(|| "make a pair of sockets".to_owned())?;
+    let ends = Channel::pair().step(|| "create a socket pair".to_owned())?;
     let group = group_of(entry.reaper.as_ref().unwrap_or(&entry.door))?;
     let has_reaper = entry.reaper.is_some();
     // SAFETY: promised by the caller.
@@ -96,7 +96,7 @@ pub unsafe fn enter(mut entry: Entry<'_>) -> Result<Entered, StartError> {
 
 /// Receives the reaper's first message, the pidfd of the program's process.
 fn introduced(reaper: OwnedFd, channel: Channel) -> Result<Entered, StartError> {
-    let error = match channel.hear().step(|| "hear from the reaper".to_owned())? {
+    let error = match channel.hear().step(|| "read from the reaper".to_owned())? {
         Some(Word::Program(pidfd)) => match sys::pid_of(&pidfd).and_then(|pid| channel.say(&Word::Go).map(|()| pid)) {
             Ok(pid) => return Ok(Entered { pid, pidfd, channel, reaper: Some(reaper) }),
             Err(_) => killed(),
@@ -111,7 +111,7 @@ fn introduced(reaper: OwnedFd, channel: Channel) -> Result<Entered, StartError> 
 /// The steps of the intermediate process, up to the fork.
 fn go_ahead(entry: &mut Entry<'_>) -> Result<Confinement, StartError> {
     // A process that is entering a container must not be accessible to the processes already in it.
-    sys::prctl(libc::PR_SET_DUMPABLE, 0).step(|| "hide the process".to_owned())?;
+    sys::prctl(libc::PR_SET_DUMPABLE, 0).step(|| "make the process non-dumpable".to_owned())?;
     let confinement = Confinement {
         seccomp: entry.seccomp.map(seccomp::compile).transpose()?,
         personality: entry.personality.clone(),
@@ -189,10 +189,10 @@ fn process(
         let terminal = terminal::make(ptmx.into(), entry.process, channel)?;
         terminal::take(&terminal).step(|| "take the terminal".to_owned())?;
     } else {
-        nix::unistd::setsid().step(|| "begin a session".to_owned())?;
+        nix::unistd::setsid().step(|| "create a session".to_owned())?;
         entry.stdio.place().step(|| "connect standard input and output".to_owned())?;
     }
-    sys::new_session_keyring().step(|| "make a session keyring".to_owned())?;
+    sys::new_session_keyring().step(|| "create a session keyring".to_owned())?;
     let first = first_foreign(entry.preserved)?;
     let program = Program::of(entry.process, confinement)?;
     channel.keep_alone(first, None)?;

@@ -90,11 +90,11 @@ fn run_one(hook: &Hook, stage: &str, state: &[u8], around: Surroundings<'_>) -> 
     let how = sys::wait(&pidfd).step(what)?;
     let reason = match (watched.step(what)?, how) {
         (true, sys::WaitStatus::Code(0)) => return Ok(()),
-        (true, sys::WaitStatus::Code(code)) => format!("it ended with exit code {code}"),
+        (true, sys::WaitStatus::Code(code)) => format!("it exited with code {code}"),
         (true, sys::WaitStatus::Signal(signal)) => format!("it was killed by signal {signal}"),
         (false, _) => {
             let timeout = command.timeout.unwrap_or_default();
-            format!("it was killed, for it took longer than its timeout of {timeout:?}")
+            format!("it was killed because it took longer than its timeout of {timeout:?}")
         }
     };
     output.take_in().step(what)?;
@@ -185,7 +185,7 @@ impl Output {
     fn last_words(&self) -> String {
         match String::from_utf8_lossy(&self.tail).trim() {
             "" => String::new(),
-            words => format!("; it said: {words}"),
+            words => format!("; output: {words}"),
         }
     }
 }

@@ -66,7 +66,7 @@ impl Stat {
         let mut text = String::with_capacity(1024);
         File::open(format!("/proc/{pid}/stat"))?.read_to_string(&mut text)?;
         Self::parse(&text)
-            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("/proc/{pid}/stat is not understood")))
+            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("cannot parse /proc/{pid}/stat")))
     }
 
     /// The name in parentheses may itself hold spaces and parentheses; the last one closes it.

@@ -31,7 +31,7 @@ const NAME: &std::ffi::CStr = c"roster-init";
 
 /// Renames the process. Call this while `/proc` is still the host's: the container's cannot be trusted.
 pub(crate) fn disguise() -> Result<(), StartError> {
-    let step = || "name the init".to_owned();
+    let step = || "set the init's process name".to_owned();
     sys::set_process_name(NAME).step(step)?;
     sys::set_command_line(NAME).step(step)
 }
@@ -40,10 +40,10 @@ pub(crate) fn disguise() -> Result<(), StartError> {
 /// three and the two arguments must be closed.
 pub(crate) fn run(program: &Program, maker: &Channel, ended: Option<&OwnedFd>) -> Result<Infallible, StartError> {
     // Before any process in the container could inspect this one. exec makes the program dumpable again.
-    sys::prctl(libc::PR_SET_DUMPABLE, 0).step(|| "hide the init".to_owned())?;
+    sys::prctl(libc::PR_SET_DUMPABLE, 0).step(|| "make the init non-dumpable".to_owned())?;
     sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::all()), None).step(|| "block signals".to_owned())?;
     // Without its own pid namespace this is not process 1, which would adopt orphans automatically.
-    sys::prctl(libc::PR_SET_CHILD_SUBREAPER, 1).step(|| "adopt orphans".to_owned())?;
+    sys::prctl(libc::PR_SET_CHILD_SUBREAPER, 1).step(|| "become a subreaper".to_owned())?;
     // SAFETY: this process is a copy of one thread.
     match unsafe { sys::fork_into(0, None) }.step(|| "fork the program from its init".to_owned())? {
         sys::Forked::Child => {
@@ -75,7 +75,7 @@ fn lead_the_terminal() -> Result<(), StartError> {
     if !stdin.is_terminal() {
         return Ok(());
     }
-    let step = || "lead the terminal".to_owned();
+    let step = || "set the terminal's foreground process group".to_owned();
     let own = Pid::from_raw(0);
     setpgid(own, own).step(step)?;
     tcsetpgrp(stdin, getpgrp()).step(step)

@@ -38,7 +38,7 @@ impl Namespaces {
             if seen.contains(&typ) {
                 return Err(StartError::impossible(
                     format!("config.json, linux.namespaces: {typ}"),
-                    "it is there twice",
+                    "it is listed twice",
                 ));
             }
             seen.push(typ);
@@ -127,12 +127,12 @@ impl Namespaces {
     /// the sysctls, which are validated against the parent's namespaces.
     pub(crate) fn go_ahead(&self, spec: &Spec) -> Result<Vec<Setting>, StartError> {
         // No process in those namespaces may inspect this one.
-        sys::prctl(libc::PR_SET_DUMPABLE, 0).step(|| "hide the process".to_owned())?;
+        sys::prctl(libc::PR_SET_DUMPABLE, 0).step(|| "make the process non-dumpable".to_owned())?;
         let settings = sysctl::settings(spec)?;
         let joined = self.open(|typ| typ != LinuxNamespaceType::Cgroup)?;
         if self.is_new(LinuxNamespaceType::Time) {
             unshare(CloneFlags::from_bits_retain(flag(LinuxNamespaceType::Time)))
-                .step(|| "make the time namespace".to_owned())?;
+                .step(|| "create the time namespace".to_owned())?;
             offset_clocks(spec)?;
         }
         joined.into_iter().try_for_each(Joined::enter)?;
@@ -151,7 +151,7 @@ impl Namespaces {
         door.enter().step(|| "join the cgroup".to_owned())?;
         joined.into_iter().try_for_each(Joined::enter)?;
         let made = self.clone_flags() | if bridged { flag(LinuxNamespaceType::Time) } else { 0 };
-        unshare(CloneFlags::from_bits_retain(self.new & !made)).step(|| "make namespaces".to_owned())?;
+        unshare(CloneFlags::from_bits_retain(self.new & !made)).step(|| "create namespaces".to_owned())?;
         if self.is_new(LinuxNamespaceType::Network) {
             sys::raise_loopback().step(|| "bring loopback up".to_owned())?;
         }

@@ -90,7 +90,7 @@ impl Program {
 
     /// Executes the program. All file descriptors except the program's and the channel must be closed.
     pub(crate) fn exec(&self, maker: &Channel) -> Result<Infallible, StartError> {
-        let say = |word| maker.say(&word).step(|| "tell the container's maker".to_owned());
+        let say = |word| maker.say(&word).step(|| "report to the parent process".to_owned());
         self.take_on(|left_out| say(Word::Warning(left_out)))?;
         let args = c_strings(&self.args)?;
         let env = c_strings(&self.whole_env())?;
@@ -152,7 +152,7 @@ impl Program {
         // Changing the identity cleared the parent-death signal.
         if self.confinement.dies_with_parent {
             sys::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as libc::c_ulong)
-                .step(|| "ask to die with the parent".to_owned())?;
+                .step(|| "set the parent-death signal".to_owned())?;
         }
         Ok(())
     }
@@ -213,7 +213,7 @@ impl Program {
 /// Pipes are created only for it; files and devices of the caller stay unchanged.
 pub(crate) fn own_pipes(uid: u32) -> Result<(), StartError> {
     for stream in STREAMS {
-        let kind = fstat(stream).step(|| "look at the standard streams".to_owned())?.st_mode;
+        let kind = fstat(stream).step(|| "stat the standard streams".to_owned())?.st_mode;
         if SFlag::from_bits_truncate(kind) & SFlag::S_IFMT == SFlag::S_IFIFO {
             own(stream, uid)?;
         }
@@ -234,7 +234,7 @@ fn own(stream: BorrowedFd<'_>, uid: u32) -> Result<(), StartError> {
     match fchown(stream, Some(Uid::from_raw(uid)), None) {
         // The owner is not mapped in the user namespace, so it cannot be changed.
         Ok(()) | Err(Errno::EPERM | Errno::EINVAL) => Ok(()),
-        Err(error) => Err(error).step(|| "give the standard streams away".to_owned()),
+        Err(error) => Err(error).step(|| "change the owner of the standard streams".to_owned()),
     }
 }
 
@@ -259,7 +259,7 @@ fn enter_directory(cwd: &Path) -> Result<(), StartError> {
 pub(crate) fn first_foreign(preserved: u32) -> Result<RawFd, StartError> {
     let first = i64::from(libc::STDERR_FILENO) + 1;
     let end = RawFd::try_from(first + i64::from(preserved))
-        .map_err(|_| StartError::impossible("preserving descriptors", "there are not so many"))?;
+        .map_err(|_| StartError::impossible("preserving descriptors", "the number is too large"))?;
     for fd in libc::STDERR_FILENO + 1..end {
         // SAFETY: only queries a descriptor number.
         let flags = Errno::result(unsafe { libc::fcntl(fd, libc::F_GETFD) });
@@ -279,7 +279,9 @@ fn cannot_run(path: &Path, error: Errno) -> StartError {
             "permission denied: it is not executable, or its directory may not be entered (a shell calls this exit code 126)"
         }
         Errno::ENOENT => "the file is there, but the interpreter or dynamic linker it names is not",
-        Errno::ENOEXEC => "it is no program for this machine: exec format error (a shell calls this exit code 126)",
+        Errno::ENOEXEC => {
+            "it is not an executable for this machine: exec format error (a shell calls this exit code 126)"
+        }
         _ => error.desc(),
     };
     let what = format!("running {:?}", path.display().to_string());

@@ -56,8 +56,8 @@ pub(crate) fn part(
     channel: &mut Channel,
 ) -> Result<Confinement, StartError> {
     sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::all()), None).step(|| "block signals".to_owned())?;
-    sys::prctl(libc::PR_SET_CHILD_SUBREAPER, 1).step(|| "adopt orphans".to_owned())?;
-    let (ready, tell) = pipe2(OFlag::O_CLOEXEC).step(|| "make a pipe".to_owned())?;
+    sys::prctl(libc::PR_SET_CHILD_SUBREAPER, 1).step(|| "become a subreaper".to_owned())?;
+    let (ready, tell) = pipe2(OFlag::O_CLOEXEC).step(|| "create a pipe".to_owned())?;
     // SAFETY: this process is a copy of one thread.
     match unsafe { sys::fork_into(0, door.directory()) }.step(|| "fork the program from its reaper".to_owned())? {
         sys::Forked::Child => {
@@ -97,8 +97,8 @@ fn stay(
         sys::enter_namespaces(shared.container, libc::CLONE_NEWCGROUP)
             .step(|| "enter the cgroup namespace".to_owned())?;
     }
-    nix::unistd::setsid().step(|| "begin a session".to_owned())?;
-    sys::new_session_keyring().step(|| "make a session keyring".to_owned())?;
+    nix::unistd::setsid().step(|| "create a session".to_owned())?;
+    sys::new_session_keyring().step(|| "create a session keyring".to_owned())?;
     let program = Program::of(shared.process, confinement)?;
     channel.keep_alone(0, [&mut tell])?;
     // Warnings about omitted capabilities are left to the program's process.

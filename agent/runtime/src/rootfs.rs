@@ -118,7 +118,7 @@ impl Root {
         let maker = Maker { options, label: mounts::label(spec)? };
         if !options.on_host {
             nix::mount::mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)
-                .step(|| "cut the mounts off from the host's".to_owned())?;
+                .step(|| "stop mount propagation to the host".to_owned())?;
         }
         let path = sources::root_path(spec, bundle)?;
         let overlay = root_mount(spec);
@@ -148,7 +148,7 @@ impl Root {
         devices.make(&root)?;
         if let Some(process) = spec.process() {
             let cwd = process.cwd();
-            root.directory(cwd).step(|| format!("make the working directory {}", cwd.display()))?;
+            root.directory(cwd).step(|| format!("create the working directory {}", cwd.display()))?;
         }
         Ok(root)
     }

@@ -4,7 +4,7 @@
 //! thirtieth of the time to create a container. The rest of std's startup is done here.
 
 #[cfg(not(target_env = "gnu"))]
-compile_error!("without std's own main, only with glibc std knows the program's arguments");
+compile_error!("without its own main, std can read the program's arguments only with glibc");
 
 use std::{
     ffi::c_int,

@@ -43,9 +43,9 @@ pub enum StoreError {
     NotFound(String),
     #[error("container with id {0} exists already: delete it or choose another id")]
     Exists(String),
-    #[error("container {0} was deleted while it was being made")]
+    #[error("container {0} was deleted while it was being created")]
     Deleted(String),
-    #[error("{0:?} is no container id: write 1 to 255 of the characters a-z A-Z 0-9 _ + - .")]
+    #[error("{0:?} is not a valid container id: use 1 to 255 of the characters a-z A-Z 0-9 _ + - .")]
     BadId(String),
     #[error("cannot {doing} {}: {source}", path.display())]
     File { doing: &'static str, path: PathBuf, source: io::Error },
@@ -116,13 +116,13 @@ impl Store {
             builder.recursive(recursive).mode(0o700);
             builder
         };
-        folder(true).create(&self.root).map_err(failed("make", &self.root))?;
+        folder(true).create(&self.root).map_err(failed("create", &self.root))?;
         match folder(false).create(&container.dir) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 return Err(StoreError::Exists(id.to_owned()));
             }
-            Err(error) => return Err(failed("make", &container.dir)(error)),
+            Err(error) => return Err(failed("create", &container.dir)(error)),
         }
         let path = container.dir.join(CONFIG);
         let mut file = File::create(&path).map_err(failed("write", &path))?;
@@ -139,7 +139,7 @@ impl Store {
         match fs::metadata(&container.dir) {
             Ok(_) => Ok(container),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(StoreError::NotFound(id.to_owned())),
-            Err(error) => Err(failed("look at", &container.dir)(error)),
+            Err(error) => Err(failed("stat", &container.dir)(error)),
         }
     }
 
@@ -178,7 +178,7 @@ impl Container {
         match asked {
             Ok(_) => Ok(i32::from(lock.l_type) != libc::F_UNLCK),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            Err(error) => Err(failed("look at the lock of", &path)(error)),
+            Err(error) => Err(failed("check the lock of", &path)(error)),
         }
     }
 
@@ -188,7 +188,7 @@ impl Container {
         match fs::read(&path) {
             Ok(bytes) => {
                 let record = serde_json::from_slice(&bytes);
-                record.map(Some).map_err(|error| failed("understand", &path)(error.into()))
+                record.map(Some).map_err(|error| failed("parse", &path)(error.into()))
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(failed("read", &path)(error)),
@@ -213,7 +213,7 @@ impl Container {
             Ok(bytes) if bytes.is_empty() => return Err(StoreError::NotFound(self.id.clone())),
             read => read.map_err(failed("read", &path))?,
         };
-        config::parse(&bytes).map_err(|error| failed("understand", &path)(error.into()))
+        config::parse(&bytes).map_err(|error| failed("parse", &path)(error.into()))
     }
 
     pub fn status(&self, record: Option<&Record>, hierarchies: &Hierarchies) -> Result<Status, StartError> {
@@ -251,8 +251,8 @@ impl Container {
         match fs::read(&path) {
             Ok(bytes) => {
                 let mount: HostMount =
-                    serde_json::from_slice(&bytes).map_err(|error| failed("understand", &path)(error.into()))?;
-                mount.remove().map_err(failed("unmount what is written down in", &path))?;
+                    serde_json::from_slice(&bytes).map_err(|error| failed("parse", &path)(error.into()))?;
+                mount.remove().map_err(failed("remove the mount recorded in", &path))?;
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(failed("read", &path)(error)),

@@ -57,7 +57,7 @@ fn plan(
             None => return without("the container has none of its own in linux.namespaces"),
             Some(None) => {}
             Some(Some(joined)) => {
-                if is_ours(kind, joined).step(|| format!("look at the namespace {}", joined.display()))? {
+                if is_ours(kind, joined).step(|| format!("inspect the namespace {}", joined.display()))? {
                     return without(&format!("{} is the runtime's own", joined.display()));
                 }
             }
@@ -104,7 +104,7 @@ fn namespace_of(path: &str) -> Result<LinuxNamespaceType, &'static str> {
         ["kernel", "domainname"] => Ok(LinuxNamespaceType::Uts),
         ["kernel", "hostname"] => Err("the container's name is set by `hostname`"),
         ["user", _] => Ok(LinuxNamespaceType::User),
-        _ => Err("it is the host's: no namespace has it for itself"),
+        _ => Err("it is not namespaced: setting it would change the host"),
     }
 }
 
@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn global_sysctls_are_refused() {
         for key in ["kernel.panic", "vm.swappiness", "fs.file-max", "fs.mqueue.a.b", "kernel.shmmax.x", "net", "user"] {
-            assert!(refused(all_new(), key).contains("it is the host's"), "{key}");
+            assert!(refused(all_new(), key).contains("it is not namespaced"), "{key}");
         }
         assert!(refused(all_new(), "kernel.hostname").contains("`hostname`"));
     }
@@ -172,7 +172,7 @@ mod tests {
             plan(&linux(namespaces, &[("net.ipv4.ip_forward", "1")]), is_ours)
         };
         assert!(failure(with("/proc/self/ns/net")).contains("is the runtime's own"));
-        assert!(failure(with("/nowhere")).contains("look at the namespace /nowhere"));
+        assert!(failure(with("/nowhere")).contains("inspect the namespace /nowhere"));
         // For this check any other file is a different namespace; entering it fails later.
         assert_eq!(with("/proc/self/ns/ipc").unwrap().len(), 1);
     }

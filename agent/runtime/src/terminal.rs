@@ -29,10 +29,10 @@ const DEVPTS: FsType = FsType(0x1cd1);
 
 /// Creates a terminal, sends its master to the parent, and returns the slave for the program.
 pub(crate) fn make(ptmx: OwnedFd, process: &Process, maker: &Channel) -> Result<OwnedFd, StartError> {
-    let step = || "make a terminal".to_owned();
+    let step = || "create a terminal".to_owned();
     if fstatfs(&ptmx).step(step)?.filesystem_type() != DEVPTS {
         return Err(StartError::impossible(
-            "making a terminal",
+            "creating a terminal",
             "the container has no file system of type devpts on /dev/pts: add the mount to config.json",
         ));
     }
@@ -44,7 +44,8 @@ pub(crate) fn make(ptmx: OwnedFd, process: &Process, maker: &Channel) -> Result<
         sys::set_window_size(&ptmx, &size).step(|| "set the terminal's size".to_owned())?;
     }
     // Lets a non-root program reopen the terminal. The group stays the one set by devpts.
-    fchown(&terminal, Some(Uid::from_raw(process.user().uid())), None).step(|| "give the terminal away".to_owned())?;
+    fchown(&terminal, Some(Uid::from_raw(process.user().uid())), None)
+        .step(|| "change the terminal's owner".to_owned())?;
     maker.say(&Word::Terminal(ptmx)).step(step)?;
     Ok(terminal)
 }

@@ -29,7 +29,7 @@ pub(crate) fn exec(
     timeout: Duration,
     command: &[OsString],
 ) -> Result<(), StartError> {
-    if let Some(runtime) = bundle.foreign().step(|| "read which runtime made the container".to_owned())? {
+    if let Some(runtime) = bundle.foreign().step(|| "read which runtime created the container".to_owned())? {
         report(&foreign_container::exec(&runtime, bundle, timeout, command)?);
         return Ok(());
     }
@@ -43,7 +43,7 @@ pub(crate) fn exec(
     }
 
     let name = format!("exec-{}", std::process::id());
-    let group = cgroup.child(&name).step(|| "make a cgroup for the command".to_owned())?;
+    let group = cgroup.child(&name).step(|| "create a cgroup for the command".to_owned())?;
     let result = run(&group, &container, &spec, timeout);
     // Remove only the command's own directory: the others are the container's.
     let removed = own(&group).remove().step(|| "remove the command's cgroup".to_owned());
@@ -60,7 +60,7 @@ fn own(group: &CgroupDirs) -> CgroupDirs {
 fn run(group: &CgroupDirs, container: &OwnedFd, spec: &Spec, timeout: Duration) -> Result<ExecReport, StartError> {
     let missing = || StartError::impossible("running a command in the container", "config.json has no process");
     let linux = spec.linux().as_ref();
-    let commands = group.child(PROGRAM).step(|| "make a cgroup for the command".to_owned())?;
+    let commands = group.child(PROGRAM).step(|| "create a cgroup for the command".to_owned())?;
     // Standard output is the agent's pipe for the command's output. The container must not get the report pipe.
     let output = || {
         let output = std::os::fd::AsFd::as_fd(&std::io::stdout()).try_clone_to_owned();

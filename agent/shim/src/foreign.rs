@@ -111,7 +111,7 @@ impl ForeignRuntime {
         command: &mut Command,
         stderr: Option<&OwnedFd>,
     ) -> Result<(), StartError> {
-        let step = || format!("{verb} the container by {self}");
+        let step = || format!("{verb} the container with {self}");
         // Remove the old log, so that only this call's messages are reported.
         match std::fs::remove_file(&places.log) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error).step(step),
@@ -156,7 +156,7 @@ pub(crate) fn standard(mut spec: Spec, rootfs: &Path, ids: &Ids, home: &str) -> 
         error: error.to_string(),
     };
     if spec.annotations().as_ref().is_some_and(|annotations| annotations.contains_key(ANNOTATION_INIT)) {
-        let reason = "the small init is Roster's own runtime's: remove `init`, or `runtime`";
+        let reason = "`init` works only with Roster's own runtime: remove `init` or `runtime`";
         return Err(StartError::impossible("running an init under another runtime", reason));
     }
     if let Some(annotations) = spec.annotations_mut() {

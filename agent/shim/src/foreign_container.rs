@@ -49,8 +49,8 @@ enum Told {
 }
 
 fn runtime_of(bundle: &BundleDir) -> Result<ForeignRuntime, StartError> {
-    let found = bundle.foreign().step(|| "read which runtime makes the container".to_owned())?;
-    found.ok_or_else(|| StartError::impossible("making the container by another runtime", "none is named"))
+    let found = bundle.foreign().step(|| "read which runtime creates the container".to_owned())?;
+    found.ok_or_else(|| StartError::impossible("creating the container with another runtime", "none is named"))
 }
 
 /// Returns after the runtime's `start`, or after its `create` if the start is deferred.
@@ -73,7 +73,7 @@ fn begin(making: &Making<'_>, runtime: &ForeignRuntime, places: &Places) -> Resu
     let root = making.bundle.rootfs();
     mount_root(&spec, &root)?;
     let (ids, home) = ids(&spec, &root)?;
-    fs::create_dir_all(&places.bundle).step(|| format!("make {}", places.bundle.display()))?;
+    fs::create_dir_all(&places.bundle).step(|| format!("create {}", places.bundle.display()))?;
     let text = serde_json::to_vec(&standard(spec, &root, &ids, &home)?).step(|| "write the bundle".to_owned())?;
     fs::write(places.bundle.join("config.json"), text).step(|| "write the bundle".to_owned())?;
 
@@ -83,7 +83,7 @@ fn begin(making: &Making<'_>, runtime: &ForeignRuntime, places: &Places) -> Resu
     let pid = pid.trim().parse().map_err(io::Error::other).step(|| "read the container's process id".to_owned())?;
     let pidfd = sys::pidfd_open(pid).step(|| "open the container's first process".to_owned())?;
     // Nothing writes to this pipe, because there is no built-in init.
-    let (ended, _) = pipe().step(|| "make a pipe".to_owned())?;
+    let (ended, _) = pipe().step(|| "create a pipe".to_owned())?;
     if !making.attended {
         runtime.call(places, "start", &[], &[])?;
     }
@@ -91,10 +91,10 @@ fn begin(making: &Making<'_>, runtime: &ForeignRuntime, places: &Places) -> Resu
 }
 
 fn mount_root(spec: &Spec, root: &Path) -> Result<(), StartError> {
-    nix::sched::unshare(CloneFlags::CLONE_NEWNS).step(|| "make a mount namespace".to_owned())?;
+    nix::sched::unshare(CloneFlags::CLONE_NEWNS).step(|| "create a mount namespace".to_owned())?;
     let none = None::<&str>;
     nix::mount::mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none)
-        .step(|| "cut the mounts off from the host's".to_owned())?;
+        .step(|| "stop mount propagation to the host".to_owned())?;
     rootfs::mount_layers(spec, root)
 }
 
@@ -158,7 +158,7 @@ fn create(
         runtime.finish(places, "create", &mut command, None)?;
         return Ok((vec![(LogStream::Stdout, terminal(&listener)?)], None));
     }
-    let pipe = || pipe().step(|| "make a pipe".to_owned());
+    let pipe = || pipe().step(|| "create a pipe".to_owned());
     let (out, out_write) = pipe()?;
     let (err, err_write) = pipe()?;
     let mut command = runtime.command(places, "create", &options);
@@ -186,7 +186,7 @@ fn terminal(listener: &UnixListener) -> Result<OwnedFd, StartError> {
         ControlMessageOwned::ScmRights(descriptors) => descriptors.first().copied(),
         _ => None,
     });
-    let descriptor = descriptor.ok_or_else(|| io::Error::other("the message has none")).step(step)?;
+    let descriptor = descriptor.ok_or_else(|| io::Error::other("the message has no file descriptor")).step(step)?;
     // SAFETY: the kernel just created the descriptor for us.
     Ok(unsafe { OwnedFd::from_raw_fd(descriptor) })
 }
@@ -209,7 +209,7 @@ pub(crate) fn exec(
     timeout: Duration,
     command: &[std::ffi::OsString],
 ) -> Result<ExecReport, StartError> {
-    let step = || format!("exec in the container by {runtime}");
+    let step = || format!("exec in the container with {runtime}");
     let places = bundle.foreign_places();
     let pid_file = places.bundle.join(format!("exec-{}", std::process::id()));
     let output = || -> Result<Stdio, StartError> { Ok(io::stdout().as_fd().try_clone_to_owned().step(step)?.into()) };

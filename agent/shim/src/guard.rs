@@ -55,11 +55,11 @@ impl Guard {
     /// Fails without a valid lease, before anything is started.
     pub(crate) fn begin(terms: Terms) -> Result<Self, StartError> {
         let until = terms.file.read().filter(|until| *until > BootTime::now()).ok_or_else(|| StartError::Step {
-            step: "look at the node's lease".to_owned(),
-            error: "it is over: this node has lost touch with the leader".to_owned(),
+            step: "check the node's lease".to_owned(),
+            error: "it has expired: this node has lost contact with the leader".to_owned(),
         })?;
         let timer = TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_CLOEXEC | TimerFlags::TFD_NONBLOCK);
-        let timer = timer.step(|| "make a timer".to_owned())?;
+        let timer = timer.step(|| "create a timer".to_owned())?;
         let guard = Self { terms, timer, stage: Stage::Held { until } };
         guard.set_timer(until).step(|| "set the timer".to_owned())?;
         Ok(guard)

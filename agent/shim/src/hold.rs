@@ -47,7 +47,7 @@ pub(crate) fn until_watched(
     watchers: &mut Watchers,
     log: &mut LogFile,
 ) -> Result<Unbegun, StartError> {
-    let step = || "wait for somebody to attach".to_owned();
+    let step = || "wait for a client to attach".to_owned();
     let deadline = Instant::now() + ATTACH_DEADLINE;
     while !watchers.has_any() {
         let left = deadline.saturating_duration_since(Instant::now());
@@ -72,7 +72,7 @@ pub(crate) fn until_watched(
     streams.input = None;
     watchers.begin();
     let begun = begin(making);
-    fs::remove_file(making.bundle.held()).step(|| "note that the container has begun".to_owned())?;
+    fs::remove_file(making.bundle.held()).step(|| "record that the container has started".to_owned())?;
     let Err(error) = begun else { return Ok(None) };
     let words = error.to_string();
     let code = if let StartError::NotRun { code, .. } = error { code } else { NOT_EXECUTABLE };

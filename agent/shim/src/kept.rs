@@ -28,13 +28,13 @@ pub(crate) fn kept(bundle: &BundleDir, cgroup: &CgroupDirs) -> Result<(), StartE
 }
 
 fn begin(agent: &Agent, bundle: &BundleDir, cgroup: &CgroupDirs) -> Result<Option<i32>, StartError> {
-    let order = agent.order().step(|| "read the order".to_owned())?;
+    let order = agent.order().step(|| "read the request".to_owned())?;
     let mut spec = bundle.spec()?;
     seclude(&mut spec, &bundle.0)?;
     take_over(&mut spec, &order)?;
     let toolbox = order.tools.then(|| Toolbox::of_host(&bundle.rootfs())).transpose()?;
     let (stdio, ours) = streams(&order)?;
-    let (channel, process) = Channel::pair().step(|| "make a pair of sockets".to_owned())?;
+    let (channel, process) = Channel::pair().step(|| "create a socket pair".to_owned())?;
     let door = cgroup.door().step(|| "open the container's cgroup".to_owned())?;
     // SAFETY: the shim never starts a thread.
     match unsafe { container::fork(libc::CLONE_NEWPID, &door) }? {
@@ -78,8 +78,8 @@ fn seclude(spec: &mut Spec, own: &Path) -> Result<(), StartError> {
         .map(|typ| LinuxNamespaceBuilder::default().typ(typ).build())
         .into_iter()
         .collect();
-    let namespaces = namespaces.map_err(std::io::Error::other).step(|| "name the namespaces".to_owned())?;
-    let missing = || StartError::impossible("looking into the container", "config.json has no `linux`");
+    let namespaces = namespaces.map_err(std::io::Error::other).step(|| "configure the namespaces".to_owned())?;
+    let missing = || StartError::impossible("debugging the container", "config.json has no `linux`");
     spec.linux_mut().as_mut().ok_or_else(missing)?.set_namespaces(Some(namespaces));
     let is_there = |mount: &Mount| !is_bind(mount) || mount.source().as_ref().is_some_and(|source| source.exists());
     let mut mounts: Vec<Mount> = spec.mounts().iter().flatten().filter(|mount| is_there(mount)).cloned().collect();

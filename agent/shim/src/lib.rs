@@ -57,7 +57,7 @@ use self::{
 /// The whole `main` of `roster-shim`. Returns the exit code.
 pub fn main() -> u8 {
     let Some(call) = Call::parse(std::env::args_os().skip(1)) else {
-        eprintln!("roster-shim makes containers for roster-agent, which starts it; it is not to be run by hand");
+        eprintln!("roster-shim is started by roster-agent to create containers; do not run it manually");
         return 2;
     };
     let result = match call {

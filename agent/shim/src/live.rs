@@ -81,13 +81,13 @@ pub(crate) fn serve(work: impl FnOnce(&Agent) -> Result<Option<i32>, StartError>
 
 /// Returns the program's exit code, or `None` if the agent disconnected first.
 fn begin(agent: &Agent, bundle: &BundleDir, cgroup: &CgroupDirs, group: &str) -> Result<Option<i32>, StartError> {
-    let order = agent.order().step(|| "read the order".to_owned())?;
+    let order = agent.order().step(|| "read the request".to_owned())?;
     let gone = || StartError::impossible("running a program in the container", "it is not running");
     let running = bundle.running().step(|| "read the container's record".to_owned())?.ok_or_else(gone)?;
     let container = running.init.pidfd().step(|| "open the container's first process".to_owned())?.ok_or_else(gone)?;
     let mut spec = bundle.spec()?;
     take_over(&mut spec, &order)?;
-    let own = cgroup.child(group).step(|| "make a cgroup for the program".to_owned())?;
+    let own = cgroup.child(group).step(|| "create a cgroup for the program".to_owned())?;
     let toolbox = order.tools.then(|| Toolbox::of_host(&bundle.rootfs())).transpose()?;
     let result = run(agent, &own, &container, &spec, &order, toolbox);
     // Only the program's own directory: the others are the container's.
@@ -119,13 +119,13 @@ pub(crate) fn take_over(spec: &mut Spec, order: &Order) -> Result<(), StartError
     process.set_terminal(Some(order.terminal.is_some())).set_console_size(None);
     if let Some((rows, columns)) = order.terminal {
         let size = BoxBuilder::default().height(u64::from(rows)).width(u64::from(columns)).build();
-        process.set_console_size(Some(size.map_err(io::Error::other).step(|| "size the terminal".to_owned())?));
+        process.set_console_size(Some(size.map_err(io::Error::other).step(|| "set the terminal's size".to_owned())?));
     }
     if order.privileged {
         let all = HashSet::from(capabilities::ALL);
         let sets = LinuxCapabilitiesBuilder::default().bounding(all.clone()).effective(all.clone()).permitted(all);
         let sets = sets.inheritable(HashSet::new()).ambient(HashSet::new()).build();
-        process.set_capabilities(Some(sets.map_err(io::Error::other).step(|| "name all capabilities".to_owned())?));
+        process.set_capabilities(Some(sets.map_err(io::Error::other).step(|| "grant all capabilities".to_owned())?));
         process.set_no_new_privileges(Some(false));
         if let Some(linux) = spec.linux_mut() {
             linux.set_seccomp(None);
@@ -170,7 +170,7 @@ fn run(
     let linux = spec.linux().as_ref();
     let missing = || StartError::impossible("running a program in the container", "config.json has no process");
     let (stdio, ours) = streams(order)?;
-    let programs = group.child(PROGRAM).step(|| "make a cgroup for the program".to_owned())?;
+    let programs = group.child(PROGRAM).step(|| "create a cgroup for the program".to_owned())?;
     let entry = Entry {
         container,
         namespaces: Namespaces::of(spec)?.flags(),
@@ -218,7 +218,7 @@ pub(crate) fn watch(
         let (spoke, moved) = (ready(0), ready(1));
         drop(polled);
         if spoke {
-            match pass_on(agent, whom).step(|| "pass a signal on".to_owned())? {
+            match pass_on(agent, whom).step(|| "forward a signal".to_owned())? {
                 Heard::Signals => {}
                 Heard::Detached if told => {
                     unwatched(pidfd, ours).step(|| "watch the program".to_owned())?;
@@ -233,7 +233,7 @@ pub(crate) fn watch(
         }
         match moved {
             true if told => return leave(entered).map(Some),
-            true => match channel.hear().step(|| "hear from the program".to_owned())? {
+            true => match channel.hear().step(|| "read from the program".to_owned())? {
                 Some(Word::Terminal(master)) => ours = vec![master],
                 Some(Word::Executing) => executing = true,
                 Some(Word::Warning(_)) => {}
@@ -243,10 +243,11 @@ pub(crate) fn watch(
                     return Err(error);
                 }
                 Some(other) => {
-                    return Err(io::Error::other(format!("it says {other:?}"))).step(|| "hear from it".to_owned());
+                    return Err(io::Error::other(format!("unexpected message {other:?}")))
+                        .step(|| "read from it".to_owned());
                 }
                 None if executing => {
-                    agent.tell(&LiveReport::Running, &ours).step(|| "tell the agent".to_owned())?;
+                    agent.tell(&LiveReport::Running, &ours).step(|| "report to the agent".to_owned())?;
                     // Drop the input, so that the program sees EOF when the agent closes it. Keep the outputs for a
                     // detach.
                     ours.truncate(WRITTEN_TO);
@@ -306,7 +307,7 @@ pub(crate) fn streams(order: &Order) -> Result<(Stdio, Vec<OwnedFd>), StartError
     if order.terminal.is_some() {
         return Ok((Stdio::Inherited, Vec::new()));
     }
-    let pipe = || process::pipe().step(|| "make a pipe".to_owned());
+    let pipe = || process::pipe().step(|| "create a pipe".to_owned());
     let null = || sys::open_null().map(OwnedFd::from).step(|| "open /dev/null".to_owned());
     if order.detached {
         return Ok((Stdio::Given { input: null()?, out: null()?, err: null()? }, Vec::new()));

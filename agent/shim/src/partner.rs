@@ -59,7 +59,7 @@ impl Partner {
         let file = File::open(&path).step(|| format!("open the shared {typ} namespace {path}"))?;
         if self.is_gone() {
             let error = io::Error::from_raw_os_error(nix::libc::ESRCH);
-            return Err(error).step(|| format!("share the {typ} namespace of a container that has ended"));
+            return Err(error).step(|| format!("share the {typ} namespace of a container that has exited"));
         }
         Ok(file)
     }

@@ -25,8 +25,8 @@ pub(crate) fn report(report: &impl serde::Serialize) {
 
 /// Detaches from the agent, so that what stops it, such as Ctrl-C on its terminal, does not stop the shim.
 pub(crate) fn stand_alone() -> Result<(), StartError> {
-    sys::set_process_name(c"roster-shim").step(|| "name the shim".to_owned())?;
-    nix::unistd::setsid().step(|| "begin a session".to_owned())?;
+    sys::set_process_name(c"roster-shim").step(|| "set the shim's process name".to_owned())?;
+    nix::unistd::setsid().step(|| "create a session".to_owned())?;
     std::env::set_current_dir("/").step(|| "change to /".to_owned())?;
     // Without CAP_SYS_RESOURCE this is denied, and the shim keeps the default OOM score.
     match std::fs::write("/proc/self/oom_score_adj", OOM_SCORE) {

@@ -45,12 +45,12 @@ pub(crate) fn run(making: &Making<'_>, address: Option<Ipv4Addr>, lease: Option<
     let Making { bundle, cgroup, .. } = making;
     stand_alone()?;
     let mut guard = lease.map(Guard::begin).transpose()?;
-    let mut watchers = Watchers::listen(bundle).step(|| "listen for those who attach".to_owned())?;
+    let mut watchers = Watchers::listen(bundle).step(|| "listen on the attach socket".to_owned())?;
     let (child, pidfd, mut streams, mut log) =
         if making.foreign { foreign_container::start(making)? } else { fork_container(making)? };
     let mut squeezer = Squeezer::listen(bundle, cgroup).step(|| "listen for faults".to_owned())?;
-    let init = Identity::of(child).step(|| "look at the container's first process".to_owned())?;
-    let shim = Identity::of(std::process::id()).step(|| "look at the shim's own process".to_owned())?;
+    let init = Identity::of(child).step(|| "inspect the container's first process".to_owned())?;
+    let shim = Identity::of(std::process::id()).step(|| "inspect the shim's own process".to_owned())?;
     let running = Running { shim, init, address, at: clock::now() };
     bundle.write_running(&running).step(|| "record that the container runs".to_owned())?;
     report(&StartReport::Running(running));
@@ -64,7 +64,7 @@ pub(crate) fn run(making: &Making<'_>, address: Option<Ipv4Addr>, lease: Option<
     let begun = (log, watchers);
     let status = supervise(begun, &pidfd, &streams, making, (guard.as_mut(), &mut squeezer));
     let (status, mut watchers) = status.step(|| "watch the container".to_owned())?;
-    let told = read_to_end(streams.ended).step(|| "read how the program ended".to_owned())?;
+    let told = read_to_end(streams.ended).step(|| "read how the program exited".to_owned())?;
     let (unbegun, words) = unbegun.unzip();
     let how = match (guard, unbegun) {
         (_, Some(how)) => how,
@@ -77,7 +77,7 @@ pub(crate) fn run(making: &Making<'_>, address: Option<Ipv4Addr>, lease: Option<
     }
     // The agent waits for this process to exit, so do nothing more here: the agent removes the cgroup.
     let last = Last { ended: Ended { how, at: clock::now() }, words: words.unwrap_or_default() };
-    bundle.write_ended(&last.ended).step(|| "record that the container ended".to_owned())?;
+    bundle.write_ended(&last.ended).step(|| "record that the container exited".to_owned())?;
     // A client that cannot be notified reads the record.
     let _ = watchers.tell_end(&last);
     Ok(())
@@ -86,7 +86,7 @@ pub(crate) fn run(making: &Making<'_>, address: Option<Ipv4Addr>, lease: Option<
 /// Returns once the image's program is executing or waits to be started.
 fn fork_container(making: &Making<'_>) -> Result<Begun, StartError> {
     let Making { bundle, logs, cgroup, .. } = *making;
-    let pipe = || pipe().step(|| "make a pipe".to_owned());
+    let pipe = || pipe().step(|| "create a pipe".to_owned());
     let (out, out_write) = pipe()?;
     let (err, err_write) = pipe()?;
     let (ended, ended_write) = pipe()?;
@@ -94,9 +94,9 @@ fn fork_container(making: &Making<'_>) -> Result<Begun, StartError> {
         true => pipe().map(|(read, write)| (read, Some(write)))?,
         false => (sys::open_null().step(|| "open /dev/null".to_owned())?.into(), None),
     };
-    let (channel, process) = Channel::pair().step(|| "make a pair of sockets".to_owned())?;
+    let (channel, process) = Channel::pair().step(|| "create a socket pair".to_owned())?;
     let start = match making.attended {
-        true => Some(hold::door(bundle).step(|| "let the container wait".to_owned())?),
+        true => Some(hold::door(bundle).step(|| "create the start socket".to_owned())?),
         false => None,
     };
     let door = cgroup.door().step(|| "open the container's cgroup".to_owned())?;
@@ -159,7 +159,7 @@ fn fork_container(making: &Making<'_>) -> Result<Begun, StartError> {
 /// Runs the parent's side of the protocol until the program is executed or waits to be started. Returns the terminal,
 /// if any.
 fn converse(channel: &Channel, bundle: &BundleDir, child: u32) -> Result<Option<OwnedFd>, StartError> {
-    let step = || "hear from the container's process".to_owned();
+    let step = || "read from the container's process".to_owned();
     let (mut terminal, mut executing) = (None, false);
     loop {
         match channel.hear().step(step)? {
@@ -174,7 +174,7 @@ fn converse(channel: &Channel, bundle: &BundleDir, child: u32) -> Result<Option<
             // Docker.
             Some(Word::Warning(_)) => {}
             Some(Word::Failed(error)) => return Err(error),
-            Some(other) => return Err(io::Error::other(format!("it says {other:?}"))).step(step),
+            Some(other) => return Err(io::Error::other(format!("unexpected message {other:?}"))).step(step),
             None if executing => return Ok(terminal),
             None => return Err(killed()),
         }

@@ -57,9 +57,9 @@ pub enum Order {
 
 #[derive(Debug, thiserror::Error)]
 pub enum OrderError {
-    #[error("an earlier release started the container, which cannot do this: `rctl restart` replaces it")]
+    #[error("the container was started by an earlier release that does not support this: `rctl restart` replaces it")]
     Earlier,
-    #[error("cannot speak with the container's shim: {0}")]
+    #[error("cannot communicate with the container's shim: {0}")]
     Io(#[from] io::Error),
     #[error("{0}")]
     Refused(String),
@@ -177,13 +177,13 @@ impl<'a> Squeezer<'a> {
     }
 
     fn apply(&self, squeezed: &Squeezed) -> Result<Before, String> {
-        let words = |error: io::Error| format!("cannot limit its processors: {error}");
+        let words = |error: io::Error| format!("cannot limit its CPU: {error}");
         match squeezed.how {
             Squeeze::Cpus(nano) => {
                 let was = self.cgroup.quota().map_err(words)?;
                 let is = Quota::of(nano, was.period);
                 if was.time.is_some_and(|time| Some(time) <= is.time) {
-                    return Err("its own limit leaves it no more than that already: say less".to_owned());
+                    return Err("its own CPU limit is already that low: specify a lower value".to_owned());
                 }
                 self.cgroup.set_quota(is).map_err(words)?;
                 Ok(Before::Quota { was, is })

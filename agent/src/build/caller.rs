@@ -22,7 +22,7 @@ pub type BuildInput = BoxStream<'static, Result<Part, String>>;
 
 /// Number of archive chunks buffered for their reader.
 const PIECES: usize = 4;
-const GONE: &str = "whoever asked for the build has gone";
+const GONE: &str = "the client that requested the build has disconnected";
 
 pub(super) struct Caller {
     events: mpsc::Sender<wire::BuildEvent>,

@@ -37,7 +37,7 @@ struct Rights {
 
 impl Chmod {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let wrong = || format!("--chmod={text} is no mode, such as 755 or u=rwX,go=rX");
+        let wrong = || format!("--chmod={text} is not a valid mode, such as 755 or u=rwX,go=rX");
         if text.starts_with(|first: char| first.is_ascii_digit()) {
             return u32::from_str_radix(text, 8)
                 .ok()

@@ -53,8 +53,8 @@ pub(super) async fn receive(contexts: PathBuf, digest: Digest, name: &str, calle
         taking(bytes, move |bytes| delivery.fill(&numbers, bytes)).await?;
     }
     let finished = tokio::task::spawn_blocking(move || delivery.finish(&contexts, digest));
-    let finished = finished.await.map_err(|error| format!("taking in files broke: {error}"))?;
-    finished.map_err(|error| format!("cannot keep the context: {error}"))
+    let finished = finished.await.map_err(|error| format!("the task that receives files failed: {error}"))?;
+    finished.map_err(|error| format!("cannot store the build context: {error}"))
 }
 
 /// Unpacks files that only this build uses into a new directory.
@@ -68,15 +68,15 @@ async fn taking<T: Send + 'static>(
 ) -> Result<T, String> {
     let mut reader = SyncIoBridge::new(StreamReader::new(archive.map(|piece| piece.map_err(io::Error::other))));
     let taken = tokio::task::spawn_blocking(move || take(&mut reader));
-    taken.await.map_err(|error| format!("taking in files broke: {error}"))?
+    taken.await.map_err(|error| format!("the task that receives files failed: {error}"))?
 }
 
 fn unpack_into(dir: &Path, archive: impl Read) -> Result<(), String> {
-    let cannot = |error: io::Error| format!("cannot keep files: {error}");
+    let cannot = |error: io::Error| format!("cannot store files: {error}");
     fs::create_dir_all(dir).map_err(cannot)?;
     let root = Root::strict(File::open(dir).map_err(cannot)?);
     let unpacked = unpack(&root, &Target::Within(PathBuf::from(".")), archive);
-    unpacked.map_err(|error| format!("cannot take in files: {}", Chain(&error)))
+    unpacked.map_err(|error| format!("cannot receive files: {}", Chain(&error)))
 }
 
 /// Removes directories unused for longer than `longest`, and all but the newest `most`, but none used in the last hour.

@@ -156,7 +156,7 @@ impl Job<'_> {
                     Err(Errno::EEXIST)
                         if stat_at(to, name)?.is_some_and(|there| file_type(&there) == SFlag::S_IFDIR) => {}
                     Err(Errno::EEXIST) => {
-                        return Err(io::Error::other(format!("{} is there and no directory", path.display())));
+                        return Err(io::Error::other(format!("{} exists and is not a directory", path.display())));
                     }
                     Err(errno) => return Err(errno.into()),
                 }
@@ -214,7 +214,7 @@ fn create(dir: &OwnedFd, name: &OsStr) -> io::Result<File> {
 fn clear(dir: &OwnedFd, name: &OsStr) -> io::Result<()> {
     match unlinkat(dir, name, UnlinkatFlags::NoRemoveDir) {
         Ok(()) | Err(Errno::ENOENT) => Ok(()),
-        Err(Errno::EISDIR) => Err(io::Error::other("a file cannot take the place of a directory")),
+        Err(Errno::EISDIR) => Err(io::Error::other("cannot replace a directory with a file")),
         Err(errno) => Err(errno.into()),
     }
 }

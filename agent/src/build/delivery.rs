@@ -55,18 +55,18 @@ impl Delivery {
     pub(super) fn begin(contexts: &Path, digest: Digest, dir: &Path, list: &mut dyn Read) -> Result<Self, String> {
         let mut bytes = Vec::new();
         let read = list.take(MAX_LIST + 1).read_to_end(&mut bytes);
-        read.map_err(|error| format!("cannot take in the list of files: {error}"))?;
+        read.map_err(|error| format!("cannot receive the file list: {error}"))?;
         if bytes.len() as u64 > MAX_LIST {
-            return Err("the folder has too many files to build from: leave some out by .dockerignore".to_owned());
+            return Err("the build context has too many files: exclude some in .dockerignore".to_owned());
         }
         if Digest::of(&bytes) != digest {
-            return Err("the list of files is not what was announced".to_owned());
+            return Err("the file list does not match its digest".to_owned());
         }
         let list = Bytes::from(bytes);
-        let files = decode(list.clone()).map_err(|error| format!("the list of files is malformed: {error}"))?;
+        let files = decode(list.clone()).map_err(|error| format!("the file list is malformed: {error}"))?;
         let mut delivery = Self { dir: dir.to_owned(), tree: open(dir)?, list, files, missing: Vec::new() };
-        let known =
-            Known::among(contexts, &delivery.files).map_err(|error| format!("cannot look for files: {error}"))?;
+        let known = Known::among(contexts, &delivery.files)
+            .map_err(|error| format!("cannot search earlier build contexts: {error}"))?;
         delivery.missing = delivery.lay_out(known)?;
         Ok(delivery)
     }
@@ -137,7 +137,7 @@ impl Drop for Delivery {
     /// Removes an unfinished context. A finished one has already been moved away.
     fn drop(&mut self) {
         if let Err(error) = super::context::remove(&self.dir) {
-            tracing::warn!(dir = %self.dir.display(), %error, "an unfinished context stays for now");
+            tracing::warn!(dir = %self.dir.display(), %error, "cannot remove an unfinished build context");
         }
     }
 }
@@ -145,7 +145,7 @@ impl Drop for Delivery {
 fn open(dir: &Path) -> Result<Tree, String> {
     let files = dir.join(FILES);
     let made = fs::create_dir_all(&files).and_then(|()| Tree::open(&files));
-    made.map_err(|error| format!("cannot make {}: {error}", files.display()))
+    made.map_err(|error| format!("cannot create {}: {error}", files.display()))
 }
 
 fn decode(mut list: Bytes) -> Result<Vec<ContextFile>, prost::DecodeError> {
@@ -165,7 +165,7 @@ fn time(file: &ContextFile) -> TimeSpec {
 }
 
 fn cannot(file: &ContextFile, error: &io::Error) -> String {
-    format!("cannot keep {}: {error}", String::from_utf8_lossy(&file.path))
+    format!("cannot store {}: {error}", String::from_utf8_lossy(&file.path))
 }
 
 fn create(dir: &OwnedFd, name: &OsStr) -> io::Result<File> {

@@ -80,7 +80,7 @@ impl Repository {
         if let Some(expected) = checksum {
             let expected = expected.to_ascii_lowercase();
             if expected.len() < LEAST_DIGITS || !commit.starts_with(&expected) {
-                return Err(format!("{url} is not what --checksum says: expected commit {expected}, found {commit}"));
+                return Err(format!("{url} does not match --checksum: expected commit {expected}, found {commit}"));
             }
         }
         Ok(Self { source: wire::GitSource { address, commit, keep_git_dir }, folder: folder.clone() })
@@ -106,7 +106,7 @@ pub(super) async fn all(addresses: &[String], checksum: Option<&str>, dir: &Path
     for (number, address) in addresses.iter().enumerate() {
         let file = one(address, dir.join(format!("fetched-{number}"))).await?;
         if let Some(expected) = checksum.filter(|expected| *expected != file.digest.to_string()) {
-            return Err(format!("{address} is not what --checksum says: expected {expected}, found {}", file.digest));
+            return Err(format!("{address} does not match --checksum: expected {expected}, found {}", file.digest));
         }
         fetched.push(file);
     }
@@ -120,7 +120,7 @@ async fn one(address: &str, path: PathBuf) -> Result<Fetched, String> {
     let client = client.connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT).build().map_err(failed)?;
     let answer = client.get(address).send().await.and_then(reqwest::Response::error_for_status).map_err(failed)?;
     let modified = answer.headers().get("last-modified").and_then(|date| date.to_str().ok()).and_then(seconds);
-    let cannot = |error: std::io::Error| format!("cannot keep {address}: {error}");
+    let cannot = |error: std::io::Error| format!("cannot store {address}: {error}");
     let mut file = File::create_new(&path).map_err(cannot)?;
     let (mut hasher, mut total) = (Sha256::new(), 0u64);
     let mut pieces = answer.bytes_stream();

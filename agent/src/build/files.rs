@@ -64,7 +64,7 @@ impl Build {
 
     pub(super) fn work_dir(&self) -> Result<PathBuf, String> {
         let dir = self.building.dir().join(format!("{:016x}", rand::random::<u64>()));
-        fs::create_dir(&dir).map_err(|error| format!("cannot make {}: {error}", dir.display()))?;
+        fs::create_dir(&dir).map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
         Ok(dir)
     }
 
@@ -155,7 +155,7 @@ impl Build {
         let found = tokio::task::block_in_place(|| {
             Tree::of(merged(&with_empty(&layers, work)?, None, work)?).existing_directory(Path::new(path))
         });
-        found.map(|found| found.is_some()).map_err(|error| format!("cannot look for {path}: {error}"))
+        found.map(|found| found.is_some()).map_err(|error| format!("cannot look up {path}: {error}"))
     }
 
     pub(super) async fn make_directory(
@@ -175,7 +175,7 @@ impl Build {
         let key = json!(["directory", path, user]);
         self.layer(key, below, work, move |to, _| {
             let owner = if user.is_empty() { Owner { uid: 0, gid: 0 } } else { to.owner(&user)? };
-            to.directory(&path, owner).map(drop).map_err(|error| format!("cannot make {}: {error}", path.display()))
+            to.directory(&path, owner).map(drop).map_err(|error| format!("cannot create {}: {error}", path.display()))
         })
         .await
     }
@@ -217,7 +217,7 @@ impl Build {
                 change(&Tree::of(root), &place)
             })
         };
-        changed.await.map_err(|error| format!("writing a layer broke: {error}"))??;
+        changed.await.map_err(|error| format!("the task that writes a layer failed: {error}"))??;
         self.adopt(key, below, upper).await.map(|layer| (Some(layer), false))
     }
 
@@ -242,7 +242,7 @@ impl Build {
             building.remember_layer(key, layer);
             Ok(layer)
         });
-        adopted.await.map_err(|error| format!("keeping a layer broke: {error}"))?
+        adopted.await.map_err(|error| format!("the task that stores a layer failed: {error}"))?
     }
 }
 
@@ -257,18 +257,18 @@ fn with_empty(layers: &[PathBuf], work: &Path) -> io::Result<Vec<PathBuf>> {
 fn sources(tree: &Tree, step: &CopyStep) -> Result<Vec<(PathBuf, usize)>, String> {
     let (mut all, exclude) = (Vec::new(), Ignore::of(&step.exclude)?);
     for source in &step.sources {
-        let cannot = |error: io::Error| format!("cannot look for {source}: {error}");
+        let cannot = |error: io::Error| format!("cannot look up {source}: {error}");
         let found = tree.matching(source, step.parents).map_err(cannot)?;
         let is_pattern = source.contains(['*', '?', '[']);
         // A wildcard pattern may match nothing.
         if found.is_empty() && !is_pattern {
             let place = match &step.from {
                 Source::Context if source.split('/').any(|part| part == "..") => {
-                    "the context, and nothing outside of it can be copied: --build-context gives a name to another folder"
+                    "the context, and nothing outside of it can be copied: use --build-context to add another directory"
                         .to_owned()
                 }
-                Source::Context => "the context; perhaps .dockerignore leaves it out".to_owned(),
-                Source::Named(name) => format!("{name}; perhaps .dockerignore leaves it out"),
+                Source::Context => "the context; perhaps .dockerignore excludes it".to_owned(),
+                Source::Named(name) => format!("{name}; perhaps .dockerignore excludes it"),
                 Source::Stage(_) => "that stage".to_owned(),
                 Source::Image(name) => format!("image {name}"),
             };

@@ -36,7 +36,7 @@ struct Held {
 impl Drop for Held {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.run_dir) {
-            tracing::warn!(dir = %self.run_dir.display(), %error, "what a build's step was given stays until the next start");
+            tracing::warn!(dir = %self.run_dir.display(), %error, "cannot remove a build step's secrets and sockets; they remain until the agent restarts");
         }
     }
 }
@@ -145,7 +145,7 @@ impl Build {
                 let Some(secret) = self.order.secrets.get(id) else {
                     return if *required {
                         Err(format!(
-                            "the secret {id} is missing: give it with --secret id={id},src=FILE, or in a Compose file by `build.secrets`"
+                            "the secret {id} is missing: pass it with --secret id={id},src=FILE, or with `build.secrets` in a Compose file"
                         ))
                     } else {
                         Ok(())
@@ -163,7 +163,7 @@ impl Build {
             MountKind::Ssh { id, required, mode, uid, gid } => {
                 if !self.order.ssh.contains(id) {
                     return if *required {
-                        Err(format!("the SSH agent {id} is missing: give it with --ssh {id}"))
+                        Err(format!("the SSH agent {id} is missing: pass it with --ssh {id}"))
                     } else {
                         Ok(())
                     };

@@ -144,7 +144,7 @@ impl Builder {
     ) -> Result<(), String> {
         let cannot = |what: &str, error: io::Error| format!("cannot {what}: {error}");
         let stubs = dir.join("stubs");
-        stub_places(&stubs, &order.places).map_err(|error| cannot("make places to mount", error))?;
+        stub_places(&stubs, &order.places).map_err(|error| cannot("create mount points", error))?;
         let layers: Vec<PathBuf> = [stubs].into_iter().chain(layers.iter().cloned()).collect();
         let task = TaskId::new(format!("{PREFIX}{:016x}", rand::random::<u64>())).map_err(|error| error.to_string())?;
         let (containers, network) = (self.containers.clone(), self.network.clone());
@@ -159,9 +159,9 @@ impl Builder {
                 if is_full { format!("{problem}: No space left on device") } else { problem }
             })?;
             let written = self.containers.layers(&task).map_err(|error| error.to_string())?;
-            let written = written.first().ok_or("its files are gone")?;
-            remove_traces(written, &targets).map_err(|error| cannot("clear what was mounted", error))?;
-            fs::rename(written, upper).map_err(|error| cannot("keep what it wrote", error))
+            let written = written.first().ok_or("the step's writable layer is missing")?;
+            remove_traces(written, &targets).map_err(|error| cannot("remove mount points from the layer", error))?;
+            fs::rename(written, upper).map_err(|error| cannot("store the step's layer", error))
         };
         let done = done.await;
         clearing.add(step);
@@ -218,10 +218,10 @@ impl Builder {
         let ((), ended) = tokio::join!(printed, ended);
         match ended.map_err(|error| error.to_string())?.how {
             Exit::Code(0) => Ok(()),
-            Exit::Code(code) => Err(format!("it ended with exit code {code}")),
-            Exit::Signal(number) => Err(format!("it was ended by signal {number}")),
-            Exit::OutOfMemory { .. } => Err("it was ended, for it took more memory than builds may have".to_owned()),
-            other => Err(format!("it was cut off ({other:?})")),
+            Exit::Code(code) => Err(format!("it exited with code {code}")),
+            Exit::Signal(number) => Err(format!("it was killed by signal {number}")),
+            Exit::OutOfMemory { .. } => Err("it was killed because it exceeded the memory limit for builds".to_owned()),
+            other => Err(format!("it was interrupted ({other:?})")),
         }
     }
 

@@ -137,23 +137,27 @@ fn prepared(
     let platform = host_platform();
     if !order.platform.is_empty() {
         let wanted = Platform::parse(&order.platform);
-        let wanted =
-            wanted.ok_or_else(|| plain(format!("{:?} is no platform, such as linux/amd64", order.platform)))?;
+        let wanted = wanted
+            .ok_or_else(|| plain(format!("{:?} is not a valid platform, such as linux/amd64", order.platform)))?;
         runs_here(&wanted, &platform).map_err(plain)?;
     }
     Building::check_names(&order.names).map_err(|error| plain(error.describe()))?;
     let file = roster_dockerfile::parse(&order.dockerfile)?;
     if let Some(syntax) = file.directives.syntax.as_ref().filter(|syntax| !is_usual(syntax)) {
-        return Err(plain(format!("`# syntax={syntax}` asks for another language than Dockerfiles have")));
+        return Err(plain(format!("`# syntax={syntax}` is not supported: only the standard Dockerfile syntax is")));
     }
     let target = Some(order.target.clone()).filter(|target| !target.is_empty());
     let epoch = order.args.get("SOURCE_DATE_EPOCH").map(|epoch| epoch.parse()).transpose();
-    let epoch = epoch.map_err(|_| plain("SOURCE_DATE_EPOCH is a number of seconds since 1970".to_owned()))?;
+    let epoch = epoch.map_err(|_| plain("SOURCE_DATE_EPOCH must be a number of seconds since 1970".to_owned()))?;
     let contexts = order.contexts.iter().map(|(name, context)| {
         let led = match &context.from {
             Some(Origin::Image(image)) => Named::Image(image.clone()),
             Some(Origin::Files(_)) => Named::Files,
-            None => return Err(plain(format!("{name} leads to nothing that this node knows: upgrade it"))),
+            None => {
+                return Err(plain(format!(
+                    "build context {name} has a type that this node does not support: upgrade the node"
+                )));
+            }
         };
         Ok((name.clone(), led))
     });
@@ -346,7 +350,7 @@ impl Build {
                 _ => break found,
             }
         };
-        let hint = "`rctl image load` brings an image that no registry has";
+        let hint = "`rctl image load` loads an image that is not in a registry";
         let image = found.map_err(|error| format!("cannot get image {name}: {} ({hint})", error.describe()))?;
         if !is_here {
             let millis = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -383,12 +387,12 @@ impl Build {
 
     /// Returns the named build context, uploading it if necessary. The empty name is the main context.
     pub(super) async fn context(&self, name: &str) -> Result<Files, String> {
-        let context = self.contexts.get(name).ok_or_else(|| format!("there are no files called {name}"))?;
+        let context = self.contexts.get(name).ok_or_else(|| format!("there is no build context called {name}"))?;
         context.get_or_try_init(|| self.find_context(name)).await.cloned()
     }
 
     async fn find_context(&self, name: &str) -> Result<Files, String> {
-        let nothing = "this build has no context to copy from: name its folder";
+        let nothing = "this build has no context to copy from: specify its directory";
         let announced = match self.order.contexts.get(name).and_then(|context| context.from.as_ref()) {
             Some(Origin::Files(digest)) => digest,
             _ => &self.order.context,

@@ -113,7 +113,7 @@ impl Tree {
                     names.iter().filter(|name| fits.leaves_out(&name.to_string_lossy())).map(|name| dir.join(name)),
                 );
                 if next.len() > MAX_MATCHES {
-                    return Err(io::Error::other(format!("{pattern} fits more than {MAX_MATCHES} names")));
+                    return Err(io::Error::other(format!("{pattern} matches more than {MAX_MATCHES} names")));
                 }
             }
             found = next;
@@ -143,7 +143,7 @@ impl Tree {
                 pending.extend(entry.file_type()?.is_dir().then(|| dir.join(entry.file_name())));
             }
             if all.len() + pending.len() > MAX_MATCHES {
-                return Err(io::Error::other(format!("** fits more than {MAX_MATCHES} directories")));
+                return Err(io::Error::other(format!("** matches more than {MAX_MATCHES} directories")));
             }
         }
         Ok(all.into_iter().collect())
@@ -211,5 +211,5 @@ pub(super) fn names(dir: &impl AsRawFd) -> io::Result<Vec<OsString>> {
 }
 
 fn not_a_directory(path: &Path) -> io::Error {
-    io::Error::new(io::ErrorKind::NotADirectory, format!("{} is no directory", path.display()))
+    io::Error::new(io::ErrorKind::NotADirectory, format!("{} is not a directory", path.display()))
 }

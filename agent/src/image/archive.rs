@@ -52,7 +52,7 @@ pub(super) fn load(store: Arc<Store>, origin: Option<Origin>, input: impl Read) 
     let has_layout = has("index.json") && has("oci-layout");
     if !has_layout && !has("manifest.json") {
         let what = "it has neither a manifest.json (docker save) nor an oci-layout with an index.json (OCI image layout); \
-             `rctl image import` makes an image of files";
+             `rctl image import` creates an image from a tar of files";
         return Err(ImageError::bad(PLACE, what));
     }
     let limits = import.store().limits.clone();

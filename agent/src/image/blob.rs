@@ -65,7 +65,8 @@ impl<'d> Download<'d> {
             let error = match self.piece().await {
                 Ok(Some(piece)) => return Ok(Some(piece)),
                 Ok(None) => {
-                    let what = format!("{} of {} broke off after {} bytes", self.digest, self.name.familiar(), self.at);
+                    let what =
+                        format!("{} of {} was interrupted after {} bytes", self.digest, self.name.familiar(), self.at);
                     failed(self.name, what, true)
                 }
                 Err(error) if error.is_transient() => error,
@@ -79,7 +80,7 @@ impl<'d> Download<'d> {
             if self.failures >= TRIES {
                 return Err(error);
             }
-            tracing::debug!(blob = %self.digest, at = self.at, size = self.size, %error, "the download goes on");
+            tracing::debug!(blob = %self.digest, at = self.at, size = self.size, %error, "resuming the download");
             if self.failures > 1 {
                 tokio::time::sleep(DELAY * (1 << (self.failures - 2))).await;
             }

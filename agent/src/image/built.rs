@@ -66,7 +66,7 @@ impl Building {
 
     /// Returns an image's configuration as the stored bytes, and its layers.
     pub(super) fn read(&self, image: &Image) -> Result<(Vec<u8>, Vec<BuiltLayer>), ImageError> {
-        let id: Digest = image.id.parse().map_err(|_| ImageError::bad(&image.id, "its id is no digest"))?;
+        let id: Digest = image.id.parse().map_err(|_| ImageError::bad(&image.id, "its id is not a digest"))?;
         let path = self.store.blob_path(id);
         let bytes = fs::read(&path).map_err(|error| ImageError::io("read", &path, error))?;
         let diffs = ParsedConfig::parse(&bytes, &image.id, &self.store.limits)?.diff_ids;
@@ -117,7 +117,7 @@ impl Building {
             Ok(()) => {}
             // Another build produced the same layer.
             Err(error) if is_taken(&error) => {}
-            Err(error) => return Err(ImageError::io("make", &target, error)),
+            Err(error) => return Err(ImageError::io("create", &target, error)),
         }
         Ok(BuiltLayer { chain, diff, size })
     }

@@ -44,7 +44,7 @@ impl BuildCache {
         let mut cache: Self = match fs::read(path).map(|bytes| serde_json::from_slice(&bytes)) {
             Ok(Ok(cache)) => cache,
             Ok(Err(error)) => {
-                tracing::warn!(path = %path.display(), %error, "the build cache is damaged: builds begin anew");
+                tracing::warn!(path = %path.display(), %error, "the build cache is damaged: starting with an empty cache");
                 Self::default()
             }
             Err(_) => Self::default(),

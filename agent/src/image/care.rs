@@ -77,7 +77,7 @@ fn remove_old(store: &Store, may_go: impl Fn(&Index, Digest) -> bool) -> Result<
         && is_filling(&dir, true).map_err(failed)?
     {
         let names = index.names_of(id).join(", ");
-        tracing::info!(image = %id, names, hours = age.as_secs() / 3600, "removing an unused image: the disk fills up");
+        tracing::info!(image = %id, names, hours = age.as_secs() / 3600, "removing an unused image: the disk is filling up");
         let writing = store.write_lock();
         let mut index = (*store.index()).clone();
         index.images.remove(&id);

@@ -59,7 +59,7 @@ impl ImageStore {
         let found = self.list().await?.into_iter().find(is_it);
         found.ok_or_else(|| ImageError::NotFound {
             reference: reference.to_owned(),
-            place: "the image that the container was made of is no longer on its node".to_owned(),
+            place: "the image that the container was created from is no longer on its node".to_owned(),
         })
     }
 
@@ -134,7 +134,7 @@ pub(super) fn tagged(name: &str) -> Result<Name, ImageError> {
     if parsed.is_tag() {
         return Ok(parsed);
     }
-    let reason = "a new image is called NAME or NAME:TAG; its digest is only known when it is made".to_owned();
+    let reason = "a new image must be named NAME or NAME:TAG; its digest is only known once it is created".to_owned();
     Err(ImageError::BadReference { reference: name.to_owned(), reason })
 }
 
@@ -149,7 +149,7 @@ fn spool(
         Hashing { inner: BufWriter::new(file), hasher: Sha256::new(), left: limits.commit_bytes, full: false };
     let written = write(&mut hashing).and_then(|()| hashing.flush());
     if hashing.full {
-        let what = "what the container wrote".to_owned();
+        let what = "the size of the container's changes".to_owned();
         return Err(ImageError::TooLarge { what, limit: limits.commit_bytes });
     }
     written.map_err(failed)?;
@@ -200,12 +200,12 @@ pub(super) fn configuration(base: &[u8], diff: Digest, wanted: &Wanted, by: &str
     if history.is_null() {
         *history = json!([]);
     }
-    history.as_array_mut().ok_or("its history is no list")?.push(json!(step));
+    history.as_array_mut().ok_or("its history is not a list")?.push(json!(step));
     let settings = config.entry("config").or_insert_with(|| json!({}));
     if settings.is_null() {
         *settings = json!({});
     }
-    let settings = settings.as_object_mut().ok_or("its config is no object")?;
+    let settings = settings.as_object_mut().ok_or("its config is not an object")?;
     let mut has_command = false;
     for change in wanted.changes.iter().filter_map(|change| change.change.as_ref()) {
         has_command |= matches!(change, Change::Cmd(_));
@@ -247,7 +247,7 @@ fn list<'a>(settings: &'a mut Map<String, Value>, key: &str) -> Result<&'a mut V
     if value.is_null() {
         *value = json!([]);
     }
-    value.as_array_mut().ok_or_else(|| format!("its {key} is no list"))
+    value.as_array_mut().ok_or_else(|| format!("its {key} is not a list"))
 }
 
 fn object<'a>(settings: &'a mut Map<String, Value>, key: &str) -> Result<&'a mut Map<String, Value>, String> {
@@ -255,5 +255,5 @@ fn object<'a>(settings: &'a mut Map<String, Value>, key: &str) -> Result<&'a mut
     if value.is_null() {
         *value = json!({});
     }
-    value.as_object_mut().ok_or_else(|| format!("its {key} is no object"))
+    value.as_object_mut().ok_or_else(|| format!("its {key} is not an object"))
 }

@@ -34,7 +34,7 @@ impl ParsedConfig {
         let extension = Extension::deserialize(&fields).map_err(malformed)?;
         let config: ImageConfiguration = serde_json::from_value(fields).map_err(malformed)?;
         if *config.os() != Os::Linux {
-            return Err(ImageError::bad(place, format!("it is made for {}, not for linux", config.os())));
+            return Err(ImageError::bad(place, format!("it is built for {}, not for linux", config.os())));
         }
         let layers = config.rootfs().diff_ids();
         if layers.len() > limits.layers {

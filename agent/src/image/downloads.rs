@@ -75,7 +75,7 @@ impl Downloads {
     /// Removes downloads that are stale or over the size limit, or all of them if the disk is nearly full. Skips those
     /// in use. Returns whether any remain.
     pub(super) fn tidy(&self) -> Result<bool, ImageError> {
-        let failed = |error| ImageError::io("tidy up", &self.dir, error);
+        let failed = |error| ImageError::io("clean up", &self.dir, error);
         let mut left = Vec::new();
         for entry in fs::read_dir(&self.dir).map_err(failed)? {
             let entry = entry.map_err(failed)?;
@@ -132,7 +132,7 @@ pub(super) fn watch(downloads: &Arc<Downloads>) {
                     downloads.is_watched.store(false, Ordering::Release);
                     return;
                 }
-                Err(error) => tracing::warn!("downloads that were broken off stay for now: {}", error.describe()),
+                Err(error) => tracing::warn!("cannot clean up interrupted downloads: {}", error.describe()),
             }
             drop(downloads);
             tokio::time::sleep(LOOK).await;
@@ -143,7 +143,7 @@ pub(super) fn watch(downloads: &Arc<Downloads>) {
 fn discard(path: &Path) {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            tracing::warn!(path = %path.display(), %error, "a download that is no longer needed stays");
+            tracing::warn!(path = %path.display(), %error, "cannot remove a download that is no longer needed");
         }
         _ => {}
     }
@@ -228,7 +228,7 @@ impl<R: Read> Read for Then<'_, R> {
             && let Err(error) = self.arrived.keep(&buffer[..read], &mut self.unchecked)
         {
             // The pull itself continues. The file still holds a valid prefix of the blob, or nothing.
-            tracing::debug!("a download is not kept: {}", error.describe());
+            tracing::debug!("cannot save a download for resuming: {}", error.describe());
             self.is_kept = false;
         }
         Ok(read)

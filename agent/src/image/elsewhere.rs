@@ -123,7 +123,7 @@ pub(super) async fn fetch(elsewhere: Option<Elsewhere>, store: &Arc<Store>, refe
             Ok((Some(Answer::Archive(first)), rest)) => {
                 match take_in(store, reference, first, rest).await {
                     Ok(Some(id)) => {
-                        info!(reference, "got the image from another node, by way of the controller");
+                        info!(reference, "got the image from another node, through the controller");
                         return Ok(id);
                     }
                     Ok(None) => last = Some("it is a different image".to_owned()),
@@ -135,7 +135,7 @@ pub(super) async fn fetch(elsewhere: Option<Elsewhere>, store: &Arc<Store>, refe
             }
             Ok((_, call)) => return turn(Some(call), last),
             Err(status) => {
-                debug!(reference, reason = status.message(), "the other nodes cannot be asked for the image");
+                debug!(reference, reason = status.message(), "cannot request the image from other nodes");
                 return turn(None, last);
             }
         };
@@ -158,7 +158,11 @@ pub(super) async fn fetch(elsewhere: Option<Elsewhere>, store: &Arc<Store>, refe
                 Chain(&trouble).to_string()
             }
         };
-        warn!(reference, node = source.node, "another node did not give the image: {trouble}; trying another way");
+        warn!(
+            reference,
+            node = source.node,
+            "cannot fetch the image from another node: {trouble}; trying another source"
+        );
         last = Some(format!("node {}: {trouble}", source.node));
         request.failed.push(source.node);
         request.direct &= request.failed.len() < NODES;
@@ -186,9 +190,9 @@ fn pieces(rest: Streaming<wire::ImageAnswer>) -> impl Stream<Item = Result<Bytes
             Ok(Ok(Some(wire::ImageAnswer { answer: Some(Answer::Archive(piece)) }))) => {
                 return Some((Ok(piece), Some(rest)));
             }
-            Ok(Ok(Some(_))) => broken("the controller sent something else".to_owned()),
+            Ok(Ok(Some(_))) => broken("the controller sent an unexpected message".to_owned()),
             Ok(Err(status)) => broken(status.message().to_owned()),
-            Err(_) => broken(format!("nothing came for {} s", PIECE_WITHIN.as_secs())),
+            Err(_) => broken(format!("no data received for {} s", PIECE_WITHIN.as_secs())),
         };
         Some((Err(piece), None))
     })

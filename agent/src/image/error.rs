@@ -13,11 +13,11 @@ pub enum ImageError {
     BadReference { reference: String, reason: String },
     #[error("not a usable image: {what} (in {place})")]
     BadArchive { what: String, place: String },
-    #[error("{what} is not what its digest says: expected {expected}, found {found}")]
+    #[error("{what} does not match its digest: expected {expected}, found {found}")]
     DigestMismatch { what: String, expected: String, found: String },
-    #[error("{what} goes over the limit of {limit}")]
+    #[error("{what} exceeds the limit of {limit}")]
     TooLarge { what: String, limit: u64 },
-    #[error("{reference} has nothing for {wanted}, only for {}", offered.join(", "))]
+    #[error("{reference} has no image for {wanted}, only for {}", offered.join(", "))]
     NoPlatform { reference: String, wanted: String, offered: Vec<String> },
     #[error("registry {registry}: {what}")]
     Registry {
@@ -32,7 +32,7 @@ pub enum ImageError {
     Nowhere { trouble: String, pulled: Box<ImageError> },
     #[error("image {reference} is used by a container of this node: remove the service first")]
     InUse { reference: String },
-    #[error("the archive broke off while it was being sent")]
+    #[error("the transfer of the archive was interrupted")]
     Interrupted {
         #[source]
         source: Option<Arc<io::Error>>,

@@ -74,5 +74,5 @@ fn unlike_files(dir: &Path) -> io::Result<Option<&'static str>> {
     }
     let images: Value = serde_json::from_reader(fs::File::open(manifest)?).unwrap_or_default();
     let is_image = images.get(0).is_some_and(|image| image.get("Config").is_some() && image.get("Layers").is_some());
-    Ok(is_image.then_some("it is an image already: `rctl image load` takes it"))
+    Ok(is_image.then_some("it is an image already: use `rctl image load`"))
 }

@@ -119,7 +119,7 @@ impl Growing {
 }
 
 fn lost() -> io::Error {
-    io::Error::other("the layer did not arrive here")
+    io::Error::other("the sending node failed to receive the layer")
 }
 
 /// Reads a file that is still being written, waiting at EOF until the layer is complete.

@@ -39,15 +39,15 @@ pub(super) enum Trouble {
     Unreachable(#[from] ConnectError),
     #[error("it sent nothing for {} s", SILENCE.as_secs())]
     Silent,
-    #[error("it took nothing for {} s", TAKEN_WITHIN.as_secs())]
+    #[error("it accepted no data for {} s", TAKEN_WITHIN.as_secs())]
     Full,
     #[error("the connection broke")]
     Broken(#[from] std::io::Error),
-    #[error("it sent what cannot be")]
+    #[error("it sent a malformed message")]
     Malformed(#[from] prost::DecodeError),
-    #[error("it sent something else than was its turn")]
+    #[error("it sent an unexpected message")]
     Unexpected,
-    #[error("it says: {0}")]
+    #[error("it refused: {0}")]
     Refused(String),
     #[error(transparent)]
     Image(#[from] ImageError),

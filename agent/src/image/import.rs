@@ -114,7 +114,7 @@ impl Import {
         let budget = self.budget;
         let chain = image.next_chain();
         let target = self.staging.path.join(format!("layer-{}", chain.hex()));
-        fs::create_dir(&target).map_err(|error| ImageError::io("make", &target, error))?;
+        fs::create_dir(&target).map_err(|error| ImageError::io("create", &target, error))?;
         let growth = Arc::new(Growth::default());
         let unpacked = self.unpack(image, input, blob, place, &target, &growth);
         growth.end(unpacked.is_ok());
@@ -138,7 +138,7 @@ impl Import {
     /// configuration, and its directory.
     pub(super) fn first_layer(&mut self, input: impl Read, place: &str) -> Result<(Digest, PathBuf), ImageError> {
         let target = self.staging.path.join("layer-first");
-        fs::create_dir(&target).map_err(|error| ImageError::io("make", &target, error))?;
+        fs::create_dir(&target).map_err(|error| ImageError::io("create", &target, error))?;
         let limits = &self.store.limits;
         let recipe = recipe_of(&target);
         let recorder = Recorder::create(&recipe, Arc::default());
@@ -238,12 +238,12 @@ impl Import {
             let target = self.store.layer_path(*chain);
             // Move the tar-split file first: without it, a layer's original archive cannot be reproduced.
             absent_is_fine(fs::rename(recipe_of(path), self.store.recipe_path(*chain)))
-                .map_err(|error| ImageError::io("make", &target, error))?;
+                .map_err(|error| ImageError::io("create", &target, error))?;
             match fs::rename(path, &target) {
                 Ok(()) => {}
                 // A concurrent import installed the same layer.
                 Err(error) if is_taken(&error) => {}
-                Err(error) => return Err(ImageError::io("make", &target, error)),
+                Err(error) => return Err(ImageError::io("create", &target, error)),
             }
         }
         sync_dir(&self.store.layer_dir())?;

@@ -18,7 +18,7 @@ impl ImageStore {
     pub async fn tag(&self, reference: &str, name: &str) -> Result<Image, ImageError> {
         let parsed = Name::parse(name)?;
         if !parsed.is_tag() {
-            let reason = "a new name is NAME or NAME:TAG".to_owned();
+            let reason = "a new name must be NAME or NAME:TAG".to_owned();
             return Err(ImageError::BadReference { reference: name.to_owned(), reason });
         }
         let (store, reference) = (self.store.clone(), reference.to_owned());

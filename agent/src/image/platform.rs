@@ -179,6 +179,6 @@ mod tests {
         });
         let descriptor: Descriptor = serde_json::from_value(descriptor).unwrap();
         let error = best(&[&descriptor], Host { architecture: "amd64", variant: 2 }, "web").unwrap_err();
-        assert_eq!(error.to_string(), "web has nothing for linux/amd64, only for linux/amd64/v3");
+        assert_eq!(error.to_string(), "web has no image for linux/amd64, only for linux/amd64/v3");
     }
 }

@@ -250,7 +250,7 @@ impl Pull<'_> {
                 Ok(()) => return Ok((import, image)),
                 // The resumed part may be corrupt, for example after a host crash.
                 Err(error) if from > 0 && !error.is_transient() => {
-                    tracing::info!("fetching all of a layer again: {}", error.describe());
+                    tracing::info!("downloading the layer again from the start: {}", error.describe());
                 }
                 Err(error) => return Err(error),
             }
@@ -259,5 +259,5 @@ impl Pull<'_> {
 }
 
 fn timed_out(name: &Name, after: Duration) -> ImageError {
-    registry::failed(name, format!("{} did not come within {} s", name.familiar(), after.as_secs()), true)
+    registry::failed(name, format!("{} was not received within {} s", name.familiar(), after.as_secs()), true)
 }

@@ -286,7 +286,7 @@ pub(super) fn retrace<C: Read>(
         Part::Content(path, size) => {
             let parent = layer.at(path.parent().unwrap_or(Path::new("")))?;
             let file = open_plain(&parent, path.file_name().unwrap_or_default())?;
-            let file = file.ok_or_else(|| io::Error::other(format!("{} is no file", path.display())))?;
+            let file = file.ok_or_else(|| io::Error::other(format!("{} is not a regular file", path.display())))?;
             let step = usize::try_from(size).map_or(STEP, |size| size.min(STEP));
             let copied = io::copy(&mut BufReader::with_capacity(step, reader(file).take(size)), out)?;
             if copied == size { Ok(()) } else { Err(io::Error::other(format!("{} has changed", path.display()))) }
@@ -301,7 +301,7 @@ enum Part<'p> {
 
 fn read(recipe: impl Read, each: &mut dyn FnMut(Part<'_>) -> io::Result<()>) -> io::Result<()> {
     let mut input = BufReader::new(zstd::Decoder::new(recipe)?);
-    let damaged = || io::Error::new(io::ErrorKind::InvalidData, "how the layer was packed is damaged");
+    let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the layer's tar-split data is damaged");
     let mut kind = [0];
     while input.read(&mut kind)? == 1 {
         let length = number(&mut input)?;

@@ -268,7 +268,7 @@ impl Registries {
         let left = until.and_then(|until| until.checked_duration_since(Instant::now())).unwrap_or_default();
         if left > PATIENCE {
             let hint = if self.anonymous.is_none() { RATE_LIMIT_HINT } else { "" };
-            let what = format!("{}: it asked to be left alone for {} s more{hint}", name.familiar(), left.as_secs());
+            let what = format!("{}: it asked to retry after {} s{hint}", name.familiar(), left.as_secs());
             return Err(busy(name, what, left));
         }
         tokio::time::sleep(left).await;
@@ -355,7 +355,7 @@ impl Registries {
                 }
             };
         }
-        Err(failed(name, format!("{}: it redirects without end", name.familiar()), false))
+        Err(failed(name, format!("{}: too many redirects", name.familiar()), false))
     }
 
     async fn token(&self, name: &Name, challenge: &Challenge, purpose: Purpose) -> Result<Token, ImageError> {
@@ -363,7 +363,7 @@ impl Registries {
         let server = url.host_str().unwrap_or_default().to_owned();
         if self.credentials.is_some() && url.scheme() != "https" && !self.is_trusted_at(&url) {
             let what =
-                format!("{}: it wants a password to be sent to {server} where others can read it", name.familiar());
+                format!("{}: refusing to send the password to its token server {server} without TLS", name.familiar());
             return Err(failed(name, what, false));
         }
         let url = challenge.url(url, &name.repository, purpose);
@@ -385,12 +385,12 @@ impl Registries {
         }
         if !status.is_success() {
             let rest = self.note_rest(name, &response).unwrap_or_default();
-            let what = format!("{}: its token server {server} answers {status}", name.familiar());
+            let what = format!("{}: its token server {server} responded with {status}", name.familiar());
             return Err(if may_pass(status) { busy(name, what, rest) } else { failed(name, what, false) });
         }
         let bytes = read(name, response, WORDS_BYTES).await?;
         Token::parse(&bytes).ok_or_else(|| {
-            failed(name, format!("{}: its token server {server} gives no token", name.familiar()), false)
+            failed(name, format!("{}: its token server {server} returned no token", name.familiar()), false)
         })
     }
 }
@@ -433,10 +433,8 @@ pub(super) fn unreachable(name: &Name, error: &reqwest::Error) -> ImageError {
     let cause = chain(error);
     // The HTTP client exposes rustls errors only as text.
     let remedy = match &cause {
-        _ if cause.contains("InvalidContentType") => {
-            " (if it speaks plain HTTP, name it in `ROSTER_INSECURE_REGISTRIES`)"
-        }
-        _ if cause.contains("UnknownIssuer") => " (name its authority's certificate in `ROSTER_REGISTRY_CA`)",
+        _ if cause.contains("InvalidContentType") => " (if it uses plain HTTP, add it to `ROSTER_INSECURE_REGISTRIES`)",
+        _ if cause.contains("UnknownIssuer") => " (add its CA certificate to `ROSTER_REGISTRY_CA`)",
         _ => "",
     };
     failed(name, format!("{}: {cause}{remedy}", name.familiar()), !error.is_builder())
@@ -468,7 +466,7 @@ fn may_speak_otherwise(answer: &Result<Response, ImageError>) -> bool {
 }
 
 fn url(name: &Name, text: &str) -> Result<Url, ImageError> {
-    Url::parse(text).map_err(|error| failed(name, format!("{text:?} is not an address: {error}"), false))
+    Url::parse(text).map_err(|error| failed(name, format!("{text:?} is not a valid URL: {error}"), false))
 }
 
 /// The message with its sources, because the outer errors of an HTTP client carry little information.

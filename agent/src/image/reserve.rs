@@ -26,7 +26,7 @@ impl Store {
     pub(super) fn keep_reserve(&self) {
         let path = self.reserve_path();
         if let Err(error) = fs::write(&path, vec![0; BYTES]) {
-            tracing::warn!(path = %path.display(), %error, "nothing can be kept for a full disk");
+            tracing::warn!(path = %path.display(), %error, "cannot reserve space for removing images on a full disk");
         }
     }
 }

@@ -99,7 +99,7 @@ impl ImageStore {
                     None => {
                         let Measured { diff, archive, .. } = Measured::of(&path)?;
                         if diff != layer.diff {
-                            let what = "how one of its layers was packed is not known: load or pull the image again";
+                            let what = "the original archive of one of its layers cannot be reproduced: load or pull the image again";
                             return Err(ImageError::bad(image.names.join(", "), what));
                         }
                         archive

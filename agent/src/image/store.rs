@@ -104,7 +104,7 @@ impl Store {
                 .recursive(true)
                 .mode(0o700)
                 .create(&dir)
-                .map_err(|error| ImageError::io("make", &dir, error))?;
+                .map_err(|error| ImageError::io("create", &dir, error))?;
         }
         let mut index = Index::read(&store.index_path())?;
         let writing = store.write_lock();
@@ -184,7 +184,7 @@ impl Store {
     pub(super) fn staging(&self) -> Result<Staging, ImageError> {
         let number = self.staged.fetch_add(1, Ordering::Relaxed);
         let path = self.root.join("staging").join(number.to_string());
-        DirBuilder::new().mode(0o700).create(&path).map_err(|error| ImageError::io("make", &path, error))?;
+        DirBuilder::new().mode(0o700).create(&path).map_err(|error| ImageError::io("create", &path, error))?;
         Ok(Staging { path })
     }
 
@@ -358,7 +358,7 @@ impl Store {
         index.images.retain(|id, image| {
             let whole = is_whole(id, image);
             if !whole {
-                tracing::warn!(image = %id, "an image lost some of its files and is forgotten: load or pull it again");
+                tracing::warn!(image = %id, "removing an image with missing files: load or pull it again");
             }
             whole
         });
@@ -405,7 +405,7 @@ impl Drop for Staging {
         if let Err(error) = fs::remove_dir_all(&self.path)
             && error.kind() != io::ErrorKind::NotFound
         {
-            tracing::warn!(path = %self.path.display(), %error, "unfinished work of the image store stays until restart");
+            tracing::warn!(path = %self.path.display(), %error, "cannot remove a staging directory of the image store; it remains until the agent restarts");
         }
     }
 }

@@ -34,8 +34,10 @@ impl Layers {
             };
             let path = level.path.join(&name);
             if name.as_bytes().starts_with(WHITEOUT) {
-                let text =
-                    format!("{} cannot be in an image: there such a name means that a file is gone", path.display());
+                let text = format!(
+                    "{} cannot be in an image: names that start with .wh. mark deleted files there",
+                    path.display()
+                );
                 return Err(io::Error::new(io::ErrorKind::InvalidData, text));
             }
             if is_whiteout(&stat) {

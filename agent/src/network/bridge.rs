@@ -74,7 +74,7 @@ impl Network {
             }
         }
         let directory = self.netns_directory();
-        fs::create_dir_all(&directory).map_err(NetworkError::file("make the directory", directory))?;
+        fs::create_dir_all(&directory).map_err(NetworkError::file("create the directory", directory))?;
         Ok(Prepared { index, missing })
     }
 
@@ -87,10 +87,10 @@ impl Network {
     async fn make_bridge(&self) -> Result<u32, NetworkError> {
         let bridge = &self.config.bridge;
         let added = self.netlink.add_bridge(bridge, self.config.subnet.gateway()).await;
-        added.map_err(NetworkError::netlink(format!("make the bridge {bridge}")))?;
+        added.map_err(NetworkError::netlink(format!("create the bridge {bridge}")))?;
         let made = self.link(bridge).await?;
-        let made =
-            made.ok_or_else(|| NetworkError::netlink("find the bridge just made")(rtnetlink::Error::RequestFailed))?;
+        let made = made
+            .ok_or_else(|| NetworkError::netlink("find the newly created bridge")(rtnetlink::Error::RequestFailed))?;
         for link in self.links().await? {
             let Some(task) = self.task_of(&link) else { continue };
             self.connect(&link.name, made.index).await?;
@@ -181,7 +181,7 @@ fn enable(path: &Path) -> Result<bool, NetworkError> {
     let is_off = !is_on(path).map_err(NetworkError::file("read", path))?;
     if is_off {
         fs::write(path, "1").map_err(NetworkError::file("turn on", path))?;
-        tracing::info!(setting = %setting_name(path), "turned on, containers need it to be reached");
+        tracing::info!(setting = %setting_name(path), "enabled a sysctl that containers need to be reachable");
     }
     Ok(is_off)
 }

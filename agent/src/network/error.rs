@@ -26,7 +26,7 @@ pub enum NetworkError {
     #[error("no address is left in {subnet}: {used} of {capacity} are in use; choose a larger subnet with --subnet")]
     Exhausted { subnet: Subnet, used: usize, capacity: usize },
     #[error(
-        "the bridge {bridge} has {MOST_PORTS} containers, and Linux connects no more to one bridge: run the others on \
+        "the bridge {bridge} has {MOST_PORTS} containers, the Linux maximum for one bridge: run the others on \
          other hosts, or with `network_mode: host`"
     )]
     BridgeFull { bridge: String },
@@ -35,7 +35,7 @@ pub enum NetworkError {
          another `subnet`"
     )]
     NetworkTaken { subnet: String, claim: String, interface: String },
-    #[error("the controller did not tell this node of all networks of task {task}")]
+    #[error("the controller did not send this node all networks of task {task}")]
     UnknownNetwork { task: TaskId },
     #[error("cannot load the rules of the containers' router: {source}")]
     RouterRules { source: NftError },
@@ -46,11 +46,11 @@ pub enum NetworkError {
          with `rctl cluster set overlay-port=N`"
     )]
     TunnelTaken { port: u16 },
-    #[error("packets between hosts do without their shortcut, which the kernel refuses: {0}")]
+    #[error("the kernel rejects the tunnel's BPF shortcut, so packets between hosts take the slower path: {0}")]
     Shortcut(#[source] io::Error),
-    #[error("cannot look for what uses a network's addresses: {0}")]
+    #[error("cannot check the host's routes for conflicts with a network's addresses: {0}")]
     Routes(#[source] CapacityError),
-    #[error("cannot read the host's name servers: {0}")]
+    #[error("cannot read the host's DNS servers: {0}")]
     NameServers(#[source] io::Error),
     #[error("cannot {action}: {source}")]
     Netlink { action: String, source: rtnetlink::Error },
@@ -58,7 +58,7 @@ pub enum NetworkError {
     File { action: &'static str, path: PathBuf, source: io::Error },
     #[error("cannot open a netlink socket: {0}")]
     Socket(#[source] io::Error),
-    #[error("cannot load the packet filter's rules of table {table}: {source}")]
+    #[error("cannot load the nftables rules of table {table}: {source}")]
     Rules { table: String, source: NftError },
     #[error(transparent)]
     Delay(#[from] DelayError),

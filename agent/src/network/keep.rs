@@ -39,7 +39,7 @@ impl Network {
         let mut tell = |error: &NetworkError| {
             let text = Chain(error).to_string();
             if told.as_ref() != Some(&text) {
-                warn!("the containers' network is not as it should be: {text}; trying again");
+                warn!("cannot maintain the containers' network: {text}; trying again");
                 told = Some(text);
             }
         };
@@ -57,7 +57,7 @@ impl Network {
             match mended.await {
                 Ok(missing) if missing.is_empty() => period = PERIOD,
                 Ok(missing) => {
-                    warn!("put the containers' network back: {}", missing.join(", "));
+                    warn!("repaired the containers' network: {}", missing.join(", "));
                     period = (period * 2).min(LONGEST_PERIOD);
                 }
                 Err(error) => tell(&error),
@@ -128,7 +128,7 @@ impl Network {
         let has_six = self.has_six_networks().await;
         for barrier in others.barriers.into_iter().filter(|barrier| has_six || !barrier.six) {
             found.push(format!(
-                "the firewall of this host drops {} ({}); to let it through: {}",
+                "the firewall of this host drops {} ({}); to allow it: {}",
                 barrier.drops, barrier.chain, barrier.remedy
             ));
         }
@@ -136,7 +136,7 @@ impl Network {
         for claim in subnet::surroundings(subnet, &claims) {
             let interface = self.interface(claim).await?;
             found.push(format!(
-                "{claim} on {interface} includes the containers' subnet {subnet}: what has an address of {subnet} there \
+                "{claim} on {interface} includes the containers' subnet {subnet}: addresses of {subnet} on that interface \
                  cannot be reached from this host; if that is needed, choose another subnet with --subnet"
             ));
         }
@@ -146,15 +146,15 @@ impl Network {
         if has_bridged && servers.contains(&subnet.gateway()) {
             found.extend(others.silencers.iter().map(|silencer| {
                 format!(
-                    "containers ask this host's own name server, and the firewall of this host drops {} ({}); to let it \
-                     through: {}",
+                    "containers use this host's own DNS server, and the firewall of this host drops {} ({}); to allow \
+                     it: {}",
                     silencer.drops, silencer.chain, silencer.remedy
                 )
             }));
         }
         if has_bridged && servers.is_empty() {
             found.push(
-                "containers cannot look up names: this host names no IPv4 name server that they could reach; give one \
+                "containers cannot resolve names: this host has no IPv4 DNS server that they can reach; set one \
                  with --dns (ROSTER_DNS)"
                     .to_owned(),
             );
@@ -164,7 +164,7 @@ impl Network {
             warn!("{obstacle}");
         }
         if found.is_empty() && !former.is_empty() {
-            info!("nothing of this host is in the containers' way any more");
+            info!("all network warnings of this host are resolved");
         }
         self.obstacles.send_if_modified(|obstacles| {
             let is_new = *obstacles != found;

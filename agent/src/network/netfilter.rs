@@ -98,7 +98,8 @@ impl Netfilter {
             let (reply, _) = self.0.recv_from_full()?;
             let mut rest = &reply[..];
             while !rest.is_empty() {
-                let message = Answer::first_of(rest).ok_or_else(|| io::Error::other("the answer is cut off"))?;
+                let message =
+                    Answer::first_of(rest).ok_or_else(|| io::Error::other("the netlink response is truncated"))?;
                 if message.flags & NLM_F_DUMP_INTR != 0 {
                     return Err(io::ErrorKind::Interrupted.into());
                 }

@@ -64,7 +64,7 @@ pub(super) async fn open_or_create(path: PathBuf, settings: Settings) -> io::Res
         // The caller may have been cancelled. The namespace has a name, so it can be found again.
         drop(answer.send(open_or_create_here(&path, settings)));
     })?;
-    result.await.map_err(|_| io::Error::other("the thread that was to make the network namespace ended"))?
+    result.await.map_err(|_| io::Error::other("the thread that creates the network namespace exited early"))?
 }
 
 /// Leaves the calling thread in the namespace.

@@ -38,15 +38,15 @@ const RULE_READINGS: u32 = 10;
 pub enum NftError {
     #[error("cannot run nft: {0}; install the package nftables")]
     Run(#[source] io::Error),
-    #[error("cannot hand the rules to nft: {0}")]
+    #[error("cannot pass the rules to nft: {0}")]
     Input(#[source] io::Error),
-    #[error("nft did not answer within {} s", PATIENCE.as_secs())]
+    #[error("nft did not finish within {} s", PATIENCE.as_secs())]
     Timeout,
     #[error("nft refused the rules: {0}")]
     Refused(String),
-    #[error("nft listed the host's rules in a form that is not known here")]
+    #[error("nft listed the host's rules in an unknown format")]
     Unreadable,
-    #[error("cannot ask the kernel about its rules: {0}")]
+    #[error("cannot query the kernel's nftables rules: {0}")]
     Kernel(#[source] io::Error),
 }
 
@@ -239,7 +239,7 @@ pub(super) fn own_generation() -> io::Result<u32> {
 pub(super) fn generation(netfilter: &Netfilter) -> io::Result<u32> {
     let answer = netfilter.ask(kind(NFT_MSG_GETGEN), 0, 0, &[])?;
     let number = attribute(&answer, NFTA_GEN_ID).and_then(|value| value.try_into().ok());
-    number.map(u32::from_be_bytes).ok_or_else(|| io::Error::other("the answer is not a generation"))
+    number.map(u32::from_be_bytes).ok_or_else(|| io::Error::other("the response contains no ruleset generation"))
 }
 
 pub(super) fn has_table(netfilter: &Netfilter, family: u8, table: &str) -> io::Result<bool> {

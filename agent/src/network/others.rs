@@ -179,9 +179,9 @@ impl<'a> Table<'a> {
             chain: self.place(chain),
             // firewalld accepts DNATed traffic, which includes that of published ports.
             drops: match (self.is_firewalld(), self.family) {
-                (true, _) => "what containers send to other hosts",
-                (false, SIX) => "what containers send and get by IPv6, except between the host and them",
-                (false, _) => "what containers send and get, except between the host and them",
+                (true, _) => "traffic from containers to other hosts",
+                (false, SIX) => "IPv6 traffic to and from containers, except that of the host itself",
+                (false, _) => "traffic to and from containers, except that of the host itself",
             },
             remedy: self.remedy(chain, &own.bridge, has_firewalld),
             six: self.family == SIX,
@@ -196,7 +196,7 @@ impl<'a> Table<'a> {
         };
         let silencer = |chain: &str| Barrier {
             chain: self.place(chain),
-            drops: "what they ask",
+            drops: "their DNS traffic",
             remedy: self.remedy_for_names(chain, &own.bridge),
             six: false,
         };

@@ -101,7 +101,7 @@ impl Network {
                 if netlink::errno(&error) == Some(Errno::EXFULL) {
                     return Err(NetworkError::BridgeFull { bridge: self.config.bridge.clone() });
                 }
-                Err(NetworkError::netlink(format!("make the interface pair {name}"))(error))
+                Err(NetworkError::netlink(format!("create the veth pair {name}"))(error))
             }
         }
     }

@@ -95,7 +95,7 @@ impl Network {
         let local = match self.netlink.local_addresses().await {
             Ok(local) => local,
             Err(error) => {
-                warn!("cannot list the host's addresses: {error}; UDP clients of before may not reach a new service");
+                warn!("cannot list the host's addresses: {error}; existing UDP clients may not reach a new service");
                 Vec::new()
             }
         };

@@ -146,7 +146,7 @@ impl Network {
         let own: BTreeSet<_> = directory.networks.values().flat_map(|view| &view.settings.subnets).collect();
         let (own, others): (Unrouted, Unrouted) = unrouted.into_iter().partition(|(subnet, _)| own.contains(subnet));
         for (_, error) in others.iter().filter(|(subnet, _)| !routing.unrouted.contains(subnet)) {
-            warn!("some ports that the cluster publishes are not answered on this host: {}", Chain(error));
+            warn!("some ports that the cluster publishes are not served on this host: {}", Chain(error));
         }
         routing.unrouted = others.into_iter().map(|(subnet, _)| subnet).collect();
         NetworkError::all(own.into_iter().map(|(_, error)| error).collect())
@@ -178,7 +178,7 @@ impl Network {
         errors.extend(self.delete_pair(&naming::router(&self.config.bridge)).await.err());
         errors.extend(self.delete_router_neighbours().await.err());
         let removed = blocking(move || {
-            process::end(&directory).map_err(NetworkError::file("end the name server in", &directory))?;
+            process::end(&directory).map_err(NetworkError::file("stop the DNS server in", &directory))?;
             let netns = directory.join(process::NETNS);
             netns::remove(&netns).map_err(NetworkError::file("remove the network namespace", netns))?;
             fs::remove_dir_all(&directory).map_err(NetworkError::file("remove", directory))
@@ -233,7 +233,7 @@ impl Network {
             (Err(error), Some(own)) => {
                 let why = Chain(&error).to_string();
                 if routing.trouble.as_ref().is_none_or(|trouble| trouble.why != why) {
-                    warn!("this host's containers and those of others do not reach each other: {why}");
+                    warn!("this host's containers cannot communicate with those on other hosts: {why}");
                 }
                 routing.trouble = Some(Trouble { own, port, encrypted, why });
             }
@@ -275,7 +275,7 @@ impl Network {
             let edits = known.as_ref().and_then(|known| known.edits(&rules));
             let applied = edits.map_or(Ok(false), |edits| rules::apply(&router.netfilter, &edits));
             if let Err(error) = &applied {
-                tracing::debug!(%error, "the kernel refused a change of the router's rules: nft tries it, and tells more");
+                tracing::debug!(%error, "the kernel rejected a change of the router's rules: retrying with nft for details");
             }
             if !applied.unwrap_or(false) {
                 let text = match &known {
@@ -320,7 +320,7 @@ impl Network {
             Ok(()) => router.zones = zones,
             Err(error) => {
                 router.zones = BTreeMap::new();
-                return Err(NetworkError::file("write names to", self.router_directory())(error));
+                return Err(NetworkError::file("write DNS records to", self.router_directory())(error));
             }
         }
         Ok(())
@@ -328,7 +328,8 @@ impl Network {
 
     /// Every container that is attached to networks, with its networks.
     pub(super) fn connected(&self) -> Result<Joined, NetworkError> {
-        let askers = self.names().askers().map_err(NetworkError::file("read names from", self.router_directory()))?;
+        let askers =
+            self.names().askers().map_err(NetworkError::file("read DNS settings from", self.router_directory()))?;
         Ok(askers.into_iter().map(|(task, asker)| (task, asker.networks)).collect())
     }
 
@@ -336,9 +337,9 @@ impl Network {
     async fn open_router(&self, routing: &mut Routing) -> Result<Router, NetworkError> {
         let bridge = self.bridge().await?;
         let directory = self.router_directory();
-        self.names().make().map_err(NetworkError::file("make the directory", &directory))?;
+        self.names().make().map_err(NetworkError::file("create the directory", &directory))?;
         let path = directory.join(process::NETNS);
-        let failed = || NetworkError::file("make or open the network namespace", &path);
+        let failed = || NetworkError::file("create or open the network namespace", &path);
         let netns = netns::open_or_create(path.clone(), SETTINGS).await.map_err(failed())?;
         let netfilter = netns::within(&netns.file, Netfilter::open).and_then(|opened| opened).map_err(failed())?;
         let address = self.connect_router(bridge, &netns).await?;
@@ -347,7 +348,7 @@ impl Network {
         if netns.is_new {
             let ended = directory.clone();
             let ended = blocking(move || process::end(&ended)).await;
-            ended.map_err(NetworkError::file("end the name server in", &directory))?;
+            ended.map_err(NetworkError::file("stop the DNS server in", &directory))?;
         }
         let mut router = Router {
             netns,
@@ -432,15 +433,14 @@ impl Network {
             missing.push("the rules of the containers' router were changed".to_owned());
         }
         if is_cut_off {
-            missing.push("the way to other hosts was gone".to_owned());
+            missing.push("the tunnel to other hosts was missing".to_owned());
             if let Some(router) = &mut routing.router {
                 router.tunnel = None;
             }
         }
         let directory = self.router_directory();
-        if process::holder(&directory).map_err(NetworkError::file("look for the name server in", directory))?.is_none()
-        {
-            missing.push("the containers' name server did not run".to_owned());
+        if process::holder(&directory).map_err(NetworkError::file("check the DNS server in", directory))?.is_none() {
+            missing.push("the containers' DNS server was not running".to_owned());
         }
         if missing.is_empty() {
             return Ok(missing);
@@ -465,7 +465,7 @@ impl Network {
 
     async fn ensure_names(&self) -> Result<(), NetworkError> {
         let ensured = process::ensure(&self.config.name_server, &self.router_directory()).await;
-        ensured.map_err(NetworkError::file("start the containers' name server", self.router_directory()))
+        ensured.map_err(NetworkError::file("start the containers' DNS server", self.router_directory()))
     }
 
     pub(super) fn names(&self) -> Files {

@@ -162,7 +162,7 @@ impl Network {
         tokio::time::sleep(HEAD_START).await;
         let advanced = self.keys().as_mut().map_or(Ok(()), Keys::advance);
         advanced.map_err(NetworkError::file("renew", self.config.run_dir.join(FILE)))?;
-        info!("renewed the key by which other hosts know this one");
+        info!("rotated this host's WireGuard key");
         Ok(())
     }
 
@@ -183,7 +183,7 @@ fn is_possible() -> io::Result<bool> {
             Ok(handle.link().add(LinkWireguard::new("trial").build()).execute().await.is_ok())
         })
     });
-    trial.join().map_err(|_| io::Error::other("the thread that was to try WireGuard ended"))?
+    trial.join().map_err(|_| io::Error::other("the thread that tests for WireGuard panicked"))?
 }
 
 #[cfg(test)]

@@ -155,7 +155,7 @@ impl<R: Runtime> Reconciler<R> {
             let phase = found.remove(task);
             let settled = self.upkeep.get(task).is_some_and(|upkeep| upkeep.changed <= began);
             if settled && local.facts.busy.is_none() && local.phase != phase {
-                info!(%task, ?phase, "found otherwise than expected");
+                info!(%task, ?phase, "the container is in an unexpected state");
                 local.observe(phase);
             }
             if settled && local.facts.busy.is_none() {
@@ -171,7 +171,7 @@ impl<R: Runtime> Reconciler<R> {
         let kept = |task: &TaskId| set.tasks.contains_key(task) || current.tasks.contains_key(task);
         let result = result.and_then(|()| self.parts.journal.compact(kept));
         if let Err(error) = &result {
-            error!("{}; the agent goes on, but would not remember this set after a restart", Chain(error));
+            error!("{}; the agent continues, but would lose this assignment set after a restart", Chain(error));
         }
         self.written = Some(set);
         self.write_set();

@@ -84,7 +84,7 @@ async fn await_end<R: Runtime>(runtime: Arc<R>, task: TaskId) -> Event {
             Err(error) => {
                 failures += 1;
                 if failures == 1 {
-                    warn!(%task, "cannot wait for its end: {}; trying again", Chain(&error));
+                    warn!(%task, "cannot wait for the container to exit: {}; trying again", Chain(&error));
                 }
                 tokio::time::sleep(RETRY.delay(failures, rand::random())).await;
             }

@@ -25,7 +25,7 @@ impl<R: Runtime> Reconciler<R> {
                 // A singleton may have been waiting for the lease.
                 self.dirty.extend(singletons().map(|assignment| assignment.task.clone()));
             }
-            Err(error) => warn!("{}; the singletons of this node end with the lease they have", Chain(&error)),
+            Err(error) => warn!("{}; this node's singletons will stop when their current lease expires", Chain(&error)),
         }
     }
 

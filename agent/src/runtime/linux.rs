@@ -258,7 +258,7 @@ impl LinuxRuntime {
     async fn welcome(&self, assignment: &Assignment, legs: &[Leg]) -> Option<Ipv4Addr> {
         let (task, leg) = (&assignment.task, legs.first()?);
         if let Err(error) = self.network.welcome(task, assignment.service.stack.as_str(), leg).await {
-            tracing::warn!(%task, "it will not find the services of its stack by name: {}", Chain(&error));
+            tracing::warn!(%task, "it will not be able to resolve the service names of its stack: {}", Chain(&error));
             return None;
         }
         Some(leg.address)
@@ -303,7 +303,7 @@ impl Runtime for LinuxRuntime {
         let image = self.image(&assignment.spec).await?;
         self.ports_are_free(assignment).await?;
         let attachment = self.attach(assignment, legs).await?;
-        let servers = self.network.resolv_conf().map_err(|error| no_network("find name servers", &error))?;
+        let servers = self.network.resolv_conf().map_err(|error| no_network("find DNS servers", &error))?;
         let resolv_conf =
             servers.text(&assignment.spec.names, (!legs.is_empty()).then_some(crate::network::names::ADDRESS));
         let addresses: Vec<Ipv4Addr> = match (&attachment, legs) {
@@ -394,9 +394,9 @@ fn no_image(image: &str, error: &ImageError) -> RuntimeError {
     match error {
         // Another node may have the image but have failed to send it.
         ImageError::Registry { .. } => {
-            reason = format!("no other node has sent it (`rctl image load FILE` brings it), and {reason}");
+            reason = format!("no other node has sent it (`rctl image load FILE` loads it), and {reason}");
         }
-        ImageError::Nowhere { .. } => reason.push_str("; `rctl image load FILE` brings it"),
+        ImageError::Nowhere { .. } => reason.push_str("; `rctl image load FILE` loads it"),
         _ => {}
     }
     let cause = Cause::ImageUnavailable { image: image.to_owned(), reason };
@@ -421,7 +421,7 @@ mod tests {
         };
         assert_eq!(
             no_image("shop:1", &error).cause.to_string(),
-            "cannot get image shop:1: no other node has sent it (`rctl image load FILE` brings it), and registry \
+            "cannot get image shop:1: no other node has sent it (`rctl image load FILE` loads it), and registry \
              r.example: no such image"
         );
     }

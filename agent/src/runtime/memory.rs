@@ -389,7 +389,7 @@ impl Services for MemoryServices {
                 return Ok(());
             }
         }
-        Err(Failure::Unavailable("the caller broke off".to_owned()))
+        Err(Failure::Unavailable("the caller disconnected".to_owned()))
     }
 
     async fn volumes(
@@ -411,7 +411,7 @@ impl Services for MemoryServices {
     }
 
     async fn faults(&self, _: fault_order::Order) -> Result<wire::FaultAnswer, Failure> {
-        Err(Failure::Precondition("there is nothing here that could suffer".to_owned()))
+        Err(Failure::Precondition("this node does not support fault injection".to_owned()))
     }
 
     async fn verify(&self, _: &str, _: wire::RegistryLogin) -> Result<(), Failure> {

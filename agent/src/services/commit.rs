@@ -28,7 +28,7 @@ pub(super) async fn commit(
     images.may_be_called(&asked.image)?;
     let unusable = |error: RuntimeError| Failure::Unavailable(error.to_string());
     if let Some(other) = runtime.foreign(&task).map_err(unusable)? {
-        let text = format!("another runtime made the container ({other}), and only that one knows what it wrote");
+        let text = format!("another runtime ({other}) created the container, and only that runtime knows its changes");
         return Err(Failure::Precondition(text));
     }
     let layers = runtime.layers(&task).map_err(|error| Failure::NotFound(error.to_string()))?;
@@ -57,7 +57,9 @@ pub(super) async fn commit(
         }
         staged
     });
-    let staged = staged.await.map_err(|error| Failure::Unavailable(format!("reading its files broke: {error}")))??;
+    let staged = staged
+        .await
+        .map_err(|error| Failure::Unavailable(format!("reading the container's files failed: {error}")))??;
     let outlet = io::BufWriter::with_capacity(PART, Outlet { task: name, answers });
     let sent = tokio::task::spawn_blocking(move || staged.send(outlet)).await;
     match sent.unwrap_or_else(|error| Err(io::Error::other(error))) {
@@ -81,5 +83,5 @@ async fn stage(
         let staged: Result<Staged, ImageError> = images.stage(&base, &wanted, |out| layers.upper(out).map(drop));
         staged.map_err(Failure::from)
     });
-    staging.await.map_err(|error| Failure::Unavailable(format!("reading its files broke: {error}")))?
+    staging.await.map_err(|error| Failure::Unavailable(format!("reading the container's files failed: {error}")))?
 }

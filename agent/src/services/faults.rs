@@ -66,8 +66,9 @@ impl Faults {
         let (id, after, lasts) = (known(&id)?, Duration::from_micros(after), Duration::from_micros(lasts));
         let later = match what.ok_or_else(unknown)? {
             What::Cut(wire::CutOrder { from }) => {
-                let address =
-                    |text: &String| text.parse().map_err(|_| Failure::Invalid(format!("{text:?} is no address")));
+                let address = |text: &String| {
+                    text.parse().map_err(|_| Failure::Invalid(format!("{text:?} is not an IP address")))
+                };
                 Later::Disturb(Disturbance::Cut(from.iter().map(address).collect::<Result<_, _>>()?))
             }
             What::Slow(slow) => Later::Disturb(Disturbance::Slow(slow.try_into().map_err(|error| invalid(&error))?)),
@@ -94,8 +95,8 @@ impl Faults {
                 Later::Kill(process) => kill(process).map_err(|error| error.to_string()),
             };
             match begun {
-                Ok(()) => info!(fault = %id, ?lasts, "begun"),
-                Err(error) => warn!(fault = %id, "it could not begin: {error}"),
+                Ok(()) => info!(fault = %id, ?lasts, "started the fault"),
+                Err(error) => warn!(fault = %id, "cannot start the fault: {error}"),
             }
             lock(&coming).remove(&id);
         });
@@ -129,7 +130,7 @@ fn invalid(error: &dyn std::error::Error) -> Failure {
 }
 
 fn unknown() -> Failure {
-    Failure::Invalid("this agent does not know such a fault: update it".to_owned())
+    Failure::Invalid("this agent does not support this kind of fault: update it".to_owned())
 }
 
 /// Finds the daemon's single process on this host.

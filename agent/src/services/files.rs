@@ -57,7 +57,7 @@ async fn walk(
         // The caller has disconnected, so there is no one to report the error to.
         Ok(Err(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         Ok(Err(error)) => Err(Failure::Unavailable(format!("cannot read the files of {id}: {error}"))),
-        Err(error) => Err(Failure::Unavailable(format!("reading the files of {id} broke: {error}"))),
+        Err(error) => Err(Failure::Unavailable(format!("reading the files of {id} failed: {error}"))),
     }
 }
 

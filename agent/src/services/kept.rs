@@ -13,10 +13,10 @@ pub(super) async fn tell(
 ) -> Result<(), Failure> {
     let id = TaskId::new(task.as_str()).map_err(|error| Failure::Invalid(error.to_string()))?;
     let found =
-        runtime.kept(&id).map_err(|error| Failure::Unavailable(format!("cannot read what is kept: {error}")))?;
+        runtime.kept(&id).map_err(|error| Failure::Unavailable(format!("cannot read the kept container: {error}")))?;
     let kept = found.ok_or_else(|| {
         Failure::NotFound(format!(
-            "nothing is kept of task {id} on this node: it had to make room, or its disk was limited (`storage_opt`)"
+            "nothing is kept of task {id} on this node: it was deleted to make room, or its disk was limited (`storage_opt`)"
         ))
     })?;
     let figures = kept.figures;

@@ -126,7 +126,7 @@ fn traffic(dev: &str) -> usage::Traffic {
             sum.r#in = sum.r#in.saturating_add(received);
             sum.out = sum.out.saturating_add(sent);
         } else {
-            tracing::debug!(interface = name, "its counters are not understood");
+            tracing::debug!(interface = name, "cannot parse the interface's counters");
         }
     }
     sum

@@ -70,14 +70,14 @@ pub(super) async fn answer(
             Ok(runtime.import_volume(&wanted(place)?, incoming).await?)
         }
         Request::Missing(wire::PathList { paths }) => {
-            let busy = |_| Failure::Unavailable("earlier lookups of paths still wait for a file system".to_owned());
+            let busy = |_| Failure::Unavailable("earlier path lookups are still waiting for a file system".to_owned());
             let (permit, runtime) = (LOOKUPS.try_acquire().map_err(busy)?, Arc::clone(runtime));
             let lists = tokio::task::spawn_blocking(move || {
                 let _permit = permit;
                 inspect(&runtime, paths)
             })
             .await;
-            for list in lists.map_err(|error| Failure::Unavailable(format!("looking for paths broke: {error}")))? {
+            for list in lists.map_err(|error| Failure::Unavailable(format!("the path lookup failed: {error}")))? {
                 _ = answers.send(said(list)).await;
             }
             Ok(())

@@ -139,7 +139,7 @@ impl<'a, S: Services> Conversation<'a, S> {
             controller_message::Message::Measure(measure) => _ = self.measure.send_replace(Some(measure)),
             controller_message::Message::Controllers(told) => {
                 if let Err(error) = self.sessions.membership.learn(told) {
-                    warn!("cannot write down what the leader says of the cluster: {}", Chain(&error));
+                    warn!("cannot save the controllers and CAs that the leader reported: {}", Chain(&error));
                 }
             }
             controller_message::Message::Duplicate(duplicate) => {
@@ -155,7 +155,10 @@ impl<'a, S: Services> Conversation<'a, S> {
         let before = self.sessions.wanted.borrow().set.as_ref().map(|set| set.generation);
         if let Some(before) = before.filter(|before| *before > next.generation) {
             // Generations only grow within a session, so this controller's store has been reset.
-            warn!("the controller's set has generation {}, the ledger's {before}: taking it over", next.generation);
+            warn!(
+                "the controller's set has generation {}, the ledger's {before}: using the controller's",
+                next.generation
+            );
         }
         self.sessions.files.retain(&next);
         let given = Arc::new(next.clone());

@@ -20,14 +20,15 @@ pub(super) async fn produce<S: Services>(
     answer: &Answer,
 ) -> Result<(), Failure> {
     let task = TaskId::new(live.task).map_err(|error| Failure::Invalid(error.to_string()))?;
-    let unknown = || Failure::Invalid("this agent does not know such work in a container: update it".to_owned());
+    let unknown = || Failure::Invalid("this agent does not support this container operation: update it".to_owned());
     let work = live.work.and_then(|work| work.work).ok_or_else(unknown)?;
     let request = wire::UploadRequest { request_id: id.to_owned() };
     let sent = uploads.upload(request).await;
-    let sent = sent.map_err(|status| Failure::Unavailable(format!("cannot hear the caller: {}", status.message())))?;
+    let sent = sent
+        .map_err(|status| Failure::Unavailable(format!("cannot receive the caller's input: {}", status.message())))?;
     let input = sent.into_inner().map(|chunk| match chunk {
         Ok(wire::Chunk { input: Some(wire::LiveInput { input: Some(input) }), .. }) => Ok(input),
-        Ok(_) => Err("it sent what is no input".to_owned()),
+        Ok(_) => Err("it sent a message that is not input".to_owned()),
         Err(status) => Err(status.message().to_owned()),
     });
     let (output, mut produced) = mpsc::channel(ANSWER_PARTS);

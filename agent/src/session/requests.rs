@@ -54,7 +54,7 @@ impl<S: Services> Requests<S> {
         let wire::Request { id, request } = request;
         let full = self.running.len() >= REQUESTS;
         if full && self.tasks.len() >= 2 * REQUESTS {
-            warn!("more requests than can even be refused; the caller will find this one unanswered");
+            warn!("too many requests even to reject; dropping this one without a response");
             return;
         }
         let (client, services, key) = (self.client.clone(), self.services.clone(), id.clone());
@@ -64,7 +64,7 @@ impl<S: Services> Requests<S> {
             let said = async {
                 let uploads = client.clone();
                 let result = match request {
-                    _ if full => Err(Failure::Precondition(format!("{REQUESTS} requests are being answered already"))),
+                    _ if full => Err(Failure::Precondition(format!("{REQUESTS} requests are already in progress"))),
                     Some(request) => produce(&*services, uploads, &wanted, &id, request, &answer).await,
                     None => Err(unknown_request()),
                 };
@@ -83,7 +83,7 @@ impl<S: Services> Requests<S> {
                 () = said => Ok(()),
             };
             if let Err(status) = sent {
-                debug!(request = %id, "the answer was not taken: {}", status.message());
+                debug!(request = %id, "the response was not accepted: {}", status.message());
             }
             id
         });
@@ -203,7 +203,7 @@ async fn lacks_base<S: Services>(services: &S, base: &str) -> Result<Option<Fail
     let pull = wire::ImagePull { reference: base.to_owned(), ..Default::default() };
     let Err(failure) = services.pull(pull).await else { return Ok(None) };
     let why = wire::Failure::from(failure).message;
-    let text = format!("it lacks {base}, which the image is made on ({why}): `rctl image load` that there first");
+    let text = format!("it lacks the base image {base} ({why}): load it there first with `rctl image load`");
     Ok(Some(Failure::Precondition(text)))
 }
 
@@ -302,10 +302,11 @@ async fn produce_build<S: Services>(
     answer: &Answer,
 ) -> Result<(), Failure> {
     let sent = uploads.upload(wire::UploadRequest { request_id: id.to_owned() }).await;
-    let sent = sent.map_err(|status| Failure::Unavailable(format!("cannot hear the caller: {}", status.message())))?;
+    let sent = sent
+        .map_err(|status| Failure::Unavailable(format!("cannot receive the caller's input: {}", status.message())))?;
     let input = sent.into_inner().map(|chunk| match chunk {
         Ok(wire::Chunk { build: Some(wire::BuildRequest { part: Some(part) }), .. }) => Ok(part),
-        Ok(_) => Err("the caller sent what has nothing to do with the build".to_owned()),
+        Ok(_) => Err("the caller sent a message that is not part of the build".to_owned()),
         Err(status) => Err(status.message().to_owned()),
     });
     let (events, mut produced) = mpsc::channel(ANSWER_PARTS);
@@ -358,7 +359,7 @@ async fn produce_offer<S: Services>(services: &S, offer: wire::ImageOffer, answe
 }
 
 fn unknown_request() -> Failure {
-    Failure::Invalid("this agent does not know such a request: update it".to_owned())
+    Failure::Invalid("this agent does not support this request: update it".to_owned())
 }
 
 /// The bytes that the user uploads. An interrupted stream ends with an error, never as if it were complete.

@@ -175,7 +175,7 @@ impl Search {
             let mut inbound = client.session(request).await?.into_inner();
             match next(&mut inbound).await? {
                 controller_message::Message::Welcome(welcome) => Ok((inbound, welcome.heartbeat_period)),
-                _ => Err(SessionError::Unexpected("something else than a Welcome first")),
+                _ => Err(SessionError::Unexpected("a first message other than Welcome")),
             }
         };
         match tokio::time::timeout(WELCOME_TIMEOUT, greeting).await {
@@ -203,7 +203,7 @@ impl Search {
         let mut troubles = self.troubles.lock().unwrap_or_else(PoisonError::into_inner);
         let mut trouble = Chain(error).to_string();
         if matches!(self.way, Way::Plain(_)) && error.leader().is_some() {
-            trouble += "; this node has no certificate to go there with: `rctl cluster join TOKEN --agent` gets it one";
+            trouble += "; this node has no certificate to connect to the leader: run `rctl cluster join TOKEN --agent`";
         }
         troubles.insert(address.to_owned(), trouble);
         if troubles.len() >= count {

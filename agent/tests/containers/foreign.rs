@@ -171,7 +171,7 @@ async fn a_start_failure_is_reported_with_the_runtimes_message_and_leaves_nothin
         let error = host.start("t2", spec).await.expect_err("no such user");
         assert!(error.to_string().contains("has no user \"nobody\""), "{runtime}: {error}");
         let error = host.start("t3", TaskSpec { init: true, ..by(runtime, "true") }).await.expect_err("no init");
-        assert!(error.to_string().contains("remove `init`, or `runtime`"), "{runtime}: {error}");
+        assert!(error.to_string().contains("remove `init` or `runtime`"), "{runtime}: {error}");
     }
 }
 
@@ -194,7 +194,7 @@ async fn a_runtime_that_the_node_does_not_know_is_refused() {
     let host = Host::new();
     let error = host.start("t1", by("runsc", "true")).await.expect_err("unknown");
     let Cause::Impossible { what, reason } = &error.cause else { panic!("{error}") };
-    assert_eq!(what, "running it by the runtime runsc");
+    assert_eq!(what, "running it with the runtime runsc");
     assert!(reason.contains("--runtime runsc=PROGRAM") && !error.transient, "{reason}");
     assert_eq!(host.leftovers("t1"), Vec::<PathBuf>::new());
 }

@@ -123,7 +123,7 @@ async fn all_cgroup_settings_are_applied() {
     let started = host.start("t2", spec).await;
     if v2 {
         let cause = started.expect_err("refused").cause;
-        assert!(matches!(&cause, Cause::Impossible { reason, .. } if reason.contains("control groups v2")), "{cause}");
+        assert!(matches!(&cause, Cause::Impossible { reason, .. } if reason.contains("cgroup v2")), "{cause}");
     } else {
         started.expect("runs");
         assert_eq!(group_file(&host, "t2", &["memory.swappiness"]), "7");

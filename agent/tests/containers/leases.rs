@@ -68,7 +68,7 @@ async fn with_lease<T>(containers: &Arc<Containers>, work: impl Future<Output = 
 async fn without_a_lease_no_singleton_starts() {
     let host = Host::new();
     let error = host.start("none", singleton("sleep 1000")).await.expect_err("there was never a lease");
-    let words = "cannot start: look at the node's lease: it is over: this node has lost touch with the leader";
+    let words = "cannot start: check the node's lease: it has expired: this node has lost contact with the leader";
     assert_eq!(error.to_string(), words);
     host.containers.extend_lease(BootTime::now()).expect("written");
     let error = host.start("over", singleton("sleep 1000")).await.expect_err("it is over");

@@ -65,7 +65,7 @@ async fn a_limit_that_was_set_meanwhile_stays() {
     let more = host.containers.squeeze(&task("web"), "2b", Squeeze::Cpus(800_000_000), LONG);
     assert_eq!(
         more.expect_err("no squeeze").to_string(),
-        "its own limit leaves it no more than that already: say less"
+        "its own CPU limit is already that low: specify a lower value"
     );
     assert!(host.containers.squeezed().is_empty());
 }

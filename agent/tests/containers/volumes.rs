@@ -171,7 +171,7 @@ async fn other_file_systems_are_mounted_for_containers_alone() {
     // A symlink created by a container cannot resolve outside the volume.
     let error =
         host.run_on("t3", with(vec![within("out")], "ls /f"), &[("f", bind)]).await.expect_err("no such folder");
-    assert_eq!(error, "mounting out of volume f is impossible here: there is no such folder in it on node vm1");
+    assert_eq!(error, "mounting out of volume f is impossible here: there is no such directory in it on node vm1");
     assert_eq!(mounted(&host), Vec::<String>::new());
 
     // A tmpfs volume is shared as long as the node is up, and its size is enforced.
@@ -189,7 +189,7 @@ async fn other_file_systems_are_mounted_for_containers_alone() {
     let error = host.run_on("t6", with(vec![volume(Some("f"), "/f")], "true"), &missing).await.expect_err("no folder");
     assert_eq!(
         error,
-        "mounting volume f is impossible here: its folder /nowhere does not exist on node vm1: make it there"
+        "mounting volume f is impossible here: its directory /nowhere does not exist on node vm1: create it there"
     );
     let unknown = [("f", device("no-such-fs", "", Path::new("/dev/null")))];
     let error =

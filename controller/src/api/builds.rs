@@ -42,9 +42,9 @@ impl Builds for Api {
     async fn build(&self, request: Request<Streaming<wire::BuildRequest>>) -> Answered<Self::BuildStream> {
         let caller = request.extensions().get::<Origin>().map_or_else(String::new, |origin| origin.caller.clone());
         let mut input = request.into_inner();
-        let first = tokio::time::timeout(FIRST_MESSAGE, input.message())
-            .await
-            .map_err(|_| Status::deadline_exceeded("the first message did not come: it must say what to build"))??;
+        let first = tokio::time::timeout(FIRST_MESSAGE, input.message()).await.map_err(|_| {
+            Status::deadline_exceeded("timed out waiting for the first message: it must say what to build")
+        })??;
         let Some(build_request::Part::Begin(begin)) = first.and_then(|first| first.part) else {
             return Err(Status::invalid_argument("the first message must say what to build"));
         };
@@ -131,7 +131,7 @@ fn checked(order: wire::BuildOrder) -> Result<wire::BuildOrder, Status> {
     }
     let bytes: usize = order.secrets.values().map(Bytes::len).sum();
     if bytes > MAX_SECRETS {
-        return Err(wrong("secrets", format!("they have {bytes} bytes together, {MAX_SECRETS} are allowed")));
+        return Err(wrong("secrets", format!("{bytes} bytes in total, {MAX_SECRETS} are allowed")));
     }
     Ok(order)
 }
@@ -148,7 +148,7 @@ async fn follow(
             _ = replies.send(Ok(reply(Reply::NodeLost(node.to_string())))).await;
         }
         let Part::Build(event) = part? else {
-            return Err(Status::internal(format!("node {} answered with something else", answer.node())));
+            return Err(Status::internal(format!("node {} sent an unexpected response", answer.node())));
         };
         let ended = match &event.event {
             Some(Event::Result(result)) => Some(Some(result.clone())),
@@ -162,7 +162,7 @@ async fn follow(
             return Ok(ended);
         }
     }
-    Err(Status::unavailable(format!("node {} did not say how the build ended", answer.node())))
+    Err(Status::unavailable(format!("node {} did not report the result of the build", answer.node())))
 }
 
 /// Forwards the data that the node requested from the caller. Returns only on error.

@@ -59,7 +59,7 @@ impl Enroll for EnrollApi {
         let origin = request.extensions().get::<Origin>().map(|origin| origin.caller.clone()).unwrap_or_default();
         let subject = origin.split_once('/').and_then(|(role, name)| Some((role.parse::<Role>().ok()?, name)));
         let (role, name) =
-            subject.ok_or_else(|| Status::unauthenticated("only the holder of a certificate renews it"))?;
+            subject.ok_or_else(|| Status::unauthenticated("only the holder of a certificate can renew it"))?;
         let state = self.cluster.read();
         let holder = holder(role, name);
         if let Holder::User(name) = &holder
@@ -189,11 +189,11 @@ impl Candidate {
                 .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0));
         if !sound {
             return Err(Status::invalid_argument(format!(
-                "{address:?} is no address at which the other controllers reach the new one: write HOST:PORT"
+                "{address:?} is not a valid address for the new controller: write HOST:PORT"
             )));
         }
         if request.release.len() > MAX_RELEASE || request.release.bytes().any(|byte| byte.is_ascii_control()) {
-            return Err(Status::invalid_argument("the release is no version"));
+            return Err(Status::invalid_argument("the release is not a valid version string"));
         }
         Ok(Self {
             name: request.name.parse().map_err(invalid_id)?,

@@ -43,7 +43,7 @@ pub(super) async fn asked(api: &Api, request: Request<wire::EventsRequest>) -> R
     let after = after.map(Version);
     if let Some(after) = after.filter(|after| !stale && *after > state.version) {
         return Err(Status::out_of_range(format!(
-            "there is no version {after} yet, the cluster is at {}: was it restored from a backup? Ask from the beginning",
+            "there is no version {after} yet, the cluster is at {}: was it restored from a backup? Read from the beginning",
             state.version
         )));
     }
@@ -78,7 +78,7 @@ pub(super) async fn send(
         if let Some(seen) = seen.filter(|seen| forgotten > *seen) {
             return Err(Status::out_of_range(format!(
                 "events after version {seen} are no longer all kept, only those after {forgotten}: `rctl events --since 0` \
-                 shows what is"
+                 shows those"
             )));
         }
         let is_new = |version: Version| seen.is_none_or(|seen| version > seen);

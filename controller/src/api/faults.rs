@@ -77,7 +77,7 @@ impl Faults for Api {
                     response.ended.push(Fault::clone(fault).into());
                 }
                 Err(error) => response.failures.push(format!(
-                    "fault {} ({}) is still on, and ends by itself at {}: {error}",
+                    "fault {} ({}) is still active, and expires at {}: {error}",
                     fault.id, fault.what, fault.until
                 )),
             }
@@ -108,7 +108,7 @@ impl Api {
                 Err(Unordered::Refused(error)) => Status::from(error),
                 Err(Unordered::Unheard(node)) => {
                     let text =
-                        format!("node {node} did not answer, and may suffer: `rctl fault ls` knows in some seconds");
+                        format!("node {node} did not answer; the fault may be active: check `rctl fault ls` shortly");
                     return Err(Status::unavailable(text));
                 }
             },
@@ -167,7 +167,7 @@ fn named(state: &ClusterState, ids: &[String]) -> Result<Vec<Arc<Fault>>, Status
                 return Err(Status::invalid_argument(format!("several faults begin with {id:?}: write more of it")));
             }
             _ => {
-                let text = format!("no fault {id:?} is on: `rctl fault ls` lists those that are");
+                let text = format!("no fault {id:?} is active: `rctl fault ls` lists the active ones");
                 return Err(Status::not_found(text));
             }
         }
@@ -191,16 +191,16 @@ fn planned(
         _ => now.plus(HEAD_START),
     };
     let (limit, most) = match long {
-        true => (LIMIT, "a day at the most"),
-        false => (USUAL_LIMIT, "ten minutes at the most, unless you ask for a long one (--long)"),
+        true => (LIMIT, "at most a day"),
+        false => (USUAL_LIMIT, "at most ten minutes, unless you ask for a long one (--long)"),
     };
     match what {
         What::Kill { .. } if !lasts.is_zero() => {
-            return Err(Status::invalid_argument("field lasts: a kill lasts for no time"));
+            return Err(Status::invalid_argument("field lasts: a kill has no duration"));
         }
         What::Kill { .. } => {}
         _ if lasts < Duration::from_secs(1) => {
-            return Err(Status::invalid_argument("a fault lasts for a second at least"));
+            return Err(Status::invalid_argument("a fault lasts for at least a second"));
         }
         _ if lasts > limit => return Err(Status::invalid_argument(format!("a fault lasts for {most}"))),
         _ => {}
@@ -267,7 +267,7 @@ fn to_node(state: &ClusterState, fault: &Fault, now: Timestamp) -> Result<wire::
         What::Slow { slowness, .. } => fault_to_begin::What::Slow((*slowness).into()),
         What::Squeeze { .. } => match fault.what.clone().into() {
             wire::fault::What::Squeeze(task) => fault_to_begin::What::Squeeze(task),
-            _ => return Err(Status::internal("a squeeze became something else")),
+            _ => return Err(Status::internal("a throttle fault was converted to another kind")),
         },
         What::Kill { daemon, .. } => fault_to_begin::What::Kill(wire::kill_fault::Daemon::from(*daemon).into()),
     };
@@ -290,7 +290,9 @@ fn between(state: &ClusterState, node: &NodeId, other: &NodeId) -> Result<Vec<St
     };
     let theirs: Vec<String> = addresses(other).difference(&addresses(node)).cloned().collect();
     match theirs.is_empty() {
-        true => Err(Status::failed_precondition(format!("no address is known that {other} has and {node} has not"))),
+        true => {
+            Err(Status::failed_precondition(format!("{other} has no known address that {node} does not also have")))
+        }
         false => Ok(theirs),
     }
 }

@@ -55,7 +55,7 @@ pub(super) fn is_viewer(extensions: &tonic::Extensions) -> bool {
 pub(super) fn refuse_guesses<T>(request: &Request<T>, stack: &StackSpec) -> Result<(), Status> {
     if is_viewer(request.extensions()) && stack.files.values().any(|source| matches!(source, FileSource::Open(_))) {
         return Err(Status::permission_denied(
-            "a viewer may not plan a stack that brings secrets or configs; that takes an operator or admin",
+            "a viewer may not plan a stack that includes secrets or configs; that requires an operator or admin",
         ));
     }
     Ok(())

@@ -27,7 +27,7 @@ pub enum FilterError {
     Invalid(#[from] InvalidId),
     #[error("{given:?} is ambiguous, it could be any of these {what}s: {candidates}; write more of the one you mean")]
     Ambiguous { what: &'static str, given: String, candidates: String },
-    #[error("{given:?} is not of {outer}: name only one of them")]
+    #[error("{given:?} does not belong to {outer}: name only one of them")]
     Contradiction { given: String, outer: String },
     #[error("there is no {what} {given:?}{hint}")]
     NotFound { what: &'static str, given: String, hint: String },
@@ -74,7 +74,7 @@ impl Selection {
     pub fn named(state: &ClusterState, name: &str) -> Result<Self, FilterError> {
         let shown = || name.chars().take(LONGEST_NAME).collect();
         if name.len() > LONGEST_NAME {
-            let hint = format!(": names have up to {LONGEST_NAME} letters");
+            let hint = format!(": names have at most {LONGEST_NAME} characters");
             return Err(FilterError::NotFound { what: "service or task", given: shown(), hint });
         }
         let text = || Some(name.to_owned());

@@ -54,7 +54,7 @@ fn numbered<'a>(stack: &StackName, all: &'a [Revision], number: u32) -> Result<&
     all.iter().find(|revision| revision.number == number).ok_or_else(|| {
         let known = |revision: Option<&Revision>| revision.map_or(0, |revision| revision.number);
         let (first, last) = (known(all.first()), known(all.last()));
-        Status::not_found(format!("stack {stack} has no revision {number}, but {first} to {last}"))
+        Status::not_found(format!("stack {stack} has no revision {number}, only {first} to {last}"))
     })
 }
 
@@ -108,14 +108,14 @@ pub(super) fn previous_images(state: &ClusterState) -> Result<Vec<String>, Statu
 }
 
 fn history<'a>(state: &'a ClusterState, name: &StackName) -> Result<&'a History, Status> {
-    let missing = || Status::not_found(format!("nothing is known of what was applied to a stack {name}"));
+    let missing = || Status::not_found(format!("there is no revision history for stack {name}"));
     state.history.get(name).map(AsRef::as_ref).ok_or_else(missing)
 }
 
 pub(super) async fn list(state: Arc<ClusterState>, stack: String) -> Reply<wire::RevisionsResponse> {
     // Runs on a blocking thread: decompressing many revisions of a large stack is slow.
     let listed = tokio::task::spawn_blocking(move || revisions(&state, &stack)).await;
-    let revisions = listed.map_err(|error| Status::internal(format!("listing the revisions broke: {error}")))??;
+    let revisions = listed.map_err(|error| Status::internal(format!("listing the revisions failed: {error}")))??;
     Ok(Response::new(wire::RevisionsResponse { revisions }))
 }
 

@@ -232,7 +232,7 @@ pub(super) async fn first(
 }
 
 fn otherwise(archive: &Answer) -> Status {
-    Status::internal(format!("node {} answered with something else than an archive", archive.node()))
+    Status::internal(format!("node {} sent a response that is not an archive", archive.node()))
 }
 
 async fn ask(broker: &Arc<Broker>, node: &NodeId, request: Request) -> Result<Images, AskError> {

@@ -22,13 +22,15 @@ pub(super) fn find(state: &ClusterState, name: &str) -> Result<Arc<Task>, Status
     match found.as_slice() {
         [task] => Ok(Arc::clone(task)),
         [] => Err(Status::failed_precondition(format!(
-            "{name} has no failed container: of each replica the last that failed is kept, until the replica or its \
+            "{name} has no failed container: each replica's last failed container is kept, until the replica or its \
              service is removed"
         ))),
         several => {
             let names: Vec<String> = several.iter().take(LISTED).map(|task| task.name()).collect();
             let names = names.join(", ");
-            Err(Status::invalid_argument(format!("{name} has several failed containers: name one of them, as {names}")))
+            Err(Status::invalid_argument(format!(
+                "{name} has several failed containers: name one of them, such as {names}"
+            )))
         }
     }
 }
@@ -61,7 +63,7 @@ pub(super) async fn tell(broker: &Arc<Broker>, task: &Task) -> Result<wire::Kept
     let figures = match answer.next_container().await {
         Some(Ok(wire::ContainerAnswer { answer: Some(Answer::Kept(figures)), .. })) => figures,
         Some(Err(error)) => return Err(error.into()),
-        _ => return Err(Status::internal(format!("node {node} answered with something else than was asked"))),
+        _ => return Err(Status::internal(format!("node {node} sent an unexpected response"))),
     };
     Ok(wire::KeptResponse {
         task: Some(wire::TaskName { task: task.id.to_string(), name: task.name() }),

@@ -68,7 +68,7 @@ impl Library for Api {
         Ok(self.stream(|replies| async move {
             while let Some(part) = archive.next().await {
                 let Part::Archive(data) = part? else {
-                    return Err(Status::internal(format!("node {} answered with something else", archive.node())));
+                    return Err(Status::internal(format!("node {} sent an unexpected response", archive.node())));
                 };
                 if replies.send(Ok(wire::ImageArchive { data })).await.is_err() {
                     break;
@@ -85,7 +85,7 @@ impl Library for Api {
         Ok(self.stream(|replies| async move {
             while let Some(part) = answer.next().await {
                 let Part::Pushed(pushed) = part? else {
-                    return Err(Status::internal(format!("node {} answered with something else", answer.node())));
+                    return Err(Status::internal(format!("node {} sent an unexpected response", answer.node())));
                 };
                 if replies.send(Ok(pushed)).await.is_err() {
                     break;

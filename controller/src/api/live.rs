@@ -41,9 +41,9 @@ impl Live for Api {
     async fn open(&self, request: Request<Streaming<wire::LiveRequest>>) -> Reply<Self::OpenStream> {
         let caller = request.extensions().get::<Origin>().map_or_else(String::new, |origin| origin.caller.clone());
         let mut input = request.into_inner();
-        let first = tokio::time::timeout(FIRST_MESSAGE, input.message())
-            .await
-            .map_err(|_| Status::deadline_exceeded("the first message did not come: it must say what to do"))??;
+        let first = tokio::time::timeout(FIRST_MESSAGE, input.message()).await.map_err(|_| {
+            Status::deadline_exceeded("timed out waiting for the first message: it must say what to do")
+        })??;
         let Some(live_request::Part::Begin(begin)) = first.and_then(|first| first.part) else {
             return Err(Status::invalid_argument("the first message must say what to do, and where"));
         };
@@ -52,10 +52,10 @@ impl Live for Api {
         let Found { task, others } = found(&state, &begin.target, begin.failed, &work)?;
         let failure = if task.status.state.is_terminal() { kept::failure(&task) } else { String::new() };
         let Some(node) = &task.node else {
-            return Err(Status::internal(format!("task {} runs nowhere", task.id)));
+            return Err(Status::internal(format!("task {} has no node", task.id)));
         };
         // Arguments may be secret, so log only the program name.
-        tracing::info!(%caller, task = %task.id, name = %task.name(), %node, what = what(&work), "live in a container");
+        tracing::info!(%caller, task = %task.id, name = %task.name(), %node, what = what(&work), "opening a session in a container");
         let live = wire::TaskLive { task: task.id.to_string(), work: Some(wire::LiveWork { work: Some(work) }) };
         let (answer, upload) = self.broker.ask_with_upload(node, AgentRequest::Live(live)).await?;
         let target = wire::LiveTarget {
@@ -90,7 +90,7 @@ fn found(state: &ClusterState, name: &str, failed: bool, work: &Work) -> Result<
     let running = target::find(state, name).map_err(Status::from);
     if failed && !suits {
         return Err(Status::invalid_argument(
-            "field failed: a failed container is entered by `rctl debug` alone, and only copied out of",
+            "field failed: a failed container supports only `rctl debug` and copying files out",
         ));
     }
     match running {
@@ -112,13 +112,13 @@ async fn pass_on(mut answer: Answer, replies: &Replies, taken: &AtomicU64) -> Re
     let mut ended = false;
     while let Some(part) = answer.next().await {
         let Part::Live(output) = part? else {
-            return Err(Status::internal(format!("node {} answered with something else", answer.node())));
+            return Err(Status::internal(format!("node {} sent an unexpected response", answer.node())));
         };
         if let Some(Output::Taken(now)) = &output.output {
             taken.fetch_add(now.bytes, Ordering::Relaxed);
         }
         if ended {
-            return Err(Status::internal(format!("node {} said more after the end", answer.node())));
+            return Err(Status::internal(format!("node {} sent data after the session ended", answer.node())));
         }
         ended = matches!(output.output, Some(Output::Exit(_) | Output::Detached(_)));
         if replies.send(Ok(response(live_response::Part::Output(output)))).await.is_err() {
@@ -128,7 +128,7 @@ async fn pass_on(mut answer: Answer, replies: &Replies, taken: &AtomicU64) -> Re
     if ended {
         return Ok(());
     }
-    Err(Status::unavailable(format!("node {} did not say how it ended", answer.node())))
+    Err(Status::unavailable(format!("node {} did not report an exit status", answer.node())))
 }
 
 /// Forwards the caller's input. Returns only on error: after the input ends, the response must still be awaited.
@@ -150,7 +150,7 @@ async fn feed(
             Input::End(_) | Input::Resize(_) | Input::Signal(_) | Input::Detach(_) => {}
         }
         if sent.saturating_sub(taken.load(Ordering::Relaxed)) > INPUT_WINDOW {
-            return Err(Status::resource_exhausted(format!("more than {INPUT_WINDOW} bytes of input are under way")));
+            return Err(Status::resource_exhausted(format!("more than {INPUT_WINDOW} bytes of input are in flight")));
         }
         if upload.send_input(wire::LiveInput { input: Some(input) }).await.is_err() {
             // The response gives the reason.
@@ -168,7 +168,7 @@ fn checked(work: Option<wire::LiveWork>) -> Result<Work, Status> {
         Work::Program(program) => check_program(program).map_err(Status::invalid_argument)?,
         Work::CopyOut(wire::CopyOut { path, .. }) | Work::CopyIn(wire::CopyIn { path, .. }) => {
             if path.is_empty() || path.contains('\0') || path.len() > MAX_PATH {
-                return Err(Status::invalid_argument(format!("field path: {path:?} is no path")));
+                return Err(Status::invalid_argument(format!("field path: {path:?} is not a valid path")));
             }
         }
     }
@@ -192,7 +192,7 @@ fn check_program(program: &wire::Program) -> Result<(), String> {
         total += word.len() + 1 + size_of::<usize>();
     }
     if total > MAX_WORDS {
-        return Err(format!("arguments and environment have {total} bytes together, more than {MAX_WORDS}"));
+        return Err(format!("arguments and environment have {total} bytes in total, more than {MAX_WORDS}"));
     }
     if let Some(variable) =
         program.env.iter().find(|variable| variable.split_once('=').is_none_or(|(name, _)| name.is_empty()))
@@ -200,7 +200,7 @@ fn check_program(program: &wire::Program) -> Result<(), String> {
         return Err(format!("field env: {variable:?} is not NAME=VALUE"));
     }
     if program.detached && program.input {
-        return Err("field detached: nobody is there to say what it reads".to_owned());
+        return Err("field detached: a detached program cannot read standard input".to_owned());
     }
     match &program.working_dir {
         Some(dir) if !dir.starts_with('/') => Err(format!("field working_dir: {dir:?} must begin with /")),

@@ -173,7 +173,7 @@ impl Logs {
                 () = self.until(), if !over => {}
                 Some(ended) = followers.join_next() => match ended {
                     Ok(ended) => ended?,
-                    Err(error) => return Err(Status::internal(format!("a log's reader broke: {error}"))),
+                    Err(error) => return Err(Status::internal(format!("a log reader failed: {error}"))),
                 },
             }
         }

@@ -71,7 +71,7 @@ impl Scheduler for Api {
             return Err(retry_safe("this controller is busy with another simulation: try again"));
         };
         let simulated = tokio::task::spawn_blocking(move || simulated(nodes, stack, lose, seed)).await;
-        let response = simulated.map_err(|error| Status::internal(format!("the simulation broke: {error}")))??;
+        let response = simulated.map_err(|error| Status::internal(format!("the simulation failed: {error}")))??;
         Ok(Response::new(response))
     }
 }
@@ -85,7 +85,7 @@ impl Api {
     ) -> Result<Rebalancing, Status> {
         let now = self.cluster.now();
         let planned = tokio::task::spawn_blocking(move || plan::rebalanced(&state, &services, now)).await;
-        Ok(planned.map_err(|error| Status::internal(format!("planning broke: {error}")))??)
+        Ok(planned.map_err(|error| Status::internal(format!("planning failed: {error}")))??)
     }
 }
 

@@ -31,7 +31,7 @@ impl Api {
             let choices = if with_choices { choice_of_slots(&after, &stack.name) } else { BTreeMap::new() };
             Ok::<_, Refusal>((plan, choices))
         });
-        let planned = planned.await.map_err(|error| Status::internal(format!("planning broke: {error}")))?;
+        let planned = planned.await.map_err(|error| Status::internal(format!("planning failed: {error}")))?;
         let (plan, choices) = planned?;
         Ok(wire::PlanResponse { plan: Some(plan.into()), choices: told(choices) })
     }
@@ -47,7 +47,7 @@ pub(super) async fn choices_of(
         let tasks = services.flat_map(|id| state.tasks_of(id)).filter(|task| selection.has_task(task));
         choices(&state, tasks)
     });
-    let chosen = chosen.await.map_err(|error| Status::internal(format!("weighing the nodes broke: {error}")))?;
+    let chosen = chosen.await.map_err(|error| Status::internal(format!("scoring the nodes failed: {error}")))?;
     Ok(wire::ChoicesResponse { choices: told(chosen) })
 }
 

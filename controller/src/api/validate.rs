@@ -141,9 +141,7 @@ impl Problems {
                 .iter()
                 .for_each(|most| self.duration(&at("x-schedule.starting_deadline"), *most));
             let ends = service.restart.condition != RestartCondition::Always;
-            self.require(ends, &at("x-schedule"), || {
-                "is for jobs: the restart condition must be another one".to_owned()
-            });
+            self.require(ends, &at("x-schedule"), || "is for jobs: use a different restart condition".to_owned());
         }
         let fits = service.task.singleton || !service.task.outlasts_lease;
         self.require(fits, &at("x-singleton"), || "only a singleton can outlast its lease".to_owned());
@@ -161,7 +159,7 @@ impl Problems {
     /// Checks that two tasks of a singleton can never run at once.
     fn singleton(&mut self, at: &str, service: &ServiceSpec) {
         let one = matches!(service.mode, Mode::Replicated { replicas: 0 | 1 });
-        self.require(one, at, || "cannot be with more than one replica, nor in global mode".to_owned());
+        self.require(one, at, || "cannot be used with more than one replica or in global mode".to_owned());
         let stops_first = service.update.order == UpdateOrder::StopFirst;
         self.require(stops_first, at, || "cannot be updated start-first: two would run at once".to_owned());
     }
@@ -306,7 +304,7 @@ impl Problems {
         ];
         for (field, amount, most) in amounts {
             self.require(amount.is_none_or(|amount| (1..=most).contains(&amount)), &format!("{at}.{field}"), || {
-                "must be more than nothing and no more than a machine can have".to_owned()
+                "must be more than 0 and no more than a machine can have".to_owned()
             });
         }
         let pairs = [

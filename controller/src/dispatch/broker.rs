@@ -32,15 +32,13 @@ const HAND_OVER: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
 pub enum AskError {
-    #[error(
-        "node {0} has no session: its agent is not running or cannot reach the controller; `rctl node ls` tells more"
-    )]
+    #[error("node {0} has no session: its agent is not running or cannot reach the controller; see `rctl node ls`")]
     NoSession(NodeId),
-    #[error("node {0} went away before the answer was complete: try again")]
+    #[error("node {0} disconnected before its response was complete: try again")]
     Lost(NodeId),
-    #[error("node {0} does not take requests now: try again")]
+    #[error("node {0} is not accepting requests: try again")]
     Stalled(NodeId),
-    #[error("{MAX_OPEN} requests to agents are open already: wait for some to end, or narrow this one")]
+    #[error("{MAX_OPEN} requests to agents are open already: wait for some to finish, or narrow this one")]
     TooMany,
     #[error("node {node}: {message}")]
     Failed { node: NodeId, kind: wire::failure::Kind, message: String },
@@ -324,7 +322,7 @@ impl Answer {
     }
 
     fn answered_otherwise(&self, asked: &str) -> AskError {
-        let message = format!("the agent answered with something else where {asked} were asked for");
+        let message = format!("the agent sent an unexpected response to a request for {asked}");
         AskError::Failed { node: self.node().clone(), kind: wire::failure::Kind::Invalid, message }
     }
 

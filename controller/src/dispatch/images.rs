@@ -164,9 +164,9 @@ impl Search {
                 Ok(mut sender) => match next_piece(&mut sender).await {
                     Ok(Some(first)) => return Some((first, sender)),
                     Ok(None) => {}
-                    Err(reason) => tracing::debug!(%holder, reason, "a node does not send its image"),
+                    Err(reason) => tracing::debug!(%holder, reason, "a node failed to send an image"),
                 },
-                Err(error) => tracing::debug!(%holder, %error, "a node does not send its image"),
+                Err(error) => tracing::debug!(%holder, %error, "a node failed to send an image"),
             }
         }
         None
@@ -251,7 +251,7 @@ async fn next_piece(sender: &mut Answer) -> Result<Option<Bytes>, String> {
     match tokio::time::timeout(PIECE_WITHIN, sender.next()).await {
         Ok(None) => Ok(None),
         Ok(Some(Ok(Part::Archive(data)))) => Ok(Some(data)),
-        Ok(Some(Ok(_))) => Err(format!("node {} answered with something else than an image", sender.node())),
+        Ok(Some(Ok(_))) => Err(format!("node {} sent a response that is not an image", sender.node())),
         Ok(Some(Err(error))) => Err(error.to_string()),
         Err(_) => Err(format!("node {} sent nothing for {} s", sender.node(), PIECE_WITHIN.as_secs())),
     }

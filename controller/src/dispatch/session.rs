@@ -124,7 +124,7 @@ impl SessionTask {
     pub(super) async fn hello(&mut self) -> Result<Hello, Status> {
         let first = tokio::time::timeout(FIRST_MESSAGE, self.inbound.message())
             .await
-            .map_err(|_| Status::deadline_exceeded("no Hello came"))??;
+            .map_err(|_| Status::deadline_exceeded("timed out waiting for Hello"))??;
         let Some(wire::agent_message::Message::Hello(hello)) = first.and_then(|first| first.message) else {
             return Err(Status::invalid_argument("the first message must be Hello"));
         };
@@ -170,8 +170,8 @@ pub(super) fn check_origin(origin: Option<&Origin>, node: &NodeId) -> Result<(),
     let caller = origin.map_or("", |origin| &origin.caller);
     match caller.strip_prefix("agent/") {
         Some(certified) if certified != node.as_str() => {
-            tracing::warn!(caller, %node, "refused to speak with one node as another");
-            let told = format!("the certificate is node {certified}'s and cannot speak for node {node}");
+            tracing::warn!(caller, %node, "refused an agent that claimed to be another node");
+            let told = format!("the certificate is node {certified}'s and cannot act for node {node}");
             Err(Status::permission_denied(told))
         }
         _ => Ok(()),
@@ -202,7 +202,7 @@ async fn receive(
     loop {
         let message = tokio::time::timeout(dispatcher.liveness.grace(), inbound.message())
             .await
-            .map_err(|_| Status::deadline_exceeded("no heartbeat came in time: connect again"))??;
+            .map_err(|_| Status::deadline_exceeded("heartbeat timed out: connect again"))??;
         let Some(message) = message else { return Ok(()) };
         dispatcher.liveness.heard(node);
         match message.message {
@@ -300,7 +300,7 @@ async fn assign(
         let now = (node.state, node.since);
         if node.state == NodeState::Down && seen.is_some_and(|seen| seen != now) {
             // The agent sends Settled once per set, so only a new session sends it again.
-            return Err(Status::aborted("this node was not heard for too long and counts as Down: connect again"));
+            return Err(Status::aborted("this node missed its heartbeats and counts as Down: connect again"));
         }
         seen = Some(now);
         if sent.as_ref().is_none_or(|sent| sent.generation != node.generation) {
@@ -361,7 +361,7 @@ fn controllers(state: &ClusterState) -> wire::Controllers {
 
 pub(super) async fn send(session: &Session, message: wire::controller_message::Message) -> Result<(), Status> {
     let message = wire::ControllerMessage { message: Some(message) };
-    session.outbound().send(Ok(message)).await.map_err(|_| Status::cancelled("the agent went away"))
+    session.outbound().send(Ok(message)).await.map_err(|_| Status::cancelled("the agent disconnected"))
 }
 
 pub(super) fn micros(duration: std::time::Duration) -> u64 {

@@ -31,10 +31,10 @@ impl SessionTask {
         let by_root_here = self.origin.as_ref().is_some_and(is_root_here);
         let dispatcher = self.dispatcher.clone();
         let session = dispatcher.sessions.open(node, by_root_here, self.outbound.clone());
-        tracing::info!(node = %session.node, "nobody leads: an agent is let in to answer what it is asked");
+        tracing::info!(node = %session.node, "no leader: admitted an agent only to answer requests");
         tokio::select! {
             end = self.listen(&session) => end,
-            () = unneeded(&dispatcher, &session) => Err(retry_safe("nobody leads, and nobody asks for this node")),
+            () = unneeded(&dispatcher, &session) => Err(retry_safe("there is no leader, and no request for this node")),
             () = session.closed().cancelled() => Err(Status::aborted("a newer session of this node replaced this one")),
         }
     }
@@ -46,7 +46,7 @@ impl SessionTask {
         loop {
             let message = tokio::time::timeout(liveness.grace(), self.inbound.message())
                 .await
-                .map_err(|_| Status::deadline_exceeded("no heartbeat came in time: connect again"))??;
+                .map_err(|_| Status::deadline_exceeded("heartbeat timed out: connect again"))??;
             let Some(message) = message else { return Ok(()) };
             if let Some(agent_message::Message::Heartbeat(beat)) = message.message {
                 send(session, Message::HeartbeatAck(wire::HeartbeatAck { number: beat.number, lease: 0 })).await?;

@@ -51,7 +51,7 @@ pub(crate) fn plain_connections(listener: &TcpListener) -> impl Stream<Item = io
 pub(crate) async fn closed_door(listener: &TcpListener) {
     loop {
         let (_, address) = accept(listener).await;
-        tracing::debug!(%address, "sent a connection away: this controller is of no cluster yet");
+        tracing::debug!(%address, "closed a connection: this controller is not in a cluster yet");
     }
 }
 
@@ -77,7 +77,7 @@ pub(crate) fn tls_connections(
                 }
                 Some(ended) = shaking.join_next() => {
                     if let Err(error) = ended {
-                        tracing::error!(%error, "a handshake broke");
+                        tracing::error!(%error, "a handshake task failed");
                     }
                 }
                 () = doors.closed() => return,
@@ -91,7 +91,7 @@ async fn let_in(stream: TcpStream, address: SocketAddr, own: &OwnIdentity, place
     let shaken = tokio::select! {
         shaken = tokio::time::timeout(SHAKING_WITHIN, roster_tls::accept(own.server(), stream)) => shaken,
         () = place.ended.cancelled() => {
-            tracing::debug!(%address, "sent a connection away before its handshake: newer ones wait");
+            tracing::debug!(%address, "evicted a connection before its handshake: newer ones are waiting");
             return None;
         }
     };
@@ -102,7 +102,7 @@ async fn let_in(stream: TcpStream, address: SocketAddr, own: &OwnIdentity, place
             return None;
         }
         Err(_) => {
-            tracing::debug!(%address, "no TLS handshake came");
+            tracing::debug!(%address, "the TLS handshake timed out");
             return None;
         }
     };

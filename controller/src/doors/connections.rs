@@ -48,7 +48,7 @@ struct Member {
 impl Member {
     fn end(&self, reason: &str) {
         if !self.ended.is_cancelled() {
-            tracing::warn!(caller = %self.certificate.subject, reason, "ended a connection");
+            tracing::warn!(caller = %self.certificate.subject, reason, "closed a connection");
             self.ended.cancel();
         }
     }
@@ -100,7 +100,7 @@ impl Connections {
     pub(crate) fn end_others_than(&self, authorities: &[[u8; 32]]) {
         for member in self.lock().members.values() {
             if member.signer.is_none_or(|signer| !authorities.contains(&signer)) {
-                member.end("the authority that signed its certificate is no longer trusted");
+                member.end("the CA that signed its certificate is no longer trusted");
             }
         }
     }

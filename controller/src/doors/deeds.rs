@@ -23,13 +23,13 @@ pub(super) fn deed(path: &str) -> String {
         },
         "Faults" => match method {
             "List" => Some("see faults"),
-            "Begin" => Some("begin faults"),
-            "End" => Some("end faults"),
+            "Begin" => Some("start faults"),
+            "End" => Some("stop faults"),
             _ => None,
         },
         "Scheduler" => match method {
             "PlanRebalance" => Some("see where replicas would move"),
-            "Rebalance" => Some("spread services evenly"),
+            "Rebalance" => Some("rebalance services"),
             "Simulate" => Some("simulate a stack"),
             _ => None,
         },
@@ -42,8 +42,8 @@ pub(super) fn deed(path: &str) -> String {
             "Search" => Some("search registries"),
             _ => Some("change images"),
         },
-        "Dispatch" => Some("speak for a node"),
-        "Raft" => Some("speak for a controller"),
+        "Dispatch" => Some("act as a node"),
+        "Raft" => Some("act as a controller"),
         _ => None,
     });
     known.map_or_else(|| format!("call {}", path.trim_start_matches('/')), str::to_owned)
@@ -53,11 +53,11 @@ fn control(method: &str) -> Option<&'static str> {
     Some(match method {
         "Plan" => "plan a stack",
         "Apply" => "apply a stack",
-        "Revisions" | "CompareRevisions" => "see what was applied before",
+        "Revisions" | "CompareRevisions" => "see the revision history",
         "RemoveStack" => "remove stacks",
         "RemoveService" => "remove services",
         "Scale" => "scale services",
-        "ChangeRollout" => "pause, resume or take back updates",
+        "ChangeRollout" => "pause, resume or roll back updates",
         "ListServices" | "ListTasks" | "Choices" | "Watch" => "see services and tasks",
         "ListNodes" => "see nodes",
         "SetAvailability" => "drain, pause or activate nodes",
@@ -85,7 +85,7 @@ fn containers(method: &str) -> Option<&'static str> {
         "Top" => "see processes",
         "Diff" => "see changed files",
         "Export" => "export a container's files",
-        "Stats" => "see what containers use",
+        "Stats" => "see containers' resource usage",
         "Run" => "run a command in a container of its own",
         "Commit" => "make an image of a container",
         "Kept" => "see failed containers",
@@ -108,9 +108,9 @@ fn volumes(method: &str) -> Option<&'static str> {
 fn cluster(method: &str) -> Option<&'static str> {
     Some(match method {
         "Status" => "see the cluster's status",
-        "Promote" | "Demote" => "give or take a controller's vote",
+        "Promote" | "Demote" => "promote or demote controllers",
         "RemoveController" => "remove controllers",
-        "TransferLeadership" => "choose who leads",
+        "TransferLeadership" => "transfer leadership",
         "Configure" => "change the cluster's settings",
         "ReleaseBrake" => "release the brake",
         "CreateToken" => "create join tokens",
@@ -119,7 +119,7 @@ fn cluster(method: &str) -> Option<&'static str> {
         "AddUser" => "add users",
         "ListUsers" => "see users",
         "RemoveUser" => "remove users",
-        "RotateAuthority" => "replace the cluster's authority",
+        "RotateAuthority" => "rotate the cluster's CA",
         "Backup" => "back the cluster up",
         _ => return None,
     })
@@ -127,7 +127,7 @@ fn cluster(method: &str) -> Option<&'static str> {
 
 fn local(method: &str) -> Option<&'static str> {
     Some(match method {
-        "Init" => "begin a cluster",
+        "Init" => "initialise a cluster",
         "Join" => "have the controller join a cluster",
         "Leave" => "have the controller leave its cluster",
         "Restore" => "restore a cluster",

@@ -66,11 +66,11 @@ impl Door {
     fn poll_over(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
         let Some(limits) = &mut self.limits else { return Poll::Pending };
         if limits.ended.as_mut().poll(context).is_ready() {
-            let error = "the connection made way for another, or its holder was removed";
+            let error = "the connection was evicted for another, or its holder was removed";
             return Poll::Ready(io::Error::new(io::ErrorKind::ConnectionAborted, error));
         }
         if limits.until.as_mut().poll(context).is_ready() {
-            let error = "the certificate ran out, or a stranger stayed too long";
+            let error = "the certificate expired, or an anonymous connection reached its time limit";
             return Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, error));
         }
         Poll::Pending

@@ -120,7 +120,7 @@ impl Access {
     pub(super) fn words(self) -> String {
         match self {
             Access::Everybody => "anybody".to_owned(),
-            Access::Local => "root on the controller's own host, by its socket".to_owned(),
+            Access::Local => "root on the controller's own host, through its socket".to_owned(),
             Access::Roles(roles) => {
                 let names: Vec<&str> = roles.iter().map(|role| role.as_str()).collect();
                 match &names[..] {

@@ -33,7 +33,7 @@ impl http_body::Body for PassedOn {
         let this = &mut *self;
         let Some(body) = &mut this.body else { return Poll::Ready(None) };
         let lost = match Pin::new(body).poll_frame(context) {
-            Poll::Ready(Some(Err(error))) => format!("the leader went away: {}", error.message()),
+            Poll::Ready(Some(Err(error))) => format!("lost the connection to the leader: {}", error.message()),
             Poll::Ready(frame) => return Poll::Ready(frame),
             Poll::Pending => {
                 ready!(this.moved.as_mut().poll(context));

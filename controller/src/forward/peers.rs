@@ -25,7 +25,7 @@ pub trait Peers: std::fmt::Debug + Send + Sync + 'static {
 
 #[derive(Debug, thiserror::Error)]
 pub enum Unreachable {
-    #[error("nobody knows where controller {0:016x} is")]
+    #[error("no address is known for controller {0:016x}")]
     NoAddress(u64),
     #[error("controller {name} at {address} cannot be reached: {reason}")]
     Connect { name: String, address: String, reason: String },

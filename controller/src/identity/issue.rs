@@ -10,9 +10,9 @@ use crate::state::{AuthorityRecord, ClusterState, Grant, Holder, Secret};
 
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
-    #[error("this controller is in no cluster that others can join: `rctl cluster init` makes one of it")]
+    #[error("this controller is in no cluster that others can join: create one with `rctl cluster init`")]
     NotInitialised,
-    #[error("the cluster's authority is damaged: its key is no text")]
+    #[error("the cluster's CA is damaged: its key is not valid text")]
     Key,
     #[error(transparent)]
     Sign(#[from] SignError),

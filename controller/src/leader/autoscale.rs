@@ -80,7 +80,7 @@ impl Autoscaler {
                 let (load, trouble) = self.measure(&state, service, autoscale, &clock, now);
                 for command in watched.look(service, load, trouble, now.duration_since(begun)) {
                     if let Err(error) = self.cluster.change(command).await {
-                        tracing::warn!(service = %service.id, error = chain(&error), "its load asks for another number of replicas, which could not be written down; trying again");
+                        tracing::warn!(service = %service.id, error = chain(&error), "could not store the autoscaled replica count; trying again");
                     }
                 }
             }
@@ -104,9 +104,7 @@ impl Autoscaler {
             let Some(node) = &task.node else { continue };
             let figure = match state.node_knows(node, Feature::Autoscale) {
                 true => self.figures.of_task(node, &task.id, now),
-                false => {
-                    Figure::Missing("its node's agent is of a release that does not tell it: update it".to_owned())
-                }
+                false => Figure::Missing("its node's agent is too old to report this metric: upgrade it".to_owned()),
             };
             match figure {
                 Figure::Known(used) => {

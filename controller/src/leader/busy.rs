@@ -54,7 +54,7 @@ impl Busy {
                 continue;
             }
             if let Err(error) = self.cluster.change(Command::SetNodesBusy { nodes }).await {
-                tracing::warn!(error = chain(&error), "how busy nodes are could not be written down; trying again");
+                tracing::warn!(error = chain(&error), "could not store the nodes' load; trying again");
             }
         }
     }

@@ -61,7 +61,7 @@ impl Faults {
             return;
         }
         if let Err(error) = self.cluster.change(Command::EndFaults { faults, end }).await {
-            tracing::warn!(error = chain(&error), "the end of a fault could not be written down; trying again");
+            tracing::warn!(error = chain(&error), "could not record the end of a fault; trying again");
         }
     }
 

@@ -75,7 +75,7 @@ impl Images {
         let in_use: Vec<String> = match images::in_use(&state) {
             Ok(in_use) => in_use.into_iter().collect(),
             Err(status) => {
-                tracing::warn!(reason = status.message(), "cannot tell which images are used; none is removed");
+                tracing::warn!(reason = status.message(), "cannot determine which images are in use; none is removed");
                 return Copies::default();
             }
         };
@@ -124,7 +124,7 @@ impl Images {
         };
         let to = to.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
         match errors.is_empty() {
-            true => tracing::info!(names, %from, to, "another node keeps the image too: only one had it"),
+            true => tracing::info!(names, %from, to, "replicated an image that only one node had"),
             false => {
                 tracing::warn!(names, %from, to, "only one node has the image, and it cannot be copied: {}", errors.join("; "))
             }
@@ -133,7 +133,7 @@ impl Images {
 }
 
 fn tell(error: &AskError) {
-    tracing::debug!(%error, "a node does not look after its images");
+    tracing::debug!(%error, "image maintenance failed on a node");
 }
 
 impl Copies {

@@ -121,7 +121,7 @@ async fn write_down(cluster: Cluster, incidents: Vec<Incident>) {
     loop {
         match cluster.change(Command::KeepIncidents { incidents: incidents.clone() }).await {
             Ok(_) => return,
-            Err(error) => tracing::warn!(error = chain(&error), "failures could not be written down; trying again"),
+            Err(error) => tracing::warn!(error = chain(&error), "could not record incidents; trying again"),
         }
         tokio::time::sleep(RETRY).await;
     }

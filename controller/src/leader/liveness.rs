@@ -104,7 +104,7 @@ impl Liveness {
             }
             // Woken long after the timer: this process was suspended, so the silence is not the nodes' fault.
             if next.is_some_and(|next| Instant::now() > next + self.period) {
-                tracing::warn!("the controller was stopped for a while: every node gets its time anew");
+                tracing::warn!("the controller was suspended for a while: every node's heartbeat deadline restarts");
                 since = Instant::now();
             }
         }
@@ -198,7 +198,7 @@ async fn write_down(cluster: &Cluster, judgement: &Judgement) -> bool {
         match cluster.change(command).await {
             Ok(_) | Err(ChangeError::Refused(Refusal::NoSuchNode(_))) => {}
             Err(error) => {
-                tracing::warn!(error = chain(&error), "cannot write down what became of silent nodes");
+                tracing::warn!(error = chain(&error), "cannot record the new state of silent nodes");
                 failed = true;
             }
         }

@@ -26,13 +26,13 @@ pub(crate) const MAX_BACKUP: usize = 1 << 30;
 
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    #[error("this is no backup of a cluster: `rctl cluster backup` makes one")]
+    #[error("this is not a cluster backup: `rctl cluster backup` creates one")]
     NotABackup,
-    #[error("the backup is of format {found}, this controller knows format {FORMAT}: use a release that knows it")]
+    #[error("the backup has format {found}, this controller supports format {FORMAT}: use a release that supports it")]
     Format { found: u8 },
-    #[error("the backup is cut off: {have} of {length} bytes are there")]
+    #[error("the backup is truncated: it has {have} of {length} bytes")]
     Short { have: usize, length: u64 },
-    #[error("more follows the backup's end")]
+    #[error("the backup has trailing data")]
     Long,
     #[error("the backup does not match its checksum: it is damaged")]
     Checksum,
@@ -41,7 +41,7 @@ pub enum BackupError {
     #[error("the state in the backup (made by release {release}) cannot be used")]
     State { release: String, source: CodecError },
     #[error(
-        "the backup is of a controller that was never made a cluster: start a controller on a copy of its directory"
+        "the backup is from a controller that was never in a cluster: start a controller on a copy of its directory"
     )]
     NoCluster,
 }
@@ -95,7 +95,7 @@ pub(crate) fn read(bytes: &[u8]) -> Result<(Header, ClusterState), BackupError> 
     let (length, rest) = rest.split_first_chunk().ok_or(BackupError::NotABackup)?;
     let length = u32::from_be_bytes(*length) as usize;
     let header = rest.get(..length.min(MAX_HEADER)).filter(|header| header.len() == length);
-    let header = header.ok_or_else(|| BackupError::Header("it is cut off".to_owned()))?;
+    let header = header.ok_or_else(|| BackupError::Header("it is truncated".to_owned()))?;
     let header: Header = serde_json::from_slice(header).map_err(|error| BackupError::Header(error.to_string()))?;
     let rest = &rest[length..];
     let wanted = header.length.saturating_add(4);
@@ -111,7 +111,7 @@ pub(crate) fn read(bytes: &[u8]) -> Result<(Header, ClusterState), BackupError> 
     let release = || header.release.clone();
     let state = ClusterState::decode(body).map_err(|source| BackupError::State { release: release(), source })?;
     if state.version != header.version || state.security.cluster != header.cluster {
-        return Err(BackupError::Header("it is not of this state".to_owned()));
+        return Err(BackupError::Header("it does not match the state".to_owned()));
     }
     Ok((header, state))
 }

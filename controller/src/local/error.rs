@@ -17,22 +17,22 @@ pub enum LocalError {
     Busy,
     #[error(transparent)]
     Name(#[from] InvalidId),
-    #[error("cannot call this controller after its host ({0}): give it a name with --name")]
+    #[error("cannot name this controller after its host ({0}): give it a name with --name")]
     HostName(String),
     #[error(
-        "nobody could reach this controller: start it with --listen ADDR:PORT (and --advertise HOST:PORT when others \
+        "no other host could reach this controller: start it with --listen ADDR:PORT (and --advertise HOST:PORT when others \
          reach it by another address), or give the address with the command"
     )]
     NoAddress,
-    #[error("{0:?} is no address at which others reach this controller: write HOST:PORT")]
+    #[error("{0:?} is not a valid address for this controller: write HOST:PORT")]
     BadAddress(String),
     #[error(
-        "this controller would say after each start that it is at {configured}, not at {asked}: start it with --advertise \
+        "this controller would advertise {configured} after each start, not {asked}: start it with --advertise \
          {asked}"
     )]
     OtherAddress { asked: String, configured: String },
     #[error(
-        "this controller is of cluster {} already and cannot {verb} another: `rctl cluster leave` empties it",
+        "this controller already belongs to cluster {} and cannot {verb} another: `rctl cluster leave` empties it",
         .cluster.as_ref().map_or("?", ClusterId::as_str)
     )]
     Member { verb: &'static str, cluster: Option<ClusterId> },
@@ -41,18 +41,18 @@ pub enum LocalError {
          (`rctl rm`), or {verb} with a controller that is empty"
     )]
     NotBlank { verb: &'static str, services: usize, tasks: usize },
-    #[error("this controller is of no cluster")]
+    #[error("this controller is not in a cluster")]
     NoMember,
     #[error(transparent)]
     Token(#[from] roster_tls::InvalidToken),
-    #[error("this token admits agents, not controllers: `rctl token create --role controller` makes one that does")]
+    #[error("this token admits agents, not controllers: `rctl token create --role controller` creates one that does")]
     AgentToken,
     #[error("cannot join")]
     Enroll(#[source] roster_tls::EnrollError),
-    #[error("the cluster gave this controller no id: its controllers are of an older release, upgrade them")]
+    #[error("the cluster gave this controller no id: its controllers run an older release, upgrade them")]
     NoPeer,
     #[error(
-        "this is the only controller that votes: leaving ends the cluster. Add another one first, or say --force to give \
+        "this is the only controller that votes: leaving ends the cluster. Add another one first, or use --force to give \
          up everything the cluster holds"
     )]
     LastVoter,
@@ -66,11 +66,11 @@ pub enum LocalError {
     #[error("there is no other controller {named:?}: the others are {others}")]
     NotAnother { named: String, others: String },
     #[error(
-        "{silent} cannot be reached either: bring what is not lost back up, or give up all of them with --lost: {all}"
+        "{silent} cannot be reached either: bring back those that are not lost, or give up all of them with --lost: {all}"
     )]
     AlsoSilent { silent: String, all: String },
     #[error(
-        "controller {name} answers and has {more} entries of the log that this one lacks: run `rctl cluster recover` there, \
+        "controller {name} answers and has {more} log entries that this one lacks: run `rctl cluster recover` there, \
          or give it up too with --lost {name}"
     )]
     HasMore { name: String, more: u64 },
@@ -90,6 +90,6 @@ pub enum LocalError {
     Open(#[from] OpenError),
     #[error("the store failed")]
     Store(#[source] Arc<Fault>),
-    #[error("the work broke")]
+    #[error("the operation failed")]
     Broke(#[from] tokio::task::JoinError),
 }

@@ -21,11 +21,11 @@ const AGENT_USES: u32 = 1_000;
 pub enum FoundError {
     #[error(transparent)]
     Change(#[from] ChangeError),
-    #[error("cannot make the cluster's authority")]
+    #[error("cannot create the cluster's CA")]
     Sign(#[from] SignError),
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    #[error("the cluster's authority is damaged: its key is no text")]
+    #[error("the cluster's CA is damaged: its key is not valid text")]
     Authority,
     #[error("this controller's id is not among the cluster's controllers")]
     Stranger,
@@ -86,7 +86,7 @@ impl First {
             (Some(id), Some(authority)) if alone => {
                 self.invite(cluster, id.clone(), fingerprint(&authority.certificate)).await
             }
-            _ => Err(LocalError::Member { verb: "found", cluster: state.security.cluster.clone() }),
+            _ => Err(LocalError::Member { verb: "initialise", cluster: state.security.cluster.clone() }),
         }
     }
 

@@ -36,7 +36,7 @@ impl Local {
         let (home, joined_as) = (self.home.clone(), address.clone());
         let cluster = identity.cluster.clone();
         tokio::task::spawn_blocking(move || home.begin_join(&identity, &joined_as)).await??;
-        tracing::info!(cluster, %name, %peer, "joins a cluster");
+        tracing::info!(cluster, %name, %peer, "joining a cluster");
         self.close_store().await;
         self.life.begin_anew();
         Ok(wire::JoinResponse { cluster, peer: peer.0, address })

@@ -22,7 +22,7 @@ impl Local {
         let still_counted = match tell(cluster, peers).await {
             Ok(()) => false,
             Err(error) if force => {
-                tracing::warn!(error = chain(&error), "leaves although the cluster still counts it");
+                tracing::warn!(error = chain(&error), "leaving although the cluster still lists this controller");
                 // No controller remains to remove the last voter.
                 !matches!(error, LocalError::LastVoter)
             }

@@ -57,7 +57,7 @@ impl Local {
         self.life.begin_anew();
         let version = recovered??;
         self.home.pass(Step::Recovered)?;
-        tracing::warn!(%version, "recovered: the cluster goes on with what this controller has");
+        tracing::warn!(%version, "recovered: the cluster continues with this controller's data");
         Ok(wire::RecoverResponse { version: version.0 })
     }
 }

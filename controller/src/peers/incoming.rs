@@ -22,9 +22,9 @@ pub(crate) enum IncomingError {
     File { verb: &'static str, path: PathBuf, source: io::Error },
     #[error("a snapshot of {length} bytes is larger than {MAX_SNAPSHOT}")]
     TooLarge { length: u64 },
-    #[error("the piece begins at {offset}, but {have} bytes are there")]
+    #[error("the chunk starts at {offset}, but {have} bytes were received")]
     Gap { offset: u64, have: u64 },
-    #[error("more bytes than the snapshot's {length} came")]
+    #[error("received more than the snapshot's {length} bytes")]
     TooMuch { length: u64 },
     #[error("the snapshot does not match its checksum: it is sent again")]
     Damaged,
@@ -52,7 +52,7 @@ impl Incoming {
         match fs::metadata(&path) {
             Ok(found) => Ok(found.len().min(id.length)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
-            Err(error) => Err(failed_to("look at", &path)(error)),
+            Err(error) => Err(failed_to("stat", &path)(error)),
         }
     }
 
@@ -62,7 +62,7 @@ impl Incoming {
             return Err(IncomingError::TooLarge { length: id.length });
         }
         let path = self.path(id);
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.dir).map_err(failed_to("make", &self.dir))?;
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.dir).map_err(failed_to("create", &self.dir))?;
         for entry in fs::read_dir(&self.dir).map_err(failed_to("read", &self.dir))? {
             let other = entry.map_err(failed_to("read", &self.dir))?.path();
             if other != path {
@@ -71,7 +71,7 @@ impl Incoming {
         }
         let file = OpenOptions::new().append(true).create(true).mode(0o600).open(&path);
         let file = file.map_err(failed_to("open", &path))?;
-        let have = file.metadata().map_err(failed_to("look at", &path))?.len();
+        let have = file.metadata().map_err(failed_to("stat", &path))?.len();
         Ok(Partial { path, file, have, length: id.length, crc: id.crc })
     }
 }
@@ -143,7 +143,7 @@ mod tests {
         assert_eq!(incoming.progress(&id).expect("some"), 3);
         let mut partial = incoming.open(&id).expect("open");
         let gap = partial.append(2, b"x").expect_err("it does not go on from there");
-        assert_eq!(gap.to_string(), "the piece begins at 2, but 3 bytes are there");
+        assert_eq!(gap.to_string(), "the chunk starts at 2, but 3 bytes were received");
         partial.append(3, b"def").expect("appended");
         assert!(partial.is_whole());
         assert!(partial.append(6, b"g").is_err(), "no more than it said");

@@ -55,13 +55,16 @@ impl RaftService {
             return refuse(misfit(&protocols, &who, &hello.release, hello.protocol, hello.oldest_protocol));
         }
         if hello.cluster != me.cluster {
-            return refuse(format!("this controller is of cluster {}, not of {}", me.cluster, hello.cluster));
+            return refuse(format!("this controller belongs to cluster {}, not to {}", me.cluster, hello.cluster));
         }
         if hello.to != me.id.0 {
             return refuse(format!("this is controller {}, not {}", me.id, PeerId(hello.to)));
         }
         if hello.from == 0 || hello.from == hello.to {
-            return Err(Status::invalid_argument(format!("{} is no other controller's id", PeerId(hello.from))));
+            return Err(Status::invalid_argument(format!(
+                "{} is not the id of another controller",
+                PeerId(hello.from)
+            )));
         }
         Ok(PeerId(hello.from))
     }
@@ -75,14 +78,14 @@ impl Raft for RaftService {
     ) -> Result<Response<wire::RaftMessagesAck>, Status> {
         let mut frames = request.into_inner();
         let first = tokio::time::timeout(ANSWER_WITHIN, frames.message()).await;
-        let first = first.map_err(|_| Status::deadline_exceeded("no hello came"))??;
+        let first = first.map_err(|_| Status::deadline_exceeded("timed out waiting for the hello"))??;
         let hello = first.and_then(|frame| frame.hello);
         let hello = hello.ok_or_else(|| Status::invalid_argument("the stream must begin with a hello"))?;
         let peer = self.admit(&hello)?;
         let store = self.store()?;
         let book = &self.shared().book;
         book.announce(peer, Announced { address: hello.address, release: hello.release, protocol: hello.protocol });
-        tracing::debug!(%peer, "a controller calls");
+        tracing::debug!(%peer, "a controller connected");
         let receive = async {
             while let Some(frame) = frames.message().await? {
                 book.heard(peer);
@@ -128,7 +131,7 @@ impl Raft for RaftService {
             next = parts.message().await?;
         }
         if !partial.is_whole() {
-            return Err(Status::aborted("the snapshot is not whole: continue where it was cut off"));
+            return Err(Status::aborted("the snapshot is incomplete: resume where it was interrupted"));
         }
         let data = blocking(move || partial.finish()).await?;
         self.store()?.receive_snapshot(&message, data).await?;
@@ -155,5 +158,5 @@ async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, IncomingError> + Send + 'static,
 ) -> Result<T, Status> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| Status::internal(format!("receiving a snapshot broke: {error}")))?.map_err(Status::from)
+    done.map_err(|error| Status::internal(format!("receiving a snapshot failed: {error}")))?.map_err(Status::from)
 }

@@ -32,7 +32,7 @@ enum SendError {
     Unreachable(#[from] Unreachable),
     #[error("{}", .0.message())]
     Refused(#[from] Status),
-    #[error("it takes nothing any more")]
+    #[error("the peer stopped accepting data")]
     Stalled,
 }
 
@@ -68,7 +68,7 @@ async fn attempts(shared: &Shared, message: &Message, machine: Arc<EncodedMachin
                 tracing::info!(%peer, index = id.index, bytes = id.length, "sent a snapshot");
                 return true;
             }
-            Err(error) => tracing::warn!(%peer, error = chain(&error), "a snapshot could not be sent to its end"),
+            Err(error) => tracing::warn!(%peer, error = chain(&error), "a snapshot transfer was interrupted"),
         }
         if !shared.store.get().is_some_and(|store| store.leadership().borrow().is_self) {
             return false;
@@ -90,7 +90,7 @@ async fn attempt(
     request.set_timeout(ANSWER_WITHIN);
     let from = client.snapshot_progress(request).await?.into_inner().offset.min(id.length);
     if from > 0 {
-        tracing::info!(%peer, index = id.index, from, of = id.length, "a snapshot is continued where it was cut off");
+        tracing::info!(%peer, index = id.index, from, of = id.length, "resuming an interrupted snapshot transfer");
     }
     let (pieces, body) = mpsc::channel(PIECES_AHEAD);
     let message = raft::encode(message);

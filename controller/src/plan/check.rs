@@ -81,25 +81,29 @@ pub enum Violation {
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Violation::SlotTakenTwice { service, slot } => write!(f, "two tasks are to run in slot {service}.{slot}"),
-            Violation::CpuOverpromised { node } => write!(f, "more cpu of node {node} is reserved than it has"),
-            Violation::MemoryOverpromised { node } => write!(f, "more memory of node {node} is reserved than it has"),
+            Violation::SlotTakenTwice { service, slot } => {
+                write!(f, "two tasks are meant to run in slot {service}.{slot}")
+            }
+            Violation::CpuOverpromised { node } => write!(f, "CPU reservations exceed the capacity of node {node}"),
+            Violation::MemoryOverpromised { node } => {
+                write!(f, "memory reservations exceed the capacity of node {node}")
+            }
             Violation::PortTakenTwice { node, port } => write!(f, "two services publish port {port} of node {node}"),
-            Violation::NoCause { task } => write!(f, "nothing says why task {task} does not run"),
+            Violation::NoCause { task } => write!(f, "task {task} is not running and has no cause"),
             Violation::SingletonTwice { service, slot } => {
                 write!(f, "two tasks may run in slot {service}.{slot} of a singleton")
             }
-            Violation::SingletonNotFenced { task } => write!(f, "singleton {task} is given up, but may still run"),
+            Violation::SingletonNotFenced { task } => write!(f, "singleton {task} is orphaned, but may still run"),
             Violation::Braked { task } => write!(f, "task {task} is moved in spite of the brake"),
-            Violation::HalfBound { task } => write!(f, "task {task} is half bound to a node"),
+            Violation::HalfBound { task } => write!(f, "the state of task {task} contradicts its node assignment"),
             Violation::ApartFromPartner { task } => {
-                write!(f, "task {task} is not where the one is whose namespaces it shares")
+                write!(f, "task {task} is not on the node of the task whose namespaces it shares")
             }
             Violation::ApartFromVolume { task } => write!(f, "task {task} is not where its volumes are"),
-            Violation::AgainstPlacement { task } => write!(f, "task {task} is not where its service wants it"),
+            Violation::AgainstPlacement { task } => write!(f, "task {task} violates its service's placement rules"),
             Violation::UnknownSpec { task } => write!(f, "the spec of task {task} is unknown"),
             Violation::UnknownNode { task } => write!(f, "the node of task {task} is unknown"),
-            Violation::AssignedTwice { task } => write!(f, "task {task} is bound twice"),
+            Violation::AssignedTwice { task } => write!(f, "task {task} is assigned twice"),
             Violation::NoEffect { change } => write!(f, "a change has no effect: {change}"),
         }
     }

@@ -83,7 +83,7 @@ fn of_service(spec: &ServiceSpec) -> Fields {
         }
     }
     if let Some(autoscale) = &spec.autoscale {
-        put("x-autoscale", format!("{autoscale}, fewer after {}", duration(autoscale.down_after)));
+        put("x-autoscale", format!("{autoscale}, scale down after {}", duration(autoscale.down_after)));
     }
     let placement = &spec.placement;
     if !placement.constraints.is_empty() {
@@ -215,8 +215,8 @@ fn describe(mount: &Mount) -> (String, String) {
             (target.display().to_string(), format!("tmpfs ({}, {size}{mode}{more})", access(read_only)))
         }
         Mount::Volume { name, target, read_only, no_copy, subpath } => {
-            let name = name.as_ref().map_or_else(|| "each replica's own".to_owned(), ToString::to_string);
-            let folder = subpath.as_ref().map(|path| format!(", its folder {}", path.display())).unwrap_or_default();
+            let name = name.as_ref().map_or_else(|| "(anonymous)".to_owned(), ToString::to_string);
+            let folder = subpath.as_ref().map(|path| format!(", subpath {}", path.display())).unwrap_or_default();
             let empty = if *no_copy { ", without the image's files" } else { "" };
             let text = format!("volume {name} ({}{folder}{empty})", access(read_only));
             (target.display().to_string(), text)

@@ -74,7 +74,7 @@ pub fn rebalanced(
     let why = |id: &ServiceId| {
         let service = state.services.get(id)?;
         let words = rebalance::fixed(state, service).unwrap_or(match rebalance::is_uneven(&after, service) {
-            _ if after.services.get(id).is_some_and(|service| service.rebalance.is_some()) => "is busy, or waits",
+            _ if after.services.get(id).is_some_and(|service| service.rebalance.is_some()) => "is busy or waiting",
             true => "has no other node with room for it",
             false => "is spread evenly",
         });

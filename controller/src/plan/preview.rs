@@ -162,8 +162,8 @@ impl Comparison<'_> {
 fn scaling(service: &Service) -> Option<String> {
     let autoscale = service.spec.autoscale.as_ref()?;
     Some(match &service.scaled {
-        Some(scaled) => format!("x-autoscale decides how many: {}", scaled.why),
-        None => format!("x-autoscale decides how many: {autoscale}"),
+        Some(scaled) => format!("x-autoscale decides how many replicas run: {}", scaled.why),
+        None => format!("x-autoscale decides how many replicas run: {autoscale}"),
     })
 }
 

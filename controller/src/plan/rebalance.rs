@@ -156,18 +156,18 @@ pub(super) fn fixed(state: &ClusterState, service: &Service) -> Option<&'static 
     if service.spec.mode == Mode::Global {
         Some("runs on every node")
     } else if service.one_off.is_some() || ends {
-        Some("runs to its end, and would begin anew")
+        Some("runs to completion, and a move would start it again")
     } else if spec.singleton {
         Some("is a singleton")
     } else if spec.shares_with().is_some() || state.services.values().any(|other| shares(&other)) {
         Some("shares namespaces with another service")
     } else if rollout::is_alone(spec) {
-        Some("has an address of its own")
+        Some("has a static IP address")
     } else if service.has_image_volumes
         || spec.mounts.iter().any(keeps_data)
         || !volumes::pins(state, service, spec, &slot).is_empty()
     {
-        Some("keeps data on its nodes, in volumes or in folders of the host")
+        Some("keeps data on its nodes, in volumes or in host directories")
     } else if rollout::writes_shared_data(spec) {
         Some("writes to a volume, and a move would run two containers of a replica on it")
     } else {

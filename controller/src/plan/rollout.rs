@@ -144,7 +144,7 @@ pub(super) fn waits(state: &ClusterState, service: &Service, wanted: &Wanted, cl
     if let Some(schedule) = &service.spec.schedule
         && let Err(unfit) = schedule.times()
     {
-        return Some(format!("another schedule: {unfit}"));
+        return Some(format!("invalid schedule: {unfit}"));
     }
     if service.awaits_run() {
         return None;
@@ -162,7 +162,7 @@ pub(super) fn waits(state: &ClusterState, service: &Service, wanted: &Wanted, cl
     let what = match survey.waits_for(service, clock) {
         _ if !unmet.is_empty() => Unmet::list(&unmet),
         Some(hold) if survey.outdated > 0 => hold.what,
-        None if survey.outdated > survey.candidates.len() => "a node that is paused or no longer answers".to_owned(),
+        None if survey.outdated > survey.candidates.len() => "a node that is paused or unreachable".to_owned(),
         _ => return None,
     };
     Some(format!("{done} of {total} updated, waits for {what}"))
@@ -209,9 +209,9 @@ impl Survey {
         } else if stays_as_it_is(state, service, newest) {
             // This slot does not block the others.
         } else if current.status.state.is_terminal() || current.desired != Desired::Run {
-            self.hold(format!("{} to end", current.name()), None);
+            self.hold(format!("{} to stop", current.name()), None);
         } else if others_live {
-            self.hold(format!("the task beside {} to end", current.name()), None);
+            self.hold(format!("the other task of {} to stop", current.name()), None);
         } else if can_be_replaced(state, current) {
             self.candidates.push(Arc::clone(current));
         }
@@ -237,10 +237,10 @@ impl Survey {
             return;
         }
         if task.desired == Desired::Stop(StopReason::Moved) {
-            return self.hold(format!("{} to be on another node", task.name()), None);
+            return self.hold(format!("{} to move to another node", task.name()), None);
         }
         match proven(state, service, task, clock) {
-            Ok(()) if older_lives => self.hold(format!("the task that {} replaces to end", task.name()), None),
+            Ok(()) if older_lives => self.hold(format!("the task that {} replaces to stop", task.name()), None),
             Ok(()) => {
                 let up = clock.since_turn(task);
                 self.last_up = Some(self.last_up.map_or(up, |last| last.min(up)));
@@ -263,10 +263,12 @@ impl Survey {
     fn waits_for_people(&self, service: &Service) -> Option<String> {
         let id = &service.id;
         match service.hold()? {
-            RolloutHold::Paused(paused) => Some(format!("paused by {}: `rctl rollout resume {id}` goes on", paused.by)),
+            RolloutHold::Paused(paused) => {
+                Some(format!("paused by {}: `rctl rollout resume {id}` continues", paused.by))
+            }
             RolloutHold::Canary { .. } if self.hold.is_some() => None,
             RolloutHold::Canary { .. } => {
-                Some(format!("`rctl rollout resume {id}` updates the others, `rctl rollout undo {id}` goes back"))
+                Some(format!("`rctl rollout resume {id}` updates the others, `rctl rollout undo {id}` rolls back"))
             }
         }
     }

@@ -235,7 +235,7 @@ impl Drop for Checkpointer {
         self.shared.lock().closing = true;
         self.shared.changed.notify_all();
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("the thread that writes checkpoints panicked; the journal keeps what it had not written");
+            tracing::error!("the checkpoint thread panicked; writes that were not checkpointed remain in the journal");
         }
     }
 }

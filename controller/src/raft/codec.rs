@@ -44,11 +44,11 @@ impl Coded for ConfChangeV2 {
 /// Why the bytes are not a valid Raft message.
 #[derive(Debug, thiserror::Error)]
 pub enum Malformed {
-    #[error("it is cut off")]
+    #[error("it is truncated")]
     Short,
-    #[error("it holds a number of more than 64 bits")]
+    #[error("it contains a varint of more than 64 bits")]
     Number,
-    #[error("field {field} is of kind {kind}, which raft does not use")]
+    #[error("field {field} has wire type {kind}, which raft does not use")]
     Kind { field: u64, kind: u64 },
     #[error("it has more than {MAX_FIELDS} fields")]
     TooMany,

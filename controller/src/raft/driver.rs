@@ -185,7 +185,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
                 return match Received::decode(message.mut_snapshot().take_data()) {
                     Ok(received) => self.receive_snapshot(message, received).await,
                     Err(error) => {
-                        tracing::warn!(from, error = crate::status::chain(&error), "a snapshot is not understood");
+                        tracing::warn!(from, error = crate::status::chain(&error), "cannot decode a received snapshot");
                         Ok(())
                     }
                 };
@@ -219,7 +219,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
             Ok(()) => {}
             Err(::raft::Error::Store(error)) => return Err(::raft::Error::Store(error).into()),
             // The sender is not a member, or the message is late.
-            Err(error) => tracing::debug!(from, %error, "a peer's message is dropped"),
+            Err(error) => tracing::debug!(from, %error, "dropped a message from a peer"),
         }
         self.after_input();
         Ok(())

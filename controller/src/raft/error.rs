@@ -44,16 +44,16 @@ impl DiskError {
 /// The kind of corruption in a store whose contents differ from what was acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Damage {
-    #[error("there is a log but the file `witness`, which says how far it was acknowledged, is missing")]
+    #[error("the log exists, but the file `witness`, which records the last acknowledged write, is missing")]
     WitnessMissing,
-    #[error("both halves of the file `witness`, which says how far the log was acknowledged, are unreadable")]
+    #[error("both slots of the file `witness`, which records the last acknowledged write, are unreadable")]
     WitnessUnreadable,
     #[error(
-        "the log is empty, but it was acknowledged up to entry {last_index} (write {sequence}): the files in `log` were removed or cut"
+        "the log is empty, but it was acknowledged up to entry {last_index} (write {sequence}): the files in `log` were removed or truncated"
     )]
     Emptied { sequence: u64, last_index: u64 },
     #[error(
-        "the log goes back to entry {found_index} (write {found}), but it was acknowledged up to entry {last_index} (write {acknowledged}): the files in `log` were cut, overwritten or replaced by older ones"
+        "the log ends at entry {found_index} (write {found}), but it was acknowledged up to entry {last_index} (write {acknowledged}): the files in `log` were truncated, overwritten or replaced by older ones"
     )]
     Lost { acknowledged: u64, last_index: u64, found: u64, found_index: u64 },
     #[error("the directory `journal`, which holds the last writes, is missing")]
@@ -87,12 +87,12 @@ pub enum OpenError {
     )]
     InUse { dir: PathBuf },
     #[error(
-        "the store in {} is damaged: {damage}. Restore the whole directory from a backup; or, to give up what it held and begin empty, move it away and start again",
+        "the store in {} is damaged: {damage}. Restore the whole directory from a backup; or, to discard its data and begin empty, move it away and start again",
         dir.display()
     )]
     Damaged { dir: PathBuf, damage: Damage },
     #[error(
-        "the store in {} is of format {found}, this controller reads format {known}: use the version that wrote it",
+        "the store in {} has format {found}, but this controller reads format {known}: use the version that wrote it",
         dir.display()
     )]
     Format { dir: PathBuf, found: u32, known: u32 },
@@ -119,7 +119,7 @@ pub enum OpenError {
         #[source]
         source: Arc<Fault>,
     },
-    #[error("the store in {} is left as it is", dir.display())]
+    #[error("the store in {} was left unchanged", dir.display())]
     NotEdited {
         dir: PathBuf,
         #[source]
@@ -130,9 +130,9 @@ pub enum OpenError {
 /// A fatal error that stopped the driver. All pending requests have been failed with it.
 #[derive(Debug, thiserror::Error)]
 pub enum Fault {
-    #[error("the log could not be written; start the controller again once the disk is well")]
+    #[error("the log could not be written; fix the disk problem, then restart the controller")]
     Disk(#[from] DiskError),
-    #[error("entry {index} of the log, or the snapshot there, is not understood; use the version that wrote it")]
+    #[error("entry {index} of the log, or the snapshot there, cannot be decoded; use the version that wrote it")]
     Undecodable {
         index: u64,
         #[source]
@@ -141,14 +141,14 @@ pub enum Fault {
     #[error("entry {index} of the log has a kind this version does not know; use the version that wrote it")]
     UnknownKind { index: u64 },
     #[error(
-        "the leader knows that this controller had the log up to entry {known}, but it ends at entry {last}: its data directory was replaced by an older one. Remove this controller from the cluster and let it join again, empty"
+        "the leader knows that this controller had the log up to entry {known}, but it ends at entry {last}: its data directory was replaced by an older one. Remove this controller from the cluster and join it again with an empty data directory"
     )]
     Forgotten { known: u64, last: u64 },
     #[error("raft cannot continue")]
     Raft(#[from] ::raft::Error),
     #[error("cannot start a thread to encode a snapshot")]
     Thread(#[source] std::io::Error),
-    #[error("the log's driver ended unexpectedly: this is a defect, please report it with the messages before it")]
+    #[error("the Raft driver stopped unexpectedly: this is a bug, please report it with the preceding log messages")]
     Ended,
 }
 
@@ -159,10 +159,10 @@ pub enum ProposeError {
     #[error("the command is {bytes} bytes long; the limit is {limit}: apply in smaller parts")]
     TooLarge { bytes: usize, limit: usize },
     /// Nothing was logged.
-    #[error("this controller does not lead the cluster; {}", Leader(.leader))]
+    #[error("this controller is not the leader; {}", Leader(.leader))]
     NotLeader { leader: Option<PeerId> },
     /// The new leader may still apply the command.
-    #[error("this controller lost the leadership before the command was decided; {}", Leader(.leader))]
+    #[error("this controller lost the leadership before the command was committed; {}", Leader(.leader))]
     LeadershipLost { leader: Option<PeerId> },
     /// The command may or may not be in the log.
     #[error("the controller is shutting down: try again once it is back")]
@@ -173,7 +173,7 @@ pub enum ProposeError {
 }
 
 /// The message for a cluster without a leader. Elections are quick, so a longer outage needs an operator.
-pub const NO_LEADER: &str = "no controller leads, so nothing can be decided: more than half of them must be up and reach \
+pub const NO_LEADER: &str = "no controller leads the cluster: a quorum (more than half of the voters) must be up and reach \
      each other. `rctl cluster status` shows which do; if the others are lost for good, `rctl cluster recover` goes on \
      without them; --stale reads what one controller has";
 
@@ -191,9 +191,9 @@ pub enum ReadError {
 /// Why a membership change or a leadership transfer failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum MembersError {
-    #[error("this controller does not lead the cluster; {}", Leader(.leader))]
+    #[error("this controller is not the leader; {}", Leader(.leader))]
     NotLeader { leader: Option<PeerId> },
-    #[error("another change of the controllers is under way: try again once it is done")]
+    #[error("another membership change is in progress: try again once it is done")]
     UnderWay,
     #[error("controller {peer} is a {role} already")]
     AlreadySo { peer: PeerId, role: &'static str },
@@ -204,15 +204,15 @@ pub enum MembersError {
     #[error("controller {peer} has not caught up, it lacks {behind} entries of the log: try again once it has")]
     NotCaughtUp { peer: PeerId, behind: u64 },
     #[error(
-        "the change is refused because nothing could be decided: of {voters} voters only {alive} answer. Bring one back, or change those that do not answer"
+        "the change is refused because there would be no quorum: only {alive} of {voters} voters are reachable. Bring one back, or remove or replace the unreachable ones"
     )]
     LosesQuorum { voters: usize, alive: usize },
-    #[error("controller {peer} does not answer")]
+    #[error("controller {peer} is unreachable")]
     Unreachable { peer: PeerId },
-    #[error("controller {peer} did not take the leadership over in time: try again")]
+    #[error("controller {peer} did not take over the leadership in time: try again")]
     NotTaken { peer: PeerId },
     /// The new leader may still complete the change.
-    #[error("this controller lost the leadership before the change was in force; {}", Leader(.leader))]
+    #[error("this controller lost the leadership before the change took effect; {}", Leader(.leader))]
     Lost { leader: Option<PeerId> },
     #[error("the controller is shutting down: try again once it is back")]
     ShuttingDown,
@@ -227,9 +227,9 @@ pub enum StepError {
     Malformed(#[from] Malformed),
     #[error("the message is for controller {to}, not for this one")]
     NotForUs { to: PeerId },
-    #[error("the snapshot is not understood: use the same release on all controllers")]
+    #[error("the snapshot cannot be decoded: use the same release on all controllers")]
     Undecodable(#[from] Undecodable),
-    #[error("the controller's store has ended")]
+    #[error("the controller's store has stopped")]
     Ended,
 }
 

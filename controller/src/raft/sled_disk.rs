@@ -114,7 +114,7 @@ impl SledDisk {
         if !synchronous {
             tracing::warn!(
                 dir = %log.display(),
-                "this file system has no synchronous files (attribute S): a power cut while the log is written may damage it"
+                "this file system does not support synchronous files (chattr +S): a power failure during a write may corrupt the log"
             );
         }
         let (mut journal, found) = Journal::open(&journal, pace.segment_bytes, witness.store).map_err(unreadable)?;
@@ -376,6 +376,6 @@ fn words(panic: &(dyn std::any::Any + Send)) -> String {
         .downcast_ref::<String>()
         .map(String::as_str)
         .or_else(|| panic.downcast_ref::<&str>().copied())
-        .unwrap_or("it panicked without a word")
+        .unwrap_or("it panicked without a message")
         .to_owned()
 }

@@ -82,7 +82,7 @@ impl Drop for Writer {
     fn drop(&mut self) {
         self.jobs = None;
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("the thread that writes the journal panicked");
+            tracing::error!("the journal writer thread panicked");
         }
     }
 }

@@ -21,11 +21,11 @@ const NAMED: usize = 5;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RotateError {
     #[error(
-        "the authority is being replaced already, and these have yet to renew: {0}. `rctl cluster status` says how they do \
-         it; remove those who are gone for good"
+        "the CA is already being rotated, and these have yet to renew: {0}. `rctl cluster status` says how they do \
+         it; remove those that are permanently gone"
     )]
     UnderWay(String),
-    #[error("the authority has just been replaced and everybody has renewed: the old one goes within {}", Brief(GRACE))]
+    #[error("the CA was just rotated and all certificates are renewed: the old CA is removed within {}", Brief(GRACE))]
     Ending,
     #[error(transparent)]
     Issue(#[from] IssueError),
@@ -67,8 +67,8 @@ pub(super) async fn end_rotation(cluster: &Cluster) {
     let mut last = signs.clone();
     last.cross = None;
     match cluster.change(Command::SetAuthorities { authorities: vec![last] }).await {
-        Ok(_) => tracing::info!("everybody has renewed: the old authority is gone"),
-        Err(error) => tracing::warn!(error = chain(&error), "cannot drop the old authority yet"),
+        Ok(_) => tracing::info!("all certificates are renewed: removed the old CA"),
+        Err(error) => tracing::warn!(error = chain(&error), "cannot remove the old CA yet"),
     }
 }
 

@@ -36,7 +36,7 @@ const ENTRY_FORMAT: u8 = 1;
 pub enum CodecError {
     #[error("these {length} bytes are not a snapshot of a cluster's state")]
     NotASnapshot { length: usize },
-    #[error("{what} is of format {found}, this controller knows format {known}: run the version that wrote it")]
+    #[error("{what} has format {found}, but this controller reads format {known}: run the version that wrote it")]
     UnknownFormat { what: &'static str, found: u8, known: u8 },
     #[error("{what} is damaged")]
     Damaged {
@@ -44,9 +44,9 @@ pub enum CodecError {
         #[source]
         source: rmp_serde::decode::Error,
     },
-    #[error("{what} is damaged: {extra} bytes follow its end")]
+    #[error("{what} is damaged: it has {extra} trailing bytes")]
     TrailingBytes { what: &'static str, extra: usize },
-    #[error("the snapshot contradicts itself: {0}")]
+    #[error("the snapshot is inconsistent: {0}")]
     Inconsistent(String),
 }
 

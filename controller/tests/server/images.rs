@@ -151,7 +151,7 @@ async fn nodes_that_cannot_be_asked() {
     drop(agent);
     let status = within("the answer", asked).await.expect("it ends").expect_err("nobody answers");
     assert_eq!(status.code(), Code::Unavailable);
-    assert_eq!(status.message(), "node vm1 went away before the answer was complete: try again");
+    assert_eq!(status.message(), "node vm1 disconnected before its response was complete: try again");
 
     let status = controller.control().list_images(list(&["vm1"])).await.expect_err("no session");
     assert!(status.message().starts_with("node vm1 has no session"), "{status}");
@@ -264,6 +264,6 @@ async fn a_refused_removal_reaches_no_node() {
     two.next_request().await;
     drop(two);
     let message = error(removal).await;
-    assert!(message.starts_with("node vm2 went away") && message.ends_with("(nothing was removed)"), "{message}");
+    assert!(message.starts_with("node vm2 disconnected") && message.ends_with("(nothing was removed)"), "{message}");
     controller.stop().await;
 }

@@ -131,10 +131,13 @@ async fn invalid_requests_are_refused_before_they_reach_an_agent() {
         (begin(program(&[])), "name a program to run"),
         (begin(program(&["sh", "a\0b"])), "NUL"),
         (begin(program(&["sh", &long])), "the kernel takes"),
-        (begin(wire::Program { args: many, ..Default::default() }), "bytes together"),
+        (begin(wire::Program { args: many, ..Default::default() }), "bytes in total"),
         (with(|program| program.env.push("NAME".to_owned())), "NAME=VALUE"),
         (with(|program| program.working_dir = Some("x".to_owned())), "must begin with /"),
-        (with(|program| (program.detached, program.input) = (true, true)), "nobody is there to say what it reads"),
+        (
+            with(|program| (program.detached, program.input) = (true, true)),
+            "a detached program cannot read standard input",
+        ),
         (
             live_request::Part::Begin(wire::LiveBegin { target: "web".to_owned(), work: None, failed: false }),
             "field work",
@@ -190,8 +193,8 @@ async fn each_side_learns_when_the_other_disconnects() {
 
     // An agent that ends without an exit status, or sends an unexpected response.
     for (parts, words) in [
-        (vec![], "did not say how it ended"),
-        (vec![Part::Images(wire::Images::default())], "answered with something else"),
+        (vec![], "did not report an exit status"),
+        (vec![Part::Images(wire::Images::default())], "sent an unexpected response"),
     ] {
         let mut call = open(&controller, begin(program(&["cat"]))).await;
         let request = agent.next_request().await;
@@ -207,6 +210,6 @@ async fn each_side_learns_when_the_other_disconnects() {
     call.target().await;
     drop(agent);
     let status = call.end().await;
-    assert!(status.code() == Code::Unavailable && status.message().contains("vm1 went away"), "{status}");
+    assert!(status.code() == Code::Unavailable && status.message().contains("vm1 disconnected"), "{status}");
     controller.stop().await;
 }

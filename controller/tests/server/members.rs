@@ -308,7 +308,7 @@ async fn three_controllers_become_one_cluster() {
     for member in [&c1, &c2, &c3] {
         assert_eq!(member.services().await.expect("listed").len(), 1, "{} reads what was acknowledged", member.name);
         let again = member.join(&founded.controller_token, false).await.expect_err("it is a member");
-        assert!(again.message().contains(&format!("of cluster {} already", founded.cluster)), "{again}");
+        assert!(again.message().contains(&format!("already belongs to cluster {}", founded.cluster)), "{again}");
     }
     let agents = Member::start("c4").await.join(&founded.agent_token, false).await.expect_err("not for controllers");
     assert!(agents.message().contains("admits agents, not controllers"), "{agents}");

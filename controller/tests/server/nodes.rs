@@ -96,7 +96,7 @@ async fn labels_are_merged_and_checked() {
 #[tokio::test]
 async fn what_is_asked_of_a_node_must_make_sense() {
     let controller = Controller::start().await;
-    let away = "there is no node vm9: `rctl node ls` lists what there is";
+    let away = "there is no node vm9: `rctl node ls` lists them";
     let unknown = [
         set(&controller, "vm9", Availability::Drain).await.map(|_| ()),
         label(&controller, "vm9", &[("a", "b")], &[]).await,

@@ -10,7 +10,7 @@ mod sample;
 use sample::{Sample, experiment, limit_of};
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let dir = PathBuf::from(std::env::args_os().nth(1).ok_or("usage: reports FOLDER")?);
+    let dir = PathBuf::from(std::env::args_os().nth(1).ok_or("usage: reports DIR")?);
     let replicas = replicas(&mut Sample::new(10), 1.0);
     let better = self::replicas(&mut Sample::new(10), 1.15);
     let all = [("replicas", &replicas), ("images", &images()), ("categories", &categories()), ("rates", &rates())];
@@ -35,7 +35,7 @@ fn replicas(sample: &mut Sample, better: f64) -> (Experiment, Vec<Run>) {
             runs.push(sample.capacity(repetition, &[replicas], limit));
         }
     }
-    runs[5].doubts.push("the generator used 92 % of a processor: it may have been the limit".to_owned());
+    runs[5].doubts.push("the generator used 92 % of a CPU: it may have been the bottleneck".to_owned());
     runs[5].capacity = runs[5].capacity.map(|capacity| capacity * 0.8);
     for replicas in ["4", "8"] {
         runs.push(sample.faults(1, &[replicas], limit_of(replicas.parse().expect("a number")) * better));

@@ -33,11 +33,13 @@ pub(crate) fn question(experiment: &Experiment, runs: &[Figures]) -> String {
         .collect();
     let asked = match (&experiment.limit, runs.iter().any(|run| run.kind == Kind::Rates)) {
         _ if experiment.url.is_empty() => "What does the experiment's own generator measure?".to_owned(),
-        (Some(kept), false) => format!("How many requests a second does {} take with {}?", experiment.url, limit(kept)),
-        (Some(kept), true) => format!("Does {} keep {} at the rates that were asked for?", experiment.url, limit(kept)),
-        (None, _) => format!("How long does {} take at the rates that were asked for?", experiment.url),
+        (Some(kept), false) => {
+            format!("How many requests per second does {} sustain with {}?", experiment.url, limit(kept))
+        }
+        (Some(kept), true) => format!("Does {} meet {} at the requested rates?", experiment.url, limit(kept)),
+        (None, _) => format!("What is the latency of {} at the requested rates?", experiment.url),
     };
-    if varied.is_empty() { asked } else { format!("{asked} What varied: {}.", varied.join("; ")) }
+    if varied.is_empty() { asked } else { format!("{asked} Varied: {}.", varied.join("; ")) }
 }
 
 /// The result in one to three sentences.
@@ -51,9 +53,9 @@ pub(crate) fn answer(experiment: &Experiment, runs: &[Figures]) -> Vec<String> {
     } else if runs.iter().any(|run| run.kind == Kind::Rates) {
         rates(experiment, &grid)
     } else if runs.iter().any(|run| run.kind == Kind::Own) {
-        vec!["The generator's output says what it measured.".to_owned()]
+        vec!["See the generator's output for the results.".to_owned()]
     } else {
-        vec!["Only runs with faults were measured: their time lines tell what happened.".to_owned()]
+        vec!["Only fault runs were measured: see their timelines.".to_owned()]
     }
 }
 
@@ -68,7 +70,7 @@ pub(crate) fn missing(experiment: &Experiment, runs: &[Figures]) -> Option<Strin
     let missing = wanted.saturating_sub(done.len());
     let are = if missing == 1 { "is" } else { "are" };
     (missing > 0).then(|| {
-        format!("The experiment is not finished: {missing} of {wanted} runs {are} missing. The same command goes on with it.")
+        format!("The experiment is not finished: {missing} of {wanted} runs {are} missing. Run the same command to resume it.")
     })
 }
 
@@ -80,17 +82,17 @@ pub(crate) fn between(median: &Median) -> String {
 fn capacity(experiment: &Experiment, grid: &Grid) -> Vec<String> {
     let known = grid.places().filter_map(|(series, place)| Some((series, place, place.capacity()?)));
     let Some((series, best, most)) = known.max_by(|a, b| a.2.value.total_cmp(&b.2.value)) else {
-        return vec!["No run can be trusted: see what was doubtful.".to_owned()];
+        return vec!["No run is valid: see the excluded runs in the report.".to_owned()];
     };
     let kept = experiment.limit.as_ref().map(limit).unwrap_or_default();
     if most.value <= 0.0 {
-        return vec![format!("Not even the lowest rate kept {kept}.")];
+        return vec![format!("Not even the lowest rate met {kept}.")];
     }
-    let carries = format!("{} requests a second{} with {kept}", rate(most.value), between(&most));
+    let carries = format!("{} requests per second{} with {kept}", rate(most.value), between(&most));
     let mut sentences = vec![format!("{} {carries}{}.", subject(grid, series, best), than_least(grid, series, best))];
     let mut more = series.places.iter().filter(|place| place.replicas > best.replicas && place.capacity().is_some());
     if let (Some(replicas), Some(_)) = (best.replicas, more.next()) {
-        sentences.push(format!("More than {replicas} carried no more."));
+        sentences.push(format!("Scaling beyond {replicas} did not increase throughput."));
     }
     // Compare only if there are exactly two series: among more, one would always look best by chance. The table lists
     // them all.
@@ -100,7 +102,7 @@ fn capacity(experiment: &Experiment, grid: &Grid) -> Vec<String> {
             && let Some(ratio) = best.ratio(alike)
         {
             sentences.push(match ratio.verdict() {
-                Verdict::CannotTell => format!("The runs cannot tell whether that is more than with {}.", other.name),
+                Verdict::CannotTell => format!("The runs do not show whether that is more than with {}.", other.name),
                 _ => format!("That is {} times as much as with {}{}.", times(ratio.value), other.name, within(&ratio)),
             });
         }
@@ -112,10 +114,10 @@ fn capacity(experiment: &Experiment, grid: &Grid) -> Vec<String> {
 fn subject(grid: &Grid, series: &Series, place: &Place) -> String {
     let with = if series.name.is_empty() { String::new() } else { format!("With {}, ", series.name) };
     match (grid.service, place.replicas) {
-        (Some(service), Some(1)) => format!("{with}1 replica of {service} carries"),
-        (Some(service), Some(replicas)) => format!("{with}{replicas} replicas of {service} carry"),
-        _ if with.is_empty() => "The stack carries".to_owned(),
-        _ => format!("{with}the stack carries"),
+        (Some(service), Some(1)) => format!("{with}1 replica of {service} sustains"),
+        (Some(service), Some(replicas)) => format!("{with}{replicas} replicas of {service} sustain"),
+        _ if with.is_empty() => "The stack sustains".to_owned(),
+        _ => format!("{with}the stack sustains"),
     }
 }
 
@@ -138,7 +140,7 @@ fn than_least(grid: &Grid, series: &Series, best: &Place) -> String {
     let Some(ratio) = best.ratio(other) else { return String::new() };
     let times = times(ratio.value);
     match (ratio.verdict(), ratio.interval) {
-        (Verdict::CannotTell, Some(_)) => format!("; the runs cannot tell whether that is more than {name}"),
+        (Verdict::CannotTell, Some(_)) => format!("; the runs do not show whether that is more than {name}"),
         // Too few runs for a confidence interval.
         (Verdict::CannotTell, None) => format!(", about {times} times as much as {name}"),
         _ => format!(", {times} times as much as {name}"),
@@ -161,7 +163,7 @@ fn rates(experiment: &Experiment, grid: &Grid) -> Vec<String> {
         .flat_map(|(series, place, run)| run.steps.iter().map(move |step| (series, place, step)))
         .collect();
     vec![match (&experiment.limit, steps.is_empty()) {
-        (_, true) => "No run can be trusted: see what was doubtful.".to_owned(),
+        (_, true) => "No run is valid: see the excluded runs in the report.".to_owned(),
         (Some(kept), _) => held(&limit(kept), grid, &steps),
         (None, _) => slowest(experiment, grid, &steps),
     }]
@@ -171,9 +173,9 @@ fn held(limit: &str, grid: &Grid, steps: &[Whose]) -> String {
     let all = steps.len();
     let missed: Vec<&Whose> = steps.iter().filter(|(_, _, step)| step.held == Some(false)).collect();
     match missed.iter().min_by(|a, b| a.2.rate.total_cmp(&b.2.rate)) {
-        None => format!("Yes: all {all} steps kept {limit}."),
+        None => format!("Yes: all {all} steps met {limit}."),
         Some((series, place, step)) => format!(
-            "No: {} of {all} steps missed {limit}, the lowest at {} requests a second{}.",
+            "No: {} of {all} steps missed {limit}, the lowest at {} requests per second{}.",
             missed.len(),
             rate(step.rate),
             grid.with(series, place)
@@ -197,10 +199,10 @@ fn slowest(experiment: &Experiment, grid: &Grid, steps: &[Whose]) -> String {
     times.sort_by(|a, b| a.0.total_cmp(&b.0));
     let rate = rate(highest);
     match &times[..] {
-        [] => format!("At {rate} requests a second there were too few to tell how long 99 of 100 take."),
-        [(only, with)] => format!("At {rate} requests a second{with}, 99 of 100 take at most {}.", time(*only)),
+        [] => format!("At {rate} requests per second there were too few requests to estimate p99 latency."),
+        [(only, with)] => format!("At {rate} requests per second{with}, p99 latency is {}.", time(*only)),
         [(best, with), .., (worst, without)] => format!(
-            "At {rate} requests a second, 99 of 100 take at most {}{with} and {}{without}.",
+            "At {rate} requests per second, p99 latency is {}{with} and {}{without}.",
             time(*best),
             time(*worst)
         ),

@@ -22,7 +22,7 @@ pub(crate) fn unsteady(run: &Figures, percentiles: &[f64]) -> Option<String> {
         let (before, after) = halves(&seconds)?;
         let way = if after > before { "rose" } else { "fell" };
         Some(format!(
-            "not steady: at {} requests a second, the typical latency {way} from {} to {} while it was measured",
+            "not steady: at {} requests per second, median latency {way} from {} to {} during the step",
             rate(step.rate),
             time(before),
             time(after)

@@ -87,9 +87,7 @@ impl Folder {
     fn notes(&self) -> Vec<String> {
         let note = |runs: &usize| {
             let runs = self.figures.get(runs.checked_sub(1)?)?.number;
-            Some(format!(
-                "After run {runs} it went on in another environment: runs before and after may not be comparable."
-            ))
+            Some(format!("The environment changed after run {runs}: earlier and later runs may not be comparable."))
         };
         self.moved.iter().filter_map(note).collect()
     }
@@ -126,10 +124,10 @@ impl Folder {
 fn differences(before: &Experiment, now: &Experiment) -> Vec<&'static str> {
     let all = [
         ("the name", before.name == now.name),
-        ("the experiment's file", before.file == now.file),
+        ("the experiment file", before.file == now.file),
         ("the Compose file", before.spec == now.spec),
-        ("what varies", before.vary == now.vary),
-        ("the address", before.url == now.url),
+        ("the varied parameters", before.vary == now.vary),
+        ("the URL", before.url == now.url),
         ("the limit", before.limit == now.limit),
         ("the number of repetitions", before.repetitions == now.repetitions),
         ("--quick", before.quick == now.quick),

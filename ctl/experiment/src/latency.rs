@@ -15,7 +15,7 @@ pub struct Latency(Box<str>);
 
 impl Latency {
     pub fn histogram(&self) -> Histogram<u64> {
-        unpack(&self.0).expect("was checked when it came")
+        unpack(&self.0).expect("validated on construction")
     }
 
     /// HdrHistogram's compressed form in base64.
@@ -26,7 +26,7 @@ impl Latency {
 
 impl From<&Histogram<u64>> for Latency {
     fn from(histogram: &Histogram<u64>) -> Self {
-        Self(pack(histogram).expect("only a count above 2^63 has no form").into())
+        Self(pack(histogram).expect("only a count above 2^63 cannot be serialized").into())
     }
 }
 

@@ -27,7 +27,7 @@ pub(crate) fn report(experiment: &Experiment, runs: &[Figures], notes: &[String]
     if experiment.quick {
         page.special(
             "note",
-            "This was a quick run, with fewer and shorter runs than a result needs that others shall believe.",
+            "This was a quick run, with fewer and shorter runs than a reliable result needs. Do not rely on it.",
         );
     }
     if let Some(missing) = missing(experiment, runs) {
@@ -36,12 +36,12 @@ pub(crate) fn report(experiment: &Experiment, runs: &[Figures], notes: &[String]
     page.special("quiet", &question(experiment, runs));
     page.special("answer", &answer(experiment, runs).join(" "));
     results(&mut page, experiment, runs, notes);
-    page.heading(2, "To repeat it");
+    page.heading(2, "How to reproduce");
     page.code(&experiment.command);
-    page.folded("The experiment's file", |page| {
+    page.folded("Experiment file", |page| {
         page.code(&experiment.file);
     });
-    page.folded("The Compose file", |page| {
+    page.folded("Compose file", |page| {
         page.code(&experiment.spec);
     });
     page.heading(2, "Environment");
@@ -60,22 +60,22 @@ fn results(page: &mut Page, experiment: &Experiment, runs: &[Figures], notes: &[
 }
 
 fn doubts(page: &mut Page, grid: &Grid, notes: &[String]) {
-    page.heading(2, "What was doubtful");
+    page.heading(2, "Excluded runs and remarks");
     for note in notes {
         page.text(note);
     }
     let (doubtful, remarkable) = (said(grid, |run| &run.doubts), said(grid, |run| &run.remarks));
     if notes.is_empty() && doubtful.is_empty() && remarkable.is_empty() {
-        page.text("Nothing was found.");
+        page.text("No problems were found.");
     }
     if !doubtful.is_empty() {
-        page.text("These runs are left out of all medians, intervals and curves.");
-        let columns = vec![number("Run"), words("Of"), words("Why its figures may be wrong")];
-        page.table(&Table { caption: "Doubtful runs".to_owned(), columns, rows: doubtful });
+        page.text("These runs are excluded from all medians, intervals and curves.");
+        let columns = vec![number("Run"), words("Configuration"), words("Reason")];
+        page.table(&Table { caption: "Excluded runs".to_owned(), columns, rows: doubtful });
     }
     if !remarkable.is_empty() {
-        page.text("These runs count. What is said of them may explain their figures.");
-        let columns = vec![number("Run"), words("Of"), words("What was noticed")];
+        page.text("These runs are included. The remarks may explain their results.");
+        let columns = vec![number("Run"), words("Configuration"), words("Remark")];
         page.table(&Table { caption: "Remarks".to_owned(), columns, rows: remarkable });
     }
 }

@@ -34,11 +34,11 @@ const FURTHEST_START: Duration = Duration::from_secs(24 * 60 * 60);
 
 const EXAMPLES: &str = "\
 Examples:
-  roster-load http://web:8080/ --rate 500              500 requests a second for 10 seconds
+  roster-load http://web:8080/ --rate 500              500 requests per second for 10 seconds
   roster-load http://web:8080/ --rate max              as many as 50 connections allow
   roster-load http://web:8080/cart --rate 50 --body @cart.json --header 'Content-Type: application/json'
 
-Exit codes: 0 measured, also when requests have failed; 1 nothing could be measured; 2 wrong usage";
+Exit codes: 0 measured, even if some requests failed; 1 nothing could be measured; 2 usage error";
 
 /// Sends HTTP requests at a constant average rate and measures their latency
 ///
@@ -99,7 +99,7 @@ fn rate(text: &str) -> Result<Rate, String> {
         return Ok(Rate::Max);
     }
     let rate = text.parse().ok().filter(|rate: &f64| rate.is_finite() && *rate > 0.0);
-    rate.map(Rate::PerSecond).ok_or_else(|| "write a number of requests a second, or max".to_owned())
+    rate.map(Rate::PerSecond).ok_or_else(|| "write a number of requests per second, or max".to_owned())
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
@@ -199,8 +199,8 @@ mod tests {
     #[test]
     fn bad_values_are_refused() {
         for (arguments, reason) in [
-            (["--rate", "0"], "write a number of requests a second, or max"),
-            (["--rate", "many"], "write a number of requests a second, or max"),
+            (["--rate", "0"], "write a number of requests per second, or max"),
+            (["--rate", "many"], "write a number of requests per second, or max"),
             (["--for", "0s"], "write a duration such as"),
             (["--timeout", "2m"], "latencies are measured up to 60s"),
             (["--connections", "0"], "0 is not in 1..=50000"),

@@ -324,7 +324,7 @@ impl Generator {
             reasons.push(format!("its thread was busy for {:.0} % of the time", busy * 100.0));
         }
         if late > micros(LATE.max(self.tally.typical() / SMALL_PART)) {
-            reasons.push(format!("1 % of the requests were sent {:.1} ms late or later", late as f64 / 1000.0));
+            reasons.push(format!("1 % of the requests were sent at least {:.1} ms late", late as f64 / 1000.0));
         }
         if short > SHORT_OF_CONNECTIONS {
             let most = self.pool.most_allowed();

@@ -37,13 +37,13 @@ use self::{cli::Cli, generator::Generator, names::Addresses, summary::Summary};
 enum Error {
     #[error(transparent)]
     Name(#[from] names::NameError),
-    #[error("--at was {:.1} s ago: the program came too late, or the clocks of the hosts differ", .0.as_secs_f64())]
+    #[error("--at was {:.1} s ago: the program started too late, or the clocks of the hosts differ", .0.as_secs_f64())]
     Past(Duration),
-    #[error("--at is more than a day ahead; it counts milliseconds since 1970")]
+    #[error("--at is more than a day in the future; it must be a Unix time in milliseconds")]
     Far,
     #[error("cannot measure: {0}")]
     System(#[from] io::Error),
-    #[error("ended before the first request was due")]
+    #[error("stopped before the first request was due")]
     Nothing,
     #[error("{url} answered none of {sent} requests: {reasons}")]
     NoAnswer { url: String, sent: u64, reasons: String },

@@ -22,15 +22,15 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NameError {
-    #[error("{0:?} cannot be a name of a host")]
+    #[error("{0:?} is not a valid host name")]
     Invalid(String),
-    #[error("{0} is not known: neither {HOSTS} has it, nor do the servers of {RESOLV_CONF}")]
+    #[error("cannot resolve {0}: not found in {HOSTS} or by the DNS servers in {RESOLV_CONF}")]
     Unknown(String),
-    #[error("{0} is not in {HOSTS}, and {RESOLV_CONF} names no server to ask")]
+    #[error("{0} is not in {HOSTS}, and {RESOLV_CONF} lists no DNS server")]
     NobodyToAsk(String),
-    #[error("cannot ask {server} for {name}: {source}")]
+    #[error("cannot query DNS server {server} for {name}: {source}")]
     Ask { name: String, server: SocketAddr, source: std::io::Error },
-    #[error("{server} failed to look up {name}: {code}")]
+    #[error("DNS server {server} failed to resolve {name}: {code}")]
     Server { name: String, server: SocketAddr, code: String },
     #[error("cannot read {}: {source}", path.display())]
     Read { path: PathBuf, source: std::io::Error },

@@ -32,13 +32,13 @@ impl fmt::Display for Url {
 pub(super) enum UrlError {
     #[error("write http:// before it, as in http://web:8080/")]
     NoScheme,
-    #[error("TLS is not spoken; measure the service itself, by http://")]
+    #[error("TLS is not supported; measure the service directly, over http://")]
     Https,
-    #[error("only http:// is known")]
+    #[error("only http:// is supported")]
     OtherScheme,
-    #[error("write a name and a password as a header: --header 'Authorization: Basic ...'")]
+    #[error("credentials in the URL are not supported; use a header: --header 'Authorization: Basic ...'")]
     Login,
-    #[error("there is no port 0")]
+    #[error("port 0 is not valid")]
     NoPort,
     #[error("{0}")]
     Invalid(String),
@@ -55,7 +55,7 @@ impl FromStr for Url {
             Some(_) => {}
         }
         let uri = Uri::from_str(text).map_err(|error| UrlError::Invalid(error.to_string()))?;
-        let authority = uri.authority().ok_or_else(|| UrlError::Invalid("it names no host".to_owned()))?;
+        let authority = uri.authority().ok_or_else(|| UrlError::Invalid("the URL has no host".to_owned()))?;
         if authority.as_str().contains('@') {
             return Err(UrlError::Login);
         }
@@ -63,7 +63,7 @@ impl FromStr for Url {
         let after_host = &authority.as_str()[authority.host().len()..];
         let port = match after_host.strip_prefix(':') {
             None => 80,
-            Some(port) => port.parse().map_err(|_| UrlError::Invalid(format!("{port:?} is no port")))?,
+            Some(port) => port.parse().map_err(|_| UrlError::Invalid(format!("{port:?} is not a valid port")))?,
         };
         if port == 0 {
             return Err(UrlError::NoPort);
@@ -88,11 +88,12 @@ impl FromStr for Header {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, value) = text.split_once(':').ok_or("write NAME: VALUE, as in 'Accept: text/html'")?;
-        let name: HeaderName = name.trim().parse().map_err(|_| format!("{name:?} is no name of a header"))?;
+        let name: HeaderName = name.trim().parse().map_err(|_| format!("{name:?} is not a valid header name"))?;
         if [header::CONTENT_LENGTH, header::TRANSFER_ENCODING].contains(&name) {
-            return Err(format!("{name} is made from --body"));
+            return Err(format!("{name} is set automatically from --body"));
         }
-        let value = value.trim().parse().map_err(|_| "the value has characters that no header can have")?;
+        let value =
+            value.trim().parse().map_err(|_| "the value contains characters that are not allowed in a header")?;
         Ok(Self(name, value))
     }
 }

@@ -48,7 +48,7 @@ impl Summary {
         let seconds = lasted.as_secs_f64();
         let rate = self.sent as f64 / seconds;
         let decimals = if rate < 10.0 { 2 } else { 0 };
-        writeln!(f, "requests   {} in {seconds:.1} s, {rate:.decimals$} a second", self.sent)?;
+        writeln!(f, "requests   {} in {seconds:.1} s, {rate:.decimals$} per second", self.sent)?;
         let failed: u64 = self.errors.values().sum();
         if failed > 0 {
             let share = failed as f64 / self.sent as f64 * 100.0;
@@ -62,7 +62,7 @@ impl Summary {
             writeln!(f, "longest {:.2} ms", millis(self.latency.max()))?;
         }
         if let Some(reason) = &end.limited {
-            writeln!(f, "warning    the generator itself may have been the limit: {reason}")?;
+            writeln!(f, "warning    the generator itself may have been the bottleneck: {reason}")?;
         }
         Ok(())
     }
@@ -101,10 +101,10 @@ mod tests {
         };
         assert_eq!(
             text(&summary),
-            "requests   300 in 2.0 s, 150 a second\n\
+            "requests   300 in 2.0 s, 150 per second\n\
              failed     3 (1.00 %): 2 timeout, 1 status 503\n\
              latency    p50 2.00 ms, p90 2.00 ms, longest 2.00 ms\n\
-             warning    the generator itself may have been the limit: it slept\n"
+             warning    the generator itself may have been the bottleneck: it slept\n"
         );
         latency.reset();
         latency.record_n(3000, 2).unwrap();

@@ -40,7 +40,10 @@ impl Context {
     pub(crate) fn open(folder: &Path, dockerfile: Option<&Path>) -> Result<Self, Error> {
         let cannot = |error| Error::io(format!("cannot build from {}", folder.display()), error);
         if !fs::metadata(folder).map_err(cannot)?.is_dir() {
-            return Err(Error::Usage(format!("{} is no folder: name the one to build from", folder.display())));
+            return Err(Error::Usage(format!(
+                "{} is not a directory: specify the build context directory",
+                folder.display()
+            )));
         }
         let beside = dockerfile.map(|file| {
             let mut name = file.as_os_str().to_owned();
@@ -114,7 +117,7 @@ impl Context {
         let dir = self.folder.join(at);
         let cannot = |path: &Path, error| Error::io(format!("cannot read {} for the build", path.display()), error);
         if depth > MAX_DEPTH {
-            return Err(Error::Refused(format!("{} is nested too deep", dir.display())));
+            return Err(Error::Refused(format!("{} is nested too deeply", dir.display())));
         }
         let entries = fs::read_dir(&dir)
             .and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>());
@@ -172,7 +175,7 @@ impl Listing {
         }
         for number in numbers {
             let number = usize::try_from(*number).unwrap_or(usize::MAX);
-            let unknown = || Error::Refused("the node asks for a file that is not in the folder".to_owned());
+            let unknown = || Error::Refused("the node requested a file that is not in the build context".to_owned());
             let wire::ContextFile { path, size, .. } = self.files.get(number).ok_or_else(unknown)?;
             let path = self.folder.join(OsStr::from_bytes(path));
             let cannot = |error| Error::io(format!("cannot read {} for the build", path.display()), error);
@@ -291,6 +294,6 @@ mod tests {
     #[test]
     fn a_context_that_is_not_a_directory_is_reported() {
         let error = Context::open(Path::new("/dev/null"), None).unwrap_err().to_string();
-        assert_eq!(error, "/dev/null is no folder: name the one to build from");
+        assert_eq!(error, "/dev/null is not a directory: specify the build context directory");
     }
 }

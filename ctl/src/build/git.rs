@@ -25,7 +25,9 @@ pub(super) struct Checkout {
 }
 
 pub(super) fn address(text: &str) -> Result<GitAddress, Error> {
-    GitAddress::parse(text).unwrap_or_else(|| Err(format!("{text} leads to no git repository"))).map_err(Error::Refused)
+    GitAddress::parse(text)
+        .unwrap_or_else(|| Err(format!("{text} is not a git repository URL")))
+        .map_err(Error::Refused)
 }
 
 /// Resolves the address to its current commit.
@@ -60,7 +62,8 @@ pub(super) fn fetch(address: &GitAddress, commit: &str, keep_git_dir: bool) -> R
     if !(GitAddress { reference: commit.to_owned(), ..address.clone() }).is_commit() {
         return Err(Error::Refused(format!("{commit:?} is not a commit of {url}")));
     }
-    let dir = TempDir::with_prefix("rctl-git-").map_err(|error| Error::io("cannot make a folder for git", error))?;
+    let dir = TempDir::with_prefix("rctl-git-")
+        .map_err(|error| Error::io("cannot create a temporary directory for git", error))?;
     let git = |arguments: &[&str]| git(dir.path(), arguments);
     git(&["init", "--quiet"])?;
     git(&["remote", "add", "origin", url])?;
@@ -87,7 +90,7 @@ pub(super) fn fetch(address: &GitAddress, commit: &str, keep_git_dir: bool) -> R
     match root.join(folder).canonicalize() {
         // A symlink could point outside the checkout.
         Ok(found) if found.starts_with(&root) && found.is_dir() => Ok(Checkout { folder: found, _dir: dir }),
-        _ => Err(Error::Refused(format!("{url} has no folder {folder}"))),
+        _ => Err(Error::Refused(format!("{url} has no directory {folder}"))),
     }
 }
 
@@ -103,14 +106,14 @@ fn git(dir: &Path, arguments: &[&str]) -> Result<String, Error> {
         .output();
     let output = ran.map_err(|error| Error::io("cannot run git", error))?;
     if output.status.code() == Some(127) {
-        let missing = "git is not installed here, which fetches from repositories: install it, or clone elsewhere and \
-                       name the folder";
+        let missing = "git is needed to fetch repositories but is not installed: install it, or clone elsewhere and \
+                       specify the directory";
         return Err(Error::Refused(missing.to_owned()));
     }
     let said = String::from_utf8_lossy(&output.stderr);
     match output.status.success() {
         true => String::from_utf8(output.stdout)
-            .map_err(|error| Error::io("cannot read what git says", io::Error::other(error))),
+            .map_err(|error| Error::io("cannot read git's output", io::Error::other(error))),
         false => Err(Error::Refused(format!("git {}: {}", arguments.join(" "), said.trim()))),
     }
 }
@@ -175,7 +178,7 @@ mod tests {
         let refused = |rest: &str| commit(&of(rest)).map(|found| fetch(&of(rest), &found, false).map(drop));
         assert!(fetch(&of(""), "--quiet", false).unwrap_err().to_string().contains("is not a commit"));
         assert!(refused("#v3").unwrap_err().to_string().ends_with("has no branch or tag v3"));
-        assert!(refused("#v1:none").unwrap().unwrap_err().to_string().ends_with("has no folder none"));
+        assert!(refused("#v1:none").unwrap().unwrap_err().to_string().ends_with("has no directory none"));
         assert!(commit(&address("git://127.0.0.1:1/none").unwrap()).unwrap_err().to_string().contains("git ls-remote"));
     }
 }

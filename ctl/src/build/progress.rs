@@ -65,7 +65,7 @@ impl Progress {
             }
             Event::Ended(wire::BuildStepEnd { id, cached, millis }) => {
                 let how = match cached {
-                    true => "as before".to_owned(),
+                    true => "cached".to_owned(),
                     false => format!("{:.1} s", *millis as f64 / 1000.0),
                 };
                 let name = self.steps.get_mut(id).map_or("", |step| {
@@ -112,7 +112,7 @@ impl Progress {
         }
         let printed = self.steps.get(&failure.id).map(|step| &step.last).filter(|last| !last.is_empty());
         if let Some(last) = printed {
-            text.push_str("\nIt printed last:");
+            text.push_str("\nLast output:");
             last.iter().for_each(|line| text.push_str(&format!("\n  {line}")));
         }
         text

@@ -65,7 +65,7 @@ impl Agents {
                 [] => env::var_os("SSH_AUTH_SOCK").filter(|socket| !socket.is_empty()).map(PathBuf::from).ok_or_else(
                     || {
                         Error::Usage(format!(
-                            "--ssh {text}: no SSH agent runs here (SSH_AUTH_SOCK); name a key: {id}=KEY"
+                            "--ssh {text}: no SSH agent is running (SSH_AUTH_SOCK); specify a key: {id}=KEY"
                         ))
                     },
                 )?,
@@ -88,7 +88,7 @@ impl Agents {
     fn keep(&mut self, keys: &[PathBuf]) -> Result<PathBuf, Error> {
         let cannot = |error: io::Error| match error.kind() {
             io::ErrorKind::NotFound => Error::Refused(
-                "OpenSSH is not installed here, whose ssh-agent keeps keys: install it, or name an agent's socket"
+                "ssh-agent is needed for key files but is not installed: install OpenSSH, or specify an agent socket"
                     .into(),
             ),
             _ => Error::io("cannot start an SSH agent", error),
@@ -111,7 +111,7 @@ impl Agents {
         self.own.push(own);
         match said.trim() {
             "ready" => Ok(socket),
-            _ => Err(Error::Refused("ssh-add does not take the key, for the reason above".to_owned())),
+            _ => Err(Error::Refused("ssh-add rejected the key; see its error above".to_owned())),
         }
     }
 }

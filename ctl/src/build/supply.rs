@@ -125,7 +125,7 @@ impl Supply {
                     .await
                     .map(|login| wire::BuildAnswer { id, login, ..Default::default() })
                     .map_err(|error| error.to_string()),
-                None => Err("this rctl does not know such a question: upgrade it".to_owned()),
+                None => Err("this version of rctl does not support the request: upgrade rctl".to_owned()),
             };
             let answer = answer.unwrap_or_else(|problem| wire::BuildAnswer { id, problem, ..Default::default() });
             // Fails only if the build has finished.
@@ -142,7 +142,7 @@ fn supplied(
 ) -> Result<(), Error> {
     match (wants.git, folders.get(&wants.name)) {
         (None, Some(listing)) => send(outlet, |out| listing.write(&wants.files, out)),
-        (None, None) => Err(Error::Refused("there is no folder to send".to_owned())),
+        (None, None) => Err(Error::Refused("there is no build context to send".to_owned())),
         (Some(wire::GitSource { address, commit, keep_git_dir }), _) => {
             let files = git::fetch(&scope.repository(&address)?, &commit, keep_git_dir)?;
             send(outlet, |out| Context::whole(&files.folder).write(out))

@@ -8,8 +8,8 @@ use clap_complete::ArgValueCompleter;
 use crate::{complete, compose::bytes};
 
 pub(super) const HELP: &str = "\
-One node builds, the same each time for the same folder or name, for it keeps what it can use again. One more keeps the \
-image, and the others get it when they need it. A .dockerignore file says what of the folder is not sent.
+The same directory or name is always built on the same node, to reuse its build cache. A second node stores the image, \
+and the others fetch it on demand. A .dockerignore file excludes files from the build context.
 
 Examples:
   rctl build -t shop:1.4 .
@@ -17,7 +17,7 @@ Examples:
   rctl build -t shop --secret id=npm,src=$HOME/.npmrc .
   rctl build -t tools - < Dockerfile
   rctl build -t shop --ssh default https://git.example/shop.git#main
-  rctl build                     every service of compose.yaml that has `build`; `rctl apply` does that too";
+  rctl build                     every service of compose.yaml that has `build`; `rctl apply` builds them too";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum StepNetwork {
@@ -60,7 +60,7 @@ pub struct Moot {
 pub struct Build {
     /// The build context: a directory, or a git repository as URL.git#REF:DIR; - reads only a Dockerfile from standard
     /// input [default: build the services of the Compose file in this directory]
-    #[arg(value_name = "FOLDER", value_hint = clap::ValueHint::DirPath)]
+    #[arg(value_name = "DIR", value_hint = clap::ValueHint::DirPath)]
     pub folder: Option<PathBuf>,
     /// A name for the image; can be repeated
     #[arg(short, long = "tag", value_name = "NAME:TAG")]
@@ -90,7 +90,7 @@ pub struct Build {
     #[arg(long, value_name = "AGENT")]
     pub ssh: Vec<String>,
     /// A named context for FROM and --from: a directory, a git repository or docker-image://NAME. Can be repeated
-    #[arg(long = "build-context", value_name = "NAME=FOLDER")]
+    #[arg(long = "build-context", value_name = "NAME=DIR")]
     pub contexts: Vec<String>,
     /// The network mode for RUN; host uses the node's network
     #[arg(long, value_enum, value_name = "NETWORK")]

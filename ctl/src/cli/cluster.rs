@@ -16,9 +16,9 @@ const AGENT_DATA: &str = "/var/lib/roster/agent";
 pub enum Cluster {
     /// Initialize a cluster with this host's controller, so that others can join
     #[command(after_help = "\
-Run it as root on a controller's host. What the controller already runs keeps running. The agent on this host joins as \
-well, unless --no-agent is given. The two tokens that are printed let controllers and agents join for a day; `rctl \
-token create` makes others.
+Run it as root on a controller's host. Running workloads are not interrupted. The agent on this host also joins, \
+unless --no-agent is given. The two printed tokens let controllers and agents join for one day; use `rctl token \
+create` to create more.
 
 Examples:
   rctl cluster init
@@ -27,10 +27,10 @@ Examples:
 
     /// Join this host's controller, or its agent, to a cluster
     #[command(after_help = "\
-Run it as root on the host that joins. The token names the cluster and proves that it is the right one.
+Run it as root on the joining host. The token identifies and authenticates the cluster.
 
-A controller must be empty, or wait for this command (`roster-controller --wait`). It first catches up, then votes; \
-with --spare it stands by and replaces a voter that is gone for good. An agent that already runs needs no restart.
+A controller must be empty, or waiting for this command (`roster-controller --wait`). It catches up, then becomes a \
+voter; with --spare it stands by to replace a voter that is permanently lost. A running agent needs no restart.
 
 Examples:
   rctl cluster join roster-join-v1... --controller
@@ -41,11 +41,11 @@ Examples:
 
     /// Remove this host's controller from its cluster, and delete its data
     #[command(after_help = "\
-Run it as root on the controller's host. A leader hands over first.
+Run it as root on the controller's host. A leader transfers leadership first.
 
 Examples:
   rctl cluster leave
-  rctl cluster leave --force         even if no other controller answers")]
+  rctl cluster leave --force         even if no other controller responds")]
     Leave {
         /// Leave even if the other controllers are unreachable; run `rctl cluster remove` there afterwards
         #[arg(long)]
@@ -55,16 +55,16 @@ Examples:
     },
 
     /// Promote a spare or learner controller to voter
-    #[command(after_help = "Returns once the new configuration is in force.\n\nExamples:\n  rctl cluster promote vm4")]
+    #[command(after_help = "Returns once the new configuration is in effect.\n\nExamples:\n  rctl cluster promote vm4")]
     Promote(Controller),
 
     /// Demote a voting controller to a spare
-    #[command(after_help = "Returns once the new configuration is in force.\n\nExamples:\n  rctl cluster demote vm4")]
+    #[command(after_help = "Returns once the new configuration is in effect.\n\nExamples:\n  rctl cluster demote vm4")]
     Demote(Controller),
 
     /// Make another controller the leader
     #[command(after_help = "\
-It must have a vote and keep up. Nothing stops meanwhile; returns once it leads.
+It must be a voter and up to date. There is no downtime. Returns once it is the leader.
 
 Examples:
   rctl cluster transfer vm2")]
@@ -72,11 +72,11 @@ Examples:
 
     /// Remove a controller from the cluster, whether it is running or not
     #[command(after_help = "\
-Its certificate is refused from then on. For a controller that is alive, rather run `rctl cluster leave` on its host.
+Its certificate is rejected from then on. For a running controller, prefer `rctl cluster leave` on its host.
 
 Examples:
   rctl cluster remove vm3
-  rctl cluster remove 9f3c51d2a7e80b44 --yes      one of several of the same name, by its id")]
+  rctl cluster remove 9f3c51d2a7e80b44 --yes      by id, if several have the same name")]
     Remove {
         #[command(flatten)]
         controller: Controller,
@@ -86,8 +86,8 @@ Examples:
 
     /// Show the controllers, the leader, and replication lag
     #[command(after_help = "\
-LAG is how many entries of the log a controller has not confirmed yet; - is unknown. Any controller answers, even \
-without a leader: it then shows which of the others it reaches.
+LAG is the number of log entries that a controller has not acknowledged yet; - means unknown. Any controller responds, \
+even without a leader: it then shows which of the others it can reach.
 
 Examples:
   rctl cluster status
@@ -98,11 +98,11 @@ Examples:
     /// Change the cluster's settings
     #[command(after_help = "\
 Settings:
-  replace-controller-after   a spare replaces a voter that was unreachable this long, or never [2m]
-  brake-for                  the brake releases itself after this time; never: only by hand [10m]
+  replace-controller-after   a spare replaces a voter that is unreachable for this long, or never [2m]
+  brake-for                  the brake (rescheduling pause) expires after this time, or never [10m]
   certificate-lifetime       how long new certificates are valid [90d]
-  overlay-port               the UDP port by which containers on different hosts reach each other [7640]
-  overlay-encryption         on: encrypt that, where every host's kernel has WireGuard; off: never [on]
+  overlay-port               the UDP port for container traffic between hosts [7640]
+  overlay-encryption         on: encrypt that traffic if every host's kernel has WireGuard; off: never [on]
   rebalance                  on: replicas move to nodes that join or return, for an even spread; off: never [on]
 
 Examples:
@@ -116,8 +116,8 @@ Examples:
 
     /// Release the brake (rescheduling pause), so that tasks of lost nodes can move again
     #[command(after_help = "\
-When more than half of the nodes vanish within a minute, the cause is more likely the network than the nodes. Nothing \
-is moved then until somebody runs this, a timer runs out (`rctl cluster set brake-for=10m`), or the nodes come back.
+If more than half of the nodes are lost within a minute, the network is the more likely cause. Rescheduling then \
+pauses until you run this command, the pause expires (`rctl cluster set brake-for=10m`), or the nodes return.
 
 Examples:
   rctl cluster release")]
@@ -125,10 +125,10 @@ Examples:
 
     /// Back up the controllers' state to a file, without downtime
     #[command(after_help = "\
-The file contains the key of the cluster's authority, and the key to all secrets: keep it as safe as a password.
+The file contains the cluster's CA key and the key to all secrets: protect it like a password.
 
-It has services, networks, secrets, configs, users and history, but neither images nor the data of volumes: save those \
-with `rctl image save` and `rctl volume export`.
+It includes services, networks, secrets, configs, users and history, but not images or volume data: back those up with \
+`rctl image save` and `rctl volume export`.
 
 Examples:
   rctl cluster backup roster.backup
@@ -141,20 +141,20 @@ Examples:
 
     /// Start a cluster from a backup, on this host's controller
     #[command(after_help = "\
-Run it as root on the host of a controller that is empty or waits for this command (`roster-controller --wait`). It \
-becomes the only controller; the others join it again. Agents and people keep their certificates: agents find the \
-controller at an address that a controller had before, or learn it from `rctl cluster join --agent`.
+Run it as root on the host of a controller that is empty or waiting for this command (`roster-controller --wait`). It \
+becomes the only controller; the others must join again. Agents and users keep their certificates. Agents find the \
+controller at a previous controller address, or learn its address from `rctl cluster join --agent`.
 
 Examples:
   rctl cluster restore roster.backup
-  rctl cluster restore roster.backup --force      replace what this controller holds, which is lost")]
+  rctl cluster restore roster.backup --force      overwrite this controller's current state")]
     Restore(Restore),
 
     /// Recover the cluster from this host's controller after quorum is permanently lost
     #[command(after_help = "\
-Run it as root on a controller that is left. Name all controllers that are lost; others that answer stay, spares too. \
-Changes that only the lost ones had are lost. A lost one that comes back is refused: run `rctl cluster leave` on its \
-host to empty it, then it can join again.
+Run it as root on a surviving controller. List all lost controllers; those that still respond stay, including spares. \
+Changes that only the lost controllers had are lost. A lost controller that returns is rejected: run `rctl cluster \
+leave` on its host to delete its data, then it can join again.
 
 Examples:
   rctl cluster recover --lost vm2 --lost vm3")]
@@ -168,13 +168,13 @@ Examples:
 
     /// Replace the CA that signs the cluster's certificates
     #[command(after_help = "\
-Machines renew their certificates by themselves, people with `rctl context set NAME --refresh`. Both authorities are \
-trusted until all have renewed. Nothing stops meanwhile.
+Machines renew their certificates automatically; users run `rctl context set NAME --refresh`. Both CAs are trusted \
+until all certificates are renewed. There is no downtime.
 
 Examples:
   rctl cluster rotate-ca
-  rctl cluster status          who has yet to renew
-  rctl cluster status -o wide  the authorities that are trusted, the signing one first")]
+  rctl cluster status          certificates that still need renewal
+  rctl cluster status -o wide  the trusted CAs, the signing one first")]
     RotateCa,
 }
 
@@ -285,11 +285,11 @@ fn setting(text: &str) -> Result<Setting, String> {
         "certificate-lifetime" => long_duration(value).map(Setting::CertificateLifetime),
         "overlay-port" => match value.parse() {
             Ok(port @ 1..) => Ok(Setting::OverlayPort(port)),
-            _ => Err(format!("{value:?} is no port: use 1 to 65535")),
+            _ => Err(format!("{value:?} is not a valid port: use 1 to 65535")),
         },
         "overlay-encryption" => on_or_off(value).map(Setting::OverlayEncryption),
         "rebalance" => on_or_off(value).map(Setting::Rebalance),
-        _ => Err(format!("{key:?} is no setting: `rctl cluster set --help` lists them")),
+        _ => Err(format!("{key:?} is not a setting: `rctl cluster set --help` lists them")),
     }
 }
 
@@ -320,7 +320,7 @@ pub enum MachineRole {
 pub enum Token {
     /// Create a join token for machines
     #[command(after_help = "\
-It is shown only once; the cluster keeps only its digest.
+The token is shown only once; the cluster stores only its digest.
 
 Examples:
   rctl token create --role agent
@@ -363,11 +363,11 @@ pub enum PersonRole {
 pub enum User {
     /// Add a user to the cluster
     #[command(after_help = "\
-An admin may do everything. An operator may change stacks, containers and images, and drain, pause and label nodes, \
-but not remove them. A viewer may only look.
+An admin can do everything. An operator can change stacks, containers and images, and drain, pause and label nodes, \
+but not remove them. A viewer has read-only access.
 
-Writes a key and a certificate to a file, which the person uses with `rctl context set NAME --from FILE` or with \
---credentials. Anybody who has the file can act as that person. Adding somebody again replaces the earlier certificate.
+Writes a key and a certificate to a file, for use with `rctl context set NAME --from FILE` or --credentials. Anyone \
+who has the file can act as that user. Adding the same user again replaces the earlier certificate.
 
 Examples:
   rctl user add ann --role operator --out ann.json
@@ -407,7 +407,7 @@ pub enum Context {
     Ls(Listing),
     /// Set the current context
     #[command(after_help = "\
-The variables ROSTER_ENDPOINT, ROSTER_CREDENTIALS and ROSTER_CONTEXT win over it; rctl warns if one leads elsewhere.
+ROSTER_ENDPOINT, ROSTER_CREDENTIALS and ROSTER_CONTEXT take precedence; rctl warns if one overrides the context.
 
 Examples:
   rctl context use lab
@@ -428,8 +428,8 @@ Examples:
     },
     /// Add a context, or change one
     #[command(after_help = "\
-The credentials are copied to the folder of the configuration (~/.config/roster/config.yaml, or the file that \
-ROSTER_CONFIG names). They contain the controllers' addresses; --at replaces those.
+The credentials are copied to the directory of the configuration file (~/.config/roster/config.yaml, or \
+ROSTER_CONFIG). They contain the controllers' addresses; --at overrides those.
 
 Examples:
   rctl context set lab --from ann.json --use

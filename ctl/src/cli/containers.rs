@@ -10,9 +10,9 @@ use crate::complete;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-TARGET is a service or a whole stack (all running replicas), a replica (web.2), or a task's id. If the container ends, \
+TARGET is a service or a whole stack (all running replicas), a replica (web.2), or a task id. If the container exits, \
 its restart policy decides whether and when it is replaced. `rctl restart` always replaces it; `rctl scale` and `rctl \
-rm` end it for good.
+rm` stop it permanently.
 
 Examples:
   rctl kill web.2                 SIGKILL
@@ -28,11 +28,11 @@ pub struct Kill {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-TARGET is a service or a whole stack, whose replicas are replaced as in an update, with the parallelism, order and delay \
-of `update_config`. Or it is a replica (web.2) or a task's id: only that one is stopped, and replaced at once. Tasks that \
-have ended or wait for their next try are restarted too.
+TARGET is a service or a whole stack, whose replicas are replaced as in an update, with the parallelism, order and \
+delay of `update_config`. For a replica (web.2) or a task id, only that task is stopped, and it is replaced \
+immediately. Tasks that have exited or are waiting for a retry are restarted too.
 
-Waits until the new ones are up; Ctrl-C stops only the waiting.
+Waits until the new replicas are up; Ctrl-C only stops the wait.
 
 Examples:
   rctl restart web
@@ -48,8 +48,8 @@ pub struct Restart {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Pids and users are those inside the container. CPU is the share of one processor over the process's whole life, TIME \
-the processor time it has used, MEMORY its resident memory.
+PIDs and users are those inside the container. CPU is the average usage of one core over the process's lifetime, TIME \
+its total CPU time, MEMORY its resident memory.
 
 Examples:
   rctl top web.2
@@ -65,10 +65,10 @@ pub struct Top {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Updated every second until Ctrl-C. CPU 100 % is one processor. MEMORY leaves out file cache that can be freed at once; \
-its limit is the container's or else the host's. NETWORK (received / sent) and DISK (read / written) count from the \
-container's start. FILES is the size of its own files if that is limited (storage_opt). PRESSURE is the share of the last \
-ten seconds in which some process waited for processor / memory / disk, if the kernel measures it (cgroup v2).
+Updated every second until Ctrl-C. CPU 100 % is one core. MEMORY excludes page cache that can be freed immediately; \
+its limit is the container's, or else the host's. NETWORK (received / sent) and DISK (read / written) are totals since \
+the container started. FILES is the size of its writable layer if that is limited (storage_opt). PRESSURE is the share \
+of the last ten seconds in which some process waited for CPU / memory / disk, if the kernel measures it (cgroup v2).
 
 Examples:
   rctl stats                      every container
@@ -89,9 +89,9 @@ pub struct Stats {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Freezes all processes of the container until `rctl unpause`; they keep their memory and connections. Meanwhile published \
-ports lead to the other replicas, and the healthcheck is suspended. The container can still be stopped, replaced and \
-killed, and stays paused when Roster's daemons restart. Signals other than SIGKILL arrive when it resumes.
+Freezes all processes of the container until `rctl unpause`; they keep their memory and connections. Meanwhile \
+published ports route to the other replicas, and the healthcheck is suspended. The container can still be stopped, \
+replaced and killed, and stays paused when Roster's daemons restart. Signals other than SIGKILL arrive when it resumes.
 
 Examples:
   rctl pause web.2
@@ -112,11 +112,11 @@ pub struct Unpause {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Of a container, each line is A (added), C (changed) or D (deleted) and a path; a directory is C if its owner, its mode or \
-something in it changed. Mounts are left out. Special characters in names are escaped as in C.
+For a container, each line is A (added), C (changed) or D (deleted) and a path; a directory is C if its owner, mode or \
+contents changed. Mounts are excluded. Special characters in names are escaped as in C.
 
-Of a stack, it shows what the later revision has changed, service by service and field by field. `rctl history STACK` \
-lists the revisions. Of secrets it only says that they changed.
+For a stack, shows what the later revision changed, service by service and field by field. `rctl history STACK` lists \
+the revisions. For secrets, it shows only that they changed.
 
 Examples:
   rctl diff web.2
@@ -148,10 +148,10 @@ impl Diff {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The new image is the container's image plus one layer with what the container added, changed and removed, without its \
-mounts. The container's node and one more keep it; the others get it from there when they need it. The image keeps its \
-configuration, changed by --change; settings of the service's spec are not copied into it. The container is paused while \
-its files are read.
+The new image is the container's image plus one layer with the files that the container added, changed and removed, \
+excluding mounts. The container's node and one other node store it; the rest fetch it on demand. The image keeps its \
+configuration, as modified by --change; settings from the service's spec are not copied into it. The container is \
+paused while its files are read.
 
 Examples:
   rctl commit web.2 web:fixed
@@ -181,8 +181,8 @@ pub struct Commit {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-These are the files as the container sees them, without its mounts. The container keeps running; `rctl pause` it first \
-if all files must be from the same moment.
+Exports the files as the container sees them, excluding mounts. The container keeps running; use `rctl pause` first if \
+you need a consistent snapshot.
 
 Examples:
   rctl export web.2 -o web.tar

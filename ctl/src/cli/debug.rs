@@ -7,15 +7,15 @@ use super::{Inside, Output};
 use crate::complete;
 
 pub(super) const HELP: &str = "\
-The programs are those installed on the container's node (sh, ls, ps, strace, ip and so on), so the image needs none. \
-/usr, /bin, /sbin and /lib* are the node's, read-only. Everything else is the container's; its whole root, with its own \
-/usr, is at /container. User, limits, network and confinement are the container's, as with `rctl exec`. Without COMMAND \
-you get a shell.
+Uses the programs installed on the container's node (sh, ls, ps, strace, ip and so on), so the image needs none. /usr, \
+/bin, /sbin and /lib* come from the node, read-only. Everything else is the container's; its whole root, with its own \
+/usr, is at /container. User, limits, network and security settings are the container's, as with `rctl exec`. Without \
+COMMAND you get a shell.
 
-The last failed container of each replica is kept with its files and log until the next one fails, or the replica or its \
-service is removed. --failed opens that one; so does a TARGET that is not running. There you have no network, bind mounts \
-are read-only, and only one session at a time is possible. --failed works with `diff`, `export`, `cp` and `logs`, too. \
---info shows how the container ended and what it used.
+The last failed container of each replica is kept with its files and log until the next one fails, or the replica or \
+its service is removed. --failed opens that container, as does a TARGET that is not running. It has no network, bind \
+mounts are read-only, and only one session can be open at a time. --failed also works with `diff`, `export`, `cp` and \
+`logs`. --info shows how the container exited and its resource usage.
 
 Exit codes: the same as those of `rctl exec`.
 

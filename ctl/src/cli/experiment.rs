@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, ValueHint};
 
 const RUN: &str = "\
-FILE says which Compose file, what varies, what is asked and what answers must keep:
+FILE specifies the Compose file, the parameters to vary, the load, and the limits that responses must meet:
   spec: shop.yaml
   vary: {web: [1, 2, 4, 8]}
   load:
@@ -13,21 +13,21 @@ FILE says which Compose file, what varies, what is asked and what answers must k
     limit: {p99: 50ms, errors: 0.1%}
     from: role=load
 
-Every run is a stack of its own, which is removed afterwards. Ctrl-C stops the experiment and removes what it made; the \
-same command continues it.
+Each run uses its own stack, which is removed afterwards. Ctrl-C stops the experiment and removes what it created; run \
+the same command again to resume.
 
-ROSTER_LOAD names the load generator's program where it is not installed beside rctl.
+Set ROSTER_LOAD to the path of the load generator if it is not installed next to rctl.
 
-Exit codes: 3 if a `rate` did not keep the `limit`.
+Exit codes: 3 if a `rate` did not meet the `limit`.
 
 Examples:
   rctl experiment run shop.experiment.yaml
-  rctl experiment run --quick shop.experiment.yaml        a first look, in a tenth of the time
+  rctl experiment run --quick shop.experiment.yaml        a rough result in a tenth of the time
   rctl experiment run shop.experiment.yaml -o results";
 
 const REPORT: &str = "\
 Examples:
-  rctl experiment report results              writes results/report.html again
+  rctl experiment report results              regenerates results/report.html
   rctl experiment report before after         compares two, in after/comparison.html";
 
 #[derive(Debug, Subcommand)]

@@ -16,8 +16,8 @@ const LEAST_CPUS: f64 = 0.01;
 pub enum Fault {
     /// Kill a replica, or the agent or the controller of a node
     #[command(after_help = "\
-A replica gets SIGKILL, as by `rctl kill`, and its restart policy decides what follows. A daemon ends as in a crash: its \
-containers keep running, and systemd starts it again.
+A replica gets SIGKILL, as with `rctl kill`, and its restart policy applies. A daemon exits as in a crash: its \
+containers keep running, and systemd restarts it.
 
 Examples:
   rctl fault kill web.1
@@ -27,9 +27,9 @@ Examples:
 
     /// Partition a node from all other nodes, or from one
     #[command(after_help = "\
-Packets vanish in both directions, as behind a pulled cable. Port 22 stays open, and so does everything within the node: \
-its containers still reach each other, and `rctl` works there if it has the only controller. The node's kernel ends the \
-cut, even if no daemon is left.
+Packets are dropped in both directions, as if the cable were unplugged. Port 22 and traffic within the node are \
+unaffected: its containers still reach each other, and `rctl` works there if it has the only controller. The partition \
+expires in the node's kernel, even if no daemon is running.
 
 Examples:
   rctl fault cut vm3 --for 30s
@@ -38,8 +38,8 @@ Examples:
 
     /// Degrade a node's network: packet loss, limited bandwidth, delay
     #[command(after_help = "\
-Loss and rate apply to what arrives and to what leaves, delay only to what leaves. Traffic within the node and port 22 are \
-spared. What exceeds the rate is dropped.
+Loss and rate apply to incoming and outgoing traffic, delay only to outgoing traffic. Traffic within the node and port \
+22 are unaffected. Packets that exceed the rate are dropped.
 
 Examples:
   rctl fault slow vm2 --loss 5% --for 1m
@@ -49,8 +49,8 @@ Examples:
 
     /// Throttle a replica's CPU, or freeze it
     #[command(after_help = "\
-A frozen replica still accepts connections but does not answer, and its healthcheck fails; `rctl pause` suspends the \
-healthcheck instead. A second squeeze of the same replica takes the place of the first.
+A frozen replica still accepts connections but does not respond, and its healthcheck fails; `rctl pause` suspends the \
+healthcheck instead. Running this again for the same replica replaces the earlier fault.
 
 Examples:
   rctl fault squeeze web.2 --cpus 0.2 --for 1m
@@ -63,7 +63,7 @@ Examples:
 
     /// End faults before they expire
     #[command(after_help = "\
-A node that is cut off cannot be told: its faults end at their own time.
+A partitioned node cannot be reached, so its faults last until they expire.
 
 Examples:
   rctl fault end 3f9a1b2c
@@ -161,7 +161,7 @@ pub(crate) fn loss(text: &str) -> Result<u32, String> {
     let parts = percent.filter(|percent| (0.0..=100.0).contains(percent)).map(|percent| percent / 100.0);
     match parts.map(|parts| (parts * f64::from(MILLION)).round() as u32) {
         Some(loss) if loss > 0 => Ok(loss),
-        _ => Err("write a share above 0 and up to 100, such as 5%".to_owned()),
+        _ => Err("write a percentage above 0 and up to 100, such as 5%".to_owned()),
     }
 }
 
@@ -180,7 +180,7 @@ pub(crate) fn rate(text: &str) -> Result<u64, String> {
 pub(crate) fn cpus(text: &str) -> Result<u64, String> {
     match text.parse::<f64>() {
         Ok(cpus) if (LEAST_CPUS..=4096.0).contains(&cpus) => Ok((cpus * 1e9).round() as u64),
-        _ => Err(format!("write a number of processors, such as 0.2; the least is {LEAST_CPUS}")),
+        _ => Err(format!("write a number of CPUs, such as 0.2; the minimum is {LEAST_CPUS}")),
     }
 }
 

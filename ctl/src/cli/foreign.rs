@@ -64,7 +64,7 @@ pub(super) const WORDS: &[(&str, Answer)] = &[
     ("contexts", Same("context ls")),
     ("context list", Same("context ls")),
     ("context inspect", Same("context show")),
-    ("get", Say("`rctl ps`, `rctl services` and `rctl node ls` list what there is")),
+    ("get", Say("`rctl ps`, `rctl services` and `rctl node ls` list tasks, services and nodes")),
     ("get pods", Same("ps")),
     ("get pod", Same("ps")),
     ("get po", Same("ps")),
@@ -90,7 +90,7 @@ pub(super) const WORDS: &[(&str, Answer)] = &[
     ("uncordon", Same("node activate")),
     ("label node", Same("node label")),
     // Changes without an exact equivalent: print a hint, never run them.
-    ("up", Say("`rctl apply` starts what spec.yaml or compose.yaml says; `rctl apply FILE` takes another file")),
+    ("up", Say("`rctl apply` deploys spec.yaml or compose.yaml; `rctl apply FILE` uses another file")),
     ("deploy", Say("use `rctl apply FILE`; `rctl apply -p STACK FILE` names the stack")),
     ("stack deploy", Say("use `rctl apply -p STACK FILE`")),
     ("stack up", Say("use `rctl apply -p STACK FILE`")),
@@ -142,10 +142,7 @@ pub(super) const WORDS: &[(&str, Answer)] = &[
             "rctl reads Compose files itself: `rctl apply FILE` starts one, `rctl rm STACK` removes it; for more see `rctl --help`",
         ),
     ),
-    (
-        "compose up",
-        Say("`rctl apply` starts what spec.yaml or compose.yaml says; `rctl apply FILE` takes another file"),
-    ),
+    ("compose up", Say("`rctl apply` deploys spec.yaml or compose.yaml; `rctl apply FILE` uses another file")),
     ("compose down", Say("`rctl rm STACK` removes a stack with all its containers")),
     ("compose config", Same("config")),
     ("compose ls", Same("services")),
@@ -157,10 +154,7 @@ pub(super) const WORDS: &[(&str, Answer)] = &[
     ("compose images", Same("image ls")),
     ("compose exec", Say("use `rctl exec -it {NAME} sh`, with any command instead of sh")),
     ("compose run", Say("use `rctl run -it {NAME} sh`, with any command instead of sh")),
-    (
-        "compose start",
-        Say("`rctl scale {NAME}=N` starts N replicas; `rctl apply FILE` starts what a Compose file says"),
-    ),
+    ("compose start", Say("`rctl scale {NAME}=N` starts N replicas; `rctl apply FILE` deploys a Compose file")),
     (
         "compose stop",
         Say("`rctl scale {NAME}=0` stops all replicas and keeps the service; `rctl rm STACK` removes the stack"),
@@ -168,18 +162,18 @@ pub(super) const WORDS: &[(&str, Answer)] = &[
     ("compose restart", Say("`rctl restart {NAME}` replaces the replicas of a service or a stack")),
     (
         "compose pull",
-        Say("`rctl apply FILE` pulls what a node does not have; `rctl image pull IMAGE` fetches an image beforehand"),
+        Say("`rctl apply FILE` pulls missing images; `rctl image pull IMAGE` fetches an image beforehand"),
     ),
     // Docker's other objects and maintenance commands.
     ("secrets", Same("secret ls")),
     ("configs", Same("config ls")),
     (
         "system",
-        Say("`rctl cluster status` shows the controllers, `rctl node ls` the hosts, `rctl stats` what is in use"),
+        Say("`rctl cluster status` shows the controllers, `rctl node ls` the hosts, `rctl stats` resource usage"),
     ),
     ("system info", Same("cluster status")),
     ("system events", Same("events")),
-    ("system df", Say("`rctl image ls` shows the size of images, `rctl stats` what containers use")),
+    ("system df", Say("`rctl image ls` shows the size of images, `rctl stats` the resource usage of containers")),
     (
         "system prune",
         Say(
@@ -193,12 +187,12 @@ pub(super) const WORDS: &[(&str, Answer)] = &[
     // Hosts and controllers.
     ("init", Say("use `rctl cluster init`")),
     ("join", Say("use `rctl cluster join TOKEN --agent`, or `--controller`")),
-    ("leave", Say("`rctl cluster leave` takes this host's controller out of its cluster")),
+    ("leave", Say("`rctl cluster leave` removes this host's controller from its cluster")),
     ("swarm", Say("`rctl cluster` and `rctl token` do what `docker swarm` does")),
     ("swarm init", Say("use `rctl cluster init`")),
     ("swarm join", Say("use `rctl cluster join TOKEN --agent`, or `--controller`")),
     ("swarm join-token", Say("use `rctl token create --role agent`, or `--role controller`")),
-    ("swarm leave", Say("`rctl node rm NODE` removes a host, `rctl cluster leave` takes this host's controller out")),
+    ("swarm leave", Say("`rctl node rm NODE` removes a host, `rctl cluster leave` removes this host's controller")),
     (
         "node update",
         Say(

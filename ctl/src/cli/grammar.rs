@@ -44,7 +44,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         &["build", "push", "search", "image", "commit", "network", "volume", "secret"],
     ),
     ("Cluster", &["node", "events", "incidents", "cluster", "token"]),
-    ("People", &["user", "context", "login", "logout"]),
+    ("People", &["user", "Users", "login", "logout"]),
     ("This program", &["version", "completion", "man"]),
 ];
 
@@ -128,7 +128,7 @@ pub fn parse(mut words: Vec<OsString>) -> Result<Cli, Error> {
             None => return Err(modest(error)),
         }
     }
-    Err(Error::raw(ErrorKind::InvalidSubcommand, "there is no such command: `rctl --help` lists what there is\n"))
+    Err(Error::raw(ErrorKind::InvalidSubcommand, "there is no such command: `rctl --help` lists the commands\n"))
 }
 
 fn is_docker_host(error: &Error) -> bool {

@@ -14,11 +14,11 @@ Every apply that changed something is a revision of its stack. The last 100 are 
 Examples:
   rctl history               all stacks
   rctl history shop          one stack
-  rctl history shop 7        all that revision 7 changed";
+  rctl history shop 7        all changes of revision 7";
 
 pub(super) const ROLLBACK: &str = "\
-Without REVISION, the one before the last. Shows the plan and carries it out, as `rctl apply` does. Configs get their \
-content of then, secrets keep that of now. Services that were added since stay, unless you pass --prune.
+REVISION defaults to the previous one. Shows the plan and applies it, like `rctl apply`. Configs are restored too; \
+secrets keep their current content. Services that were added since are kept, unless you pass --prune.
 
 Examples:
   rctl rollback shop
@@ -26,11 +26,11 @@ Examples:
   rctl rollback --prune shop 5";
 
 pub(super) const WHY: &str = "\
-Says of each replica what it waits for, of what it failed, or why it is on its node; where no node can take it, what is in \
-the way on each. Of a node: what it does, what is on it, and why other things are not. Then what led to that: who \
-applied what last, and the last events.
+Shows for each replica what it is waiting for, why it failed, or why it was placed on its node; if no node can take \
+it, the first check that each node fails. For a node, shows its state, its tasks, and why other tasks are not on it. \
+Then shows the background: the last apply, its user, and recent events.
 
-With --file, of files that are not applied yet: which node would take each replica, and why. Nothing is changed by it.
+With --file, shows which node would take each replica of files that are not applied yet, and why. Changes nothing.
 
 Examples:
   rctl why web                  a service

@@ -19,14 +19,14 @@ pub struct Nodes {
 pub enum Image {
     /// Load an image from a tar archive into the cluster
     #[command(after_help = "\
-The archive is what `docker save`, `podman save` or `skopeo copy` write: docker-archive or OCI layout, plain or \
-packed with gzip, zstd, xz or bzip2.
+Accepts the output of `docker save`, `podman save` or `skopeo copy`: docker-archive or OCI layout, uncompressed or \
+compressed with gzip, zstd, xz or bzip2.
 
-Two nodes keep the image, in case one of them goes away. The others get it from there when a container needs it.
+Two nodes store the image, in case one of them is lost. The others fetch it from them when a container needs it.
 
 Examples:
   rctl image load hello.tar
-  rctl image load --node vm5 --node vm6 hello.tar      copies it to these at once
+  rctl image load --node vm5 --node vm6 hello.tar      copies it to these nodes now
   docker save shop:1.4 | rctl image load -")]
     Load {
         /// The archive; - reads standard input
@@ -38,9 +38,9 @@ Examples:
     },
     /// Create an image from a tar archive of a filesystem
     #[command(after_help = "\
-The archive holds a whole file system: what `rctl export` or `docker export` write, or a distribution's root file system. \
-It may be packed with gzip, zstd, xz or bzip2, and becomes the image's only layer. The image has no settings but those that \
---change gives it.
+The archive holds a whole filesystem: the output of `rctl export` or `docker export`, or a distribution's root \
+filesystem. It may be compressed with gzip, zstd, xz or bzip2, and becomes the image's only layer. The image has no \
+settings except those from --change.
 
 Examples:
   rctl image import -c 'CMD [\"/bin/sh\"]' alpine-minirootfs.tar.gz alpine:mine
@@ -106,7 +106,7 @@ Examples:
     },
     /// Save an image as a tar archive
     #[command(after_help = "\
-The archive is of the kind that `docker save` writes: `rctl image load` and `docker load` take it.
+The archive has the format of `docker save`, so `rctl image load` and `docker load` accept it.
 
 Examples:
   rctl image save -o shop.tar shop:1.4
@@ -124,11 +124,11 @@ Examples:
     },
     /// Remove untagged images, such as those left by builds
     #[command(after_help = "\
-What a service of the node needs stays.
+Images that a service on the node needs are kept.
 
 Examples:
   rctl image prune
-  rctl image prune --all          every image that no service uses, and what builds keep to be fast")]
+  rctl image prune --all          every image that no service uses, and the build cache")]
     Prune {
         /// Also remove tagged images and the build cache
         #[arg(short, long)]

@@ -39,15 +39,15 @@ pub struct Leaving {
 }
 
 pub(super) const EXEC: &str = "\
-TARGET is a service (its first running replica), a replica (web.2) or a task's id. The program gets the container's \
-environment, user, limits and confinement. Signals and changes of the terminal's size are passed on; a third Ctrl-C in a \
-row ends a program that does not react.
+TARGET is a service (its first running replica), a replica (web.2) or a task id. The program gets the container's \
+environment, user, limits and security settings. Signals and terminal resizes are forwarded; a third Ctrl-C in a row \
+kills a program that does not react.
 
-If the connection breaks or rctl ends, the program and its children are killed. To keep it running, leave it with the \
-detach keys (ctrl-p, then ctrl-q) or start it with -d; its output is lost then.
+If the connection breaks or rctl exits, the program and its children are killed. To keep it running, press the detach \
+keys (ctrl-p, then ctrl-q) or start it with -d; its output is then discarded.
 
-Exit codes: the program's own; 128 plus the number of the signal that ended it; 127 when there is no such program, 126 \
-when it cannot be run; 0 when it was left running; 1 for an error of rctl itself, which is printed.
+Exit codes: the program's own; 128 plus the number of the signal that killed it; 127 when there is no such program, \
+126 when it cannot be run; 0 after detaching; 1 for an error of rctl itself, which is printed.
 
 Examples:
   rctl exec web ls -l /etc
@@ -74,17 +74,17 @@ pub struct Exec {
 }
 
 pub(super) const RUN: &str = "\
-Starts one more task with the service's image, environment, volumes, network mode, limits and rights. COMMAND replaces the \
-service's `command`. To run an image that no service has, write a Compose file and `rctl apply` it.
+Starts a one-off task with the service's image, environment, volumes, network mode, limits and privileges. COMMAND \
+replaces the service's `command`. To run an image that no service has, write a Compose file and `rctl apply` it.
 
 The task publishes no ports, has no healthcheck and runs once: it is neither restarted nor moved to another node. An \
-apply does not touch it, `rctl rm STACK` removes it. `rctl ps`, `logs`, `exec` and `rm` know it as SERVICE-run-XXXXXXXX.
+apply ignores it; `rctl rm STACK` removes it. Its name in `rctl ps`, `logs`, `exec` and `rm` is SERVICE-run-XXXXXXXX.
 
-The program starts when rctl is connected, so no output is missed; with -d it starts at once. Ctrl-C before that cancels \
-it. Later, signals are passed on to the program. If rctl ends, the program keeps running without standard input; a third \
-Ctrl-C in a row leaves it running too.
+The program starts once rctl is connected, so no output is missed; with -d it starts immediately. Ctrl-C before the \
+start cancels it. Later, signals are forwarded to the program. If rctl exits, the program keeps running without \
+standard input; a third Ctrl-C in a row also leaves it running.
 
-Exit codes: the program's own; 128 plus the number of the signal that ended it; 127 when there is no such program, 126 \
+Exit codes: the program's own; 128 plus the number of the signal that killed it; 127 when there is no such program, 126 \
 when it cannot be run; 130 when Ctrl-C cancelled it; 1 for an error of rctl itself, which is printed.
 
 Examples:
@@ -133,14 +133,14 @@ pub struct Run {
 }
 
 pub(super) const ATTACH: &str = "\
-Shows what the program prints from now on; `rctl logs` shows what it printed before. You can type to it if its service \
-has `tty` or `stdin_open`.
+Shows the program's output from now on; `rctl logs` shows earlier output. You can send it input if its service has \
+`tty` or `stdin_open`.
 
-Ctrl-C and other signals go to the program and may end it. To leave it running, press the detach keys (ctrl-p, then \
+Ctrl-C and other signals go to the program and may stop it. To leave it running, press the detach keys (ctrl-p, then \
 ctrl-q) if it has a terminal. To only watch, use `rctl attach --no-stdin --sig-proxy=false TARGET` or `rctl logs -f \
-TARGET`: there Ctrl-C ends rctl alone.
+TARGET`, where Ctrl-C stops only rctl.
 
-Exit codes: the program's own when it ends; 0 after the detach keys; 1 for an error of rctl itself, which is printed.
+Exit codes: the program's own when it exits; 0 after the detach keys; 1 for an error of rctl itself, which is printed.
 
 Examples:
   rctl attach db.1
@@ -163,11 +163,11 @@ pub struct Attach {
 }
 
 pub(super) const CP: &str = "\
-Copies a file, or a directory with everything in it. Owners, modes and times are kept, as far as rctl may set them. If the \
-destination is a directory, the copy keeps its name in there; SOURCE/. copies only the contents. Existing files are \
-replaced. Symbolic links are copied as links; devices and sockets are left out. The container needs no tar.
+Copies a file, or a directory recursively. Owners, modes and times are preserved where rctl has permission. If the \
+destination is a directory, the source is copied into it; SOURCE/. copies only the contents. Existing files are \
+replaced. Symbolic links are copied as links; devices and sockets are skipped. The container needs no tar.
 
-TARGET:PATH is a path in a container. TARGET is a service (its first running replica), a replica (web.2) or a task's id. \
+TARGET:PATH is a path in a container. TARGET is a service (its first running replica), a replica (web.2) or a task id. \
 - is a tar archive on standard input or output.
 
 Examples:
@@ -209,8 +209,8 @@ impl Place {
             _ if text.is_empty() => Err("write a path, or TARGET:PATH".to_owned()),
             _ if text == "-" => Ok(Self::Stream),
             _ if text.starts_with(['/', '.']) => Ok(Self::Here(text.into())),
-            Some((_, "")) => Err(format!("{text:?} names no path behind the colon: / is the container's root")),
-            Some(("", _)) => Err(format!("{text:?} names no container before the colon")),
+            Some((_, "")) => Err(format!("{text:?} has no path after the colon: / is the container's root")),
+            Some(("", _)) => Err(format!("{text:?} has no container before the colon")),
             Some((target, path)) => Ok(Self::Inside { target: target.to_owned(), path: path.to_owned() }),
             None => Ok(Self::Here(text.into())),
         }

@@ -13,7 +13,7 @@ use crate::complete;
 pub enum Network {
     /// List the networks with their stacks, subnets and address usage
     #[command(after_help = "\
-USED counts the addresses that services and their replicas have, of all that the network can give.
+USED is the number of addresses assigned to services and replicas, out of all that the network has.
 
 Examples:
   rctl network ls
@@ -37,7 +37,7 @@ Examples:
 
     /// Explain how a name resolves for a service, or why it does not
     #[command(after_help = "\
-Goes by the services' latest specs and by what their nodes report; no container is asked.
+Uses the services' latest specs and the state that their nodes report; no container is queried.
 
 Examples:
   rctl network why web db
@@ -54,8 +54,8 @@ Examples:
 
     /// Create a network that several stacks can use
     #[command(after_help = "\
-A stack's own networks need no such command: its file makes them, and they go with it. A file uses one that you \
-create by `external: true` below `networks`.
+A stack's own networks are created from its Compose file and removed with the stack. To use a network created with \
+this command, declare it with `external: true` under `networks`.
 
 Examples:
   rctl network create web

@@ -12,13 +12,13 @@ use crate::complete;
 pub enum Node {
     /// List the nodes with their state, availability and load
     #[command(after_help = "\
-STATE is Ready or Down (no heartbeats, or it still has to stop tasks that were moved away). AVAILABILITY is what you \
-chose: Active takes tasks, Pause takes no new ones, Drain is being emptied, Maintenance keeps what it has although it \
-may not answer. TASKS counts tasks that have not ended.
+STATE is Ready or Down (no heartbeats, or it still has to stop tasks that were moved away). AVAILABILITY is set by \
+you: Active accepts tasks, Pause accepts no new ones, Drain is being emptied, Maintenance keeps its tasks even if the \
+node does not respond. TASKS counts tasks that have not exited.
 
 Examples:
   rctl node ls
-  rctl node ls -o wide          with hardware and what is reserved of it
+  rctl node ls -o wide          with capacity and reservations
   rctl node ls -o json | jq -r '.[] | select(.state == \"Down\") | .name'")]
     Ls(Listing),
 
@@ -37,13 +37,13 @@ Examples:
 
     /// Move all tasks off nodes, and place no new ones there
     #[command(after_help = "\
-Tasks move as in an update of their service: in its order, and only so many at a time, however many nodes are drained. A \
-task that fits on no other node stays where it is, with the reason. Waits until the nodes are empty and tells what moved \
-where. If something is left after --timeout, rctl says what and why and ends with exit code 3; the nodes stay drained, and \
-it leaves as soon as it can. Ctrl-C stops only the waiting.
+Tasks move as in an update of their service, with its order and parallelism, however many nodes are drained. A task \
+that fits on no other node stays, and shows the reason. Waits until the nodes are empty and reports where each task \
+moved. If tasks remain after --timeout, rctl lists them with the reasons and exits with code 3; the nodes stay \
+drained, and the tasks move as soon as they can. Ctrl-C only stops the wait.
 
 Data does not move. A replica with a named volume stays, and so does a single replica with a writable bind mount whose \
-files no other node has. Anonymous volumes are left behind. A container with `restart: \"no\"` runs to its end.
+files no other node has. Anonymous volumes are left behind. A container with `restart: \"no\"` runs to completion.
 
 Examples:
   rctl node drain vm1
@@ -65,9 +65,9 @@ Examples:
 
     /// Suspend rescheduling for nodes while you work on them
     #[command(after_help = "\
-The node's containers keep running, and none is replaced, even if its agent does not answer; it takes no new ones. That \
-ends by itself, or with `rctl node activate`. If the node does not answer then, its containers are started elsewhere. \
-A container with `x-singleton: true` still ends 3 s after its agent did, and then starts on another node.
+The node's containers keep running and are not replaced, even if its agent does not respond; it accepts no new ones. \
+Maintenance ends when it expires or with `rctl node activate`. If the node is then unresponsive, its containers start \
+elsewhere. A container with `x-singleton: true` still stops 3 s after its agent, and then starts on another node.
 
 Examples:
   rctl node maintenance vm1
@@ -76,7 +76,7 @@ Examples:
 
     /// Set or remove a node's labels
     #[command(after_help = "\
-These labels win over those that the node's agent was started with.
+These labels override those that the node's agent was started with.
 
 Examples:
   rctl node label vm1 zone=a disk=ssd
@@ -85,9 +85,9 @@ Examples:
 
     /// Confirm that nodes are powered off, so that their singletons can start elsewhere
     #[command(after_help = "\
-For containers with `x-singleton: available`, which keep running when no controller can be reached: while their node does \
-not answer, only you can know whether they still run. Make sure that the host is off first, or two will run at once. A \
-node that answers cannot be fenced; one that comes back is used again.
+Containers with `x-singleton: available` keep running when no controller is reachable. While their node does not \
+respond, only you can know whether they still run. Make sure that the host is off first, or two will run at once. A \
+node that responds cannot be fenced; a fenced node that returns is used again.
 
 Examples:
   rctl node fence vm3")]
@@ -96,8 +96,8 @@ Examples:
     /// Remove nodes from the cluster, and revoke their certificates
     #[command(after_help = "\
 A node must be Down, or drained and empty, and must not have the only copy of a volume or of a pinned directory. With \
---force it is removed in any state: replicas that need its data wait for that, others start elsewhere, while \
-containers that still run there keep running until its agent stops. To come back, a host needs a new token (`rctl token \
+--force it is removed in any state: replicas that need its data wait for the data, others start elsewhere, and \
+containers still on the node keep running until its agent stops. To rejoin, a host needs a new token (`rctl token \
 create`).
 
 Examples:

@@ -10,9 +10,9 @@ use crate::{
 };
 
 pub(super) const REBALANCE: &str = "\
-The cluster does this by itself after a node has joined, returned or was activated, unless `rctl cluster set \
-rebalance=off` says otherwise. This command does it now, in either case. Each replica is started on its new node first, \
-and a few move at a time, as update_config says.
+The cluster rebalances automatically after a node joins, returns or is activated, unless disabled with `rctl cluster \
+set rebalance=off`. This command rebalances now, regardless of that setting. Each replica is started on its new node \
+first, and a few move at a time, according to update_config.
 
 Examples:
   rctl rebalance --dry-run       which replicas would move, and where to
@@ -20,8 +20,8 @@ Examples:
   rctl rebalance shop/web";
 
 pub(super) const SIMULATE: &str = "\
-A controller plans for nodes that are made up, as it would for real ones. No container is started, and the cluster \
-stays as it is. Where several values are given, the nodes have them in turn. The same seed loses the same nodes.
+A controller schedules onto simulated nodes as it would onto real ones. No container is started, and the cluster is \
+not changed. Lists of values are assigned to the nodes round robin. The same seed always fails the same nodes.
 
 Examples:
   rctl simulate spec.yaml --nodes 20 --cpus 4 --memory 8g
@@ -86,7 +86,7 @@ fn label(text: &str) -> Result<Label, String> {
         Some((name, values)) if !name.is_empty() => {
             Ok(Label { name: name.to_owned(), values: values.split(',').map(str::to_owned).collect() })
         }
-        _ => Err("write NAME=VALUE, or NAME=VALUE,VALUE for values that the nodes have in turn".to_owned()),
+        _ => Err("write NAME=VALUE, or NAME=VALUE,VALUE to assign the values to the nodes round robin".to_owned()),
     }
 }
 

@@ -7,26 +7,26 @@ use super::Listing;
 use crate::complete;
 
 pub(super) const LOGIN: &str = "\
-The login is kept where Docker's programs keep theirs (~/.docker/config.json, or the program that it names), and used by \
-`rctl apply`, `build`, `push` and `image pull`. Nodes keep none: they get private images from each other.
+Credentials are stored where Docker stores them (~/.docker/config.json, or its credential helper), and used by `rctl \
+apply`, `build`, `push` and `image pull`. Nodes store no credentials: they get private images from each other.
 
 Examples:
   rctl login ghcr.io -u ann
   rctl login registry.example:5000 -u ann --password-stdin < token";
 
 pub(super) const PUSH: &str = "\
-A node that has the image sends it. Layers that the registry has are not sent again.
+A node that has the image pushes it. Layers that the registry already has are skipped.
 
 Examples:
   rctl image tag shop:1.4 ghcr.io/team/shop:1.4
   rctl push ghcr.io/team/shop:1.4";
 
 pub(super) const SEARCH: &str = "\
-Docker Hub also looks into descriptions. Of other registries, those that list what they have are searched for names.
+Docker Hub also searches descriptions. Other registries are searched by name, if they provide a catalog.
 
 Examples:
   rctl search postgres --filter is-official=true
-  rctl search postgres --filter stars=100      with so many stars, or more
+  rctl search postgres --filter stars=100      with at least 100 stars
   rctl search registry.example:5000/shop";
 
 #[derive(Debug, Args)]

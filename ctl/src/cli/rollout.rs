@@ -12,21 +12,21 @@ use crate::complete;
 pub enum Rollout {
     /// Follow an update until it finishes
     #[command(after_help = "\
-Ends as `rctl apply` does: with exit code 0 when every replica runs the latest version, or when the first ones do and \
-the others wait for you (x-canary); with 3 when the update failed, was rolled back, is paused or takes longer than \
---timeout. Ctrl-C stops only the watching.
+Exits like `rctl apply`: with code 0 when every replica runs the latest version, or when the canaries do and the \
+others wait for you (x-canary); with 3 when the update failed, was rolled back, is paused or takes longer than \
+--timeout. Ctrl-C only stops watching.
 
 Examples:
   rctl rollout status web
   rctl rollout status shop --timeout 10m
-  rctl rollout status web --watch=false        how it is now
+  rctl rollout status web --watch=false        the current state
   rctl rollout status web -o json | jq -r '.[].state'")]
     Status(RolloutStatus),
 
     /// Pause an update
     #[command(after_help = "\
-Replicas that are being replaced are completed. The others keep their version, also when they fail or move to another \
-node, and so do replicas that are added. Later updates wait too, until `rctl rollout resume`.
+Replacements in progress are completed. The other replicas keep their version, even if they fail or move to another \
+node, and added replicas get that version too. Later updates also wait until `rctl rollout resume`.
 
 Examples:
   rctl rollout pause web
@@ -35,7 +35,7 @@ Examples:
 
     /// Resume an update that is paused, or that is waiting after its canaries
     #[command(after_help = "\
-Waits until the update has ended; Ctrl-C stops only the waiting.
+Waits until the update has finished; Ctrl-C only stops the wait.
 
 Examples:
   rctl rollout resume web
@@ -44,11 +44,11 @@ Examples:
 
     /// Roll back a service's last update
     #[command(after_help = "\
-Works during an update and after it. Only replicas that were updated are replaced, as `rollback_config` says. Of a stack, \
-the services that were updated last go back. Your file still says what was taken back, and the next `rctl apply` of it \
-updates again.
+Works during and after an update. Only replicas that were updated are replaced, according to `rollback_config`. For a \
+stack, the most recently updated services are rolled back. Your file is not changed, so the next `rctl apply` of it \
+repeats the update.
 
-`rctl rollback STACK REVISION` goes back further, with everything that the file had then.
+`rctl rollback STACK REVISION` goes back further, and restores everything that the file contained then.
 
 Examples:
   rctl rollout undo web

@@ -13,7 +13,7 @@ use crate::complete;
 pub enum Kept {
     /// List secrets or configs with their size, their users, and when they last changed
     #[command(after_help = "\
-No command prints what is in a secret.
+No command prints the content of a secret.
 
 Examples:
   rctl secret ls
@@ -22,8 +22,8 @@ Examples:
 
     /// Store a file in the cluster, for Compose files that declare it `external`
     #[command(after_help = "\
-A Compose file that says where its secrets are (`file: ./password.txt`) needs no such command. With --replace, the \
-services that use it get the new content when their stack is applied again.
+This is not needed if the Compose file specifies the source of its secrets (`file: ./password.txt`). With --replace, \
+the services that use it get the new content when their stack is applied again.
 
 Examples:
   rctl secret create db_password password.txt

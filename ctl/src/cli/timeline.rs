@@ -10,34 +10,34 @@ use super::{
 use crate::{complete, render::Filter};
 
 pub(super) const EVENTS: &str = "\
-Shows the last 1000 events, oldest first; with --since, older ones too, also of what is gone. The last 100000 are kept, \
-by all controllers. In JSON, each event has a `cursor`: passed to --since, it gives what followed, with nothing twice and \
-nothing missed.
+Shows the last 1000 events, oldest first; with --since, also older ones, including those of removed objects. All \
+controllers retain the last 100000. In JSON, each event has a `cursor`: pass it to --since to get the following \
+events, with no duplicates and no gaps.
 
 Examples:
   rctl events
   rctl events -f --since 1m
-  rctl events --since 2h --until 1h shop    also if the stack is gone
+  rctl events --since 2h --until 1h shop    even if the stack was removed
   rctl events --filter kind=node
   rctl events -f -o json web
-  rctl events -o json --since 4711.2        what followed the event with that cursor";
+  rctl events -o json --since 4711.2        the events after that cursor";
 
 pub(super) const INCIDENTS: &str = "\
-One line for each replica that failed, turned unhealthy or was lost with its node. In milliseconds:
-  DETECT   from the failure until the controllers knew; for a lost node, from its last sign of life
-  DECIDE   until a node was chosen for the replacement, with the delay of its restart policy
-  ASSIGN   until that node's agent began, with all other time that messages were under way
+One line for each replica that failed, became unhealthy or was lost with its node. In milliseconds:
+  DETECT   from the failure until the controllers detected it; for a lost node, from its last heartbeat
+  DECIDE   until a node was chosen for the replacement, including the restart policy's delay
+  ASSIGN   until that node's agent started work, including all other message latency
   PULL     until the image was ready there
-  START    until the program ran
-  READY    until its healthcheck succeeded, where it has one, and ports led to it
-  SUM      all of it: so long the replica was missing
-A step is blank if its start or end is unknown, as after a change of leader or a restart of the agent. Below several \
-incidents are the percentiles of each column.
+  START    until the program was running
+  READY    until its healthcheck passed, if it has one, and ports routed to it
+  SUM      the total time for which the replica was missing
+A step is blank if its start or end is unknown, such as after a leader change or an agent restart. If there are \
+several incidents, the percentiles of each column follow.
 
 Examples:
-  rctl incidents                   all that are kept
+  rctl incidents                   all retained incidents
   rctl incidents --since 10m web   one service, since the experiment began
-  rctl incidents -o json           for programs";
+  rctl incidents -o json           for scripts";
 
 #[derive(Debug, Args)]
 pub struct Incidents {

@@ -68,7 +68,7 @@ pub(super) fn moment(text: &str) -> Result<Moment, String> {
     }
     duration(text)
         .map(Moment::Ago)
-        .map_err(|_| "write how long ago (10m, 2h) or a moment (2026-01-31T12:00:00Z, 2026-01-31)".to_owned())
+        .map_err(|_| "write how long ago (10m, 2h) or a time (2026-01-31T12:00:00Z, 2026-01-31)".to_owned())
 }
 
 /// Number of lines from the end of a log; `None` means all.

@@ -12,8 +12,8 @@ use crate::complete;
 pub enum Volume {
     /// List the volumes, and where their data is
     #[command(after_help = "\
-A volume whose name begins with _ is one replica's own: its file names none, as in `volumes: [/data]`. \
-\"vm2 (unknown)\" is data on that node's disk that the cluster has no record of.
+A volume whose name begins with _ is an anonymous volume of one replica, as in `volumes: [/data]`. \"vm2 (unknown)\" \
+is data on that node's disk that the cluster has no record of.
 
 Examples:
   rctl volume ls
@@ -38,8 +38,8 @@ Examples:
 
     /// Create a volume, for Compose files that declare it `external`
     #[command(after_help = "\
-Its data is on the node where it is first used, unless --opt names a file server. An apply makes the volumes of its own \
-file by itself.
+Its data is stored on the node where it is first used, unless --opt specifies a file server. An apply creates the \
+volumes of its own file automatically.
 
 Examples:
   rctl volume create photos
@@ -48,17 +48,17 @@ Examples:
 
     /// Remove volumes with all their data
     #[command(after_help = "\
-A volume that a service uses is not removed. With --force, data that is missing on its node, or is on a node that does not \
-answer, is given up: a service that waits for it starts with an empty volume. If the node returns, that data is renamed.
+A volume that a service uses is not removed. --force abandons data that is missing on its node, or is on an \
+unresponsive node: a service that is waiting for it starts with an empty volume. If the node returns, that data is renamed.
 
 Examples:
   rctl volume rm shop_data
-  rctl volume rm --force shop_data       its node has burned down")]
+  rctl volume rm --force shop_data       its node is permanently lost")]
     Rm(RemoveVolumes),
 
     /// Remove the volumes that no service uses
     #[command(after_help = "\
-Only those that replicas had for themselves; with --all, also those that have a name, unless they are unknown.
+Removes only anonymous volumes; with --all, also named volumes, except unknown ones.
 
 Examples:
   rctl volume prune
@@ -73,7 +73,7 @@ Examples:
 
     /// Export a volume's files as a tar archive
     #[command(after_help = "\
-Files that change meanwhile are copied as they are then: stop the service first, or have its database write a dump.
+The export is not a consistent snapshot if files change: stop the service first, or have its database write a dump.
 
 Examples:
   rctl volume export shop_data -o data.tar
@@ -82,13 +82,13 @@ Examples:
 
     /// Add the files of a tar archive to a volume
     #[command(after_help = "\
-Files of the same names are replaced, others stay. A volume that does not exist is made. The archive may be packed with \
-gzip, zstd, xz or bzip2.
+Files with the same names are replaced, others are kept. The volume is created if it does not exist. The archive may \
+be compressed with gzip, zstd, xz or bzip2.
 
 Examples:
   rctl volume import shop_data data.tar
   rctl volume export old_data | rctl volume import shop_data -
-  rctl volume import --node vm2 shop_data data.tar.gz    and its service will run there")]
+  rctl volume import --node vm2 shop_data data.tar.gz    its service will then run on vm2")]
     Import(ImportVolume),
 }
 

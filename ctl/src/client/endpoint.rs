@@ -22,7 +22,7 @@ pub enum Endpoint {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidEndpoint {
-    #[error("endpoint {0:?} is not understood: write HOST:PORT, or unix:///PATH for a controller on this host")]
+    #[error("endpoint {0:?} is not valid: write HOST:PORT, or unix:///PATH for a controller on this host")]
     Unreadable(String),
     #[error(
         "endpoint {0:?} would go over the network without encryption: write HOST:PORT, and use a context that has \
@@ -96,7 +96,7 @@ impl Endpoint {
                 let connected = roster_tls::connect(std::slice::from_ref(address), tls).await;
                 connected.map_err(|error| Failure { passes: error.passes(), ..fail(chain(&error)) })
             }
-            (Self::Tls(_), None) => Err(fail("there are no credentials to show there".to_owned())),
+            (Self::Tls(_), None) => Err(fail("there are no credentials for this endpoint".to_owned())),
             (Self::Unix(_) | Self::Plain(_), _) => transport::Endpoint::from_shared(self.to_string())
                 .map_err(|error| fail(chain(&error)))?
                 .connect_timeout(CONNECT_TIMEOUT)

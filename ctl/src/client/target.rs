@@ -85,7 +85,7 @@ impl Variables {
             _ => return None,
         };
         Some(format!(
-            "{variable} is set and wins over the context {context}: unset it, or choose the context with --context \
+            "{variable} is set and overrides the context {context}: unset it, or choose the context with --context \
              {context}"
         ))
     }
@@ -175,7 +175,7 @@ impl Wishes {
         match endpoints.iter().find(|endpoint| !matches!(endpoint, Endpoint::Unix(_))) {
             None => self.target_at(endpoints, None),
             Some(other) => Err(Error::Usage(format!(
-                "this is done on the controller's own host, by its unix socket, not at {other}: log in there and run \
+                "this command must run on the controller's host, over its unix socket, not at {other}: log in there and run \
                  it as root"
             ))),
         }
@@ -191,8 +191,8 @@ impl Wishes {
         let needs_tls = endpoints.iter().find(|endpoint| endpoint.is_authenticated());
         if let (Some(endpoint), None) = (needs_tls, &tls) {
             return Err(Error::Usage(format!(
-                "{endpoint} asks for credentials and there are none: choose a context that has some (`rctl context \
-                 ls`, then --context), or name a file that `rctl user add --out` wrote with --credentials"
+                "{endpoint} requires credentials, but none are set: choose a context that has some (`rctl context \
+                 ls`, then --context), or pass a file from `rctl user add --out` with --credentials"
             )));
         }
         Ok(Target { endpoints, tls, stale: self.stale, request_timeout: self.request_timeout, warning: None })
@@ -215,7 +215,7 @@ impl Choice {
     fn shown(self, option: &str) -> Result<Self, Error> {
         match self.endpoints.iter().find(|endpoint| !endpoint.is_authenticated()) {
             Some(endpoint) => Err(Error::Usage(format!(
-                "{option} has no effect at {endpoint}, which asks for no credentials: leave out one of the two"
+                "{option} has no effect at {endpoint}, which does not use credentials: omit one of the two"
             ))),
             None => Ok(self),
         }

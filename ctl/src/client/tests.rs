@@ -292,7 +292,7 @@ fn remote_endpoints_require_credentials() {
     // Selects `local`, so that this machine's own contexts have no effect.
     let wishes = Wishes { context: Some(crate::context::LOCAL.to_owned()), ..wishes };
     let error = wishes.target().unwrap_err().to_string();
-    assert!(error.contains("10.0.0.1:7640 asks for credentials"), "{error}");
+    assert!(error.contains("10.0.0.1:7640 requires credentials"), "{error}");
     let error = wishes.local_target().unwrap_err().to_string();
     assert!(error.contains("unix socket, not at 10.0.0.1:7640"), "{error}");
 }

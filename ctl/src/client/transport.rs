@@ -114,7 +114,7 @@ fn say_waiting(failures: &[Failure], patience: Duration) {
     if io::stderr().is_terminal() {
         let lines: Vec<_> = failures.iter().map(line).collect();
         let patience = patience.as_secs_f32();
-        anstream::eprintln!("no controller answers yet ({}); trying for {patience} s", lines.join("; "));
+        anstream::eprintln!("no controller is reachable yet ({}); retrying for {patience} s", lines.join("; "));
     }
 }
 
@@ -240,7 +240,7 @@ impl Shared {
                 let lines: Vec<_> = failures.iter().map(line).collect();
                 return (
                     Again::Safely,
-                    Err(Status::unavailable(format!("no controller answers ({})", lines.join("; ")))),
+                    Err(Status::unavailable(format!("no controller is reachable ({})", lines.join("; ")))),
                 );
             }
         };
@@ -272,7 +272,7 @@ impl Shared {
             Err(_) => {
                 self.give_up(open.number).await;
                 let words = format!(
-                    "{} did not answer within {} s (--request-timeout waits longer)",
+                    "{} did not respond within {} s (--request-timeout waits longer)",
                     open.endpoint,
                     self.target.request_timeout.as_secs_f32()
                 );
@@ -312,7 +312,7 @@ impl Shared {
         if !self.said_age.swap(true, Ordering::Relaxed) {
             let age = Brief(clock::now().since(since));
             anstream::eprintln!(
-                "warning: no controller has led for {age}: this is what one of them knew then, and nodes and tasks may \
+                "warning: there has been no leader for {age}: this is one controller's last known state, and nodes and tasks may \
                  have changed since"
             );
         }

@@ -159,7 +159,7 @@ pub(super) async fn converged(
     let replaces = !those(&[ServiceAction::Update]).is_empty();
     match converge::wait(client, goal, waiting, quiet).await {
         Err(Error::NotConverged(why)) if replaces => {
-            Err(Error::NotConverged(format!("{why}\nTo go back: rctl rollback {}", plan.stack)))
+            Err(Error::NotConverged(format!("{why}\nTo roll back: rctl rollback {}", plan.stack)))
         }
         ending => ending,
     }

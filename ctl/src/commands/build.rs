@@ -46,7 +46,7 @@ pub(super) async fn services(
         return Ok(());
     }
     let mut client = client::builds(wishes).await?;
-    let refused = |_| Error::Refused("services are built from each other".to_owned());
+    let refused = |_| Error::Refused("the builds of the services depend on each other in a cycle".to_owned());
     let mut images: BTreeMap<&ServiceName, String> = BTreeMap::new();
     for service in build::in_order(builds).map_err(refused)? {
         let mut recipe = builds[service].clone();
@@ -94,7 +94,7 @@ async fn of_file(args: &Build, wishes: &Wishes) -> Result<Ending, Error> {
         || args.network.is_some()
         || args.shm_size.is_some()
     {
-        return Err(Error::Usage("name the folder to build from, such as . for this one".to_owned()));
+        return Err(Error::Usage("specify the build context directory, such as . for the current one".to_owned()));
     }
     if Path::new("Dockerfile").is_file() && !compose::is_here() {
         return Err(Error::Usage("there is no Compose file here: `rctl build .` builds the Dockerfile".to_owned()));
@@ -104,7 +104,7 @@ async fn of_file(args: &Build, wishes: &Wishes) -> Result<Ending, Error> {
     super::warn(&loaded.warnings);
     if loaded.builds.is_empty() {
         return Err(Error::Refused(
-            "no service of the Compose file has `build`; to build a folder, name it".to_owned(),
+            "no service of the Compose file has `build`; to build a directory, specify it".to_owned(),
         ));
     }
     let choices = Choices {
@@ -132,7 +132,7 @@ pub(super) async fn run(args: Build, wishes: &Wishes) -> Result<Ending, Error> {
     let Some(folder) = &args.folder else { return of_file(&args, wishes).await };
     let recipe = recipe(&args, folder)?;
     if args.push && recipe.names.is_empty() {
-        return Err(Error::Usage("--push needs a name: give it with --tag".to_owned()));
+        return Err(Error::Usage("--push needs a name: set one with --tag".to_owned()));
     }
     // Report errors in the Dockerfile without a controller.
     build::check(&recipe)?;
@@ -228,7 +228,7 @@ fn given_dockerfile() -> Result<Dockerfile, Error> {
     let text = read.map_err(|error| Error::io("cannot read the Dockerfile from standard input", error))?;
     if text.contains(&0) {
         return Err(Error::Refused(
-            "what comes by standard input is no Dockerfile: unpack an archive, and name its folder".to_owned(),
+            "standard input is not a Dockerfile: if it is an archive, extract it and specify the directory".to_owned(),
         ));
     }
     build::text_of(Path::new("standard input"), text).map(Dockerfile::Text)
@@ -238,7 +238,7 @@ fn context(text: &str) -> Result<(String, Named), Error> {
     let (name, place) = text
         .split_once('=')
         .filter(|(name, place)| !name.is_empty() && !place.is_empty())
-        .ok_or_else(|| Error::Usage(format!("--build-context {text:?}: write NAME=FOLDER")))?;
+        .ok_or_else(|| Error::Usage(format!("--build-context {text:?}: write NAME=DIR")))?;
     match Named::read(place)? {
         Named::Folder(folder) => {
             let found = fs::canonicalize(folder);

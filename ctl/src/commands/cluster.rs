@@ -29,7 +29,7 @@ pub(super) async fn run(args: Cluster, wishes: &Wishes) -> Result<Ending, Error>
         Cluster::Backup { file } => backup::backup(&file, &mut client::cluster(wishes).await?).await,
         Cluster::Promote(args) => {
             let status = client::cluster(wishes).await?.promote(request(args.controller.clone())).await?.into_inner();
-            done(&status, &format!("{} now votes.", args.controller))
+            done(&status, &format!("{} is now a voter.", args.controller))
         }
         Cluster::Demote(args) => {
             let status = client::cluster(wishes).await?.demote(request(args.controller.clone())).await?.into_inner();
@@ -48,9 +48,9 @@ pub(super) async fn run(args: Cluster, wishes: &Wishes) -> Result<Ending, Error>
                     "there is no controller {name:?}: `rctl cluster status` lists them"
                 )));
             }
-            confirm(&sure, &format!("Take controller {name} out of the cluster for good?"))?;
+            confirm(&sure, &format!("Permanently remove controller {name} from the cluster?"))?;
             let answer = client::cluster(wishes).await?.remove_controller(request(name.clone())).await?;
-            done(&answer.into_inner(), &format!("{name} is out of the cluster."))
+            done(&answer.into_inner(), &format!("{name} was removed from the cluster."))
         }
         Cluster::Status(output) => {
             let status = status(&mut client::cluster(wishes).await?).await?;
@@ -73,8 +73,8 @@ pub(super) async fn run(args: Cluster, wishes: &Wishes) -> Result<Ending, Error>
             let status = client.rotate_authority(wire::RotateAuthorityRequest {}).await?.into_inner();
             done(
                 &status,
-                "A new authority signs from now on; the old one is trusted until everybody has renewed. Controllers and \
-                 agents do so by themselves, people with `rctl context set NAME --refresh`.",
+                "A new CA signs certificates from now on; the old one is trusted until all are renewed. Controllers \
+                 and agents renew automatically, users with `rctl context set NAME --refresh`.",
             )
         }
     }

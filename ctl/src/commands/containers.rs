@@ -53,7 +53,8 @@ pub(super) async fn restart(args: Restart, wishes: &Wishes) -> Result<Ending, Er
         return Ok(Ending::Done);
     }
     let service = |name: &String| {
-        name.parse::<ServiceId>().map_err(|error| Error::Refused(format!("the controller's answer: {error}")))
+        name.parse::<ServiceId>()
+            .map_err(|error| Error::Refused(format!("invalid response from the controller: {error}")))
     };
     let services = answer.services.iter().map(service).collect::<Result<_, _>>()?;
     let goal = converge::Goal { version, services, gone: BTreeSet::new() };

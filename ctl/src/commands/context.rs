@@ -95,7 +95,7 @@ impl ContextView {
                 }
             }
             Ok(Some((Err(error), _))) => view.problem = Some(error.to_string()),
-            Ok(None) => view.problem = Some(format!("{} is gone", path.display())),
+            Ok(None) => view.problem = Some(format!("{} does not exist", path.display())),
             Err(error) => view.problem = Some(error.to_string()),
         }
         Ok(view)

@@ -188,10 +188,10 @@ pub(super) async fn wait(
         }
         Some(Verdict::Undone) => {
             let who = |(view, undone): (&ServiceView, &Undone)| {
-                format!("\n  {} runs its earlier spec again, as {} wanted", view.id, clean(&undone.by))
+                format!("\n  {} runs its earlier spec again, as requested by {}", view.id, clean(&undone.by))
             };
             let who: String = goal.undone(&seen).map(who).collect();
-            Err(Error::RolledBack(format!("the update was taken back (`rctl rollout undo`):{who}")))
+            Err(Error::RolledBack(format!("the update was undone (`rctl rollout undo`):{who}")))
         }
         Some(Verdict::Paused) => {
             let paused = seen.services.iter().filter(|view| held::is_paused(view));
@@ -334,8 +334,11 @@ async fn went_back(client: &mut Client, goal: &Goal, seen: &Seen) -> String {
     let mut out = "the update failed and was rolled back:\n".to_owned();
     for (view, back) in goal.rolled_back(seen) {
         let why = clean(&list::cause(&back.cause, now()));
-        let _ =
-            writeln!(out, "  {} runs its earlier spec again, for {} ({}) failed: {why}", view.id, back.name, back.task);
+        let _ = writeln!(
+            out,
+            "  {} runs its earlier spec again, because {} ({}) failed: {why}",
+            view.id, back.name, back.task
+        );
         for line in last_lines(client, back.task.as_str()).await {
             let _ = writeln!(out, "    | {}", clean(&String::from_utf8_lossy(&line.line)));
         }
@@ -348,9 +351,9 @@ async fn went_back(client: &mut Client, goal: &Goal, seen: &Seen) -> String {
 async fn explain(client: &mut Client, goal: &Goal, seen: &Seen, verdict: &Verdict, timeout: Duration) -> String {
     let mut out = match verdict {
         Verdict::Stuck if !seen.services.iter().any(list::has_failed_for_good) => {
-            "applied, but a replica waits for what will not come by itself:\n".to_owned()
+            "applied, but a replica is waiting for a condition that cannot be met without intervention:\n".to_owned()
         }
-        Verdict::Stuck => "applied, but a replica failed and its restart policy allows no further try:\n".to_owned(),
+        Verdict::Stuck => "applied, but a replica failed and its restart policy allows no more retries:\n".to_owned(),
         _ => format!(
             "applied, but some replicas are not up after {}. Roster keeps trying; use --timeout to wait longer:\n",
             Brief(timeout)

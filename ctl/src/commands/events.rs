@@ -190,7 +190,9 @@ async fn follow(
             let after = match broken.take() {
                 None => told.resume(),
                 Some(status) if status.code() == tonic::Code::OutOfRange && !anew => {
-                    anstream::eprintln!("Events are missing here: more came meanwhile than the controllers keep.");
+                    anstream::eprintln!(
+                        "Some events are missing here: more occurred in the meantime than the controllers retain."
+                    );
                     anew = true;
                     told.counted = (0, 0);
                     None

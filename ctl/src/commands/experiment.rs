@@ -183,7 +183,11 @@ async fn measure(args: &RunExperiment, wishes: &Wishes) -> Result<Ending, Error>
             progress.now("removing the stack");
             driver.clear(plan.stack.as_str()).await?;
             progress.erase();
-            anstream::eprintln!("Stopped after {} of {} runs. The same command continues.", runs.len(), planned.len());
+            anstream::eprintln!(
+                "Stopped after {} of {} runs. Run the same command to resume.",
+                runs.len(),
+                planned.len()
+            );
             return Ok(Ending::Detached);
         };
         let run = match run {
@@ -237,7 +241,7 @@ fn announced(plan: &Plan, left: &[&Planned], all: usize, nodes: &Nodes) -> Strin
     let from = match nodes.are_apart {
         true => format!("load from {}", nodes.generators.join(", ")),
         false => {
-            "the load comes from a node of the services, and takes some of its power: `from` names others".to_owned()
+            "the load generator shares a node with the services and takes some of its CPU: use `from` to select other nodes".to_owned()
         }
     };
     let folder = plan.folder.display();
@@ -251,7 +255,7 @@ fn announced(plan: &Plan, left: &[&Planned], all: usize, nodes: &Nodes) -> Strin
 /// A short summary of a run's result.
 fn result(run: &Run) -> String {
     match (run.kind, run.capacity) {
-        (Kind::Capacity, Some(capacity)) => format!("{capacity:.0} requests a second"),
+        (Kind::Capacity, Some(capacity)) => format!("{capacity:.0} requests per second"),
         (Kind::Capacity, None) => "the limit was missed at every rate".to_owned(),
         (Kind::Own, _) => run.output.as_ref().map(|output| output.ending.clone()).unwrap_or_default(),
         (Kind::Rates | Kind::Faults, _) => match run.steps.iter().filter(|step| step.held == Some(false)).count() {

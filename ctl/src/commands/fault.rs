@@ -51,13 +51,15 @@ pub(super) async fn begin(faults: &mut Faults, wanted: Wanted, lasting: Lasting)
     let lasts = u64::try_from(lasting.lasts.as_micros()).unwrap_or(u64::MAX);
     let request = wire::BeginFaultRequest { fault: Some(wanted), lasts, long: lasting.long };
     let fault = faults.begin(request).await.map_err(explained)?.into_inner().fault;
-    Ok(fault.ok_or_else(|| Error::Refused("the controller did not say what it began".to_owned()))?.try_into()?)
+    Ok(fault
+        .ok_or_else(|| Error::Refused("the controller's response does not contain the fault".to_owned()))?
+        .try_into()?)
 }
 
 async fn ls(listing: &Listing, faults: &mut Faults) -> Result<Ending, Error> {
     let answer = faults.list(wire::ListFaultsRequest {}).await.map_err(explained)?.into_inner();
     let found: Vec<Fault> = all(answer.faults)?;
-    say_if_empty(listing, &found, "no fault is on");
+    say_if_empty(listing, &found, "no active faults");
     let is_silent = |fault: &Fault| answer.silent.iter().any(|node| node == fault.what.node().as_str());
     print_listing(
         listing,
@@ -81,9 +83,9 @@ async fn end(args: EndFaults, faults: &mut Faults) -> Result<Ending, Error> {
 /// Explains the error from a controller of an earlier release, which lacks the service.
 fn explained(status: tonic::Status) -> Error {
     match status.code() {
-        tonic::Code::Unimplemented => {
-            Error::Refused("the controllers run a release that does not know faults yet: upgrade them first".to_owned())
-        }
+        tonic::Code::Unimplemented => Error::Refused(
+            "the controllers run a release that does not support fault injection: upgrade them first".to_owned(),
+        ),
         _ => status.into(),
     }
 }

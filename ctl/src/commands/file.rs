@@ -14,7 +14,8 @@ pub(super) fn meant(path: &Path, instead: &str) -> Result<PathBuf, Error> {
     match fs::metadata(path) {
         Ok(there) if there.is_file() => fs::canonicalize(path).map_err(failed),
         Ok(there) => {
-            let what = if there.is_dir() { "a directory: name a file in it" } else { "no regular file: name one" };
+            let what =
+                if there.is_dir() { "a directory: specify a file in it" } else { "not a regular file: specify one" };
             Err(Error::Usage(format!("{} is {what}, or {instead}", path.display())))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(path.to_owned()),
@@ -40,8 +41,8 @@ mod tests {
         assert_eq!(meant("file").unwrap(), file);
         assert_eq!(meant("link").unwrap(), file);
         assert_eq!(meant("new").unwrap(), at("new"));
-        assert!(meant("socket").unwrap_err().ends_with("socket is no regular file: name one, or use -"));
-        assert!(meant("").unwrap_err().contains("is a directory: name a file in it"));
+        assert!(meant("socket").unwrap_err().ends_with("socket is not a regular file: specify one, or use -"));
+        assert!(meant("").unwrap_err().contains("is a directory: specify a file in it"));
         assert!(super::meant(Path::new("/dev/null"), "use -").is_err());
     }
 }

@@ -54,7 +54,7 @@ pub(super) async fn diff(args: Diff, client: &mut Client) -> Result<Ending, Erro
     let request = wire::CompareRevisionsRequest { stack, before, after: after.unwrap_or_default() };
     let answer =
         client.compare_revisions(request).await.map_err(|status| unknown(status, "compare revisions"))?.into_inner();
-    let changes = answer.changes.ok_or_else(|| Error::Refused("the controller's answer is empty".to_owned()))?;
+    let changes = answer.changes.ok_or_else(|| Error::Refused("the controller's response is empty".to_owned()))?;
     let changes = StackPlan::try_from(changes)?;
     let document = args.output.output.document(&DifferenceInfo::new(answer.before, answer.after, &changes));
     write_out(&document.unwrap_or_else(|| history::difference(answer.before, answer.after, &changes)))?;

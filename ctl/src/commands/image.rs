@@ -103,7 +103,7 @@ async fn load(
     let header = message(Part::Header(wire::LoadImageHeader { nodes, on_demand: true, import }));
     let (parts, failure) = pieces(archive, header, move |data| message(Part::Data(data)));
     let answer = match is_import {
-        true => client.import_image(parts).await.map_err(|status| unknown(status, "make images of files")),
+        true => client.import_image(parts).await.map_err(|status| unknown(status, "import images")),
         false => client.load_image(parts).await.map_err(Error::from),
     };
     // A read error matters more than the controller's complaint about the truncated archive.
@@ -128,7 +128,7 @@ pub(super) async fn tell_of_others(
     let without = nodes.iter().filter(|node| !has_it.contains(&node.id));
     let (ready, away): (Vec<&Node>, Vec<&Node>) = without.partition(|node| node.state == NodeState::Ready);
     if !ready.is_empty() {
-        anstream::eprintln!("Other nodes get it from there when they need it.");
+        anstream::eprintln!("Other nodes fetch the image from there when they need it.");
     }
     if !away.is_empty() {
         anstream::eprintln!("{BUSY}warning:{BUSY:#} {}", words_for_those_away(&away, images));
@@ -150,7 +150,7 @@ fn words_for_those_away(away: &[&Node], images: &[ImageInfo]) -> String {
         .map(|(name, image)| format!("rctl image tag {} {name}", short(&image.id)))
         .collect();
     format!(
-        "{} could not be reached. With an older image of that name, {they} {go} on using that. When {are} Ready: {}",
+        "{} could not be reached, so {they} {go} on using any older image of that name. When {are} Ready: {}",
         names.join(", "),
         again.into_iter().collect::<Vec<_>>().join(" && "),
     )

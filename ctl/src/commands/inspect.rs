@@ -63,7 +63,10 @@ pub(super) async fn run(args: Inspect, client: &mut Client) -> Result<Ending, Er
     let how = How { format: args.output.output, shape: &args.shape };
     let has_registry = args.target.rsplit_once('/').is_some_and(|(before, _)| before.contains(['.', '/']));
     if has_registry || args.target.contains([':', '@']) {
-        return Err(Error::NotFound(format!("only images have such names: use `rctl image inspect {}`", args.target)));
+        return Err(Error::NotFound(format!(
+            "that can only be an image name: use `rctl image inspect {}`",
+            args.target
+        )));
     }
     let mut found = Vec::new();
     if matches!(args.kind, None | Some(Kind::Service)) && !target::is_replica(&args.target) {
@@ -85,7 +88,7 @@ pub(super) async fn run(args: Inspect, client: &mut Client) -> Result<Ending, Er
         }
         (None, _) => {
             return Err(Error::NotFound(format!(
-                "there is no {} {:?}: `rctl services`, `rctl ps` and `rctl node ls` list what there is. For other things, \
+                "there is no {} {:?}: `rctl services`, `rctl ps` and `rctl node ls` list them. For other objects, \
                  use `rctl image inspect`, `rctl volume inspect` or `rctl network inspect`",
                 match args.kind {
                     None => "service, task or node",
@@ -98,7 +101,7 @@ pub(super) async fn run(args: Inspect, client: &mut Client) -> Result<Ending, Er
         }
         (Some(_), Some(_)) => {
             return Err(Error::Usage(format!(
-                "{:?} is the name of several things: choose one with --type service, task or node",
+                "{:?} is ambiguous: choose the type with --type service, task or node",
                 args.target
             )));
         }
@@ -122,9 +125,8 @@ pub(super) async fn compose_file(name: &str, wishes: &Wishes) -> Result<Ending, 
         stack = view.id.stack.to_string();
         found = services_of(client, &stack).await?;
     }
-    let services = found.ok_or_else(|| {
-        Error::NotFound(format!("there is no stack or service {name:?}: `rctl services` lists what there is"))
-    })?;
+    let services = found
+        .ok_or_else(|| Error::NotFound(format!("there is no stack or service {name:?}: `rctl services` lists them")))?;
     // Omit the one-off tasks of `rctl run`, which exit on their own.
     let kept = services.iter().filter(|view| view.one_off.is_none());
     let kept: Vec<_> = kept.map(|view| (view.id.name.as_str(), &view.spec)).collect();
@@ -207,7 +209,7 @@ async fn show_service(client: &mut Client, view: ServiceView, how: How<'_>) -> R
 /// Shows the newest of a slot's tasks, with the older ones as its history. A task id selects that task.
 async fn show_task(client: &mut Client, tasks: Vec<Task>, how: How<'_>) -> Result<Ending, Error> {
     let Some(newest) = tasks.into_iter().max_by_key(|task| task.created) else {
-        return Err(Error::NotFound("the task is gone".to_owned()));
+        return Err(Error::NotFound("the task no longer exists".to_owned()));
     };
     let filter = target::by_service(&newest.service.to_string());
     let mut history: Vec<Task> = list_tasks(client, filter, true)

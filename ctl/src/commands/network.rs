@@ -29,11 +29,7 @@ pub(super) async fn run(args: Network, wishes: &Wishes) -> Result<Ending, Error>
     match args {
         Network::Ls(listing) => {
             let networks = listed(&client).await?;
-            super::list::say_if_empty(
-                &listing,
-                &networks,
-                "there are no networks: every stack that is applied has one",
-            );
+            super::list::say_if_empty(&listing, &networks, "there are no networks: applying a stack creates one");
             print_listing(
                 &listing,
                 networks,
@@ -100,7 +96,7 @@ async fn listed(client: &Networks) -> Result<Vec<NetworkInfo>, Error> {
 
 async fn find(client: &Networks, name: &str) -> Result<NetworkInfo, Error> {
     let found = listed(client).await?.into_iter().find(|network| network.name.as_str() == name);
-    found.ok_or_else(|| Error::NotFound(format!("there is no network {name}: `rctl network ls` lists what there is")))
+    found.ok_or_else(|| Error::NotFound(format!("there is no network {name}: `rctl network ls` lists them")))
 }
 
 fn spec(args: CreateNetwork) -> Result<NetworkSpec, Error> {

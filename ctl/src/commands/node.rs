@@ -38,13 +38,13 @@ pub(super) async fn run(args: cli::Node, client: &mut Client) -> Result<Ending, 
         }
         cli::Node::Drain(args) => drain::drain(args, client).await,
         cli::Node::Activate(args) => {
-            let words = "takes tasks again";
+            let words = "accepts tasks again";
             set_each(client, &args.nodes, Availability::Active, |node| format!("{node} {words}\n")).await?;
             tell_settling(&listed(client).await?.settling, Some(&args.nodes));
             Ok(Ending::Done)
         }
         cli::Node::Pause(args) => {
-            let words = "takes no new tasks; running tasks stay";
+            let words = "accepts no new tasks; running tasks stay";
             set_each(client, &args.nodes, Availability::Pause, |node| format!("{node} {words}\n")).await
         }
         cli::Node::Maintenance(args) => maintain(args, client).await,
@@ -101,7 +101,7 @@ fn tell_settling(settling: &BTreeMap<String, u64>, of: Option<&[String]>) {
     for (node, at) in settling.iter().filter(|(node, _)| of.is_none_or(|names| names.contains(node))) {
         let left = Brief(Timestamp(*at).since(now()));
         // On stderr, like the warning about the brake (rescheduling pause).
-        anstream::eprintln!("{} takes over replicas of other nodes in {left}, if it stays", clean(node));
+        anstream::eprintln!("{} takes over replicas of other nodes in {left}, if it stays available", clean(node));
     }
 }
 
@@ -115,7 +115,7 @@ async fn check_names(client: &mut Client, names: &[String]) -> Result<(), Error>
 }
 
 pub(super) fn no_such(name: &str) -> Error {
-    Error::NotFound(format!("there is no node {name}: `rctl node ls` lists what there is"))
+    Error::NotFound(format!("there is no node {name}: `rctl node ls` lists them"))
 }
 
 async fn set(client: &mut Client, node: &str, availability: Availability) -> Result<u64, Error> {
@@ -144,7 +144,9 @@ async fn maintain(args: Maintain, client: &mut Client) -> Result<Ending, Error> 
     for node in names {
         client.begin_maintenance(wire::BeginMaintenanceRequest { node: node.clone(), duration }).await?;
         let time = Brief(args.duration);
-        write_out(&format!("{node} keeps its tasks for {time}, even if it does not answer, and takes no new ones\n"))?;
+        write_out(&format!(
+            "{node} keeps its tasks for {time}, even if it does not respond, and accepts no new ones\n"
+        ))?;
     }
     Ok(Ending::Done)
 }

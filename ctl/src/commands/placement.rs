@@ -80,7 +80,7 @@ fn pretended(args: &Simulate) -> Vec<wire::PretendedNode> {
 fn explained(status: tonic::Status) -> Error {
     match status.code() {
         tonic::Code::Unimplemented => Error::Refused(
-            "the controllers run a release that knows neither `rebalance` nor `simulate`: upgrade them first"
+            "the controllers run a release that supports neither `rebalance` nor `simulate`: upgrade them first"
                 .to_owned(),
         ),
         _ => status.into(),

@@ -30,7 +30,7 @@ pub(super) async fn login(args: Login, wishes: &Wishes) -> Result<Ending, Error>
     let user = match args.username {
         Some(user) => user,
         None if io::stdin().is_terminal() => ask("User: ")?,
-        None => return Err(Error::Usage("name the user with --username".to_owned())),
+        None => return Err(Error::Usage("specify the user with --username".to_owned())),
     };
     let password = match (args.password_stdin, io::stdin().is_terminal()) {
         (false, true) => hidden("Password: ")?,
@@ -51,7 +51,7 @@ pub(super) async fn login(args: Login, wishes: &Wishes) -> Result<Ending, Error>
     let request = wire::VerifyRequest { registry: registry.clone(), credentials: Some(credentials.clone()) };
     client::library(wishes).await?.verify(request).await?;
     let place = logins.keep(&registry, &credentials)?;
-    write_out(&format!("logged in to {registry} as {}; kept by {place}\n", clean(&credentials.user)))?;
+    write_out(&format!("logged in to {registry} as {}; credentials stored in {place}\n", clean(&credentials.user)))?;
     Ok(Ending::Done)
 }
 
@@ -59,7 +59,7 @@ pub(super) fn logout(args: &Logout) -> Result<Ending, Error> {
     let registry = &args.registry;
     match Logins::read()?.forget(registry)? {
         true => write_out(&format!("logged out of {registry}\n"))?,
-        false => write_out(&format!("there was no login to {registry}\n"))?,
+        false => write_out(&format!("not logged in to {registry}\n"))?,
     }
     Ok(Ending::Done)
 }
@@ -79,13 +79,13 @@ pub(super) async fn send(reference: String, node: Option<String>, wishes: &Wishe
         while let Some(wire::ImagePushed { pushed: Some(event) }) = pushed.message().await? {
             match event {
                 Pushed::Layer(wire::PushedLayer { digest, size, was_there }) => {
-                    let how = if was_there { "was there" } else { "sent" };
+                    let how = if was_there { "already exists" } else { "sent" };
                     anstream::eprintln!("layer {}: {} {how}", super::build::short(&digest), bytes(size));
                 }
                 Pushed::Digest(digest) => return Ok(format!("pushed {reference} ({digest})\n")),
             }
         }
-        Err(Status::unknown("the connection was closed before the image was there; push again"))
+        Err(Status::unknown("the connection was closed before the push finished; push again"))
     })
     .await
 }
@@ -122,7 +122,7 @@ pub(super) async fn search(args: Search, wishes: &Wishes) -> Result<Ending, Erro
 }
 
 fn ask(question: &str) -> Result<String, Error> {
-    let failed = |error| Error::io("cannot ask at this terminal", error);
+    let failed = |error| Error::io("cannot prompt on this terminal", error);
     let mut text = String::new();
     io::stderr().write_all(question.as_bytes()).map_err(failed)?;
     io::stdin().lock().read_line(&mut text).map_err(failed)?;
@@ -131,7 +131,7 @@ fn ask(question: &str) -> Result<String, Error> {
 
 /// Prompts with echo turned off.
 fn hidden(question: &str) -> Result<String, Error> {
-    let failed = |errno: nix::errno::Errno| Error::io("cannot ask at this terminal", errno.into());
+    let failed = |errno: nix::errno::Errno| Error::io("cannot prompt on this terminal", errno.into());
     let before = tcgetattr(io::stdin()).map_err(failed)?;
     let mut silent = before.clone();
     silent.local_flags.remove(LocalFlags::ECHO);

@@ -25,7 +25,7 @@ pub(super) async fn run(args: Rm, wishes: &Wishes) -> Result<Ending, Error> {
     let mut doomed = args.targets.iter().map(|target| understand(target, &services)).collect::<Result<Vec<_>, _>>()?;
     let stacks: Vec<String> = doomed.iter().filter_map(Doomed::stack).map(str::to_owned).collect();
     if args.volumes && stacks.len() < doomed.len() {
-        let text = "--volumes removes those of whole stacks: `rctl volume rm` removes others";
+        let text = "--volumes works only with whole stacks: use `rctl volume rm` for other volumes";
         return Err(Error::Usage(text.to_owned()));
     }
     // Remove dependents first, because a service waits only for dependents that are already being removed.
@@ -93,7 +93,7 @@ fn understand(target: &str, services: &[ServiceView]) -> Result<Doomed, Error> {
     if target.contains('/') {
         return match services.iter().any(|view| view.id.to_string() == target) {
             true => Ok(Doomed::Service(target.to_owned())),
-            false => Err(Error::NotFound(format!("there is no service {target}: `rctl services` lists what there is"))),
+            false => Err(Error::NotFound(format!("there is no service {target}: `rctl services` lists them"))),
         };
     }
     let named: Vec<_> = services.iter().filter(|view| view.id.name.as_str() == target).collect();
@@ -106,7 +106,7 @@ fn understand(target: &str, services: &[ServiceView]) -> Result<Doomed, Error> {
         (true, []) => Ok(Doomed::Stack(target.to_owned())),
         (false, [one]) => Ok(Doomed::Service(one.id.to_string())),
         (false, []) => {
-            Err(Error::NotFound(format!("there is no stack or service {target}: `rctl services` lists what there is")))
+            Err(Error::NotFound(format!("there is no stack or service {target}: `rctl services` lists them")))
         }
         // Ambiguous: an error is better than removing too much.
         (true, [..]) => {

@@ -38,9 +38,10 @@ pub(super) async fn run(args: Rollout, client: &mut Client) -> Result<Ending, Er
 async fn change(client: &mut Client, target: &str, action: Action) -> Result<(Version, BTreeSet<ServiceId>), Error> {
     let request = wire::ChangeRolloutRequest { target: target.to_owned(), action: action.into() };
     let answer = client.change_rollout(request).await;
-    let answer = answer.map_err(|status| unknown(status, "pause, resume or take back updates"))?.into_inner();
+    let answer = answer.map_err(|status| unknown(status, "pause, resume or undo updates"))?.into_inner();
     let service = |name: &String| {
-        name.parse::<ServiceId>().map_err(|error| Error::Refused(format!("the controller's answer: {error}")))
+        name.parse::<ServiceId>()
+            .map_err(|error| Error::Refused(format!("invalid response from the controller: {error}")))
     };
     Ok((Version(answer.version), answer.services.iter().map(service).collect::<Result<_, _>>()?))
 }
@@ -84,14 +85,14 @@ async fn status(args: RolloutStatus, client: &mut Client) -> Result<Ending, Erro
     converge::refuse_rolled_back(client, services, views).await?;
     match args.watch || open.is_empty() {
         true => Ok(Ending::Done),
-        false => Err(Error::NotConverged(format!("not as wanted yet: {}", open.join(", ")))),
+        false => Err(Error::NotConverged(format!("not converged yet: {}", open.join(", ")))),
     }
 }
 
 /// The updatable services that `name` refers to: one service, or those of a stack.
 async fn meant(client: &mut Client, name: &str) -> Result<(Version, Vec<ServiceView>), Error> {
     if target::is_replica(name) {
-        return Err(Error::Usage(format!("{name} is a single replica: name its service, or its stack")));
+        return Err(Error::Usage(format!("{name} is a single replica: specify its service, or its stack")));
     }
     let readings = match name.contains('/') {
         true => vec![target::by_service(name)],

@@ -42,6 +42,6 @@ pub(super) async fn resolve(client: &mut Client, name: &str) -> Result<ServiceId
     let services: Vec<ServiceView> = all(client::services(client, request).await?.services)?;
     match services.into_iter().next() {
         Some(view) => Ok(view.id),
-        None => Err(Error::NotFound(format!("there is no service {name}: `rctl services` lists what there is"))),
+        None => Err(Error::NotFound(format!("there is no service {name}: `rctl services` lists them"))),
     }
 }

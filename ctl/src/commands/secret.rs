@@ -54,7 +54,7 @@ fn content(kind: FileKind, path: &Path) -> Result<Vec<u8>, Error> {
     let bytes = bytes.map_err(|error| Error::io(format!("cannot read {}", path.display()), error))?;
     if bytes.len() > MAX_FILE {
         let text = format!(
-            "{} is larger than {} MiB, which is the most a {} can have: keep large files in an image or a volume",
+            "{} is larger than {} MiB, the maximum size of a {}: keep large files in an image or a volume",
             path.display(),
             MAX_FILE >> 20,
             kind.as_str()

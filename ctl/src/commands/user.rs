@@ -59,7 +59,7 @@ pub(super) async fn run(args: User, wishes: &Wishes) -> Result<Ending, Error> {
 /// Rejects an existing file, so that another user's credentials are not overwritten.
 fn free(file: PathBuf) -> Result<PathBuf, Error> {
     match file.exists() {
-        true => Err(Error::Usage(format!("{} exists already: choose another file with --out", file.display()))),
+        true => Err(Error::Usage(format!("{} already exists: choose another file with --out", file.display()))),
         false => Ok(file),
     }
 }
@@ -79,7 +79,7 @@ fn keep(identity: &Identity, name: &str, role: &str, context: String) -> Result<
     config.keep(&context, identity)?;
     config.store()?;
     write_out(&format!(
-        "{name} is now {role} of cluster {}. The credentials are kept as context {context}: `rctl context use {context}`.\n",
+        "{name} is now {role} of cluster {}. The credentials are saved as context {context}: `rctl context use {context}`.\n",
         identity.cluster
     ))
 }

@@ -40,9 +40,7 @@ pub(super) async fn run(args: Volume, wishes: &Wishes) -> Result<Ending, Error> 
         Volume::Inspect { name, output, shape } => {
             let found = listed(&mut client, vec![name.clone()], true).await?;
             let [volume] = &found[..] else {
-                return Err(Error::NotFound(format!(
-                    "there is no volume {name}: `rctl volume ls` lists what there is"
-                )));
+                return Err(Error::NotFound(format!("there is no volume {name}: `rctl volume ls` lists them")));
             };
             let document = VolumeDocument::from(volume);
             if shape.format.is_some() {
@@ -61,7 +59,7 @@ pub(super) async fn run(args: Volume, wishes: &Wishes) -> Result<Ending, Error> 
             let found = listed(&mut client, Vec::new(), false).await?;
             let names: Vec<String> = found.iter().filter(|volume| unused(volume)).map(|v| v.name.to_string()).collect();
             if names.is_empty() {
-                return write_out("no volume is unused\n").map(|()| Ending::Done);
+                return write_out("no unused volumes\n").map(|()| Ending::Done);
             }
             confirm(&sure, &format!("This removes {} with all data.", names.join(", ")))?;
             remove(&mut client, names, false).await?;
@@ -70,7 +68,7 @@ pub(super) async fn run(args: Volume, wishes: &Wishes) -> Result<Ending, Error> 
             let output = files::output(output)?;
             for service in listed(&mut client, vec![name.clone()], false).await?.iter().flat_map(|it| &it.services) {
                 anstream::eprintln!(
-                    "{BUSY}warning:{BUSY:#} {service} uses {name}: a database that runs meanwhile may be exported in an inconsistent state"
+                    "{BUSY}warning:{BUSY:#} {service} uses {name}: a running database may be exported in an inconsistent state"
                 );
             }
             let stream = client.export(wire::ExportVolumeRequest { name, node }).await?.into_inner();
@@ -113,7 +111,7 @@ pub(super) async fn remove(client: &mut Volumes, names: Vec<String>, force: bool
     // A volume that is in use still exists, without its lost data.
     let left = if force { listed(client, names.clone(), false).await? } else { Vec::new() };
     let told = |name: &String| match left.iter().any(|volume| volume.name.as_str() == name && volume.created.0 != 0) {
-        true => format!("gave up the data of {name}: its services start with an empty volume\n"),
+        true => format!("abandoned the data of {name}: its services start with an empty volume\n"),
         false => format!("removed {name}\n"),
     };
     write_out(&names.iter().map(told).collect::<String>())
@@ -127,7 +125,7 @@ async fn create(args: CreateVolume, client: &mut Volumes) -> Result<(), Error> {
             "type" => &mut file_system.kind,
             "o" => &mut file_system.options,
             "device" => &mut file_system.device,
-            _ => return Err(Error::Usage(format!("--opt {key}: the driver has type, o and device"))),
+            _ => return Err(Error::Usage(format!("--opt {key}: the driver supports only type, o and device"))),
         };
         value.clone_into(field);
     }
@@ -155,5 +153,5 @@ async fn import(args: ImportVolume, client: &mut Volumes) -> Result<(), Error> {
     if let Ok(error) = failure.await {
         return Err(Error::io(format!("cannot read {}", file.display()), error));
     }
-    write_out(&format!("{name} has the files, on {}\n", answer?.into_inner().node))
+    write_out(&format!("imported the files into {name} on {}\n", answer?.into_inner().node))
 }

@@ -24,15 +24,15 @@ pub(super) fn read(context: &mut Context<'_>, service: &Fields<'_>) -> Option<Au
     };
     let (min, max) = (count(context, "min"), count(context, "max"));
     if fields.get("max").is_none() {
-        let help = "say how many replicas there may be at most: `max: 10`";
+        let help = "set the maximum number of replicas: `max: 10`";
         context.error(entry.key_span, format!("`{KEY}` has no `max`")).help(help);
     }
     let down_after = fields.get("down_after").and_then(|node| context.duration(node, "down_after"));
     let measures: Vec<(Measure, &Node)> =
         Measure::ALL.into_iter().filter_map(|measure| Some((measure, fields.get(measure.as_str())?))).collect();
     let [(measure, node)] = measures[..] else {
-        let what = if measures.is_empty() { "says nothing of the load" } else { "measures two things" };
-        let help = "write one of them: `cpu: 70`, `memory: 70` and `pressure: 10` in percent, `requests: 50` a second";
+        let what = if measures.is_empty() { "has no metric" } else { "has more than one metric" };
+        let help = "set one of `cpu: 70`, `memory: 70`, `pressure: 10` (percent) or `requests: 50` (per second)";
         context.error(entry.key_span, format!("`{KEY}` {what}")).help(help);
         return None;
     };
@@ -45,8 +45,8 @@ fn target(context: &mut Context<'_>, node: &Node, measure: Measure) -> Option<u6
     let key = measure.as_str();
     let text = context.text(node, key)?;
     let (number, advice) = match measure {
-        Measure::Requests => (text, "write how many requests a second each replica is to answer, like 50"),
-        _ => (text.trim().trim_end_matches('%'), "write what each replica is to use in percent, like 70"),
+        Measure::Requests => (text, "write the target requests per second per replica, like 50"),
+        _ => (text.trim().trim_end_matches('%'), "write the target usage per replica in percent, like 70"),
     };
     let number = number.trim().parse::<f64>().ok().filter(|number| (0.0..=MAX_TARGET).contains(number));
     // The cast is safe: the value is in range, and rounding loses less than a thousandth.
@@ -65,8 +65,8 @@ pub(super) fn check(context: &mut Context<'_>, service: &Fields<'_>, spec: &Serv
     }
     let deploy = service.get("deploy");
     if deploy.and_then(|deploy| deploy.entry("mode")).is_some_and(|mode| deploy::is_job(&mode.value)) {
-        let message = format!("`{KEY}` is for services that go on, and a job ends");
-        context.error(entry.key_span, message).help(format!("remove `{KEY}`, or take `mode: replicated`"));
+        let message = format!("`{KEY}` is for long-running services, not for jobs");
+        context.error(entry.key_span, message).help(format!("remove `{KEY}`, or use `mode: replicated`"));
     }
     let written = deploy.and_then(|deploy| deploy.entry("replicas")).or_else(|| service.entry("scale"));
     if let (Some(written), Mode::Replicated { replicas }) = (written, spec.mode)
@@ -74,7 +74,8 @@ pub(super) fn check(context: &mut Context<'_>, service: &Fields<'_>, spec: &Serv
         && !(autoscale.min..=autoscale.max).contains(&replicas)
     {
         let begins = replicas.clamp(autoscale.min, autoscale.max);
-        let message = format!("the service begins with {begins} replicas, not {replicas}: `{KEY}` allows no others");
+        let message =
+            format!("the service starts with {begins} replicas, not {replicas}, which is outside the range of `{KEY}`");
         context.warning(written.key_span, message).help(format!("write `{}: {begins}`, or remove it", written.key));
     }
 }

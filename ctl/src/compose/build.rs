@@ -55,7 +55,7 @@ pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> Option<Rec
     };
     let dockerfile = match (fields.filled("dockerfile"), fields.get("dockerfile_inline")) {
         (Some(node), Some(_)) => {
-            let message = "`dockerfile` and `dockerfile_inline` are there both";
+            let message = "`dockerfile` and `dockerfile_inline` cannot both be set";
             context.error(node.span, message).help("remove one of them");
             return None;
         }
@@ -75,7 +75,7 @@ pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> Option<Rec
     let (target, platforms) = (text(context, "target"), fields.get("platforms"));
     let platforms = platforms.and_then(|node| context.texts(node, "platforms")).unwrap_or_default();
     if let (Some(node), [_, _, ..]) = (fields.get("platforms"), &platforms[..]) {
-        context.not_supported(node.span, "building for several platforms", "name the nodes' own alone");
+        context.not_supported(node.span, "building for several platforms", "list only the nodes' platform");
     }
     let switch = |context: &mut Context<'_>, key| {
         fields.filled(key).and_then(|node| context.boolean(node, key)).unwrap_or(false)
@@ -109,11 +109,7 @@ fn place(context: &mut Context<'_>, node: &Node, text: &str) -> Option<Place> {
         Ok(None) => context.host_path(node.span, text).map(Place::Folder),
         Err(_) => {
             let message = format!("building from {}", quoted(text));
-            context.not_supported(
-                node.span,
-                &message,
-                "name a folder, or a git repository by an address that ends in .git",
-            );
+            context.not_supported(node.span, &message, "use a directory, or a git repository URL that ends in .git");
             None
         }
     }
@@ -138,8 +134,8 @@ fn contexts(context: &mut Context<'_>, fields: &Fields<'_>) -> BTreeMap<String, 
     let mut contexts = BTreeMap::new();
     for (name, place, span) in context.pairs(node, "additional_contexts") {
         let Some(place) = place.filter(|place| !place.is_empty() && !name.is_empty()) else {
-            let message = format!("`additional_contexts`: {} leads nowhere", quoted(&name));
-            context.error(span, message).help("write `NAME: FOLDER`");
+            let message = format!("`additional_contexts`: {} needs both a name and a location", quoted(&name));
+            context.error(span, message).help("write `NAME: DIRECTORY`");
             continue;
         };
         contexts.extend(named(context, span, place).map(|place| (name, place)));
@@ -150,7 +146,7 @@ fn contexts(context: &mut Context<'_>, fields: &Fields<'_>) -> BTreeMap<String, 
 fn named(context: &mut Context<'_>, span: Span, text: &str) -> Option<Named> {
     if let Some(service) = text.strip_prefix("service:") {
         let name = ServiceName::new(service).map_err(|invalid| {
-            context.error(span, format!("{} is no service's name", quoted(service))).help(invalid.rule);
+            context.error(span, format!("{} is not a valid service name", quoted(service))).help(invalid.rule);
         });
         return name.ok().map(Named::Service);
     }
@@ -158,8 +154,8 @@ fn named(context: &mut Context<'_>, span: Span, text: &str) -> Option<Named> {
         Ok(Named::Folder(_)) => context.host_path(span, text).map(Named::Folder),
         Ok(other) => Some(other),
         Err(_) => {
-            let instead = "name a folder, an image as docker-image://NAME, a service as service:NAME, or a git repository \
-                           by an address that ends in .git";
+            let instead = "use a directory, an image as docker-image://NAME, a service as service:NAME, or a git repository \
+                           URL that ends in .git";
             context.not_supported(span, &format!("building from {}", quoted(text)), instead);
             None
         }
@@ -199,7 +195,7 @@ pub(super) fn check(
         let names = circle.iter().map(|name| quoted(name.as_str())).collect::<Vec<_>>().join(", ");
         let message = format!("these services are built from each other: {names}");
         let span = circle.first().map_or(root.span, |first| place_of(root, first));
-        context.error(span, message).help("let one of them name no other in `additional_contexts`");
+        context.error(span, message).help("break the cycle by removing one entry of `additional_contexts`");
     }
 }
 

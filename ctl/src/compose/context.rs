@@ -92,7 +92,7 @@ impl<'a> Context<'a> {
                 }
                 if later.is_moot {
                     let message = format!("`{key}` has no effect: {}", later.instead);
-                    self.warning(entry.key_span, message).help("remove it from files that are for Roster alone");
+                    self.warning(entry.key_span, message).help("remove it if the file is used only with Roster");
                     continue;
                 }
                 self.not_supported(entry.key_span, &format!("the key `{key}` of {}", section.name), later.instead);
@@ -279,20 +279,20 @@ impl<'a> Context<'a> {
     /// relative path is relative to the directory of the file that contains it.
     pub(super) fn host_path(&mut self, span: Span, text: &str) -> Option<PathBuf> {
         if units::is_windows_path(text) {
-            let message = format!("{} is a path of Windows, and containers run on Linux", quoted(text));
-            self.error(span, message).help("write the path that it has on the node, like /srv/data");
+            let message = format!("{} is a Windows path, but containers run on Linux", quoted(text));
+            self.error(span, message).help("write the path on the node, like /srv/data");
             return None;
         }
         let path = match text.strip_prefix('~') {
             Some(rest) if rest.is_empty() || rest.starts_with('/') => {
                 let Some(home) = self.variables(span).get("HOME").filter(|home| home.starts_with('/')) else {
-                    self.error(span, "`~` cannot be resolved: HOME is not set").help("write the whole path");
+                    self.error(span, "`~` cannot be resolved: HOME is not set").help("write an absolute path");
                     return None;
                 };
                 Path::new(home).join(rest.trim_start_matches('/'))
             }
             Some(_) => {
-                self.not_supported(span, "another user's home folder in a path", "write the whole path");
+                self.not_supported(span, "another user's home directory in a path", "write an absolute path");
                 return None;
             }
             None => self.source.of(span).folder.join(text),
@@ -324,7 +324,7 @@ impl<'a> Context<'a> {
                     };
                     if !seen.insert(name) {
                         self.warning(item.span, format!("{} is set twice in `{key}`", quoted(name)))
-                            .help("the last one counts: remove the other");
+                            .help("the last one wins: remove the other");
                     }
                     pairs.push((name.to_owned(), value, item.span));
                 }

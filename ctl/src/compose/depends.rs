@@ -89,7 +89,7 @@ impl Depends {
                 self.on.insert(name, dependency);
             }
             Err(invalid) => {
-                let message = format!("`depends_on`: the service's name {} is not allowed", quoted(name));
+                let message = format!("`depends_on`: the service name {} is not allowed", quoted(name));
                 context.error(span, message).help(invalid.rule);
             }
         }

@@ -56,7 +56,7 @@ pub(super) fn read(context: &mut Context<'_>, service: &Fields<'_>) -> (Mode, De
         };
         match (deploy.restart.condition, written) {
             (RestartCondition::Always, Some(condition)) => {
-                let message = "a job that has ended is not started again";
+                let message = "a job cannot always restart: it runs to completion";
                 context.error(condition.span, message).help("write `on-failure` or `none`");
             }
             (RestartCondition::Always, None) => deploy.restart.condition = RestartCondition::OnFailure,
@@ -137,7 +137,7 @@ fn mode(context: &mut Context<'_>, service: &Fields<'_>, deploy: Option<&Fields<
     {
         let first = context.source.location(first.span.start);
         context
-            .error(at.span, format!("`scale` says {scale}, `deploy.replicas` says {replicas}"))
+            .error(at.span, format!("`scale` is {scale}, but `deploy.replicas` is {replicas}"))
             .related("`deploy.replicas` is at", first)
             .help("keep one of the two");
     }
@@ -210,7 +210,7 @@ pub(super) fn cpus(context: &mut Context<'_>, node: &Node, key: &str) -> Option<
     let text = context.text(node, key)?;
     let value = context.parsed(node.span, text, key, "number of cores", units::cpus(text))?;
     if value != 0 && value < MIN_NANO_CPUS {
-        context.error(node.span, format!("`{key}`: {} is too little", quoted(text))).help("write at least 0.001");
+        context.error(node.span, format!("`{key}`: {} is too small", quoted(text))).help("write at least 0.001");
     }
     Some(value).filter(|value| *value > 0)
 }
@@ -219,7 +219,7 @@ pub(super) fn memory(context: &mut Context<'_>, node: &Node, key: &str) -> Optio
     let value = context.bytes(node, key)?;
     if value != 0 && value < MIN_MEMORY {
         let help = format!("write at least {}m, with the unit", MIN_MEMORY >> 20);
-        context.error(node.span, format!("`{key}`: {value} bytes are too little to run anything")).help(help);
+        context.error(node.span, format!("`{key}`: {value} bytes is too small to run a container")).help(help);
     }
     Some(value).filter(|value| *value > 0)
 }
@@ -262,7 +262,7 @@ fn update(context: &mut Context<'_>, node: &Node, section: &Section) -> UpdatePo
                 update.max_failure_ratio = (ratio * f64::from(WHOLE)).round() as u32
             }
             _ => {
-                let message = format!("`max_failure_ratio`: {} is no share of the replicas", quoted(text));
+                let message = format!("`max_failure_ratio`: {} is not a valid ratio", quoted(text));
                 context.error(node.span, message).help("write a number from 0 to 1, such as 0.2");
             }
         }

@@ -37,7 +37,7 @@ pub(super) fn parse_raw(source: &Source, outer: Lookup<'_>, diagnostics: &mut Di
         }
         let (name, value) = line.split_once('=').map_or((line, None), |(name, value)| (name, Some(value)));
         if name.is_empty() || name.contains(char::is_whitespace) || line.contains('\0') {
-            let message = format!("{} is not a variable's name", quoted(name));
+            let message = format!("{} is not a valid variable name", quoted(name));
             diagnostics.error(source, source.span(start..start + name.len().max(1)), message).help("write NAME=value");
             continue;
         }
@@ -100,7 +100,7 @@ impl<'a> Reader<'a, '_> {
             }
             if self.size > MAX_VALUES {
                 let message = format!("the values of this file are larger than {} MiB", MAX_VALUES >> 20);
-                return self.error(self.at..self.at, message, "use fewer variables inside one another");
+                return self.error(self.at..self.at, message, "use fewer nested variables");
             }
         }
     }
@@ -118,9 +118,9 @@ impl<'a> Reader<'a, '_> {
         let name = if name_end.is_none() { name.split('#').next().unwrap_or_default().trim_end() } else { name };
         if !is_name(name) {
             let message = if name.is_empty() {
-                "a variable's name is missing".to_owned()
+                "the variable name is missing".to_owned()
             } else {
-                format!("{} is not a variable's name", quoted(name))
+                format!("{} is not a valid variable name", quoted(name))
             };
             self.error(
                 start..start + name.len().max(1),
@@ -206,7 +206,7 @@ impl<'a> Reader<'a, '_> {
         if !rest.is_empty() && !rest.starts_with('#') {
             self.error(
                 self.at..self.line_end(),
-                "there is more after the closing quote",
+                "unexpected text after the closing quote",
                 "put the whole value into the quotes, and write \\\" or \\' for a quote inside",
             );
             return None;
@@ -231,8 +231,8 @@ impl<'a> Reader<'a, '_> {
                         break;
                     }
                     let span = self.source.span(place(&part));
-                    let message = format!("the variable `{name}` is not set: it counts as empty");
-                    self.diagnostics.warning(self.source, span, message).help("in single quotes a `$` is only a `$`");
+                    let message = format!("the variable `{name}` is not set: using an empty string");
+                    self.diagnostics.warning(self.source, span, message).help("use single quotes for a literal `$`");
                 }
                 Some(expansion.text)
             }

@@ -51,7 +51,7 @@ pub(super) fn pairs(context: &mut Context<'_>, fields: &Fields<'_>) -> BTreeMap<
     if let Some(node) = fields.get("env_file") {
         let files = listed(context, node, "env_file");
         if files.len() > MAX_ENV_FILES {
-            context.error(node.span, format!("more than {MAX_ENV_FILES} env files")).help("put them together");
+            context.error(node.span, format!("more than {MAX_ENV_FILES} env files")).help("merge some of them");
         }
         for file in files.into_iter().take(MAX_ENV_FILES) {
             let known = |name: &str| own.get(name).or_else(|| environment.get(name)).and_then(Option::as_deref);
@@ -68,7 +68,7 @@ fn own(context: &mut Context<'_>, node: &Node) -> BTreeMap<String, Option<String
     for (name, value, span) in context.pairs(node, "environment") {
         if name.is_empty() || name.contains('=') || name.contains(char::is_whitespace) {
             context
-                .error(span, format!("{} cannot be the name of an environment variable", quoted(&name)))
+                .error(span, format!("{} is not a valid environment variable name", quoted(&name)))
                 .help("a name has at least one character, no `=` and no white space");
             continue;
         }
@@ -130,7 +130,7 @@ fn load(context: &mut Context<'_>, file: &EnvFile, known: Lookup<'_>) -> BTreeMa
             return BTreeMap::new();
         }
         Err(error) => {
-            let help = "give the path of a file that you may read";
+            let help = "check the path and the file's permissions";
             context.error(file.span, format!("cannot read the env file {name}: {error}")).help(help);
             return BTreeMap::new();
         }

@@ -69,7 +69,7 @@ impl<'a> Expander<'a> {
         match interpolate(text, &|name| self.variables.get(name)) {
             Ok(expansion) => {
                 for (name, range) in expansion.unset {
-                    let message = format!("the variable `{name}` is not set: it counts as empty");
+                    let message = format!("the variable `{name}` is not set: using an empty string");
                     if self.diagnostics.has_told(&message) {
                         continue;
                     }

@@ -107,7 +107,7 @@ fn definition(context: &mut Context<'_>, root: &Node, text: &str) -> Option<Defi
         &fields,
         root,
         "load",
-        "say what is asked: `load: {url: http://web:8080/, limit: {p99: 50ms}}`",
+        "describe the load: `load: {url: http://web:8080/, limit: {p99: 50ms}}`",
     )
     .and_then(|node| load(context, node));
     let faults = fields.get("faults").and_then(|node| context.list(node, "faults")).unwrap_or_default();
@@ -118,8 +118,8 @@ fn definition(context: &mut Context<'_>, root: &Node, text: &str) -> Option<Defi
         fields.get("repetitions").and_then(|node| context.integer(node, "repetitions", 1..=MAX_REPETITIONS));
     let (load, from) = load?;
     if let (Load::Own { .. }, Some(entry)) = (&load, fields.entry("faults")) {
-        let message = "`faults` need to know what is sent, and here your own generator decides that";
-        context.error(entry.key_span, message).help("remove it, and begin them yourself: `rctl fault --help`");
+        let message = "`faults` cannot be used with a custom generator, because Roster does not control its load";
+        context.error(entry.key_span, message).help("remove it, and inject the faults yourself: `rctl fault --help`");
     }
     Some(Definition {
         text: text.to_owned(),
@@ -163,8 +163,8 @@ fn vary(context: &mut Context<'_>, node: &Node) -> Vec<(String, Vec<String>)> {
         if let Some(twice) =
             values.iter().enumerate().find_map(|(at, value)| values[..at].contains(value).then_some(value))
         {
-            let message = format!("{} stands twice in the values of {}", quoted(twice), quoted(&entry.key));
-            context.error(entry.value.span, message).help("remove one; `repetitions` says how often each is tried");
+            let message = format!("{} appears twice in the values of {}", quoted(twice), quoted(&entry.key));
+            context.error(entry.value.span, message).help("remove one; `repetitions` sets how often each value runs");
             return None;
         }
         Some((entry.key.clone(), values))
@@ -178,7 +178,7 @@ fn load(context: &mut Context<'_>, node: &Node) -> Option<(Load, Option<(String,
     if let Some(image) = fields.get("image") {
         for key in ["url", "limit", "rate", "method", "headers", "body"] {
             if let Some(entry) = fields.entry(key) {
-                let message = format!("`{key}` has no effect beside `image`, whose program makes the load");
+                let message = format!("`{key}` has no effect with `image`, whose program generates the load");
                 context.error(entry.key_span, message).help("remove it, or remove `image`");
             }
         }
@@ -194,22 +194,21 @@ fn load(context: &mut Context<'_>, node: &Node) -> Option<(Load, Option<(String,
     }
     if let Some(entry) = fields.entry("command") {
         context
-            .error(entry.key_span, "`command` is for your own generator, whose `image` is missing")
+            .error(entry.key_span, "`command` is for a custom generator, but `image` is missing")
             .help("add `image`, or remove it");
     }
-    let url =
-        needed(context, &fields, node, "url", "write the address as containers reach it: `url: http://web:8080/`")?;
+    let url = needed(context, &fields, node, "url", "write the URL as seen from a container: `url: http://web:8080/`")?;
     let text = context.word(url, "url")?;
     if text.parse::<http::Uri>().ok().filter(|url| url.scheme_str() == Some("http") && url.host().is_some()).is_none() {
-        let message = format!("`url`: {} is no address that can be asked", quoted(text));
-        context.error(url.span, message).help("write one like http://web:8080/cart; only plain HTTP is measured");
+        let message = format!("`url`: {} is not a valid HTTP URL", quoted(text));
+        context.error(url.span, message).help("write one like http://web:8080/cart; only plain HTTP is supported");
     }
     let limit = fields.get("limit").and_then(|node| limit(context, node));
     let rates = fields.get("rate").map_or_else(Vec::new, |node| rates(context, node));
     if fields.get("limit").is_none() && fields.get("rate").is_none() {
         context
             .error(node.span, "`load` has neither `limit` nor `rate`")
-            .help("with `limit: {p99: 50ms}` the highest rate that keeps it is found; `rate: [100, 200]` tries these");
+            .help("`limit: {p99: 50ms}` finds the highest rate that meets it; `rate: [100, 200]` runs these rates");
     }
     let headers = fields.get("headers").map_or_else(Vec::new, |node| context.pairs(node, "headers"));
     let mut text_of = |key| fields.get(key).and_then(|node| context.text(node, key)).map(str::to_owned);
@@ -232,7 +231,7 @@ fn label(context: &mut Context<'_>, node: &Node) -> Option<(String, String)> {
     let label = text.split_once('=').filter(|(name, value)| !name.is_empty() && !value.is_empty());
     if label.is_none() {
         let help = "write NAME=VALUE, and give nodes that label: `rctl node label vm3 role=load`";
-        context.error(node.span, format!("`from`: {} is no label", quoted(text))).help(help);
+        context.error(node.span, format!("`from`: {} is not a valid label", quoted(text))).help(help);
     }
     label.map(|(name, value)| (name.to_owned(), value.to_owned()))
 }
@@ -267,7 +266,7 @@ fn share(context: &mut Context<'_>, node: &Node, key: &str) -> Option<f64> {
     let text = context.text(node, key)?;
     let percent = text.trim().strip_suffix('%').and_then(|number| number.trim().parse::<f64>().ok());
     let share = percent.filter(|percent| (0.0..=100.0).contains(percent)).map(|percent| percent / 100.0);
-    context.parsed(node.span, text, key, "share", share.ok_or_else(|| "write it in percent, like 0.1%".to_owned()))
+    context.parsed(node.span, text, key, "percentage", share.ok_or_else(|| "write it in percent, like 0.1%".to_owned()))
 }
 
 /// Reads a single rate or a list of rates.
@@ -280,7 +279,7 @@ fn rates(context: &mut Context<'_>, node: &Node) -> Vec<f64> {
     for item in items {
         let Some(text) = context.item(item, "rate") else { continue };
         let rate = text.trim().parse::<f64>().ok().filter(|rate| *rate > 0.0 && *rate <= MAX_RATE);
-        let rate = rate.ok_or_else(|| "write requests a second, like 500".to_owned());
+        let rate = rate.ok_or_else(|| "write requests per second, like 500".to_owned());
         rates.extend(context.parsed(item.span, text, "rate", "rate", rate));
     }
     rates
@@ -289,12 +288,12 @@ fn rates(context: &mut Context<'_>, node: &Node) -> Vec<f64> {
 fn planned_fault(context: &mut Context<'_>, node: &Node) -> Option<PlannedFault> {
     const KINDS: &str = "write one of kill, cut, slow, squeeze and freeze, as in `{at: 20s, kill: web.1}`";
     let fields = context.fields(node, &FAULT)?;
-    let at = needed(context, &fields, node, "at", "say when, since the beginning of measuring: `at: 20s`")?;
+    let at = needed(context, &fields, node, "at", "give the time since the start of the measurement: `at: 20s`")?;
     let at = context.duration(at, "at")?;
     let kinds: Vec<&str> =
         ["kill", "cut", "slow", "squeeze", "freeze"].into_iter().filter(|kind| fields.get(kind).is_some()).collect();
     let [kind] = kinds[..] else {
-        let what = if kinds.is_empty() { "a fault that says nothing of what happens" } else { "two faults in one" };
+        let what = if kinds.is_empty() { "this fault has no type" } else { "this fault has more than one type" };
         context.error(node.span, what).help(KINDS);
         return None;
     };
@@ -309,15 +308,17 @@ fn planned_fault(context: &mut Context<'_>, node: &Node) -> Option<PlannedFault>
             let mut parsed = |key| Some((fields.get(key)?, context.text(fields.get(key)?, key)?));
             let (loss, rate) = (parsed("loss"), parsed("rate"));
             let loss =
-                loss.and_then(|(node, text)| context.parsed(node.span, text, "loss", "share", fault::loss(text)));
+                loss.and_then(|(node, text)| context.parsed(node.span, text, "loss", "percentage", fault::loss(text)));
             let rate = rate.and_then(|(node, text)| context.parsed(node.span, text, "rate", "rate", fault::rate(text)));
             if fields.get("delay").or(fields.get("loss")).or(fields.get("rate")).is_none() {
-                context.error(node.span, "`slow` says not how").help("add `delay: 50ms`, `loss: 5%` or `rate: 1mbit`");
+                context
+                    .error(node.span, "`slow` needs `delay`, `loss` or `rate`")
+                    .help("add `delay: 50ms`, `loss: 5%` or `rate: 1mbit`");
             }
             Fault::Slow { node: target, delay, loss, rate }
         }
         _ => {
-            let cpus = needed(context, &fields, node, "cpus", "say what is left of the processors: `cpus: 0.2`")?;
+            let cpus = needed(context, &fields, node, "cpus", "give the CPU limit during the fault: `cpus: 0.2`")?;
             let text = context.text(cpus, "cpus")?;
             Fault::Squeeze {
                 replica: target,
@@ -328,13 +329,13 @@ fn planned_fault(context: &mut Context<'_>, node: &Node) -> Option<PlannedFault>
     let lasts = match (fields.get("for"), kind) {
         (Some(node), "kill") => {
             context
-                .error(node.span, "`kill` has no length")
-                .help("remove `for`: what was killed is replaced by itself");
+                .error(node.span, "`kill` has no duration")
+                .help("remove `for`: the killed replica is replaced automatically");
             return None;
         }
         (None, "kill") => Duration::ZERO,
         _ => {
-            let node = needed(context, &fields, node, "for", "every fault has an end: `for: 10s`")?;
+            let node = needed(context, &fields, node, "for", "give the duration of the fault: `for: 10s`")?;
             positive(context, node, "for")?
         }
     };

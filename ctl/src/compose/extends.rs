@@ -116,9 +116,9 @@ impl Extender<'_, '_> {
         if self.tables[table].states[at] == State::Open || steps >= MAX_STEPS {
             let message = match steps {
                 MAX_STEPS.. => format!("more than {MAX_STEPS} services extend one another"),
-                _ => format!("the service {} extends itself in the end", quoted(&name)),
+                _ => format!("the service {} extends itself through a cycle", quoted(&name)),
             };
-            self.resolver.error(span, message).help("remove this `extends`, or let it name another service");
+            self.resolver.error(span, message).help("remove this `extends`, or extend another service");
             return None;
         }
         self.complete(table, at, steps + 1);
@@ -161,7 +161,9 @@ fn wanted(context: &mut Context<'_>, node: &Node) -> Option<(String, Option<Path
     }
     let fields = context.fields(node, &EXTENDS)?;
     let Some(service) = fields.get("service") else {
-        context.error(node.span, "`extends` names no `service`").help("add `service:` with the one to begin as");
+        context
+            .error(node.span, "`extends` has no `service`")
+            .help("add `service:` with the name of the service to extend");
         return None;
     };
     let name = context.word(service, "service")?.to_owned();

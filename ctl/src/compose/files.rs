@@ -33,7 +33,7 @@ pub(super) fn source(name: String, read: io::Result<Vec<u8>>, diagnostics: &mut 
             diagnostics.general(format!("cannot read {name}: {error}")).help(match error.kind() {
                 io::ErrorKind::NotFound => "check the path",
                 io::ErrorKind::IsADirectory => "name the file in it, for example its spec.yaml",
-                _ => "check that you may read it",
+                _ => "check the file's permissions",
             });
             return None;
         }
@@ -41,7 +41,7 @@ pub(super) fn source(name: String, read: io::Result<Vec<u8>>, diagnostics: &mut 
     if bytes.len() > MAX_FILE {
         diagnostics
             .general(format!("{name} is larger than {} KiB", MAX_FILE / 1024))
-            .help("this is hardly a spec: check the path, or split it into several stacks");
+            .help("this is too large for a Compose file: check the path, or split it into several stacks");
         return None;
     }
     match String::from_utf8(bytes) {
@@ -50,7 +50,7 @@ pub(super) fn source(name: String, read: io::Result<Vec<u8>>, diagnostics: &mut 
             let before = &error.as_bytes()[..error.utf8_error().valid_up_to()];
             let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
             diagnostics
-                .general(format!("{name} is not text in UTF-8 (line {line})"))
+                .general(format!("{name} is not valid UTF-8 (line {line})"))
                 .help("save the file in UTF-8 encoding");
             None
         }

@@ -90,14 +90,14 @@ fn request(context: &mut Context<'_>, node: &Node) -> Option<Vec<String>> {
     let (ids, count) = (fields.get("device_ids"), fields.filled("count"));
     let (span, ids) = match (ids, count) {
         (Some(_), Some(count)) => {
-            let message = "`count` and `device_ids` both say which devices";
+            let message = "`count` and `device_ids` cannot both be set";
             context.error(count.span, message).help("keep one of the two");
             return None;
         }
         (Some(ids), None) => (ids.span, context.texts(ids, "device_ids")?),
         (None, _) if kind.is_none() => {
-            let help = "add `device_ids:` with whole names, like [vendor.com/class=name]";
-            context.error(node.span, "`driver: cdi` does not say which devices").help(help);
+            let help = "add `device_ids:` with fully qualified names, like [vendor.com/class=name]";
+            context.error(node.span, "`driver: cdi` needs `device_ids`").help(help);
             return None;
         }
         (None, None) => (node.span, vec!["all".to_owned()]),

@@ -79,8 +79,8 @@ fn named(context: &mut Context<'_>, node: &Node, key: &str) -> Vec<Named> {
         context.text_or_list(item, key)?;
         let text = context.word(item, key)?;
         if text.contains("://") || text.starts_with("git@") {
-            let help = "fetch it first, and name the file on this machine";
-            context.not_supported(item.span, "a file from elsewhere", help);
+            let help = "download it first, and use the local path";
+            context.not_supported(item.span, "including a remote file", help);
             return None;
         }
         Some((context.host_path(item.span, text)?, item.span))
@@ -124,7 +124,9 @@ pub(super) fn read_named(resolver: &mut Resolver<'_>, path: &Path, span: Span) -
         Ok(bytes) => files::source(name, Ok(bytes), resolver.diagnostics),
         Err(error) => {
             let message = format!("cannot read {}: {error}", quoted(&name));
-            resolver.error(span, message).help("correct the path; it begins at the folder of the file that names it");
+            resolver
+                .error(span, message)
+                .help("correct the path; it is relative to the directory of the file that contains it");
             None
         }
     }

@@ -137,13 +137,13 @@ impl Parser<'_> {
         if depth >= MAX_NESTING {
             return Err(Fault {
                 range: start..self.at,
-                message: format!("more than {MAX_NESTING} variables inside one another"),
+                message: format!("more than {MAX_NESTING} nested variables"),
                 help: "put part of it into a variable of its own".to_owned(),
                 is_syntax: true,
             });
         }
         if !self.rest().starts_with(is_name_start) {
-            return Err(self.malformed(start, "a variable's name begins with a letter or `_`"));
+            return Err(self.malformed(start, "a variable name must begin with a letter or `_`"));
         }
         let name = self.name();
         let operator = self.operator(start, depth)?;
@@ -167,7 +167,7 @@ impl Parser<'_> {
             Some('?') => Kind::Required,
             Some('+') => Kind::Alternative,
             Some('}') | None if !empty_is_unset => return Ok(None),
-            _ => return Err(self.malformed(start, "this is not a form of variable that Compose knows")),
+            _ => return Err(self.malformed(start, "invalid interpolation syntax")),
         };
         self.at += 1 + usize::from(empty_is_unset);
         let word = self.parts(depth + 1, true)?;
@@ -314,7 +314,7 @@ mod tests {
         for (text, range) in cases {
             assert_eq!(with(text).expect_err(text).range, range, "{text}");
         }
-        assert!(with(&"${A:-".repeat(MAX_NESTING + 1)).expect_err("too deep").message.contains("inside one another"));
+        assert!(with(&"${A:-".repeat(MAX_NESTING + 1)).expect_err("too deep").message.contains("nested variables"));
     }
 
     proptest! {

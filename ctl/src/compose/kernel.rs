@@ -68,8 +68,8 @@ fn limit(context: &mut Context<'_>, node: &Node, key: &str) -> Option<Option<u64
         Some(-1) => Some(None),
         Some(limit @ 0..) if limit <= i64::MAX.into() => u64::try_from(limit).ok().map(Some),
         _ => {
-            let message = format!("`{key}`: {} is no limit", quoted(text));
-            let help = format!("write a whole number from 0 to {}, or -1 for none", i64::MAX);
+            let message = format!("`{key}`: {} is not a valid limit", quoted(text));
+            let help = format!("write a whole number from 0 to {}, or -1 for unlimited", i64::MAX);
             context.error(node.span, message).help(help);
             None
         }
@@ -100,7 +100,7 @@ pub(super) fn shm_size(context: &mut Context<'_>, fields: &Fields<'_>, ipc: &Ipc
         return None;
     }
     if bytes < rules::MIN_SHM {
-        let message = format!("`shm_size`: {bytes} bytes hold nothing");
+        let message = format!("`shm_size`: {bytes} bytes is too small");
         context.error(node.span, message).help("write at least 4096, or a unit: 64m");
         return None;
     }

@@ -58,8 +58,8 @@ pub(super) const BUILD: Section = Section {
         "ulimits",
     ],
     later: &[
-        moot("cache_from", "the node that builds keeps what it can use again"),
-        moot("cache_to", "the node that builds keeps what it can use again"),
+        moot("cache_from", "the build node keeps its own build cache"),
+        moot("cache_to", "the build node keeps its own build cache"),
         plain("entitlements"),
         moot("isolation", "it is for Windows"),
         plain("privileged"),
@@ -184,16 +184,16 @@ pub(super) const SERVICE: Section = Section {
         moot("attach", "`rctl apply` shows no logs; `rctl logs -f` does"),
         later(
             "cgroup_parent",
-            "remove it: every task has a group of its own below the agent's (its --cgroup-parent), and counts on it",
+            "remove it: every task needs its own cgroup below the agent's (set by its --cgroup-parent)",
         ),
         later("cpu_count", "use `deploy.resources.limits.cpus`"),
         later("cpu_percent", "use `deploy.resources.limits.cpus`"),
         plain("cpu_rt_period"),
         plain("cpu_rt_runtime"),
-        moot("credential_spec", "it is for containers of Windows"),
-        moot("develop", "Roster watches no source files"),
+        moot("credential_spec", "it is for Windows containers"),
+        moot("develop", "Roster does not watch source files"),
         later("external_links", "join the other stack's network: `external: true` under `networks`"),
-        moot("isolation", "it is for containers of Windows"),
+        moot("isolation", "it is for Windows containers"),
         moot("logging", "the nodes keep all logs, bounded in size, and `rctl logs` shows them"),
         plain("mac_address"),
         plain("models"),
@@ -264,10 +264,10 @@ pub(super) const RESERVATIONS: Section = Section {
 
 /// Keys of an item of `gpus` or of reserved `devices`.
 pub(super) const DEVICE_REQUEST: Section = Section {
-    name: "a request for devices",
+    name: "a device request",
     path: "",
     known: &["driver", "count", "device_ids", "capabilities"],
-    later: &[moot("options", "a device's CDI file says how containers get it")],
+    later: &[moot("options", "the device's CDI spec defines how containers get it")],
 };
 
 pub(super) const RESTART_POLICY: Section = Section {
@@ -366,10 +366,10 @@ pub(super) const FILE: Section = Section {
     path: "",
     known: &["name", "file", "environment", "content", "external"],
     later: &[
-        moot("labels", "nobody reads them"),
-        later("driver", "remove it: the cluster keeps secrets itself"),
-        later("driver_opts", "remove it: the cluster keeps secrets itself"),
-        later("template_driver", "write the finished text: variables in `content` are expanded"),
+        moot("labels", "no part of Roster reads them"),
+        later("driver", "remove it: the cluster stores secrets itself"),
+        later("driver_opts", "remove it: the cluster stores secrets itself"),
+        later("template_driver", "write the final text: variables in `content` are expanded"),
     ],
 };
 
@@ -433,7 +433,7 @@ pub(super) fn advice(key: &str, section: &Section) -> String {
     }
     match nearest(key, listed()) {
         Some(near) => format!("did you mean `{near}`?"),
-        None if section.known.len() > MAX_LISTED => "remove it; a key of your own begins with `x-`".to_owned(),
+        None if section.known.len() > MAX_LISTED => "remove it; custom keys must begin with `x-`".to_owned(),
         None => format!("{} has: {}", section.name, section.known.join(", ")),
     }
 }

@@ -38,7 +38,7 @@ pub(super) fn read(context: &mut Context<'_>, service: &Fields<'_>, resources: &
 fn disk(context: &mut Context<'_>, node: &Node) -> Option<u64> {
     let fields = context.fields(node, &STORAGE_OPT)?;
     let Some(node) = fields.get("size") else {
-        context.error(node.span, "`storage_opt` says nothing").help("write `storage_opt: {size: 1g}`, or remove it");
+        context.error(node.span, "`storage_opt` has no `size`").help("write `storage_opt: {size: 1g}`, or remove it");
         return None;
     };
     let size = context.bytes(node, "size")?;
@@ -57,7 +57,7 @@ fn one_of_two(
     let Some(node) = service.get(key) else { return };
     let Some(said) = read(context, node, key) else { return };
     if value.is_some_and(|value| value != said) {
-        let message = format!("`{key}` and `deploy.resources.{other}` say different things");
+        let message = format!("`{key}` and `deploy.resources.{other}` have different values");
         context.error(node.span, message).help("keep one of the two");
     }
     *value = Some(said);
@@ -80,7 +80,7 @@ fn controls(context: &mut Context<'_>, service: &Fields<'_>, resources: &Resourc
         context
             .warning(
                 entry.key_span,
-                "`oom_kill_disable` without a limit of memory: the container can take all of the node's",
+                "`oom_kill_disable` without a memory limit: the container can use all of the node's memory",
             )
             .help("add `mem_limit`");
     }
@@ -112,13 +112,13 @@ fn memory_swap(context: &mut Context<'_>, service: &Fields<'_>, limit: Option<u6
         if swap == MemorySwap::Unlimited {
             return None;
         }
-        let message = "`memswap_limit` counts memory and swap together and needs a limit of memory";
+        let message = "`memswap_limit` counts memory and swap together and needs a memory limit";
         context.error(node.span, message).help("add `mem_limit`");
         return None;
     };
     if matches!(swap, MemorySwap::Bytes(bytes) if bytes < limit) {
-        let message = "`memswap_limit` counts memory and swap together and is less than the limit of memory";
-        context.error(node.span, message).help("write at least the limit of memory: the same means no swap");
+        let message = "`memswap_limit` counts memory and swap together and is less than the memory limit";
+        context.error(node.span, message).help("write at least the memory limit; an equal value means no swap");
         return None;
     }
     Some(swap)
@@ -142,12 +142,12 @@ fn microseconds(
     let Some(value) = value.filter(|value| range.contains(value)) else {
         let least = range.start();
         let help =
-            format!("write microseconds, or a duration like 50ms, of at least {least}us and at most 1s of a period");
+            format!("write microseconds, or a duration like 50ms, of at least {least}us; a period may be at most 1s");
         context.error(node.span, format!("`{key}` cannot be {}", quoted(text))).help(help);
         return None;
     };
     if resources.limits.nano_cpus.is_some() {
-        let message = format!("`{key}` and `cpus` both say how much of the processors may be used");
+        let message = format!("`{key}` and `cpus` both set the CPU limit");
         context.error(node.span, message).help(format!("remove `{key}`, or `cpus`"));
     }
     Some(value)
@@ -163,7 +163,7 @@ fn block(context: &mut Context<'_>, node: &Node) -> BlockIo {
     let bytes = |context: &mut Context<'_>, node: &Node, key: &str| {
         let bytes = context.bytes(node, key)?;
         if bytes == 0 {
-            context.error(node.span, format!("`{key}`: nothing could ever be done")).help("write more than 0");
+            context.error(node.span, format!("`{key}`: a rate of 0 would block all I/O")).help("write more than 0");
         }
         Some(bytes)
     };
@@ -201,7 +201,7 @@ fn by_device<T>(
         if let (Some(value), Some(())) = (read(context, value, value_key), checked)
             && all.insert(device, value).is_some()
         {
-            context.error(path.span, format!("{} is there twice", quoted(text))).help("remove one of the two");
+            context.error(path.span, format!("{} is listed twice", quoted(text))).help("remove one of the two");
         }
     }
     all

@@ -27,7 +27,7 @@ pub(super) fn files(here: &Path, variables: &Variables, diagnostics: &mut Diagno
     let absolute = std::path::absolute(Path::new(".").join(here)).unwrap_or_default();
     let folders = std::iter::once(here).chain(absolute.ancestors().skip(1));
     let Some(found) = folders.map(|folder| existing(folder, &NAMES)).find(|found| !found.is_empty()) else {
-        let message = format!("there is no {} here, nor in a folder above", NAMES.join(", "));
+        let message = format!("there is no {} in this directory or any parent directory", NAMES.join(", "));
         diagnostics.general(message).help("name the Compose file");
         return None;
     };
@@ -48,7 +48,7 @@ fn one_of(found: Vec<PathBuf>, diagnostics: &mut Diagnostics) -> Option<PathBuf>
     let first = found.next()?;
     let others: Vec<String> = found.map(|file| file.display().to_string()).collect();
     if !others.is_empty() {
-        let message = format!("{} is read, and not {}", first.display(), others.join(", "));
+        let message = format!("using {} and ignoring {}", first.display(), others.join(", "));
         diagnostics.remark(message).help("name the one you mean with `-f`, or several to merge them");
     }
     Some(first)

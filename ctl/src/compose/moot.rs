@@ -32,7 +32,7 @@ fn pull_policy(context: &mut Context<'_>, fields: &Fields<'_>) -> bool {
             context.error(node.span, "`pull_policy: build` has nothing to build from").help(help);
         }
         "never" => {
-            let message = "`pull_policy: never` is taken for `missing`: a node pulls an image that no node has";
+            let message = "`pull_policy: never` is treated as `missing`: a node pulls an image that no node has";
             context.warning(node.span, message).help("write `missing`");
             return true;
         }

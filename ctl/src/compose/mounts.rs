@@ -66,7 +66,7 @@ pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> (Vec<Mount
 fn pin(context: &mut Context<'_>, item: &Node, mount: &Mount) -> Option<(PathBuf, bool)> {
     let entry = item.entry(PIN)?;
     let Mount::Bind { source, .. } = mount else {
-        let help = "remove it: a replica always stays with a named volume, and never with an anonymous one";
+        let help = "remove it: a named volume always pins a replica to its node, and an anonymous one never does";
         context.error(entry.key_span, format!("`{PIN}` is only for bind mounts")).help(help);
         return None;
     };
@@ -87,7 +87,7 @@ fn unique(context: &mut Context<'_>, mounts: Vec<(Mount, Span)>) -> Vec<Mount> {
         };
         let first = context.source.location(kept[at].1.start);
         context
-            .warning(span, format!("two mounts at {}: the last one counts", target.display()))
+            .warning(span, format!("two mounts at {}: the last one wins", target.display()))
             .related("the first is at", first)
             .help("remove one of the two, or mount it elsewhere");
         kept[at] = (mount, span);
@@ -158,7 +158,7 @@ fn short(context: &mut Context<'_>, text: &str, span: Span) -> Option<Mount> {
             }
             "nocopy" if is_named => no_copy = true,
             "nocopy" => {
-                context.error(span, "`nocopy` has no meaning for a folder of the host").help("remove it");
+                context.error(span, "`nocopy` has no meaning for a bind mount").help("remove it");
                 good = false;
             }
             other => {
@@ -174,8 +174,8 @@ fn short(context: &mut Context<'_>, text: &str, span: Span) -> Option<Mount> {
     }
     if is_named {
         if propagation != Propagation::default() {
-            let message = format!("{} has no meaning for a volume with a name", quoted(options));
-            context.error(span, message).help("a propagation is for folders of the host: remove it");
+            let message = format!("{} has no meaning for a named volume", quoted(options));
+            context.error(span, message).help("propagation applies only to bind mounts: remove it");
             good = false;
         }
         let name = volumes::key(context, span, source)?;
@@ -202,7 +202,7 @@ fn warn_of_missing_file(context: &mut Context<'_>, source: &Path, target: &Path,
             .help("it finds nothing there about Roster's containers; `rctl logs` has their output");
     } else if !is_socket_name(source) && is_missing_file(source, target) {
         let message =
-            format!("{} is not on this machine: a node without it makes a folder in its place", source.display());
+            format!("{} is not on this machine: a node without it creates a directory in its place", source.display());
         let help =
             "create the file where the container runs, or write `bind: {create_host_path: false}` in the long form";
         context.warning(span, message).help(help);
@@ -217,7 +217,7 @@ fn is_missing_file(source: &Path, target: &Path) -> bool {
 
 fn bind_source(context: &mut Context<'_>, text: &str, span: Span) -> Option<PathBuf> {
     if text.is_empty() {
-        context.error(span, "the volume's source is empty").help("write a folder of the host, like `./data`");
+        context.error(span, "the volume's source is empty").help("write a host path, like `./data`");
         return None;
     }
     context.host_path(span, text)
@@ -291,8 +291,8 @@ fn folder(context: &mut Context<'_>, node: &Node) -> Option<PathBuf> {
     let text = context.word(node, "subpath")?;
     let path = clean(Path::new(text));
     if text.starts_with('/') || text.split('/').any(|part| part == "..") || path.as_os_str().is_empty() {
-        let message = format!("`subpath` must be a folder of the volume, {} is not", quoted(text));
-        context.error(node.span, message).help("write its path from the top of the volume, as in `web/uploads`");
+        let message = format!("`subpath` must be a directory inside the volume, {} is not", quoted(text));
+        context.error(node.span, message).help("write a path relative to the volume's root, as in `web/uploads`");
         return None;
     }
     Some(path)
@@ -350,7 +350,7 @@ fn long_tmpfs(context: &mut Context<'_>, fields: &Fields<'_>, to: Option<PathBuf
 fn tmpfs_size(context: &mut Context<'_>, bytes: u64, span: Span) -> Option<u64> {
     if bytes != 0 && bytes < MIN_TMPFS {
         let help = format!("write at least {MIN_TMPFS}, or a unit: 64m");
-        context.error(span, format!("a tmpfs of {bytes} bytes holds nothing")).help(help);
+        context.error(span, format!("a tmpfs of {bytes} bytes is too small")).help(help);
     }
     Some(bytes).filter(|bytes| *bytes > 0)
 }
@@ -399,7 +399,7 @@ fn tmpfs(context: &mut Context<'_>, text: &str, span: Span) -> Option<Mount> {
 fn owner(context: &mut Context<'_>, name: &str, value: &str, span: Span) -> Option<u32> {
     let id = value.parse::<u32>().ok().filter(|id| *id != u32::MAX);
     if id.is_none() {
-        let message = format!("`{name}`: {} is not the number of a user or group", quoted(value));
+        let message = format!("`{name}`: {} is not a numeric user or group ID", quoted(value));
         context.error(span, message).help("write a number below 4294967295");
     }
     id

@@ -44,9 +44,9 @@ pub(super) fn normalize(context: &mut Context<'_>, root: &mut Node) {
         if !is_valid || !taken.insert(name.clone()) {
             continue;
         }
-        let message = format!("the service {} is called {} here", quoted(&service.key), quoted(&name));
+        let message = format!("the service {} is renamed to {}", quoted(&service.key), quoted(&name));
         let help = match has_dot {
-            true => "its networks know it by both names; `rctl` takes only the one without dots",
+            true => "both names resolve on its networks; `rctl` accepts only the one without dots",
             false => "write its name in lower case",
         };
         context.warning(service.key_span, message).help(help);

@@ -83,7 +83,7 @@ fn only_inside(context: &mut Context<'_>, fields: &Fields<'_>, service: &Service
         && !networks.is_empty()
         && networks.iter().all(is_internal)
     {
-        let message = "`ports` has no effect: the service is on internal networks alone";
+        let message = "`ports` has no effect: the service is only on internal networks";
         context.warning(ports.key_span, message).help("put it on another network as well, such as `default`");
     }
 }
@@ -125,7 +125,7 @@ fn connections(
         };
         let connection = connection(context, network, options, service);
         if connections.insert(network.clone(), connection).is_some() {
-            context.warning(span, format!("the network {} is named twice", quoted(&key))).help("remove one of them");
+            context.warning(span, format!("the network {} is listed twice", quoted(&key))).help("remove one of them");
         }
     }
     if connections.is_empty()
@@ -193,7 +193,7 @@ fn connection(
         connection.address = address(context, node, "ipv4_address");
         if service.most_replicas().is_none_or(|most| most > 1) {
             context
-                .error(node.span, "`ipv4_address` is for a service with one replica: two cannot have one address")
+                .error(node.span, "`ipv4_address` is for a service with one replica: replicas cannot share an address")
                 .help("remove it, or ask for one replica");
         }
     }
@@ -224,8 +224,8 @@ fn container_name(context: &mut Context<'_>, node: &Node, service: &ServiceSpec)
     let name = context.word(node, "container_name")?;
     if service.most_replicas().is_none_or(|most| most > 1) {
         context
-            .error(node.span, "`container_name` is for a service with one replica: two cannot have one name")
-            .help("remove it: replicas are called by the service's name and a number, like web.2");
+            .error(node.span, "`container_name` is for a service with one replica: replicas cannot share a name")
+            .help("remove it: replicas are named after the service plus a number, like web.2");
         return None;
     }
     context.fit(node.span, naming::host_name(name)).map(|()| name.to_owned())
@@ -240,7 +240,7 @@ pub(super) fn mode(context: &mut Context<'_>, fields: &Fields<'_>) -> NetworkMod
         return match ServiceName::new(service) {
             Ok(service) => NetworkMode::Service(service),
             Err(invalid) => {
-                context.error(node.span, format!("{} is no service's name", quoted(service))).help(invalid.rule);
+                context.error(node.span, format!("{} is not a valid service name", quoted(service))).help(invalid.rule);
                 NetworkMode::Bridge
             }
         };

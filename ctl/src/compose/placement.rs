@@ -46,7 +46,9 @@ fn told<T>(
     parsed: Result<T, PlacementError>,
 ) -> Option<T> {
     parsed
-        .map_err(|error| context.error(span, format!("{} is no {what}: {error}", quoted(text))).help(error.help()))
+        .map_err(|error| {
+            context.error(span, format!("{} is not a valid {what}: {error}", quoted(text))).help(error.help())
+        })
         .ok()
 }
 
@@ -58,7 +60,7 @@ pub(super) fn platform(context: &mut Context<'_>, service: &Fields<'_>) -> Optio
     let mut parts = text.split('/');
     let architecture = match (parts.next()?, parts.next(), parts.next(), parts.next()) {
         (system @ ("windows" | "darwin" | "freebsd"), ..) => {
-            let message = format!("`platform`: no node runs containers of {system}");
+            let message = format!("`platform`: nodes cannot run {system} containers");
             context.error(node.span, message).help("name an image for linux, and remove `platform`");
             return None;
         }
@@ -66,7 +68,7 @@ pub(super) fn platform(context: &mut Context<'_>, service: &Fields<'_>) -> Optio
         ("linux", Some(architecture), _, None) if !architecture.is_empty() => architecture,
         (architecture, None, ..) if !architecture.is_empty() => architecture,
         _ => {
-            let message = format!("{} is no platform", quoted(text));
+            let message = format!("{} is not a valid platform", quoted(text));
             context.error(node.span, message).help("write one like linux/amd64 or linux/arm64");
             return None;
         }

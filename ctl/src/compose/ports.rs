@@ -59,7 +59,7 @@ pub(super) fn check_published(context: &mut Context<'_>, ports: &[(String, Place
             let (service, (_, first)) = &ports[*first];
             let first: Location = context.source.location(first.start);
             context
-                .error(*span, format!("the host's port {published}/{} is published twice", name(port.protocol)))
+                .error(*span, format!("the host port {published}/{} is published twice", name(port.protocol)))
                 .related(format!("service {service} publishes it at"), first)
                 .help("publish one of the two elsewhere");
         }
@@ -91,14 +91,14 @@ fn short(context: &mut Context<'_>, text: &str, span: Span) -> Vec<Port> {
     let (host, published) = match rest {
         _ if six.is_some() && rest.is_none_or(|rest| rest.contains(':')) => {
             let help = "write [2001:db8::1]:8080:80, or [2001:db8::1]::80 for any free port";
-            context.error(span, format!("{} has no port of the host", quoted(text))).help(help);
+            context.error(span, format!("{} has no host port", quoted(text))).help(help);
             return Vec::new();
         }
         Some(published) if six.is_some() => (six, Some(published)),
         Some(rest) => match rest.rsplit_once(':') {
             Some((host, published)) => (Some(host), Some(published)),
             None if rest.contains('.') => {
-                let message = format!("{} has no port of the host", quoted(text));
+                let message = format!("{} has no host port", quoted(text));
                 context
                     .error(span, message)
                     .help(format!("write {rest}:8080:{target}, or {rest}::{target} for any free port"));
@@ -173,7 +173,7 @@ fn host_ip(context: &mut Context<'_>, text: &str, span: Span) -> Option<Option<I
         Ok(ip) => Some(Some(ip.to_canonical()).filter(|ip| !ip.is_unspecified())),
         Err(_) => {
             context
-                .error(span, format!("{} is not an address of the host", quoted(text)))
+                .error(span, format!("{} is not a valid host IP address", quoted(text)))
                 .help("give an address like 127.0.0.1 or [::1], or none for all");
             None
         }

@@ -20,8 +20,8 @@ pub(super) type LeftOut = BTreeMap<String, Vec<String>>;
 pub(super) fn unfit(left_out: &LeftOut, service: &ServiceName) -> Option<Unfit> {
     let profile = left_out.get(service.as_str())?.first()?;
     Some(Unfit::new(
-        format_args!("the service {service} is left out, for its profile {profile} is not active"),
-        format_args!("add `--profile {profile}`, or do not name {service} here"),
+        format_args!("the service {service} is disabled because its profile {profile} is not active"),
+        format_args!("add `--profile {profile}`, or remove this reference to {service}"),
     ))
 }
 
@@ -62,7 +62,7 @@ pub(super) fn select(context: &mut Context<'_>, root: &mut Node, active: &[Strin
     if count > 0 && all.is_empty() {
         services.value.value = Value::Told;
         context
-            .error(services.key_span, "no service is left: each belongs to a profile that is not active")
+            .error(services.key_span, "no service is enabled: each belongs to a profile that is not active")
             .help("choose one with `--profile NAME`, or all with `--profile '*'`");
     }
     left_out

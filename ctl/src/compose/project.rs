@@ -19,7 +19,7 @@ pub(super) fn name(
     if let Some((name, origin)) = outside.or(from_environment.map(|name| (name, "from COMPOSE_PROJECT_NAME"))) {
         return StackName::new(name)
             .map_err(|invalid| {
-                let message = format!("the stack's name {} ({origin}) is not allowed", quoted(name));
+                let message = format!("the stack name {} ({origin}) is not allowed", quoted(name));
                 context.diagnostics.general(message).help(invalid.rule);
             })
             .ok();
@@ -28,17 +28,15 @@ pub(super) fn name(
         let text = context.word(node, "name")?;
         return StackName::new(normalised(text))
             .map_err(|invalid| {
-                context
-                    .error(node.span, format!("the stack's name {} is not allowed", quoted(text)))
-                    .help(invalid.rule);
+                context.error(node.span, format!("the stack name {} is not allowed", quoted(text))).help(invalid.rule);
             })
             .ok();
     }
     let folder = folder.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     StackName::new(normalised(&folder))
         .map_err(|invalid| {
-            let message = format!("the folder's name {} gives no name for the stack", quoted(&folder));
-            let help = format!("begin the spec with `name: ...` ({})", invalid.rule);
+            let message = format!("cannot derive a stack name from the directory name {}", quoted(&folder));
+            let help = format!("add `name: ...` to the Compose file ({})", invalid.rule);
             context.diagnostics.general(message).help(help);
         })
         .ok()

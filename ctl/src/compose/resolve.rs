@@ -46,8 +46,8 @@ impl<'a> Resolver<'a> {
     /// Parses a file into its documents. Returns `None`, after reporting the error, if that fails.
     pub(super) fn parse(&mut self, source: Source, folder: &Path, variables: &Rc<Variables>) -> Option<Vec<Node>> {
         if self.sources.len() >= MAX_FILES {
-            let message = format!("the spec has more than {MAX_FILES} files, with all that they include and extend");
-            self.diagnostics.general(message).help("put some of them together");
+            let message = format!("there are more than {MAX_FILES} Compose files, counting included and extended ones");
+            self.diagnostics.general(message).help("merge some of them");
             return None;
         }
         let origin = self.sources.add(source, folder, variables);
@@ -59,8 +59,10 @@ impl<'a> Resolver<'a> {
     /// Charges a retained tree to the size budget. Returns `None` if the budget is exceeded.
     pub(super) fn spend(&mut self, node: &Node) -> Option<()> {
         let Some(left) = self.left.checked_sub(node.cost()) else {
-            let message =
-                format!("with `include` and `extends` followed, the spec is larger than {} MiB", MAX_EXPANDED >> 20);
+            let message = format!(
+                "with `include` and `extends` resolved, the Compose file is larger than {} MiB",
+                MAX_EXPANDED >> 20
+            );
             self.error(node.span, message).help("split it into several stacks");
             return None;
         };

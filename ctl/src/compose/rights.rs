@@ -148,13 +148,15 @@ fn profile(context: &mut Context<'_>, path: &str, span: Span) -> Option<Seccomp>
     let text = match files::bytes(&path).map(String::from_utf8) {
         Ok(Ok(text)) => text,
         Ok(Err(_)) => {
-            let message = format!("the seccomp profile {name} is not text in UTF-8");
+            let message = format!("the seccomp profile {name} is not valid UTF-8");
             context.error(span, message).help("name a profile in Docker's format, which is JSON");
             return None;
         }
         Err(error) => {
             let message = format!("cannot read the seccomp profile {name}: {error}");
-            context.error(span, message).help("check the path, which begins at the spec's folder, or write unconfined");
+            context
+                .error(span, message)
+                .help("check the path, which is relative to the Compose file, or write unconfined");
             return None;
         }
     };
@@ -243,7 +245,7 @@ fn is_of_another(context: &mut Context<'_>, node: &Node, key: &str, what: &str) 
     let Value::Scalar { text, .. } = &node.value else { return None };
     if let Some(name) = text.strip_prefix("service:") {
         let named = ServiceName::new(name).map_err(|invalid| {
-            let message = format!("`{key}`: the service's name {} is not allowed", quoted(name));
+            let message = format!("`{key}`: the service name {} is not allowed", quoted(name));
             context.error(node.span, message).help(invalid.rule);
         });
         return Some(named.ok());

@@ -25,9 +25,7 @@ pub(super) fn read(context: &mut Context<'_>, service: &Fields<'_>) -> Option<Sc
     }
     let fields = context.fields(node, &SCHEDULE)?;
     let Some(words) = fields.get("cron") else {
-        context
-            .error(node.span, "a schedule without `cron`")
-            .help("write `cron: \"0 3 * * *\"`, for 3 o'clock each day");
+        context.error(node.span, "a schedule without `cron`").help("write `cron: \"0 3 * * *\"`, for 03:00 every day");
         return None;
     };
     let mut schedule = expression(context, words, "cron").map(Schedule::of);

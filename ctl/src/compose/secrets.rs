@@ -69,7 +69,7 @@ pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> Vec<FileMo
 
 fn named(context: &mut Context<'_>, kind: FileKind, span: Span, text: &str) -> Option<FileMount> {
     let name = FileName::new(text).map_err(|invalid| {
-        context.error(span, format!("{} is no {}'s name", quoted(text), kind.as_str())).help(invalid.rule);
+        context.error(span, format!("{} is not a valid {} name", quoted(text), kind.as_str())).help(invalid.rule);
     });
     let target = home(kind).join(text);
     Some(FileMount {
@@ -108,7 +108,7 @@ fn target(context: &mut Context<'_>, kind: FileKind, node: &Node) -> Option<Path
     let text = context.word(node, "target")?;
     let path = clean(&home(kind).join(text));
     if text.ends_with('/') || path.file_name().is_none() || path.starts_with("/proc") {
-        let message = format!("{} is no place for a file in a container", quoted(text));
+        let message = format!("{} is not a valid file path in a container", quoted(text));
         context.error(node.span, message).help("write a file's path, like /etc/app.conf");
         return None;
     }
@@ -140,7 +140,7 @@ pub(super) fn resolve(
                         context
                             .error(found.span, message)
                             .related("the other is at", first)
-                            .help("give them two names");
+                            .help("give them different names");
                     }
                 }
                 // Its declaration is invalid and has been reported.
@@ -161,9 +161,9 @@ pub(super) fn resolve(
             size += content.len();
             if size > MAX_TOGETHER && size - content.len() <= MAX_TOGETHER {
                 let message =
-                    format!("the secrets and configs of one file may have {} MiB together", MAX_TOGETHER >> 20);
+                    format!("the secrets and configs of one file may total at most {} MiB", MAX_TOGETHER >> 20);
                 let help = format!(
-                    "bring some to the cluster with `rctl {} create`, and write `external: true` here",
+                    "create some in the cluster with `rctl {} create`, and write `external: true` here",
                     id.kind.as_str()
                 );
                 context.error(found.span, message).help(help);
@@ -196,7 +196,7 @@ fn for_builds(
                     Some(FileSource::Open(Content(content))) => _ = recipe.secrets.insert(id, content.to_vec()),
                     Some(_) => {
                         let instead = "declare one with `file` or `environment`";
-                        context.not_supported(item.span, "a secret of the cluster in a build", instead);
+                        context.not_supported(item.span, "an external secret in a build", instead);
                     }
                     None => {}
                 },
@@ -259,7 +259,7 @@ fn declaration<'n>(
     kind: FileKind,
     stack: &StackName,
 ) -> Option<Declared<'n>> {
-    const SOURCES: &str = "say where its content is: `file: ./PATH`, `environment: VARIABLE`, `content: TEXT`, or \
+    const SOURCES: &str = "give its source: `file: ./PATH`, `environment: VARIABLE`, `content: TEXT`, or \
                            `external: true` if the cluster has it already";
     let span = entry.key_span;
     let what = || format!("the {} {}", kind.as_str(), quoted(&entry.key));
@@ -288,9 +288,7 @@ fn declaration<'n>(
         None => (span, format!("{stack}_{}", entry.key)),
     };
     let name = FileName::new(name.as_str()).map_err(|invalid| {
-        context
-            .error(span, format!("the {}'s name {} is not allowed", kind.as_str(), quoted(&name)))
-            .help(invalid.rule);
+        context.error(span, format!("the {} name {} is not allowed", kind.as_str(), quoted(&name))).help(invalid.rule);
     });
     Some(Declared { id: FileId { kind, name: name.ok()? }, span, from })
 }
@@ -316,7 +314,9 @@ fn content(context: &mut Context<'_>, declared: &Declared<'_>) -> Option<FileSou
             let name = context.word(node, "environment")?;
             let Some(value) = context.variables(node.span).get(name) else {
                 let message = format!("the variable {} is not set", quoted(name));
-                context.error(node.span, message).help("set it where rctl runs, or in the `.env` beside the file");
+                context
+                    .error(node.span, message)
+                    .help("set it where rctl runs, or in the `.env` next to the Compose file");
                 return None;
             };
             (node.span, value.as_bytes().to_vec())
@@ -336,15 +336,15 @@ fn file(context: &mut Context<'_>, span: Span, path: &Path) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     // Reading a pipe could block forever.
     if path.metadata().is_ok_and(|there| !there.is_file() && !there.is_dir()) {
-        context.error(span, format!("{} is no regular file", files::shown(path))).help("name one");
+        context.error(span, format!("{} is not a regular file", files::shown(path))).help("use a regular file");
         return None;
     }
     let read = File::open(path).and_then(|file| file.take(MAX_FILE as u64 + 1).read_to_end(&mut bytes));
     if let Err(error) = read {
         context.error(span, format!("cannot read {}: {error}", files::shown(path))).help(match error.kind() {
-            io::ErrorKind::NotFound => "check the path: it begins at the folder of the first file",
+            io::ErrorKind::NotFound => "check the path: it is relative to the directory of the first Compose file",
             io::ErrorKind::IsADirectory => "name a file",
-            _ => "check that you may read it",
+            _ => "check the file's permissions",
         });
         return None;
     }

@@ -166,7 +166,7 @@ fn canary(context: &mut Context<'_>, fields: &Fields<'_>, mode: &Mode) -> u32 {
         let message = format!("`{CANARY}: {first}` has no effect on a job with `{}`", schedule::KEY);
         context
             .warning(entry.key_span, message)
-            .help("all its replicas begin the next run with the new spec; remove it");
+            .help("all its replicas start the next run with the new spec; remove it");
     } else if let Mode::Replicated { replicas } = mode
         && (1..=first).contains(replicas)
         && fields.entry(autoscale::KEY).is_none()
@@ -174,7 +174,7 @@ fn canary(context: &mut Context<'_>, fields: &Fields<'_>, mode: &Mode) -> u32 {
         let message = format!("`{CANARY}: {first}` has no effect: the service has no more than {replicas} replicas");
         context
             .warning(entry.key_span, message)
-            .help("all are updated without a pause; ask for fewer first ones, or remove it");
+            .help("all are updated without a pause; use fewer canary replicas, or remove it");
     }
     first
 }
@@ -183,7 +183,7 @@ fn canary(context: &mut Context<'_>, fields: &Fields<'_>, mode: &Mode) -> u32 {
 fn singleton(context: &mut Context<'_>, fields: &Fields<'_>, mode: &Mode, order: UpdateOrder) -> Option<Lease> {
     for entry in fields.extensions().filter(|entry| !OWN.contains(&entry.key.as_str())) {
         if let Some(near) = nearest(&entry.key, OWN) {
-            let message = format!("`{}` means nothing to Roster", entry.key);
+            let message = format!("`{}` is ignored by Roster", entry.key);
             context.warning(entry.key_span, message).help(format!("did you mean `{near}`?"));
         }
     }

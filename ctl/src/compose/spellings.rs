@@ -63,7 +63,7 @@ fn values_are_read_as_their_authors_meant_them() {
         (Some(0o777), Some(0o755), Some(0o755), Some(0o700))
     );
     let loaded = said("services: {a: {image: x, volumes: [./one:/data, ./two:/data, './three:/three:z']}}");
-    assert_eq!(loaded, ["two mounts at /data: the last one counts"]);
+    assert_eq!(loaded, ["two mounts at /data: the last one wins"]);
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn names_are_normalized_everywhere() {
     let loaded = load_of(&[("a.yaml", text)], &["a.yaml"], &Options::default()).expect("a good spec");
     assert_eq!(loaded.stack.name.as_str(), "myshop");
     assert_eq!(loaded.stack.services.keys().map(ServiceName::as_str).collect::<Vec<_>>(), ["db", "web"]);
-    assert_eq!(loaded.warnings[0].message, "the service \"DB\" is called \"db\" here");
+    assert_eq!(loaded.warnings[0].message, "the service \"DB\" is renamed to \"db\"");
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn differences_from_compose_are_reported() {
     let windows = r"volumes: [{type: bind, source: 'C:\shop\data', target: /data}]";
     for volume in [windows, r"volumes: ['C:\shop\data:/data']"] {
         let said = said(&format!("services: {{a: {{image: x, {volume}}}}}"));
-        assert!(said.len() == 1 && said[0].contains("is a path of Windows"), "{said:?}");
+        assert!(said.len() == 1 && said[0].contains("is a Windows path"), "{said:?}");
     }
     let said = said("services:\n  a:\n    image:\u{a0}x");
     assert_eq!(said, ["a no-break space (U+00A0) follows \"image:\""]);

@@ -23,10 +23,10 @@ use super::{
 pub(super) fn key(context: &mut Context<'_>, span: Span, text: &str) -> Option<VolumeName> {
     let key = VolumeName::new(text).ok().filter(|key| !key.is_of_replica());
     if key.is_none() {
-        let message = format!("{} is neither a path nor a volume's name", quoted(text));
+        let message = format!("{} is neither a path nor a volume name", quoted(text));
         context
             .error(span, message)
-            .help("a path begins with `./`, `/` or `~/`, a volume's name has letters, digits, `-`, `_` and `.` only");
+            .help("a path begins with `./`, `/` or `~/`, a volume name has letters, digits, `-`, `_` and `.` only");
     }
     key
 }
@@ -66,7 +66,7 @@ fn undeclared<'k>(
 ) {
     let help = match nearest(key, known.map(String::as_str)) {
         Some(near) => format!("did you mean `{near}`?"),
-        None => format!("add `{key}:` below `volumes:` at the top of the file, or write a folder: `./{key}`"),
+        None => format!("add `{key}:` below `volumes:` at the top of the file, or write a host path: `./{key}`"),
     };
     let span = place(root, service.as_str(), key).unwrap_or(root.span);
     context.error(span, format!("the volume {} is not declared", quoted(key))).help(help);
@@ -115,7 +115,7 @@ fn volume(context: &mut Context<'_>, entry: &Entry, stack: &StackName) -> Option
     if external {
         for key in ["driver", "driver_opts", "labels"] {
             if let Some(other) = fields.entry(key) {
-                let message = format!("`{key}` has no meaning for an external volume, which is there already");
+                let message = format!("`{key}` has no meaning for an external volume, which already exists");
                 context.error(other.key_span, message).help(format!("remove `{key}`, or `external`"));
             }
         }
@@ -124,7 +124,8 @@ fn volume(context: &mut Context<'_>, entry: &Entry, stack: &StackName) -> Option
     if let Some(node) = fields.get("driver")
         && let Some(driver) = context.text(node, "driver").filter(|driver| !matches!(*driver, "local" | "default" | ""))
     {
-        let help = "remove it: `driver: local` with `driver_opts` mounts NFS, CIFS and whatever mount(8) knows";
+        let help =
+            "remove it: `driver: local` with `driver_opts` mounts NFS, CIFS and anything else that mount(8) supports";
         context.not_supported(node.span, &format!("the volume driver {}", quoted(driver)), help);
     }
     let file_system = fields.get("driver_opts").and_then(|node| file_system(context, node));
@@ -138,7 +139,7 @@ fn checked(context: &mut Context<'_>, span: Span, name: &str) -> Option<VolumeNa
         checked.and_then(|name| if name.is_of_replica() { Err("begin it with a letter or digit") } else { Ok(name) });
     checked
         .map_err(|rule| {
-            context.error(span, format!("the volume's name {} is not allowed", quoted(name))).help(rule);
+            context.error(span, format!("the volume name {} is not allowed", quoted(name))).help(rule);
         })
         .ok()
 }

@@ -28,7 +28,7 @@ const REAL_TIME_SIGNALS: u32 = 30;
 pub(super) fn image(context: &mut Context<'_>, node: &Node) -> Option<String> {
     let text = context.word(node, "image")?;
     if let Err((why, help)) = check_image(text) {
-        context.error(node.span, format!("{} is not the name of an image: {why}", quoted(text))).help(help);
+        context.error(node.span, format!("{} is not a valid image name: {why}", quoted(text))).help(help);
         return None;
     }
     Some(text.to_owned())

@@ -94,7 +94,7 @@ impl Node {
             Value::Scalar { .. } => "a single value",
             Value::Sequence(_) => "a list",
             Value::Mapping(_) => "a mapping",
-            Value::Told => "a wrong value",
+            Value::Told => "an invalid value",
         }
     }
 
@@ -135,7 +135,7 @@ pub(super) fn parse(source: &Source, diagnostics: &mut Diagnostics) -> Option<No
 
 /// Reports a file that has no document where one is required.
 pub(super) fn refuse_empty(name: &str, diagnostics: &mut Diagnostics) {
-    diagnostics.general(format!("{name} has no content")).help("a spec begins with `services:`");
+    diagnostics.general(format!("{name} has no content")).help("a Compose file begins with `services:`");
 }
 
 /// Parses all documents; a file with only comments has none. Returns `None` after a fatal error, which is in
@@ -147,9 +147,9 @@ pub(super) fn documents(source: &Source, diagnostics: &mut Diagnostics) -> Optio
     }
     if let Some((at, c)) = source.text().char_indices().find(|(_, c)| c.is_control() && !matches!(c, '\n' | '\t')) {
         let message = format!("the file has a control character here (U+{:04X})", u32::from(c));
-        diagnostics
-            .error(source, source.span(at..at + c.len_utf8()), message)
-            .help("a spec is plain text in UTF-8; remove the character, or write it as \"\\x..\" in double quotes");
+        diagnostics.error(source, source.span(at..at + c.len_utf8()), message).help(
+            "a Compose file is plain UTF-8 text; remove the character, or write it as \"\\x..\" in double quotes",
+        );
         return None;
     }
     let mut text = Cow::Borrowed(source.text());
@@ -243,7 +243,7 @@ impl<'a> Builder<'a> {
                 }
                 let at = self.source.last_text(place(self.source, *error.marker()));
                 if let Some(span) = no_break_space(self.source, at) {
-                    let message = "this is a no-break space (U+00A0), which YAML does not take for a space";
+                    let message = "this is a no-break space (U+00A0), which YAML does not treat as a space";
                     return Err(self.stop(span, message, "write an ordinary space in its place"));
                 }
                 let message = format!("this is not valid YAML: {}", error.info());
@@ -313,7 +313,7 @@ impl<'a> Builder<'a> {
 
     fn too_deep(&mut self, span: Span) -> Stop {
         let message = format!("the file is nested more than {MAX_DEPTH} levels deep");
-        self.stop(span, message, "no part of a Compose file is; flatten this value")
+        self.stop(span, message, "a Compose file never needs this depth; flatten this value")
     }
 
     fn open(&mut self, anchor: usize) {
@@ -324,7 +324,7 @@ impl<'a> Builder<'a> {
 
     fn alias(&mut self, anchor: usize, span: Span, depth: usize) -> Result<Node, Stop> {
         let Some(Some(node)) = self.anchors.get(&anchor) else {
-            let message = "this alias stands inside the very anchor it refers to";
+            let message = "this alias is inside the anchor that it refers to";
             self.diagnostics.error(self.source, span, message).help("remove the alias");
             return Ok(Node::new(span, Value::Told));
         };
@@ -391,14 +391,14 @@ impl<'a> Builder<'a> {
             let value = self.node(event, span, depth + 1)?;
             let Value::Scalar { text: key, .. } = key.value else {
                 self.diagnostics
-                    .error(self.source, key_span, format!("a key must be a word, this one is {}", key.kind()))
+                    .error(self.source, key_span, format!("a key must be a string, this one is {}", key.kind()))
                     .help("write `key: value`; put a key with special characters in quotes");
                 continue;
             };
             if let Some(first) = seen.get(&key) {
                 let first = self.source.location(*first);
                 self.diagnostics
-                    .error(self.source, key_span, format!("the key {} stands here a second time", quoted(&key)))
+                    .error(self.source, key_span, format!("duplicate key {}", quoted(&key)))
                     .related("it was first written at", first)
                     .help(if is_merge { "merge several with a list: `<<: [*a, *b]`" } else { "remove one of the two" });
                 continue;

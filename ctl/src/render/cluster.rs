@@ -272,14 +272,14 @@ impl ClusterView {
         if self.leader.is_none() && !voters.is_empty() {
             warnings.push(format!(
                 "there is no leader: nothing can be changed until {} of the {} voters are up and reach each other. If too many \
-                 are lost for good, run `rctl cluster recover` on the host of one that is left",
+                 are permanently lost, run `rctl cluster recover` on the host of a surviving one",
                 voters.len() / 2 + 1,
                 voters.len()
             ));
         } else if (1..3).contains(&voters.len()) && voters.len() < self.controllers.len() {
             warnings.push(format!(
-                "only {} of {} controllers {}: if {} is lost, nothing can be changed any more. `rctl cluster promote` \
-                 gives another one a vote",
+                "only {} of {} controllers {}: if {} is lost, the cluster loses quorum. `rctl cluster promote` \
+                 adds a voter",
                 voters.len(),
                 self.controllers.len(),
                 if voters.len() == 1 { "votes" } else { "vote" },
@@ -287,7 +287,7 @@ impl ClusterView {
             ));
         } else if gone > 0 && gone >= spare {
             warnings.push(format!(
-                "{gone} of {} voters cannot be reached: if another is lost, nothing can be changed any more",
+                "{gone} of {} voters cannot be reached: if another is lost, the cluster loses quorum",
                 voters.len()
             ));
         }
@@ -312,11 +312,11 @@ impl ClusterView {
 /// The warning during a CA rotation: which certificates still need renewal, and how to renew them.
 fn renewal_warning(late: &[String]) -> String {
     match late.is_empty() {
-        true => "the authority is being replaced: both are trusted until everybody has renewed".to_owned(),
+        true => "the CA is being rotated: both CAs are trusted until all certificates are renewed".to_owned(),
         false => format!(
-            "the authority is being replaced, and the old one is trusted until these have renewed: {}. People renew with \
-             `rctl context set NAME --refresh`, controllers and agents by themselves; `rctl user rm` or `rctl node rm` \
-             removes who is gone for good",
+            "the CA is being rotated, and the old one is trusted until these have renewed: {}. Users renew with \
+             `rctl context set NAME --refresh`, controllers and agents automatically; `rctl user rm` or `rctl node rm` \
+             removes those that will never renew",
             late.join(", ")
         ),
     }
@@ -341,9 +341,10 @@ pub fn node_warnings(nodes: &[Node]) -> String {
 
 /// The warning while the brake (rescheduling pause) is on: since when, for which nodes, and how it is released.
 pub fn brake_warning(brake: &wire::Brake, now: Timestamp) -> String {
-    let until = brake.until.map(|until| format!(", or in {} by itself", Brief(Timestamp(until).since(now))));
+    let until =
+        brake.until.map(|until| format!(", or until the brake expires in {}", Brief(Timestamp(until).since(now))));
     format!(
-        "the brake has been on for {}: {} vanished at once ({}). Their tasks stay until they are back, or until `rctl \
+        "the brake has been on for {}: {} went Down at once ({}). Their tasks are not rescheduled until they return, or until `rctl \
          cluster release`{}",
         ago(now, Timestamp(brake.since)),
         if brake.nodes.len() == 1 { "one node".to_owned() } else { format!("{} nodes", brake.nodes.len()) },
@@ -496,7 +497,7 @@ mod tests {
         status.yet_to_renew = vec!["node h4".to_owned(), "user vic".to_owned()];
         let text = shown(&status);
         assert!(
-            text.contains("until these have renewed: node h4, user vic. People renew with `rctl context set"),
+            text.contains("until these have renewed: node h4, user vic. Users renew with `rctl context set"),
             "{text}"
         );
         let json = serde_json::to_value(ClusterView::new(&status, NOW)).expect("plain data");

@@ -59,7 +59,7 @@ impl FaultView {
 pub fn list(faults: &[Fault], is_silent: impl Fn(&Fault) -> bool, now: Timestamp) -> Table {
     let mut table = Table::new(["ID", "WHAT", "ENDS", "AGE", "BY", "NOTE"]);
     for fault in faults {
-        let note = if is_silent(fault) { format!("{} does not answer", fault.what.node()) } else { String::new() };
+        let note = if is_silent(fault) { format!("{} does not respond", fault.what.node()) } else { String::new() };
         table.row([
             fault.id.to_string().into(),
             fault.what.to_string().into(),
@@ -88,7 +88,7 @@ pub fn ended(fault: &Fault) -> String {
 pub fn warnings(faults: &[Fault], now: Timestamp) -> String {
     let line = |fault: &Fault| {
         let (id, what, ends) = (&fault.id, clean(&fault.what.to_string()), ago_or_ahead(now, fault.until));
-        format!("{BUSY}warning:{BUSY:#} fault {id} is on: {what}; it ends {ends}\n")
+        format!("{BUSY}warning:{BUSY:#} fault {id} is active: {what}; it expires {ends}\n")
     };
     faults.iter().map(line).collect()
 }

@@ -67,7 +67,7 @@ impl Filter {
             None if value == "paused" => Ok(vec![with("paused", "true")]),
             None => {
                 let names = TASK_STATES.map(|(name, _)| name).join(", ");
-                Err(format!("--filter: no task has the state {:?}: there are {names} and paused", self.value))
+                Err(format!("--filter: no task has the state {:?}: the states are {names} and paused", self.value))
             }
         }
     }

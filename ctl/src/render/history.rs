@@ -128,7 +128,7 @@ pub fn one(revision: &Revision, now: Timestamp) -> String {
         line(&mut out, "Again", format!("revision {again}"));
     }
     if revision.rolled_back {
-        line(&mut out, "Rolled back", "yes: `rctl inspect SERVICE` says why");
+        line(&mut out, "Rolled back", "yes: `rctl inspect SERVICE` shows why");
     }
     out.push('\n');
     services(&mut out, &revision.changes);

@@ -28,10 +28,10 @@ pub fn service(view: &ServiceView, tasks: &[Task], now: Timestamp) -> String {
     let (state, _) = list::service_state_at(view, now);
     line(&mut out, "Service", &view.id);
     line(&mut out, "State", state);
-    optional(&mut out, "To go back", view.waits.as_ref().map(|_| format!("rctl rollout undo {}", view.id)));
+    optional(&mut out, "To undo", view.waits.as_ref().map(|_| format!("rctl rollout undo {}", view.id)));
     if let Some(back) = &view.rolled_back {
         let why = list::cause(&back.cause, now);
-        line(&mut out, "Rolled back", format!("{} ago, for {} failed: {why}", list::ago(now, back.at), back.name));
+        line(&mut out, "Rolled back", format!("{} ago, because {} failed: {why}", list::ago(now, back.at), back.name));
     }
     optional(
         &mut out,
@@ -107,7 +107,7 @@ pub fn task(task: &Task, history: &[Task], now: Timestamp) -> String {
         line(&mut out, "Kept", how);
     }
     if !history.is_empty() {
-        out.push_str("\nBefore it in this slot:\n");
+        out.push_str("\nEarlier tasks in this slot:\n");
         out.push_str(&list::tasks(history, false, now).render());
     }
     out

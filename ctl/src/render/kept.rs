@@ -60,16 +60,16 @@ pub fn words(view: &KeptView, now: Timestamp) -> String {
         ("Task", format!("{} ({})", view.name, view.task)),
         ("Node", view.node.clone()),
         ("Failure", view.failure.clone()),
-        ("Ended", format!("{} ago, after {}", list::ago(now, view.ended), Brief(view.ended.since(view.started)))),
+        ("Exited", format!("{} ago, after {}", list::ago(now, view.ended), Brief(view.ended.since(view.started)))),
     ];
     let seconds = |seconds: f64| Brief(Duration::try_from_secs_f64(seconds).unwrap_or_default()).to_string();
     let limit = view.memory_limit.map(|limit| format!(" of {}", list::bytes(limit))).unwrap_or_default();
-    lines.extend(view.cpu_seconds.map(|time| ("Processor", seconds(time))));
-    lines.extend(view.memory_peak.map(|peak| ("Memory", format!("{}{limit} at the most", list::bytes(peak)))));
+    lines.extend(view.cpu_seconds.map(|time| ("CPU time", seconds(time))));
+    lines.extend(view.memory_peak.map(|peak| ("Memory", format!("{}{limit} at peak", list::bytes(peak)))));
     if view.oom_kills > 0 {
-        lines.push(("Killed", format!("{} for memory", view.oom_kills)));
+        lines.push(("Killed", format!("{} by the OOM killer", view.oom_kills)));
     }
-    lines.extend(view.pids_peak.map(|peak| ("Processes", format!("{peak} at the most"))));
+    lines.extend(view.pids_peak.map(|peak| ("Processes", format!("{peak} at peak"))));
     let moved = |(read, written)| format!("{} read, {} written", list::bytes(read), list::bytes(written));
     lines.extend(view.block_read.zip(view.block_written).map(|both| ("Disk", moved(both))));
     let mut out = String::new();

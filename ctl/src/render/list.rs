@@ -51,12 +51,12 @@ pub fn cause(cause: &Cause, now: Timestamp) -> String {
             roster_model::cause::node_down(node, &when, volume.as_ref(), directory.as_deref())
         }
         Cause::MayStillRun { node, since } => format!(
-            "node {node} has been Down for {}, and its container may still run there; if the host is off, say so with \
+            "node {node} has been Down for {}, and its container may still run there; if the host is off, confirm that with \
              `rctl node fence {node}`",
             ago(now, *since)
         ),
         Cause::InMaintenance { node, until } => format!(
-            "node {node} does not answer, which is expected: it is under maintenance for another {}",
+            "node {node} does not respond, which is expected: it is under maintenance for another {}",
             Brief(until.since(now))
         ),
         Cause::GaveUp { attempts, last } => {
@@ -149,7 +149,7 @@ pub fn service_state(view: &ServiceView) -> (String, Style) {
         None if view.converged => match &view.hold {
             None => ("ok".to_owned(), GOOD),
             Some(RolloutHold::Paused(paused)) => {
-                (format!("ok, updates paused by {}: `rctl rollout resume {}` goes on", paused.by, view.id), BUSY)
+                (format!("ok, updates paused by {}: `rctl rollout resume {}` continues", paused.by, view.id), BUSY)
             }
             Some(RolloutHold::Canary { .. }) => {
                 (format!("ok, more replicas get the earlier version until `rctl rollout resume {}`", view.id), BUSY)

@@ -94,7 +94,7 @@ pub fn list(networks: &[NetworkInfo], now: Timestamp) -> Table {
 
 pub fn one(network: &NetworkInfo, tasks: &[Task], behind: &[String], now: Timestamp) -> String {
     let mut out = String::new();
-    let owner = network.stack.as_ref().map_or_else(|| "none, made by itself".to_owned(), ToString::to_string);
+    let owner = network.stack.as_ref().map_or_else(|| "none (created manually)".to_owned(), ToString::to_string);
     line(&mut out, "Network", &network.name);
     line(&mut out, "Stack", owner);
     line(&mut out, "Subnet", network.subnet);
@@ -109,13 +109,13 @@ pub fn one(network: &NetworkInfo, tasks: &[Task], behind: &[String], now: Timest
     line(&mut out, "Addresses", format!("{} used of {}", network.taken, network.addresses));
     line(&mut out, "Created", format!("{} ({} ago)", network.created, ago(now, network.created)));
     if !behind.is_empty() {
-        line(&mut out, "Not yet told", format!("{}: new replicas cannot be reached from there", behind.join(", ")));
+        line(&mut out, "Out of date", format!("{}: new replicas cannot be reached from there", behind.join(", ")));
     }
     let mut table = Table::new(["NAME", "ADDRESS", "NODE", "WHAT"]);
     for (service, address) in &network.services {
         let (address, what) = match address {
             Some(address) => (address.to_string(), "service"),
-            None => ("-".to_owned(), "service, whose name leads to its replicas"),
+            None => ("-".to_owned(), "service, whose name resolves to its replicas"),
         };
         table.row([service.to_string().into(), address.into(), "-".into(), what.into()]);
         for task in tasks.iter().filter(|task| task.service == *service) {

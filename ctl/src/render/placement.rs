@@ -158,7 +158,7 @@ pub fn simulation(view: &SimulationView) -> String {
     let Some(loss) = &view.loss else { return out };
     let _ = writeln!(out, "\nWithout {}:", loss.nodes.join(", "));
     if loss.braked {
-        let why = "so many nodes at once engage the brake, and nothing moves until it is released";
+        let why = "losing this many nodes at once engages the brake: nothing is rescheduled until it is released";
         let _ = writeln!(out, "{BUSY}{why}{BUSY:#}");
     }
     match loss.moves.len() {
@@ -181,7 +181,7 @@ fn unplaced(out: &mut String, unplaced: &[UnplacedView]) {
             _ => names.join(", "),
         };
         let reason = same.first().map_or("", |it| &it.reason);
-        let _ = writeln!(out, "{BAD}no place{BAD:#} for {}: {}", clean(&who), clean(reason));
+        let _ = writeln!(out, "{BAD}no node{BAD:#} for {}: {}", clean(&who), clean(reason));
     }
 }
 
@@ -240,7 +240,7 @@ shop/db is a singleton
 NODE  LABELS  CPUS   MEMORY     REPLICAS
 a     zone=a  3/4    0 B/8 GiB  web.1 web.3
 b     zone=b  1.5/4  0 B/8 GiB  web.2
-no place for web.4 … web.6: full
+no node for web.4 … web.6: full
 
 Without b:
 SERVICE   REPLICA  FROM  TO

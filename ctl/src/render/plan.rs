@@ -68,7 +68,7 @@ pub fn plan(plan: &StackPlan, now: Timestamp) -> String {
             count(SlotAction::Keep)
         );
     } else {
-        let _ = writeln!(out, "Nothing to do: stack {} is as the file says.", plan.stack);
+        let _ = writeln!(out, "Nothing to do: stack {} already matches the file.", plan.stack);
     }
     out
 }

@@ -104,7 +104,7 @@ pub fn hold(service: &str, hold: &RolloutHold, now: Timestamp) -> String {
     match hold {
         RolloutHold::Paused(paused) => {
             let since = ago(now, paused.at);
-            format!("updates paused by {} {since} ago: {resume} goes on", clean(&paused.by))
+            format!("updates paused by {} {since} ago: {resume} continues", clean(&paused.by))
         }
         RolloutHold::Canary { replicas: 1 } => format!("updates one replica first, the others after {resume}"),
         RolloutHold::Canary { replicas } => {
@@ -125,7 +125,7 @@ pub fn next(view: &ServiceView, now: Timestamp) -> Option<String> {
     let run = if view.updated == 1 { "runs" } else { "run" };
     Some(format!(
         "{id}: {} of {} replicas {run} the new version{by}. `rctl rollout resume {id}` updates the others, `rctl rollout \
-         undo {id}` goes back.",
+         undo {id}` rolls it back.",
         view.updated, view.wanted
     ))
 }

@@ -41,7 +41,7 @@ impl FromStr for Template {
         }
         parts.push(Part::Text(unescaped(rest)));
         if parts.len() == 1 {
-            return Err("it names no field: write one as {{.Name}}; `-o json` shows which there are".to_owned());
+            return Err("it names no field: write one as {{.Name}}; `-o json` shows the fields".to_owned());
         }
         Ok(Self { parts, is_table })
     }

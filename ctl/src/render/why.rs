@@ -95,7 +95,7 @@ pub fn why(known: &Known, now: Timestamp) -> String {
         );
         if let Some(back) = &view.rolled_back {
             let why = clean(&list::cause(&back.cause, now));
-            let _ = writeln!(out, "  rolled back {} ago, for {} failed: {why}", ago(now, back.at), back.name);
+            let _ = writeln!(out, "  rolled back {} ago, because {} failed: {why}", ago(now, back.at), back.name);
         }
         if let Some(undone) = &view.undone {
             let _ = writeln!(out, "  rolled back {} ago by {}", ago(now, undone.at), clean(&undone.by));
@@ -147,7 +147,7 @@ fn replaced(out: &mut String, earlier: &Task, now: Timestamp) {
     let node = earlier.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
     let cause = earlier.status.cause.as_ref().map(|cause| format!(": {}", list::cause(cause, now))).unwrap_or_default();
     let ended = earlier.status.finished.unwrap_or(earlier.status.since);
-    let text = format!("it took the place of {}, which ended{node} {} ago{cause}", earlier.id, ago(now, ended));
+    let text = format!("it replaced {}, which terminated{node} {} ago{cause}", earlier.id, ago(now, ended));
     let _ = writeln!(out, "  {}", clean(&text));
 }
 

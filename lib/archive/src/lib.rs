@@ -35,24 +35,24 @@ pub enum TreeError {
     NotFound(PathBuf),
     #[error("there is no directory {} to copy into", .0.display())]
     NoDirectory(PathBuf),
-    #[error("{} is no directory", .0.display())]
+    #[error("{} is not a directory", .0.display())]
     NotADirectory(PathBuf),
-    #[error("{} is no regular file, directory, link or named pipe", .0.display())]
+    #[error("{} is not a regular file, directory, link or named pipe", .0.display())]
     Unfit(PathBuf),
     #[error("a directory cannot be copied onto the file {}", .0.display())]
     OntoFile(PathBuf),
-    #[error("{} is in the way: it is no directory there", .0.display())]
+    #[error("{} is in the way: it exists and is not a directory", .0.display())]
     InTheWay(PathBuf),
     #[error("a file cannot be copied onto the directory {}", .0.display())]
     OntoDirectory(PathBuf),
-    #[error("{} is mounted there and cannot be replaced: change it where it comes from", .0.display())]
+    #[error("{} is a mount point and cannot be replaced: change the mount's source instead", .0.display())]
     Mounted(PathBuf),
     #[error("{} is nested too deep", .0.display())]
     TooDeep(PathBuf),
     #[error("the archive is not usable: {0}")]
     Archive(String),
     /// Reading or writing the archive stream failed.
-    #[error("the archive broke off")]
+    #[error("the archive transfer was interrupted")]
     BrokenOff(#[source] io::Error),
     #[error("cannot {action} {}", path.display())]
     Io { action: &'static str, path: PathBuf, source: io::Error },

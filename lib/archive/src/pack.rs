@@ -94,7 +94,7 @@ struct Packing<W: Write> {
 impl<W: Write> Packing<W> {
     /// Returns false if the entry was skipped.
     fn add(&mut self, found: Found, name: &Path, depth: usize) -> Result<bool, TreeError> {
-        let stat = found.stat().map_err(|error| cannot("look at", name)(error.into()))?;
+        let stat = found.stat().map_err(|error| cannot("stat", name)(error.into()))?;
         match kind(&stat) {
             SFlag::S_IFREG => return self.add_file(&found, name, &stat, depth),
             SFlag::S_IFDIR => self.add_directory(&found, name, &stat, depth)?,
@@ -192,7 +192,7 @@ fn start_of(file: &mut File, told: u64) -> io::Result<(Vec<u8>, u64)> {
     match read < most {
         true => Ok((start, read)),
         false if told == 0 => {
-            Err(io::Error::new(io::ErrorKind::FileTooLarge, "it does not say how large it is, and goes on"))
+            Err(io::Error::new(io::ErrorKind::FileTooLarge, "it reports no size and is too large to buffer"))
         }
         false => Ok((start, told)),
     }
@@ -241,11 +241,7 @@ impl LeftOut {
     /// A message about the skipped entries, if there are any.
     pub fn words(self) -> Option<String> {
         let Self { devices, sockets, unreadable } = self;
-        let files = if unreadable > 0 {
-            format!(", {unreadable} files of the kernel's that cannot be read")
-        } else {
-            String::new()
-        };
+        let files = if unreadable > 0 { format!(", {unreadable} unreadable kernel files") } else { String::new() };
         (devices + sockets + unreadable > 0).then(|| format!("left out: {devices} devices, {sockets} sockets{files}"))
     }
 }

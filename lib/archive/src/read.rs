@@ -168,7 +168,7 @@ impl<R: Read> TarReader<R> {
         self.padding = size
             .checked_next_multiple_of(BLOCK as u64)
             .map(|end| end - size)
-            .ok_or_else(|| self.bad("an entry's size is beyond all bounds"))?;
+            .ok_or_else(|| self.bad("an entry's size is too large"))?;
         Ok(())
     }
 
@@ -213,7 +213,7 @@ impl<R: Read> TarReader<R> {
         let sum: u32 =
             block.iter().enumerate().map(|(i, &b)| u32::from(if (148..156).contains(&i) { b' ' } else { b })).sum();
         if header.cksum().ok() != Some(sum) {
-            return Err(self.bad("it is not a tar archive, or damaged: a header's checksum does not hold"));
+            return Err(self.bad("it is not a tar archive, or damaged: a header's checksum is wrong"));
         }
         Ok(Some(block))
     }

@@ -97,7 +97,7 @@ impl From<TarError> for TreeError {
 
 fn is_directory(root: &Root, path: &Path) -> Result<bool, TreeError> {
     match root.find(path, true) {
-        Ok(found) => Ok(is_dir(&found.stat().map_err(|error| cannot("look at", path)(error.into()))?)),
+        Ok(found) => Ok(is_dir(&found.stat().map_err(|error| cannot("stat", path)(error.into()))?)),
         Err(Errno::ENOENT | Errno::ENOTDIR) => Ok(false),
         Err(error) => Err(cannot("open", path)(error.into())),
     }
@@ -150,7 +150,7 @@ impl<'a> Unpacking<'a> {
         let first = name.0.first().cloned();
         let of_directory = entry.kind == EntryType::Directory;
         if name.0.len() > 1 {
-            return Err(TreeError::Archive(format!("{} comes before what it is in", printable(&entry.path))));
+            return Err(TreeError::Archive(format!("{} comes before its parent directory", printable(&entry.path))));
         }
         if is_directory(root, path)? {
             let renamed = match *contents && of_directory {
@@ -241,11 +241,11 @@ impl<'a> Unpacking<'a> {
             EntryType::Symlink => {
                 clear(&parent, last, &shown)?;
                 symlinkat(OsStr::from_bytes(&entry.link), &parent, last.as_os_str())
-                    .map_err(failed("make the link"))?;
+                    .map_err(failed("create the symlink"))?;
             }
             EntryType::Fifo => {
                 clear(&parent, last, &shown)?;
-                pipe::make(&parent, last).map_err(cannot("make the named pipe", &shown))?;
+                pipe::make(&parent, last).map_err(cannot("create the named pipe", &shown))?;
             }
             EntryType::Link => {
                 // The target is an earlier entry of the archive, which may have been renamed.
@@ -265,12 +265,13 @@ impl<'a> Unpacking<'a> {
         }
         let follow_none = AtFlags::AT_SYMLINK_NOFOLLOW;
         let (uid, gid) = (Some(Uid::from_raw(entry.uid)), Some(Gid::from_raw(entry.gid)));
-        may_not(fchownat(&parent, last.as_os_str(), uid, gid, follow_none)).map_err(failed("give away"))?;
+        may_not(fchownat(&parent, last.as_os_str(), uid, gid, follow_none)).map_err(failed("set the owner of"))?;
         if entry.kind == EntryType::Fifo {
-            pipe::set_mode(&parent, last, entry).map_err(cannot("give its mode to", &shown))?;
+            pipe::set_mode(&parent, last, entry).map_err(cannot("set the mode of", &shown))?;
         }
         let time = time(entry.mtime);
-        utimensat(&parent, last.as_os_str(), &time, &time, UtimensatFlags::NoFollowSymlink).map_err(failed("date"))
+        utimensat(&parent, last.as_os_str(), &time, &time, UtimensatFlags::NoFollowSymlink)
+            .map_err(failed("set the times of"))
     }
 
     /// Creates a directory and its missing parents.
@@ -294,14 +295,14 @@ impl<'a> Unpacking<'a> {
         let failed = |action| move |error: Errno| cannot(action, shown)(error.into());
         match mkdirat(parent, name, Mode::S_IRWXU) {
             Ok(()) | Err(Errno::EEXIST) => {}
-            Err(error) => return Err(failed("make the directory")(error)),
+            Err(error) => return Err(failed("create the directory")(error)),
         }
         // An existing directory may be behind a symlink, if symlinks are followed.
         let made = self.root.open_directory(shown).map_err(|error| match error {
             Errno::ENOTDIR | Errno::ELOOP => TreeError::InTheWay(shown.to_owned()),
             error => failed("open")(error),
         })?;
-        look(&made, entry).map_err(failed("give its owner and mode to"))
+        look(&made, entry).map_err(failed("set the owner and mode of"))
     }
 
     /// Sets the times of the directories that are complete.
@@ -317,11 +318,11 @@ impl<'a> Unpacking<'a> {
         match self.root.open_directory(&path) {
             Ok(directory) => {
                 let time = time(mtime);
-                futimens(&directory, &time, &time).map_err(|error| cannot("date", &path)(error.into()))
+                futimens(&directory, &time, &time).map_err(|error| cannot("set the times of", &path)(error.into()))
             }
             // The directory was removed meanwhile.
             Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP) => Ok(()),
-            Err(error) => Err(cannot("date", &path)(error.into())),
+            Err(error) => Err(cannot("set the times of", &path)(error.into())),
         }
     }
 
@@ -373,7 +374,7 @@ fn make_file(
 ) -> Result<(), TreeError> {
     let failed = |action| move |error: Errno| cannot(action, shown)(error.into());
     let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-    let made = openat(parent, name, flags, Mode::S_IRUSR | Mode::S_IWUSR).map_err(failed("make"))?;
+    let made = openat(parent, name, flags, Mode::S_IRUSR | Mode::S_IWUSR).map_err(failed("create"))?;
     let mut file = File::from(made);
     let mut from = Source { content, failed: None };
     let copied = io::copy(&mut from, &mut file);
@@ -382,9 +383,9 @@ fn make_file(
     }
     copied.map_err(cannot("write", shown))?;
     let made = OwnedFd::from(file);
-    look(&made, entry).map_err(failed("give its owner and mode to"))?;
+    look(&made, entry).map_err(failed("set the owner and mode of"))?;
     let time = time(entry.mtime);
-    futimens(&made, &time, &time).map_err(failed("date"))
+    futimens(&made, &time, &time).map_err(failed("set the times of"))
 }
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]

@@ -114,7 +114,7 @@ impl Expander<'_> {
         };
         reader.depth += 1;
         if reader.depth > MAX_DEPTH {
-            return Err("variables are nested too deep".to_owned());
+            return Err("variables are nested too deeply".to_owned());
         }
         let doubled =
             matches!(operator, Some('#' | '%' | '/')) && reader.rest.next_if(|next| Some(*next) == operator).is_some();

@@ -29,10 +29,10 @@ impl GitAddress {
         if reference.starts_with('-')
             || reference.contains(|letter: char| letter.is_whitespace() || letter.is_control())
         {
-            return wrong("after # comes a branch, a tag or a commit");
+            return wrong("# must be followed by a branch, a tag or a commit");
         }
         if folder.split('/').any(|part| part == "..") {
-            return wrong("the folder must be in the repository");
+            return wrong("the directory must be inside the repository");
         }
         Some(Ok(Self { url: url.to_owned(), reference: reference.to_owned(), folder: folder.to_owned() }))
     }

@@ -191,7 +191,7 @@ impl Graph {
         let Some(written) = &of.platform else { return Ok(None) };
         let text =
             expand(&self.file, &self.globals, &self.budget, written).map_err(|text| Problem::new(of.line, text))?;
-        let wrong = || Problem::new(of.line, format!("--platform={text} is no platform, such as linux/amd64"));
+        let wrong = || Problem::new(of.line, format!("--platform={text} is not a valid platform, such as linux/amd64"));
         Platform::parse(&text).ok_or_else(wrong).map(Some)
     }
 
@@ -242,8 +242,11 @@ fn chosen(file: &Dockerfile, name: &str) -> Result<usize, Problem> {
     let by_number = name.parse::<usize>().ok().filter(|number| *number < file.stages.len());
     named(file, file.stages.len(), name).or(by_number).ok_or_else(|| {
         let names: Vec<&str> = file.stages.iter().filter_map(|stage| stage.name.as_deref()).collect();
-        let there =
-            if names.is_empty() { "none has a name".to_owned() } else { format!("there are {}", names.join(", ")) };
+        let there = if names.is_empty() {
+            "no stage has a name".to_owned()
+        } else {
+            format!("the named stages are {}", names.join(", "))
+        };
         Problem::new(1, format!("there is no stage {name:?} to build: {there}"))
     })
 }

@@ -42,11 +42,11 @@ pub(crate) fn read(text: &str) -> Result<(Directives, Vec<Statement>), Problem> 
     while let Some((name, value)) = lines.peek().and_then(|(line, _)| directive(line)) {
         let Some((_, number)) = lines.next() else { break };
         if seen.contains(&name) {
-            return Err(Problem::new(number, format!("the directive {name} is there twice")));
+            return Err(Problem::new(number, format!("the directive {name} appears twice")));
         }
         match name.as_str() {
             "escape" if matches!(value, "\\" | "`") => directives.escape = if value == "`" { '`' } else { '\\' },
-            "escape" => return Err(Problem::new(number, format!("escape is \\ or `, not {value:?}"))),
+            "escape" => return Err(Problem::new(number, format!("escape must be \\ or `, not {value:?}"))),
             "syntax" => directives.syntax = Some(value.to_owned()),
             _ => {}
         }
@@ -89,9 +89,7 @@ pub(crate) fn read(text: &str) -> Result<(Directives, Vec<Statement>), Problem> 
                             number,
                             format!("{name} does not end the heredoc of line {line}: remove the white space around it"),
                         ),
-                        None => {
-                            Problem::new(line, format!("the heredoc ends nowhere: a line with {name} alone is missing"))
-                        }
+                        None => Problem::new(line, format!("unterminated heredoc: no line contains only {name}")),
                     });
                 };
                 end = number;

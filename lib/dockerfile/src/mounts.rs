@@ -84,15 +84,15 @@ fn mount(fields: Vec<(String, Option<String>)>) -> Result<Mount, String> {
             "size" => kind == "tmpfs",
             "env" => kind == "secret",
             "required" => matches!(kind.as_str(), "secret" | "ssh"),
-            _ => return Err(format!("--mount does not know {key:?}")),
+            _ => return Err(format!("--mount: unknown option {key:?}")),
         };
         if !allowed {
-            return Err(format!("--mount: {key} is not for type={kind}"));
+            return Err(format!("--mount: {key} is not valid for type={kind}"));
         }
         let flag = || match value.as_deref() {
             None | Some("true" | "1") => Ok(true),
             Some("false" | "0") => Ok(false),
-            Some(other) => Err(format!("--mount: {key} is true or false, not {other:?}")),
+            Some(other) => Err(format!("--mount: {key} must be true or false, not {other:?}")),
         };
         match key.as_str() {
             "readonly" | "ro" => read_only = Some(flag()?),
@@ -101,7 +101,8 @@ fn mount(fields: Vec<(String, Option<String>)>) -> Result<Mount, String> {
             _ => {
                 let value = value.ok_or_else(|| format!("--mount: {key} needs a value"))?;
                 let number = |radix| {
-                    u32::from_str_radix(&value, radix).map_err(|_| format!("--mount: {key} is a number, not {value:?}"))
+                    u32::from_str_radix(&value, radix)
+                        .map_err(|_| format!("--mount: {key} must be a number, not {value:?}"))
                 };
                 match key.as_str() {
                     "target" | "dst" | "destination" => target = value,
@@ -117,7 +118,11 @@ fn mount(fields: Vec<(String, Option<String>)>) -> Result<Mount, String> {
                             "shared" => Sharing::Shared,
                             "private" => Sharing::Private,
                             "locked" => Sharing::Locked,
-                            _ => return Err(format!("--mount: sharing is shared, private or locked, not {value:?}")),
+                            _ => {
+                                return Err(format!(
+                                    "--mount: sharing must be shared, private or locked, not {value:?}"
+                                ));
+                            }
                         }
                     }
                     _ => {}
@@ -152,7 +157,7 @@ fn mount(fields: Vec<(String, Option<String>)>) -> Result<Mount, String> {
             let id = id.unwrap_or_else(|| "default".to_owned());
             MountKind::Ssh { id, required, mode: mode.unwrap_or(0o600), uid, gid }
         }
-        other => return Err(format!("--mount: type is bind, cache, tmpfs, secret or ssh, not {other:?}")),
+        other => return Err(format!("--mount: type must be bind, cache, tmpfs, secret or ssh, not {other:?}")),
     };
     let read_only = read_only.unwrap_or(kind == MountKind::Bind);
     Ok(Mount { kind, target, source, read_only })

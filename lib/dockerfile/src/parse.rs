@@ -58,11 +58,11 @@ pub fn parse(text: &str) -> Result<Dockerfile, Problem> {
                 stage.instructions.push(Located { line, end, text, instruction });
             }
             (None, Instruction::Arg(args)) => globals.extend(args),
-            (None, _) => return Err(wrong(format!("{keyword} stands before the first FROM, where only ARG may"))),
+            (None, _) => return Err(wrong(format!("{keyword} is before the first FROM, where only ARG is allowed"))),
         }
     }
     if stages.is_empty() {
-        return Err(Problem::new(1, "it has no FROM, which says what to build on: begin with FROM IMAGE"));
+        return Err(Problem::new(1, "the file has no FROM instruction: begin it with FROM IMAGE"));
     }
     Ok(Dockerfile { directives, globals, stages })
 }
@@ -73,7 +73,7 @@ pub(crate) fn kept(text: &str, escape: char) -> Result<Instruction, String> {
     let (_, statements) = lines::read(text).map_err(|problem| problem.text)?;
     match &statements[..] {
         [statement] => instruction(statement, escape),
-        _ => Err("it is not one instruction".to_owned()),
+        _ => Err("it must be exactly one instruction".to_owned()),
     }
 }
 
@@ -83,7 +83,7 @@ fn from(line: u32, rest: &str, escape: char) -> Result<Stage, String> {
     for (name, value) in flags {
         match (name.as_str(), value) {
             ("platform", Some(value)) => platform = Some(value),
-            _ => return Err(format!("FROM does not know --{name}")),
+            _ => return Err(format!("unknown flag --{name} for FROM")),
         }
     }
     let words: Vec<&str> = rest.split_whitespace().collect();
@@ -98,7 +98,7 @@ fn from(line: u32, rest: &str, escape: char) -> Result<Stage, String> {
     };
     if let Some(name) = name.as_ref().filter(|name| !is_name(name)) {
         return Err(format!(
-            "a stage cannot be called {name:?}: use letters, digits, '-', '_' and '.', a letter first"
+            "invalid stage name {name:?}: use letters, digits, '-', '_' and '.', starting with a letter"
         ));
     }
     Ok(Stage { line, name, base: base.to_owned(), platform, instructions: Vec::new() })
@@ -130,7 +130,7 @@ fn instruction(statement: &Statement, escape: char) -> Result<Instruction, Strin
         "ONBUILD" => {
             let inner = words::first(&needed("an instruction")?).0.to_ascii_uppercase();
             if matches!(inner.as_str(), "ONBUILD" | "FROM" | "MAINTAINER") {
-                return Err(format!("ONBUILD cannot hold {inner}"));
+                return Err(format!("ONBUILD cannot contain {inner}"));
             }
             let mut text = rest.to_owned();
             for heredoc in &statement.heredocs {
@@ -152,7 +152,7 @@ fn instruction(statement: &Statement, escape: char) -> Result<Instruction, Strin
             Program::Shell(paths) => Instruction::Volume(paths.split_whitespace().map(str::to_owned).collect()),
         },
         "WORKDIR" => Instruction::Workdir(needed("a path")?),
-        _ => return Err(format!("there is no instruction {keyword}")),
+        _ => return Err(format!("unknown instruction {keyword}")),
     })
 }
 
@@ -209,14 +209,14 @@ fn run(statement: &Statement, rest: &str, escape: char) -> Result<Run, String> {
             ("network", Some("none")) => offline = true,
             ("network", Some("host")) => {
                 return Err(
-                    "--network=host is not supported for one step: `rctl build --network host` gives it to all"
+                    "--network=host is not supported for one step: `rctl build --network host` applies it to all steps"
                         .to_owned(),
                 );
             }
             ("security", Some(_)) | ("device", _) => {
-                return Err(format!("--{name} is not supported: steps run without rights over their node"));
+                return Err(format!("--{name} is not supported: build steps run unprivileged"));
             }
-            _ => return Err(format!("RUN does not know --{name}")),
+            _ => return Err(format!("unknown flag --{name} for RUN")),
         }
     }
     if rest.is_empty() {
@@ -234,7 +234,7 @@ fn copy(keyword: &str, statement: &Statement, rest: &str, escape: char) -> Resul
         let is_on = match value.as_deref() {
             None | Some("true" | "1") => Ok(true),
             Some("false" | "0") => Ok(false),
-            Some(other) => Err(format!("--{name} is true or false, not {other:?}")),
+            Some(other) => Err(format!("--{name} must be true or false, not {other:?}")),
         };
         match (keyword, name.as_str(), value.clone()) {
             ("COPY", "from", Some(value)) => copy.from = Some(value),
@@ -246,7 +246,7 @@ fn copy(keyword: &str, statement: &Statement, rest: &str, escape: char) -> Resul
             ("ADD", "checksum", Some(value)) => copy.checksum = Some(value),
             ("ADD", "unpack", _) => copy.unpack = Some(is_on?),
             ("ADD", "keep-git-dir", _) => copy.keep_git_dir = is_on?,
-            _ => return Err(format!("{keyword} does not know --{name}")),
+            _ => return Err(format!("unknown flag --{name} for {keyword}")),
         }
     }
     let mut words = match program(rest) {
@@ -298,16 +298,16 @@ fn health(rest: &str, escape: char) -> Result<Health, String> {
     let mut health = Health::default();
     for (name, value) in flags {
         let value = value.ok_or_else(|| format!("--{name} needs a value"))?;
-        let time = || duration(&value).ok_or_else(|| format!("--{name}: {value:?} is not a time, such as 30s"));
+        let time = || duration(&value).ok_or_else(|| format!("--{name}: {value:?} is not a duration, such as 30s"));
         match name.as_str() {
             "interval" => health.interval = Some(time()?),
             "timeout" => health.timeout = Some(time()?),
             "start-period" => health.start_period = Some(time()?),
             "start-interval" => health.start_interval = Some(time()?),
             "retries" => {
-                health.retries = Some(value.parse().map_err(|_| format!("--retries is a number, not {value:?}"))?);
+                health.retries = Some(value.parse().map_err(|_| format!("--retries must be a number, not {value:?}"))?);
             }
-            _ => return Err(format!("HEALTHCHECK does not know --{name}")),
+            _ => return Err(format!("unknown flag --{name} for HEALTHCHECK")),
         }
     }
     let (kind, command) = words::first(rest);

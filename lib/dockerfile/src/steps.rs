@@ -464,7 +464,7 @@ fn clean(path: &str) -> String {
 
 /// `80`, `53/udp`, `8000-8010`.
 fn exposed(text: &str) -> Result<Vec<String>, String> {
-    let wrong = || format!("{text:?} is no port, such as 80, 53/udp or 8000-8010");
+    let wrong = || format!("{text:?} is not a valid port, such as 80, 53/udp or 8000-8010");
     let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let protocol = protocol.to_ascii_lowercase();
     // Ignore the legacy host port before a colon.

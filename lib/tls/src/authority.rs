@@ -26,19 +26,19 @@ const MAX_REQUEST: usize = 4 * 1024;
 
 #[derive(Debug, thiserror::Error)]
 pub enum SignError {
-    #[error("cannot make a key")]
+    #[error("cannot generate a key")]
     Key(#[source] rcgen::Error),
-    #[error("the signing request is refused: it is not a sound PKCS #10 request of an ECDSA P-256 key")]
+    #[error("the signing request is refused: it is not a valid PKCS #10 request for an ECDSA P-256 key")]
     Request(#[source] rcgen::Error),
     #[error("the signing request is refused: it must hold an ECDSA P-256 key in at most {MAX_REQUEST} bytes")]
     Kind,
-    #[error("the authority's certificate or key cannot be used")]
+    #[error("the CA's certificate or key cannot be used")]
     Authority(#[source] rcgen::Error),
-    #[error("the authority's key is not the one of its certificate")]
+    #[error("the CA's key does not match its certificate")]
     Mismatch,
     #[error(transparent)]
     Certificate(#[from] CertificateError),
-    #[error("the authority has expired, or its end is nearer than its beginning: rotate it")]
+    #[error("the CA has expired, or the certificate would expire immediately: rotate it")]
     Expired,
     #[error("cannot sign")]
     Sign(#[source] rcgen::Error),

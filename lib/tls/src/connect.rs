@@ -36,7 +36,7 @@ const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 pub enum ConnectError {
     #[error("no controller's address is known")]
     NoAddress,
-    #[error("{0:?} is no address: write HOST:PORT")]
+    #[error("{0:?} is not a valid address: use HOST:PORT")]
     Address(String),
     #[error("cannot connect to {address}")]
     Tcp { address: String, source: io::Error },
@@ -48,7 +48,7 @@ pub enum ConnectError {
     Tls { address: String, source: io::Error },
     #[error("no controller could be reached: {}", join(.0))]
     All(Vec<ConnectError>),
-    #[error("the connection to the controller failed at once")]
+    #[error("the connection to the controller failed immediately")]
     Channel(#[source] tonic::transport::Error),
 }
 
@@ -165,7 +165,7 @@ fn explain(address: String, source: io::Error) -> ConnectError {
             None => other.to_string(),
         },
         Bad::UnknownIssuer | Bad::BadSignature => {
-            "its certificate is not of an authority of this cluster: is it another cluster's controller?".to_owned()
+            "its certificate was not issued by this cluster's CA: is it another cluster's controller?".to_owned()
         }
         Bad::Expired | Bad::ExpiredContext { .. } => "its certificate has expired".to_owned(),
         Bad::NotValidYet | Bad::NotValidYetContext { .. } => {

@@ -22,7 +22,7 @@ pub enum EnrollError {
     Connect(#[from] ConnectError),
     #[error("the controller refused: {}", .0.message())]
     Refused(Status),
-    #[error("the controller's answer cannot be used")]
+    #[error("the controller's response cannot be used")]
     Identity(#[from] IdentityError),
     #[error("the controller gave a certificate for {given:?} instead of {asked:?}")]
     OtherSubject { given: String, asked: String },

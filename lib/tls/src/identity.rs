@@ -56,7 +56,7 @@ pub enum IdentityError {
     OtherKey,
     #[error("the credentials are for cluster {0:?}, not for {1:?}")]
     OtherCluster(String, String),
-    #[error("no authority among the credentials has signed the certificate")]
+    #[error("no CA among the credentials has signed the certificate")]
     Unsigned,
     #[error(transparent)]
     Certificate(#[from] CertificateError),
@@ -293,7 +293,7 @@ fn remove_file(path: &Path) -> Result<(), IdentityError> {
 fn write_private(path: &Path, content: &impl Serialize) -> Result<(), IdentityError> {
     let failed = |verb| move |source| IdentityError::File { verb, path: path.to_owned(), source };
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(parent).map_err(failed("make the directory of"))?;
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(parent).map_err(failed("create the directory of"))?;
     let text = serde_json::to_string_pretty(content).map(Zeroizing::new);
     let text = text.map_err(|error| failed("write")(error.into()))?;
     // tempfile creates it with mode 0600 and removes it on failure.

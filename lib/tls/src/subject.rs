@@ -46,7 +46,7 @@ impl fmt::Display for Role {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no role: use controller or agent for a machine; admin, operator or viewer for a person")]
+#[error("{0:?} is not a role: use controller or agent for a machine; admin, operator or viewer for a user")]
 pub struct UnknownRole(pub String);
 
 impl FromStr for Role {
@@ -81,7 +81,7 @@ pub enum CertificateError {
     Unreadable,
     #[error("the certificate's subject has no {0}, or several")]
     Missing(&'static str),
-    #[error("the certificate's subject is none of this kind of cluster: {0}")]
+    #[error("the certificate's subject is not valid for a Roster cluster: {0}")]
     Role(#[from] UnknownRole),
     #[error("the certificate's subject has a bad name: {0}")]
     Name(#[from] roster_model::id::InvalidId),

@@ -30,9 +30,9 @@ const ALPN: &[u8] = b"h2";
 pub enum TlsError {
     #[error("the private key cannot be read")]
     Key(#[source] rustls::pki_types::pem::Error),
-    #[error("the certificate, its key and the authorities do not make TLS")]
+    #[error("cannot configure TLS with this certificate, key and CAs")]
     Rustls(#[from] Error),
-    #[error("no authority is trusted: nothing could be verified")]
+    #[error("no CA is trusted, so no certificate can be verified")]
     Verifier(#[from] rustls::server::VerifierBuilderError),
     #[error(transparent)]
     Certificate(#[from] CertificateError),
@@ -42,13 +42,13 @@ pub enum TlsError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Impostor {
     #[error(
-        "it does not hold the authority that the join token names: the token is of another cluster, or the authority \
+        "it does not have the CA that the join token names: the token is for another cluster, or the CA \
          was rotated since; make a new token"
     )]
     OtherAuthority,
-    #[error("its certificate is {0}'s, and not a controller's of this cluster")]
+    #[error("its certificate belongs to {0}, not to a controller of this cluster")]
     NotAController(String),
-    #[error("its certificate is {0}'s, and not node {1}'s of this cluster")]
+    #[error("its certificate belongs to {0}, not to node {1} of this cluster")]
     OtherNode(String, String),
     #[error("its certificate has no subject of a Roster cluster")]
     NoSubject,
@@ -196,7 +196,7 @@ impl ServerCertVerifier for ControllersOnly {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("TLS 1.2 is not spoken".to_owned()))
+        Err(Error::General("TLS 1.2 is not supported".to_owned()))
     }
 
     fn verify_tls13_signature(
@@ -270,7 +270,7 @@ impl ClientCertVerifier for MembersOnly {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("TLS 1.2 is not spoken".to_owned()))
+        Err(Error::General("TLS 1.2 is not supported".to_owned()))
     }
 
     fn verify_tls13_signature(

@@ -61,9 +61,9 @@ pub struct Token {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidToken {
-    #[error("this is no join token: one begins with {PREFIX:?}; `rctl token create` makes one")]
+    #[error("this is not a join token: one starts with {PREFIX:?}; create one with `rctl token create`")]
     Prefix,
-    #[error("the join token is not whole ({0}): copy it in one piece, or make another with `rctl token create`")]
+    #[error("the join token is invalid ({0}): copy it in one piece, or create another with `rctl token create`")]
     Broken(&'static str),
 }
 

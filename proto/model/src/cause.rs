@@ -313,11 +313,11 @@ impl fmt::Display for Cause {
                 }
                 Ok(())
             }
-            Cause::Predecessor { task } => write!(f, "waits for {task} to end"),
+            Cause::Predecessor { task } => write!(f, "waits for {task} to stop"),
             Cause::Partner { task } => write!(f, "waits for {task} to run, whose namespaces it shares"),
             Cause::NetworkFull { network, subnet, addresses, wanted } => write!(
                 f,
-                "network {network} is full: {subnet} has {addresses} addresses to give, and {wanted} are wanted; give it a larger subnet"
+                "network {network} is full: {subnet} has {addresses} usable addresses, and {wanted} are needed; give it a larger subnet"
             ),
             Cause::AddressTaken { network, address, holder } => {
                 write!(f, "waits for address {address} of network {network}, which {holder} has")
@@ -332,27 +332,33 @@ impl fmt::Display for Cause {
                  empty with `rctl volume rm --force {volume}`"
             ),
             Cause::Braked { node, since, until } => {
-                write!(f, "too many nodes vanished at once, so nothing is moved off node {node} since {since}")?;
+                write!(
+                    f,
+                    "too many nodes were lost at once, so rescheduling from node {node} is paused since {since}"
+                )?;
                 if let Some(until) = until {
                     write!(f, " and until {until}")?;
                 }
-                write!(f, "; `rctl cluster release` lets it move at once")
+                write!(f, "; `rctl cluster release` resumes it now")
             }
             Cause::WaitsForLease { node, since } => {
                 write!(
                     f,
-                    "node {node} has been Down since {since}, and a singleton is replaced only when its lease there has run out"
+                    "node {node} has been Down since {since}, and a singleton is replaced only when its lease there has expired"
                 )
             }
             Cause::InMaintenance { node, until } => {
-                write!(f, "node {node} is under maintenance until {until} and does not answer, so it stays as it is")
+                write!(
+                    f,
+                    "node {node} is under maintenance until {until} and does not respond, so the task is not replaced"
+                )
             }
             Cause::MayStillRun { node, since } => write!(
                 f,
-                "node {node} has been Down since {since}, and its container may still run there; if the host is off, say so \
+                "node {node} has been Down since {since}, and its container may still run there; if the host is off, confirm that \
                  with `rctl node fence {node}`"
             ),
-            Cause::AwaitsAttach { until } => write!(f, "waits for somebody to attach, until {until}"),
+            Cause::AwaitsAttach { until } => write!(f, "waits for a client to attach, until {until}"),
             Cause::Pulling { image } => write!(f, "pulling image {image}"),
             Cause::Stopping { reason, kill_at } => write!(f, "stopping ({reason}), killed at {kill_at}"),
             Cause::Exited { code } => write!(f, "exited with code {code}"),
@@ -384,11 +390,10 @@ impl fmt::Display for Cause {
             Cause::ShimLost { host_restarted: true } => write!(f, "the host was restarted"),
             Cause::ShimLost { host_restarted: false } => write!(f, "its shim was killed, and the container with it"),
             Cause::NodeLost { node } => write!(f, "node {node} was lost"),
-            Cause::LeaseLost => write!(
-                f,
-                "its node lost touch with the leading controller, and an x-singleton must not keep running then"
-            ),
-            Cause::Unattended => write!(f, "nobody attached to it in time, so its program never began"),
+            Cause::LeaseLost => {
+                write!(f, "its node lost contact with the leader, and an x-singleton must stop in that case")
+            }
+            Cause::Unattended => write!(f, "no client attached in time, so its program never started"),
             Cause::GaveUp { attempts, last } => {
                 write!(f, "gave up after {attempts} restarts: {last}")
             }
@@ -400,8 +405,8 @@ impl fmt::Display for Cause {
 pub fn node_down(node: &NodeId, when: &str, volume: Option<&VolumeName>, directory: Option<&Path>) -> String {
     match (volume, directory) {
         (Some(volume), _) => format!(
-            "node {node}, which has its volume {volume}, has been Down {when}; `rctl volume rm --force {volume}` gives \
-             that data up"
+            "node {node}, which has its volume {volume}, has been Down {when}; `rctl volume rm --force {volume}` abandons \
+             that data"
         ),
         (None, Some(source)) => format!(
             "node {node}, which has its directory {}, has been Down {when}; `x-pin: false` on the mount starts it elsewhere, without that data",

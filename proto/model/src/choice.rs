@@ -58,19 +58,19 @@ pub enum Measure {
 impl fmt::Display for Choice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.reason {
-            ChoiceReason::Global => write!(f, "every node that may have one has one"),
+            ChoiceReason::Global => write!(f, "a global service runs on every eligible node"),
             ChoiceReason::Partner { task } => write!(f, "with {task}, whose namespaces it shares"),
-            ChoiceReason::Volume { volume } => write!(f, "the data of its volume {volume} is nowhere else"),
+            ChoiceReason::Volume { volume } => write!(f, "the data of its volume {volume} is only on this node"),
             ChoiceReason::Sole => write!(f, "no other node can take it"),
-            ChoiceReason::Stays => write!(f, "the replica before it was there, too"),
+            ChoiceReason::Stays => write!(f, "the previous task of this replica ran there"),
             ChoiceReason::Best { measure, .. } => match measure {
                 Measure::Spread { over, .. } => write!(f, "so that its replicas are spread evenly over {over}"),
                 Measure::Replicas { .. } => write!(f, "so that its replicas are spread evenly"),
                 Measure::Reserved { .. } => {
-                    write!(f, "of the nodes with as few of its replicas, least is reserved there")
+                    write!(f, "it has the lowest reservations among the nodes with the fewest replicas")
                 }
                 Measure::Tasks { .. } => {
-                    write!(f, "of the nodes with as few of its replicas, it had the least to do")
+                    write!(f, "it had the lowest load among the nodes with the fewest replicas")
                 }
                 Measure::Name => write!(f, "other nodes are just as good"),
             },
@@ -78,11 +78,14 @@ impl fmt::Display for Choice {
                 Measure::Spread { .. } | Measure::Replicas { .. } => {
                     write!(
                         f,
-                        "placed when that was best; {other} is better by now, and `rctl rebalance` moves it there"
+                        "the best node when it was placed; {other} is better now, and `rctl rebalance` moves it there"
                     )
                 }
                 Measure::Reserved { .. } | Measure::Tasks { .. } | Measure::Name => {
-                    write!(f, "placed when that was best; {other} has more room by now, but nothing is moved for that")
+                    write!(
+                        f,
+                        "the best node when it was placed; {other} has more free capacity now, but that does not move replicas"
+                    )
                 }
             },
         }

@@ -101,9 +101,10 @@ impl Profile {
         if text.len() > MAX_PROFILE {
             return Err(format!("it has {} bytes; {MAX_PROFILE} are allowed", text.len()));
         }
-        let profile: Self = serde_json::from_str(text).map_err(|error| format!("it is no seccomp profile: {error}"))?;
+        let profile: Self =
+            serde_json::from_str(text).map_err(|error| format!("it is not a seccomp profile: {error}"))?;
         if profile.listener_path.as_ref().is_some_and(|path| !path.is_empty()) {
-            return Err("a listener of system calls (listenerPath, SCMP_ACT_NOTIFY) is not supported".to_owned());
+            return Err("a seccomp listener (listenerPath, SCMP_ACT_NOTIFY) is not supported".to_owned());
         }
         profile.check_words()?;
         Ok(profile)
@@ -132,7 +133,8 @@ impl Profile {
     /// # Errors
     /// See [`Self::parse`].
     pub fn compact(text: &str) -> Result<String, String> {
-        let value: serde_json::Value = serde_json::from_str(text).map_err(|error| format!("it is no JSON: {error}"))?;
+        let value: serde_json::Value =
+            serde_json::from_str(text).map_err(|error| format!("it is not valid JSON: {error}"))?;
         let text = value.to_string();
         Self::parse(&text).map(|_| text)
     }
@@ -160,7 +162,7 @@ mod tests {
             )
         };
         for (bad, why) in [
-            ("[]", "no seccomp profile"),
+            ("[]", "not a seccomp profile"),
             ("{}", "missing field `defaultAction`"),
             (r#"{"defaultAction": "x", "listenerPath": "/l"}"#, "listener"),
             (r#"{"defaultAction": "SCMP_ACT_FOO"}"#, "no action \"SCMP_ACT_FOO\": use one of SCMP_ACT_KILL, "),

@@ -31,7 +31,7 @@ impl Subnet {
             return Err(invalid("the address has bits set after the prefix"));
         }
         if network.is_loopback() || network.is_multicast() || network.is_link_local() || network.octets()[0] == 0 {
-            return Err(invalid("this range has a meaning of its own; take a private one (RFC 1918)"));
+            return Err(invalid("this range is reserved; use a private one (RFC 1918)"));
         }
         Ok(Self { network, prefix })
     }
@@ -172,7 +172,7 @@ mod tests {
             ("10.42.0.0/255", "8 to 30"),
             ("10.42.0.0/256", "not a number"),
             ("10.42.0.1/16", "bits set"),
-            ("127.0.0.0/16", "meaning of its own"),
+            ("127.0.0.0/16", "is reserved"),
             ("roster/16", "not an IPv4"),
         ] {
             let error = text.parse::<Subnet>().unwrap_err().to_string();

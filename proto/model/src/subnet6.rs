@@ -33,13 +33,13 @@ impl Subnet6 {
     pub fn new(network: Ipv6Addr, prefix: u8) -> Result<Self, InvalidSubnet6> {
         let invalid = |rule| InvalidSubnet6 { value: format!("{network}/{prefix}"), rule };
         if !PREFIXES.contains(&prefix) {
-            return Err(invalid("the prefix must be 8 to 96, for the rest holds the IPv4 address"));
+            return Err(invalid("the prefix must be 8 to 96, because the rest holds the IPv4 address"));
         }
         if u128::from(network) & !mask(prefix) != 0 {
             return Err(invalid("the address has bits set after the prefix"));
         }
         if !is_private_or_global(network) {
-            return Err(invalid("this range has a meaning of its own; take a private one (RFC 4193)"));
+            return Err(invalid("this range is reserved; use a private one (RFC 4193)"));
         }
         Ok(Self { network, prefix })
     }
@@ -193,8 +193,8 @@ mod tests {
             ("fd00::", "prefix is missing"),
             ("fd00::/112", "8 to 96"),
             ("fd00::1/64", "bits set"),
-            ("fe80::/64", "meaning of its own"),
-            ("::/64", "meaning of its own"),
+            ("fe80::/64", "is reserved"),
+            ("::/64", "is reserved"),
             ("10.0.0.0/8", "not an IPv6"),
         ] {
             let error = text.parse::<Subnet6>().unwrap_err().to_string();

@@ -86,7 +86,7 @@ impl TryFrom<wire::SlowFault> for Slowness {
     type Error = ConvertError;
     fn try_from(slow: wire::SlowFault) -> Result<Self, ConvertError> {
         if slow.loss > MILLION {
-            return Err(ConvertError::new("slow.loss", format!("is {}, and {MILLION} is everything", slow.loss)));
+            return Err(ConvertError::new("slow.loss", format!("is {}, but the maximum is {MILLION}", slow.loss)));
         }
         let slowness = Self {
             delay: Duration::from_micros(slow.delay),
@@ -94,7 +94,7 @@ impl TryFrom<wire::SlowFault> for Slowness {
             rate: (slow.rate > 0).then_some(slow.rate),
         };
         match slowness == Self::default() {
-            true => Err(ConvertError::new("slow", "say a delay, a loss or a rate")),
+            true => Err(ConvertError::new("slow", "specify a delay, a loss or a rate")),
             false => Ok(slowness),
         }
     }
@@ -105,7 +105,7 @@ pub fn squeeze(nano_cpus: u64, freeze: bool) -> Result<Squeeze, ConvertError> {
     match (nano_cpus, freeze) {
         (0, true) => Ok(Squeeze::Frozen),
         (nano, false) if nano > 0 => Ok(Squeeze::Cpus(nano)),
-        _ => Err(ConvertError::new("squeeze", "say either how much of the processors is left, or freeze")),
+        _ => Err(ConvertError::new("squeeze", "specify either a CPU limit or freeze")),
     }
 }
 

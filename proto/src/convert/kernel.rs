@@ -92,7 +92,7 @@ impl TryFrom<wire::BlockIo> for BlockIo {
     type Error = ConvertError;
     fn try_from(block: wire::BlockIo) -> Result<Self, ConvertError> {
         let weight = |weight: u32| {
-            u16::try_from(weight).map_err(|_| ConvertError::new("weight", format!("{weight} is too much")))
+            u16::try_from(weight).map_err(|_| ConvertError::new("weight", format!("{weight} is too large")))
         };
         Ok(Self {
             weight: block.weight.map(weight).transpose()?,

@@ -56,7 +56,8 @@ impl TryFrom<wire::Node> for Node {
             maintenance: node
                 .maintenance
                 .map(|it| Maintenance { since: Timestamp(it.since), until: Timestamp(it.until) }),
-            busy: u8::try_from(node.busy).map_err(|_| ConvertError::new("busy", "is no number of quarters"))?,
+            busy: u8::try_from(node.busy)
+                .map_err(|_| ConvertError::new("busy", "is not a valid number of quarters"))?,
         })
     }
 }

@@ -25,7 +25,7 @@ pub(super) fn tunnel_key_bytes(key: TunnelKey) -> bytes::Bytes {
 
 pub(super) fn tunnel_key(bytes: bytes::Bytes) -> Result<TunnelKey, ConvertError> {
     let key = <[u8; 32]>::try_from(&*bytes);
-    key.map(TunnelKey).map_err(|_| ConvertError::new("key", format!("{} bytes are no key: it has 32", bytes.len())))
+    key.map(TunnelKey).map_err(|_| ConvertError::new("key", format!("has {} bytes, but a key has 32", bytes.len())))
 }
 
 impl From<RemoteDiff> for wire::Remote {

@@ -98,9 +98,9 @@ pub fn writes(effort: Effort) -> Result<Vec<Row>, String> {
         vec![None; ours.len()]
     };
     let names = [
-        ("writes a second, 1 client", "p99, 1 client"),
-        ("writes a second, 16 clients", "p99, 16 clients"),
-        ("writes a second, 128 clients", "p99, 128 clients"),
+        ("writes per second, 1 client", "p99, 1 client"),
+        ("writes per second, 16 clients", "p99, 16 clients"),
+        ("writes per second, 128 clients", "p99, 128 clients"),
     ];
     let rows = names.into_iter().zip(ours).zip(theirs).flat_map(|(((rate, p99), ours), theirs)| {
         let peer = |pick: fn(&Load) -> f64| theirs.as_ref().map(|load| ("etcd", pick(load)));
@@ -174,7 +174,7 @@ pub fn overlay(effort: Effort) -> Result<Vec<Row>, String> {
         for (metric, all, unit, aim) in [
             (metric, &data, "Gb", aim),
             ("the same with BBR", &paced, "Gb", None),
-            ("the same, requests a second", &requests, "/s", aim),
+            ("the same, requests per second", &requests, "/s", aim),
         ] {
             let Some(theirs) = all.get(theirs).filter(|theirs| theirs.len().min(all[ours].len()) > 0) else { continue };
             let times = aim.unwrap_or_default();

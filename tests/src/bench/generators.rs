@@ -43,7 +43,7 @@ pub fn measure(with_peers: bool, rounds: Option<usize>) -> Result<Vec<Row>, Stri
         let (_, end) = load(&ours, &url, &(rate / 2.0).to_string())?;
         late.push(end.late as f64 / 1000.0);
     }
-    let metric = "requests a second on one processor";
+    let metric = "requests per second on one CPU";
     let mut rows: Vec<Row> = peers
         .iter()
         .map(|(name, _, theirs)| Row::in_turns("load", metric, (&rates, "/s"), (name, theirs), Better::More, 1.0))

@@ -241,7 +241,7 @@ pub fn unpack(docker: Option<&Dockerd>, rounds: Option<usize>) -> Result<Vec<Row
         run(&mut ctr(&["rm", "--sync", "docker.io/library/large:latest"]))?;
     }
     cluster.down();
-    let metric = "a layer of 300 MB, packed with gzip";
+    let metric = "a layer of 300 MB, compressed with gzip";
     if docker.is_none() {
         let ours = (median(ours).unwrap_or(f64::NAN), "s");
         return Ok(vec![Row::new("unpack", metric, ours, None, Aim::Times(1.2))]);

@@ -134,7 +134,7 @@ pub fn measure(nodes: usize, tasks_per_node: usize) -> Result<Took, String> {
         let (changes, _, took) = world.plan();
         let placed = changes.iter().filter(|change| matches!(change, Change::CreateTask { .. })).count();
         if placed < tasks_per_node {
-            return Err(format!("only {placed} tasks of a lost node are placed anew"));
+            return Err(format!("only {placed} tasks of a lost node are placed again"));
         }
         lost.push(took);
         world.settle()?;

@@ -19,7 +19,7 @@ use roster_tests::{
 const AFTER_HELP: &str = "\
 Examples:
   deploy/lab up                     three controllers and two more hosts
-  deploy/lab rctl node ls           rctl against whichever controller answers
+  deploy/lab rctl node ls           rctl against any controller that responds
   deploy/lab kill h1                a power cut on h1; `start h1` boots it again
   deploy/lab kill h1 controller     kill -9 of one daemon
   deploy/lab cut h1                 cut h1 off from all others; `cut h1 h2` cuts only between these two
@@ -115,7 +115,7 @@ impl From<Part> for Daemon {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if !geteuid().is_root() {
-        eprintln!("deploy/lab: must run as root, for it makes namespaces, cgroups and network links: use sudo");
+        eprintln!("deploy/lab: must run as root, because it creates namespaces, cgroups and network links: use sudo");
         return ExitCode::FAILURE;
     }
     match begin(arguments) {
@@ -141,7 +141,7 @@ fn begin(arguments: Arguments) -> Result<()> {
         Verb::Up { .. } => unreachable!("handled above"),
         Verb::Down => {
             lab.down()?;
-            println!("The lab is removed. What its containers wrote to this machine's folders (bind mounts) stays.");
+            println!("The lab is removed. Files that its containers wrote to this machine (bind mounts) remain.");
             Ok(())
         }
         Verb::Status => status(&lab),
@@ -189,7 +189,7 @@ fn up(lab: &Lab) -> Result<()> {
     println!(
         "
 Try:
-  # the controllers: who leads, who votes
+  # the controllers: the leader and the voters
   {sudo}deploy/lab rctl cluster status
   # something to run: 6 web servers over all hosts
   deploy/hello/build /tmp/hello.tar && {sudo}deploy/lab rctl image load /tmp/hello.tar
@@ -197,11 +197,11 @@ Try:
   # pull the plug of a host and watch its tasks come back elsewhere
   {sudo}deploy/lab kill {last}; {sudo}deploy/lab rctl ps
   {sudo}deploy/lab start {last}
-  # kill the first controller: the others go on
+  # kill the first controller: the others continue
   {sudo}deploy/lab kill h1 controller; {sudo}deploy/lab rctl cluster status; {sudo}deploy/lab start h1 controller
-  # split the network, and mend it
+  # partition the network, then repair it
   {sudo}deploy/lab cut h2; {sudo}deploy/lab status; {sudo}deploy/lab heal
-  # this shell's rctl, until it ends
+  # point this shell's rctl at the lab
   eval \"$({sudo}deploy/lab env)\"
 
 Stop and remove everything: {sudo}deploy/lab down"

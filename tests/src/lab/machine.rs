@@ -71,7 +71,7 @@ impl Images {
         if complete.exists() {
             return Ok(());
         }
-        say("making the machines' disk");
+        say("building the machines' disk image");
         let mut command = Command::new(repository().join("deploy/vm/image"));
         let output = command.arg(programs).arg(&self.0).output();
         let output = output.map_err(|source| Error::Start { command: "deploy/vm/image".to_owned(), source })?;
@@ -86,7 +86,7 @@ impl Images {
         let accelerator = self.probe()?;
         say(match accelerator {
             "kvm" => "the machines run on kvm",
-            _ => "no guest boots on kvm here: the machines are emulated, and some ten times slower",
+            _ => "no guest boots on kvm here: the machines are emulated, and about ten times slower",
         });
         fs::write(&complete, accelerator).map_err(Error::io("write", &complete))
     }

@@ -34,7 +34,7 @@ fn tasks_of_a_host_that_loses_power_run_elsewhere() {
     let id = trial.ok(&["image", "inspect", IMAGE, "--format", "{{.Id}}"]);
     let id = id.trim().trim_start_matches("sha256:")[..12].to_owned();
     let warning = format!(
-        "warning: h5 could not be reached. With an older image of that name, it goes on using that. When it is Ready: \
+        "warning: h5 could not be reached, so it goes on using any older image of that name. When it is Ready: \
          rctl image tag {id} {IMAGE}:latest\n"
     );
     assert_eq!((loaded.code, loaded.stderr), (0, warning));

@@ -50,7 +50,7 @@ fn under_maintenance_nothing_is_replaced_though_the_agent_is_stopped() {
     assert_eq!(ids(&of_a(&tasks)), ids(&before), "nothing is replaced");
     assert_eq!(trial.running().len(), 10, "all of it runs");
     let why = trial.ok(&["why", "a/s"]);
-    assert!(why.contains("h2 does not answer, which is expected: it is under maintenance"), "{why}");
+    assert!(why.contains("h2 does not respond, which is expected: it is under maintenance"), "{why}");
     assert!(trial.ok(&["events"]).contains("node h2 is under maintenance until"));
 
     trial.start_daemon("h2", Daemon::Agent);

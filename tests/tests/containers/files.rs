@@ -90,7 +90,7 @@ fn diff_and_export_show_what_a_container_made_of_its_files() {
     assert!(count > 250, "{listed:?}");
 
     for (refused, words) in [
-        (&["diff", "s"][..], "name one of them, as s.1, s.2"),
+        (&["diff", "s"][..], "name one of them, such as s.1, s.2"),
         (&["export", "s"], "name one of them"),
         (&["diff", "nothing"], "there is no service"),
         (&["export", "s.1", "-o", "/no/such/folder/file"], "cannot write /no/such/folder/file"),

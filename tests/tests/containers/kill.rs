@@ -42,7 +42,7 @@ fn a_signal_reaches_the_program_and_what_ends_follows_the_restart_policy() {
         (&["kill", "-s", "NONSENSE", "s"][..], "there is no signal \"NONSENSE\""),
         (&["kill", "nothing"], "there is no service \"nothing\""),
         (&["kill", "s.9"], "s.9"),
-        (&["kill", id("s.1").as_str().expect("an id")], "has no container that runs"),
+        (&["kill", id("s.1").as_str().expect("an id")], "has no running container"),
         (&["kill"], "TARGET"),
     ] {
         let refused = cluster.rctl(arguments);

@@ -107,18 +107,18 @@ fn repositories_are_built_from_and_added() {
     assert_eq!(seen, "onetwo 7:8\n/git/.git\n");
     // First with unchanged repositories, then after a new commit.
     let again = build(&adds).stderr;
-    assert_eq!(again.matches("as before").count(), 3, "{again}");
+    assert_eq!(again.matches("cached").count(), 3, "{again}");
     fs::write(app.join("web/text"), "three").expect("written");
     commit(&app, "v3");
     let changed = build(&adds).stderr;
-    assert_eq!(changed.matches("as before").count(), 1, "{changed}");
+    assert_eq!(changed.matches("cached").count(), 1, "{changed}");
 
     for (text, words) in [
         (format!("ADD {SERVER}app#none /x"), "has no branch or tag none"),
         (format!("ADD {SERVER}none /x"), "git ls-remote"),
-        (format!("ADD {SERVER}app#v1:none /x"), "has no folder none"),
-        (format!("ADD --checksum=0123456789 {SERVER}app /x"), "is not what --checksum says"),
-        (format!("ADD {SERVER}app#main:../x /x"), "the folder must be in the repository"),
+        (format!("ADD {SERVER}app#v1:none /x"), "has no directory none"),
+        (format!("ADD --checksum=0123456789 {SERVER}app /x"), "does not match --checksum"),
+        (format!("ADD {SERVER}app#main:../x /x"), "the directory must be inside the repository"),
     ] {
         let said = build(&text);
         assert!(said.code == 1 && said.stderr.contains(words), "{text}: {said:?}");
@@ -130,7 +130,7 @@ fn repositories_are_built_from_and_added() {
     assert!(said.code == 1 && said.stderr.contains("neither the Dockerfile nor an option names"), "{said:?}");
     built(&cluster, child.path(), &["--build-context", &format!("app={SERVER}app")]);
     let said = cluster.rctl(&["build", "https://127.0.0.1/app.tar.gz"]);
-    assert!(said.code == 1 && said.stderr.contains("neither a folder nor a git repository"), "{said:?}");
+    assert!(said.code == 1 && said.stderr.contains("neither a directory nor a git repository"), "{said:?}");
     no_traces(&cluster);
     cluster.down();
 }

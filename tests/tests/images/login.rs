@@ -95,7 +95,7 @@ fn a_login_opens_the_registry_until_the_logout() {
     for (config, keeper) in [("{}", "config.json"), (r#"{"credsStore": "test"}"#, "docker-credential-test")] {
         fs::write(home.join("config.json"), config).expect("ours");
         says(1, REGISTRY, rctl(&login, "wrong"));
-        says(0, "there was no login", rctl(&["logout", REGISTRY], "right"));
+        says(0, "not logged in", rctl(&["logout", REGISTRY], "right"));
         says(0, keeper, rctl(&login, "right"));
         says(0, &format!("pushed {name} (sha256:"), rctl(&["build", "--push", "-t", &name, &context], "right"));
         cluster.ok(&["image", "rm", &name]);
@@ -107,6 +107,6 @@ fn a_login_opens_the_registry_until_the_logout() {
     // This is the response of docker-credential-pass 0.6 when it has no login.
     fs::write(home.join("docker-credential-test.kept"), r#"{"Username": "", "Secret": ""}"#).expect("ours");
     says(1, "requires a login", rctl(&["image", "pull", &name], "right"));
-    says(0, "there was no login", rctl(&["logout", REGISTRY], "right"));
+    says(0, "not logged in", rctl(&["logout", REGISTRY], "right"));
     cluster.down();
 }

@@ -84,7 +84,7 @@ fn what_is_built_runs_and_only_what_changed_is_built_again() {
     let all = ["-t", "app:1", "--secret", &secret, "--build-arg", "GREETING=good day"];
     let said = built(&cluster, folder.path(), &all);
     assert!(said.contains("[build 2/4] COPY . .: ") && said.contains("built app:1 ("), "{said}");
-    assert!(!said.contains("unused") && !said.contains("as before"), "{said}");
+    assert!(!said.contains("unused") && !said.contains("cached"), "{said}");
 
     // The same build is fully cached, although every file has a newer mtime.
     let touched = Command::new("find").arg(folder.path()).args(["-exec", "touch", "{}", "+"]).status().expect("find");
@@ -92,7 +92,7 @@ fn what_is_built_runs_and_only_what_changed_is_built_again() {
     let again = built(&cluster, folder.path(), &all);
     let last = |said: &str| said.lines().last().map(str::to_owned);
     assert_eq!(last(&again), last(&said), "the same image");
-    assert!(again.lines().filter(|line| line.starts_with('[')).all(|line| line.ends_with(": as before")), "{again}");
+    assert!(again.lines().filter(|line| line.starts_with('[')).all(|line| line.ends_with(": cached")), "{again}");
 
     cluster.apply(
         "name: made\nservices:\n  app:\n    image: app:1\n    init: true\n    network_mode: none\n    \
@@ -112,8 +112,8 @@ fn what_is_built_runs_and_only_what_changed_is_built_again() {
     // After one file changed, the earlier steps are cached, and so are steps whose inputs have the same content.
     fs::write(folder.path().join("main.c"), "2").expect("written");
     let changed = built(&cluster, folder.path(), &all);
-    assert!(changed.contains("WORKDIR /src: as before") && !changed.contains("COPY . .: as before"), "{changed}");
-    assert!(changed.contains("passwd: as before"), "{changed}");
+    assert!(changed.contains("WORKDIR /src: cached") && !changed.contains("COPY . .: cached"), "{changed}");
+    assert!(changed.contains("passwd: cached"), "{changed}");
     assert_ne!(last(&changed), last(&said));
     no_traces(&cluster);
     cluster.down();
@@ -181,14 +181,14 @@ fn what_is_wrong_is_told_with_its_line_and_leaves_nothing() {
     assert!(missing.code == 1 && missing.stderr.contains("there is no"), "{missing:?}");
     for (text, words) in [
         ("FROM roster-hello\nRUNN a", "Dockerfile:2\n     1 | FROM roster-hello\n>    2 | RUNN a"),
-        ("FROM roster-hello\nRUN echo first; echo second >&2; exit 3", "it ended with exit code 3"),
-        ("FROM roster-hello\nRUN echo first; exit 3", "It printed last:\n  first"),
+        ("FROM roster-hello\nRUN echo first; echo second >&2; exit 3", "it exited with code 3"),
+        ("FROM roster-hello\nRUN echo first; exit 3", "Last output:\n  first"),
         ("FROM roster-hello\nCOPY b /", "there is no b in the context"),
         ("FROM roster-hello\nCOPY --from=0 a /", "cannot get image 0"),
         ("FROM roster-hello\nCOPY --chown=nobody-here a /", "has no \"nobody-here\""),
         ("FROM roster-hello\nRUN --mount=type=secret,id=x,required true", "--secret id=x,src=FILE"),
         ("FROM --platform=linux/s390x roster-hello", "linux/s390x cannot be built on this node"),
-        ("# syntax=example/other\nFROM roster-hello", "asks for another language"),
+        ("# syntax=example/other\nFROM roster-hello", "only the standard Dockerfile syntax"),
         ("FROM 127.0.0.1:1/none", "cannot get image 127.0.0.1:1/none"),
         (&format!("FROM roster-hello\nENV A=x\n{}", "ENV A=$A$A\n".repeat(40)), "a value expands to 2097152 bytes"),
         (
@@ -316,7 +316,7 @@ fn a_build_outlives_its_node(trial: &Trial) {
         fs::write(cache.path().join("go"), "").expect("written");
         (first, build.join().expect("the build succeeds"))
     });
-    assert!(said.contains(&format!("node {lost} went away; building again")), "{said}");
+    assert!(said.contains(&format!("node {lost} was lost; restarting the build")), "{said}");
     trial.start_daemon(lost, Daemon::Agent);
     trial.until_nodes("Ready", &["h1", "h2"]);
 }

@@ -54,9 +54,9 @@ RUN --mount=type=ssh,id=deploy,uid=7,target=/agent /usr/bin/ssh-add -l && ! /usr
     assert_eq!(found.stdout, b"");
 
     for (arguments, words) in [
-        (&["--ssh", "default"][..], "no SSH agent runs here"),
+        (&["--ssh", "default"][..], "no SSH agent is running"),
         (&["--ssh", "deploy=/none/there"], "cannot use /none/there for --ssh"),
-        (&["--no-cache"], "the SSH agent deploy is missing: give it with --ssh deploy"),
+        (&["--no-cache"], "the SSH agent deploy is missing: pass it with --ssh deploy"),
     ] {
         let text = "FROM roster-hello\nRUN --mount=type=ssh,id=deploy,required true\n";
         fs::write(folder.path().join("Dockerfile"), text).expect("written");

@@ -31,7 +31,7 @@ fn names_hosts_limits_and_networks_are_given_by_flags() {
     let all = [&["-t", "look", "--secret", &secret], &contexts[..], &around].concat();
     built(&cluster, folder.path(), &all);
     let again = built(&cluster, folder.path(), &all);
-    assert!(again.lines().filter(|line| line.starts_with('[')).all(|line| line.ends_with(": as before")), "{again}");
+    assert!(again.lines().filter(|line| line.starts_with('[')).all(|line| line.ends_with(": cached")), "{again}");
     cluster.apply("name: s\nservices:\n  s: {image: look, command: sleep inf, init: true, stop_grace_period: 1s}\n");
     cluster.until_running(1);
     assert_eq!(cluster.ok(&["exec", "s", "sh", "-c", FOUND]), "10.0.0.5\tdb\n77\n32\n1\ngeheim\nb\nb\ntool\nbase\n");
@@ -94,7 +94,7 @@ secrets:
     let found = "10.0.0.5\tdb\n77\n32\n1\ngeheim\nb\nb\ntool\nbase\n";
     assert_eq!(cluster.ok(&["exec", "app", "sh", "-c", FOUND]), found);
     let planned = cluster.ok(&["plan", &spec]);
-    assert!(planned.contains("Nothing to do: stack s is as the file says."), "{planned}");
+    assert!(planned.contains("Nothing to do: stack s already matches the file."), "{planned}");
     // An image that is built only for a plan gets no name.
     std::fs::write(folder.path().join("base/Dockerfile"), "FROM roster-hello\nRUN echo new > /base\n").expect("ours");
     let planned = cluster.rctl(&["plan", &spec]).stdout;

@@ -109,9 +109,9 @@ fn a_failed_copy_is_reported_and_leaves_no_partial_files() {
     refused(&cluster, &text(here.path()), "web:/etc/passwd", "cannot be copied onto the file /etc/passwd");
     refused(&cluster, "/no/such/file", "web:/tmp", "/no/such/file");
     refused(&cluster, "web:/etc/passwd", "/no/such/folder/x", "/no/such/folder");
-    refused(&cluster, "web:/dev/null", &text(here.path()), "no regular file");
-    refused(&cluster, "web:/a", "web:/b", "one of the two must be here");
-    refused(&cluster, &file, "elsewhere", "neither of the two is in a container");
+    refused(&cluster, "web:/dev/null", &text(here.path()), "not a regular file");
+    refused(&cluster, "web:/a", "web:/b", "one of the two paths must be local");
+    refused(&cluster, &file, "elsewhere", "neither path is in a container");
     refused(&cluster, "wep:/a", ".", "did you mean \"web\"?");
     refused(&cluster, &file, "web:/proc/sys/kernel/x", "/proc/sys/kernel");
     assert_eq!(fs::read_dir(here.path()).expect("ours").count(), 1);
@@ -133,7 +133,7 @@ fn a_failed_copy_is_reported_and_leaves_no_partial_files() {
     let (code, said) = put(&tar(&["-c", "file"])[..700]);
     assert!(code == Some(1) && said.contains("ends too early"), "{said}");
     let (code, said) = put(&tar(&["-P", "-c", "--transform", "s,file,../../../escaped,", "file"]));
-    assert!(code == Some(1) && said.contains("leads out"), "{said}");
+    assert!(code == Some(1) && said.contains("escapes its directory"), "{said}");
     // An absolute name is taken as relative to the destination, as with tar.
     let (code, said) = put(&tar(&["-P", "-c", "--transform", "s,file,/absolute,", "file"]));
     assert_eq!(code, Some(0), "{said}");

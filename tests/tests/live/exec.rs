@@ -93,7 +93,7 @@ fn invalid_requests_are_refused_with_the_reason() {
     refused(&["-w", "/no/such/folder", "web", "true"], "enter the working directory /no/such/folder");
     refused(&["-w", "relative", "web", "true"], "must begin with /");
     refused(&["-e", "=x", "web", "true"], "write NAME=VALUE");
-    refused(&["-it", "web", "sh"], "standard input is no terminal");
+    refused(&["-it", "web", "sh"], "standard input is not a terminal");
     cluster.down();
 }
 
@@ -350,7 +350,7 @@ fn a_detached_program_keeps_running_without_rctl() {
     assert_eq!((said.code, said.stdout.as_str(), said.stderr.as_str()), (0, "", ""), "as people write it for docker");
     until_inside(&cluster, "the third", |found| found.contains("sleep 1018"));
     let said = cluster.rctl(&["exec", "--detach-keys", "strg-p", "web.1", "cat"]);
-    assert!(said.code == 1 && said.stderr.contains("is no key"), "{said:?}");
+    assert!(said.code == 1 && said.stderr.contains("is not a valid key"), "{said:?}");
     cluster.ok(&["rm", "live"]);
     cluster.until_no_traces();
     cluster.down();

@@ -97,7 +97,7 @@ fn a_one_off_task_runs_once_and_its_exit_code_is_returned() {
         (&["run", "wep", "true"], "there is no service \"wep\": did you mean \"web\"?"),
         (&["run", "-e", "=x", "web"], "write NAME=VALUE"),
         (&["run", "-w", "here", "web", "true"], "must be an absolute path"),
-        (&["run", "-it", "web", "sh"], "standard input is no terminal"),
+        (&["run", "-it", "web", "sh"], "standard input is not a terminal"),
         (&["run", "--entrypoint", "'x", "web"], "never closed"),
         (&["run", "--name", "No", "web"], "is not allowed"),
     ] {
@@ -257,8 +257,8 @@ fn the_reason_for_waiting_is_reported_and_the_wait_times_out() {
     child.0.kill().expect("SIGKILL");
     cluster.start_agent();
     let says = |task: &Value, words: &str| task["cause"].to_string().contains(words);
-    until_one(&cluster, "it to say what it waits for", |task| says(task, "somebody to attach"));
+    until_one(&cluster, "it to say what it waits for", |task| says(task, "a client to attach"));
     let task = until_one(&cluster, "its end", |task| task["state"] == "Failed");
-    assert!(says(&task, "nobody attached"), "{task:#}");
+    assert!(says(&task, "no client attached"), "{task:#}");
     cluster.down();
 }

@@ -50,7 +50,7 @@ pub(super) fn enable(root: &Path, group: &Path, asked: &[&str]) -> Result<(), St
 fn plan(offered: &str, above: Vec<Above>, asked: &[&str]) -> Result<Vec<HandDown>, StartError> {
     if let Some(name) = lacking(asked, offered).first() {
         let otherwise =
-            "the kernel does not offer it at the root of control groups v2: build it in, or unmount it from v1";
+            "it is not available in the cgroup v2 root: enable it in the kernel, or unmount it from cgroup v1";
         let reason = absent::reason(name, otherwise.to_owned());
         return Err(StartError::impossible(format!("using the cgroup controller {name}"), reason));
     }
@@ -90,9 +90,9 @@ fn read(path: &Path) -> Result<String, StartError> {
 }
 
 fn refused(path: &Path, value: &str, error: io::Error) -> StartError {
-    let what = format!("handing down the cgroup controllers {value:?} in {}", path.display());
+    let what = format!("enabling the cgroup controllers {value:?} in {}", path.display());
     if error.raw_os_error() == Some(nix::libc::EBUSY) {
-        let reason = "it has processes of its own, and such a group must not hand any down: choose another cgroup \
+        let reason = "it has processes of its own, so it cannot enable them for children: choose another cgroup \
                       above the container's";
         return StartError::impossible(what, reason);
     }

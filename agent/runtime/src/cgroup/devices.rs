@@ -128,7 +128,9 @@ fn rule(config: &LinuxDeviceCgroup) -> Result<Rule, StartError> {
     // Many programs write -1 as the wildcard.
     let number = |number: Option<i64>| match number {
         None | Some(..0) => Ok(None),
-        Some(number) => u32::try_from(number).map(Some).map_err(|_| bad(format!("{number} is no device's number"))),
+        Some(number) => {
+            u32::try_from(number).map(Some).map_err(|_| bad(format!("{number} is not a valid device number")))
+        }
     };
     let mut access = 0;
     for letter in config.access().iter().flat_map(|access| access.chars()) {
@@ -180,7 +182,7 @@ fn refuse_what_v1_ignores(rules: &[Rule]) -> Result<(), StartError> {
         } else if let Some(exception) = exceptions.iter().find(|e| e.meets(&rule) && !e.is_like(&rule)) {
             let line = |rule: &Rule| rule.kind.map_or(String::new(), |kind| rule.line(kind));
             let reason = format!(
-                "control groups v1, which this host uses, cannot take {:?} back out of {:?}: name exactly the devices \
+                "cgroup v1, which this host uses, cannot exclude {:?} from {:?}: list exactly the devices \
                  that are meant",
                 line(&rule),
                 line(exception)
@@ -249,7 +251,7 @@ mod tests {
         let part = r#"[{"allow": false}, {"allow": true, "type": "c", "major": 10, "access": "rw"},
                        {"allow": false, "type": "c", "major": 10, "minor": 200, "access": "rw"}]"#;
         let error = lines(part).unwrap_err().to_string();
-        assert!(error.contains(r#"cannot take "c 10:200 rw" back out of "c 10:* rw""#), "{error}");
+        assert!(error.contains(r#"cannot exclude "c 10:200 rw" from "c 10:* rw""#), "{error}");
         let same = r#"[{"allow": false}, {"allow": false, "type": "c", "major": 1, "minor": 3, "access": "w"}]"#;
         assert_eq!(lines(same).unwrap().last().unwrap(), "devices.deny c 1:3 w");
         // mknod is allowed for all devices; that it stays allowed for these grants no access.

@@ -159,7 +159,7 @@ impl CgroupDirs {
                 return Ok(());
             }
             if Instant::now() > deadline {
-                let text = format!("processes {processes:?} did not end {EMPTYING_DEADLINE:?} after SIGKILL");
+                let text = format!("processes {processes:?} did not exit within {EMPTYING_DEADLINE:?} of SIGKILL");
                 return Err(io::Error::new(io::ErrorKind::TimedOut, text));
             }
             self.kill_once(&processes)?;

@@ -49,7 +49,7 @@ impl Hierarchies {
 
     pub fn is_frozen(&self, path: &Path) -> Result<bool, StartError> {
         let freezer = self.freezer(path)?;
-        freezer.is_frozen().step(|| format!("see whether {} is frozen", freezer.dir().display()))
+        freezer.is_frozen().step(|| format!("check whether {} is frozen", freezer.dir().display()))
     }
 
     /// Rejects a frozen cgroup, because a container would never start in it.
@@ -61,7 +61,7 @@ impl Hierarchies {
                 None => return Ok(()),
             },
         };
-        if !freezer.is_frozen().step(|| format!("see whether {} is frozen", freezer.dir().display()))? {
+        if !freezer.is_frozen().step(|| format!("check whether {} is frozen", freezer.dir().display()))? {
             return Ok(());
         }
         let what = format!("using the cgroup {}", freezer.dir().display());

@@ -232,7 +232,7 @@ fn create_v2(
 
 pub(super) fn restrict_devices(group: &Path, rules: &[Rule]) -> Result<(), StartError> {
     let program = sys::load_program(sys::ProgramKind::Devices, &device_program::program(rules))
-        .step(|| "give the kernel the program that restricts devices".to_owned())?;
+        .step(|| "load the eBPF program that restricts devices".to_owned())?;
     let step = || format!("restrict the devices of {}", group.display());
     sys::attach_device_program(program, File::open(group).step(step)?).step(step)
 }
@@ -289,9 +289,10 @@ fn make_all(dirs: &CgroupDirs, made: &mut Vec<PathBuf>) -> Result<(), StartError
     }
     // Some of the directories already existed.
     if made.len() < dirs.0.len() {
-        let processes = dirs.processes().step(|| format!("look into the cgroup {}", dirs.0[0].display()))?;
+        let processes =
+            dirs.processes().step(|| format!("list the processes of the cgroup {}", dirs.0[0].display()))?;
         if !processes.is_empty() {
-            let reason = format!("processes {processes:?} are in it: end them, or choose another cgroup");
+            let reason = format!("processes {processes:?} are in it: stop them, or choose another cgroup");
             return Err(StartError::impossible(format!("using the cgroup {}", dirs.0[0].display()), reason));
         }
     }
@@ -299,7 +300,7 @@ fn make_all(dirs: &CgroupDirs, made: &mut Vec<PathBuf>) -> Result<(), StartError
 }
 
 pub(super) fn make(dir: &Path, made: &mut Vec<PathBuf>) -> Result<(), StartError> {
-    let step = || format!("make the cgroup {}", dir.display());
+    let step = || format!("create the cgroup {}", dir.display());
     let mut result = fs::create_dir(dir);
     if let (Err(error), Some(parent)) = (&result, dir.parent())
         && error.kind() == io::ErrorKind::NotFound

@@ -60,7 +60,7 @@ impl CgroupDirs {
     fn quota_file(&self) -> io::Result<File> {
         let there = |name: &str| self.0.iter().map(|dir| dir.join(name)).find(|path| path.exists());
         let found = there("cpu.max").map(File::V2).or_else(|| there("cpu.cfs_quota_us").map(File::V1));
-        found.ok_or_else(|| io::Error::other("this host's control groups do not limit the processors' time"))
+        found.ok_or_else(|| io::Error::other("this host's cgroups do not support CPU quotas"))
     }
 }
 
@@ -70,7 +70,7 @@ enum File {
 }
 
 fn number(path: &Path, text: &str) -> io::Result<u64> {
-    text.trim().parse().map_err(|_| io::Error::other(format!("{} says {text:?}", path.display())))
+    text.trim().parse().map_err(|_| io::Error::other(format!("{} has the unexpected content {text:?}", path.display())))
 }
 
 #[cfg(test)]

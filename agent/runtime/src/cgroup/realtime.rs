@@ -36,7 +36,7 @@ pub(super) fn make_room(root: &Path, ours: &str, path: &Path, writes: &[Write]) 
     if !group.starts_with(&ours) {
         return Ok(());
     }
-    let step = || format!("make room for real-time work in {}", ours.display());
+    let step = || format!("reserve a real-time budget in {}", ours.display());
     let runtime = runtime.map_or_else(|| read(&group.join(RUNTIME)), Ok).step(step)?;
     let period = period.map_or_else(|| read(&group.join(PERIOD)), Ok).step(step)?;
     // The kernel rejects this case itself.
@@ -93,7 +93,7 @@ fn tolerate(settled: io::Result<()>, group: &Path) -> Result<(), StartError> {
         {
             Ok(())
         }
-        settled => settled.step(|| format!("give back the real-time budget of {}", group.display())),
+        settled => settled.step(|| format!("release the real-time budget of {}", group.display())),
     }
 }
 
@@ -132,10 +132,10 @@ fn no_room(group: &Path, budget: i128, error: io::Error) -> StartError {
         _ if error.raw_os_error() != Some(libc::EINVAL) => error.to_string(),
         (Some((_, file)), _) => {
             let file = file.display();
-            format!("{file} is 0, and nothing below has more: write there first what it may have, {without}")
+            format!("{file} is 0, which limits all cgroups below it: write a budget there first, {without}")
         }
         (None, Some((budget, file))) => format!(
-            "{} is {budget}, which is for all groups below it together: ask for less, {without}",
+            "{} is {budget}, which is the total for all cgroups below it: request less, {without}",
             file.display()
         ),
         (None, None) => error.to_string(),

@@ -97,7 +97,7 @@ impl Table {
 fn only_v1(field: &str) -> StartError {
     StartError::impossible(
         format!("limiting {field}"),
-        "control groups v2, which this host has, know no such limit: leave it out of linux.resources",
+        "cgroup v2, which this host uses, has no such limit: remove it from linux.resources",
     )
 }
 
@@ -110,7 +110,7 @@ fn add_huge_pages(limit: &LinuxHugepageLimit, table: &mut Table) -> Result<(), S
     let size = limit.page_size();
     let digits = size.trim_start_matches(|c: char| c.is_ascii_digit());
     if digits.len() == size.len() || !matches!(digits, "KB" | "MB" | "GB") {
-        let reason = format!("{size:?} is no page size: write it as the kernel does, such as 2MB or 1GB");
+        let reason = format!("{size:?} is not a page size: use the kernel's notation, such as 2MB or 1GB");
         return Err(bad("hugepageLimits", reason));
     }
     let (suffix, none) = match table.version {
@@ -154,13 +154,13 @@ fn add_rdma(devices: &HashMap<String, LinuxRdma>, table: &mut Table) -> Result<(
 /// Written last, so that these values win. A file with one line per device accepts one line per write.
 fn add_unified(files: &HashMap<String, String>, table: &mut Table) -> Result<(), StartError> {
     if table.version == Version::V1 && !files.is_empty() {
-        let reason = "it names files of control groups v2, which this host does not use: say it with the other fields";
+        let reason = "it names files of cgroup v2, which this host does not use: use the other fields instead";
         return Err(bad("unified", reason));
     }
     for (file, value) in sorted(files) {
         let controller = match file.split_once('.') {
             Some((controller, rest)) if !controller.is_empty() && !rest.is_empty() && !file.contains('/') => controller,
-            _ => return Err(bad("unified", format!("{file:?} is no file of a control group, such as memory.high"))),
+            _ => return Err(bad("unified", format!("{file:?} is not a cgroup file name, such as memory.high"))),
         };
         for line in value.lines() {
             table.set(controller, file, line);
@@ -177,7 +177,7 @@ fn sorted<V>(map: &HashMap<String, V>) -> Vec<(&String, &V)> {
 
 fn one_word<'a>(field: &str, word: &'a str) -> Result<&'a str, StartError> {
     if word.is_empty() || word.contains(char::is_whitespace) {
-        return Err(bad(field, format!("{word:?} is no device's name")));
+        return Err(bad(field, format!("{word:?} is not a device name")));
     }
     Ok(word)
 }

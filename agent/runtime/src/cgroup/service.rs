@@ -24,7 +24,8 @@ impl Hierarchies {
     pub fn door(&self, dirs: &CgroupDirs) -> Result<Door, StartError> {
         let mut door = dirs.door().step(|| "open the container's cgroup".to_owned())?;
         if self.version() == Version::V1 {
-            let own = fs::read_to_string("/proc/self/cgroup").step(|| "see which service this is in".to_owned())?;
+            let own =
+                fs::read_to_string("/proc/self/cgroup").step(|| "find the runtime's systemd service".to_owned())?;
             for (hierarchy, version) in in_service(&own) {
                 let root = Path::new(UNIFIED_MOUNTPOINT).join(hierarchy);
                 // A hierarchy that is hidden or mounted elsewhere does not belong to a running systemd.
@@ -44,7 +45,7 @@ fn leave(root: &Path, version: Version, door: &mut Door) -> Result<(), StartErro
         Version::V1 => door.lead_into_v1(&group),
         Version::V2 => door.lead_into_v2(&group),
     };
-    opened.step(|| "leave the service that this was started from".to_owned())
+    opened.step(|| "leave the caller's systemd service".to_owned())
 }
 
 /// The hierarchies in which a process with this `/proc/PID/cgroup` is in a cgroup that systemd may kill.

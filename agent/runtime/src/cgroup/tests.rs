@@ -201,18 +201,21 @@ fn an_impossible_real_time_budget_names_the_cause() {
         |resources: &str| group.hierarchies.create(&group.path, &parse(resources), false).unwrap_err().to_string();
     let error = refusal(REALTIME);
     match &group.hierarchies.layout {
-        Layout::V2(_) => assert!(error.contains("control groups v2"), "{error}"),
+        Layout::V2(_) => assert!(error.contains("cgroup v2"), "{error}"),
         Layout::V1(roots) => {
             let root = roots.get("cpu").unwrap();
             let file = root.join(group.top.strip_prefix("/").unwrap()).join(realtime::RUNTIME);
             if !root.join(realtime::RUNTIME).exists() {
                 return assert!(error.contains("this kernel has no such limit"), "{error}");
             }
-            let words = format!("{} is 0, and nothing below has more: write there first", file.display());
+            let words = format!("{} is 0, which limits all cgroups below it: write a budget there", file.display());
             assert!(error.contains(&words), "{error}");
             fs::write(&file, "10000").unwrap();
             let error = refusal(REALTIME);
-            assert!(error.contains(&format!("{} is 10000, which is for all groups", file.display())), "{error}");
+            assert!(
+                error.contains(&format!("{} is 10000, which is the total for all cgroups", file.display())),
+                "{error}"
+            );
             let error = refusal(r#"{"cpu": {"realtimeRuntime": 20000, "realtimePeriod": 15000}}"#);
             assert!(error.contains("more than the whole period, which is 15000"), "{error}");
             fs::write(&file, "20000").unwrap();

@@ -50,7 +50,7 @@ fn interval(text: &str) -> Result<Duration, String> {
     };
     let time = digits.parse::<u64>().ok().and_then(|count| count.checked_mul(milliseconds));
     let time = time.filter(|time| *time > 0).map(Duration::from_millis);
-    time.ok_or_else(|| "write a number of seconds, or one with ms, s or m behind it".to_owned())
+    time.ok_or_else(|| "expected a number of seconds, or a number followed by ms, s or m".to_owned())
 }
 
 pub(super) fn events(context: &Context, events: &Events) -> Outcome {

@@ -102,13 +102,13 @@ pub(super) fn exec(context: &Context, exec: Exec) -> Outcome {
     match (has_terminal, &exec.console_socket) {
         (true, None) if exec.detach => {
             return Err(Error::Refused(
-                "cannot make a terminal without --console-socket: nobody would be at its \
+                "cannot allocate a terminal without --console-socket: nothing would read its \
                                        other end"
                     .to_owned(),
             ));
         }
         (false, Some(_)) => {
-            return Err(Error::Refused("--console-socket is of no use without a terminal: add --tty".to_owned()));
+            return Err(Error::Refused("--console-socket requires a terminal: add --tty".to_owned()));
         }
         _ => {}
     }
@@ -162,7 +162,7 @@ fn begin(exec: &Exec, entered: &Entered, signals: Option<&foreground::Signals>) 
         if let Some(signals) = signals {
             signals.await_ready(entered.channel.as_fd(), PollFlags::POLLIN)?;
         }
-        match entered.channel.hear().step(|| "hear from the container's process".to_owned())? {
+        match entered.channel.hear().step(|| "read from the container's process".to_owned())? {
             Some(Word::Terminal(terminal)) => master = Some(terminal),
             Some(Word::Warning(words)) => warn(&words),
             Some(Word::Executing) => executing = true,
@@ -186,7 +186,9 @@ impl Exec {
         if self.command.is_empty() {
             return Err(Error::Refused("nothing to execute: give a command, or --process FILE".to_owned()));
         }
-        let missing = || Error::Refused("the container has no process to take after: give --process FILE".to_owned());
+        let missing = || {
+            Error::Refused("the container's config has no process to copy settings from: use --process FILE".to_owned())
+        };
         let mut process = spec.process().clone().ok_or_else(missing)?;
         process.set_args(Some(self.command.clone())).set_terminal(Some(self.tty));
         if let Some(cwd) = &self.cwd {
@@ -205,7 +207,7 @@ impl Exec {
         if let Some(text) = &self.user {
             let (uid, gid) = text.split_once(':').map_or((text.as_str(), None), |(uid, gid)| (uid, Some(gid)));
             let number = |text: &str| {
-                let words = || Error::Refused(format!("--user {text:?}: numbers are needed, as UID or UID:GID"));
+                let words = || Error::Refused(format!("--user {text:?}: expected a numeric UID or UID:GID"));
                 text.parse::<u32>().map_err(|_| words())
             };
             user.set_uid(number(uid)?).set_username(None);
@@ -261,5 +263,5 @@ impl Exec {
 fn read(file: &Path) -> Result<Process, Error> {
     let bytes = fs::read(file).doing(|| format!("read {}", file.display()))?;
     config::parse_process(&bytes, warn)
-        .map_err(|error| Error::Refused(format!("{} is not understood: {error}", file.display())))
+        .map_err(|error| Error::Refused(format!("cannot parse {}: {error}", file.display())))
 }

@@ -63,7 +63,7 @@ impl Signals {
                 if !HARMLESS.contains(&number) {
                     let name =
                         Signal::try_from(number).map_or_else(|_| number.to_string(), |signal| signal.to_string());
-                    return Err(Error::Refused(format!("ended by the signal {name} before the program ran")));
+                    return Err(Error::Refused(format!("interrupted by signal {name} before the program ran")));
                 }
             }
         }
@@ -117,7 +117,7 @@ fn watch(
         if let Some(notices) = notices.filter(|_| notified) {
             // No MAINPID: systemd already watches this process.
             if let Err(error) = notices.pass_on(None) {
-                warn(&format!("cannot pass on to systemd what the container says: {error}"));
+                warn(&format!("cannot forward the container's notification to systemd: {error}"));
             }
         }
         if let Some(terminal) = relay.filter(|_| shows || typed) {

@@ -20,7 +20,7 @@ pub(super) fn terminal(master: &OwnedFd, socket: &Path) -> Result<(), Error> {
 
 /// Sends a pidfd, with which a process can be signalled and waited for without its pid: pidfd_open(2).
 pub(super) fn process(pidfd: &OwnedFd, socket: &Path) -> Result<(), Error> {
-    send(pidfd, b"pidfd", socket).doing(|| format!("send the process to {}", socket.display()))
+    send(pidfd, b"pidfd", socket).doing(|| format!("send the pidfd to {}", socket.display()))
 }
 
 fn send(descriptor: &OwnedFd, name: &[u8], socket: &Path) -> io::Result<()> {

@@ -195,8 +195,9 @@ fn warn_of_hooks(container: &Container, record: &Record, spec: &Spec, stage: &st
 
 pub(super) fn kill(context: &Context, kill: &Kill) -> Outcome {
     let number = if kill.signal == "0" { Some(0) } else { signal::parse(&kill.signal) };
-    let number =
-        number.ok_or_else(|| Error::Refused(format!("{:?} is no signal: write SIGTERM, TERM or 15", kill.signal)))?;
+    let number = number.ok_or_else(|| {
+        Error::Refused(format!("{:?} is not a signal: use a form such as SIGTERM, TERM or 15", kill.signal))
+    })?;
     let doing = || format!("send signal {number} to container {}", kill.id);
     let container = context.store.find(&kill.id)?;
     if kill.all {
@@ -290,7 +291,7 @@ fn end_first(context: &Context, record: &Record) -> Result<(), std::io::Error> {
     end(context, record)?;
     match init.map_or(Ok(true), |init| sys::wait_readable(&init, ENDING))? {
         true => Ok(()),
-        false => Err(std::io::Error::new(std::io::ErrorKind::TimedOut, "its first process does not end")),
+        false => Err(std::io::Error::new(std::io::ErrorKind::TimedOut, "its first process did not exit in time")),
     }
 }
 
@@ -341,7 +342,7 @@ fn remove_half_made(context: &Context, cgroup: &Path) -> Result<(), Error> {
         });
         if !ended {
             return Err(Error::Refused(format!(
-                "the cgroup {} has process {pid} in it: end it first",
+                "the cgroup {} has process {pid} in it: stop it first",
                 cgroup.display()
             )));
         }
@@ -365,7 +366,7 @@ pub(super) fn resume(context: &Context, id: &str) -> Outcome {
 
 pub(super) fn ps(context: &Context, ps: &Ps) -> Outcome {
     let any = [Status::Created, Status::Running, Status::Paused, Status::Stopped];
-    let (_, record) = context.found(&ps.id, "look into", &any)?;
+    let (_, record) = context.found(&ps.id, "inspect", &any)?;
     let doing = || format!("list the processes of container {}", ps.id);
     let pids = context.hierarchies.dirs(&record.cgroup)?.processes().doing(doing)?;
     if ps.format == Format::Json {
@@ -379,7 +380,7 @@ pub(super) fn ps(context: &Context, ps: &Ps) -> Outcome {
     }
     let text = String::from_utf8_lossy(&output.stdout);
     let of_container = rows_of(&text, &pids).ok_or_else(|| {
-        Error::Refused(format!("ps {} shows no PID column, by which the container's are told", arguments.join(" ")))
+        Error::Refused(format!("ps {} shows no PID column, which is needed to filter its output", arguments.join(" ")))
     })?;
     std::io::stdout().write_all(of_container.as_bytes()).doing(|| "write to standard output".to_owned())?;
     Ok(0)

@@ -135,11 +135,11 @@ pub(super) fn check_terminal(spec: &Spec, socket: Option<&Path>, detached: bool)
     let terminal = spec.process().as_ref().and_then(|process| process.terminal()) == Some(true);
     match (terminal, socket) {
         (true, None) if detached => Err(Error::Refused(
-            "cannot make a terminal without --console-socket: nobody would be at its other end".to_owned(),
+            "cannot allocate a terminal without --console-socket: nothing would read its other end".to_owned(),
         )),
-        (false, Some(_)) => {
-            Err(Error::Refused("--console-socket is of no use: process.terminal in config.json is not true".to_owned()))
-        }
+        (false, Some(_)) => Err(Error::Refused(
+            "--console-socket requires a terminal: process.terminal in config.json is not true".to_owned(),
+        )),
         _ => Ok(()),
     }
 }
@@ -157,7 +157,7 @@ impl Bundle {
         let file = path.join("config.json");
         let config = fs::read(&file).doing(|| format!("read {}", file.display()))?;
         let spec = config::parse_warning(&config, warn)
-            .map_err(|error| Error::Refused(format!("{} is not understood: {error}", file.display())))?;
+            .map_err(|error| Error::Refused(format!("cannot parse {}: {error}", file.display())))?;
         config::check(&spec)?;
         Ok(Self { path, config, spec })
     }
@@ -209,11 +209,11 @@ pub(super) fn cgroup_path(spec: &Spec, id: &str) -> Result<PathBuf, Error> {
         return Ok(Path::new(OWN_PARENT).join(id));
     };
     if path.components().any(|part| part == std::path::Component::ParentDir) {
-        return Err(Error::Refused(format!("linux.cgroupsPath: {} leads upwards", path.display())));
+        return Err(Error::Refused(format!("linux.cgroupsPath: {} must not contain `..`", path.display())));
     }
     if path.is_relative() && path.to_string_lossy().matches(':').count() == 2 {
         return Err(Error::Refused(format!(
-            "linux.cgroupsPath: {} is for systemd, which is not asked to make cgroups: write a path",
+            "linux.cgroupsPath: {} needs the systemd cgroup driver, which is not supported: use a path",
             path.display()
         )));
     }
@@ -258,9 +258,9 @@ impl Maker<'_> {
     }
 
     fn fork(&self, dirs: &CgroupDirs, wait: bool) -> Result<Born, Error> {
-        let (channel, process) = Channel::pair().step(|| "make a pair of sockets".to_owned())?;
+        let (channel, process) = Channel::pair().step(|| "create a socket pair".to_owned())?;
         let listener = match wait {
-            true => Some(Listener::bind(&self.container.dir, START).step(|| "make the start socket".to_owned())?),
+            true => Some(Listener::bind(&self.container.dir, START).step(|| "create the start socket".to_owned())?),
             false => None,
         };
         let door = self.context.hierarchies.door(dirs)?;
@@ -340,7 +340,7 @@ impl Maker<'_> {
         channel: &Channel,
         wait: bool,
     ) -> Result<(Record, Option<OwnedFd>), Error> {
-        let init = Identity::of(child).step(|| "look at the container's first process".to_owned())?;
+        let init = Identity::of(child).step(|| "inspect the container's first process".to_owned())?;
         let root = self.bundle.spec.root().as_ref().map_or(Path::new("rootfs"), |root| root.path());
         let record = Record {
             bundle: self.bundle.path.clone(),
@@ -370,7 +370,7 @@ impl Maker<'_> {
     /// Runs the parent's side of the protocol until the process waits to be started or executes the program.
     fn converse(&self, child: u32, channel: &Channel, wait: bool) -> Result<Option<OwnedFd>, Error> {
         let spec = &self.bundle.spec;
-        let step = || "talk to the container's process".to_owned();
+        let step = || "communicate with the container's process".to_owned();
         let mut unmapped = self.namespaces.is_new(LinuxNamespaceType::User);
         let mut terminal = None;
         let mut executing = false;
@@ -408,7 +408,7 @@ impl Maker<'_> {
                 Some(Word::Warning(words)) => warn(&words),
                 Some(Word::Executing) => executing = true,
                 Some(Word::Failed(error)) => return Err(error.into()),
-                Some(other) => return Ok(Err(io::Error::other(format!("it says {other:?}"))).step(step)?),
+                Some(other) => return Ok(Err(io::Error::other(format!("unexpected message {other:?}"))).step(step)?),
                 None if executing => return Ok(terminal),
                 None => return Err(killed().into()),
             }
@@ -420,7 +420,7 @@ impl Maker<'_> {
         match self.signals {
             Some(signals) => signals.await_ready(channel.as_fd(), events),
             None if events.is_empty() => {
-                Ok(channel.await_end().step(|| "hear from the container's process".to_owned())?)
+                Ok(channel.await_end().step(|| "read from the container's process".to_owned())?)
             }
             None => Ok(()),
         }
@@ -434,7 +434,7 @@ impl Maker<'_> {
         match channel.say(&Word::Filter(seccomp::compile(profile)?)) {
             // The process has exited and reported why, or was killed.
             Err(error) if is_gone(&error) => Ok(()),
-            said => said.step(|| "give the container's process its seccomp filter".to_owned()),
+            said => said.step(|| "send the seccomp filter to the container's process".to_owned()),
         }
     }
 }

@@ -34,7 +34,7 @@ const PUTTING_IN: [&str; 3] = ["create", "run", "exec"];
 /// arguments are not parsed, so a container named like one of these commands makes other commands slightly slower.
 pub(super) fn protect(mut arguments: impl Iterator<Item = OsString>) -> Result<(), StartError> {
     let puts_in = arguments.any(|argument| PUTTING_IN.iter().any(|command| argument == *command));
-    let step = || "protect the runtime's own file".to_owned();
+    let step = || "protect the runtime's executable".to_owned();
     match is_protected() {
         // After the re-exec, the process is named after the file descriptor's number.
         Ok(true) => return sys::set_process_name(c"roster-runtime").step(step),

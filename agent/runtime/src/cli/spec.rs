@@ -18,7 +18,7 @@ pub(super) struct Write {
 pub(super) fn write(write: &Write) -> Outcome {
     let path = write.bundle.join("config.json");
     let text = serde_json::to_string_pretty(&example()).map_err(io::Error::from).doing(|| "write JSON".to_owned())?;
-    let doing = || format!("write {} (one that exists is kept)", path.display());
+    let doing = || format!("write {} (an existing file is not overwritten)", path.display());
     let mut file = fs::OpenOptions::new().write(true).create_new(true).open(&path).doing(doing)?;
     io::Write::write_all(&mut file, format!("{text}\n").as_bytes()).doing(doing)?;
     Ok(0)
@@ -90,7 +90,7 @@ mod tests {
             let spec: Spec = serde_json::from_value(all).expect("a spec");
             check(&spec).expect_err(key).to_string()
         };
-        assert!(refused("/ociVersion", json!("2.0.0")).contains("\"2.0.0\" is not understood"));
+        assert!(refused("/ociVersion", json!("2.0.0")).contains("\"2.0.0\" is not supported"));
         assert!(refused("/linux", json!(null)).contains("linux: it is missing"));
         let rdt = json!({ "intelRdt": {}, "namespaces": [{ "type": "mount" }] });
         assert!(refused("/linux", rdt).contains("intelRdt: not supported"));

@@ -12,23 +12,23 @@ pub(super) fn below(dirs: &CgroupDirs, wanted: &[String]) -> Result<CgroupDirs, 
     for text in wanted {
         let (controllers, path) = match text.split_once(':') {
             Some((controllers, path)) => (Some(controllers), path),
-            None if wanted.len() > 1 => return Err(refused(text, "of several, write CONTROLLER:PATH for each")),
+            None if wanted.len() > 1 => return Err(refused(text, "if repeated, each must be CONTROLLER:PATH")),
             None => (None, text.as_str()),
         };
         let path: PathBuf = Path::new(path).components().filter(|part| *part != Component::RootDir).collect();
         if !path.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir)) {
-            return Err(refused(text, "it leads out of the container's group"));
+            return Err(refused(text, "it is outside the container's cgroup"));
         }
         match controllers {
             None => below.iter_mut().for_each(|dir| dir.push(&path)),
             Some(_) if dirs.is_v2() => {
-                return Err(refused(text, "on cgroup v2 one group has all controllers: write its path alone"));
+                return Err(refused(text, "on cgroup v2 one cgroup has all controllers: give only its path"));
             }
             Some(controllers) => {
                 for controller in controllers.split(',') {
                     let index = dirs.0.iter().position(|dir| has(dir, controller));
                     let index = index.ok_or_else(|| {
-                        refused(text, &format!("the container has no group of a controller {controller:?}"))
+                        refused(text, &format!("the container has no cgroup for controller {controller:?}"))
                     })?;
                     below[index] = dirs.0[index].join(&path);
                 }
@@ -37,7 +37,7 @@ pub(super) fn below(dirs: &CgroupDirs, wanted: &[String]) -> Result<CgroupDirs, 
     }
     match below.iter().find(|dir| !dir.is_dir()) {
         Some(missing) => {
-            Err(Error::Refused(format!("--cgroup: there is no group {}: make it first", missing.display())))
+            Err(Error::Refused(format!("--cgroup: there is no cgroup {}: create it first", missing.display())))
         }
         None => Ok(CgroupDirs(below)),
     }

@@ -64,7 +64,7 @@ pub(super) fn make_room(container: &Container, spec: &mut Spec) -> Result<(), Er
     }
     let Some(mut process) = spec.process().clone() else { return Ok(()) };
     let folder = container.dir.join(FOLDER);
-    DirBuilder::new().mode(0o755).create(&folder).doing(|| format!("make {}", folder.display()))?;
+    DirBuilder::new().mode(0o755).create(&folder).doing(|| format!("create {}", folder.display()))?;
     let place = Path::new("/run").join(FOLDER);
     let mut env = process.env().clone().unwrap_or_default();
     env.push(format!("NOTIFY_SOCKET={}", place.join(SOCKET).display()));
@@ -93,14 +93,14 @@ impl Notices {
         let Some(manager) = manager() else { return Ok(None) };
         let folder = match File::open(container.dir.join(FOLDER)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            folder => folder.doing(|| "open the folder of the container's socket for systemd".to_owned())?,
+            folder => folder.doing(|| "open the directory of the container's socket for systemd".to_owned())?,
         };
         // Works for a directory path of any length.
         let path = format!("/proc/self/fd/{}/{SOCKET}", folder.as_raw_fd());
         let container = UnixDatagram::bind(&path)
             .and_then(|socket| socket.set_nonblocking(true).map(|()| socket))
             .and_then(|socket| fs::set_permissions(&path, Permissions::from_mode(0o777)).map(|()| socket))
-            .doing(|| "make the container's socket for systemd".to_owned())?;
+            .doing(|| "create the container's socket for systemd".to_owned())?;
         let manager = connect(&manager).doing(|| format!("connect to NOTIFY_SOCKET={manager}"))?;
         Ok(Some(Self { container, manager }))
     }
@@ -132,7 +132,7 @@ impl Notices {
 
     /// Returns once the container has reported readiness and systemd has processed it, or the container has exited.
     pub(super) fn await_ready(&self, init: &OwnedFd, pid: u32) -> Result<(), Error> {
-        let doing = || "tell systemd that the container is ready".to_owned();
+        let doing = || "notify systemd that the container is ready".to_owned();
         loop {
             let mut polled =
                 [PollFd::new(init.as_fd(), PollFlags::POLLIN), PollFd::new(self.as_fd(), PollFlags::POLLIN)];

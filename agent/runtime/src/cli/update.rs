@@ -88,7 +88,7 @@ fn size(text: &str) -> Result<i64, String> {
         }
         _ => None,
     });
-    bytes.ok_or_else(|| "write a number of bytes, or one with K, M, G, T or P behind it, as 64M".to_owned())
+    bytes.ok_or_else(|| "expected a number of bytes, optionally followed by K, M, G, T or P, such as 64M".to_owned())
 }
 
 pub(super) fn update(context: &Context, update: &Update) -> Outcome {
@@ -100,7 +100,7 @@ pub(super) fn update(context: &Context, update: &Update) -> Outcome {
 
 /// Keys are case-insensitive, as in config.json. Unknown keys produce a warning.
 fn resources_of(json: &[u8], mut warn: impl FnMut(&str)) -> serde_json::Result<LinuxResources> {
-    let mut unknown = |key: &str| warn(&format!("there is no limit {key:?}: it changes nothing"));
+    let mut unknown = |key: &str| warn(&format!("unknown limit {key:?} is ignored"));
     serde_json::from_value(correct(serde_json::from_slice(json)?, &[RESOURCES], &mut unknown))
 }
 
@@ -114,7 +114,7 @@ impl Update {
                 false => bytes = fs::read(file).doing(doing)?,
             }
             return resources_of(&bytes, warn)
-                .map_err(|error| Error::Refused(format!("{} is not understood: {error}", file.display())));
+                .map_err(|error| Error::Refused(format!("cannot parse {}: {error}", file.display())));
         }
         let mut cpu = LinuxCpu::default();
         cpu.set_quota(self.cpu_quota)
@@ -183,7 +183,7 @@ mod tests {
         assert_eq!(read(other).expect("understood"), usual);
         assert_eq!(usual.cpu().as_ref().and_then(|cpu| cpu.cpus().clone()).as_deref(), Some("1"));
         assert_eq!(read(json!({ "memroy": { "limit": 5 } })).expect("understood"), LinuxResources::default());
-        assert_eq!(warned, ["there is no limit \"memroy\": it changes nothing"]);
+        assert_eq!(warned, ["unknown limit \"memroy\" is ignored"]);
     }
 
     /// A key missing from the table would produce a warning, and be ignored if written in a different case.

@@ -87,7 +87,7 @@ fn a_hook_begins_in_its_stages_directory_unless_that_is_gone() {
         let around = Surroundings { directory: Some(directory), env: None };
         in_child(|| failure(run(std::slice::from_ref(&hook), "prestart", &state(), around)))
     };
-    let said = |path: &Path| format!("it said: {}", path.canonicalize().unwrap().display());
+    let said = |path: &Path| format!("output: {}", path.canonicalize().unwrap().display());
     assert!(seen(place.path()).ends_with(&said(place.path())));
     assert!(seen(&place.path().join("gone")).ends_with(&said(Path::new("."))));
     fs::write(place.path().join("file"), "").unwrap();
@@ -99,7 +99,7 @@ fn a_failing_hook_reports_its_output_and_aborts_the_stage() {
     let place = tempfile::tempdir().unwrap();
     let later = shell(&format!("echo > {}/out", place.path().display()));
     let error = outcome(&[shell("echo bad weather >&2; exit 3"), later], &state());
-    assert_eq!(error, "run the prestart hook /bin/sh: it ended with exit code 3; it said: bad weather");
+    assert_eq!(error, "run the prestart hook /bin/sh: it exited with code 3; output: bad weather");
     assert!(!place.path().join("out").exists());
     assert!(outcome(&[shell("kill -9 $$")], &state()).ends_with("it was killed by signal 9"));
 }
@@ -132,7 +132,7 @@ fn what_a_hook_leaves_running_is_not_waited_for() {
     let fifo = place.path().join("fifo");
     nix::unistd::mkfifo(&fifo, nix::sys::stat::Mode::S_IRWXU).unwrap();
     let hook = shell(&format!("/bin/cat {} & exit 4", fifo.display()));
-    assert!(outcome(&[hook], &state()).contains("exit code 4"));
+    assert!(outcome(&[hook], &state()).contains("with code 4"));
     // The background process is still blocked on the FIFO; this releases it.
     drop(fs::OpenOptions::new().write(true).open(&fifo).unwrap());
 }
@@ -140,7 +140,7 @@ fn what_a_hook_leaves_running_is_not_waited_for() {
 #[test]
 fn a_hook_that_cannot_be_run_says_why() {
     let missing = hook(serde_json::json!({"path": "/no/such/hook"}));
-    assert!(outcome(&[missing], &state()).contains("exit code 127; it said: it cannot be executed: "));
+    assert!(outcome(&[missing], &state()).contains("with code 127; output: it cannot be executed: "));
     let relative = hook(serde_json::json!({"path": "bin/sh"}));
     assert_eq!(outcome(&[relative], &state()), "run the prestart hook bin/sh: its path must be absolute");
     for timeout in [0, -1] {
@@ -179,6 +179,6 @@ fn late_hooks_all_run_and_all_errors_are_told() {
         errors.iter().map(|error| error.to_string() + "\n").collect()
     });
     assert_eq!(errors.lines().count(), 2);
-    assert!(errors.contains("poststop") && errors.contains("exit code 1") && errors.contains("exit code 2"));
+    assert!(errors.contains("poststop") && errors.contains("with code 1") && errors.contains("with code 2"));
     assert_eq!(written(place.path()), "done\n");
 }

@@ -22,7 +22,7 @@ pub fn take_on_exec(process: &Process) -> Result<(), StartError> {
         if !Path::new(SELINUX).exists() {
             return Err(absent("SELinux label", label, SELINUX));
         }
-        procfs::write_own("attr/exec", label).step(|| format!("take on the SELinux label {label}"))?;
+        procfs::write_own("attr/exec", label).step(|| format!("apply the SELinux label {label}"))?;
     }
     if let Some(profile) = asked(process.apparmor_profile()) {
         match fs::read_to_string(APPARMOR_ENABLED) {
@@ -40,14 +40,14 @@ fn asked(label: &Option<String>) -> Option<&str> {
 
 fn absent(what: &str, label: &str, place: &str) -> StartError {
     let module = what.split(' ').next().unwrap_or(what);
-    let reason = format!("{module} is not enabled on this host ({place}): take it out of the configuration");
+    let reason = format!("{module} is not enabled on this host ({place}): remove it from the configuration");
     StartError::impossible(format!("running under the {what} {label}"), reason)
 }
 
 /// AppArmor has its own file since Linux 5.8; older kernels have one shared by all security modules.
 fn take_on_profile(profile: &str) -> Result<(), StartError> {
     let wish = format!("exec {profile}");
-    let what = || format!("take on the AppArmor profile {profile}");
+    let what = || format!("apply the AppArmor profile {profile}");
     match procfs::write_own("attr/apparmor/exec", &wish) {
         // A profile that is not loaded also gives ENOENT; the second file then reports it again.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -85,6 +85,6 @@ mod tests {
         let apparmor = in_child(|| failure(take_on_exec(&process("apparmorProfile", "no such profile"))));
         assert!(apparmor.contains("AppArmor is not enabled") || apparmor.contains("it is not loaded"), "{apparmor}");
         let selinux = in_child(|| failure(take_on_exec(&process("selinuxLabel", "no such label"))));
-        assert!(selinux.contains("SELinux is not enabled") || selinux.contains("take on the SELinux"), "{selinux}");
+        assert!(selinux.contains("SELinux is not enabled") || selinux.contains("apply the SELinux"), "{selinux}");
     }
 }

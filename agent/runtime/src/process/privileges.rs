@@ -132,7 +132,7 @@ fn set_groups(groups: &[u32]) -> Result<(), StartError> {
 
 /// With CAP_SETGID, EPERM comes from the namespace. Without it, the process must really have no groups.
 fn nothing_to_drop() -> Result<bool, StartError> {
-    let step = || "look at the supplementary groups".to_owned();
+    let step = || "read the supplementary groups".to_owned();
     let may_set = sys::capabilities().step(step)?.effective & 1 << number(Capability::Setgid) != 0;
     Ok(may_set || getgroups().step(step)?.is_empty())
 }

@@ -35,7 +35,7 @@ pub fn copy(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
 
 fn copy_directory(from: &OwnedFd, to: &OwnedFd, deepest: u32) -> io::Result<()> {
     let Some(deepest) = deepest.checked_sub(1) else {
-        return Err(io::Error::other(format!("more than {DEEPEST} directories lie in each other")));
+        return Err(io::Error::other(format!("directories are nested more than {DEEPEST} levels deep")));
     };
     let mut directory = Dir::from_fd(readable(from, OFlag::O_DIRECTORY)?)?;
     for entry in directory.iter() {

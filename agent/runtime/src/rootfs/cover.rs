@@ -71,7 +71,7 @@ fn empty_directory() -> io::Result<OwnedFd> {
 fn null() -> io::Result<OwnedFd> {
     let null = sys::clone_device(Path::new("/dev/null"))?;
     if file_type(&null)? != SFlag::S_IFCHR || fstat(&null)?.st_rdev != makedev(1, 3) {
-        return Err(io::Error::other("/dev/null of this node is not that device"));
+        return Err(io::Error::other("/dev/null of this node is not the null device"));
     }
     Ok(null)
 }

@@ -87,7 +87,7 @@ impl Devices {
 
     /// Populates a `/dev`. It must be attached: before Linux 6.15 nothing can be mounted on a detached mount.
     pub(super) fn fill(&self, dev: &OwnedFd) -> Result<(), StartError> {
-        let bound = self.bound || is_nodev(dev).step(|| "look at /dev".to_owned())?;
+        let bound = self.bound || is_nodev(dev).step(|| "inspect /dev".to_owned())?;
         for device in &self.defaults {
             device.supply(dev, bound)?;
         }
@@ -96,7 +96,7 @@ impl Devices {
             match symlinkat(to, dev, name) {
                 // An existing entry from the image is acceptable.
                 Ok(()) | Err(Errno::EEXIST) => {}
-                Err(error) => return Err(error).step(|| format!("make the link /dev/{name}")),
+                Err(error) => return Err(error).step(|| format!("create the symlink /dev/{name}")),
             }
         }
         Ok(())
@@ -144,7 +144,7 @@ fn is_nodev(directory: &OwnedFd) -> io::Result<bool> {
 
 impl Device {
     fn describe(&self) -> String {
-        format!("make the device {}", self.path.display())
+        format!("create the device {}", self.path.display())
     }
 
     fn name(&self) -> &Path {

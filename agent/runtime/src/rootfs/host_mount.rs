@@ -41,7 +41,7 @@ impl HostMount {
             return Err(StartError::impossible("the mount on /", reason));
         }
         let tree = sources::root_tree(spec, bundle)?;
-        let id = mount_id(&tree).step(|| "look at the copy of the root file system's mount".to_owned())?;
+        let id = mount_id(&tree).step(|| "inspect the root file system's cloned mount".to_owned())?;
         Ok(Prepared { mount: Self { path: sources::root_path(spec, bundle)?, id }, tree })
     }
 
@@ -74,5 +74,5 @@ impl Prepared {
 fn mount_id(fd: impl AsFd) -> io::Result<u64> {
     let text = fs::read_to_string(format!("/proc/self/fdinfo/{}", fd.as_fd().as_raw_fd()))?;
     let id = text.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
-    id.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "fdinfo is not understood"))
+    id.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "cannot parse fdinfo"))
 }

@@ -214,13 +214,13 @@ pub(super) fn put(
         is_proc(target).step(step)?
     };
     if forbidden {
-        let reason = "nothing but a procfs may be on /proc, and nothing in it but the files that lxcfs shows";
+        let reason = "only a procfs may be mounted on /proc, and below it only the files that lxcfs provides";
         return Err(StartError::impossible(step(), reason));
     }
     let (directory, covered) = (is_directory(&made).step(step)?, is_directory(target).step(step)?);
     if directory != covered {
         let kind = |directory| if directory { "a directory" } else { "a file" };
-        let reason = format!("it is {}, and what it is to cover is {}", kind(directory), kind(covered));
+        let reason = format!("it is {}, but the mount point is {}", kind(directory), kind(covered));
         return Err(StartError::impossible(step(), reason));
     }
     root.attach(&made, target).step(step)?;

@@ -74,9 +74,7 @@ impl Root {
         let opened = match open() {
             // Open it again after creating it: it must not be a symlink then either.
             Err(Errno::ENOENT) => self.directory(&path).step(step).and_then(|_| open().step(step)),
-            Err(Errno::ELOOP) => {
-                Err(StartError::impossible(step(), "it is or lies behind a symbolic link of the image"))
-            }
+            Err(Errno::ELOOP) => Err(StartError::impossible(step(), "its path contains a symbolic link of the image")),
             result => result.step(step),
         }?;
         if !is_directory(&opened).step(step)? {

@@ -142,7 +142,9 @@ pub(super) fn root_directory(path: &Path) -> Result<OwnedFd, StartError> {
         let what = format!("the root file system {}", path.display());
         match error.kind() {
             io::ErrorKind::NotFound => StartError::impossible(what, "it does not exist on this node"),
-            io::ErrorKind::NotADirectory => StartError::impossible(what, "it is no directory, or a symbolic link"),
+            io::ErrorKind::NotADirectory => {
+                StartError::impossible(what, "it is not a directory, or is a symbolic link")
+            }
             _ => StartError::Step { step: format!("open {what}"), error: error.to_string() },
         }
     })

@@ -73,7 +73,7 @@ impl Toolbox {
         if !SHELLS.iter().any(|shell| Path::new(shell).exists()) {
             let places = SHELLS.join(" nor ");
             let reason = format!("this node has neither {places}: install a shell there");
-            return Err(StartError::impossible("looking into the container with the node's own programs", reason));
+            return Err(StartError::impossible("debugging the container with the node's own programs", reason));
         }
         let mut places = Vec::new();
         for name in PLACES {
@@ -85,7 +85,7 @@ impl Toolbox {
                     places.push((name, Place::Link(fs::read_link(&path).step(step)?)));
                 }
                 Ok(found) if found.is_dir() => {
-                    let shown = read_only(&path, empty).step(|| format!("show {} of the host", path.display()))?;
+                    let shown = read_only(&path, empty).step(|| format!("mount {} of the host", path.display()))?;
                     places.push((name, Place::Directory(shown)));
                 }
                 found => _ = found.step(step)?,
@@ -97,7 +97,7 @@ impl Toolbox {
     /// Gives the calling process the root described above. It must be in the container's mount namespace, or in its own
     /// with the container's root.
     pub(crate) fn enter(self) -> Result<(), StartError> {
-        let step = || "make a root with the host's programs".to_owned();
+        let step = || "create a root with the host's programs".to_owned();
         unshare(CloneFlags::CLONE_NEWNS).step(|| "leave the container's mount namespace".to_owned())?;
         // Later mounts must not propagate to other namespaces.
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>).step(step)?;
@@ -112,7 +112,7 @@ impl Toolbox {
         let whole = sys::clone_tree_of(container.as_fd()).step(step)?;
         sys::attach_mount(&root, &container).step(step)?;
         for (name, place) in self.0 {
-            let step = || format!("show /{name} of the host");
+            let step = || format!("mount /{name} of the host");
             match place {
                 Place::Link(to) => symlinkat(&to, &root, name).step(step)?,
                 Place::Directory(mount) => attach_directory(&root, OsStr::new(name), mount).step(step)?,
@@ -123,7 +123,7 @@ impl Toolbox {
             match show(&root, &name, entry) {
                 // Removed since it was cloned: only an empty mount point remains.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                shown => shown.step(|| format!("show {:?} of the container", Path::new("/").join(&name)))?,
+                shown => shown.step(|| format!("mount {:?} of the container", Path::new("/").join(&name)))?,
             }
         }
         sys::change_mount(&root, MountChange { set: sys::MOUNT_ATTR_RDONLY, ..MountChange::default() }, false)

@@ -85,7 +85,7 @@ pub(super) fn flags(profile: &LinuxSeccomp) -> Result<libc::c_ulong, StartError>
 
 pub(super) fn plan(profile: &LinuxSeccomp) -> Result<Plan, StartError> {
     if profile.listener_path().is_some() {
-        let reason = "telling a listener of system calls (SCMP_ACT_NOTIFY) is not supported: remove it";
+        let reason = "notifying a listener of syscalls (SCMP_ACT_NOTIFY) is not supported: remove it";
         return Err(refused("listenerPath", reason));
     }
     let default = action("defaultAction", profile.default_action(), profile.default_errno_ret())?;
@@ -190,7 +190,7 @@ fn action(field: &str, action: LinuxSeccompAction, errno: Option<u32>) -> Result
     // Above the maximum, the kernel would use a different value than the profile specifies.
     let within = |most: u32| match errno.unwrap_or(EPERM) {
         errno if errno <= most => Ok(errno),
-        errno => Err(refused(field, format!("{action} cannot return {errno}: give it at most {most}"))),
+        errno => Err(refused(field, format!("{action} cannot return {errno}: the maximum is {most}"))),
     };
     let plain = match action {
         LinuxSeccompAction::ScmpActErrno => return Ok(SeccompAction::Errno(within(MOST_ERRNO)?)),

@@ -116,7 +116,7 @@ pub fn set_process_name(name: &CStr) -> io::Result<()> {
 /// NUL: get_mm_cmdline() in fs/proc/base.c.
 pub fn set_command_line(title: &CStr) -> io::Result<()> {
     let stat = std::fs::read_to_string("/proc/self/stat")?;
-    let misread = || io::Error::new(io::ErrorKind::InvalidData, "/proc/self/stat is not understood");
+    let misread = || io::Error::new(io::ErrorKind::InvalidData, "cannot parse /proc/self/stat");
     // arg_start and arg_end, fields 48 and 49; the one after the name in parentheses is field 3: proc_pid_stat(5).
     let fields = stat.rsplit(')').next().unwrap_or_default();
     let mut fields = fields.split_ascii_whitespace().skip(48 - 3).map(str::parse::<usize>);

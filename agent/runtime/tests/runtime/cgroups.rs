@@ -172,11 +172,11 @@ fn limits_are_updated_by_sizes_and_by_keys_in_any_case() {
     bundle.ok(&["--criu", "criu", "update", "--kernel-memory", "32M", "--kernel-memory-tcp", "-1", "one"]);
     assert_eq!(limits(), (Some(48 << 20), Some(64)), "runc has no such limits any more either");
     let refused = bundle.refused(&["update", "--memory", "48X", "one"]);
-    assert!(refused.contains("write a number of bytes, or one with K, M, G, T or P behind it, as 64M"), "{refused}");
+    assert!(refused.contains("a number of bytes, optionally followed by K, M, G, T or P, such as 64M"), "{refused}");
     let file = bundle.file("resources.json");
     fs::write(&file, r#"{"Pids": {"LIMIT": 9}, "Mem": {"limit": 4096}}"#).expect("written");
     let updated = bundle.call(&["update", "-r", file.to_str().expect("text"), "one"]);
-    assert!(updated.code == 0 && updated.err.contains("there is no limit \"Mem\""), "{updated:?}");
+    assert!(updated.code == 0 && updated.err.contains("unknown limit \"Mem\""), "{updated:?}");
     assert_eq!(limits(), (Some(48 << 20), Some(9)));
 }
 
@@ -233,17 +233,15 @@ fn exec_runs_in_a_child_cgroup() {
     assert_eq!(seen(&["--cgroup", "/"]), 0);
     if is_v2() {
         assert_eq!(seen(&["--cgroup", "sub"]), 1);
-        assert!(bundle.refused(&["exec", "--cgroup", "pids:sub", "one", "true"]).contains("write its path alone"));
+        assert!(bundle.refused(&["exec", "--cgroup", "pids:sub", "one", "true"]).contains("give only its path"));
     } else {
         fs::create_dir(format!("{}/sub", group("memory"))).expect("made");
         assert_eq!(seen(&["--cgroup", "pids:sub", "--cgroup", "memory:/sub"]), 2);
-        assert!(bundle.refused(&["exec", "--cgroup", "sub", "one", "true"]).contains("there is no group"));
-        assert!(bundle.refused(&["exec", "--cgroup", "what:/", "one", "true"]).contains("no group of a controller"));
+        assert!(bundle.refused(&["exec", "--cgroup", "sub", "one", "true"]).contains("there is no cgroup"));
+        assert!(bundle.refused(&["exec", "--cgroup", "what:/", "one", "true"]).contains("no cgroup for controller"));
     }
-    assert!(
-        bundle.refused(&["exec", "--cgroup", "../x", "one", "true"]).contains("leads out of the container's group")
-    );
-    assert!(bundle.refused(&["exec", "--cgroup", "none", "one", "true"]).contains("there is no group"));
+    assert!(bundle.refused(&["exec", "--cgroup", "../x", "one", "true"]).contains("is outside the container's cgroup"));
+    assert!(bundle.refused(&["exec", "--cgroup", "none", "one", "true"]).contains("there is no cgroup"));
 }
 
 #[test]
@@ -287,7 +285,7 @@ fn real_time_work_runs_within_its_groups_budget() {
     assert!(refused.contains("setting the scheduler SCHED_FIFO: its cgroup has no real-time budget"), "{refused}");
     bundle.set("/linux/resources/cpu", json!({ "realtimeRuntime": 10_000, "realtimePeriod": 1_000_000 }));
     let refused = bundle.refused(&["run", "one"]);
-    assert!(refused.contains("is 0, and nothing below has more: write there first"), "{refused}");
+    assert!(refused.contains("is 0, which limits all cgroups below it: write a budget there"), "{refused}");
     let above = bundle.config["linux"]["cgroupsPath"].as_str().expect("a path").trim_end_matches("/one").to_owned();
     fs::write(format!("/sys/fs/cgroup/cpu{above}/cpu.rt_runtime_us"), "10000").expect("the group's budget");
     assert_eq!(bundle.ok(&["run", "one"]), fifo);

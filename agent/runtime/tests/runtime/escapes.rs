@@ -104,7 +104,7 @@ fn a_fake_procfs_in_the_image_is_never_written() {
     }
     // No other file system is accepted as /proc either.
     bundle.mount(json!({ "destination": "/proc", "type": "tmpfs", "source": "tmpfs" }));
-    assert!(bundle.refused(&["run", "one"]).contains("nothing but a procfs may be on /proc"));
+    assert!(bundle.refused(&["run", "one"]).contains("only a procfs may be mounted on /proc"));
 }
 
 #[test]

@@ -102,7 +102,7 @@ pwd
         assert!(expected.iter().all(|line| program.lines().any(|seen| seen.starts_with(line))), "{program}");
         bundle.set("/hooks", json!({ "startContainer": hook }));
         let refused = bundle.refused(&["run", "one"]).replace('\t', " ");
-        assert!(refused.contains("run the startContainer hook /look: it ended with exit code 1"), "{refused}");
+        assert!(refused.contains("run the startContainer hook /look: it exited with code 1"), "{refused}");
         assert!(refused.contains(program.trim()), "{refused}\nbut the program: {program}");
         assert_eq!(bundle.detached(&["create", "one"]).code, 0);
         assert!(bundle.refused(&["start", "one"]).contains("Uid"));

@@ -152,7 +152,7 @@ fn a_container_is_paused_and_goes_on() {
     assert_eq!(unsafe { libc::kill(waiting.id() as i32, libc::SIGTERM) }, 0);
     assert_eq!(waiting.wait().expect("it ends").code(), Some(255));
     let err = fs::read_to_string(&err).expect("written");
-    assert!(err.contains("ended by the signal SIGTERM before the program ran"), "{err}");
+    assert!(err.contains("interrupted by signal SIGTERM before the program ran"), "{err}");
     bundle.ok(&["delete", "--force", "one"]);
 }
 
@@ -195,7 +195,7 @@ fn a_signal_aborts_creation_and_leaves_nothing() {
     // SAFETY: as above.
     assert_eq!(unsafe { libc::kill(making.id() as i32, libc::SIGINT) }, 0);
     let ended = said(making.wait_with_output().expect("it ends"));
-    assert!(ended.code == 1 && ended.err.contains("ended by the signal SIGINT before the program ran"), "{ended:?}");
+    assert!(ended.code == 1 && ended.err.contains("interrupted by signal SIGINT before the program ran"), "{ended:?}");
     assert!(bundle.ok(&["list", "-q"]).is_empty());
     assert_eq!(bundle.processes("one"), 0);
 }
@@ -215,10 +215,10 @@ fn start_failures_are_reported_and_leave_nothing() {
     bundle.set("/process/args", json!(["/bin/true"]));
     assert!(bundle.refused(&["run", "one"]).contains("working directory /bin/sh"));
     bundle.set("/process/cwd", json!("bin"));
-    assert!(bundle.refused(&["run", "one"]).contains("process.cwd: \"bin\" is no absolute path"));
+    assert!(bundle.refused(&["run", "one"]).contains("process.cwd: \"bin\" is not an absolute path"));
     bundle.set("/process/cwd", json!("/"));
     bundle.set("/process/env", json!(["PATH=/bin", "ab"]));
-    assert!(bundle.refused(&["run", "one"]).contains("process.env: \"ab\" is no variable: write NAME=VALUE"));
+    assert!(bundle.refused(&["run", "one"]).contains("process.env: \"ab\" is not a valid variable: use NAME=VALUE"));
     bundle.set("/process/env", json!(["PATH=/bin"]));
     bundle.set("/linux/resources/memory", json!({ "limit": 4096 }));
     let said = bundle.refused(&["run", "one"]);
@@ -231,7 +231,7 @@ fn start_failures_are_reported_and_leave_nothing() {
     let mut call = std::process::Command::new(env!("CARGO_BIN_EXE_roster-runtime"));
     let output = call.args(["run", "-b"]).arg(bundle.path()).arg("one").output().expect("it runs");
     assert!(output.status.signal().is_none() && !output.status.success());
-    assert!(String::from_utf8_lossy(&output.stderr).contains("config.json is not understood"));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("config.json: EOF while parsing"));
 }
 
 /// By then the parent has sent the seccomp filter, which the process has not read.

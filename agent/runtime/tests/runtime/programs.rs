@@ -120,9 +120,9 @@ fn exec_joins_the_container() {
     assert!(refused.contains("executable file not found in PATH=/bin"), "{refused}");
     // Not even a zombie remains, which the container's init would have to reap.
     assert_eq!(bundle.processes("one"), 1);
-    assert!(bundle.refused(&["exec", "--cwd", "etc", "one", "id"]).contains("no absolute path"));
+    assert!(bundle.refused(&["exec", "--cwd", "etc", "one", "id"]).contains("not an absolute path"));
     assert!(bundle.refused(&["exec", "one"]).contains("nothing to execute"));
-    assert!(bundle.refused(&["exec", "-u", "root", "one", "id"]).contains("numbers are needed"));
+    assert!(bundle.refused(&["exec", "-u", "root", "one", "id"]).contains("expected a numeric UID"));
     assert!(bundle.refused(&["exec", "--cap", "CAP_FLY", "one", "id"]).contains("no such capability"));
 }
 
@@ -349,7 +349,7 @@ fn a_capability_that_nobody_knows_is_left_out_with_a_warning() {
     bundle.set("/process/capabilities/bounding", json!(["CAP_KILL", "CAP_FOO"]));
     let ended = said(bundle.command(&["run", "one"]).stdin(Stdio::null()).output().expect("it runs"));
     assert_eq!(ended.code, 0, "{ended:?}");
-    let warning = "warning: left out of the bounding capabilities: \"CAP_FOO\": there is no such one";
+    let warning = "warning: left out of the bounding capabilities: \"CAP_FOO\": unknown capability";
     assert_eq!(ended.err.matches(warning).count(), 1, "{ended:?}");
 }
 

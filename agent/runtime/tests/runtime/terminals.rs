@@ -71,7 +71,7 @@ fn a_terminal_is_handed_to_the_console_socket() {
 
     bundle.set("/process/terminal", json!(false));
     bundle.set("/process/args", json!(["/bin/sleep", "1000"]));
-    assert!(bundle.refused(&["create", "--console-socket", &socket, "two"]).contains("of no use"));
+    assert!(bundle.refused(&["create", "--console-socket", &socket, "two"]).contains("requires a terminal"));
     assert_eq!(bundle.detached(&["run", "-d", "two"]).code, 0);
     let exec = ["exec", "-d", "-t", "--console-socket", &socket, "two", "/bin/sh", "-c", "tty; echo $0"];
     assert_eq!(bundle.detached(&exec).code, 0);

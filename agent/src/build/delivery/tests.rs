@@ -88,11 +88,11 @@ fn what_is_not_as_it_was_announced_is_refused() {
     for (files, bytes, words) in [
         (vec![file("a", "1")], "2", "a changed while it was sent: build again"),
         (vec![file("a", "11")], "1", "a changed while it was sent: build again"),
-        (vec![file("../a", "1")], "1", "cannot keep ../a"),
-        (vec![file("/a", "1")], "1", "cannot keep /a"),
-        (vec![file("", "1")], "1", "cannot keep "),
-        (vec![file("a", "1"), file("a", "1")], "11", "cannot keep a: File exists"),
-        (vec![entry("a", 0o020_644, "")], "", "cannot keep a"),
+        (vec![file("../a", "1")], "1", "cannot store ../a"),
+        (vec![file("/a", "1")], "1", "cannot store /a"),
+        (vec![file("", "1")], "1", "cannot store "),
+        (vec![file("a", "1"), file("a", "1")], "11", "cannot store a: File exists"),
+        (vec![entry("a", 0o020_644, "")], "", "cannot store a"),
     ] {
         let problem = deliver(&contexts, &files, bytes).unwrap_err();
         assert!(problem.starts_with(words), "{problem}");
@@ -102,5 +102,5 @@ fn what_is_not_as_it_was_announced_is_refused() {
     deliver(&contexts, &[link("up", "../../.."), file("up/a", "1")], "1").unwrap();
     assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 1);
     let error = Delivery::begin(&contexts, Digest::of(b"x"), &contexts.join("y"), &mut &b""[..]).unwrap_err();
-    assert_eq!(error, "the list of files is not what was announced");
+    assert_eq!(error, "the file list does not match its digest");
 }

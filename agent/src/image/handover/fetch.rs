@@ -41,7 +41,7 @@ pub(in crate::image) async fn fetch(
     let mut talk = Talk::new(dial(&source.addresses, config).await?);
     talk.say(&request(Request::Ticket(source.ticket.clone()))).await?;
     let Answer::Head(head) = next(&mut talk).await? else { return Err(Trouble::Unexpected) };
-    let place = format!("what node {} sent", source.node);
+    let place = format!("the data from node {}", source.node);
     let known = partial.take().filter(|partial| partial.image.id() == Digest::of(&head.config));
     let Partial { mut import, mut image } = match known {
         Some(known) => known,

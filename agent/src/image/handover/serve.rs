@@ -127,7 +127,7 @@ impl ImageStore {
             tokio::spawn(async move {
                 let _place = place;
                 if let Err(trouble) = store.answer(stream, &membership).await {
-                    debug!(%address, "another node did not get an image: {}", Chain(&trouble));
+                    debug!(%address, "cannot send an image to another node: {}", Chain(&trouble));
                 }
             });
         }
@@ -136,12 +136,12 @@ impl ImageStore {
     async fn answer(&self, stream: TcpStream, membership: &Membership) -> Result<(), Trouble> {
         roster_tls::tune(&stream)?;
         let member = membership.look().map_err(io::Error::other)?;
-        let member = member.ok_or_else(|| io::Error::other("this node is of no cluster any more"))?;
+        let member = member.ok_or_else(|| io::Error::other("this node is no longer a member of a cluster"))?;
         let config = node_server_config(&member.identity).map_err(io::Error::other)?;
         let shaken = tokio::time::timeout(SHAKING_WITHIN, accept(config, stream)).await.map_err(|_| Trouble::Silent)?;
         let shaken = shaken.map_err(|error| io::Error::other(Chain(&error).to_string()))?;
         let caller = shaken.certificate.map(|certificate| certificate.subject).filter(|who| who.role == Role::Agent);
-        let caller = caller.ok_or_else(|| io::Error::other("it is no node"))?.name;
+        let caller = caller.ok_or_else(|| io::Error::other("the peer has no node certificate"))?.name;
         let mut talk = Talk::new(shaken.stream);
         let sent = self.send(&mut talk, &caller).await;
         if let Err(trouble) = &sent {
@@ -161,7 +161,7 @@ impl ImageStore {
         };
         let offer = lock(&self.offers.open).get(&ticket).filter(|offer| offer.node.as_str() == caller).cloned();
         let Some(Offer { reference, node }) = offer else {
-            return Err(Trouble::Refused("the ticket is for nothing here".to_owned()));
+            return Err(Trouble::Refused("the ticket is not valid on this node".to_owned()));
         };
         let gone = || Trouble::Refused(format!("{reference} has not arrived here"));
         let sent = waiting(talk, self.sent(&reference)).await??.ok_or_else(gone)?;
@@ -174,7 +174,7 @@ impl ImageStore {
             let layer = waiting(talk, sent.layer(number)).await?.ok_or_else(gone)?;
             send_layer(talk, layer).await?;
         }
-        info!(%node, reference, "gave the image to another node");
+        info!(%node, reference, "sent the image to another node");
         Ok(())
     }
 
@@ -208,7 +208,7 @@ async fn listen(port: u16, membership: &Membership) -> TcpListener {
                 Ok(listener) => return listener,
                 Err(error) if told != Some(error.kind()) => {
                     warn!(
-                        "cannot listen on TCP port {port} ({error}): other nodes get images from here by way of the \
+                        "cannot listen on TCP port {port} ({error}): other nodes get images from here through the \
                          controller; free the port, or choose another with --image-port"
                     );
                     told = Some(error.kind());

@@ -109,7 +109,7 @@ impl Registries {
         match answer.status() {
             status if status.is_success() => Ok(answer),
             StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED => {
-                Err(failed(name, format!("{} does not tell what images it has", name.registry), false))
+                Err(failed(name, format!("{} does not support listing its images", name.registry), false))
             }
             _ => Err(self.refused(name, answer, Purpose::Search).await),
         }
@@ -124,7 +124,7 @@ fn any_of(registry: &str) -> Result<Name, ImageError> {
 async fn parsed<T: DeserializeOwned>(name: &Name, answer: Response) -> Result<T, ImageError> {
     let bytes = read(name, answer, ANSWER_BYTES).await?;
     serde_json::from_slice(&bytes)
-        .map_err(|error| failed(name, format!("{} answers what cannot be read: {error}", name.registry), false))
+        .map_err(|error| failed(name, format!("{} sent a malformed response: {error}", name.registry), false))
 }
 
 /// The next page from `Link: </v2/_catalog?last=x&n=1000>; rel="next"`, if it is on the same registry.

@@ -189,7 +189,7 @@ impl Registries {
         }
         let location = answer.headers().get(LOCATION).and_then(|location| location.to_str().ok());
         let place = location.and_then(|location| answer.url().join(location).ok());
-        place.ok_or_else(|| failed(name, "it does not say where to send the image".to_owned(), false))
+        place.ok_or_else(|| failed(name, "its response has no upload location".to_owned(), false))
     }
 
     async fn address(&self, name: &Name, path: &str) -> Result<Url, ImageError> {

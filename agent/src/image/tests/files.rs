@@ -48,7 +48,7 @@ async fn what_is_no_archive_of_files_is_refused_and_leaves_nothing() {
         ("made", &b""[..], "there are no files in it"),
         ("made", &[7; 2048], "not a usable image"),
         ("made", &whole[..2000], "(in the archive)"),
-        ("made", &image, "`rctl image load` takes it"),
+        ("made", &image, "use `rctl image load`"),
         ("No Name", &whole, "does not name an image"),
     ] {
         let error: ImageError = fixture.store.import(wanted(name), archive).await.unwrap_err();

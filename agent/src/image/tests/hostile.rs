@@ -58,7 +58,7 @@ fn hostile_layers() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ("whiteout of the parent", Tar::new().file("a/.wh...", "").finish(), "whiteout"),
         ("whiteout of itself", Tar::new().file("a/.wh..", "").finish(), "whiteout"),
         ("whiteout of nothing", Tar::new().file(".wh.", "").finish(), "whiteout"),
-        ("file as a directory", Tar::new().file("f", "x").file("f/x", "x").finish(), "no directory"),
+        ("file as a directory", Tar::new().file("f", "x").file("f/x", "x").finish(), "not a directory"),
         ("file as the root", Tar::new().file(".", "x").finish(), "root"),
         ("zero byte", long_path(b"a\0b"), "zero byte"),
         ("empty name", long_path(b""), "empty"),
@@ -83,9 +83,9 @@ fn hostile_layers() -> Vec<(&'static str, Vec<u8>, &'static str)> {
             "does not exist",
         ),
         (
-            "size beyond all bounds",
+            "size is too large",
             Tar::new().entry(Entry { pax: vec![(b"size", b"18446744073709551615")], ..Entry::default() }).finish(),
-            "beyond all bounds",
+            "is too large",
         ),
         ("size that lies", Tar::new().entry(Entry { size: Some(1 << 33), ..Entry::default() }).finish(), "too early"),
         (
@@ -217,8 +217,8 @@ fn hostile_archives() -> Vec<(&'static str, Vec<u8>, &'static str)> {
             "configuration",
         ),
         ("for windows", docker_archive(&[windows]), "windows"),
-        ("a DiffID that lies", docker_archive(&[lying.clone()]), "digest says"),
-        ("a DiffID that lies, OCI", oci_archive(&lying, gzip), "digest says"),
+        ("a DiffID that lies", docker_archive(&[lying.clone()]), "does not match its digest"),
+        ("a DiffID that lies, OCI", oci_archive(&lying, gzip), "does not match its digest"),
         ("fewer DiffIDs than layers", docker_archive(&[fewer]), "layers"),
         ("a DiffID that is none", docker_archive(&[no_digest]), "not a digest"),
         (
@@ -228,7 +228,7 @@ fn hostile_archives() -> Vec<(&'static str, Vec<u8>, &'static str)> {
                 .file("l.tar", layer)
                 .file("manifest.json", json!([{"Config": format!("{hex}.json"), "Layers": ["l.tar"]}]).to_string())
                 .finish(),
-            "digest says",
+            "does not match its digest",
         ),
         ("a file twice", Tar::new().file("manifest.json", "[]").file("manifest.json", "[]").finish(), "twice"),
         ("a file and a link", Tar::new().file("l", "x").symlink("l", "m").finish(), "twice"),
@@ -251,7 +251,11 @@ fn hostile_archives() -> Vec<(&'static str, Vec<u8>, &'static str)> {
             "neither a file",
         ),
         ("files without end", (0..50).fold(Tar::new(), |tar, n| tar.file(&format!("{n}"), "")).finish(), "entries"),
-        ("a blob of another name", Tar::new().file(&format!("blobs/sha256/{hex}"), "x").finish(), "digest says"),
+        (
+            "a blob of another name",
+            Tar::new().file(&format!("blobs/sha256/{hex}"), "x").finish(),
+            "does not match its digest",
+        ),
         (
             "a name of no encoding",
             Tar::new().entry(Entry { path: b"\xff\xfe", ..Entry::default() }).finish(),
@@ -302,7 +306,7 @@ fn hostile_layouts() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ("indexes within indexes", nested, "nested too deep"),
         ("an index and a manifest at once", both, "at once"),
         ("neither index nor manifest", neither, "neither"),
-        ("an index of nothing", empty, "nothing for"),
+        ("an index of nothing", empty, "no image for"),
         ("a wrong name", bad_name, "does not name"),
         ("no images", Layout::new().finish(), "no image"),
     ]

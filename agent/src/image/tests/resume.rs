@@ -69,7 +69,7 @@ async fn what_arrived_stays_for_the_next_try_also_over_a_restart() {
     let (reference, script) = script.serve().await;
     let error = fixture.store.ensure(&reference).await.unwrap_err();
     assert!(error.is_transient(), "{error}");
-    assert!(error.to_string().contains("broke off after 200000 bytes"), "{error}");
+    assert!(error.to_string().contains("was interrupted after 200000 bytes"), "{error}");
     let first_size = manifest["layers"][0]["size"].as_u64().unwrap();
     let mut expected = [(blobs[0].hex(), first_size), (blobs[1].hex(), 200_000)];
     expected.sort();
@@ -180,15 +180,15 @@ async fn retry_after_of_a_busy_registry_is_honored() {
     }
     assert_eq!(script.asked("/manifests/").len(), 3, "in a long one it is not asked again");
     let error = fixture.store.pull(&reference).await.unwrap_err();
-    assert!(error.to_string().contains("left alone for 89"), "a quarter of an hour at most: {error}");
+    assert!(error.to_string().contains("retry after 89"), "a quarter of an hour at most: {error}");
 }
 
 #[tokio::test]
 async fn a_token_server_that_fails_is_not_a_refusal() {
     let source = ImageSource::hello("web");
     for (status, transient, words) in [
-        (StatusCode::SERVICE_UNAVAILABLE, true, "its token server 127.0.0.1 answers 503"),
-        (StatusCode::TOO_MANY_REQUESTS, true, "its token server 127.0.0.1 answers 429"),
+        (StatusCode::SERVICE_UNAVAILABLE, true, "its token server 127.0.0.1 responded with 503"),
+        (StatusCode::TOO_MANY_REQUESTS, true, "its token server 127.0.0.1 responded with 429"),
         (StatusCode::UNAUTHORIZED, false, "requires a login, or does not exist"),
         (StatusCode::FORBIDDEN, false, "requires a login, or does not exist"),
     ] {

@@ -68,5 +68,5 @@ async fn docker_hub_has_its_own_search_api() {
     // A registry without a catalog gives a clear error.
     let silent = serve(|_, _| Response::builder().status(404).body(Body::empty()).unwrap()).await;
     let error = Fixture::new().store.search(&format!("{silent}/x"), 25, None).await.unwrap_err();
-    assert!(error.to_string().contains("does not tell what images it has"), "{error}");
+    assert!(error.to_string().contains("does not support listing its images"), "{error}");
 }

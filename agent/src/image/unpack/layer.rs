@@ -133,7 +133,9 @@ impl<'l> Layer<'l> {
                 tracing::debug!(path = %path.as_path().display(), layer = self.place, "device node left out");
                 Ok(())
             }
-            kind => Err(self.bad(format!("{} is of a kind no image has ({kind:?})", printable(&entry.path)))),
+            kind => {
+                Err(self.bad(format!("{} is of a kind that images cannot contain ({kind:?})", printable(&entry.path))))
+            }
         }
     }
 
@@ -156,9 +158,9 @@ impl<'l> Layer<'l> {
                 self.clear(&parent, &path)?;
                 beneath::make_dir(&parent, path.name())
                     .and_then(|_| beneath::make_opaque(&beneath::open_dir_at(&parent, path.name())?))
-                    .map_err(|error| ImageError::io("make", path.as_path(), error))?;
+                    .map_err(|error| ImageError::io("create", path.as_path(), error))?;
             }
-            Err(error) => return Err(ImageError::io("make", path.as_path(), error)),
+            Err(error) => return Err(ImageError::io("create", path.as_path(), error)),
         }
         self.dress_dir(path.as_path(), Look::of(entry), &entry.xattrs)
     }
@@ -169,7 +171,7 @@ impl<'l> Layer<'l> {
         let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         let mut file = openat(&parent, path.name(), flags, Mode::S_IRUSR | Mode::S_IWUSR)
             .map(File::from)
-            .map_err(|errno| self.root.error("make", path.as_path(), errno))?;
+            .map_err(|errno| self.root.error("create", path.as_path(), errno))?;
         if let Some(recorder) = self.recorder {
             recorder.borrow_mut().file(path.as_path(), entry.size);
         }
@@ -196,14 +198,14 @@ impl<'l> Layer<'l> {
         let (parent, path) = self.place(path)?;
         self.clear(&parent, &path)?;
         symlinkat(OsStr::from_bytes(&entry.link), &parent, path.name())
-            .map_err(|errno| self.root.error("make", path.as_path(), errno))?;
+            .map_err(|errno| self.root.error("create", path.as_path(), errno))?;
         self.dress_special(&parent, &path, entry)
     }
 
     fn add_fifo(&mut self, path: &EntryPath, entry: &Entry) -> Result<(), ImageError> {
         let (parent, path) = self.place(path)?;
         self.clear(&parent, &path)?;
-        let failed = |errno| self.root.error("make", path.as_path(), errno);
+        let failed = |errno| self.root.error("create", path.as_path(), errno);
         mkfifoat(&parent, path.name(), Mode::S_IRUSR).map_err(failed)?;
         self.dress_special(&parent, &path, entry)?;
         // Following symlinks is safe here, because this is the FIFO that was just created.
@@ -234,7 +236,7 @@ impl<'l> Layer<'l> {
         linkat(&target_dir, target.name(), &parent, path.name(), AtFlags::empty()).map_err(|errno| match errno {
             // Removing the existing entry also removed the link's target.
             Errno::ENOENT => self.bad(format!("the hard link {} replaces its own target", printable(&entry.path))),
-            errno => self.root.error("make", path.as_path(), errno),
+            errno => self.root.error("create", path.as_path(), errno),
         })
     }
 
@@ -245,7 +247,7 @@ impl<'l> Layer<'l> {
         let name = OsStr::from_bytes(hidden);
         let (dir, parent) = self.parent(parent)?;
         let path = parent.join(name);
-        let failed = |error: io::Error| ImageError::io("make", &path, error);
+        let failed = |error: io::Error| ImageError::io("create", &path, error);
         // A whiteout hides only entries of lower layers. An entry of this layer stays.
         match beneath::stat_at(&dir, name).map_err(|errno| failed(errno.into()))? {
             None => beneath::make_whiteout(&dir, name).map_err(|errno| failed(errno.into())),
@@ -302,7 +304,7 @@ impl<'l> Layer<'l> {
                 Err(error) if error.raw_os_error() == Some(Errno::EEXIST as i32) => {
                     return Err(self.way_error(&reached, Errno::ENOTDIR));
                 }
-                Err(error) => return Err(ImageError::io("make", &reached, error)),
+                Err(error) => return Err(ImageError::io("create", &reached, error)),
             }
         }
         let dir = self.root.at(&path).map_err(|errno| self.way_error(&path, errno))?;
@@ -313,16 +315,16 @@ impl<'l> Layer<'l> {
         let layers: Vec<&Root> = std::iter::once(&self.root).chain(&self.lowers).collect();
         let shown = || printable(path.as_os_str().as_bytes());
         route::route(&layers, path, self.limits).map_err(|astray| match astray {
-            Astray::TooManyLinks => self.bad(format!("the way to {} goes through too many symbolic links", shown())),
-            Astray::TooLong => self.bad(format!("the way to {} is too long behind its symbolic links", shown())),
-            Astray::Io(error) => ImageError::io("find the way to", path, error),
+            Astray::TooManyLinks => self.bad(format!("the path {} goes through too many symbolic links", shown())),
+            Astray::TooLong => self.bad(format!("the path {} is too long after resolving its symbolic links", shown())),
+            Astray::Io(error) => ImageError::io("resolve", path, error),
         })
     }
 
     fn way_error(&self, path: &Path, errno: Errno) -> ImageError {
         let shown = printable(path.as_os_str().as_bytes());
         match errno {
-            Errno::ENOTDIR => self.bad(format!("the way to {shown} goes through something that is no directory")),
+            Errno::ENOTDIR => self.bad(format!("the path {shown} has a component that is not a directory")),
             errno => self.root.error("open", path, errno),
         }
     }

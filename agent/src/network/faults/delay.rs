@@ -17,9 +17,9 @@ const ROUTES: &str = "/proc/thread-self/net/route";
 
 #[derive(Debug, thiserror::Error)]
 pub enum DelayError {
-    #[error("this kernel has no netem (sch_netem), so packets cannot be delayed: give a loss or a rate")]
+    #[error("this kernel has no netem (sch_netem), so packets cannot be delayed: use a loss or a rate instead")]
     NoNetem,
-    #[error("another fault delays packets of this host already: end that one first (`rctl fault end`)")]
+    #[error("another fault already delays this host's packets: end that one first (`rctl fault end`)")]
     Twice,
     #[error("cannot run tc: {0}; install the package iproute2")]
     Run(#[source] io::Error),

@@ -75,7 +75,7 @@ pub(in crate::network) async fn ensure(command: &[OsString], directory: &Path) -
     }
     match said.trim_end().ends_with(READY) {
         true => Ok(()),
-        false => Err(io::Error::other(format!("the name server did not begin: {}", said.trim()))),
+        false => Err(io::Error::other(format!("the DNS server did not start: {}", said.trim()))),
     }
 }
 
@@ -111,6 +111,6 @@ pub(in crate::network) fn end(directory: &Path) -> io::Result<()> {
     pidfd_send_signal(&process, SIGTERM)?;
     match wait_readable(&process, DEADLINE)? {
         true => Ok(()),
-        false => Err(io::Error::new(io::ErrorKind::TimedOut, "the name server does not end")),
+        false => Err(io::Error::new(io::ErrorKind::TimedOut, "the DNS server did not exit in time")),
     }
 }

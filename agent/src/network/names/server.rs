@@ -80,7 +80,7 @@ pub async fn serve(directory: &Path) -> Result<Infallible, ServeError> {
 }
 
 async fn run(directory: &Path) -> Result<Infallible, ServeError> {
-    let lock = process::lock(directory).map_err(failed("be the only name server here"))?;
+    let lock = process::lock(directory).map_err(failed("take the DNS server's lock"))?;
     let (udp, tcp, relay) = match inherited() {
         Some(sockets) => sockets,
         None => {
@@ -89,10 +89,10 @@ async fn run(directory: &Path) -> Result<Infallible, ServeError> {
             (udp, tcp, None)
         }
     };
-    let relay = relay::start(directory, relay).map_err(failed("listen for published ports by IPv6"))?;
+    let relay = relay::start(directory, relay).map_err(failed("listen for published ports on IPv6"))?;
     let netfilter = File::open(directory.join(NETNS)).and_then(|router| netns::within(&router, Netfilter::open)?);
     let server = Arc::new(Server {
-        netfilter: netfilter.map_err(failed("open the router's table of connections"))?,
+        netfilter: netfilter.map_err(failed("open the router's conntrack table"))?,
         lock,
         reader: Mutex::new(Reader::new(directory.to_owned())),
         udp: UdpSocket::from_std(udp).map_err(failed("use the socket for UDP"))?,
@@ -104,11 +104,11 @@ async fn run(directory: &Path) -> Result<Infallible, ServeError> {
     // The agent stops reading standard output after this line.
     let _ = writeln!(io::stdout(), "{READY}");
     let null = File::options().write(true).open("/dev/null").map_err(failed("open /dev/null"))?;
-    nix::unistd::dup2_stdout(&null).map_err(|error| failed("leave standard output")(error.into()))?;
+    nix::unistd::dup2_stdout(&null).map_err(|error| failed("redirect standard output")(error.into()))?;
     loop {
         let mut work = JoinSet::new();
         tokio::select! {
-            result = server.clone().answer_all(&mut work) => result.map_err(failed("read questions"))?,
+            result = server.clone().answer_all(&mut work) => result.map_err(failed("read queries"))?,
             _ = renewal.recv() => {}
         }
         let _ = timeout(LAST_ANSWERS, async { while work.join_next().await.is_some() {} }).await;

@@ -53,7 +53,7 @@ const FIVE_MINUTES: u32 = 300;
 pub(super) enum FastPathError {
     #[error("cannot load its BPF programs")]
     Load(#[source] io::Error),
-    #[error("cannot adjust connection tracking (Linux 5.14 or newer can)")]
+    #[error("cannot adjust connection tracking (needs Linux 5.14 or newer)")]
     Tracking(#[source] io::Error),
     #[error("cannot attach its programs (the kernel needs the modules sch_ingress and cls_bpf)")]
     Attach(#[from] rtnetlink::Error),

@@ -47,10 +47,10 @@ impl Network {
         let asker = self.asker(stack, legs, names);
         let router = self.admit(task, &asker.networks).await?;
         let written = self.names().write_asker(task, &asker);
-        written.map_err(NetworkError::file("write names to", self.router_directory()))?;
+        written.map_err(NetworkError::file("write DNS settings to", self.router_directory()))?;
         let path = self.netns_path(task);
         let made = netns::open_or_create(path.clone(), netns::ON_NETWORKS).await;
-        let netns = made.map_err(NetworkError::file("make the network namespace", &path))?;
+        let netns = made.map_err(NetworkError::file("create the network namespace", &path))?;
         let uplink = self.mtu().await?;
         let mtu = legs.iter().filter_map(|leg| leg.settings.mtu).min().map_or(uplink, |mtu| mtu.min(uplink));
         let name = naming::veth(&self.config.bridge, task);
@@ -77,7 +77,7 @@ impl Network {
         // All host-network containers that use a network write the same file.
         let _routing = self.routing.lock().await;
         let written = self.names().write_guests(leg.address, &asker);
-        written.map_err(NetworkError::file("write names to", self.router_directory()))
+        written.map_err(NetworkError::file("write DNS settings to", self.router_directory()))
     }
 
     fn asker(&self, stack: &str, legs: &[Leg], names: &Names) -> Asker {
@@ -130,8 +130,9 @@ impl Network {
 
     async fn take_away(&self, task: &TaskId) -> Result<(), NetworkError> {
         let files = self.names();
-        let told =
-            files.remove_asker(task).map_err(NetworkError::file("remove names from", self.router_directory()))?;
+        let told = files
+            .remove_asker(task)
+            .map_err(NetworkError::file("remove DNS settings from", self.router_directory()))?;
         let Some(asker) = told else { return Ok(()) };
         self.forget_ways(task, &asker).await?;
         // The veth pair is deleted with the namespace.
@@ -156,7 +157,7 @@ impl Network {
             }
             Ok(())
         };
-        steps.await.map_err(NetworkError::netlink(format!("remove the way to task {task}")))
+        steps.await.map_err(NetworkError::netlink(format!("remove the routes to task {task}")))
     }
 }
 

@@ -55,7 +55,7 @@ impl Network {
         }
         let asked: BTreeSet<Ipv4Addr> = hosts.keys().copied().collect();
         let answered = blocking(move || echo(&netns, tunnel, &asked)).await;
-        let answered = answered.map_err(NetworkError::file("ask other hosts by", super::tunnel::DEVICE))?;
+        let answered = answered.map_err(NetworkError::file("probe other hosts through", super::tunnel::DEVICE))?;
         let mut routing = self.routing.lock().await;
         let missed = hosts.keys().filter(|host| !answered.contains(host));
         routing.missed = missed.map(|host| (*host, routing.missed.get(host).map_or(1, |count| count + 1))).collect();
@@ -73,7 +73,7 @@ fn warning<'a>(silent: impl Iterator<Item = (&'a Ipv4Addr, &'a NodeId)>, port: u
     };
     (!all.is_empty()).then(|| {
         format!(
-            "containers here do not reach those on {named}{others}: no answer on UDP port {port}. Allow it in the firewalls \
+            "containers on this host cannot reach those on {named}{others}: no response on UDP port {port}. Allow it in the firewalls \
              of both hosts, without a condition on the connection's state, or choose another with `rctl cluster set \
              overlay-port=N`. Hosts behind NAT need ROSTER_ADVERTISE"
         )

@@ -83,9 +83,9 @@ impl Network {
             _ => self.open_tunnel(router, own, beyond.port, beyond.encrypted).await?,
         };
         let known = tunnel.know_keys(key.as_ref(), beyond).await;
-        known.map_err(NetworkError::file("tell of other hosts", wireguard::DEVICE))?;
+        known.map_err(NetworkError::file("configure the peers of", wireguard::DEVICE))?;
         let updated = tunnel.follow(&router.netns.netlink, beyond, ways).await;
-        updated.map_err(NetworkError::netlink("lead to the containers of other hosts"))?;
+        updated.map_err(NetworkError::netlink("add the routes to the containers of other hosts"))?;
         // Store the tunnel only on success, so that its state is reread after a partial change.
         router.tunnel = Some(tunnel);
         Ok(())
@@ -101,7 +101,7 @@ impl Network {
     ) -> Result<(), NetworkError> {
         let Some(mut tunnel) = router.tunnel.take() else { return Ok(()) };
         let forgotten = tunnel.forget(&router.netns.netlink, beyond, ways).await;
-        forgotten.map_err(NetworkError::netlink("end the ways to the containers of other hosts"))?;
+        forgotten.map_err(NetworkError::netlink("remove the routes to the containers of other hosts"))?;
         // Store the tunnel only on success, so that its state is reread after a partial change.
         router.tunnel = Some(tunnel);
         Ok(())
@@ -123,7 +123,7 @@ impl Network {
         encrypted: bool,
     ) -> Result<Tunnel, NetworkError> {
         let inside = &router.netns.netlink;
-        let failed = || NetworkError::netlink("make the way to other hosts");
+        let failed = || NetworkError::netlink("create the tunnel to other hosts");
         let known = inside.link(DEVICE).await.map_err(failed())?;
         let was_encrypted = inside.link(wireguard::DEVICE).await.map_err(failed())?.is_some();
         if known.as_ref().is_none_or(|link| !is_of(link, own, port)) || was_encrypted != encrypted {
@@ -206,7 +206,7 @@ impl Network {
 
 async fn cut_off(inside: &Netlink) -> Result<(), NetworkError> {
     for device in [DEVICE, wireguard::DEVICE] {
-        inside.delete_link(device).await.map_err(NetworkError::netlink("remove the way to other hosts"))?;
+        inside.delete_link(device).await.map_err(NetworkError::netlink("remove the tunnel to other hosts"))?;
     }
     Ok(())
 }

@@ -49,7 +49,7 @@ impl Wireguard {
         key: &Key,
         mtu: u32,
     ) -> Result<Self, NetworkError> {
-        let failed = || NetworkError::netlink("encrypt the way to other hosts");
+        let failed = || NetworkError::netlink("encrypt the tunnel to other hosts");
         let inside = &router.netlink;
         if inside.link(DEVICE).await.map_err(failed())?.is_none() {
             let made = outside.add_wireguard(DEVICE, mtu_within(mtu) + TUNNEL, router.file.as_fd()).await;

@@ -56,7 +56,7 @@ fn a_firewall_that_drops_is_named_and_its_remedy_works() {
         assert!(obstacles.has_changed().unwrap());
         let told =
             obstacles.borrow_and_update().iter().find(|text| text.contains("ip filter FORWARD")).cloned().unwrap();
-        let (_, remedy) = told.split_once("let it through: ").unwrap();
+        let (_, remedy) = told.split_once("allow it: ").unwrap();
         let status = std::process::Command::new("sh").args(["-c", remedy]).status().unwrap();
         assert!(status.success(), "{remedy}");
         assert!(reaches_within(5000), "{remedy}");
@@ -88,7 +88,7 @@ fn a_firewall_of_iptables_legacy_is_named_and_its_remedy_works() {
         assert!(!reaches_within(300));
         network.search(None).await.unwrap();
         let told = network.obstacles().borrow().concat();
-        let (what, remedy) = told.split_once("let it through: ").unwrap();
+        let (what, remedy) = told.split_once("allow it: ").unwrap();
         assert!(what.contains("(iptables-legacy chain filter FORWARD)"), "{what}");
         assert!(sh(remedy) && reaches_within(5000), "{remedy}");
         network.search(None).await.unwrap();
@@ -112,7 +112,7 @@ fn a_firewall_that_drops_questions_to_the_hosts_name_server_is_named_and_its_rem
         };
         let warning = async || {
             network.search(None).await.unwrap();
-            network.obstacles().borrow().iter().find(|text| text.contains("own name server")).cloned()
+            network.obstacles().borrow().iter().find(|text| text.contains("own DNS server")).cloned()
         };
         assert!(hears_within(20));
         assert_eq!(warning().await, None);
@@ -120,7 +120,7 @@ fn a_firewall_that_drops_questions_to_the_hosts_name_server_is_named_and_its_rem
         assert!(!hears_within(1));
         let told = warning().await.unwrap();
         assert!(told.contains("ip filter INPUT"), "{told}");
-        let (_, remedy) = told.split_once("let it through: ").unwrap();
+        let (_, remedy) = told.split_once("allow it: ").unwrap();
         let status = std::process::Command::new("sh").args(["-c", remedy]).status().unwrap();
         assert!(status.success() && hears_within(20), "{remedy}");
         assert_eq!(warning().await, None);

@@ -171,7 +171,7 @@ add rule ip closed input udp dport 7640 drop";
         };
         load(closed);
         let told = probes().await.unwrap();
-        assert!(told.contains("other (198.51.100.2): no answer on UDP port 7640"), "{told}");
+        assert!(told.contains("other (198.51.100.2): no response on UDP port 7640"), "{told}");
         load("delete table ip closed");
         assert_eq!(probes().await, None);
 
@@ -205,7 +205,7 @@ add rule ip closed input udp dport 7640 drop";
         ] {
             netns::within(&fs::File::open(&router).unwrap(), || damage.split("; ").for_each(|step| drop(run(step))))
                 .unwrap();
-            assert_eq!(second.mend_router().await.unwrap(), ["the way to other hosts was gone"], "{damage}");
+            assert_eq!(second.mend_router().await.unwrap(), ["the tunnel to other hosts was missing"], "{damage}");
             assert_eq!(asks(&client, WEB, 80), seen(CLIENT), "{damage}");
             assert_eq!(second.mend_router().await.unwrap(), [""; 0], "{damage}");
             assert_eq!(leading(&router), leading_before, "{damage}");
@@ -420,7 +420,7 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
             "ip address flush dev rstw",
         ] {
             within(&dir.join("run/router/netns"), || damage.split("; ").for_each(|step| drop(run(step))));
-            assert_eq!(second.mend_router().await.unwrap(), ["the way to other hosts was gone"], "{damage}");
+            assert_eq!(second.mend_router().await.unwrap(), ["the tunnel to other hosts was missing"], "{damage}");
             until(damage, || within(&client, || ask(WEB, 80).is_ok())).await;
             assert_eq!(second.mend_router().await.unwrap(), [""; 0], "{damage}");
         }

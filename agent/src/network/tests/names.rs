@@ -207,7 +207,7 @@ fn names_outlive_the_agent_and_their_server_is_replaced() {
 
         run(&format!("kill -KILL {first}"));
         until("the server to end", || server().is_none()).await;
-        assert_eq!(network.mend_router().await.unwrap(), ["the containers' name server did not run"]);
+        assert_eq!(network.mend_router().await.unwrap(), ["the containers' DNS server was not running"]);
         assert_eq!(asks_for(&web, "web.", RecordType::A), "10.201.1.200");
         assert!(stage.0.networks.contains_key(&name("front")));
     });

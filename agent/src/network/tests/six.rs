@@ -85,8 +85,8 @@ fn a_network_with_ipv6_has_it_everywhere() {
         assert!(asks(&neighbour, OWN, 8080).is_err());
         network.search(None).await.unwrap();
         let told = network.obstacles().borrow().concat();
-        let (what, remedy) = told.split_once("let it through: ").unwrap();
-        assert!(what.contains("by IPv6") && what.contains("ip6 filter FORWARD"), "{what}");
+        let (what, remedy) = told.split_once("allow it: ").unwrap();
+        assert!(what.contains("IPv6 traffic") && what.contains("ip6 filter FORWARD"), "{what}");
         assert!(std::process::Command::new("sh").args(["-c", remedy]).status().unwrap().success(), "{remedy}");
         assert_eq!(asks(&neighbour, OWN, 8080), seen("web", OTHER), "{remedy}");
 

@@ -242,7 +242,7 @@ fn command(contents: &Contents<'_>) -> Result<Vec<String>, StartError> {
     };
     args.extend(rest);
     if args.first().is_none_or(String::is_empty) {
-        let reason = "neither the spec nor the image says which program to run: set `command`";
+        let reason = "neither the spec nor the image specifies a program to run: set `command`";
         return Err(StartError::impossible(format!("running image {}", task.image), reason));
     }
     Ok(args)

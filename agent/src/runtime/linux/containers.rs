@@ -150,24 +150,24 @@ impl Containers {
         let disks = Disks(config.data_dir.join("disks"));
         let data = ["containers", "logs", "kept"].map(|name| config.data_dir.join(name));
         for dir in data.iter().chain([&config.run_dir.join("tasks"), &disks.0]) {
-            private_dir(dir).map_err(failed(format!("make the directory {}", dir.display())))?;
+            private_dir(dir).map_err(failed(format!("create the directory {}", dir.display())))?;
         }
         if let Some(reason) = config.disk.and_then(|_| disk::unable()) {
             return Err(OpenError::new("limit containers' files (--container-disk)".to_owned(), reason));
         }
         let base = config.data_dir.join("base");
-        etc::make_base_layer(&base).map_err(failed(format!("make the base layer {}", base.display())))?;
+        etc::make_base_layer(&base).map_err(failed(format!("create the base layer {}", base.display())))?;
         let hierarchies =
             Hierarchies::open().map_err(|error| OpenError::new("use control groups".to_owned(), error))?;
         let shim = ShimBinary::open(&config.shim).map_err(failed(format!(
-            "use {} to make containers (it is installed beside roster-agent)",
+            "use {} to create containers (it is installed beside roster-agent)",
             config.shim.display()
         )))?;
         let trash = Trash::open(vec![config.data_dir.join("trash"), config.run_dir.join("trash")])
             .map_err(failed("open the trash directories".to_owned()))?;
         let files = Files::new(&config.run_dir);
         let volumes = Volumes::open(&config.data_dir, &config.run_dir, config.node.clone())
-            .map_err(failed("unmount what volumes were mounted for a while".to_owned()))?;
+            .map_err(failed("remove leftover temporary volume mounts".to_owned()))?;
         let starts = Semaphore::new(START_CONCURRENCY);
         let containers = Self {
             config,
@@ -184,7 +184,7 @@ impl Containers {
             inspected: watch::Sender::default(),
         };
         let readied = containers.ready_kept().and_then(|()| containers.make_room());
-        readied.map_err(|error| OpenError::new("ready the kept containers".to_owned(), error))?;
+        readied.map_err(|error| OpenError::new("prepare the kept containers".to_owned(), error))?;
         Ok(containers)
     }
 

@@ -63,7 +63,7 @@ impl HostDevices {
             let what = || format!("limiting the device {}", path.display());
             let node = look_at(path).map_err(|error| StartError::impossible(what(), error.to_string()))?;
             let node = node.filter(|node| node.is_block);
-            let node = node.ok_or_else(|| StartError::impossible(what(), "it is no block device of this node"))?;
+            let node = node.ok_or_else(|| StartError::impossible(what(), "it is not a block device on this node"))?;
             devices.block.insert(path.clone(), (node.major, node.minor));
         }
         Ok(devices)
@@ -73,7 +73,7 @@ impl HostDevices {
     fn add(&mut self, source: &Path, target: &Path, access: &str) -> Result<(), StartError> {
         let what = || format!("giving the container the device {}", source.display());
         let unfit = |reason: String| StartError::impossible(what(), reason);
-        match look_at(source).map_err(|error| unfit(format!("this node has none there: {error}")))? {
+        match look_at(source).map_err(|error| unfit(format!("this node has no such device: {error}")))? {
             Some(node) => self.push(HostDevice { target: target.to_owned(), access: access.to_owned(), ..node }),
             None if source.is_dir() => {
                 let before = self.nodes.len();
@@ -83,7 +83,7 @@ impl HostDevices {
                 }
                 Ok(())
             }
-            None => Err(unfit("it is no device".to_owned())),
+            None => Err(unfit("it is not a device".to_owned())),
         }
     }
 
@@ -95,7 +95,7 @@ impl HostDevices {
                 let source = host_path.as_ref().unwrap_or(path);
                 let what = || format!("giving the container the device {}", source.display());
                 let node = look_at(source).map_err(|error| StartError::impossible(what(), error.to_string()))?;
-                let node = node.ok_or_else(|| StartError::impossible(what(), "it is no device"))?;
+                let node = node.ok_or_else(|| StartError::impossible(what(), "it is not a device"))?;
                 (node.is_block, node.major, node.minor)
             }
         };
@@ -214,11 +214,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let error = |path: &Path| HostDevices::of(&task(&[(path, "/dev/x")]), &[]).unwrap_err().to_string();
         assert!(error(dir.path()).contains("has no devices in it"));
-        assert!(error(&dir.path().join("none")).contains("this node has none there"));
-        assert!(error(Path::new("/proc/self/status")).contains("it is no device"));
+        assert!(error(&dir.path().join("none")).contains("this node has no such device"));
+        assert!(error(Path::new("/proc/self/status")).contains("it is not a device"));
         let mut task = TaskSpec::of_image("i");
         task.resources.controls.block.read_bps.insert("/dev/null".into(), 1);
-        assert!(HostDevices::of(&task, &[]).unwrap_err().to_string().contains("no block device"));
+        assert!(HostDevices::of(&task, &[]).unwrap_err().to_string().contains("not a block device"));
     }
 
     #[test]

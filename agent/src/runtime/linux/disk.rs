@@ -72,7 +72,7 @@ pub(super) fn unable() -> Option<String> {
     match File::open(CONTROL) {
         Ok(_) => None,
         Err(error) => {
-            Some(format!("this node has no loop devices ({CONTROL}: {error}): load the kernel's module loop"))
+            Some(format!("this node has no loop devices ({CONTROL}: {error}): load the kernel module `loop`"))
         }
     }
 }
@@ -97,7 +97,7 @@ impl Disks {
             mount_file(&file, at)?;
             fs::set_permissions(at, fs::Permissions::from_mode(0o700))
         };
-        made().map_err(|error| failed("make a file system for its files".to_owned(), error))
+        made().map_err(|error| failed("create a file system for its files".to_owned(), error))
     }
 
     /// The path of a task's file system image, whether or not it exists or is mounted.
@@ -202,7 +202,7 @@ mod tests {
         let text = error.to_string();
         assert!(!error.transient, "{error:?}");
         assert!(
-            text.contains("limiting its files to 8 MiB") && text.contains("load the kernel's module loop"),
+            text.contains("limiting its files to 8 MiB") && text.contains("load the kernel module `loop`"),
             "{text}"
         );
         assert!(text.contains("remove `storage_opt`"), "{text}");

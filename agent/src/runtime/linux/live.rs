@@ -52,25 +52,23 @@ pub type LiveOutput = mpsc::Sender<wire::LiveOutput>;
 pub enum LiveError {
     #[error("task {0} has no running container on this node")]
     NotRunning(String),
-    #[error(
-        "the container of task {0} has failed, and is kept: only `rctl debug`, and what reads its files, goes into it"
-    )]
+    #[error("the container of task {0} has failed and is kept: only `rctl debug` and commands that read files work")]
     OnlyKept(String),
-    #[error("task {0} neither runs on this node nor is it kept: there was no room, or it made room for others")]
+    #[error("task {0} is neither running nor kept on this node: there was no space, or it was evicted")]
     NotKept(String),
-    #[error("somebody else has a session in this failed container, and only one is possible at a time")]
+    #[error("another session is open in this failed container, and only one is possible at a time")]
     Inspected,
     #[error("the container is paused: `rctl unpause` it first")]
     Paused,
-    #[error("a fault has frozen the container: `rctl fault ls` says until when")]
+    #[error("a fault has frozen the container: `rctl fault ls` shows until when")]
     Frozen,
-    #[error("another runtime made the container ({0}): only that runtime can enter it, on its node")]
+    #[error("another runtime created the container ({0}): only that runtime can enter it, on its node")]
     Foreign(String),
     #[error(transparent)]
     Runtime(#[from] RuntimeError),
     #[error(transparent)]
     Start(StartError),
-    #[error("the caller broke off: {0}")]
+    #[error("the caller disconnected: {0}")]
     BrokenOff(String),
     #[error("{0}")]
     Wrong(String),
@@ -80,9 +78,9 @@ pub enum LiveError {
     Tree(#[from] TreeError),
     #[error("an older agent created this container, so it cannot be attached to: `rctl restart` replaces it")]
     CannotAttach,
-    #[error("what the container wrote was read too slowly: it goes on without waiting any longer")]
+    #[error("the container's output was read too slowly: it continues without this client")]
     TooSlow,
-    #[error("the process that watches over the program died")]
+    #[error("the shim that supervises the program died")]
     ShimDied,
 }
 
@@ -118,8 +116,8 @@ pub(super) async fn run(
     output: LiveOutput,
 ) -> Result<(), LiveError> {
     let mut control = Control::new(shim.socket).map_err(cannot("use the shim's socket"))?;
-    control.order(order).await.map_err(cannot("order the program"))?;
-    match control.report().await.map_err(cannot("hear from the shim"))? {
+    control.order(order).await.map_err(cannot("send the command to the shim"))?;
+    match control.report().await.map_err(cannot("read from the shim"))? {
         Some(LiveReport::Running) => {}
         Some(other) => return end(Some(other), &output).await,
         None => return Err(LiveError::ShimDied),
@@ -144,14 +142,14 @@ pub(super) async fn run(
     };
     let last = async {
         let report = tokio::select! {
-            report = control.report() => report.map_err(cannot("hear from the shim"))?,
+            report = control.report() => report.map_err(cannot("read from the shim"))?,
             detached = feeding.feed(input, &output) => {
                 detached?;
                 if control.signals().send(DETACH).await.is_ok() {
                     return Err(Left::Detached);
                 }
                 // The program has just exited.
-                control.report().await.map_err(cannot("hear from the shim"))?
+                control.report().await.map_err(cannot("read from the shim"))?
             }
         };
         ended.send_replace(true);
@@ -187,7 +185,7 @@ async fn detached(output: &LiveOutput) -> Result<(), LiveError> {
 
 /// The error for detaching from a program that cannot outlive its session.
 pub(super) fn stays() -> LiveError {
-    LiveError::Wrong("only what runs in a running container goes on without its caller".to_owned())
+    LiveError::Wrong("only a program in a running container can be detached from".to_owned())
 }
 
 async fn end(report: Option<LiveReport>, output: &LiveOutput) -> Result<(), LiveError> {
@@ -337,7 +335,7 @@ impl Feeding {
                         Taken::Detach => return self.write_what_fits(),
                     },
                     Some(Err(why)) => return Err(LiveError::BrokenOff(why)),
-                    None => return Err(LiveError::BrokenOff("it said nothing more".to_owned())),
+                    None => return Err(LiveError::BrokenOff("its input ended unexpectedly".to_owned())),
                 },
                 written = writing => self.written(written)?,
                 room = output.reserve(), if told => {
@@ -394,7 +392,7 @@ impl Feeding {
         }
         self.queued += data.len() as u64;
         if self.queued > 2 * INPUT_WINDOW {
-            return Err(LiveError::Wrong(format!("more than {INPUT_WINDOW} bytes of input are under way")));
+            return Err(LiveError::Wrong(format!("more than {INPUT_WINDOW} bytes of input are in flight")));
         }
         if !data.is_empty() {
             self.waiting.push_back(data);

@@ -22,9 +22,9 @@ impl LinuxRuntime {
             };
             let listens = network::listening(port.published, port.protocol);
             let publisher = self.network.publisher(port.published, port.protocol, port.host_ip).await;
-            let owner = match publisher.map_err(|error| no_network("look at the host's rules", &error))? {
-                Some(publisher) => format!("{publisher} already publishes it: end that"),
-                None if listens.map_err(|error| failed("look at the host's ports".to_owned(), error))? => {
+            let owner = match publisher.map_err(|error| no_network("read the host's NAT rules", &error))? {
+                Some(publisher) => format!("{publisher} already publishes it: stop that"),
+                None if listens.map_err(|error| failed("list the host's ports".to_owned(), error))? => {
                     let listener = network::listener(port.published, port.protocol).ok().flatten();
                     let listener = listener.unwrap_or_else(|| "a process".to_owned());
                     format!("{listener} of this host listens on it: stop that one")
@@ -63,7 +63,7 @@ impl LinuxRuntime {
         }
         let mut known = self.withheld.lock().await;
         for (port, _) in withheld.difference(&known) {
-            warn!("port {port}, which the cluster publishes, is not answered on this host: something else here has it");
+            warn!("port {port}, which the cluster publishes, is not forwarded on this host: it is already in use");
         }
         *known = withheld;
         ports

@@ -72,7 +72,7 @@ impl ShimBinary {
         };
         // Killing a shim that has already exited does nothing.
         let ended = shim.kill().and_then(|()| shim.wait());
-        ended.map_err(|error| failed("end the shim".to_owned(), error))?;
+        ended.map_err(|error| failed("stop the shim".to_owned(), error))?;
         Err(failure)
     }
 
@@ -116,7 +116,7 @@ impl ShimBinary {
         };
         match tokio::time::timeout(timeout + EXEC_GRACE, all).await {
             Ok(ended) => ended.map(drop).map_err(step)?,
-            Err(_) => return Err(step(io::Error::new(io::ErrorKind::TimedOut, "its shim does not end"))),
+            Err(_) => return Err(step(io::Error::new(io::ErrorKind::TimedOut, "its shim did not exit"))),
         }
         let output = output.text();
         match serde_json::from_slice(&report) {
@@ -156,7 +156,7 @@ fn read_report(shim: &mut Child) -> io::Result<Vec<u8>> {
 
 fn died(text: &[u8]) -> String {
     let text = String::from_utf8_lossy(text);
-    if text.trim().is_empty() { "it died without a word".to_owned() } else { text.trim().to_owned() }
+    if text.trim().is_empty() { "it died without any output".to_owned() } else { text.trim().to_owned() }
 }
 
 /// Reaps the shim when it exits, so that no zombie remains. If it outlives this agent, the host's PID 1 reaps it.

@@ -82,7 +82,7 @@ impl Trash {
     fn wake(&self) {
         match self.wake.try_send(()) {
             Ok(()) | Err(TrySendError::Full(())) => {}
-            Err(TrySendError::Disconnected(())) => tracing::error!("the thread that deletes has died"),
+            Err(TrySendError::Disconnected(())) => tracing::error!("the background deletion thread has died"),
         }
     }
 }

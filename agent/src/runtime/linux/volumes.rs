@@ -216,7 +216,7 @@ impl Volumes {
             }
             Some(memory) if memory.kind == TMPFS => {
                 claim().await?;
-                let is_mounted = disk::is_mounted(&data).map_err(failed(format!("look at {}", data.display())))?;
+                let is_mounted = disk::is_mounted(&data).map_err(failed(format!("inspect {}", data.display())))?;
                 if !is_mounted {
                     mounting::mount(name, memory, &data, &self.node).await?;
                 }
@@ -259,7 +259,7 @@ impl Volumes {
     fn place(&self, directory: bool) -> Result<Place, VolumeError> {
         let path = self.places.join(self.next.fetch_add(1, Ordering::Relaxed).to_string());
         let made = if directory { private_dir(&path) } else { File::create_new(&path).map(drop) };
-        made.map_err(failed(format!("make the mount point {}", path.display())))?;
+        made.map_err(failed(format!("create the mount point {}", path.display())))?;
         Ok(Place(path))
     }
 
@@ -269,7 +269,7 @@ impl Volumes {
         let found = open_within(&volume.path, folder).map_err(failed(step()))?;
         let found = found.ok_or_else(|| VolumeError::Impossible {
             what: format!("mounting {} of volume {name}", folder.display()),
-            reason: format!("there is no such folder in it on node {}", self.node),
+            reason: format!("there is no such directory in it on node {}", self.node),
         })?;
         let stat = fstat(&found).map_err(|errno| failed(step())(errno.into()))?;
         let place = self.place(nix::libc::S_IFMT & stat.st_mode == nix::libc::S_IFDIR)?;

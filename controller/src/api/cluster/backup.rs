@@ -31,7 +31,7 @@ impl ClusterApi {
             Err(error) => return Err(error.into()),
         };
         let encoded = tokio::task::spawn_blocking(move || write_backup(&state, now, key.as_ref())).await;
-        let mut rest = encoded.map_err(|error| Status::internal(format!("the backup broke: {error}")))?;
+        let mut rest = encoded.map_err(|error| Status::internal(format!("the backup failed: {error}")))?;
         let (pieces, stream) = mpsc::channel(PIECES_AHEAD);
         let shutdown = self.shutdown.clone();
         tokio::spawn(async move {

@@ -112,14 +112,14 @@ impl ClusterApi {
         let asked = request_id(&request)?;
         let target = self.find(&request.get_ref().controller)?;
         if !vote && !self.has_answered(asked.as_deref()) {
-            self.refuse_losing(&target, "taking the vote of").await?;
+            self.refuse_losing(&target, "demoting").await?;
         }
         change(&self.cluster, asked, Command::SetSpares { spares: [(target.id, !vote)].into() }).await?;
         let name = &target.name;
         let why = if vote {
-            format!("controller {name} has not caught up yet: it gets its vote as soon as it has")
+            format!("controller {name} has not caught up yet: it becomes a voter as soon as it has")
         } else {
-            format!("controller {name} still has its vote: it loses it as soon as the others can decide that")
+            format!("controller {name} is still a voter: it is demoted as soon as the others have a quorum")
         };
         self.until(&why, |_, raft| raft.outgoing.is_empty() && raft.voters.contains(&target.id) == vote).await
     }
@@ -193,7 +193,7 @@ impl ClusterApi {
         let found =
             state.controllers.values().find(|known| known.name.as_str() == name || known.id.to_string() == name);
         found.map(|known| ControllerInfo::clone(known)).ok_or_else(|| {
-            Status::not_found(format!("there is no controller {name:?}: `rctl cluster status` lists what there is"))
+            Status::not_found(format!("there is no controller {name:?}: `rctl cluster status` lists the controllers"))
         })
     }
 
@@ -228,7 +228,7 @@ impl ClusterApi {
                     return Ok(Response::new(self.overview()));
                 }
                 if raft.leader != Some(raft.id) {
-                    return Err(retry_same_id(format!("{why}; the leadership moved meanwhile")));
+                    return Err(retry_same_id(format!("{why}; the leader changed in the meantime")));
                 }
                 tokio::select! {
                     changed = states.changed() => {
@@ -263,7 +263,7 @@ fn could_go_on(target: &ControllerInfo, raft: &RaftStatus, verb: &str) -> Result
     let alive = left.iter().filter(answers).count();
     if 2 * alive <= left.len() {
         return refuse(format!(
-            "{verb} {} would leave {} voters of which {alive} answer, too few to decide anything: bring another one \
+            "{verb} {} would leave {} voters of which {alive} answer, too few for a quorum: bring another one \
              back or add one first",
             target.name,
             left.len(),
@@ -272,7 +272,7 @@ fn could_go_on(target: &ControllerInfo, raft: &RaftStatus, verb: &str) -> Result
     let all = raft.voters.iter().filter(answers).count();
     if 2 * all <= raft.voters.len() {
         return refuse(format!(
-            "{all} of {} voters answer, too few to decide anything: bring one back; when they are lost for good, \
+            "{all} of {} voters answer, too few for a quorum: bring one back; if they are lost permanently, run \
              `rctl cluster recover` on one that is left",
             raft.voters.len(),
         ));

@@ -36,7 +36,7 @@ impl ClusterApi {
             asked => Duration::from_micros(asked),
         };
         if lifetime > MAX_LIFETIME {
-            let told = format!("a join token lasts for {} days at most", MAX_LIFETIME.as_secs() / 86_400);
+            let told = format!("a join token is valid for {} days at most", MAX_LIFETIME.as_secs() / 86_400);
             return Err(Status::invalid_argument(told));
         }
         let uses = match (request.uses, role) {
@@ -77,7 +77,7 @@ fn mint(state: &ClusterState, role: TokenRole) -> Result<Token, Status> {
     let addresses: Vec<String> = addresses.filter(|address| !address.is_empty()).collect();
     if addresses.is_empty() {
         return Err(Status::failed_precondition(
-            "no controller has an address at which it could be joined: start one with --listen ADDR:PORT",
+            "no controller listens on an address that others could join: start one with --listen ADDR:PORT",
         ));
     }
     let role = match role {

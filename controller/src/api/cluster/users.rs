@@ -37,7 +37,7 @@ impl ClusterApi {
             "operator" => (Role::Operator, UserRole::Operator),
             "admin" => (Role::Admin, UserRole::Admin),
             other => {
-                let told = format!("{other:?} is no role of a person: use admin, operator or viewer");
+                let told = format!("{other:?} is not a user role: use admin, operator or viewer");
                 return Err(Status::invalid_argument(told));
             }
         };
@@ -46,7 +46,7 @@ impl ClusterApi {
             asked => Duration::from_micros(asked),
         };
         if lifetime > MAX_LIFETIME {
-            let told = format!("a certificate lasts for {} days at most", MAX_LIFETIME.as_secs() / 86_400);
+            let told = format!("a certificate is valid for {} days at most", MAX_LIFETIME.as_secs() / 86_400);
             return Err(Status::invalid_argument(told));
         }
         let signed = sign(&self.cluster.read(), &signing_request, certified, &name, lifetime)?;

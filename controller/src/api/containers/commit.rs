@@ -57,7 +57,7 @@ fn pieces(archive: Answer) -> impl Stream<Item = Result<Bytes, Status>> {
             None => Ok(None),
             Some(Some(Said::Data(piece))) => Ok(Some((piece, archive))),
             Some(Some(Said::Refused(reason))) => Err(Status::failed_precondition(reason)),
-            Some(_) => Err(Status::internal("the node answered with something else than was asked")),
+            Some(_) => Err(Status::internal("the node sent an unexpected response")),
         }
     })
 }

@@ -48,8 +48,7 @@ async fn hand_on<T>(
         match part?.answer {
             Some(Answer::Refused(reason)) => return Err(Status::failed_precondition(reason)),
             Some(answer) => {
-                let unexpected =
-                    || Status::internal(format!("node {node} answered with something else than was asked"));
+                let unexpected = || Status::internal(format!("node {node} sent an unexpected response"));
                 let part = expected(answer).ok_or_else(unexpected)?;
                 if replies.send(Ok(part)).await.is_err() {
                     break;

@@ -20,7 +20,7 @@ pub(super) async fn kill(
     signal: String,
 ) -> Result<wire::KillResponse, Status> {
     if signal.len() > MAX_SIGNAL {
-        return Err(Status::invalid_argument("field signal: there is none with such a long name"));
+        return Err(Status::invalid_argument("field signal: the name is too long for a signal"));
     }
     let signal = if signal.is_empty() { KILL.to_owned() } else { signal };
     let names: BTreeMap<String, String> = tasks.iter().map(|task| (task.id.to_string(), task.name())).collect();

@@ -36,7 +36,7 @@ pub(super) async fn until(
     let mut response = wire::SetPausedResponse { version: version.0, ..Default::default() };
     for task in tasks.iter().filter_map(|id| state.tasks.get(id)) {
         if task.status.state.is_terminal() {
-            let words = format!("{} ({}): it has ended meanwhile", task.name(), task.id);
+            let words = format!("{} ({}): it has exited in the meantime", task.name(), task.id);
             response.failures.push(words);
         } else if is_so(task, paused) {
             response.tasks.push(name_of(task));

@@ -45,7 +45,8 @@ pub(super) fn command(
     let volumes = spec.task.volumes().map(|volume| (volume.clone(), VolumeSpec::default())).collect();
     let services = BTreeMap::from([(name.clone(), spec)]);
     let stack = StackSpec { volumes, ..StackSpec::of_services(of.stack.clone(), services) };
-    let spec = validated(stack)?.services.remove(&name).ok_or_else(|| Status::internal("the spec got lost"))?;
+    let spec =
+        validated(stack)?.services.remove(&name).ok_or_else(|| Status::internal("the validated spec is missing"))?;
     let service = ServiceId::new(of.stack, name);
     Ok((service.clone(), Command::RunOnce { service, one_off, spec: Box::new(spec) }))
 }

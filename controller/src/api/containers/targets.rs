@@ -62,7 +62,7 @@ pub(in crate::api) fn one(state: &ClusterState, name: &str) -> Result<Arc<Task>,
             names.sort();
             names.truncate(LISTED);
             let names = names.join(", ");
-            Err(Status::invalid_argument(format!("{name} has several containers: name one of them, as {names}")))
+            Err(Status::invalid_argument(format!("{name} has several containers: name one of them, such as {names}")))
         }
     }
 }
@@ -94,7 +94,7 @@ fn why_not(state: &ClusterState, selection: &Selection, name: &str) -> String {
         None => format!("{name} has no container"),
         Some(task) => {
             let cause = task.status.cause.as_ref().map(|cause| format!(": {cause}")).unwrap_or_default();
-            format!("{name} has no container that runs; {} ({}) is {}{cause}", task.name(), task.id, task.status.state)
+            format!("{name} has no running container; {} ({}) is {}{cause}", task.name(), task.id, task.status.state)
         }
     }
 }

@@ -30,7 +30,7 @@ async fn of_node(broker: &Arc<Broker>, node: &NodeId, ids: Vec<String>, tasks: &
     let mut open: BTreeMap<String, wire::TaskName> =
         tasks.iter().filter(named).map(|task| (task.id.to_string(), name_of(task))).collect();
     let failed = match hear(broker, node, ids, &mut open, replies).await {
-        Ok(()) => "the agent had nothing to say of it".to_owned(),
+        Ok(()) => "the agent reported nothing for this task".to_owned(),
         Err(error) => error.to_string(),
     };
     for task in open.into_values() {
@@ -58,7 +58,7 @@ async fn hear(
         let (processes, failure) = match part.answer {
             Some(Answer::Processes(processes)) => (Some(processes), None),
             Some(Answer::Refused(reason)) => (None, Some(reason)),
-            _ => (None, Some("the agent answered with something else than processes".to_owned())),
+            _ => (None, Some("the agent's response is not a process list".to_owned())),
         };
         if replies.send(Ok(wire::TopResponse { task: Some(task), processes, failure })).await.is_err() {
             break;

@@ -36,7 +36,7 @@ fn every_fault_has_its_end() {
     assert_eq!(fault.until, fault.since.plus(Duration::from_secs(30)));
     assert!(plan(&world, cut("a", None), 0, false).is_err());
     let refused = plan(&world, cut("a", None), 601, false).expect_err("too long");
-    assert_eq!(refused, "a fault lasts for ten minutes at the most, unless you ask for a long one (--long)");
+    assert_eq!(refused, "a fault lasts for at most ten minutes, unless you ask for a long one (--long)");
     plan(&world, cut("a", None), 601, true).expect("it was asked for");
     assert!(plan(&world, cut("a", None), 86_401, true).is_err());
     let kill = wire::KillFault { node: "a".to_owned(), daemon: wire::kill_fault::Daemon::Agent.into() };

@@ -14,14 +14,16 @@ pub(super) fn makers(state: &ClusterState, mut nodes: Vec<NodeId>) -> Result<Vec
     nodes.retain(|node| state.node_knows(node, Feature::Builds));
     if nodes.is_empty() {
         return Err(Status::failed_precondition(
-            "no node's agent knows how to make an image of files yet: upgrade one",
+            "no node's agent can import a file system as an image yet: upgrade one",
         ));
     }
     let kinds: BTreeSet<String> = nodes.iter().map(|node| kind(state, node.as_str())).collect();
     if kinds.len() > 1 {
         let kinds: Vec<String> = kinds.into_iter().collect();
-        let text =
-            format!("the nodes have different processors ({}): name one that can run it with --node", kinds.join(", "));
+        let text = format!(
+            "the nodes have different architectures ({}): choose one that can run it with --node",
+            kinds.join(", ")
+        );
         return Err(Status::failed_precondition(text));
     }
     Ok(nodes)

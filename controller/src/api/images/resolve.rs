@@ -214,7 +214,7 @@ async fn ask_node(broker: &Arc<Broker>, node: &NodeId, resolve: wire::ImageResol
     match tokio::time::timeout(ANSWER_WITHIN, seen_by(broker, node, Request::ImageResolve(resolve))).await {
         Ok(Ok(seen)) => match seen.into_iter().next() {
             Some(seen) => Said::Digest(seen.digest),
-            None => Said::Failed(format!("node {node} has no answer")),
+            None => Said::Failed(format!("node {node} returned no digest")),
         },
         // Every node would be refused, so the message names none.
         Ok(Err(AskError::Failed { kind: Kind::Precondition, message, .. })) => Said::Refused(message),

@@ -83,14 +83,14 @@ impl Problems {
                 (MemorySwap::Bytes(bytes), Some(limit)) => (limit..=MAX_BYTES).contains(&bytes),
             };
             self.require(holds, &at("memswap_limit"), || {
-                "counts memory and swap together: it needs a limit of memory, and at least as much".to_owned()
+                "counts memory and swap together: it needs a memory limit, and must not be below it".to_owned()
             });
         }
         self.require(controls.swappiness.is_none_or(|percent| percent <= 100), &at("mem_swappiness"), || {
             "must be from 0 to 100".to_owned()
         });
         let twice = limits.nano_cpus.is_some() && (controls.cpu_period.is_some() || controls.cpu_quota.is_some());
-        self.require(!twice, &at("cpu_quota"), || "cannot be set beside cpus: leave out one of them".to_owned());
+        self.require(!twice, &at("cpu_quota"), || "cannot be set together with cpus: leave out one of them".to_owned());
         let within = [
             ("cpu_shares", controls.cpu_shares, rules::CPU_SHARES),
             ("cpu_period", controls.cpu_period, rules::CPU_PERIODS),
@@ -115,7 +115,7 @@ impl Problems {
             self.require(rules::WEIGHTS.contains(weight), at, || "a weight must be from 10 to 1000".to_owned());
         }
         for rate in rates.iter().flat_map(|map| map.values()) {
-            self.require((1..=MAX_BYTES).contains(rate), at, || "a rate must be more than nothing".to_owned());
+            self.require((1..=MAX_BYTES).contains(rate), at, || "a rate must be more than 0".to_owned());
         }
         for path in block.device_weights.keys().chain(rates.iter().flat_map(|map| map.keys())) {
             self.fit(at, rules::host_path(path));

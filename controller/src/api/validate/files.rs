@@ -24,9 +24,9 @@ impl Problems {
         self.count(at, mounts.len());
         for mount in mounts {
             let at = format!("{at}.{}", mount.file.name);
-            self.require(mount.mode <= MAX_MODE, &at, || format!("the mode {:o} has more than 07777", mount.mode));
+            self.require(mount.mode <= MAX_MODE, &at, || format!("the mode {:o} is above 07777", mount.mode));
             self.require(is_place(&mount.target), &at, || {
-                format!("{:?} is no place for a file in a container", brief(&mount.target.to_string_lossy()))
+                format!("{:?} is not a valid target path in a container", brief(&mount.target.to_string_lossy()))
             });
         }
     }

@@ -32,7 +32,7 @@ impl Problems {
             connection.aliases.iter().for_each(|alias| self.fit(&at, naming::host_name(alias)));
             let alone = spec.most_replicas().is_some_and(|most| most <= 1);
             self.require(connection.address.is_none() || alone, &at, || {
-                "an address of its own is for a service with one replica".to_owned()
+                "a static address needs a service with one replica".to_owned()
             });
         }
     }

@@ -176,7 +176,7 @@ fn container_privileges() {
     refused(|s| s.task.rights.group_add = vec!["a:b".into()], "services.web.group_add: \"a:b\" is not a group");
     refused(
         |s| s.task.rights.seccomp = Seccomp::Profile("{}".into()),
-        "security_opt.seccomp: it is no seccomp profile",
+        "security_opt.seccomp: it is not a seccomp profile",
     );
     let large = || format!("\"{}\"", "x".repeat(100_000));
     refused(|s| s.task.rights.seccomp = Seccomp::Profile(large()), "65536 are allowed");
@@ -186,7 +186,7 @@ fn container_privileges() {
     refused(|s| s.task.rights.devices = vec![device("dev/x", "rwm")], "\"dev/x\" is not the path of a device");
     refused(|s| s.task.rights.devices = vec![device("/dev/x", "x")], "\"x\" is not an access");
     refused(|s| s.task.rights.devices = vec![device("/dev/x", "r"); 300], "300 entries; 256 are allowed");
-    refused(|s| s.task.rights.device_rules = vec!["everything".into()], "is not a rule for devices");
+    refused(|s| s.task.rights.device_rules = vec!["everything".into()], "is not a device cgroup rule");
     refused(|s| s.task.runtime = Some("../runc".into()), "services.web.runtime: \"../runc\" is not");
 }
 
@@ -195,7 +195,7 @@ fn kernel_settings_and_cgroup_controls() {
     let files = |soft, hard| Ulimit { soft, hard };
     refused(|s| s.task.kernel.ulimits.extend([("files".into(), files(None, None))]), "\"files\" is not a ulimit");
     refused(|s| s.task.kernel.ulimits.extend([("nofile".into(), files(None, Some(1)))]), "soft limit above its hard");
-    refused(|s| s.task.kernel.sysctls.extend([("kernel.panic".into(), "1".into())]), "is the host's");
+    refused(|s| s.task.kernel.sysctls.extend([("kernel.panic".into(), "1".into())]), "is not namespaced");
     refused(
         |s| {
             s.task.network = NetworkMode::Host;
@@ -219,16 +219,16 @@ fn kernel_settings_and_cgroup_controls() {
     controls(|c| c.swappiness = Some(101), "services.web.mem_swappiness");
     controls(|c| c.cpu_shares = Some(1), "services.web.cpu_shares: must be from 2 to 262144");
     controls(|c| c.cpu_period = Some(1), "services.web.cpu_period");
-    controls(|c| c.cpuset = Some("all".into()), "\"all\" is not a set of processors");
+    controls(|c| c.cpuset = Some("all".into()), "\"all\" is not a list of CPUs");
     controls(|c| c.block.weight = Some(5), "a weight must be from 10 to 1000");
-    controls(|c| c.block.read_bps.extend([("/dev/sda".into(), 0)]), "a rate must be more than nothing");
+    controls(|c| c.block.read_bps.extend([("/dev/sda".into(), 0)]), "a rate must be more than 0");
     controls(|c| c.block.read_bps.extend([("sda".into(), 1)]), "\"sda\" is not the path of a device");
     refused(
         |s| {
             s.task.resources.limits.nano_cpus = Some(1_000_000_000);
             s.task.resources.controls.cpu_quota = Some(50_000);
         },
-        "services.web.cpu_quota: cannot be set beside cpus",
+        "services.web.cpu_quota: cannot be set together with cpus",
     );
 }
 

@@ -75,7 +75,7 @@ pub(super) async fn source(
         (None, []) => Err(Status::failed_precondition(format!("volume {name} has no data yet"))),
         (None, [first, ..]) if found.len() == 1 || !is_local => Ok(first.clone()),
         (None, [first, ..]) => Err(Status::invalid_argument(format!(
-            "{} nodes have data of volume {name}, each its own: choose one, as with --node {first}",
+            "{} nodes have data of volume {name}, each a separate copy: choose one, for example --node {first}",
             found.len()
         ))),
     }
@@ -91,7 +91,7 @@ pub(super) async fn export(
     let mut answer = broker.ask(node, request(Asked::Export(place))).await?;
     while let Some(part) = answer.next().await {
         let Part::Volume(wire::VolumeAnswer { answer: Some(Answer::Data(data)) }) = part? else {
-            return Err(Status::internal(format!("node {node} answered with something else than was asked")));
+            return Err(Status::internal(format!("node {node} sent an unexpected response")));
         };
         if replies.send(Ok(wire::ExportVolumeResponse { data })).await.is_err() {
             break;

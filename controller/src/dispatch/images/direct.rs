@@ -42,7 +42,7 @@ impl Search {
                     // Other nodes can fetch it concurrently.
                     drop(turn);
                     if replies.send(Ok(answer(image_answer::Answer::Source(source)))).await.is_ok() {
-                        tracing::debug!(node = %self.node, from = %claim.from, image = self.request.reference, "sent on");
+                        tracing::debug!(node = %self.node, from = %claim.from, image = self.request.reference, "redirected to another node for an image");
                         // Wait until the node finishes or disconnects.
                         replies.closed().await;
                     }
@@ -95,7 +95,7 @@ impl Search {
                 Some((image_answer::Source { node: from.to_string(), addresses, ticket }, offer))
             }
             Ok(Err(error)) => {
-                tracing::debug!(%from, %error, "a node does not give its image");
+                tracing::debug!(%from, %error, "a node failed to offer an image");
                 None
             }
             _ => None,

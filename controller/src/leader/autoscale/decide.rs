@@ -122,14 +122,14 @@ fn words(autoscale: &Autoscale, total: u64, at_most_for: Option<Duration>) -> St
     let total = if total < 10 * MILLI { total } else { (total + MILLI / 2) / MILLI * MILLI };
     let (total, target) = (Thousandths(total), Thousandths(autoscale.target));
     let (load, percent) = match autoscale.measure {
-        Measure::Cpu => (format!("{total} % cpu in all"), " %"),
-        Measure::Memory => (format!("{total} % memory in all"), " %"),
-        Measure::Pressure => (format!("{total} % cpu pressure in all"), " %"),
-        Measure::Requests => (format!("{total} requests a second"), ""),
+        Measure::Cpu => (format!("{total} % CPU in total"), " %"),
+        Measure::Memory => (format!("{total} % memory in total"), " %"),
+        Measure::Pressure => (format!("{total} % CPU pressure in total"), " %"),
+        Measure::Requests => (format!("{total} requests per second"), ""),
     };
     match at_most_for {
-        None => format!("{load}, {target}{percent} wanted for each"),
-        Some(time) => format!("for {time:?} at most {load}, {target}{percent} wanted for each"),
+        None => format!("{load}, target {target}{percent} per replica"),
+        Some(time) => format!("at most {load} for {time:?}, target {target}{percent} per replica"),
     }
 }
 

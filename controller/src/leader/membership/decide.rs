@@ -188,27 +188,27 @@ impl Move {
 impl fmt::Display for Move {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::HandOver(to) => write!(f, "hand over to {to}"),
+            Self::HandOver(to) => write!(f, "transfer leadership to {to}"),
             Self::Change(changes) => {
                 for (at, change) in changes.iter().enumerate() {
                     let (verb, peer) = match change {
-                        MemberChange::AddLearner(peer) => ("take in", peer),
-                        MemberChange::Promote(peer) => ("give a vote to", peer),
-                        MemberChange::Demote(peer) => ("take the vote of", peer),
-                        MemberChange::Remove(peer) => ("take out", peer),
+                        MemberChange::AddLearner(peer) => ("add learner", peer),
+                        MemberChange::Promote(peer) => ("promote", peer),
+                        MemberChange::Demote(peer) => ("demote", peer),
+                        MemberChange::Remove(peer) => ("remove", peer),
                     };
                     write!(f, "{}{verb} {peer}", if at > 0 { ", " } else { "" })?;
                 }
                 Ok(())
             }
             Self::Propose(Command::PutController { name, address, .. }) => {
-                write!(f, "note that {name} is at {address}")
+                write!(f, "record that {name} is at {address}")
             }
             Self::Propose(Command::SetControllerSilent { id, silent: true }) => write!(f, "report that {id} is silent"),
             Self::Propose(Command::SetControllerSilent { id, .. }) => write!(f, "report that {id} answers again"),
             Self::Propose(Command::RemoveController { id }) => write!(f, "forget {id}"),
-            Self::Propose(Command::SetSpares { .. }) => f.write_str("let a spare stand in for a dead voter"),
-            Self::Propose(_) => f.write_str("write it down"),
+            Self::Propose(Command::SetSpares { .. }) => f.write_str("replace a dead voter with a spare"),
+            Self::Propose(_) => f.write_str("record the change"),
         }
     }
 }

@@ -32,7 +32,7 @@ pub(in crate::plan) fn files(before: &ClusterState, after: &ClusterState, stack:
 pub(super) fn put_files(fields: &mut Fields, mounts: &[FileMount]) {
     for mount in mounts {
         let FileMount { file, revision, target, uid, gid, mode } = mount;
-        let owner = if (*uid, *gid) == (0, 0) { String::new() } else { format!(", of {uid}:{gid}") };
+        let owner = if (*uid, *gid) == (0, 0) { String::new() } else { format!(", owner {uid}:{gid}") };
         let content = revision.get(..8).unwrap_or(revision);
         let value = format!("{} ({mode:04o}{owner}), content {content}", file.name);
         fields.insert(format!("{}s.{}", file.kind.as_str(), target.display()), value);

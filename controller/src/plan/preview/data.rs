@@ -86,8 +86,7 @@ pub(super) fn warnings(state: &ClusterState, service: &Service) -> Vec<String> {
     let is_new = state.volumes_of(&spec.task).any(|it| it.spec.file_system.is_none() && it.all_nodes().is_empty())
         || spec.pinned_sources().any(|source| state.holder_of(service, None, source).is_none());
     if let Some(down) = state.nodes.keys().find(|node| is_new && !state.node_is_ready(node)) {
-        warnings
-            .push(format!("node {down} does not answer: if it has data of this service from before, that is not used"));
+        warnings.push(format!("node {down} is unreachable: any existing data of this service on it will not be used"));
     }
     for volume in state.volumes_of(&spec.task).filter(|it| it.nodes.is_empty() && it.per_node.len() > 1 && moves) {
         let nodes: Vec<&str> = volume.per_node.iter().map(NodeId::as_str).collect();

@@ -322,7 +322,7 @@ impl Stage {
             }
             Change::Retire { service } => format!("retire {service}"),
             Change::RollBack { service, task, cause } => {
-                format!("roll back {service}, for {} failed: {cause}", name(task))
+                format!("roll back {service}, because {} failed: {cause}", name(task))
             }
             Change::Settle { service } => format!("settle {service}"),
             Change::Balanced { service } => format!("{service} is balanced"),

@@ -21,22 +21,22 @@ use crate::state::Holder;
 pub enum Refusal {
     #[error("the cluster changed since this was planned (planned at version {base}, now {now}): plan again")]
     Stale { base: Version, now: Version },
-    #[error("there is no stack {0}: `rctl services` lists what there is")]
+    #[error("there is no stack {0}: `rctl services` lists them")]
     NoSuchStack(StackName),
-    #[error("there is no service {0}: `rctl services` lists what there is")]
+    #[error("there is no service {0}: `rctl services` lists them")]
     NoSuchService(ServiceId),
-    #[error("there is no task {0}: `rctl ps` lists what there is")]
+    #[error("there is no task {0}: `rctl ps` lists them")]
     NoSuchTask(TaskId),
-    #[error("task {task} has ended and another one has its place: name the replica, {name}, to restart that one")]
+    #[error("task {task} has exited and was replaced: to restart the current task, name the replica, {name}")]
     Replaced { task: TaskId, name: String },
-    #[error("{0} is a singleton (x-singleton): it must be able to end when its lease runs out, so it cannot be paused")]
+    #[error("{0} is a singleton (x-singleton): it must be able to stop when its lease expires, so it cannot be paused")]
     PausedSingleton(String),
     #[error(
         "the rollout of {0} is held, so its replicas are not restarted together: `rctl rollout resume {0}` or `rctl rollout undo {0}` first, or restart single replicas (`rctl restart {name}.1`)", name = .0.name
     )]
     Held(ServiceId),
     #[error(
-        "nothing is known of how {0} was before its last update, or it has gone back already: `rctl history {stack}` lists what was applied, `rctl rollback {stack} REVISION` applies it again", stack = .0.stack
+        "no earlier spec of {0} is stored, or it was already rolled back: `rctl history {stack}` lists what was applied, `rctl rollback {stack} REVISION` applies it again", stack = .0.stack
     )]
     NothingToUndo(ServiceId),
     #[error("{service} cannot go back to its earlier spec: {why}")]
@@ -49,7 +49,7 @@ pub enum Refusal {
         "there is a service or one-off task {0} already: choose another name, or remove that one with `rctl rm {0}`"
     )]
     ServiceExists(ServiceId),
-    #[error("there is no network {0}: `rctl network ls` lists what there is")]
+    #[error("there is no network {0}: `rctl network ls` lists them")]
     NoSuchNetwork(NetworkName),
     #[error(
         "service {service} is to be on network {network}, which does not exist: make it with `rctl network create {network}`"
@@ -59,7 +59,7 @@ pub enum Refusal {
     NetworkExists(NetworkName),
     #[error("network {network} {}", owner(.stack))]
     NetworkOfAnother { network: NetworkName, stack: Option<StackName> },
-    #[error("network {network} is in use by service {service}: remove that first, or take another network")]
+    #[error("network {network} is in use by service {service}: remove that first, or use another network")]
     NetworkInUse { network: NetworkName, service: ServiceId },
     #[error("network {network} cannot have the subnet {subnet}: {by}; choose another one")]
     SubnetTaken { network: NetworkName, subnet: Subnet, by: String },
@@ -69,48 +69,50 @@ pub enum Refusal {
     AddressOutside { service: ServiceId, address: Ipv4Addr, network: NetworkName, subnet: Subnet },
     #[error("service {service} cannot have the address {address}, which {holder} has: choose another one")]
     AddressTaken { service: ServiceId, address: Ipv4Addr, holder: ServiceId },
-    #[error("there is no volume {0}: `rctl volume create {0}` makes it, `rctl volume ls` lists what there is")]
+    #[error("there is no volume {0}: `rctl volume create {0}` creates it, `rctl volume ls` lists them")]
     NoSuchVolume(VolumeName),
     #[error("there is a volume {0} already, with other labels or driver options: choose another name")]
     VolumeExists(VolumeName),
     #[error(
-        "volume {0} was made with other driver options, and keeps them: choose another name, or remove it with its data first (`rctl volume rm {0}`)"
+        "volume {0} was created with other driver options, which cannot be changed: choose another name, or remove it with its data first (`rctl volume rm {0}`)"
     )]
     OtherVolume(VolumeName),
     #[error("volume {0} is being removed: `rctl volume rm {0}` completes that")]
     VolumeBeingRemoved(VolumeName),
     #[error("volume {volume} is used by service {service}: remove that one first (`rctl rm {service}`)")]
     VolumeInUse { volume: VolumeName, service: ServiceId },
-    #[error("there is no {0}: `rctl {kind} create {name} FILE` makes it", kind = .0.kind.as_str(), name = .0.name)]
+    #[error("there is no {0}: `rctl {kind} create {name} FILE` creates it", kind = .0.kind.as_str(), name = .0.name)]
     NoSuchFile(FileId),
     #[error("service {service} needs {file}, which does not exist: `rctl {kind} create {name} FILE` makes it", kind = .file.kind.as_str(), name = .file.name)]
     UnknownFile { service: ServiceId, file: FileId },
-    #[error("there is a {0} already: `--replace` gives it another content")]
+    #[error("there is a {0} already: `--replace` replaces its content")]
     FileExists(FileId),
     #[error("the {file} {}", file_owner(.file, .stack))]
     FileOfAnother { file: FileId, stack: Option<StackName> },
     #[error("the {file} is used by service {service}: remove that one first (`rctl rm {service}`)")]
     FileInUse { file: FileId, service: ServiceId },
-    #[error("there is no node {0}: `rctl node ls` lists what there is")]
+    #[error("there is no node {0}: `rctl node ls` lists them")]
     NoSuchNode(NodeId),
-    #[error("there is no controller {0}: `rctl cluster status` lists what there is")]
+    #[error("there is no controller {0}: `rctl cluster status` lists them")]
     NoSuchController(PeerId),
     #[error(
         "there is a controller {name} already ({id}): choose another name, or remove that one with `rctl cluster remove {name}`"
     )]
     ControllerExists { name: ControllerName, id: PeerId },
-    #[error("no controller would have a vote: add or promote another one first")]
+    #[error("no voting controller would be left: add or promote another one first")]
     LastVoter,
     #[error("service {0} is in global mode, one task on every node: it cannot be scaled")]
     GlobalService(ServiceId),
     #[error(
-        "the number of {service}'s replicas follows its load (x-autoscale, {min} to {max}): change `min` and `max` in its file and apply it, or remove x-autoscale there"
+        "service {service} is autoscaled (x-autoscale, {min} to {max}): change `min` and `max` in its file and apply it, or remove x-autoscale there"
     )]
     Autoscaled { service: ServiceId, min: u32, max: u32 },
-    #[error("service {0} is a singleton (x-singleton): never two of it at once, so it cannot have {1} replicas")]
+    #[error(
+        "service {0} is a singleton (x-singleton): two instances must never run at once, so it cannot have {1} replicas"
+    )]
     Singleton(ServiceId, u32),
     #[error(
-        "{0} is a job with a schedule, whose runs begin with the spec that it has then: there is nothing to pause; `rctl rollout undo {0}` takes an update back"
+        "{0} is a scheduled job, and each run starts with the spec that is current then: there is no rollout to pause; `rctl rollout undo {0}` rolls back an update"
     )]
     OnSchedule(ServiceId),
     #[error("service {0} is being removed: apply its stack again to bring it back")]
@@ -124,14 +126,14 @@ pub enum Refusal {
     )]
     NodeBusy { node: NodeId, tasks: usize },
     #[error(
-        "the singleton {task} may still run on node {node} until its lease there has run out: wait until it is replaced, or use --force when you know that the node is off"
+        "the singleton {task} may still run on node {node} until its lease there has expired: wait until it is replaced, or use --force when you know that the node is off"
     )]
     NotFenced { node: NodeId, task: String },
     #[error(
-        "node {node} has the only copy of {data}: move that first (`rctl volume export`, `rctl volume import`), or use --force; replicas that need it then wait until it is back or given up"
+        "node {node} has the only copy of {data}: move that first (`rctl volume export`, `rctl volume import`), or use --force; replicas that need it then wait until the node is back or the data is abandoned"
     )]
     OnlyCopy { node: NodeId, data: String },
-    #[error("node {0} answers: only a node that is Down can be fenced")]
+    #[error("node {0} is reachable: only a node that is Down can be fenced")]
     NodeAnswers(NodeId),
     #[error("node {node} was given no label {label}{}", agents(.own))]
     NoSuchLabel { node: NodeId, label: String, own: bool },
@@ -143,25 +145,25 @@ pub enum Refusal {
     NotInitialised,
     #[error("{what} is out of range: {rule}")]
     OutOfRange { what: String, rule: String },
-    #[error("an authority that signs needs its certificate and its key")]
+    #[error("the signing CA needs its certificate and its key")]
     NoAuthority,
     #[error("there is a join token {0} already")]
     TokenExists(String),
-    #[error("there is no join token {0}: `rctl token ls` lists what there is")]
+    #[error("there is no join token {0}: `rctl token ls` lists them")]
     NoSuchToken(String),
     #[error(
-        "the join token is not known here: it was revoked, or is another cluster's, or is mistyped; `rctl token create` makes a new one"
+        "the join token is not known here: it was revoked, belongs to another cluster, or is mistyped; `rctl token create` creates a new one"
     )]
     UnknownToken,
-    #[error("join token {id} expired at {at}: `rctl token create` makes a new one")]
+    #[error("join token {id} expired at {at}: `rctl token create` creates a new one")]
     TokenExpired { id: String, at: Timestamp },
-    #[error("join token {0} is used up: `rctl token create` makes a new one")]
+    #[error("join token {0} is used up: `rctl token create` creates a new one")]
     TokenUsedUp(String),
     #[error("the {0} was removed from the cluster")]
     Removed(Holder),
     #[error("the cluster has a {0} already: choose another name, or remove that one first")]
     NameTaken(Holder),
-    #[error("there is no user {0}: `rctl user ls` lists who there is")]
+    #[error("there is no user {0}: `rctl user ls` lists all users")]
     NoSuchUser(String),
     #[error("{0}")]
     Limit(String),
@@ -178,10 +180,10 @@ fn busy(tasks: &usize) -> String {
 fn owner(stack: &Option<StackName>) -> String {
     match stack {
         Some(stack) => format!(
-            "belongs to the stack {stack}, and goes with it: to use it in another file, say `external: true` there"
+            "belongs to the stack {stack}, and is removed with it: to use it in another file, set `external: true` there"
         ),
         None => {
-            "was made by `rctl network create`: say `external: true` to use it, or choose another `name`".to_owned()
+            "was created by `rctl network create`: set `external: true` to use it, or choose another `name`".to_owned()
         }
     }
 }
@@ -189,10 +191,10 @@ fn owner(stack: &Option<StackName>) -> String {
 fn file_owner(file: &FileId, stack: &Option<StackName>) -> String {
     match stack {
         Some(stack) => format!(
-            "belongs to the stack {stack}, whose file says what is in it: say `external: true` to use it in another one"
+            "belongs to the stack {stack}, whose file defines its content: set `external: true` to use it in another stack"
         ),
         None => format!(
-            "was made by `rctl {} create`: say `external: true` to use it, or choose another `name`",
+            "was created by `rctl {} create`: set `external: true` to use it, or choose another `name`",
             file.kind.as_str()
         ),
     }

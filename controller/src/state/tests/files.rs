@@ -105,12 +105,12 @@ fn a_manually_created_secret_is_kept_and_no_stack_can_change_it() {
     let create = |content, replace| Command::CreateFile { file: file("a"), sealed: sealed(content), replace };
     let external = bringing(&[("web", reading(&["a"]))], &[("a", FileSource::External)]);
     let missing = refused(&mut state, external.clone());
-    assert_eq!(missing, "there is no secret a: `rctl secret create a FILE` makes it");
+    assert_eq!(missing, "there is no secret a: `rctl secret create a FILE` creates it");
     assert_eq!(apply(&mut state, create("one", false)), Outcome::Applied);
     let twice = refused(&mut state, create("two", false));
-    assert_eq!(twice, "there is a secret a already: `--replace` gives it another content");
+    assert_eq!(twice, "there is a secret a already: `--replace` replaces its content");
     assert_eq!(apply(&mut state, external.clone()), Outcome::Applied);
-    assert!(refused(&mut state, with_content("two")).contains("was made by `rctl secret create`"));
+    assert!(refused(&mut state, with_content("two")).contains("was created by `rctl secret create`"));
 
     assert_eq!(apply(&mut state, create("two", true)), Outcome::Applied);
     assert_eq!(contents(&state), ["one", "two"]);

@@ -74,7 +74,7 @@ fn a_full_network_says_so_and_goes_on_when_there_is_room() {
     assert_eq!((all.len(), all.iter().collect::<BTreeSet<_>>().len()), (13, 13), "{all:?}");
     assert!(all.iter().all(|ip| (2..=14).contains(&ip.octets()[3])), "{all:?}");
     let told =
-        "network s_default is full: 10.1.0.0/28 has 13 addresses to give, and 21 are wanted; give it a larger subnet";
+        "network s_default is full: 10.1.0.0/28 has 13 usable addresses, and 21 are needed; give it a larger subnet";
     assert_eq!(causes(&state), [told.to_owned()].into());
 
     report_all(&mut state, TaskState::Failed);

@@ -165,7 +165,7 @@ async fn a_dead_controller_is_reported_and_removed_and_the_rest_not() {
     assert_eq!(refused.code(), Code::FailedPrecondition);
     assert!(refused.message().contains("2 voters of which 1 answer"), "{refused}");
     let refused = c1.cluster().demote(named("c2")).await.expect_err("one of two would be left");
-    assert!(refused.message().contains("too few to decide anything"), "{refused}");
+    assert!(refused.message().contains("too few for a quorum"), "{refused}");
     // A controller that is not the leader reports it too.
     c2.until("c3 to be missed", |status| of(status, "c3").is_some_and(|one| !one.reachable)).await;
     c2.until_event("controller c3 does not answer").await;

@@ -73,7 +73,7 @@ async fn each_certificate_grants_only_its_own_role() {
     logged(&["refused a call", "viewer/door-eve", "/roster.v1.Control/RemoveStack"]).await;
     let stranger = cluster.stranger().await.expect("connected");
     list(stranger).await.expect_err("nobody");
-    logged(&["refused a call", "somebody without a certificate at 127.0.0.1:", "/roster.v1.Control/ListNodes"]).await;
+    logged(&["refused a call", "a client without a certificate at 127.0.0.1:", "/roster.v1.Control/ListNodes"]).await;
     cluster.stop().await;
 }
 
@@ -87,7 +87,7 @@ async fn a_removed_controller_is_out_at_once() {
     let named = wire::ControllerRequest { controller: "gone-c2".to_owned() };
     within("the removal", cluster.root().remove_controller(named)).await.expect("removed");
     people::is_shut_out(&cluster, &other, open).await;
-    logged(&["ended a connection", "controller/gone-c2", "was removed from the cluster"]).await;
+    logged(&["closed a connection", "controller/gone-c2", "was removed from the cluster"]).await;
     logged(&["refused a call", "controller/gone-c2", "127.0.0.1:", "/roster.v1.Enroll/Renew"]).await;
     // It has seen the CA's key and can sign its own certificate, but it has not been readmitted.
     let (role, later) = (Role::Controller, SystemTime::now() + Duration::from_secs(60));

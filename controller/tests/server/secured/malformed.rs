@@ -148,7 +148,7 @@ async fn calls_that_stop_half_way_are_bounded_for_each_stranger() {
         let code = within("a refusal", stuck.join_next()).await.expect("there are six").expect("no panic");
         assert_eq!(code, Code::ResourceExhausted);
     }
-    logged(&["refused a call", "somebody without a certificate", "4 of your calls are under way already"]).await;
+    logged(&["refused a call", "a client without a certificate", "4 of your calls are already in progress"]).await;
     cluster.agent("vm1").await;
     stuck.abort_all();
     cluster.stop().await;

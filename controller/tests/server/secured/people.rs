@@ -20,7 +20,7 @@ async fn each_role_has_its_permissions() {
         assert_eq!(code, if token { Code::Ok } else { Code::PermissionDenied }, "{role}");
         let init = LocalClient::new(channel).init(wire::InitRequest::default()).await.expect_err("root's");
         assert_eq!(init.code(), Code::PermissionDenied);
-        assert!(init.message().contains("by its socket"), "{init}");
+        assert!(init.message().contains("through its socket"), "{init}");
     }
     cluster.stop().await;
 }

@@ -235,7 +235,7 @@ async fn a_controller_whose_certificate_ran_out_while_it_was_off_is_heard_again(
 
     let c3 = Peer::start_in(dir, "c3", &address).await;
     c3.until_heard(&ann).await;
-    logged(&["this controller's certificate has run out"]).await;
+    logged(&["this controller's certificate has expired"]).await;
     // It is a voter again: without it there would be no quorum now.
     c2.running.stop().await;
     let left = [c1, c3];

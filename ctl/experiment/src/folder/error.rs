@@ -8,18 +8,18 @@ use std::{
 #[derive(Debug, thiserror::Error)]
 pub enum FolderError {
     #[error(
-        "{} holds the results of another experiment; what differs: {}. Choose another folder for this one",
+        "{} holds the results of another experiment; what differs: {}. Choose another directory for this one",
         .dir.display(), .differs.join(", ")
     )]
     Other { dir: PathBuf, differs: Vec<&'static str> },
-    #[error("another process writes to {}: wait until it ends, or choose another folder", .0.display())]
+    #[error("another process is writing to {}: wait until it exits, or choose another directory", .0.display())]
     Locked(PathBuf),
-    #[error("{} has files that no experiment made, which stay as they are: choose an empty folder or a new one", .0.display())]
+    #[error("{} contains files that are not experiment results: choose an empty or new directory", .0.display())]
     Foreign(PathBuf),
-    #[error("{} has no results of an experiment", .0.display())]
+    #[error("{} contains no experiment results", .0.display())]
     Missing(PathBuf),
     #[error(
-        "{}, line {line}, is damaged ({reason}): remove the line to go on without what it held",
+        "{}, line {line}, is damaged ({reason}): delete the line to continue without its data",
         .path.display()
     )]
     Damaged { path: PathBuf, line: usize, reason: String },

@@ -45,7 +45,7 @@ pub(super) struct Kept {
 
 impl Results {
     pub(super) fn open(dir: &Path) -> Result<(Self, Kept), FolderError> {
-        fs::create_dir_all(dir).map_err(|error| FolderError::io("make", dir, error))?;
+        fs::create_dir_all(dir).map_err(|error| FolderError::io("create", dir, error))?;
         let path = dir.join(NAME);
         let failed = |error| FolderError::io("open", &path, error);
         if !path.try_exists().map_err(failed)? && has_others(dir)? {
@@ -67,7 +67,7 @@ impl Results {
     pub(super) fn begin(&mut self, experiment: &Experiment) -> Result<(), FolderError> {
         self.append(&Line::<_, &Run>::Experiment(experiment))?;
         // Sync the directory so that the new file's entry is durable.
-        let dir = self.path.parent().expect("it lies in a folder");
+        let dir = self.path.parent().expect("the file has a parent directory");
         File::open(dir).and_then(|dir| dir.sync_all()).map_err(|error| FolderError::io("write", dir, error))
     }
 
@@ -135,7 +135,9 @@ fn load(file: &File, path: &Path) -> Result<Option<(Kept, u64)>, FolderError> {
     while let Some(line) = lines.next().map_err(failed)? {
         match serde_json::from_slice::<Line<Experiment, Run>>(line) {
             Ok(Line::Run(run)) if fits(&run, kept.experiment.as_ref()) => kept.runs.push(run),
-            Ok(Line::Run(_)) => return Err(damaged(lines.number, "the run is not of this experiment".to_owned())),
+            Ok(Line::Run(_)) => {
+                return Err(damaged(lines.number, "the run does not belong to this experiment".to_owned()));
+            }
             Ok(Line::Experiment(experiment)) => {
                 if kept.experiment.as_ref().is_some_and(|before| before.environment != experiment.environment) {
                     kept.moved.push(kept.runs.len());

@@ -33,7 +33,7 @@ pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid, runs:
         page.heading(2, "Capacity per replica");
         page.figure(
             &[plot(grid, &fits, true)],
-            "A level line would mean that each replica added carries as much as the first.",
+            "A flat line would mean linear scaling: each added replica sustains as much as the first.",
         );
         page.table(&per_replica(grid));
         laws(page, grid, &fits);
@@ -107,11 +107,11 @@ fn plot(grid: &Grid, fits: &[Option<Fit>], each: bool) -> Plot {
     }
     bands.extend(marks);
     let (scale, ticks) = Scale::from_zero(highest);
-    let what = if each { "Requests a second per replica" } else { "Requests a second" };
+    let what = if each { "Requests per second per replica" } else { "Requests per second" };
     Plot {
         title: match grid.service {
-            Some(service) => format!("{what}, by replicas of {service}; the table below has the figures"),
-            None => format!("{what}; the table below has the figures"),
+            Some(service) => format!("{what}, by replicas of {service}; the table below has the values"),
+            None => format!("{what}; the table below has the values"),
         },
         x: across(grid),
         y: Axis { name: what.to_owned(), scale, ticks: ticks.into_iter().map(|tick| (tick, rate(tick))).collect() },
@@ -139,17 +139,17 @@ fn across(grid: &Grid) -> Axis {
 
 fn explanation(runs: &[Figures], fits: &[Option<Fit>]) -> String {
     let mut text =
-        "Each faint mark is the highest rate at which a run kept the limit, each strong one the median of its runs. \
-                    The true median lies within the bar with at least 94 % confidence; as rates rise in steps, the bar \
-                    reaches to the next step."
+        "Each faint mark is the highest rate at which a run met the limit, each solid one the median of its runs. \
+                    The true median lies within the bar with at least 94 % confidence; because rates rise in steps, the bar \
+                    extends to the next step."
             .to_owned();
     if runs.iter().any(|run| run.kind == Kind::Capacity && !run.doubts.is_empty()) {
-        text.push_str(" Hollow marks are doubtful runs, which nothing else counts.");
+        text.push_str(" Hollow marks are excluded runs, which no statistic uses.");
     }
     if fits.iter().flatten().next().is_some() {
-        text.push_str(" The line is the Universal Scalability Law as it fits the runs");
+        text.push_str(" The line is the Universal Scalability Law fitted to the runs");
         let banded = fits.iter().flatten().any(|fit| !fit.band.is_empty());
-        text.push_str(if banded { "; the band holds the fits to resampled runs." } else { "." });
+        text.push_str(if banded { "; the band is its bootstrap confidence band." } else { "." });
     }
     text
 }
@@ -159,7 +159,7 @@ fn named(grid: &Grid) -> Vec<super::page::Column> {
     let series = grid.series.iter().any(|series| !series.name.is_empty()).then(|| words("With"));
     let replicas = grid.service.map(|_| number("Replicas"));
     let named: Vec<_> = series.into_iter().chain(replicas).collect();
-    if named.is_empty() { vec![words("What")] } else { named }
+    if named.is_empty() { vec![words("Subject")] } else { named }
 }
 
 fn names(grid: &Grid, series: &Series, place: &Place) -> Vec<String> {
@@ -171,7 +171,7 @@ fn names(grid: &Grid, series: &Series, place: &Place) -> Vec<String> {
 
 fn table(grid: &Grid) -> Table {
     let mut columns = named(grid);
-    columns.extend([number("Requests a second"), number("Interval"), number("Runs"), number("Doubtful")]);
+    columns.extend([number("Requests per second"), number("Interval"), number("Runs"), number("Excluded")]);
     let row = |(series, place): (&Series, &Place)| {
         let all = place.runs.iter().filter(|run| run.kind == Kind::Capacity).count();
         let trusted = place.capacities().len();
@@ -190,7 +190,7 @@ fn table(grid: &Grid) -> Table {
 
 fn per_replica(grid: &Grid) -> Table {
     let mut columns = named(grid);
-    columns.extend([number("Requests a second per replica"), number("Of the first")]);
+    columns.extend([number("Requests per second per replica"), number("Efficiency")]);
     let mut rows = Vec::new();
     for series in &grid.series {
         let each = |place: &Place| Some(place.capacity()?.value / f64::from(place.replicas?));
@@ -209,7 +209,7 @@ fn per_replica(grid: &Grid) -> Table {
 /// Compares each value of a parameter with its first value, at the same replica count and with all else equal.
 fn compared(page: &mut Page, grid: &Grid) {
     let mut columns = named(grid);
-    columns.extend([words("Compared with"), number("Times as much"), number("Interval"), words("So it carries")]);
+    columns.extend([words("Compared with"), number("Ratio"), number("Interval"), words("Throughput is")]);
     let mut rows = Vec::new();
     for (_, series, first) in grid.pairs() {
         for place in &series.places {
@@ -218,8 +218,8 @@ fn compared(page: &mut Page, grid: &Grid) {
             let verdict = match (ratio.verdict(), ratio.interval) {
                 (Verdict::More, _) => "more",
                 (Verdict::Less, _) => "less",
-                (Verdict::CannotTell, Some(_)) => "cannot tell",
-                (Verdict::CannotTell, None) => "cannot tell: too few runs",
+                (Verdict::CannotTell, Some(_)) => "inconclusive",
+                (Verdict::CannotTell, None) => "inconclusive: too few runs",
             };
             let mut row = names(grid, series, place);
             let interval = within(&ratio).trim_matches([' ', '(', ')']).to_owned();
@@ -228,7 +228,7 @@ fn compared(page: &mut Page, grid: &Grid) {
         }
     }
     if !rows.is_empty() {
-        page.heading(3, "Compared");
+        page.heading(3, "Comparison");
         page.table(&Table { caption: "Ratios of the medians".to_owned(), columns, rows });
     }
 }
@@ -249,16 +249,16 @@ fn laws(page: &mut Page, grid: &Grid, fits: &[Option<Fit>]) {
     if rows.is_empty() {
         return;
     }
-    page.folded("The fitted law", |page| {
+    page.folded("Universal Scalability Law fit", |page| {
         page.text(
-            "N replicas carry λN / (1 + σ(N−1) + κN(N−1)). It describes what was measured; for more replicas it is a poor \
-             prophet.",
+            "N replicas sustain λN / (1 + σ(N−1) + κN(N−1)). The fit describes the measured range; do not extrapolate to more \
+             replicas.",
         );
         let columns = vec![
             words("With"),
-            number("λ: one replica carries"),
-            number("σ: waiting for each other"),
-            number("κ: agreeing, for each pair"),
+            number("λ: throughput of one replica"),
+            number("σ: contention"),
+            number("κ: coherency"),
         ];
         page.table(&Table { caption: "Coefficients".to_owned(), columns, rows });
     });

@@ -21,7 +21,7 @@ pub fn compare(experiments: &[(Experiment, Vec<Run>)]) -> String {
     page.heading(1, "Experiments compared");
     let names = names(experiments);
     let Some(joined) = joined(experiments, &names) else {
-        return page.special("answer", "There are none.").finish();
+        return page.special("answer", "There are no experiments to compare.").finish();
     };
     let mut all = Vec::new();
     let mut notes = Vec::new();
@@ -67,9 +67,9 @@ fn verdict(joined: &Experiment, runs: &[Figures]) -> Option<String> {
         let (other, first, within) = (&other.name, &first.name, within(&ratio));
         Some(match ratio.verdict() {
             Verdict::CannotTell => {
-                format!("{with}the runs cannot tell whether {other} carries more than {first}{within}.")
+                format!("{with}the runs do not show whether {other} sustains more than {first}{within}.")
             }
-            _ => format!("{with}{other} carries {} times as much as {first}{within}.", times(ratio.value)),
+            _ => format!("{with}{other} sustains {} times as much as {first}{within}.", times(ratio.value)),
         })
     });
     let sentences: Vec<String> = sentences.collect();

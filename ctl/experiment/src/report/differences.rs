@@ -19,10 +19,10 @@ pub(super) fn write(page: &mut Page, experiments: &[(Experiment, Vec<Run>)], nam
         }
     };
     let of = |value: fn(&Experiment) -> String| all.iter().map(|experiment| value(experiment)).collect::<Vec<_>>();
-    row("Address", of(|experiment| experiment.url.clone()));
+    row("URL", of(|experiment| experiment.url.clone()));
     row("Limit", of(|experiment| experiment.limit.as_ref().map(limit).unwrap_or_default()));
     row("Repetitions", of(|experiment| experiment.repetitions.to_string()));
-    row("Experiment's file", own_lines(&of(|experiment| experiment.file.clone())));
+    row("Experiment file", own_lines(&of(|experiment| experiment.file.clone())));
     row("Compose file", own_lines(&of(|experiment| experiment.spec.clone())));
     let environments: Vec<BTreeMap<String, String>> = all
         .iter()
@@ -39,16 +39,16 @@ pub(super) fn write(page: &mut Page, experiments: &[(Experiment, Vec<Run>)], nam
         row(leaf, environments.iter().map(|leaves| leaves.get(leaf).cloned().unwrap_or_default()).collect());
     }
     if rows.is_empty() {
-        page.special("quiet", "Their files, limits and environments are alike.");
+        page.special("quiet", "Their files, limits and environments are the same.");
         return;
     }
-    page.heading(2, "What was not alike");
+    page.heading(2, "Differences in setup");
     let more = rows.len().saturating_sub(MOST);
     rows.truncate(MOST);
     let columns = std::iter::once(words("What")).chain(names.iter().map(words)).collect();
-    page.table(&Table { caption: "Differences beside the results".to_owned(), columns, rows });
+    page.table(&Table { caption: "Differences other than the results".to_owned(), columns, rows });
     if more > 0 {
-        page.text(&format!("{more} more are in the folders' environment.json."));
+        page.text(&format!("{more} more are in each directory's environment.json."));
     }
 }
 

@@ -25,8 +25,8 @@ pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
     let told = told(experiment);
     page.heading(2, "Latency by rate");
     let caption = format!(
-        "The median of the runs' p{told}, counted from the moment at which each request should have been sent. A point is \
-         missing where there were too few requests to tell."
+        "The median of the runs' p{told}, measured from the time at which each request should have been sent. A point is \
+         missing where there were too few requests to estimate it."
     );
     if grid.service.is_none() {
         // No replica count varies, so all lines fit into one plot.
@@ -53,7 +53,10 @@ pub(super) fn told(experiment: &Experiment) -> f64 {
 }
 
 pub(super) fn index(experiment: &Experiment, percentile: f64) -> usize {
-    percentiles(experiment).iter().position(|other| *other == percentile).expect("all that is limited is computed")
+    percentiles(experiment)
+        .iter()
+        .position(|other| *other == percentile)
+        .expect("every percentile of the limit is computed")
 }
 
 /// The steps of the cell's valid runs, except fault runs.
@@ -102,9 +105,9 @@ fn plot(experiment: &Experiment, curves: &[Curve], whose: &str) -> Plot {
     let (y, y_ticks) = Scale::logarithmic(heights.into_iter());
     let with = if whose.is_empty() { String::new() } else { format!(" with {whose}") };
     Plot {
-        title: format!("p{percentile} latency by rate{with}; the table below has the figures"),
+        title: format!("p{percentile} latency by rate{with}; the table below has the values"),
         x: Axis {
-            name: "Requests a second".to_owned(),
+            name: "Requests per second".to_owned(),
             scale: x,
             ticks: x_ticks.into_iter().map(|tick| (tick, rate(tick))).collect(),
         },
@@ -127,7 +130,7 @@ fn fold(page: &mut Page, experiment: &Experiment, grid: &Grid) {
 
 fn table(experiment: &Experiment, grid: &Grid) -> Table {
     let percentiles = percentiles(experiment);
-    let mut columns = vec![words("Of"), number("Requests a second")];
+    let mut columns = vec![words("Configuration"), number("Requests per second")];
     columns.extend(percentiles.iter().map(|percentile| number(format!("p{percentile}"))));
     columns.extend([number("Errors"), number("Steps")]);
     let mut rows = Vec::new();

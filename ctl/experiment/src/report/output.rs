@@ -13,7 +13,7 @@ pub(super) fn write(page: &mut Page, grid: &Grid) {
         return;
     }
     runs.sort_by_key(|(number, ..)| *number);
-    page.heading(2, "What the generator said");
+    page.heading(2, "Generator output");
     for (number, of, run) in runs {
         let Some(output) = &run.output else { continue };
         page.folded(&format!("Run {number}, {of}: {}", output.ending), |page| {

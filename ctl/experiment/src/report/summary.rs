@@ -32,10 +32,10 @@ pub fn summary(experiment: &Experiment, runs: &[Run]) -> String {
     }
     let doubtful = runs.iter().filter(|run| !run.doubts.is_empty()).count();
     if doubtful > 0 {
-        out.push_str(&format!("\nLeft out as doubtful: {doubtful} of {} runs. The report says why.\n", runs.len()));
+        out.push_str(&format!("\nExcluded: {doubtful} of {} runs. See the report for the reasons.\n", runs.len()));
     }
     if experiment.quick {
-        out.push_str("\nThis was a quick run: for a result that others shall believe, leave out --quick.\n");
+        out.push_str("\nThis was a quick run: for a reliable result, omit --quick.\n");
     }
     if let Some(missing) = missing(experiment, &runs) {
         out.push_str(&format!("\n{missing}\n"));

@@ -27,7 +27,7 @@ pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
         return;
     }
     runs.sort_by_key(|(_, _, run)| run.number);
-    page.heading(2, "While there were faults");
+    page.heading(2, "Fault runs");
     for (series, place, run) in runs {
         page.heading(3, &format!("Run {}: {}", run.number, grid.name(series, place)));
         one(page, experiment, run);
@@ -75,7 +75,7 @@ fn one(page: &mut Page, experiment: &Experiment, run: &Figures) {
             requests(&seconds, axis(false), moments(true), run.number),
             latencies(experiment, percentile, &seconds, axis(true), moments(false), run.number),
         ],
-        "The dashed lines are the events below, by their numbers.",
+        "The dashed lines mark the numbered events below.",
     );
     if !events.is_empty() {
         let rows = events.iter().enumerate();
@@ -99,7 +99,7 @@ fn percentile(experiment: &Experiment, seconds: &[(f64, &Requests)]) -> usize {
 fn requests(seconds: &[(f64, &Requests)], x: Axis, mut marks: Vec<Mark>, run: u32) -> Plot {
     let good = |second: &Requests| second.sent.saturating_sub(second.failed());
     let counts: [(&str, Vec<u64>); 2] = [
-        ("answered", seconds.iter().map(|(_, second)| good(second)).collect()),
+        ("succeeded", seconds.iter().map(|(_, second)| good(second)).collect()),
         ("failed", seconds.iter().map(|(_, second)| second.failed()).collect()),
     ];
     let mut names = Vec::new();
@@ -113,10 +113,10 @@ fn requests(seconds: &[(f64, &Requests)], x: Axis, mut marks: Vec<Mark>, run: u3
     }
     let (scale, ticks) = Scale::from_zero(most);
     Plot {
-        title: format!("Requests answered and failed in each second of run {run}; the table below has the figures"),
+        title: format!("Successful and failed requests in each second of run {run}; the table below has the values"),
         x,
         y: Axis {
-            name: "Requests a second".to_owned(),
+            name: "Requests per second".to_owned(),
             scale,
             ticks: ticks.into_iter().map(|tick| (tick, rate(tick))).collect(),
         },
@@ -141,7 +141,7 @@ fn latencies(
     let end = points.iter().flatten().next_back().copied();
     marks.push(Mark::Line { style: 3, points });
     Plot {
-        title: format!("{name} latency in each second of run {run}; the table below has the figures"),
+        title: format!("{name} latency in each second of run {run}; the table below has the values"),
         x,
         y: Axis {
             name: format!("{name} latency"),

@@ -40,7 +40,7 @@ fn resumes_where_it_stopped() {
     next.number = 4;
     folder.add(&next).unwrap();
     let report = fs::read_to_string(folder.publish().unwrap()).unwrap();
-    assert!(report.contains("After run 3 it went on in another environment"));
+    assert!(report.contains("The environment changed after run 3"));
     runs.push(next);
     assert_eq!(Folder::read(&dir).unwrap(), (experiment, runs), "what was given last is kept");
 }

@@ -80,11 +80,11 @@ fn two_experiments_that_are_alike_are_not_called_different() {
     other.name = "shop with a cache".to_owned();
     other.spec = other.spec.replace("shop:1", "shop:2");
     let alike = compare(&[(experiment.clone(), runs(1.0)), (other.clone(), runs(1.01))]);
-    assert!(alike.contains("With web × 2, the runs cannot tell whether shop with a cache carries more than shop"));
+    assert!(alike.contains("With web × 2, the runs do not show whether shop with a cache sustains more than shop"));
     assert!(alike.contains("image: shop:2"), "what was not alike is shown");
     let better = compare(&[(experiment.clone(), runs(1.0)), (other, runs(1.2))]);
-    assert!(better.contains("With web × 2, shop with a cache carries 1.2 times as much as shop (1.17 to 1.23)."));
-    assert!(compare(&[]).contains("There are none."));
+    assert!(better.contains("With web × 2, shop with a cache sustains 1.2 times as much as shop (1.17 to 1.23)."));
+    assert!(compare(&[]).contains("There are no experiments to compare."));
 }
 
 #[test]
@@ -95,8 +95,8 @@ fn a_run_that_had_not_settled_is_left_out() {
     let slower = sample.rates(1, &["1"], 380.0, &[400.0]);
     run.steps[0].seconds[5..].clone_from_slice(&slower.steps[0].seconds[5..]);
     let page = page(&experiment, &[run]);
-    assert!(page.contains("not steady: at 400 requests a second, the typical latency rose from"));
-    assert!(page.contains("No run can be trusted: see what was doubtful."));
+    assert!(page.contains("not steady: at 400 requests per second, median latency rose from"));
+    assert!(page.contains("No run is valid: see the excluded runs in the report."));
 }
 
 #[test]
@@ -142,8 +142,7 @@ fn the_page_loads_nothing_and_escapes_user_text() {
         assert!(!tag.contains("=\"http"), "<{tag}>");
     }
     assert!(!page.contains("@import") && !page.contains("url("));
-    for heading in ["Capacity by replicas of web", "Capacity per replica", "Latency by rate", "While there were faults"]
-    {
+    for heading in ["Capacity by replicas of web", "Capacity per replica", "Latency by rate", "Fault runs"] {
         assert!(page.contains(&format!(">{heading}</h2>")), "{heading}");
     }
     let (images, titles) = (page.matches("role=\"img\">\n<title>").count(), page.matches("<svg").count());

@@ -85,7 +85,7 @@ fn ask_by_udp(server: SocketAddr, question: &Message, bytes: &[u8]) -> io::Resul
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "no answer"));
+            return Err(io::Error::new(io::ErrorKind::TimedOut, "no response"));
         }
         socket.set_read_timeout(Some(left))?;
         let length = match socket.recv(&mut buffer) {

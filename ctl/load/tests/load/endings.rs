@@ -34,7 +34,7 @@ fn prints_a_human_readable_summary() {
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.success());
     assert!(
-        text.starts_with("requests   400 in 1.0 s, 400 a second\nfailed     10 (2.50 %): 10 status 500\n"),
+        text.starts_with("requests   400 in 1.0 s, 400 per second\nfailed     10 (2.50 %): 10 status 500\n"),
         "{text}"
     );
     // 390 responses are enough for p99 but not for p99.9.
@@ -120,7 +120,7 @@ fn wrong_usage_has_a_code_of_its_own() {
     let server = Server::simple();
     let address = server.url.strip_prefix("http://").unwrap();
     for (arguments, reason) in [
-        (&[&format!("https://{address}"), "--rate", "1"][..], "TLS is not spoken"),
+        (&[&format!("https://{address}"), "--rate", "1"][..], "TLS is not supported"),
         (&[address, "--rate", "1"], "write http:// before it"),
         (&[&server.url], "--rate"),
         (&[&server.url, "--rate", "0.01"], "no request is due within 10s"),

@@ -30,5 +30,5 @@ fn names_are_looked_up() {
 
     let (code, text) = run("127.0.0.1 other\n", &url);
     assert_eq!(code, Some(1), "{text}");
-    assert_eq!(text, "roster-load: shop is not in /etc/hosts, and /etc/resolv.conf names no server to ask\n");
+    assert_eq!(text, "roster-load: shop is not in /etc/hosts, and /etc/resolv.conf lists no DNS server\n");
 }

@@ -48,7 +48,7 @@ pub(super) async fn backup(file: &Path, client: &mut ClusterClient<Transport>) -
     match written.await {
         Ok(size) => {
             write_out(&format!(
-                "Wrote {} to {}. The keys to the cluster and to its secrets are inside: keep it as you keep a password.\n",
+                "Wrote {} to {}. It contains the keys to the cluster and to its secrets: protect it like a password.\n",
                 bytes(size),
                 file.display()
             ))?;
@@ -130,7 +130,7 @@ pub(super) async fn restore(args: Restore, wishes: &Wishes) -> Result<Ending, Er
         told.version,
     );
     if told.without_files {
-        out += "The backup had no key to the secrets and configs: make them again with `rctl secret create`, and apply the \
+        out += "The backup had no key to the secrets and configs: create them again with `rctl secret create`, and apply the \
                 stacks that use any.\n";
     }
     if !told.forgotten.is_empty() {

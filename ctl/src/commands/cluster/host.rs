@@ -46,13 +46,13 @@ pub(super) async fn init(args: Init, wishes: &Wishes) -> Result<Ending, Error> {
         false => adopt_agent(&agent_token, &args.agent, &controller).await.map(Some),
     };
     if let Ok(Some(node)) = &agent {
-        let _ = writeln!(out, "This host's agent joins as node {node}, within a second or two if it runs.");
+        let _ = writeln!(out, "This host's agent joins as node {node}, within a second or two if it is running.");
     }
     let _ = write!(
         out,
-        "\nOn each further host with a controller, as root:\n    rctl cluster join {controller_token} --controller\n\n\
+        "\nOn each additional host with a controller, as root:\n    rctl cluster join {controller_token} --controller\n\n\
          On each host that runs containers, as root:\n    rctl cluster join {agent_token} --agent\n\n\
-         `rctl token ls` lists the tokens, `rctl user add` lets people in from elsewhere.\n"
+         `rctl token ls` lists the tokens, `rctl user add` gives users remote access.\n"
     );
     // The tokens are shown only once, so print them before reporting any error.
     write_out(&out)?;
@@ -81,8 +81,8 @@ fn with_address_hint(error: Error, token: &Token) -> Error {
         return error;
     }
     Error::Refused(format!(
-        "{error}\nThe token leads to this host itself ({}). If the cluster's controller is on another host, set \
-         ROSTER_CONTROLLER_ADVERTISE there to an address that only that host has, restart the controller, and make a new token \
+        "{error}\nThe token points to this host itself ({}). If the cluster's controller is on another host, set \
+         ROSTER_CONTROLLER_ADVERTISE there to an address that only that host has, restart the controller, and create a new token \
          with `rctl token create`.",
         token.addresses.join(", ")
     ))
@@ -109,7 +109,7 @@ pub(super) async fn join(args: Join, wishes: &Wishes) -> Result<Ending, Error> {
     let (wanted, flag) = if args.what.agent { (Role::Agent, "--agent") } else { (Role::Controller, "--controller") };
     if args.token.role != wanted {
         return Err(Error::Usage(format!(
-            "this token is for a{} {role}: use it with --{role}, or make another with `rctl token create --role \
+            "this token is for a{} {role}: use it with --{role}, or create another with `rctl token create --role \
              {wanted}` and use that with {flag}",
             if args.token.role == Role::Agent { "n" } else { "" },
             role = args.token.role,
@@ -131,7 +131,7 @@ async fn join_agent(args: Join, wishes: &Wishes) -> Result<Ending, Error> {
     };
     candidate.take(&identity)?;
     write_out(&format!(
-        "Node {} may join cluster {}. Its agent does so within a second or two if it runs (`systemctl start \
+        "Node {} may join cluster {}. Its agent joins within a second or two if it is running (`systemctl start \
          roster-agent` if not); `rctl node ls` on a controller shows when it is Ready.\n",
         candidate.node, args.token.cluster
     ))?;
@@ -152,7 +152,7 @@ impl<'a> Candidate<'a> {
         let present = directory.load().map_err(|error| Error::Usage(told(&error)))?;
         if let Some(present) = present.filter(|present| present.cluster != token.cluster) {
             return Err(Error::Usage(format!(
-                "the agent of this host belongs to cluster {}: take it out there first (`rctl node rm {node}`), then \
+                "the agent of this host belongs to cluster {}: remove it from that cluster first (`rctl node rm {node}`), then \
                  run `roster-agent clean --purge` here",
                 present.cluster
             )));
@@ -213,7 +213,7 @@ async fn join_controller(args: Join, wishes: &Wishes) -> Result<Ending, Error> {
     };
     let next = match args.spare {
         true => "It catches up, then stands by as a spare",
-        false => "It catches up, then votes",
+        false => "It catches up, then becomes a voter",
     };
     write_out(&format!(
         "This host's controller joins cluster {cluster} as {peer:016x}. {next}; `rctl cluster status` shows its \
@@ -225,13 +225,13 @@ async fn join_controller(args: Join, wishes: &Wishes) -> Result<Ending, Error> {
 
 pub(super) async fn leave(force: bool, sure: Sure, wishes: &Wishes) -> Result<Ending, Error> {
     let mut client: LocalClient<Transport> = client::local(wishes).await?;
-    confirm(&sure, "Take this host's controller out of its cluster, and delete its data?")?;
+    confirm(&sure, "Remove this host's controller from its cluster, and delete its data?")?;
     let wire::LeaveResponse { still_counted } = client.leave(wire::LeaveRequest { force }).await?.into_inner();
     write_out(match still_counted {
         true => {
-            "This host's controller is empty. The others still count it: run `rctl cluster remove` on one of them.\n"
+            "This host's controller is empty. The others still list it as a member: run `rctl cluster remove` on one of them.\n"
         }
-        false => "This host's controller is out of the cluster, and empty.\n",
+        false => "This host's controller has left the cluster and is empty.\n",
     })?;
     Ok(Ending::Done)
 }
@@ -254,12 +254,12 @@ pub(super) async fn recover(lost: Vec<String>, sure: Sure, wishes: &Wishes) -> R
     confirm(
         &sure,
         &format!(
-            "Give up {gone} for good, with all changes that only they have, and continue with this host's controller {with}?"
+            "Permanently remove {gone}, losing all changes that only they have, and continue with this host's controller {with}?"
         ),
     )?;
     client.recover(request).await?;
     write_out(&format!(
-        "The cluster continues with this host's controller {with}. {gone}: removed for good. Before one of them joins again, \
+        "The cluster continues with this host's controller {with}. {gone}: permanently removed. Before one of them joins again, \
          run `rctl cluster leave` on its host, which empties it; `rctl token create --role controller` then lets it, or \
          another, join.\n"
     ))?;

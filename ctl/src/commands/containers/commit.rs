@@ -52,7 +52,7 @@ fn change(instruction: &str) -> Result<Vec<Change>, String> {
     let (name, rest) = instruction.trim().split_once(char::is_whitespace).unwrap_or((instruction.trim(), ""));
     let rest = rest.trim();
     if rest.is_empty() {
-        return Err("write an instruction of a Dockerfile with its value, such as CMD [\"serve\"]".to_owned());
+        return Err("write a Dockerfile instruction with its value, such as CMD [\"serve\"]".to_owned());
     }
     Ok(match name.to_ascii_uppercase().as_str() {
         "CMD" => vec![Change::Cmd(program(rest)?)],
@@ -69,7 +69,7 @@ fn change(instruction: &str) -> Result<Vec<Change>, String> {
 /// Parses the exec form (a JSON list) or the shell form.
 fn program(text: &str) -> Result<wire::StringList, String> {
     let values = match text.starts_with('[') {
-        true => serde_json::from_str(text).map_err(|error| format!("the list is no JSON: {error}"))?,
+        true => serde_json::from_str(text).map_err(|error| format!("the list is not valid JSON: {error}"))?,
         false => ["/bin/sh", "-c", text].map(str::to_owned).to_vec(),
     };
     Ok(wire::StringList { values })
@@ -93,7 +93,7 @@ fn port(text: &str) -> Result<Change, String> {
     let (number, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     match (number.parse::<u16>(), protocol) {
         (Ok(number @ 1..), "tcp" | "udp" | "sctp") => Ok(Change::Expose(format!("{number}/{protocol}"))),
-        _ => Err(format!("{text:?} is not a port, as 80 or 53/udp")),
+        _ => Err(format!("{text:?} is not a port, such as 80 or 53/udp")),
     }
 }
 

@@ -81,10 +81,10 @@ pub(in crate::commands) async fn export(args: Export, wishes: &Wishes) -> Result
 pub(in crate::commands) fn output(wanted: Option<PathBuf>) -> Result<Option<PathBuf>, Error> {
     if wanted.is_none() && io::stdout().is_terminal() {
         return Err(Error::Usage(
-            "an archive is nothing for a terminal: name a file with -o, or pipe it on".to_owned(),
+            "refusing to write an archive to a terminal: specify a file with -o, or redirect the output".to_owned(),
         ));
     }
-    let instead = "leave -o out and redirect the output";
+    let instead = "omit -o and redirect the output";
     wanted.map(|path| file::meant(&path, instead)).transpose()
 }
 
@@ -104,7 +104,7 @@ pub(in crate::commands) async fn save<T>(
 async fn into_file<T>(stream: Streaming<T>, data: fn(T) -> Bytes, path: &Path) -> Result<(), Error> {
     let shown = path.display().to_string();
     let failed = |error| Error::io(format!("cannot write {shown}"), error);
-    let mut name = path.file_name().ok_or_else(|| Error::Usage(format!("{shown} is no name of a file")))?.to_owned();
+    let mut name = path.file_name().ok_or_else(|| Error::Usage(format!("{shown} is not a file name")))?.to_owned();
     name.push(format!(".{}.part", std::process::id()));
     let part = path.with_file_name(name);
     let file = File::create_new(&part).map_err(failed)?;

@@ -52,7 +52,7 @@ impl Cells {
         let count = vary.iter().map(|varied| varied.values.len()).try_fold(1usize, usize::checked_mul);
         if count.is_none_or(|count| count > MAX_CELLS) {
             let text =
-                format!("`vary` has more than {MAX_CELLS} combinations of values; make several experiments of it");
+                format!("`vary` has more than {MAX_CELLS} combinations of values; split it into several experiments");
             return Err(Error::Usage(text));
         }
         let mut stacks = Vec::new();
@@ -112,7 +112,8 @@ impl Cells {
 fn scale(stack: &mut StackSpec, service: &str, count: &str) -> Result<(), Error> {
     let replicas = count.parse().ok().filter(|count| (1..=compose::MAX_REPLICAS).contains(count));
     let Some(replicas) = replicas else {
-        let text = format!("`vary`: {service} is a service, and {count:?} is no number of replicas: write 1 or more");
+        let text =
+            format!("`vary`: {service} is a service, and {count:?} is not a valid number of replicas: write 1 or more");
         return Err(Error::Usage(text));
     };
     let spec = stack.services.iter_mut().find(|(name, _)| name.as_str() == service).map(|(_, spec)| spec);
@@ -155,7 +156,9 @@ pub(super) fn add(
 ) -> Result<(), Error> {
     let name = ServiceName::new(GENERATORS).expect("it is one");
     if stack.services.contains_key(&name) {
-        return Err(Error::Usage(format!("the Compose file has a service {GENERATORS}, as the generators are called")));
+        return Err(Error::Usage(format!(
+            "the Compose file has a service {GENERATORS}, but that name is reserved for the load generators"
+        )));
     }
     if let Some((label, value)) = from {
         let constraint = |equal| Constraint { attribute: Attribute::Label(label.clone()), equal, value: value.clone() };

@@ -86,7 +86,7 @@ impl Driver<'_> {
                 others.services.remove(&ServiceName::new(GENERATORS).expect("it is one"));
                 self.raise(&others).await?;
                 let begun = Timestamp::now();
-                progress.now("the generator runs");
+                progress.now("running the generator");
                 (begun, Findings::default(), Some(self.run_own(stack).await?))
             }
         };
@@ -171,8 +171,8 @@ impl Driver<'_> {
         };
         if let Some(foreign) = services.iter().find(|view| !view.spec.labels.contains_key(LABEL)) {
             return Err(Error::Refused(format!(
-                "there is a stack {stack} already, with a service {} that no experiment made: rename the experiment's file, \
-                 after which its stacks are called",
+                "there is a stack {stack} already, with a service {} that no experiment created: rename the experiment file, \
+                 which determines the stack's name",
                 foreign.id.name
             )));
         }

@@ -89,5 +89,6 @@ async fn node_of(name: &str, stack: &str, wishes: &Wishes) -> Result<String, Err
     let request = wire::ListTasksRequest { filter: Some(filter), all: false };
     let tasks: Vec<Task> = all(client::tasks(&client::control(wishes).await?, request).await?.tasks)?;
     let node = tasks.into_iter().find_map(|task| task.node);
-    node.map(|node| node.to_string()).ok_or_else(|| Error::Refused(format!("{replica} is on no node at this moment")))
+    node.map(|node| node.to_string())
+        .ok_or_else(|| Error::Refused(format!("{replica} is not on any node at the moment")))
 }

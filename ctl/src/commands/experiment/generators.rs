@@ -50,7 +50,7 @@ impl Generators {
         let tasks: Vec<Task> = tasks.into_iter().filter(Task::is_up).collect();
         if tasks.is_empty() {
             return Err(Error::Refused(
-                "no generator runs: `rctl node ls` shows whether its nodes are Ready".to_owned(),
+                "no generator is running: `rctl node ls` shows whether its nodes are Ready".to_owned(),
             ));
         }
         Ok(Self { client: client::live(wishes).await?, tasks, arguments: arguments(http) })
@@ -79,7 +79,7 @@ impl Generators {
         }
         let limited = ends.iter().find_map(|(end, task)| {
             let node = task.node.as_ref().map(ToString::to_string).unwrap_or_default();
-            Some(format!("the generator on {node} was itself the limit: {}", end.limited.as_ref()?))
+            Some(format!("the generator on {node} was the bottleneck: {}", end.limited.as_ref()?))
         });
         Ok(Measured {
             rate,

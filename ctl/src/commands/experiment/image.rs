@@ -29,7 +29,8 @@ pub(super) async fn provide(client: &mut Client, nodes: &[String]) -> Result<Str
     };
     let lacking: Vec<String> = nodes.iter().filter(|node| !has_it(node)).cloned().collect();
     if !lacking.is_empty() {
-        let archive = archive(&name, &program).map_err(|error| Error::io("cannot pack the generator", error))?;
+        let archive =
+            archive(&name, &program).map_err(|error| Error::io("cannot build the generator's image", error))?;
         let message = |part| wire::LoadImageRequest { part: Some(part) };
         let mut parts =
             vec![message(Part::Header(wire::LoadImageHeader { nodes: lacking, on_demand: false, import: None }))];
@@ -45,12 +46,12 @@ fn program() -> Result<PathBuf, Error> {
     if let Some(path) = env::var_os(VARIABLE) {
         return Ok(path.into());
     }
-    let own = env::current_exe().map_err(|error| Error::io("cannot tell where rctl lies", error))?;
+    let own = env::current_exe().map_err(|error| Error::io("cannot determine the path of rctl", error))?;
     let beside = own.with_file_name("roster-load");
     match beside.is_file() {
         true => Ok(beside),
         false => Err(Error::Refused(format!(
-            "the load generator is missing: there is no {}. Install it there or name its file in {VARIABLE}, or use your \
+            "the load generator is missing: there is no {}. Install it there or set its path in {VARIABLE}, or use your \
              own generator with `load: {{image: ..., command: ...}}`",
             beside.display()
         ))),

@@ -58,7 +58,7 @@ impl Measuring<'_> {
         let begun = Instant::now();
         let mut near = FIRST;
         for rate in leaps(FIRST) {
-            self.progress.now(&format!("warming up: {rate:.0} requests a second"));
+            self.progress.now(&format!("warming up: {rate:.0} requests per second"));
             let measured = self.generators.send(rate, LOOK, self.seed(0)).await?;
             if measured.limited.is_some() || !limit.is_kept(&measured.seconds) {
                 break;
@@ -99,7 +99,7 @@ impl Measuring<'_> {
     ) -> Result<Findings, Error> {
         let mut found = Findings::default();
         let Some(rate) = rate else {
-            found.doubts.push("no rate is known that it carries without faults".to_owned());
+            found.doubts.push("its throughput without faults is not known".to_owned());
             return Ok(found);
         };
         self.warm_up(rate, Instant::now()).await?;
@@ -114,7 +114,7 @@ impl Measuring<'_> {
     }
 
     async fn step(&self, rate: f64, length: Duration, index: usize) -> Result<Measured, Error> {
-        self.progress.now(&format!("step {}: {rate:.0} requests a second", index + 1));
+        self.progress.now(&format!("step {}: {rate:.0} requests per second", index + 1));
         self.generators.send(rate, length, self.seed(index + 1)).await
     }
 
@@ -122,7 +122,7 @@ impl Measuring<'_> {
     async fn warm_up(&self, rate: f64, begun: Instant) -> Result<(), Error> {
         let left = self.pace.warm_up.saturating_sub(begun.elapsed());
         if left > LOOK {
-            self.progress.now(&format!("warming up: {rate:.0} requests a second"));
+            self.progress.now(&format!("warming up: {rate:.0} requests per second"));
             self.generators.send(rate, left, self.seed(0)).await?;
         }
         Ok(())

@@ -27,7 +27,7 @@ impl Nodes {
         let others = all.iter().filter(usable).count() - generators.len();
         match from {
             Some((label, value)) if generators.is_empty() => Err(Error::Refused(format!(
-                "no node that is Ready has the label {label}={value}, from which the load is to come: \
+                "no node that is Ready has the label {label}={value}, which selects the load generators' nodes: \
                  `rctl node label NODE {label}={value}`"
             ))),
             Some((label, value)) if others == 0 => Err(Error::Refused(format!(

@@ -44,7 +44,7 @@ impl Progress {
         self.left = self.left.saturating_sub(took);
         anstream::eprintln!("{what}{}", self.told());
         for doubt in doubts {
-            anstream::eprintln!("    {BUSY}doubtful:{BUSY:#} {doubt}");
+            anstream::eprintln!("    {BUSY}excluded:{BUSY:#} {doubt}");
         }
     }
 

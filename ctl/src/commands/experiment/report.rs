@@ -39,5 +39,5 @@ pub(super) fn tell(experiment: &Experiment, runs: &[Run], report: &Path) -> Resu
 }
 
 fn told(experiment: &Experiment, runs: &[Run], report: &Path) -> String {
-    format!("{}\nThe report: {}\n", summary(experiment, runs), report.display())
+    format!("{}\nReport: {}\n", summary(experiment, runs), report.display())
 }

@@ -39,7 +39,7 @@ fn unevenness(replicas: &[(u64, &str)]) -> Option<String> {
     let ((least, idle), (most, busy)) = (replicas.iter().min()?, replicas.iter().max()?);
     let times = *most as f64 / (*least).max(1) as f64;
     (*most >= BUSY && times >= UNEVEN).then(|| match times {
-        ..100.0 => format!("{busy} used {times:.1} times as much processor time as {idle}"),
+        ..100.0 => format!("{busy} used {times:.1} times as much CPU time as {idle}"),
         _ => format!("{busy} did all the work, and {idle} next to none"),
     })
 }
@@ -71,10 +71,7 @@ mod tests {
         let told = uneven(&tasks.concat());
         assert_eq!(
             told,
-            [
-                "web.1 used 3.2 times as much processor time as web.2",
-                "worker.2 did all the work, and worker.1 next to none"
-            ]
+            ["web.1 used 3.2 times as much CPU time as web.2", "worker.2 did all the work, and worker.1 next to none"]
         );
     }
 }

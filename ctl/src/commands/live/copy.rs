@@ -37,7 +37,7 @@ pub(in crate::commands) async fn run(args: Cp, mut client: LiveClient<Transport>
     let Cp { follow_link: follow, failed, source, destination } = args;
     match (source, destination) {
         (Place::Inside { target, path }, Place::Inside { .. }) => Err(Error::Usage(format!(
-            "one of the two must be here: copy {target}:{path} to a folder first, or pipe one `rctl cp` with - into \
+            "one of the two paths must be local: copy {target}:{path} to a local directory first, or pipe one `rctl cp` with - into \
              another"
         ))),
         (Place::Inside { target, path }, to) => {
@@ -63,9 +63,7 @@ pub(in crate::commands) async fn run(args: Cp, mut client: LiveClient<Transport>
             let call = Call::open(&mut client, target, failed, work).await?;
             sent(call, packed).await
         }
-        _ => {
-            Err(Error::Usage("neither of the two is in a container: write TARGET:PATH for the one that is".to_owned()))
-        }
+        _ => Err(Error::Usage("neither path is in a container: write TARGET:PATH for the one that is".to_owned())),
     }
 }
 
@@ -88,7 +86,7 @@ fn told(error: TreeError) -> Error {
 }
 
 fn broke(error: tokio::task::JoinError) -> Error {
-    Error::io("the copying broke", io::Error::other(error))
+    Error::io("the copy failed", io::Error::other(error))
 }
 
 /// Streams the archive to standard output.
@@ -156,7 +154,7 @@ async fn unpacked(mut replies: Streaming<wire::LiveResponse>, to: PathBuf, conte
                 Err(told(error))
             }
             Err(error) => Err(told(error)),
-            Ok(()) => Err(Error::Refused("more came than the archive".to_owned())),
+            Ok(()) => Err(Error::Refused("received unexpected data after the archive".to_owned())),
         },
         received = &mut received => {
             let exit = received?;

@@ -51,6 +51,6 @@ pub(in crate::commands) async fn run(args: Debug, client: LiveClient<Transport>)
     };
     match session.watch(client).await? {
         Left::Ended(ending) | Left::Insisted(ending) => Ok(ending),
-        Left::Detached(name) => Err(Error::Refused(format!("{name}'s node let the program go unasked"))),
+        Left::Detached(name) => Err(Error::Refused(format!("{name}'s node detached from the program unexpectedly"))),
     }
 }

@@ -17,7 +17,7 @@ impl DetachKeys {
     pub fn parse(text: &str) -> Result<Self, String> {
         let wrong = |key: &str| {
             format!(
-                "{key:?} is no key: write a letter, or ctrl- and a letter or one of @ [ \\ ] ^ _, with commas between"
+                "{key:?} is not a valid key: write a letter, or ctrl- and a letter or one of @ [ \\ ] ^ _, separated by commas"
             )
         };
         let key = |key: &str| match (key.as_bytes(), key.strip_prefix("ctrl-").map(str::as_bytes)) {
@@ -30,7 +30,7 @@ impl DetachKeys {
         };
         let keys = text.split(',').map(key).collect::<Result<Vec<u8>, _>>()?;
         if keys.len() > LONGEST {
-            return Err(format!("{LONGEST} keys are enough"));
+            return Err(format!("at most {LONGEST} keys are allowed"));
         }
         Ok(Self { keys, typed: 0 })
     }

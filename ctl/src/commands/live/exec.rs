@@ -57,7 +57,7 @@ pub(in crate::commands) async fn run(args: Exec, client: LiveClient<Transport>) 
 pub(super) fn must_be_at_terminal(tty: bool, interactive: bool) -> Result<(), Error> {
     if tty && interactive && !io::stdin().is_terminal() {
         return Err(Error::Usage(
-            "-t with -i: standard input is no terminal; leave out -t to pass data on as it is".to_owned(),
+            "-t with -i: standard input is not a terminal; omit -t to pass data through unchanged".to_owned(),
         ));
     }
     Ok(())
@@ -68,13 +68,16 @@ pub(super) fn environment(wanted: &[String]) -> Result<Vec<String>, Error> {
     let mut found = Vec::with_capacity(wanted.len());
     for variable in wanted {
         if variable.split('=').next().is_none_or(str::is_empty) {
-            return Err(Error::Usage(format!("-e {variable:?}: write NAME=VALUE, or NAME to pass rctl's own on")));
+            return Err(Error::Usage(format!(
+                "-e {variable:?}: write NAME=VALUE, or NAME to use the value from rctl's environment"
+            )));
         }
         if variable.contains('=') {
             found.push(variable.clone());
         } else if let Some(value) = env::var_os(variable) {
-            let value =
-                value.into_string().map_err(|_| Error::Usage(format!("-e {variable}: its value is no UTF-8")))?;
+            let value = value
+                .into_string()
+                .map_err(|_| Error::Usage(format!("-e {variable}: its value is not valid UTF-8")))?;
             found.push(format!("{variable}={value}"));
         }
     }

@@ -30,7 +30,7 @@ pub(in crate::commands) async fn output(
                 let words = [exit.message, String::from_utf8_lossy(&stderr).into_owned()].join(" ");
                 let (target, node) = (&call.target.name, &call.target.node);
                 let failure = (exit.code != 0)
-                    .then(|| format!("{name} in {target} on {node} ended with code {}: {}", exit.code, words.trim()));
+                    .then(|| format!("{name} in {target} on {node} exited with code {}: {}", exit.code, words.trim()));
                 return Ok(Said { stdout, failure });
             }
             Output::Taken(_) | Output::Detached(_) => {}

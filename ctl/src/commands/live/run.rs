@@ -40,8 +40,10 @@ pub(in crate::commands) async fn run(args: Run, wishes: &Wishes) -> Result<Endin
     let request = request(&args)?;
     let (mut containers, mut control) = client::containers(wishes).await?;
     let answer = containers.run(request).await.map_err(|status| refused(&args.service, status))?.into_inner();
-    let id: ServiceId =
-        answer.service.parse().map_err(|error| Error::Refused(format!("the controller's answer: {error}")))?;
+    let id: ServiceId = answer
+        .service
+        .parse()
+        .map_err(|error| Error::Refused(format!("invalid response from the controller: {error}")))?;
     let mut terminate =
         signal(SignalKind::terminate()).map_err(|error| Error::io("cannot listen for signals", error))?;
     let begun = tokio::select! {
@@ -98,14 +100,14 @@ fn refused(service: &str, status: tonic::Status) -> Error {
     let stem = service.rsplit('/').next().and_then(|last| last.split([':', '@']).next());
     let name = stem.filter(|stem| ServiceName::new(*stem).is_ok()).unwrap_or("app");
     Error::NotFound(format!(
-        "there is no service {service:?}: `rctl run` takes one of an applied file (`rctl services` lists them)\n\
+        "there is no service {service:?}: `rctl run` takes a service from an applied file (`rctl services` lists them)\n\
          To run an image, write this to spec.yaml, then `rctl apply spec.yaml`:\n\n\
          services:\n  {name}:\n    image: {image}"
     ))
 }
 
 fn ways_back(id: &ServiceId) -> String {
-    format!("`rctl attach {id}` connects to it again, `rctl rm {id}` ends it")
+    format!("`rctl attach {id}` connects to it again, `rctl rm {id}` stops it")
 }
 
 fn request(args: &Run) -> Result<wire::RunRequest, Error> {

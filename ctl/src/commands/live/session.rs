@@ -131,10 +131,10 @@ fn ending(raw: bool) -> &'static str {
 fn how_to_leave(name: &str, detach: Option<&DetachKeys>, signals: bool) -> String {
     match (detach, signals) {
         (Some(keys), _) => {
-            format!("attached to {name}: {keys} leaves it running; Ctrl-C is for the program and may end it")
+            format!("attached to {name}: {keys} leaves it running; Ctrl-C goes to the program and may stop it")
         }
         (None, true) => format!(
-            "attached to {name}: Ctrl-C is passed to the program and may end it. To only watch: `rctl logs -f {name}`, or \
+            "attached to {name}: Ctrl-C is passed to the program and may stop it. To only watch: `rctl logs -f {name}`, or \
              `rctl attach --no-stdin --sig-proxy=false {name}`"
         ),
         (None, false) => format!("attached to {name}: Ctrl-C leaves it running"),
@@ -171,14 +171,14 @@ impl Call {
         let queue = futures::stream::poll_fn(move |context| queue.poll_recv(context));
         let mut replies = client.open(queue).await?.into_inner();
         let Some(live_response::Part::Target(target)) = replies.message().await?.and_then(|reply| reply.part) else {
-            return Err(Error::Refused("the controller did not say which container it is".to_owned()));
+            return Err(Error::Refused("the controller's response does not identify the container".to_owned()));
         };
         if target.others > 0 {
             anstream::eprintln!("using {}, the first of {} replicas", target.name, u64::from(target.others) + 1);
         }
         if !target.failure.is_empty() {
             let (name, node, failure) = (&target.name, &target.node, escaped(target.failure.as_bytes()));
-            anstream::eprintln!("in {name} ({}) as it is kept on {node} since it failed: {failure}", target.task);
+            anstream::eprintln!("in {name} ({}) as retained on {node} after it failed: {failure}", target.task);
         }
         Ok(Self { requests, replies, target })
     }
@@ -191,7 +191,7 @@ pub(super) async fn next(replies: &mut Streaming<wire::LiveResponse>) -> Result<
     match reply.part {
         Some(live_response::Part::Output(wire::LiveOutput { output: Some(output) })) => Ok(output),
         _ => Err(Error::Refused(
-            "rctl cannot read the controller's answer; are both of the same version? See `rctl version`".to_owned(),
+            "rctl cannot read the controller's response; do their versions match? See `rctl version`".to_owned(),
         )),
     }
 }
@@ -222,7 +222,7 @@ async fn let_go(
         say(requests, Input::Detach(wire::LiveDetach {})).await;
         show(replies, credit).await
     };
-    let silent = |_| Err(Error::Refused("the container's node does not answer".to_owned()));
+    let silent = |_| Err(Error::Refused("the container's node does not respond".to_owned()));
     tokio::time::timeout(if lasting { LEAVING } else { LETTING_GO }, answered).await.unwrap_or_else(silent)
 }
 

@@ -51,7 +51,7 @@ impl Known {
         }
         let own = match networks_of(asker) {
             Ok(own) => own,
-            Err(setting) => return Finding::missing(format!("{id} has {setting}, and so knows no services")),
+            Err(setting) => return Finding::missing(format!("{id} has {setting}, so it cannot resolve service names")),
         };
         let mut links = names.links.iter().filter(|_| asker.spec.task.network != NetworkMode::Host);
         let linked = links.find(|(alias, _)| alias.eq_ignore_ascii_case(&name));
@@ -63,8 +63,8 @@ impl Known {
             Some(Bearer { service, network, .. }) => {
                 let own = own.iter().map(NetworkName::as_str).collect::<Vec<_>>().join(", ");
                 Finding::missing(format!(
-                    "{} has that name on {network}, and {id} finds only what is on {own}: give them one of their \
-                     `networks` in common",
+                    "{} has that name on {network}, but {id} resolves only names on {own}: add a shared network to their \
+                     `networks`",
                     service.id
                 ))
             }
@@ -133,7 +133,7 @@ impl Known {
         let guess = nearest.filter(|other| distance(other) <= (name.len() / 3).clamp(1, 2));
         let guess = guess.map(|other| format!(" (did you mean {other}?)")).unwrap_or_default();
         format!(
-            "no service, alias or replica has that name{guess}; the host's name servers are asked for it, except from \
+            "no service, alias or replica has that name{guess}; the query is forwarded to the host's DNS servers, except from \
              internal networks"
         )
     }
@@ -143,14 +143,15 @@ impl Known {
 fn networks_of(service: &ServiceView) -> Result<Vec<NetworkName>, &'static str> {
     let spec = &service.spec.task;
     match spec.network {
-        NetworkMode::Host => {
-            spec.guest_of(&service.id.stack).map(|network| vec![network]).ok_or("`dns` beside `network_mode: host`")
-        }
+        NetworkMode::Host => spec
+            .guest_of(&service.id.stack)
+            .map(|network| vec![network])
+            .ok_or("`dns` together with `network_mode: host`"),
         NetworkMode::None => Err("`network_mode: none`"),
         NetworkMode::Service(_) => Err("the network of a service that has none of its own"),
         NetworkMode::Bridge if spec.networks.is_empty() => Err("`network_mode: bridge`"),
         NetworkMode::Bridge if spec.names.dns.iter().any(|server| server.is_loopback()) => {
-            Err("a name server of its own in `dns`")
+            Err("its own DNS server in `dns`")
         }
         NetworkMode::Bridge => Ok(spec.networks.iter().map(|connection| connection.network.clone()).collect()),
     }

@@ -134,12 +134,12 @@ impl Departure {
             let left = |gone: &Task| match current.iter().find(|task| task.slot == gone.slot) {
                 Some(next) if next.id != gone.id => match (&next.node, &next.status.cause) {
                     (Some(node), _) => Some(format!("moved to {node}{}", left_behind(&self.services, gone))),
-                    (None, Some(cause)) => Some(format!("left, and waits: {}", lists::cause(cause, now()))),
+                    (None, Some(cause)) => Some(format!("left, and is waiting: {}", lists::cause(cause, now()))),
                     (None, None) => None,
                 },
                 // The replica's replacement is about to be created.
                 Some(same) if matches!(same.slot, Slot::Replica(_)) && same.desired != Desired::Run => None,
-                _ => Some("has ended".to_owned()),
+                _ => Some("has stopped".to_owned()),
             };
             self.away.retain(|(of, _), gone| {
                 let news = if *of == service { left(gone) } else { None };
@@ -202,8 +202,8 @@ fn stays(left: &[Task], services: &[ServiceView], waited: Duration, nodes: &BTre
     let nodes = nodes.join(" ");
     let _ = write!(
         out,
-        "Draining continues: each leaves as soon as it can. `rctl node drain {nodes}` waits again, and `rctl node activate \
-         {nodes}` takes it back."
+        "Draining continues: each task moves as soon as it can. `rctl node drain {nodes}` waits again, and `rctl node activate \
+         {nodes}` cancels the drain."
     );
     out
 }
@@ -233,15 +233,15 @@ fn why(task: &Task, services: &[ServiceView]) -> String {
     match (&task.status.cause, &task.desired) {
         (Some(cause), _) => lists::cause(cause, now()),
         (None, Desired::Run) if changed => {
-            "it is a run of a job that has been changed since, and stays to its end".to_owned()
+            "it is a run of a job that has changed since, so it runs to completion here".to_owned()
         }
         (None, Desired::Run) if once => {
-            format!("`rctl run` started it, and it stays to its end; `rctl rm {}` ends it", task.service)
+            format!("`rctl run` started it, so it runs to completion here; `rctl rm {}` stops it", task.service)
         }
         (None, Desired::Run) if services.iter().any(never) => {
-            format!("it has `restart: \"no\"`, so it runs until it exits; `rctl rm {}` ends it", task.service)
+            format!("it has `restart: \"no\"`, so it runs until it exits; `rctl rm {}` stops it", task.service)
         }
-        (None, Desired::Run) => "waiting for its turn: only so many replicas of its service move at a time".to_owned(),
+        (None, Desired::Run) => "waiting for its turn: its service limits how many replicas move at a time".to_owned(),
         (None, Desired::Stop(reason)) => format!("it is being stopped ({reason})"),
     }
 }

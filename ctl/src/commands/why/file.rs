@@ -41,6 +41,6 @@ fn named(plan: StackPlan, name: &str) -> Result<ServicePlan, Error> {
         |service: &&ServicePlan| service.service.name.as_str() == name || service.service.to_string() == name;
     plan.services.iter().find(is_named).cloned().ok_or_else(|| {
         let names: Vec<&str> = plan.services.iter().map(|service| service.service.name.as_str()).collect();
-        Error::NotFound(format!("the file has no service {name:?}, but {}", names.join(", ")))
+        Error::NotFound(format!("the file has no service {name:?}; it has {}", names.join(", ")))
     })
 }

@@ -48,6 +48,6 @@ fn large_cycles_are_reported_briefly() {
     let service = |n: usize| format!("  s{n}: {{image: a, depends_on: [s{}, s{}]}}\n", (n + 1) % 3000, (n + 7) % 3000);
     let text = format!("services:\n{}", (0..3000).map(service).collect::<String>());
     let problems = stack(&text).expect_err("a circle").to_string();
-    assert!(problems.contains("these services wait for each other in a circle: s"), "{problems}");
+    assert!(problems.contains("these services wait for each other in a cycle: s"), "{problems}");
     assert!(problems.len() < 20_000, "{} letters", problems.len());
 }

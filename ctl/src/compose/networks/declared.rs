@@ -62,7 +62,7 @@ fn one(context: &mut Context<'_>, entry: &Entry, stack: &StackName) -> Option<(N
         // `docker compose config --format json` prints `ipam: {}`.
         if let Some(entry) = fields.entry(key).filter(|entry| !entry.value.is_empty()) {
             context
-                .error(entry.key_span, format!("`{key}` cannot be set for an external network, which is there already"))
+                .error(entry.key_span, format!("`{key}` cannot be set for an external network, which already exists"))
                 .help("remove it; `rctl network create` sets it");
         }
     }
@@ -75,7 +75,7 @@ fn checked(
     span: Span,
 ) -> Option<NetworkName> {
     name.map_err(|invalid| {
-        context.error(span, format!("the network's name {} is not allowed", quoted(&invalid.value))).help(invalid.rule);
+        context.error(span, format!("the network name {} is not allowed", quoted(&invalid.value))).help(invalid.rule);
     })
     .ok()
 }
@@ -134,7 +134,7 @@ fn mtu(context: &mut Context<'_>, node: &Node) -> Option<u32> {
     let mut mtu = None;
     for (name, value, span) in context.pairs(node, "driver_opts") {
         if name == "com.docker.network.bridge.name" {
-            let help = "remove it from files that are for Roster alone";
+            let help = "remove it if the file is used only with Roster";
             context.warning(span, format!("`{name}` has no effect: one bridge serves all networks")).help(help);
             continue;
         }
@@ -190,7 +190,7 @@ fn ipam(context: &mut Context<'_>, node: &Node, spec: &mut NetworkSpec) -> BTree
             match value.and_then(|value| value.parse::<Ipv4Addr>().ok()) {
                 Some(address) => _ = spec.reserved.insert(name, address),
                 None => {
-                    let message = format!("{} is not given an IPv4 address", quoted(&name));
+                    let message = format!("{} has no valid IPv4 address", quoted(&name));
                     context.error(span, message).help("write `NAME: 10.1.0.5`");
                 }
             }
@@ -211,7 +211,7 @@ fn subnet6(context: &mut Context<'_>, node: &Node, fields: &Fields<'_>, before: 
     }
     for key in ["gateway", "ip_range", "aux_addresses"] {
         if let Some(entry) = fields.entry(key) {
-            let help = "remove it: IPv6 addresses follow from the IPv4 addresses";
+            let help = "remove it: IPv6 addresses are derived from the IPv4 addresses";
             context.not_supported(entry.key_span, &format!("`{key}` of an IPv6 subnet"), help);
         }
     }

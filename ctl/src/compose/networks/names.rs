@@ -71,7 +71,7 @@ fn dns(context: &mut Context<'_>, node: &Node) -> Vec<IpAddr> {
             Ok(server) => servers.push(server),
             Err(_) => {
                 let message = format!("`dns`: {} is not an IP address", quoted(&text));
-                context.error(span, message).help("write the address of a name server, like 9.9.9.9");
+                context.error(span, message).help("write the address of a DNS server, like 9.9.9.9");
             }
         }
     }

@@ -102,13 +102,13 @@ fn steps_get_what_the_file_gives_them() {
 #[test]
 fn what_cannot_be_built_is_told_with_what_to_do() {
     for (service, words) in [
-        ("build: https://example.com/shop.tar.gz", "a git repository by an address that ends in .git"),
+        ("build: https://example.com/shop.tar.gz", "a git repository URL that ends in .git"),
         ("build: {context: ., secrets: [a]}", "is not declared"),
         ("build: {context: ., network: back}", "write `host` or `none`"),
         ("build: {context: ., additional_contexts: {a: 'service:wbe'}}", "did you mean `service:web`?"),
         ("build: {context: ., additional_contexts: {a: 'service:web'}}", "built from each other: \"web\""),
         ("build: {context: ., additional_contexts: ['a=oci-layout://x']}", "docker-image://NAME"),
-        ("build: {context: ., additional_contexts: ['=a']}", "leads nowhere"),
+        ("build: {context: ., additional_contexts: ['=a']}", "needs both a name and a location"),
         ("build: {context: ., ulimits: {nofiles: 1}}", "did you mean `nofile`?"),
         ("build: {dockerfile: a, dockerfile_inline: b}", "remove one of them"),
         ("build: {contxt: .}", "did you mean"),

@@ -116,7 +116,7 @@ fn limits_of_the_service_itself_are_those_of_deploy() {
 #[test]
 fn a_missing_file_that_would_become_a_directory_warns() {
     let said = |volume: &str| said(&format!("services: {{web: {{image: nginx, volumes: ['{volume}']}}}}"));
-    let missing = "/srv/shop/app.conf is not on this machine: a node without it makes a folder in its place";
+    let missing = "/srv/shop/app.conf is not on this machine: a node without it creates a directory in its place";
     assert_eq!(said("./app.conf:/etc/app.conf:ro"), [missing]);
     for fine in ["/etc/passwd:/etc/passwd", "./data:/data", "./conf.d:/etc/nginx/conf.d", "./v1.2:/srv"] {
         assert_eq!(said(fine), [""; 0], "{fine}");

@@ -90,5 +90,5 @@ fn what_is_too_large_is_refused_and_nothing_is_shown_of_it() {
     let secrets: String = names.iter().map(|name| format!("  {name}: {{environment: A}}\n")).collect();
     let text = format!("services: {{web: {{image: nginx, secrets: [a, b, c, d]}}}}\nsecrets:\n{secrets}");
     let problems = read_with(&text, &[("A", &most)]).expect_err("they are too large together").to_string();
-    assert!(problems.contains("may have 3 MiB together"), "{problems:.2000}");
+    assert!(problems.contains("may total at most 3 MiB"), "{problems:.2000}");
 }

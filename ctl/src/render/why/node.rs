@@ -102,26 +102,28 @@ impl KnownNode {
         let id = &self.node.id;
         if let Some(maintenance) = self.node.maintenance {
             return format!(
-                "People work on it until {}: it keeps its tasks and takes no new ones. `rctl node activate {id}` ends that",
+                "It is in maintenance until {}: it keeps its tasks and accepts no new ones. `rctl node activate {id}` ends that",
                 maintenance.until
             );
         }
         match (self.node.state, self.node.availability) {
             (NodeState::Down, _) if self.is_braked => {
-                "Its agent is not heard from. Most other nodes vanished with it, \
-                 so nothing is moved off them yet: `rctl cluster release` lets it move at once"
+                "Its agent is not responding. Most other nodes went Down with it, \
+                 so rescheduling is paused: `rctl cluster release` resumes it now"
                     .to_owned()
             }
             (NodeState::Down, _) => format!(
-                "Its agent is not heard from. Is the host on, does it reach the controllers, and what does `systemctl \
-                 status roster-agent` say there? If it is gone for good: `rctl node rm {id}`"
+                "Its agent is not responding. Is the host on, does it reach the controllers, and what does `systemctl \
+                 status roster-agent` show there? If it is permanently lost: `rctl node rm {id}`"
             ),
-            (NodeState::Ready, Availability::Active) => "It takes new tasks".to_owned(),
+            (NodeState::Ready, Availability::Active) => "It accepts new tasks".to_owned(),
             (NodeState::Ready, Availability::Pause) => {
-                format!("It is paused: it keeps its tasks and takes no new ones, until `rctl node activate {id}`")
+                format!("It is paused: it keeps its tasks and accepts no new ones, until `rctl node activate {id}`")
             }
             (NodeState::Ready, Availability::Drain) => {
-                format!("It is drained: its tasks are moved away, and none come, until `rctl node activate {id}`")
+                format!(
+                    "It is drained: its tasks are moved away, and it accepts no new ones, until `rctl node activate {id}`"
+                )
             }
         }
     }
@@ -158,9 +160,13 @@ pub fn why(known: &KnownNode, now: Timestamp) -> String {
             format!("{}  {}", list::state(task), why.unwrap_or_default()),
         )
     });
-    listed(&mut out, "On it", on_it.collect());
+    listed(&mut out, "Tasks on this node", on_it.collect());
     let absent = known.not_on_it();
-    listed(&mut out, "Not on it", absent.into_iter().map(|(service, why)| (service.to_string(), why)).collect());
+    listed(
+        &mut out,
+        "Services not on this node",
+        absent.into_iter().map(|(service, why)| (service.to_string(), why)).collect(),
+    );
     if !known.events.is_empty() {
         let _ = writeln!(out, "\n{STRONG}What led to this{STRONG:#}");
         events(&mut out, &known.events, now);

@@ -71,7 +71,7 @@ fn others(choice: &Choice, taken: &[&str]) -> Option<String> {
     };
     parts.extend(reasons.into_iter().take(NAMED).map(told));
     if more > 0 {
-        parts.push("other nodes lack other things (-o json)".to_owned());
+        parts.push("other nodes are rejected for other reasons (-o json)".to_owned());
     }
     (!parts.is_empty()).then(|| parts.join("; "))
 }

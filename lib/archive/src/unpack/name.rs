@@ -19,7 +19,7 @@ impl Name {
     pub(super) fn parse(bytes: &[u8]) -> Result<Self, TreeError> {
         let wrong = |what: &str| Err(TreeError::Archive(format!("the path {} {what}", printable(bytes))));
         if bytes.is_empty() || bytes.len() > MAX_PATH || bytes.contains(&0) {
-            return wrong("is no path");
+            return wrong("is not a valid path");
         }
         let mut parts = Vec::new();
         for part in bytes.split(|byte| *byte == b'/') {
@@ -27,7 +27,7 @@ impl Name {
                 b"" | b"." => {}
                 b".." => {
                     if parts.pop().is_none() {
-                        return wrong("leads out of its directory by '..'");
+                        return wrong("escapes its directory through '..'");
                     }
                 }
                 part => parts.push(OsStr::from_bytes(part).to_owned()),

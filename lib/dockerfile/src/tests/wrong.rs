@@ -12,41 +12,41 @@ fn problem(text: &str) -> String {
 #[test]
 fn errors_report_their_line() {
     for (text, expected) in [
-        ("", "line 1: it has no FROM"),
-        ("# only a comment", "line 1: it has no FROM"),
-        ("RUN a", "line 1: RUN stands before the first FROM"),
+        ("", "line 1: the file has no FROM"),
+        ("# only a comment", "line 1: the file has no FROM"),
+        ("RUN a", "line 1: RUN is before the first FROM"),
         ("FROM", "line 1: write FROM IMAGE"),
         ("FROM a b", "line 1: write FROM IMAGE"),
-        ("FROM a AS 1x", "line 1: a stage cannot be called \"1x\""),
+        ("FROM a AS 1x", "line 1: invalid stage name \"1x\""),
         ("FROM $NONE", "line 1: $NONE has no value"),
-        ("FROM a\n\nRUNN x", "line 3: there is no instruction RUNN"),
+        ("FROM a\n\nRUNN x", "line 3: unknown instruction RUNN"),
         ("FROM a\nRUN", "line 2: RUN needs a command"),
         ("FROM a\nCOPY x", "line 2: COPY needs at least one source"),
-        ("FROM a\nCOPY --form=x a b", "line 2: COPY does not know --form"),
-        ("FROM a\nADD --from=x a b", "line 2: ADD does not know --from"),
+        ("FROM a\nCOPY --form=x a b", "line 2: unknown flag --form for COPY"),
+        ("FROM a\nADD --from=x a b", "line 2: unknown flag --from for ADD"),
         ("FROM a\nENV a", "line 2: a needs a value"),
         ("FROM a\nENV a=1 b", "line 2: \"b\" is not NAME=VALUE"),
         ("FROM a\nSHELL sh", "line 2: SHELL needs a list"),
-        ("FROM a\nEXPOSE 0", "line 2: \"0\" is no port"),
-        ("FROM a\nEXPOSE 80/http", "line 2: \"80/http\" is no port"),
+        ("FROM a\nEXPOSE 0", "line 2: \"0\" is not a valid port"),
+        ("FROM a\nEXPOSE 80/http", "line 2: \"80/http\" is not a valid port"),
         ("FROM a\nHEALTHCHECK curl", "line 2: write HEALTHCHECK CMD"),
-        ("FROM a\nHEALTHCHECK --interval=x CMD a", "line 2: --interval: \"x\" is not a time"),
-        ("FROM a\nONBUILD ONBUILD RUN a", "line 2: ONBUILD cannot hold ONBUILD"),
-        ("FROM a\nRUN <<EOF\na", "line 2: the heredoc ends nowhere"),
+        ("FROM a\nHEALTHCHECK --interval=x CMD a", "line 2: --interval: \"x\" is not a duration"),
+        ("FROM a\nONBUILD ONBUILD RUN a", "line 2: ONBUILD cannot contain ONBUILD"),
+        ("FROM a\nRUN <<EOF\na", "line 2: unterminated heredoc"),
         ("FROM a\nRUN <<EOF\na\nEOF  \n", "line 4: EOF does not end the heredoc of line 2: remove the white space"),
         ("FROM a\nRUN cat << EOF\na\n EOF", "line 4: EOF does not end the heredoc of line 2"),
         ("FROM a\rRUN b\r", "line 1: the lines end with CR alone"),
         ("FROM a\nRUN --mount=type=bind a", "line 2: --mount=type=bind needs a target"),
-        ("FROM a\nRUN --mount=type=x,target=/a a", "line 2: --mount: type is bind"),
-        ("FROM a\nRUN --mount=type=cache,size=1,target=/a a", "line 2: --mount: size is not for type=cache"),
-        ("FROM a\nRUN --mount=type=cache,uid=$U,target=/a a", "line 2: --mount: uid is a number, not \"\""),
+        ("FROM a\nRUN --mount=type=x,target=/a a", "line 2: --mount: type must be bind"),
+        ("FROM a\nRUN --mount=type=cache,size=1,target=/a a", "line 2: --mount: size is not valid for type=cache"),
+        ("FROM a\nRUN --mount=type=cache,uid=$U,target=/a a", "line 2: --mount: uid must be a number, not \"\""),
         ("FROM a\nRUN --mount=from=$F,target=/a a", "line 2: --mount: from cannot contain variables"),
         ("FROM a\nRUN --mount=type=secret,id=a,src=b a", "line 2: --mount=type=secret takes id or source"),
         ("FROM a\nARG $N=1", "line 2: ARG $N: the name is empty"),
         ("FROM a\nRUN --security=insecure a", "line 2: --security is not supported"),
         ("FROM a\nWORKDIR ${x:?no x}", "line 2: x: no x"),
-        ("# escape=x\nFROM a", "line 1: escape is"),
-        ("# escape=`\n# escape=`\nFROM a", "line 2: the directive escape is there twice"),
+        ("# escape=x\nFROM a", "line 1: escape must be"),
+        ("# escape=`\n# escape=`\nFROM a", "line 2: the directive escape appears twice"),
     ] {
         let said = problem(text);
         assert!(said.starts_with(expected), "{text:?}: {said}");
@@ -83,7 +83,7 @@ fn files_that_expand_too_far_are_refused() {
 fn an_unknown_target_lists_the_named_stages() {
     let file = parse("FROM a AS build\nFROM b").unwrap();
     let error = Graph::new(file, Options { target: Some("test".into()), ..Options::default() }).unwrap_err();
-    assert_eq!(error.text, "there is no stage \"test\" to build: there are build");
+    assert_eq!(error.text, "there is no stage \"test\" to build: the named stages are build");
 }
 
 proptest! {

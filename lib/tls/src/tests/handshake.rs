@@ -212,9 +212,9 @@ async fn what_went_wrong_with_each_address_is_said() {
     let addresses = [impostor.clone(), closed.clone(), "nowhere".to_owned()];
     let error = connect(&addresses, config.clone()).await.expect_err("none is good").to_string();
     for part in [
-        format!("{impostor} cannot be trusted: its certificate is not of an authority of this cluster"),
+        format!("{impostor} cannot be trusted: its certificate was not issued by this cluster's CA"),
         format!("cannot connect to {closed}: Connection refused"),
-        "\"nowhere\" is no address: write HOST:PORT".to_owned(),
+        "\"nowhere\" is not a valid address: use HOST:PORT".to_owned(),
     ] {
         assert!(error.contains(&part), "{part:?} is missing: {error}");
     }

@@ -43,7 +43,7 @@ impl fmt::Display for Unmet {
         match &self.never {
             None => Ok(()),
             Some(Never::NoHealthcheck) => write!(f, " (it has no healthcheck)"),
-            Some(Never::Ended { last }) => write!(f, " (it has ended for good: {last})"),
+            Some(Never::Ended { last }) => write!(f, " (it will not be restarted: {last})"),
         }
     }
 }

@@ -63,7 +63,7 @@ impl Autoscale {
             refuse("max", "`max` is less than `min`", "write the larger number as `max`");
         }
         if self.target == 0 {
-            refuse(self.measure.as_str(), "nobody can bear a load of 0", "write what each replica is to bear");
+            refuse(self.measure.as_str(), "the target cannot be 0", "write the target load per replica");
         }
         if self.down_after > MAX_DOWN_AFTER {
             refuse("down_after", "`down_after` is longer than an hour", "write at most 1h");
@@ -78,10 +78,10 @@ impl Autoscale {
             refuse(all, what, "remove `x-autoscale`, or `x-schedule`");
         }
         if spec.task.singleton {
-            refuse(all, "`x-singleton` allows one replica, `x-autoscale` makes more", "remove one of the two");
+            refuse(all, "`x-singleton` allows one replica, but `x-autoscale` adds more", "remove one of the two");
         }
         if self.measure == Measure::Memory && spec.memory_share().is_none() {
-            let what = "`memory` is a share of what the service reserves or may use, and it says neither";
+            let what = "`memory` is a percentage of the memory reservation or limit, and the service sets neither";
             refuse("memory", what, "set `deploy.resources.limits.memory`");
         }
         if self.measure == Measure::Requests && !on_networks {
@@ -132,10 +132,10 @@ impl fmt::Display for Autoscale {
         let target = Thousandths(self.target);
         write!(f, "{} to {} replicas, ", self.min, self.max)?;
         match self.measure {
-            Measure::Cpu => write!(f, "{target} % cpu for each"),
-            Measure::Memory => write!(f, "{target} % memory for each"),
-            Measure::Pressure => write!(f, "{target} % cpu pressure for each"),
-            Measure::Requests => write!(f, "{target} requests a second for each"),
+            Measure::Cpu => write!(f, "{target} % cpu per replica"),
+            Measure::Memory => write!(f, "{target} % memory per replica"),
+            Measure::Pressure => write!(f, "{target} % cpu pressure per replica"),
+            Measure::Requests => write!(f, "{target} requests per second per replica"),
         }
     }
 }

@@ -21,7 +21,7 @@ pub fn host_name(name: &str) -> Result<(), Unfit> {
     }
     let shown: String = name.chars().take(60).collect();
     let help = "use letters, digits, `-` and `_`, up to 63 between two dots";
-    Err(Unfit::new(format_args!("{shown:?} is not a name that can be looked up"), help))
+    Err(Unfit::new(format_args!("{shown:?} is not a valid DNS name"), help))
 }
 
 /// Validates a resolv.conf(5) option, which must be a single word.
@@ -44,7 +44,7 @@ impl NetworkSpec {
             }
             None => {
                 let what = format!("the {what} {address} needs a subnet");
-                found.push((key, Unfit::new(what, "add `subnet` beside it")));
+                found.push((key, Unfit::new(what, "also set `subnet`")));
             }
         };
         if let Some(gateway) = self.gateway {
@@ -63,7 +63,7 @@ impl NetworkSpec {
         }
         if let Some(mtu) = self.mtu.filter(|mtu| !MTUS.contains(mtu)) {
             let help = format!("use {} to {}", MTUS.start(), MTUS.end());
-            found.push(("driver_opts", Unfit::new(format_args!("the MTU {mtu} cannot be"), help)));
+            found.push(("driver_opts", Unfit::new(format_args!("the MTU {mtu} is out of range"), help)));
         }
         found
     }

@@ -119,7 +119,7 @@ fn of_circle(services: &BTreeMap<ServiceName, ServiceSpec>, circle: &[&ServiceNa
         services.get(*one).is_some_and(|service| service.depends_on.contains_key(*next))
     };
     let (service, dependency) = pairs(circle).find(depends)?;
-    let what = format!("these services wait for each other in a circle: {}", told(circle));
+    let what = format!("these services wait for each other in a cycle: {}", told(circle));
     let unfit = Unfit::new(what, "remove one of these dependencies");
     Some(Misfit { service: service.clone(), dependency: dependency.clone(), unfit })
 }

@@ -52,7 +52,7 @@ pub enum Attribute {
 pub enum PlacementError {
     #[error("it has neither `==` nor `!=`")]
     NoOperator,
-    #[error("nothing is known of nodes by that name")]
+    #[error("nodes have no such attribute")]
     UnknownAttribute,
     #[error("its value is empty")]
     NoValue,

@@ -174,7 +174,7 @@ pub fn sysctl(name: &str, value: &str, network: &NetworkMode, ipc: &IpcMode) -> 
         return refused("has no valid name", "write a name below /proc/sys with dots, like net.core.somaxconn");
     }
     if value.len() > MAX_WORD || value.contains(|c: char| c.is_control() && c != '\t') {
-        return refused("has a value that no sysctl takes", "write one line of at most 512 characters");
+        return refused("has an invalid value", "write one line of at most 512 characters");
     }
     match parts[..] {
         ["net", _, ..] => match network {
@@ -193,7 +193,7 @@ pub fn sysctl(name: &str, value: &str, network: &NetworkMode, ipc: &IpcMode) -> 
         ["kernel", "domainname"] => Ok(()),
         ["kernel", "hostname"] => refused("is the container's name", "set `hostname`"),
         _ => refused(
-            "is the host's: no namespace of a container has it for itself",
+            "is not namespaced, so it would change the host",
             "remove it and set it on the host; net.*, kernel.shm*, kernel.msg*, kernel.sem and fs.mqueue.* can be set",
         ),
     }
@@ -222,8 +222,8 @@ pub fn device_access(text: &str) -> Result<(), Unfit> {
         return Ok(());
     }
     Err(Unfit::new(
-        format_args!("{} is not an access to a device", shown(text)),
-        "write some of r (read), w (write) and m (make nodes), like rwm",
+        format_args!("{} is not a device access mode", shown(text)),
+        "write any of r (read), w (write) and m (mknod), like rwm",
     ))
 }
 
@@ -261,7 +261,7 @@ pub fn device_rule(text: &str) -> Result<(), Unfit> {
         return Ok(());
     }
     Err(Unfit::new(
-        format_args!("{} is not a rule for devices", shown(text)),
+        format_args!("{} is not a device cgroup rule", shown(text)),
         "write TYPE MAJOR:MINOR ACCESS, like \"c 189:* rwm\"",
     ))
 }
@@ -277,7 +277,7 @@ pub fn cpuset(text: &str) -> Result<(), Unfit> {
         return Ok(());
     }
     Err(Unfit::new(
-        format_args!("{} is not a set of processors", shown(text)),
+        format_args!("{} is not a list of CPUs", shown(text)),
         "write numbers and ranges from 0, like 0-2,4",
     ))
 }
@@ -349,7 +349,7 @@ mod tests {
         ];
         assert!(all(&own, |name| bridge(name).is_ok()));
         let hosts = ["kernel.panic", "vm.swappiness", "fs.file-max", "kernel.shmmax.x", "user.max_user_namespaces"];
-        assert!(all(&hosts, |name| bridge(name).is_err_and(|what| what.contains("is the host's"))));
+        assert!(all(&hosts, |name| bridge(name).is_err_and(|what| what.contains("is not namespaced"))));
         let names =
             ["", "net", "net..x", "net/../kernel/panic", "net.a b", "x".repeat(600).as_str()].map(str::to_owned);
         assert!(all(&names, |name| bridge(name).is_err_and(|what| what.contains("no valid name"))));

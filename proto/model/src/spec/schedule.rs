@@ -89,7 +89,7 @@ impl Times {
 
 pub fn time_zone(name: &str) -> Result<TimeZone, Unfit> {
     let unknown = |_| {
-        let help = "write a name of the IANA's database, such as Europe/Berlin, or UTC";
+        let help = "write an IANA time zone name, such as Europe/Berlin, or UTC";
         Unfit::new(format!("there is no time zone {name:?}"), help)
     };
     TimeZone::get(name).map_err(unknown)
@@ -105,32 +105,35 @@ pub fn cron(text: &str) -> Result<Cron, Unfit> {
     let words = text.trim();
     let quoted = || format!("{:?}", words.chars().take(MAX_CRON).collect::<String>());
     if words.eq_ignore_ascii_case("@reboot") {
-        return Err(Unfit::new("`@reboot` is no time: no host's start is a reason for a run", NICKNAMES));
+        return Err(Unfit::new("`@reboot` is not supported: a job does not run when a host boots", NICKNAMES));
     }
     let fields: Vec<&str> = words.split_whitespace().collect();
     let parsed = if words.len() > MAX_CRON { None } else { parser.parse(words).ok() };
     let Some(cron) = parsed else {
         if words.starts_with('@') {
-            return Err(Unfit::new(format!("cron knows no {}", quoted()), NICKNAMES));
+            return Err(Unfit::new(format!("{} is not a cron nickname", quoted()), NICKNAMES));
         }
         if fields.len() != FIELDS.len() {
-            let what = format!("an expression of cron has 5 fields, {} has {}", quoted(), fields.len());
-            let seconds = if fields.len() == 6 { "; runs begin with a minute, so there are no seconds" } else { "" };
+            let what = format!("a cron expression has 5 fields, {} has {}", quoted(), fields.len());
+            let seconds = if fields.len() == 6 { "; there is no field for seconds" } else { "" };
             return Err(Unfit::new(what, format!("{ORDER}{seconds}")));
         }
         for (place, ((name, help), field)) in FIELDS.iter().zip(&fields).enumerate() {
             let mut alone = ["*"; 5];
             alone[place] = field;
             if parser.parse(&alone.join(" ")).is_err() {
-                return Err(Unfit::new(format!("{field:?} is no {name}, the {} field", ordinal(place)), help));
+                return Err(Unfit::new(
+                    format!("{field:?} is not a valid {name} (the {} field)", ordinal(place)),
+                    help,
+                ));
             }
         }
-        return Err(Unfit::new(format!("{} is no expression of cron", quoted()), ORDER));
+        return Err(Unfit::new(format!("{} is not a cron expression", quoted()), ORDER));
     };
     // Any start time will do: a date that does not occur in the years that croner searches never occurs.
     let start = Zoned::at(Timestamp(0), &TimeZone::UTC);
     if start.is_some_and(|start| cron.find_next_occurrence(&start, false).is_err()) {
-        return Err(Unfit::new(format!("{} never comes", quoted()), "choose a day that its month has"));
+        return Err(Unfit::new(format!("{} matches no date", quoted()), "choose a day that exists in that month"));
     }
     Ok(cron)
 }

@@ -47,7 +47,10 @@ fn of_two_names(service: &ServiceSpec) -> Vec<Unfit> {
     match named[..] {
         [(key, one), .., (other, another)] if one != another => {
             let what = format!("`{key}` names the service {one} and `{other}` the service {another}");
-            vec![Unfit::new(what, "name the same service in both: a container goes where that one runs")]
+            vec![Unfit::new(
+                what,
+                "name the same service in both: a container runs on the node of the one whose namespaces it shares",
+            )]
         }
         _ => Vec::new(),
     }
@@ -62,25 +65,31 @@ fn of_pair(name: &ServiceName, service: &ServiceSpec, partner: &ServiceName, oth
     match (service.mode, other.mode) {
         (Mode::Replicated { replicas }, Mode::Replicated { replicas: most }) if replicas > most => {
             let what = format!("{replicas} replicas cannot share the namespaces of the {most} of {partner}");
-            found.push(Unfit::new(what, "a replica goes with the same replica: ask for no more of them"));
+            found.push(Unfit::new(what, "replicas are paired by number: do not ask for more than that service has"));
         }
         (Mode::Replicated { .. }, Mode::Replicated { .. }) | (Mode::Global, Mode::Global) => {}
         (Mode::Replicated { .. }, Mode::Global) | (Mode::Global, Mode::Replicated { .. }) => {
             let what = format!("only one of {name} and {partner} is in global mode");
-            found.push(Unfit::new(what, "give both the same `deploy.mode`: a replica goes with the same replica"));
+            found.push(Unfit::new(what, "give both the same `deploy.mode`: replicas are paired by number"));
         }
     }
     for (whose, spec) in [(name, service), (partner, other)] {
         if spec.update.order == UpdateOrder::StartFirst {
-            let what = format!("the service {whose} is updated `start-first`: two of it run at once then");
-            found.push(Unfit::new(what, "remove `order: start-first`: what shares namespaces is stopped first"));
+            let what =
+                format!("the service {whose} is updated `start-first`, so two of its containers would run at once");
+            found.push(Unfit::new(
+                what,
+                "remove `order: start-first`: containers that share namespaces must stop first",
+            ));
         }
         if spec.autoscale.is_some() {
-            let what = format!("the number of replicas of {whose} follows its load (`x-autoscale`)");
-            found.push(Unfit::new(what, "remove `x-autoscale`: a replica goes with the same replica"));
+            let what = format!("the service {whose} is autoscaled (`x-autoscale`)");
+            found.push(Unfit::new(what, "remove `x-autoscale`: replicas are paired by number"));
         }
         if let Some(runtime) = &spec.task.runtime {
-            let what = format!("the runtime {runtime} makes the containers of {whose}, whose namespaces only it knows");
+            let what = format!(
+                "the runtime {runtime} creates the containers of {whose}, so Roster cannot share their namespaces"
+            );
             found.push(Unfit::new(what, "remove `runtime`"));
         }
     }

@@ -103,7 +103,7 @@ fn said(field: &str, weight: Option<u16>) -> Result<Option<u16>, StartError> {
 
 fn number(major: i64, minor: i64) -> Result<String, StartError> {
     if major < 0 || minor < 0 {
-        return Err(bad("blockIO", format!("{major}:{minor} is no device's number")));
+        return Err(bad("blockIO", format!("{major}:{minor} is not a valid device number")));
     }
     Ok(format!("{major}:{minor}"))
 }

@@ -19,7 +19,7 @@ pub(super) fn add(memory: &LinuxMemory, table: &mut Table) -> Result<(), StartEr
         && swap != NONE
         && (limit == NONE || swap < limit)
     {
-        let reason = format!("it is memory and swap together: {swap} bytes cannot hold memory.limit, {limit}");
+        let reason = format!("it is memory and swap together: {swap} bytes is less than memory.limit, {limit}");
         return Err(bad("memory.swap", reason));
     }
     match table.version {
@@ -47,7 +47,7 @@ fn add_v1(
     }
     if let Some(swappiness) = memory.swappiness() {
         if swappiness > MOST_SWAPPINESS {
-            return Err(bad("memory.swappiness", format!("{swappiness} is more than {MOST_SWAPPINESS}, the most")));
+            return Err(bad("memory.swappiness", format!("{swappiness} exceeds the maximum of {MOST_SWAPPINESS}")));
         }
         table.set("memory", "memory.swappiness", swappiness);
     }
@@ -80,7 +80,7 @@ fn add_v2(
             (NONE, _) => NONE,
             (swap, Some(limit)) => swap - limit,
             (_, None) => {
-                let reason = "it is memory and swap together, so memory.limit must be said as well";
+                let reason = "it is memory and swap together, so memory.limit must be set as well";
                 return Err(bad("memory.swap", reason));
             }
         };
@@ -94,7 +94,9 @@ fn add_v2(
 
 fn said(field: &str, bytes: Option<i64>) -> Result<Option<i64>, StartError> {
     match bytes {
-        Some(bytes) if bytes < NONE => Err(bad(field, format!("{bytes} is no number of bytes; -1 is no limit"))),
+        Some(bytes) if bytes < NONE => {
+            Err(bad(field, format!("{bytes} is not a valid number of bytes; -1 is no limit")))
+        }
         bytes => Ok(bytes.filter(|bytes| *bytes != 0)),
     }
 }
@@ -104,7 +106,7 @@ pub(in crate::cgroup) fn refuse_less_than_used(memory: &LinuxMemory, used: u64) 
     match memory.limit() {
         Some(limit) if u64::try_from(limit).is_ok_and(|limit| limit > 0 && limit < used) => Err(bad(
             "memory.limit",
-            format!("it says {limit} bytes, but {used} are used: ask for more, or without checkBeforeUpdate"),
+            format!("it is {limit} bytes, but {used} are used: raise it, or omit checkBeforeUpdate"),
         )),
         _ => Ok(()),
     }

@@ -116,7 +116,7 @@ fn swap_that_cannot_hold_memory_is_refused() {
         assert!(refusal(version, r#"{"memory": {"limit": -1, "swap": 999}}"#).contains("memory and swap together"));
         assert!(refusal(version, r#"{"memory": {"limit": -2}}"#).contains("-1 is no limit"));
     }
-    assert!(refusal(V2, r#"{"memory": {"swap": 999}}"#).contains("memory.limit must be said"));
+    assert!(refusal(V2, r#"{"memory": {"swap": 999}}"#).contains("memory.limit must be set"));
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn what_v2_lacks_for_memory_is_refused_there() {
     assert_eq!(lines(V1, json), v1);
     for one in [r#""swappiness": 0"#, r#""disableOOMKiller": true"#, r#""kernelTCP": 4096"#] {
         let message = refusal(V2, &format!(r#"{{"memory": {{{one}}}}}"#));
-        assert!(message.contains("control groups v2, which this host has, know no such limit"), "{message}");
+        assert!(message.contains("cgroup v2, which this host uses, has no such limit"), "{message}");
     }
     assert_eq!(lines(V2, r#"{"memory": {"disableOOMKiller": false}}"#), Vec::<String>::new());
     assert!(refusal(V1, r#"{"memory": {"swappiness": 201}}"#).contains("201"));
@@ -176,7 +176,7 @@ fn huge_pages_are_limited_used_or_reserved() {
     assert_eq!(lines(V2, json), ["hugetlb.2MB.max 4194304", "hugetlb.2MB.rsvd.max 4194304"]);
     for size in ["../x", "MB", "2", "2MiB", ""] {
         let json = format!(r#"{{"hugepageLimits": [{{"pageSize": "{size}", "limit": 1}}]}}"#);
-        assert!(refusal(V2, &json).contains("no page size"));
+        assert!(refusal(V2, &json).contains("not a page size"));
     }
 }
 
@@ -186,7 +186,7 @@ fn the_network_is_limited_on_v1_alone() {
     assert_eq!(lines(V1, json), ["net_cls.classid 1048577", "net_prio.ifpriomap eth0 5"]);
     assert!(refusal(V2, json).contains("network"));
     assert!(
-        refusal(V1, r#"{"network": {"priorities": [{"name": "a b", "priority": 5}]}}"#).contains("no device's name")
+        refusal(V1, r#"{"network": {"priorities": [{"name": "a b", "priority": 5}]}}"#).contains("not a device name")
     );
 }
 
@@ -203,9 +203,9 @@ fn unified_files_come_last_and_by_lines_on_v2_alone() {
     let json = r#"{"unified": {"memory.high": "99", "io.max": "8:0 rbps=1\n8:16 rbps=2"}, "pids": {"limit": 1}}"#;
     assert_eq!(lines(V2, json), ["pids.max 1", "io.max 8:0 rbps=1", "io.max 8:16 rbps=2", "memory.high 99"]);
     assert_eq!(of(V2, json).unwrap()[3].controller, "memory");
-    assert!(refusal(V1, json).contains("files of control groups v2"));
+    assert!(refusal(V1, json).contains("files of cgroup v2"));
     for file in ["../memory.max", "memory", "..", ".max", "memory."] {
         let json = format!(r#"{{"unified": {{"{file}": "1"}}}}"#);
-        assert!(refusal(V2, &json).contains("no file of a control group"), "{file}");
+        assert!(refusal(V2, &json).contains("not a cgroup file name"), "{file}");
     }
 }

@@ -54,15 +54,15 @@ fn a_symlink_loop_is_an_error() {
 #[test]
 fn what_is_there_must_be_of_the_same_kind() {
     let bundle = mounting_on("/etc/directory", "/etc");
-    bundle.fails_with("what it is to cover is a directory");
+    bundle.fails_with("the mount point is a directory");
     let bundle = mounting_on("/etc/file", "/etc/other");
     fs::write(bundle.image("etc/file"), "").expect("a file");
-    bundle.fails_with("what it is to cover is a file");
+    bundle.fails_with("the mount point is a file");
     let bundle = Bundle::new();
     bundle.volume("volume");
     fs::write(bundle.image("etc/file"), "").expect("a file");
     let bundle = bundle.mounts(json!([{ "destination": "/etc/file", "type": "bind", "source": "volume" }]));
-    bundle.fails_with("what it is to cover is a file");
+    bundle.fails_with("the mount point is a file");
 }
 
 #[test]
@@ -115,10 +115,10 @@ fn nothing_but_a_few_files_is_mounted_in_a_procfs() {
     for destination in ["/proc/sys", "/proc/self", "/link", "/link/kernel", "/proc"] {
         let on = json!([proc(), { "destination": destination, "type": "bind", "source": "volume" }]);
         bundle = bundle.mounts(on);
-        bundle.fails_with("nothing but a procfs may be on /proc");
+        bundle.fails_with("only a procfs may be mounted on /proc");
     }
     bundle = bundle.mounts(json!([{ "destination": "/proc", "type": "tmpfs" }]));
-    bundle.fails_with("nothing but a procfs may be on /proc");
+    bundle.fails_with("only a procfs may be mounted on /proc");
     bundle =
         bundle.mounts(json!([proc(), { "destination": "/proc/meminfo", "type": "bind", "source": "volume/file" }]));
     bundle.run(|| assert_eq!(fs::read_to_string("/proc/meminfo").expect("the file"), "volume"));
@@ -173,5 +173,5 @@ fn copying_up_follows_no_link_and_opens_no_device() {
         deep.push("d");
     }
     fs::create_dir_all(deep).expect("directories");
-    bundle.fails_with("directories lie in each other");
+    bundle.fails_with("directories are nested more than");
 }

@@ -236,7 +236,7 @@ fn every_action_of_the_features_returns_its_value_and_no_other_is_taken() {
     );
     assert_eq!(
         refusal(json!({ "defaultAction": "SCMP_ACT_LOG", "listenerPath": "/run/agent.sock" })),
-        "`linux.seccomp.listenerPath` in config.json: telling a listener of system calls (SCMP_ACT_NOTIFY) is not \
+        "`linux.seccomp.listenerPath` in config.json: notifying a listener of syscalls (SCMP_ACT_NOTIFY) is not \
          supported: remove it"
     );
 }
@@ -250,8 +250,8 @@ fn the_error_returned_is_the_profiles_and_goes_only_with_actions_that_return_one
     assert_eq!(filter(with("SCMP_ACT_ERRNO", 4095)).answer_to("read"), errno(4095));
     assert_eq!(filter(with("SCMP_ACT_TRACE", 65535)).answer_to("read"), libc::SECCOMP_RET_TRACE | 65535);
     let refusals = [
-        (with("SCMP_ACT_ERRNO", 4096), "SCMP_ACT_ERRNO cannot return 4096: give it at most 4095"),
-        (with("SCMP_ACT_TRACE", 65536), "SCMP_ACT_TRACE cannot return 65536: give it at most 65535"),
+        (with("SCMP_ACT_ERRNO", 4096), "SCMP_ACT_ERRNO cannot return 4096: the maximum is 4095"),
+        (with("SCMP_ACT_TRACE", 65536), "SCMP_ACT_TRACE cannot return 65536: the maximum is 65535"),
         (with("SCMP_ACT_ALLOW", 1), "SCMP_ACT_ALLOW returns no error, but is given 1: remove it"),
     ];
     for (profile, reason) in refusals {

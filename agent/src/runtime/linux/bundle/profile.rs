@@ -96,7 +96,7 @@ fn applies(entry: &Syscalls, has: &HashSet<Capability>, platform: &Platform) -> 
     let capability = |name: &String| match rules::capability(name).ok().and_then(|name| name.parse::<Capability>().ok())
     {
         Some(capability) => Ok(has.contains(&capability)),
-        None => Err(format!("it depends on a capability {name:?}, which there is not")),
+        None => Err(format!("it depends on an unknown capability {name:?}")),
     };
     let all = |names: &[String]| names.iter().try_fold(true, |all, name| Ok::<_, String>(all && capability(name)?));
     let any = |names: &[String]| names.iter().try_fold(false, |any, name| Ok::<_, String>(any || capability(name)?));
@@ -112,7 +112,7 @@ fn applies(entry: &Syscalls, has: &HashSet<Capability>, platform: &Platform) -> 
 
 fn new_enough(condition: &Condition, platform: &Platform) -> Result<Option<bool>, String> {
     let Some(least) = condition.min_kernel.as_deref().filter(|least| !least.is_empty()) else { return Ok(None) };
-    let least = kernel_version(least).ok_or_else(|| format!("{least:?} is not a version of the kernel"))?;
+    let least = kernel_version(least).ok_or_else(|| format!("{least:?} is not a kernel version"))?;
     Ok(Some(platform.kernel >= least))
 }
 

@@ -107,7 +107,7 @@ impl Containers {
 /// whole VM kernel.
 fn is_ours(bundle: &BundleDir) -> Result<(), LiveError> {
     let foreign = bundle.foreign();
-    match foreign.map_err(|source| LiveError::Io { doing: "read which runtime made the container", source })? {
+    match foreign.map_err(|source| LiveError::Io { doing: "read which runtime created the container", source })? {
         Some(runtime) => Err(LiveError::Foreign(runtime.to_string())),
         None => Ok(()),
     }

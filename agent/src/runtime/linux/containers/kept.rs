@@ -211,7 +211,7 @@ impl Containers {
     /// Evicts the oldest kept containers beyond the limit, and at least one per call while the disk is nearly full.
     pub(super) fn make_room(&self) -> Result<(), RuntimeError> {
         let dir = self.kept_dir();
-        let step = |error: io::Error| failed(format!("make room in {}", dir.display()), error);
+        let step = |error: io::Error| failed(format!("free space in {}", dir.display()), error);
         let mut all: Vec<(SystemTime, TaskId)> = Vec::new();
         for entry in fs::read_dir(&dir).map_err(step)? {
             let entry = entry.map_err(step)?;
@@ -234,7 +234,7 @@ impl Containers {
 
     /// Kills processes left by an earlier agent's debug sessions, and mounts the disks again after a reboot.
     pub(super) fn ready_kept(&self) -> Result<(), RuntimeError> {
-        let step = |error: io::Error| failed("ready the kept containers".to_owned(), error);
+        let step = |error: io::Error| failed("prepare the kept containers".to_owned(), error);
         for entry in fs::read_dir(self.kept_dir()).map_err(step)? {
             let name = entry.map_err(step)?.file_name().into_string();
             if let Some(task) = name.ok().and_then(|name| TaskId::new(name).ok()) {
@@ -297,7 +297,7 @@ impl Containers {
         // Its layers can have only one writable mount at a time.
         let inspection = self.inspect(task).await.ok_or(LiveError::Inspected)?;
         drop(guard);
-        let cannot = |source| LiveError::Io { doing: "ready the kept container's files", source };
+        let cannot = |source| LiveError::Io { doing: "prepare the kept container's files", source };
         renew_work(&bundle).map_err(cannot)?;
         let spec = bundle.spec().map_err(LiveError::Start)?;
         let resources = spec.linux().as_ref().and_then(|linux| linux.resources().clone()).unwrap_or_default();
@@ -357,7 +357,7 @@ fn mount_disk(bundle: &BundleDir) -> io::Result<()> {
 pub(crate) fn merged(layers: &[PathBuf], writes: Option<(&Path, &Path)>, place: &Path) -> io::Result<fs::File> {
     // A separate thread can leave the agent's mount namespace, and the descriptor that it opens outlives the thread.
     let mounted = std::thread::scope(|scope| scope.spawn(|| mounted_alone(layers, writes, place)).join());
-    mounted.unwrap_or_else(|_| Err(io::Error::other("the thread that mounts it broke")))
+    mounted.unwrap_or_else(|_| Err(io::Error::other("the thread that mounts it panicked")))
 }
 
 fn mounted_alone(layers: &[PathBuf], writes: Option<(&Path, &Path)>, place: &Path) -> io::Result<fs::File> {

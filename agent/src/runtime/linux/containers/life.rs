@@ -131,7 +131,7 @@ impl Containers {
         let (cgroup, task) = (self.cgroup(task)?, task.clone());
         blocking(move || match cgroup.kill() {
             Err(error) if error.kind() == io::ErrorKind::TimedOut => {
-                warn!(%task, "{error}: they wait in the kernel, perhaps for a file server that does not answer");
+                warn!(%task, "{error}: they are blocked in the kernel, perhaps on an unresponsive file server");
                 Ok(())
             }
             killed => killed.map_err(|error| failed("kill the container".to_owned(), error)),

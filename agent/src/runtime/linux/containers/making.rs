@@ -115,7 +115,7 @@ impl Containers {
         let task = &assignment.task;
         let (bundle, dir) = (self.bundle(task), self.layer_dir(task));
         let foreign = self.foreign(assignment)?;
-        private_dir(&dir).map_err(|error| failed(format!("make the directory {}", dir.display()), error))?;
+        private_dir(&dir).map_err(|error| failed(format!("create the directory {}", dir.display()), error))?;
         if let Some(size) = assignment.spec.resources.limits.disk.or(self.config.disk) {
             self.disks.make(task, size, &dir)?;
         }
@@ -180,7 +180,8 @@ impl Containers {
         }
         let Some(task) = &assignment.shares_with else { return Err(severed()) };
         if let Some(runtime) = self.made_by_other(task)? {
-            let reason = format!("the runtime {runtime} made that one, and only it knows what is inside");
+            let reason =
+                format!("that container was created by the runtime {runtime}, so its namespaces are not accessible");
             let cause = Cause::Impossible { what: "sharing the namespaces of another container".to_owned(), reason };
             return Err(RuntimeError { cause, transient: false });
         }
@@ -199,7 +200,7 @@ impl Containers {
                 "this node's agent does not know that runtime (it knows: {knows}): start it with --runtime \
                  {name}=PROGRAM, or remove `runtime`"
             );
-            let cause = Cause::Impossible { what: format!("running it by the runtime {name}"), reason };
+            let cause = Cause::Impossible { what: format!("running it with the runtime {name}"), reason };
             RuntimeError { cause, transient: false }
         })
     }
@@ -208,7 +209,7 @@ impl Containers {
 /// The error for a missing secret or config. It is transient, because they arrive on the same session as the assignment
 /// set.
 pub(in crate::runtime::linux) fn not_ready(error: FilesError) -> RuntimeError {
-    failed("bring its secrets and configs".to_owned(), error)
+    failed("prepare its secrets and configs".to_owned(), error)
 }
 
 /// The error for shared namespaces that no longer exist. It does not count as a failure of this container.

@@ -34,7 +34,7 @@ impl Containers {
         let (this, task) = (self.clone(), task.clone());
         blocking(move || {
             if this.is_inspected(&task) {
-                return Err(failed(format!("remove what is kept of task {task}"), "somebody looks into it"));
+                return Err(failed(format!("remove what is kept of task {task}"), "it is in use by `rctl debug`"));
             }
             let removed = this.tear_down(&task);
             let due = this.removals.fetch_add(1, Ordering::Relaxed).is_multiple_of(REMOVALS_PER_PRUNE);
@@ -68,7 +68,7 @@ impl Containers {
             errors.extend(result.err().map(|error| format!("{step}: {error}")));
         };
         attempt("kill its processes", cgroup.kill());
-        attempt("end its shim", self.end_shim(task));
+        attempt("stop its shim", self.end_shim(task));
         attempt("have its runtime remove it", self.delete_foreign(task));
         attempt("remove its cgroup", cgroup.remove());
         attempt("unmount its files", disk::unmount(&self.layer_dir(task)));
@@ -111,7 +111,7 @@ impl Containers {
         sys::pidfd_send_signal(&shim, nix::libc::SIGKILL)?;
         match sys::wait_readable(&shim, SHIM_DEADLINE)? {
             true => Ok(()),
-            false => Err(io::Error::new(io::ErrorKind::TimedOut, "the shim does not die")),
+            false => Err(io::Error::new(io::ErrorKind::TimedOut, "the shim did not exit after SIGKILL")),
         }
     }
 }

@@ -43,7 +43,7 @@ pub(in crate::runtime::linux) async fn attach(
     output: LiveOutput,
 ) -> Result<(), LiveError> {
     let shim = connected(bundle)?;
-    let (tag, reads) = greeting(&shim).await.map_err(cannot("hear from the shim"))?;
+    let (tag, reads) = greeting(&shim).await.map_err(cannot("read from the shim"))?;
     let reads = reads.map(Stream::new).transpose().map_err(cannot("use the container's input"))?.map(Arc::new);
     let terminal = reads.clone().filter(|_| tag == TERMINAL);
     if let (Some(terminal), Some(size)) = (&terminal, &wanted.terminal) {
@@ -102,7 +102,7 @@ async fn show(shim: &Stream, ended: impl Future<Output = ()>, output: &LiveOutpu
         let reads = last.is_none() && (waiting.is_empty() || has_ended && bytes < LAST_BYTES);
         tokio::select! {
             length = shim.read(&mut packet), if reads => {
-                let length = length.map_err(cannot("hear from the shim"))?;
+                let length = length.map_err(cannot("read from the shim"))?;
                 let piece = packet[..length].split_first().map(|(tag, piece)| (*tag, Bytes::copy_from_slice(piece)));
                 bytes += length;
                 match piece {
@@ -147,9 +147,9 @@ fn exit(ended: &Ended) -> wire::LiveExit {
         Exit::Signal(signal) => (signal.saturating_add(128), String::new()),
         Exit::OutOfMemory { .. } => (137, "it was killed: out of memory".to_owned()),
         Exit::ShimLost => (137, "it was killed: its shim died".to_owned()),
-        Exit::Severed => (137, "the container whose namespaces it shares ended".to_owned()),
-        Exit::Unattended => (137, "nobody had attached to it in time".to_owned()),
-        Exit::LeaseLost => (137, "it was ended: its node lost touch with the cluster".to_owned()),
+        Exit::Severed => (137, "the container whose namespaces it shares exited".to_owned()),
+        Exit::Unattended => (137, "no client attached to it in time".to_owned()),
+        Exit::LeaseLost => (137, "it was stopped: its node lost contact with the cluster".to_owned()),
     };
     wire::LiveExit { code: code.unsigned_abs(), message }
 }

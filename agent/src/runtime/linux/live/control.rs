@@ -61,7 +61,7 @@ impl Control {
                 return Ok(Some(serde_json::from_slice(&line)?));
             }
             if self.read.len() > REPORT_LIMIT {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "it says too much"));
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "its report is too large"));
             }
             self.socket.readable().await?;
             match self.socket.try_io(Interest::READABLE, || receive(&self.socket)) {

@@ -52,7 +52,7 @@ pub(in crate::runtime::linux) async fn copy_in(
                 Some(Ok(Input::End(_))) => _ = pieces.send(Piece::End).await,
                 Some(Ok(Input::Resize(_) | Input::Signal(_) | Input::Detach(_))) => {}
                 Some(Err(why)) => return LiveError::BrokenOff(why),
-                None => return LiveError::BrokenOff("it said nothing more".to_owned()),
+                None => return LiveError::BrokenOff("its input ended unexpectedly".to_owned()),
             }
         }
     };

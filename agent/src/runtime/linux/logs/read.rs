@@ -76,7 +76,7 @@ pub struct LogQuery {
 
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    #[error("task {task} has no log on this node: it never ran here, or its log was deleted to make room")]
+    #[error("task {task} has no log on this node: it never ran here, or its log was deleted to free space")]
     NotFound { task: TaskId },
     #[error("cannot read the log in {}: {source}", dir.display())]
     Read { dir: PathBuf, source: io::Error },

@@ -136,7 +136,7 @@ impl Volumes {
         let aside = self.dir.join(format!("{:.MAX_KEPT_NAME$}-abandoned-{version}", name.as_str()));
         let renamed = fs::rename(&home, &aside).and_then(|()| File::open(&self.dir)?.sync_all());
         renamed.map_err(failed(format!("rename the abandoned data of volume {name}")))?;
-        tracing::warn!(volume = %name, path = %aside.display(), "data that was given up has been renamed");
+        tracing::warn!(volume = %name, path = %aside.display(), "renamed abandoned volume data");
         Ok(None)
     }
 }

@@ -23,10 +23,10 @@ const HELPERS: [(&str, &str); 4] =
 
 /// Hints for the user, by a substring of the error output.
 const ADVICE: [(&str, &str); 5] = [
-    ("Resource temporarily unavailable", "this node may not know the server's name: try its address"),
-    ("access denied by server", "the server has no such folder, or does not export it to this node"),
+    ("Resource temporarily unavailable", "this node may be unable to resolve the server's name: try its address"),
+    ("access denied by server", "the server has no such directory, or does not export it to this node"),
     ("mount error(13)", "check `username` and `password` in the volume's options"),
-    ("mount error(2)", "the server has no such share or folder"),
+    ("mount error(2)", "the server has no such share or directory"),
     ("mount error(22)", "one of the volume's options is unknown, or has a wrong value"),
 ];
 
@@ -107,7 +107,7 @@ pub(super) async fn mount(
     let FileSystem { kind, options, device } = file_system;
     let binds = options.split(',').any(|option| matches!(option, "bind" | "rbind"));
     if binds && !Path::new(device).exists() {
-        return Err(impossible(format!("its folder {device} does not exist on node {node}: make it there")));
+        return Err(impossible(format!("its directory {device} does not exist on node {node}: create it there")));
     }
     if let Some((_, package)) = HELPERS.iter().find(|(known, _)| known == kind)
         && !PATH.split(':').any(|dir| Path::new(dir).join(format!("mount.{kind}")).exists())
@@ -138,7 +138,7 @@ pub(super) async fn mount(
             }
             Err(failed(std::io::Error::other(reason(&String::from_utf8_lossy(&output.stderr), at))))
         }
-        Err(_) => Err(failed(std::io::Error::other(format!("it did not answer in {} s", DEADLINE.as_secs())))),
+        Err(_) => Err(failed(std::io::Error::other(format!("it timed out after {} s", DEADLINE.as_secs())))),
     }
 }
 

@@ -72,7 +72,7 @@ impl Volumes {
             File::open(&self.sources)?.sync_all()?;
             fs::create_dir_all(source)
         };
-        created().map_err(failed(format!("make the bind mount's source {}", source.display())))
+        created().map_err(failed(format!("create the bind mount's source {}", source.display())))
     }
 
     /// Returns `None` if the path does not exist.

@@ -40,7 +40,10 @@ fn invalid_vary_entries_are_rejected_before_anything_runs() {
     let refused = |vary: &str| cells(vary).err().unwrap_or_else(|| panic!("{vary} is accepted"));
     assert!(refused("{TGA: [1, 2]}").starts_with("`vary`: TGA is neither a service of"));
     assert!(refused("{web: [1, 2], TGA: [1, 2]}").starts_with("`vary`: TGA is neither"));
-    assert_eq!(refused("{web: [0]}"), "`vary`: web is a service, and \"0\" is no number of replicas: write 1 or more");
+    assert_eq!(
+        refused("{web: [0]}"),
+        "`vary`: web is a service, and \"0\" is not a valid number of replicas: write 1 or more"
+    );
     assert!(refused("{agent: [1]}").starts_with("`vary`: agent has `mode: global`"));
     let many = (1..=30).map(|count| count.to_string()).collect::<Vec<_>>().join(", ");
     assert!(refused(&format!("{{web: [{many}], db: [{many}]}}")).contains("more than 500 combinations"));

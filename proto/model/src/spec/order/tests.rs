@@ -33,15 +33,15 @@ fn every_cycle_is_reported_at_one_of_its_dependencies() {
         told(&stack(&["a: b", "b: c", "c: a", "x: y", "y: x", "z: z a"])),
         [
             "z -> z: the service z cannot wait for itself",
-            "a -> b: these services wait for each other in a circle: a waits for b, b waits for c, c waits for a",
-            "x -> y: these services wait for each other in a circle: x waits for y, y waits for x",
+            "a -> b: these services wait for each other in a cycle: a waits for b, b waits for c, c waits for a",
+            "x -> y: these services wait for each other in a cycle: x waits for y, y waits for x",
         ]
     );
 }
 
 #[test]
 fn sharing_namespaces_counts_as_a_dependency() {
-    let circle = "a -> b: these services wait for each other in a circle: a waits for b, b waits for a";
+    let circle = "a -> b: these services wait for each other in a cycle: a waits for b, b waits for a";
     let a: ServiceName = "a".parse().expect("a name");
     let told = |share: &dyn Fn(&mut ServiceSpec)| {
         let mut services = stack(&["a: b", "b:"]);
