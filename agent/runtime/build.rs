@@ -28,12 +28,12 @@ fn main() {
     println!("cargo::rustc-check-cfg=cfg(early_entry)");
     // With a different compiler, or without static libraries, fall back to dynamic linking.
     let Some(unwinder) = find(UNWINDER) else { return };
-    let folder = lead_to("unwinder", &[(UNWINDER, unwinder)]).expect("links in cargo's own folder");
+    let folder = link_directory("unwinder", &[(UNWINDER, unwinder)]).expect("links in cargo's own folder");
     println!("cargo::rustc-link-search=native={}", folder.display());
     println!("cargo::rustc-link-lib=static:+whole-archive,-bundle=gcc_eh");
     let found = LIBRARIES.map(|(name, library)| Some((name, find(library)?)));
     if let Some(found) = found.into_iter().collect::<Option<Vec<_>>>() {
-        let folder = lead_to("static", &found).expect("links in cargo's own folder");
+        let folder = link_directory("static", &found).expect("links in cargo's own folder");
         // `-lgcc` provides the arithmetic helpers that the C library needs.
         let mut arguments = vec![format!("-L{}", folder.display()), "-static-pie".to_owned(), "-lgcc".to_owned()];
         // All relocations are read at every start; packed ones take a twentieth of the space.
@@ -53,7 +53,7 @@ fn main() {
 }
 
 /// Creates a linker search directory with a symlink for each of the libraries.
-fn lead_to(folder: &str, libraries: &[(&str, PathBuf)]) -> io::Result<PathBuf> {
+fn link_directory(folder: &str, libraries: &[(&str, PathBuf)]) -> io::Result<PathBuf> {
     let folder = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets it")).join(folder);
     if folder.exists() {
         fs::remove_dir_all(&folder)?;
@@ -67,18 +67,18 @@ fn lead_to(folder: &str, libraries: &[(&str, PathBuf)]) -> io::Result<PathBuf> {
 
 /// Asks the C compiler for the path of a library.
 fn find(library: &str) -> Option<PathBuf> {
-    let text = said(Command::new("cc").arg(format!("-print-file-name={library}")))?;
+    let text = stdout_of(Command::new("cc").arg(format!("-print-file-name={library}")))?;
     Path::new(&text).is_absolute().then(|| text.into())
 }
 
 /// The glibc version, parsed from output such as `glibc 2.36`.
 fn glibc() -> Option<(u32, u32)> {
-    let text = said(Command::new("getconf").arg("GNU_LIBC_VERSION"))?;
+    let text = stdout_of(Command::new("getconf").arg("GNU_LIBC_VERSION"))?;
     let (major, minor) = text.strip_prefix("glibc ")?.split_once('.')?;
     Some((major.parse().ok()?, minor.parse().ok()?))
 }
 
-fn said(command: &mut Command) -> Option<String> {
+fn stdout_of(command: &mut Command) -> Option<String> {
     let output = command.stderr(Stdio::null()).output().ok()?;
     Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
 }

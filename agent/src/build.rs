@@ -25,9 +25,9 @@ mod fetch;
 mod files;
 mod mounts;
 mod run;
+mod run_options;
 mod ssh;
 mod stages;
-mod surroundings;
 mod tree;
 
 use std::{fs, io, path::PathBuf, sync::Arc, time::Duration};
@@ -49,12 +49,12 @@ use crate::{
 /// Name prefix of step containers. It cannot clash with task ids, which have no hyphen.
 const PREFIX: &str = "build-";
 /// Subdirectory of the run directory for the secrets and SSH sockets of running steps.
-const GIVEN: &str = "given";
+const STEP_MOUNTS_DIR: &str = "given";
 /// Retention of unused contexts and caches: maximum age in days, and maximum count.
 const CONTEXT_DAYS: u64 = 2;
-const MOST_CONTEXTS: usize = 16;
+const MAX_CONTEXTS: usize = 16;
 const CACHE_DAYS: u64 = 30;
-const MOST_CACHES: usize = 1000;
+const MAX_CACHES: usize = 1000;
 /// Fraction of the host's memory that one step may use.
 const MEMORY_SHARE: (u64, u64) = (3, 4);
 
@@ -110,7 +110,7 @@ impl Builder {
 
     /// Removes the containers of builds that an earlier agent did not finish.
     pub async fn clear(&self) -> Result<(), String> {
-        match fs::remove_dir_all(self.run_dir.join(GIVEN)) {
+        match fs::remove_dir_all(self.run_dir.join(STEP_MOUNTS_DIR)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.to_string()),
             _ => {}
         }
@@ -148,7 +148,7 @@ impl Builder {
                 context::remove(&path)?;
             }
         }
-        for (kept, days, most) in [(contexts, CONTEXT_DAYS, MOST_CONTEXTS), (self.caches()?, CACHE_DAYS, MOST_CACHES)] {
+        for (kept, days, most) in [(contexts, CONTEXT_DAYS, MAX_CONTEXTS), (self.caches()?, CACHE_DAYS, MAX_CACHES)] {
             context::tidy(&kept, Duration::from_secs(days * 24 * 60 * 60), most)?;
             // A step may run for longer than an hour.
             let is_idle = self.turns.available_permits() == self.at_once as usize;

@@ -20,11 +20,11 @@ use roster_runtime::error::StartError;
 use serde::{Deserialize, de::IgnoredAny};
 
 /// Maximum file size in bytes. NVIDIA's file is in the tens of kilobytes.
-const LARGEST: u64 = 1 << 20;
+const MAX_FILE_SIZE: u64 = 1 << 20;
 /// Maximum number of files per directory.
-const MOST_FILES: usize = 64;
+const MAX_FILES: usize = 64;
 /// Maximum number of devices per file.
-const MOST_DEVICES: usize = 1024;
+const MAX_DEVICES: usize = 1024;
 
 /// The node's CDI files, reloaded when they change.
 #[derive(Debug, Default)]
@@ -178,7 +178,7 @@ fn candidates(dir: &Path, rank: usize) -> Vec<Candidate> {
         |path: &PathBuf| path.extension().is_some_and(|extension| extension == "json" || extension == "yaml");
     let mut paths: Vec<PathBuf> = paths.filter(is_named).collect();
     paths.sort_unstable();
-    paths.truncate(MOST_FILES);
+    paths.truncate(MAX_FILES);
     let candidate = |path: PathBuf| {
         // A deleted file or a dangling symlink is reported when it is read.
         let stamp = fs::metadata(&path).map_or((0, 0, 0, 0), |it| (it.ino(), it.size(), it.mtime(), it.mtime_nsec()));
@@ -260,8 +260,8 @@ fn read(path: &Path) -> Result<Content, String> {
     if !content.cdi_version.starts_with("0.") && !content.cdi_version.starts_with("1.") {
         return Err(format!("its cdiVersion is {:?}, and this agent supports 1.1 and earlier", content.cdi_version));
     }
-    if content.devices.len() > MOST_DEVICES {
-        return Err(format!("it has more than {MOST_DEVICES} devices"));
+    if content.devices.len() > MAX_DEVICES {
+        return Err(format!("it has more than {MAX_DEVICES} devices"));
     }
     Ok(content)
 }
@@ -272,9 +272,9 @@ fn text(path: &Path) -> io::Result<String> {
         return Err(io::Error::other("it is not a regular file"));
     }
     let mut text = String::new();
-    File::open(path)?.take(LARGEST + 1).read_to_string(&mut text)?;
-    match text.len() as u64 > LARGEST {
-        true => Err(io::Error::other(format!("it is larger than {} MiB", LARGEST >> 20))),
+    File::open(path)?.take(MAX_FILE_SIZE + 1).read_to_string(&mut text)?;
+    match text.len() as u64 > MAX_FILE_SIZE {
+        true => Err(io::Error::other(format!("it is larger than {} MiB", MAX_FILE_SIZE >> 20))),
         false => Ok(text),
     }
 }

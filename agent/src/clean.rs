@@ -15,21 +15,22 @@ use roster_util::error::Chain;
 use tracing::info;
 
 use crate::{
-    files, network,
+    network,
     runtime::{
         Runtime,
         linux::{disk, trash},
     },
+    secrets,
 };
 
 /// Number of containers removed concurrently.
-const AT_ONCE: usize = 16;
+const MAX_CONCURRENT_REMOVALS: usize = 16;
 /// The entries that the agent owns in its data directory (`RUN`: in its run directory). Nothing else there is deleted.
 const DATA: [&str; 11] =
     ["images", "builds", "containers", "disks", "kept", "logs", "base", "trash", "ledger", "identity", "sources"];
 const RUN: [&str; 9] = ["tasks", "builds", "trash", "netns", "volumes", "files", "lease", "lock", network::KEY_FILE];
 /// Attempts per deletion, because another thread of this process may be deleting in the same directory.
-const DELETIONS: u32 = 5;
+const DELETE_ATTEMPTS: u32 = 5;
 
 /// What could not be removed, and why.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -45,7 +46,7 @@ impl Leftovers {
 pub async fn containers<R: Runtime>(runtime: &Arc<R>, left: &mut Leftovers) -> usize {
     let found = left.note("list the containers", runtime.list().await).unwrap_or_default();
     let ends = found.iter().map(|observed| async { (&observed.task, runtime.remove(&observed.task).await) });
-    let ends: Vec<_> = stream::iter(ends).buffer_unordered(AT_ONCE).collect().await;
+    let ends: Vec<_> = stream::iter(ends).buffer_unordered(MAX_CONCURRENT_REMOVALS).collect().await;
     for (task, end) in ends {
         left.note(&format!("remove the container of task {task}"), end);
     }
@@ -68,7 +69,7 @@ pub fn directories(run_dir: &Path, data_dir: &Path, purge: bool, left: &mut Left
             info!("the volumes are kept in {}: delete them manually", volumes.display());
         }
     }
-    left.note("unmount the secrets and configs", files::unmount(run_dir));
+    left.note("unmount the secrets and configs", secrets::unmount(run_dir));
     remove(run_dir, &RUN, true, left);
 }
 
@@ -97,7 +98,7 @@ fn remove(directory: &Path, names: &[&str], whole: bool, left: &mut Leftovers) {
 
 fn delete(path: &PathBuf) -> io::Result<()> {
     let mut result = Ok(());
-    for _ in 0..DELETIONS {
+    for _ in 0..DELETE_ATTEMPTS {
         result = match fs::symlink_metadata(path) {
             Ok(metadata) if metadata.is_dir() => absent_is_fine(delete_directory(path)),
             Ok(_) => absent_is_fine(fs::remove_file(path)),

@@ -10,7 +10,7 @@ pub use roster_shim::clock::BootTime;
 pub(crate) use roster_shim::clock::now;
 
 /// Timers stop while the host is suspended, so a long wait rechecks the clock at this interval.
-const LONGEST_SLEEP: Duration = Duration::from_secs(10);
+const MAX_SLEEP: Duration = Duration::from_secs(10);
 
 /// One instant, on both clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub(crate) async fn sleep_until(moment: Option<BootTime>) {
         if left.is_zero() {
             return;
         }
-        tokio::time::sleep(left.min(LONGEST_SLEEP)).await;
+        tokio::time::sleep(left.min(MAX_SLEEP)).await;
     }
 }
 

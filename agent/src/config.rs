@@ -15,18 +15,18 @@ use roster_model::{
     remote::TunnelKey,
     spec::rules,
 };
-use roster_shim::foreign::ForeignRuntime;
+use roster_shim::external_runtime::ExternalRuntime;
 use roster_tls::IdentityError;
 use tokio::sync::watch;
 
 use crate::{
     capacity::{self, CapacityError},
     cdi::Cdi,
-    files::Files,
     image::{Mirror, Registry},
     membership,
-    network::{Network, Obstacles, Subnet},
+    network::{Network, Subnet, Warnings},
     runtime::linux::containers::kept::KEPT,
+    secrets::Files,
     telemetry::LogFormat,
 };
 
@@ -174,7 +174,7 @@ pub struct Flags {
     /// PROGRAM is an absolute path, optionally followed by arguments. It must support runc's create, start, kill,
     /// delete and exec commands. Examples: runc, crun, gVisor's runsc.
     #[arg(long = "runtime", global = true, env = "ROSTER_RUNTIMES", value_name = "NAME=PROGRAM", value_delimiter = ',', value_parser = runtime)]
-    pub runtimes: Vec<(String, ForeignRuntime)>,
+    pub runtimes: Vec<(String, ExternalRuntime)>,
 
     /// A directory of CDI files, which describe GPUs and other devices for containers; may be repeated
     ///
@@ -269,7 +269,7 @@ pub struct Config {
     /// The tunnel's address, if the operator has set it.
     pub advertise: Option<Ipv4Addr>,
     /// Warnings about host settings that interfere with container networking.
-    pub obstacles: Obstacles,
+    pub obstacles: Warnings,
     /// Whether this host's containers cannot reach those on other hosts.
     pub is_cut_off: watch::Receiver<bool>,
     /// The WireGuard public key to announce to other hosts, if this host supports encryption.
@@ -390,7 +390,7 @@ fn advertised_address(text: &str) -> Result<Ipv4Addr, String> {
     Ok(address)
 }
 
-fn runtime(text: &str) -> Result<(String, ForeignRuntime), String> {
+fn runtime(text: &str) -> Result<(String, ExternalRuntime), String> {
     let (name, program) = text.split_once('=').ok_or("write NAME=PROGRAM, such as runsc=/usr/bin/runsc")?;
     rules::runtime(name).map_err(|unfit| unfit.what)?;
     Ok((name.to_owned(), program.parse()?))

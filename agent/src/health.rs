@@ -11,7 +11,7 @@ use roster_model::{id::TaskId, task::Health};
 use tokio::sync::mpsc;
 
 pub use self::verdict::{Check, resolve};
-use self::verdict::{Finding, OUTPUT_LIMIT, Verdict};
+use self::verdict::{OUTPUT_LIMIT, ProbeResult, Verdict};
 use crate::{
     clock::BootTime,
     metrics::Metrics,
@@ -80,22 +80,22 @@ pub async fn probe_until_unhealthy<R: Runtime>(
     }
 }
 
-async fn probe<R: Runtime>(runtime: &R, task: &TaskId, check: &Check, metrics: &Metrics) -> Finding {
+async fn probe<R: Runtime>(runtime: &R, task: &TaskId, check: &Check, metrics: &Metrics) -> ProbeResult {
     let (result, finding) = match runtime.probe(task, &check.command, check.timeout).await {
-        Ok(Probed { code: Some(0), output }) => ("passed", Finding { passed: true, output }),
+        Ok(Probed { code: Some(0), output }) => ("passed", ProbeResult { passed: true, output }),
         Ok(Probed { code: Some(code), output }) if output.trim().is_empty() => {
-            ("failed", Finding { passed: false, output: format!("exit code {code}") })
+            ("failed", ProbeResult { passed: false, output: format!("exit code {code}") })
         }
-        Ok(Probed { code: Some(_), output }) => ("failed", Finding { passed: false, output }),
+        Ok(Probed { code: Some(_), output }) => ("failed", ProbeResult { passed: false, output }),
         Ok(Probed { code: None, output }) => {
             let output = format!("no result within {:?} {output}", check.timeout);
-            ("timeout", Finding { passed: false, output })
+            ("timeout", ProbeResult { passed: false, output })
         }
         // As in Docker, a probe that cannot be run counts as failed.
-        Err(error) => ("error", Finding { passed: false, output: error.to_string() }),
+        Err(error) => ("error", ProbeResult { passed: false, output: error.to_string() }),
     };
     metrics.probed(result);
-    Finding { output: last_bytes(finding.output, OUTPUT_LIMIT), ..finding }
+    ProbeResult { output: last_bytes(finding.output, OUTPUT_LIMIT), ..finding }
 }
 
 /// The end of `text`, at most `limit` bytes of it.

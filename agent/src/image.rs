@@ -19,38 +19,38 @@
 //! ensure that no other process has the store open.
 
 mod archive;
-pub(crate) mod beneath;
 mod blob;
 mod built;
 mod cache;
-mod care;
 mod commit;
 mod compression;
 mod config;
 mod digest;
 mod downloads;
-mod elsewhere;
 mod error;
 mod files;
-mod growth;
-mod handover;
+mod gc;
 mod import;
 mod index;
-mod journey;
+mod inflight;
 mod limits;
 mod manifest;
-mod meaning;
+mod p2p;
+mod partial_layer;
+mod peers;
 mod pipe;
 mod platform;
 mod prune;
 mod pull;
 mod push;
-mod recipe;
 mod reference;
 mod registry;
 mod reserve;
+pub(crate) mod safe_path;
 mod save;
 mod store;
+mod tags;
+mod tar_split;
 #[cfg(test)]
 mod tests;
 mod unpack;
@@ -79,17 +79,17 @@ pub(crate) use self::{
 };
 pub use self::{
     commit::{Staged, Wanted},
-    elsewhere::{Elsewhere, Reach},
     error::{ErrorKind, ImageError},
-    handover::Offered,
+    p2p::Offered,
+    peers::{PeerReachability, PeerSource},
     push::Pushed,
-    registry::{BadAuthority, Credentials, Found, Mirror, Places, Registry},
+    registry::{Credentials, Found, Mirror, Registry, RegistryCaError, RegistryConfig},
 };
 use self::{
-    elsewhere::Missed,
-    handover::Offers,
     index::Origin,
     limits::Limits,
+    p2p::Offers,
+    peers::PeerMiss,
     reference::{Name, Reference},
     store::{Store, Users},
 };
@@ -110,21 +110,21 @@ pub fn is_same_reference(one: &str, other: &str) -> bool {
 pub struct ImageStore {
     store: Arc<Store>,
     /// Fetches in progress. Concurrent requests for the same image share one.
-    coming: Mutex<HashMap<Way, WeakShared<Coming>>>,
-    elsewhere: Mutex<Option<Elsewhere>>,
+    coming: Mutex<HashMap<FetchKey, WeakShared<Incoming>>>,
+    elsewhere: Mutex<Option<PeerSource>>,
     /// Tickets with which other nodes may fetch images from this one.
     offers: Offers,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum Way {
+enum FetchKey {
     /// A registry pull, keyed by the fully qualified name.
     Pulled(String),
     /// A fetch from any source, keyed by the reference as it was requested.
     Found(String),
 }
 
-type Coming = BoxFuture<'static, Result<Digest, ImageError>>;
+type Incoming = BoxFuture<'static, Result<Digest, ImageError>>;
 
 /// An image that is present and unpacked.
 #[derive(Clone, Debug)]
@@ -155,15 +155,15 @@ pub struct Removed {
 impl ImageStore {
     /// Opens or creates the store at `root`, and removes leftovers of unfinished work. Blocks on disk I/O.
     pub fn open(root: &Path) -> Result<Self, ImageError> {
-        Self::open_with(root, Limits::default(), Places::default(), Box::new(|| Ok(Vec::new())))
+        Self::open_with(root, Limits::default(), RegistryConfig::default(), Box::new(|| Ok(Vec::new())))
     }
 
     /// Like `open`, but the layers that `used` returns are never deleted, even if their images are.
-    pub fn open_for(root: &Path, places: Places, used: LayersInUse) -> Result<Self, ImageError> {
+    pub fn open_for(root: &Path, places: RegistryConfig, used: LayersInUse) -> Result<Self, ImageError> {
         Self::open_with(root, Limits::default(), places, used)
     }
 
-    fn open_with(root: &Path, limits: Limits, places: Places, used: LayersInUse) -> Result<Self, ImageError> {
+    fn open_with(root: &Path, limits: Limits, places: RegistryConfig, used: LayersInUse) -> Result<Self, ImageError> {
         let store = Arc::new(Store::open(root, limits, places, Users(used))?);
         Ok(Self { store, coming: Mutex::default(), elsewhere: Mutex::default(), offers: Offers::default() })
     }
@@ -187,14 +187,14 @@ impl ImageStore {
         let pulling = pullable(reference).map(|name| self.pulling(name));
         let (store, elsewhere, wanted) =
             (self.store.clone(), store::lock(&self.elsewhere).clone(), reference.to_owned());
-        let found = self.come(Way::Found(reference.to_owned()), || async move {
-            match elsewhere::fetch(elsewhere, &store, &wanted).await {
+        let found = self.join_or_start(FetchKey::Found(reference.to_owned()), || async move {
+            match peers::fetch(elsewhere, &store, &wanted).await {
                 Ok(id) => Ok(id),
-                Err(Missed::Turn(turn)) => {
+                Err(PeerMiss::Turn(turn)) => {
                     let pulled = async { pulling?.await };
                     pulled.await.map_err(|error| turn.explain(error))
                 }
-                Err(Missed::Here(error)) => Err(error),
+                Err(PeerMiss::Here(error)) => Err(error),
             }
         });
         self.brought(reference, found.await?).await
@@ -204,7 +204,7 @@ impl ImageStore {
     /// OCI index it takes the image for this host.
     pub async fn load(&self, archive: impl AsyncRead + Send + Unpin) -> Result<Vec<Image>, ImageError> {
         let mut images = Vec::new();
-        for id in elsewhere::load(&self.store, Some(Origin::Given), pieces(archive)).await? {
+        for id in peers::load(&self.store, Some(Origin::Given), pieces(archive)).await? {
             images.extend(self.image(id).await?);
         }
         Ok(images)
@@ -270,13 +270,13 @@ impl ImageStore {
         blocking(move || store.load_image(&index, id)).await
     }
 
-    fn pulling(&self, name: Name) -> Shared<Coming> {
+    fn pulling(&self, name: Name) -> Shared<Incoming> {
         let store = self.store.clone();
-        self.come(Way::Pulled(name.to_string()), || pull::pull(store, name, None))
+        self.join_or_start(FetchKey::Pulled(name.to_string()), || pull::pull(store, name, None))
     }
 
     /// Joins the fetch in progress for `way`, or starts one. It continues as long as any caller waits for it.
-    fn come<F>(&self, way: Way, begin: impl FnOnce() -> F) -> Shared<Coming>
+    fn join_or_start<F>(&self, way: FetchKey, begin: impl FnOnce() -> F) -> Shared<Incoming>
     where
         F: Future<Output = Result<Digest, ImageError>> + Send + 'static,
     {

@@ -5,7 +5,7 @@
 //! an opaque directory or a non-directory hides whole directories below. So no mount is needed, and the container need
 //! not be running.
 //!
-//! Guarantees: no path escapes a layer and no symlink is followed ([`beneath`]); only regular files are opened for
+//! Guarantees: no path escapes a layer and no symlink is followed ([`safe_path`]); only regular files are opened for
 //! reading; memory is bounded for any directory tree. A concurrent change is seen in either its old or its new state.
 //! Containers are mounted without `redirect_dir` and `metacopy`, which this module does not understand.
 
@@ -29,7 +29,7 @@ use std::{
 use nix::{errno::Errno, sys::stat::FileStat};
 
 pub(crate) use self::export::open_plain;
-use crate::image::beneath::{self, Root, is_opaque};
+use crate::image::safe_path::{self, Root, is_opaque};
 
 /// Maximum number of entries in one directory. Each takes a few hundred bytes of memory.
 const MAX_NAMES: usize = 500_000;
@@ -103,7 +103,7 @@ fn names(dirs: &[(usize, File)]) -> io::Result<BTreeMap<OsString, (usize, FileSt
                 continue;
             }
             // The entry may have been removed since it was listed.
-            let Some(stat) = beneath::stat_at(&fd, &name)? else { continue };
+            let Some(stat) = safe_path::stat_at(&fd, &name)? else { continue };
             if found.len() >= MAX_NAMES {
                 let text = format!("a directory has more than {MAX_NAMES} names");
                 return Err(io::Error::new(io::ErrorKind::FileTooLarge, text));

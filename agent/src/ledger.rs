@@ -50,7 +50,7 @@ pub enum LedgerError {
 
 /// What was found on disk when the agent started.
 #[derive(Debug, Default)]
-pub struct Remembered {
+pub struct LoadedLedger {
     pub set: Option<AssignmentSet>,
     /// Read errors, to be reported to the operator.
     pub damage: Vec<LedgerError>,
@@ -93,7 +93,7 @@ pub struct Journal {
 }
 
 /// Reads the ledger, creating its directory if necessary. Corruption is reported in the result, not as an error.
-pub fn open(directory: &Path) -> Result<(SetFile, Journal, Remembered), LedgerError> {
+pub fn open(directory: &Path) -> Result<(SetFile, Journal, LoadedLedger), LedgerError> {
     let io = |what, path: &Path| {
         let path = path.to_owned();
         move |source| LedgerError::Io { what, path, source }
@@ -115,7 +115,7 @@ pub fn open(directory: &Path) -> Result<(SetFile, Journal, Remembered), LedgerEr
         // Without a set it is unknown which records are still needed.
         None => journal.rewrite(|_| true)?,
     }
-    Ok((set_file, journal, Remembered { set, damage }))
+    Ok((set_file, journal, LoadedLedger { set, damage }))
 }
 
 /// Reads only the set, without changing anything on disk.

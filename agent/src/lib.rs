@@ -10,7 +10,7 @@ pub mod cdi;
 pub mod clean;
 pub mod clock;
 pub mod config;
-pub mod files;
+pub mod handlers;
 pub mod health;
 pub mod image;
 mod layers;
@@ -20,7 +20,7 @@ pub mod metrics;
 pub mod network;
 pub mod reconcile;
 pub mod runtime;
-pub mod services;
+pub mod secrets;
 pub mod session;
 pub mod shutdown;
 pub mod status;
@@ -46,8 +46,8 @@ use crate::{
     metrics::{Metrics, MetricsError},
     reconcile::{Parts, Reconciler, Settled, Wanted},
     runtime::Runtime,
-    session::{Services, Sessions},
-    status::Board,
+    session::{Handlers, Sessions},
+    status::StatusQueue,
 };
 
 #[derive(Debug, thiserror::Error)]
@@ -68,7 +68,7 @@ pub enum RunError {
 ///
 /// Returns early only if startup fails. `runtime` and `services` may be shared: their state belongs to the host, not to
 /// this agent.
-pub async fn run<R: Runtime, S: Services>(
+pub async fn run<R: Runtime, S: Handlers>(
     config: Config,
     runtime: Arc<R>,
     services: Arc<S>,
@@ -87,7 +87,7 @@ pub async fn run<R: Runtime, S: Services>(
     let (remote_file, known) = ledger::open_remote(&ledger);
     info!(node = %config.node, controller = %config.controller, "agent {} starts", env!("CARGO_PKG_VERSION"));
 
-    let board = Arc::new(Board::default());
+    let board = Arc::new(StatusQueue::default());
     let (wanted, wanted_here) = watch::channel(Wanted { set: set.map(Arc::new), authoritative: false });
     let (remote, remote_here) = watch::channel(Arc::new(known.unwrap_or_default()));
     let written = write_changes(remote_file, remote_here.clone(), shutdown.clone());
@@ -147,7 +147,7 @@ pub async fn run<R: Runtime, S: Services>(
 
 /// The pause after each write, as a multiple of the write's duration. In a large cluster the state changes constantly
 /// and is slow to write.
-const PAUSE: u32 = 10;
+const WRITE_PAUSE_FACTOR: u32 = 10;
 
 /// Persists the state of other hosts whenever it changes, so that the next agent routes to current containers, not
 /// stale ones.
@@ -172,7 +172,7 @@ async fn write_changes(
             warn!("{}; after a restart, other hosts' containers are unknown until the next session", Chain(&error));
         }
         tokio::select! {
-            () = tokio::time::sleep(took * PAUSE) => {}
+            () = tokio::time::sleep(took * WRITE_PAUSE_FACTOR) => {}
             () = shutdown.cancelled() => {}
         }
     }

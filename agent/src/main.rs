@@ -22,16 +22,16 @@ use roster_agent::{
     cdi::Cdi,
     clean::{self, Leftovers},
     config::{Cli, Command, Flags},
-    image::{BadAuthority, ImageStore, Places, Reach},
+    handlers::{HostHandlers, faults::Faults},
+    image::{ImageStore, PeerReachability, RegistryCaError, RegistryConfig},
     ledger,
     membership::Membership,
-    network::{Network, NetworkConfig, names},
+    network::{Network, NetworkConfig, dns},
     runtime::linux::{
         LinuxConfig, LinuxRuntime,
         containers::{ContainersConfig, kept::layers_in_use},
         shim_beside,
     },
-    services::{HostServices, faults::Faults},
     shutdown, telemetry,
 };
 use roster_runtime::cgroup::Hierarchies;
@@ -56,7 +56,7 @@ enum StartError {
     #[error("cannot find roster-shim: {0}; set its path with --shim")]
     NoShim(io::Error),
     #[error(transparent)]
-    Authority(#[from] BadAuthority),
+    Authority(#[from] RegistryCaError),
     #[error("cannot remove the leftovers of an unfinished build: {0}")]
     Builds(String),
     #[error("some things could not be removed; run it again, or remove them manually:\n  {}", .0.join("\n  "))]
@@ -64,7 +64,7 @@ enum StartError {
 }
 
 /// Grace period at exit for nearly finished work on other threads. The rest is aborted, as in a crash.
-const LAST_WORK: Duration = Duration::from_millis(500);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The host resources that both commands use.
 struct Host {
@@ -88,7 +88,7 @@ fn main() -> ExitCode {
         Ok(runtime) => {
             let result = runtime.block_on(begin(cli));
             // A thread blocked on a DNS lookup would delay the next agent's start, and the node would be marked Down.
-            runtime.shutdown_timeout(LAST_WORK);
+            runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
             result
         }
         Err(error) => Err(error.into()),
@@ -114,7 +114,7 @@ async fn begin(cli: Cli) -> Result<(), Failure> {
         Some(Command::Names { directory }) => {
             // Use a different process name, so that this is not mistaken for the agent, which it outlives.
             prctl::set_name(c"roster-names")?;
-            let Err(error) = names::serve(&directory).await;
+            let Err(error) = dns::serve(&directory).await;
             Err(error.into())
         }
     }
@@ -137,14 +137,14 @@ async fn serve(flags: &Flags) -> Result<(), Failure> {
             port => images.serve(port, membership.clone()).await,
         }
     };
-    let services = HostServices {
+    let services = HostHandlers {
         node: config.node.clone(),
         runtime: host.runtime.clone(),
         images: host.images,
         builder: host.builder,
         faults: Faults::new(host.network.clone(), host.runtime.clone()),
         membership: membership.clone(),
-        reach: Arc::new(Reach::default()),
+        reach: Arc::new(PeerReachability::default()),
     };
     let shutdown = shutdown_on_signal()?;
     tokio::select! {
@@ -191,8 +191,8 @@ async fn sweep(flags: &Flags, purge: bool, stop_only: bool, grace: Option<Durati
 impl Host {
     async fn open(flags: &Flags) -> Result<Self, Failure> {
         let (data_dir, run_dir) = (flags.data_dir.clone(), flags.run_dir.clone());
-        let places =
-            Places::new(&flags.insecure_registries, &flags.registry_mirrors).trusting(&flags.registry_authorities)?;
+        let places = RegistryConfig::new(&flags.insecure_registries, &flags.registry_mirrors)
+            .trusting(&flags.registry_authorities)?;
         let used = Box::new(move || layers_in_use(&data_dir, &run_dir));
         let images = Arc::new(ImageStore::open_for(&flags.data_dir.join("images"), places, used)?);
         let network = Arc::new(

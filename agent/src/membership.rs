@@ -26,9 +26,9 @@ use crate::{clock, reconcile::backoff::Backoff};
 /// Backoff between renewal attempts, for which a third of the certificate's lifetime remains.
 const RENEWAL_RETRY: Backoff = Backoff { base: Duration::from_secs(1), cap: Duration::from_secs(60) };
 /// Maximum jitter, so that a new CA does not make all nodes renew at once.
-const RENEWAL_SPREAD: Duration = Duration::from_secs(3);
+const RENEWAL_JITTER: Duration = Duration::from_secs(3);
 /// Maximum sleep before rechecking the wall clock, which may be set in the meantime.
-const LONGEST_SLEEP: Duration = Duration::from_secs(600);
+const MAX_SLEEP: Duration = Duration::from_secs(600);
 
 #[derive(Debug, thiserror::Error)]
 pub enum MembershipError {
@@ -134,7 +134,7 @@ impl Membership {
     }
 
     /// Renews the certificate when it is due, then returns. Only new connections use the new certificate.
-    pub async fn keep_certificate(&self, channel: Channel) {
+    pub async fn renew_when_due(&self, channel: Channel) {
         let mut failures = 0;
         loop {
             let (member, renewed_for) = {
@@ -145,8 +145,8 @@ impl Membership {
             let wait = due(&member.identity, renewed_for);
             if !wait.is_zero() {
                 tokio::select! {
-                    () = tokio::time::sleep(wait.min(LONGEST_SLEEP)) => {}
-                    () = self.reconsider.notified() => tokio::time::sleep(RENEWAL_SPREAD.mul_f64(rand::random())).await,
+                    () = tokio::time::sleep(wait.min(MAX_SLEEP)) => {}
+                    () = self.reconsider.notified() => tokio::time::sleep(RENEWAL_JITTER.mul_f64(rand::random())).await,
                 }
                 continue;
             }

@@ -3,41 +3,41 @@
 //!
 //! The kernel is the source of truth: a task's namespace is a bind mount under `run_dir/netns` named after the task,
 //! the name of its host-side veth is derived from the task ID, and its IP address is encoded in that veth's MAC address
-//! ([`naming`]). So nothing needs to be persisted, and a restarted agent finds everything again.
+//! ([`ifname`]). So nothing needs to be persisted, and a restarted agent finds everything again.
 //!
 //! Guarantees: every operation is idempotent and completes what an earlier call left half done; no two containers get
 //! the same address; publishing replaces all ports atomically; containers cannot reach services on the host's loopback
-//! ([`rules`]); whatever other programs remove of this state is restored ([`keep`]).
+//! ([`rules`]); whatever other programs remove of this state is restored ([`repair`]).
 //!
 //! Enables `net.ipv4.ip_forward` and leaves it on, because other programs may have come to rely on it. Deliberately
 //! absent: overriding another firewall on the host. Rules that drop container traffic are reported with a remedy
-//! ([`others`]).
+//! ([`host_firewall`]).
 
 mod bridge;
+mod conntrack;
 mod directory;
+pub mod dns;
+pub(crate) mod endpoints;
 mod error;
 mod faults;
-mod flows;
+mod host_firewall;
+mod ifname;
 mod ipam;
-mod keep;
-mod legs;
+mod ipv6;
 mod listening;
-mod name_servers;
-pub mod names;
-mod naming;
 mod netfilter;
 mod netlink;
 mod netns;
 mod nft;
-mod others;
-mod pairs;
 mod publish;
 mod relay;
+mod repair;
+mod resolv_conf;
 mod router;
 mod rules;
-mod secrecy;
-mod six;
 mod subnet;
+mod veth;
+mod wireguard_keys;
 
 use std::{
     collections::BTreeSet,
@@ -55,33 +55,33 @@ use roster_util::error::Chain;
 use tokio::sync::{Mutex, MutexGuard, Semaphore, watch};
 use tracing::{debug, warn};
 
-pub(crate) use self::secrecy::FILE as KEY_FILE;
+pub(crate) use self::wireguard_keys::FILE as KEY_FILE;
 pub use self::{
-    directory::{Beyond, Directory, Host, Replica},
-    error::{Errors, MOST_PORTS, NetworkError},
-    faults::{DelayError, Disturbance},
-    keep::Obstacles,
-    legs::{Leg, legs},
+    directory::{Directory, Host, RemoteHosts, Replica},
+    endpoints::{NetworkEndpoint, legs},
+    error::{Errors, MAX_BRIDGE_PORTS, NetworkError},
+    faults::{DelayError, NetworkFault},
+    ifname::is_bridge,
+    ipv6::is_there as has_six,
     listening::{listener, listening, listening_ports},
-    name_servers::ResolvConf,
-    naming::is_bridge,
     nft::NftError,
-    six::is_there as has_six,
+    repair::Warnings,
+    resolv_conf::ResolvConf,
     subnet::{InvalidSubnet, Subnet},
 };
 use self::{
+    host_firewall::HostFirewall,
     ipam::Pool,
     netfilter::{IPV4, IPV6, Netfilter},
     netlink::{Link, Netlink},
-    others::Others,
     router::Routing,
-    rules::{Scope, Tunnelled},
-    secrecy::Keys,
+    rules::{Scope, TunnelPeers},
+    wireguard_keys::Keys,
 };
 use crate::runtime::Publication;
 
 /// Maximum concurrent attaches. More would only contend for the kernel's single network configuration lock.
-const ATTACHES_AT_ONCE: usize = 16;
+const MAX_CONCURRENT_ATTACHES: usize = 16;
 
 /// Number of striped locks, chosen by the hash of the task ID. They serialize calls for the same task.
 const TASK_LOCKS: usize = 64;
@@ -99,7 +99,7 @@ pub struct NetworkConfig {
     pub dns: Vec<Ipv4Addr>,
     /// The tunnel's address, if the operator has set it. Behind NAT it is on none of this host's interfaces.
     pub advertise: Option<Ipv4Addr>,
-    /// The command that calls [`names::serve`]. The server's directory is appended as an argument and is also its
+    /// The command that calls [`dns::serve`]. The server's directory is appended as an argument and is also its
     /// working directory.
     pub name_server: Vec<OsString>,
 }
@@ -124,7 +124,7 @@ pub struct Network {
     prepared: Mutex<bool>,
     rules: Mutex<Rules>,
     /// Cached analysis of other programs' rules, with the number of foreign ruleset changes at the time it was read.
-    others: Mutex<Option<(u32, Others)>>,
+    others: Mutex<Option<(u32, HostFirewall)>>,
     obstacles: watch::Sender<Vec<String>>,
     is_cut_off: watch::Sender<bool>,
     /// Whether faults, or their leftovers, may exist.
@@ -155,7 +155,7 @@ struct Rules {
     /// The ports published last. `None`: this process has not published any yet.
     ports: Option<Vec<Publication>>,
     /// The hosts that may send to the tunnel. `None`: unchanged from an earlier agent.
-    hosts: Option<Tunnelled>,
+    hosts: Option<TunnelPeers>,
 }
 
 impl Network {
@@ -164,8 +164,8 @@ impl Network {
     /// Operates in the network namespace of the calling threads, which must all be in the same one.
     pub async fn open(config: NetworkConfig) -> Result<Self, NetworkError> {
         let invalid = |what, value: &String, rule| NetworkError::Config { what, value: value.clone(), rule };
-        naming::check_bridge(&config.bridge).map_err(|rule| invalid("bridge name", &config.bridge, rule))?;
-        naming::check_table(&config.table).map_err(|rule| invalid("table name", &config.table, rule))?;
+        ifname::check_bridge(&config.bridge).map_err(|rule| invalid("bridge name", &config.bridge, rule))?;
+        ifname::check_table(&config.table).map_err(|rule| invalid("table name", &config.table, rule))?;
         let scope = Scope { table: config.table.clone(), bridge: config.bridge.clone(), subnet: config.subnet };
         let keys = Keys::of_host(&config.run_dir).unwrap_or_else(|error| {
             warn!("cannot detect whether this host supports encryption between hosts: {error}; assuming it does not");
@@ -195,7 +195,7 @@ impl Network {
             is_cut_off: watch::Sender::default(),
             is_disturbed: Mutex::new(true),
             tasks: std::array::from_fn(|_| Mutex::default()),
-            attaching: Semaphore::new(ATTACHES_AT_ONCE),
+            attaching: Semaphore::new(MAX_CONCURRENT_ATTACHES),
             deleting: Mutex::default(),
             returned: SyncMutex::default(),
             ending_flows: Mutex::default(),
@@ -208,7 +208,7 @@ impl Network {
         };
         network.read_addresses().await?;
         network.pool().begin_after_highest();
-        network.end_flows_of_earlier_agents().await?;
+        network.delete_flows_of_earlier_agents().await?;
         Ok(network)
     }
 
@@ -221,12 +221,12 @@ impl Network {
         let netns = netns::open_or_create(path.clone(), netns::ON_BRIDGE)
             .await
             .map_err(NetworkError::file("create or open the network namespace", &path))?;
-        let name = naming::veth(&self.config.bridge, task);
+        let name = ifname::veth(&self.config.bridge, task);
         let address = match self.existing_pair(&name, bridge, &netns).await? {
             Some(address) => address,
             None => self.add_pair(&name, bridge, &netns).await?,
         };
-        let (alias, whose) = (naming::alias(task), format!("task {task}"));
+        let (alias, whose) = (ifname::alias(task), format!("task {task}"));
         tokio::try_join!(self.set_port(&name, &alias), self.configure(&netns.netlink, address, &whose))?;
         Ok(Attachment { netns: path, address, host: self.config.subnet.gateway() })
     }
@@ -235,7 +235,7 @@ impl Network {
     pub async fn detach(&self, task: &TaskId) -> Result<(), NetworkError> {
         let _turn = self.turn(task).await;
         let mut errors = Vec::new();
-        let name = naming::veth(&self.config.bridge, task);
+        let name = ifname::veth(&self.config.bridge, task);
         errors.extend(self.delete_pair(&name).await.err());
         let path = self.netns_path(task);
         let removed =
@@ -315,8 +315,8 @@ impl Network {
 
     /// The task that owns this veth, if it belongs to this network. Another agent's veths have different names.
     fn task_of(&self, link: &Link) -> Option<TaskId> {
-        let task = naming::task_of(link.alias.as_deref()?)?;
-        (naming::veth(&self.config.bridge, &task) == link.name).then_some(task)
+        let task = ifname::task_of(link.alias.as_deref()?)?;
+        (ifname::veth(&self.config.bridge, &task) == link.name).then_some(task)
     }
 
     async fn link(&self, name: &str) -> Result<Option<Link>, NetworkError> {
@@ -351,7 +351,7 @@ impl Network {
 }
 
 /// Deletes conntrack entries. A failure is only logged: it affects just clients that keep sending from one port.
-async fn end_flows(end: impl FnOnce() -> io::Result<usize> + Send + 'static) {
+async fn delete_flows(end: impl FnOnce() -> io::Result<usize> + Send + 'static) {
     match blocking(end).await {
         Ok(0) => {}
         Ok(count) => debug!(count, "deleted stale UDP conntrack entries"),

@@ -13,17 +13,17 @@
 //! Deliberately absent: stopping containers when the agent stops. They belong to their shims, and the next agent adopts
 //! them.
 
-mod absorb;
-mod attend;
 pub mod backoff;
 mod execute;
 mod leader;
 pub mod local;
-mod pace;
+mod observe;
 mod permits;
 pub mod plan;
 mod ports;
 pub mod step;
+mod timings;
+mod watchers;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -47,15 +47,15 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info};
 
-pub use self::pace::Times;
+pub use self::timings::Times;
 use self::{
     execute::execute,
     local::{Done, Local, RETRY},
-    pace::Pace,
     permits::Permits,
-    plan::{Footing, Partner, Wish},
+    plan::{DesiredTask, Partner, PlanContext},
     ports::Ports,
     step::Step,
+    timings::TaskTimings,
 };
 use crate::{
     clock::{self, BootTime, Moment},
@@ -63,7 +63,7 @@ use crate::{
     ledger::{Journal, LedgerError, SetFile},
     metrics::Metrics,
     runtime::{Ended, Observed, Phase, Runtime, RuntimeError},
-    status::Board,
+    status::StatusQueue,
 };
 
 /// Interval between full listings of the containers, the safety net for lost events.
@@ -87,7 +87,7 @@ pub struct Settled(pub Option<Arc<AssignmentSet>>);
 #[derive(Debug)]
 pub struct Parts<R> {
     pub runtime: Arc<R>,
-    pub board: Arc<Board>,
+    pub board: Arc<StatusQueue>,
     pub metrics: Arc<Metrics>,
     pub journal: Journal,
     pub set_file: SetFile,
@@ -109,7 +109,7 @@ pub struct Reconciler<R> {
     leased: Option<BootTime>,
     tasks: BTreeMap<TaskId, Local>,
     /// The work in progress for each of `tasks`.
-    upkeep: BTreeMap<TaskId, Upkeep>,
+    upkeep: BTreeMap<TaskId, TaskWork>,
     dirty: BTreeSet<TaskId>,
     /// For each task in the set, the tasks that share its namespaces.
     sharers: BTreeMap<TaskId, Vec<TaskId>>,
@@ -126,9 +126,9 @@ pub struct Reconciler<R> {
 }
 
 #[derive(Debug, Default)]
-struct Upkeep {
+struct TaskWork {
     reported: Option<TaskStatus>,
-    pace: Pace,
+    pace: TaskTimings,
     step: Option<AbortHandle>,
     /// Distinguishes the result of the current step from that of a cancelled one.
     step_number: u64,
@@ -173,7 +173,7 @@ impl<R: Runtime> Reconciler<R> {
     /// Reconciles until shutdown. Steps in progress are then cancelled; they can safely be repeated.
     pub async fn run(mut self, shutdown: CancellationToken) {
         tokio::select! {
-            () = self.take_back() => {}
+            () = self.adopt() => {}
             () = shutdown.cancelled() => return,
         }
         self.adopt_lease();
@@ -183,9 +183,9 @@ impl<R: Runtime> Reconciler<R> {
         let board = self.parts.board.clone();
         loop {
             let gathering = board.gather();
-            self.turn_all();
+            self.plan_dirty_tasks();
             drop(gathering);
-            self.tell_settled();
+            self.report_settled();
             let wake = self.next_wake();
             tokio::select! {
                 () = shutdown.cancelled() => return,
@@ -195,10 +195,10 @@ impl<R: Runtime> Reconciler<R> {
                     Err(_) => return,
                 },
                 Ok(()) = self.parts.remote.changed() => self.adopt_remote(),
-                Some(result) = self.work.join_next() => self.absorb(result),
-                Some(change) = self.changes.1.recv() => self.absorb_health(change),
+                Some(result) = self.work.join_next() => self.handle_event(result),
+                Some(change) = self.changes.1.recv() => self.handle_health(change),
                 Ok(()) = self.parts.lease.changed() => self.adopt_lease(),
-                confirmed = self.parts.board.confirmed() => self.absorb_confirmed(confirmed),
+                confirmed = self.parts.board.confirmed() => self.handle_confirmed(confirmed),
                 () = clock::sleep_until(wake) => self.mark_due(),
                 _ = full_pass.tick() => {
                     self.list();
@@ -211,7 +211,7 @@ impl<R: Runtime> Reconciler<R> {
     }
 
     /// The initial listing: adopts the existing containers as they are.
-    async fn take_back(&mut self) {
+    async fn adopt(&mut self) {
         let mut failures = 0;
         let found = loop {
             match self.parts.runtime.list().await {
@@ -234,7 +234,7 @@ impl<R: Runtime> Reconciler<R> {
                 Phase::Running(started) => {
                     running += 1;
                     let at = started.at;
-                    local.take_back(started);
+                    local.adopt(started);
                     self.journal_started(&task, at);
                 }
                 other => local.observe(Some(other)),
@@ -256,7 +256,7 @@ impl<R: Runtime> Reconciler<R> {
             local.facts.outcome = record.outcome.clone();
         }
         self.tasks.insert(task.clone(), local);
-        self.upkeep.insert(task.clone(), Upkeep::default());
+        self.upkeep.insert(task.clone(), TaskWork::default());
     }
 
     fn mark_all(&mut self) {
@@ -309,7 +309,7 @@ impl<R: Runtime> Reconciler<R> {
 
     fn mark_due(&mut self) {
         let now = BootTime::now();
-        let due = |upkeep: &Upkeep| upkeep.wake.is_some_and(|at| at <= now);
+        let due = |upkeep: &TaskWork| upkeep.wake.is_some_and(|at| at <= now);
         self.dirty.extend(self.upkeep.iter().filter(|(_, upkeep)| due(upkeep)).map(|(task, _)| task.clone()));
         if self.ports.retry_at.is_some_and(|at| at <= now) {
             self.ports.retry_at = None;
@@ -317,7 +317,7 @@ impl<R: Runtime> Reconciler<R> {
     }
 
     /// Plans for every dirty task, and for the ports, until no task is dirty.
-    fn turn_all(&mut self) {
+    fn plan_dirty_tasks(&mut self) {
         loop {
             while let Some(task) = self.dirty.pop_first() {
                 self.ports.basis = None;
@@ -340,13 +340,13 @@ impl<R: Runtime> Reconciler<R> {
         if let Some(assignment) = wanted {
             local.facts.grace = assignment.spec.stop_grace_period;
         }
-        let footing = Footing {
+        let footing = PlanContext {
             authoritative: self.current.authoritative,
             leased: self.leased.is_some_and(|until| until > BootTime::now()),
             partner,
         };
         let nothing = AssignmentSet::default();
-        let wish = Wish::of(set.as_deref().unwrap_or(&nothing), task);
+        let wish = DesiredTask::of(set.as_deref().unwrap_or(&nothing), task);
         let next = plan::next(task, wish, footing, local, Moment::now());
         if let Some(upkeep) = self.upkeep.get_mut(task) {
             upkeep.wake = next.wake;
@@ -355,7 +355,7 @@ impl<R: Runtime> Reconciler<R> {
             self.dispatch(task, step);
         }
         if let Some(assignment) = wanted {
-            self.attend(assignment);
+            self.start_watchers(assignment);
             self.report(assignment);
         } else {
             self.watch_end(task);

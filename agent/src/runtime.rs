@@ -20,11 +20,11 @@ use roster_model::{
     spec::{Healthcheck, Protocol, TaskSpec},
     time::Timestamp,
 };
-pub use roster_shim::{ATTACH_DEADLINE, Ended, Exit};
+pub use roster_shim::{ATTACH_TIMEOUT, Ended, Exit};
 
 use crate::{
     clock::BootTime,
-    network::{Directory, Leg},
+    network::{Directory, NetworkEndpoint},
 };
 
 pub trait Runtime: Send + Sync + 'static {
@@ -39,7 +39,7 @@ pub trait Runtime: Send + Sync + 'static {
     fn start(
         &self,
         assignment: &Assignment,
-        legs: &[Leg],
+        legs: &[NetworkEndpoint],
     ) -> impl Future<Output = Result<Started, RuntimeError>> + Send;
 
     /// Resolves when the container no longer waits for a client to attach, at once if it is not waiting.

@@ -5,22 +5,22 @@
 //!   ends the session, and the next one starts with a full set. Nothing that is only partly understood is acted on.
 //! * A status is sent as soon as the stream has capacity, and is retained until the controller confirms that it is on
 //!   disk.
-//! * The agent leaves a deposed or partitioned controller within 1.5 heartbeat periods ([`pulse`]), and finds the new
-//!   leader as soon as any other controller knows it ([`search`]).
+//! * The agent leaves a deposed or partitioned controller within 1.5 heartbeat periods ([`heartbeat`]), and finds the new
+//!   leader as soon as any other controller knows it ([`discovery`]).
 //! * A node that has joined a cluster connects only to that cluster's controllers, over TLS ([`crate::membership`]).
 //!   Otherwise it connects to the controller on its own machine. Joining takes effect without a restart.
 
 mod address;
 mod answer;
-mod conversation;
+mod discovery;
 mod duplicate;
-mod figures;
 mod files;
+mod handlers;
+mod heartbeat;
 mod live;
-mod pulse;
 mod requests;
-mod search;
-mod services;
+mod stream;
+mod usage;
 
 use std::{
     net::Ipv4Addr,
@@ -52,23 +52,23 @@ use tonic::{
 use tracing::{info, warn};
 
 use self::{
-    conversation::Conversation,
-    search::{Opened, Search, Way},
+    discovery::{Opened, Search, Way},
+    stream::ActiveSession,
 };
 pub use self::{
     duplicate::Duplicates,
-    services::{Archive, Failure, Services},
+    handlers::{Archive, Failure, Handlers},
 };
 use crate::{
     capacity,
     cdi::Cdi,
     clock::BootTime,
-    files::Files,
     membership::{Member, Membership},
     metrics::Metrics,
-    network::{Obstacles, Subnet},
+    network::{Subnet, Warnings},
     reconcile::{Settled, Wanted, backoff::Backoff},
-    status::Board,
+    secrets::Files,
+    status::StatusQueue,
 };
 
 /// Backoff between sessions that end right after they start.
@@ -135,7 +135,7 @@ pub struct Sessions<S> {
     /// The bridge's subnet.
     pub subnet: Subnet,
     /// Warnings about host settings that interfere with container networking. Part of the description.
-    pub obstacles: Obstacles,
+    pub obstacles: Warnings,
     /// Whether containers of other hosts cannot be reached.
     pub is_cut_off: watch::Receiver<bool>,
     /// The tunnel's address, if the operator has set it. Otherwise it is `source_address`.
@@ -146,7 +146,7 @@ pub struct Sessions<S> {
     pub tunnel_key: watch::Receiver<Option<TunnelKey>>,
     /// Start time of the current session, if there is one.
     pub since: watch::Sender<Option<Instant>>,
-    pub board: Arc<Board>,
+    pub board: Arc<StatusQueue>,
     pub wanted: watch::Sender<Wanted>,
     /// What runs on other hosts.
     pub remote: watch::Sender<Arc<Remote>>,
@@ -174,7 +174,7 @@ struct Changing {
 
 /// Hints from earlier sessions for the next leader discovery.
 #[derive(Debug, Default)]
-struct Trail {
+struct LeaderHints {
     /// The reported leader, or the last known one.
     leader: Option<String>,
     /// The former leader, which has stepped down or is unreachable.
@@ -194,10 +194,10 @@ pub fn endpoint(controller: &str) -> Result<Endpoint, tonic::transport::Error> {
         .keep_alive_timeout(Duration::from_secs(5)))
 }
 
-impl<S: Services> Sessions<S> {
+impl<S: Handlers> Sessions<S> {
     /// Maintains a session, reconnecting as needed, until shutdown.
     pub async fn run(self, shutdown: CancellationToken) {
-        let mut trail = Trail::default();
+        let mut trail = LeaderHints::default();
         let hold = async {
             loop {
                 self.hold(&mut trail).await;
@@ -211,12 +211,12 @@ impl<S: Services> Sessions<S> {
     }
 
     /// Finds the leader and runs one session.
-    async fn hold(&self, trail: &mut Trail) {
+    async fn hold(&self, trail: &mut LeaderHints) {
         let member = match self.membership.look() {
             Ok(member) => member,
             Err(error) => {
                 trail.failures += 1;
-                return self.tell(trail, &Chain(&error).to_string());
+                return self.log_problem(trail, &Chain(&error).to_string());
             }
         };
         let controllers = self.membership.controllers();
@@ -238,16 +238,16 @@ impl<S: Services> Sessions<S> {
         let contents =
             files::keep(self.node.clone(), opened.client.clone(), self.wanted.subscribe(), Arc::clone(&self.files));
         let (measure, asked) = watch::channel(None);
-        let figures = figures::keep(Arc::clone(&self.services), asked, opened.outbox.clone());
-        let mut conversation = Conversation::new(self, opened, told, measure);
+        let figures = usage::keep(Arc::clone(&self.services), asked, opened.outbox.clone());
+        let mut conversation = ActiveSession::new(self, opened, told, measure);
         let certificate = async {
             match &member {
-                Some(_) => self.membership.keep_certificate(channel).await,
+                Some(_) => self.membership.renew_when_due(channel).await,
                 None => std::future::pending().await,
             }
         };
         let end = tokio::select! {
-            end = conversation.go_on() => end,
+            end = conversation.run_until_error() => end,
             () = certificate => Err(SessionError::NewIdentity),
             // Look up the address again immediately: the route to the controllers may have appeared during discovery.
             () = self.address_replaced(Vec::new()) => Err(SessionError::NewAddress),
@@ -261,19 +261,19 @@ impl<S: Services> Sessions<S> {
         trail.follow(&controller, &error, begun.elapsed());
         match error {
             SessionError::NewIdentity => info!(controller, "this node's identity has changed: opening a new session"),
-            error => self.tell(trail, &format!("{controller}: {}", Chain(&error))),
+            error => self.log_problem(trail, &format!("{controller}: {}", Chain(&error))),
         }
     }
 
     /// Finds the leader and opens a session. `None`: this node's identity has changed in the meantime, or another host
     /// is using it.
-    async fn search(&self, member: Option<&Member>, trail: &mut Trail) -> Option<Opened> {
+    async fn search(&self, member: Option<&Member>, trail: &mut LeaderHints) -> Option<Opened> {
         let (way, addresses) = match member {
             Some(member) => (Way::Tls(member.tls.clone()), trail.order(&member.identity.controllers)),
             None => (Way::Plain(Box::new(self.endpoint.clone())), vec![self.controller.clone()]),
         };
         if addresses.is_empty() {
-            self.tell(trail, "this node's identity names no controller: join the cluster again");
+            self.log_problem(trail, "this node's identity names no controller: join the cluster again");
         }
         let search = Search::new(way, self.hello(), trail.lost.as_deref());
         let mut hopeless = search.hopeless.subscribe();
@@ -287,7 +287,7 @@ impl<S: Services> Sessions<S> {
                 }
                 Ok(()) = hopeless.changed() => {
                     let troubles = hopeless.borrow_and_update().clone();
-                    self.tell(trail, &troubles);
+                    self.log_problem(trail, &troubles);
                 }
                 () = search.duplicate.notified(), if !self.was_refused() => {
                     self.give_up_tasks();
@@ -303,7 +303,7 @@ impl<S: Services> Sessions<S> {
     }
 
     /// Logs a connection problem, unless it is the same as the last one.
-    fn tell(&self, trail: &mut Trail, problem: &str) {
+    fn log_problem(&self, trail: &mut LeaderHints, problem: &str) {
         if trail.told.as_deref() != Some(problem) {
             warn!("no session with a controller: {problem}; the ledger's set stays in force");
             trail.told = Some(problem.to_owned());
@@ -334,7 +334,7 @@ impl<S: Services> Sessions<S> {
 
     fn hello(&self) -> wire::AgentMessage {
         let was_refused = self.was_refused();
-        search::hello(wire::Hello {
+        discovery::hello(wire::Hello {
             node: self.node.to_string(),
             description: Some(self.description().into()),
             generation: self.wanted.borrow().set.as_ref().map_or(0, |set| set.generation.0),
@@ -345,7 +345,7 @@ impl<S: Services> Sessions<S> {
     }
 }
 
-impl Trail {
+impl LeaderHints {
     /// A session that lasts this long resets the reconnect backoff.
     const LASTING: Duration = Duration::from_secs(5);
 

@@ -28,7 +28,7 @@ const UNACKNOWLEDGED_BATCHES: usize = 8;
 const BATCH_REPORTS: usize = 1000;
 
 #[derive(Debug, Default)]
-pub struct Board {
+pub struct StatusQueue {
     inner: Mutex<Inner>,
     ready: Notify,
     acknowledged: Notify,
@@ -63,21 +63,21 @@ pub struct Batch {
 
 /// A guard that holds back all statuses while it exists.
 #[derive(Debug)]
-pub struct Gathering<'a>(&'a Board);
+pub struct BatchGuard<'a>(&'a StatusQueue);
 
-impl Drop for Gathering<'_> {
+impl Drop for BatchGuard<'_> {
     fn drop(&mut self) {
         self.0.lock().gathering = false;
         self.0.ready.notify_one();
     }
 }
 
-impl Board {
+impl StatusQueue {
     /// Statuses reported while the guard exists are sent together. A task that depends on an exited container must not
     /// be replaced before the controller knows of that exit.
-    pub fn gather(&self) -> Gathering<'_> {
+    pub fn gather(&self) -> BatchGuard<'_> {
         self.lock().gathering = true;
-        Gathering(self)
+        BatchGuard(self)
     }
 
     pub fn report(&self, task: &TaskId, status: TaskStatus, times: Times) {
@@ -109,7 +109,7 @@ impl Board {
         self.ready.notify_one();
     }
 
-    /// Resolves when [`Board::take`] would return a batch. Supports one waiter. Cancel-safe.
+    /// Resolves when [`StatusQueue::take`] would return a batch. Supports one waiter. Cancel-safe.
     pub async fn ready(&self) {
         while !self.lock().can_send() {
             self.ready.notified().await;
@@ -209,7 +209,7 @@ mod tests {
 
     #[test]
     fn the_latest_status_of_a_task_wins() {
-        let board = Board::default();
+        let board = StatusQueue::default();
         board.report(&id("a"), status(TaskState::Starting), Times::default());
         board.report(&id("b"), status(TaskState::Running), Times::default());
         board.report(&id("a"), status(TaskState::Running), Times::default());
@@ -220,7 +220,7 @@ mod tests {
 
     #[test]
     fn what_is_not_acknowledged_is_sent_again_after_a_reconnect() {
-        let board = Board::default();
+        let board = StatusQueue::default();
         board.report(&id("a"), status(TaskState::Running), Times::default());
         let first = board.take().unwrap();
         board.report(&id("b"), status(TaskState::Running), Times::default());
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn acknowledging_an_older_status_does_not_confirm_the_newer() {
-        let board = Board::default();
+        let board = StatusQueue::default();
         board.report(&id("a"), status(TaskState::Running), Times::default());
         let first = board.take().unwrap();
         board.report(&id("a"), status(TaskState::Failed), Times::default());
@@ -252,7 +252,7 @@ mod tests {
 
     #[test]
     fn statuses_from_one_pass_are_sent_together() {
-        let board = Board::default();
+        let board = StatusQueue::default();
         let gathering = board.gather();
         board.report(&id("a"), status(TaskState::Failed), Times::default());
         assert_eq!(board.take(), None);
@@ -263,7 +263,7 @@ mod tests {
 
     #[test]
     fn too_many_batches_under_way_hold_the_next_back() {
-        let board = Board::default();
+        let board = StatusQueue::default();
         let mut last = 0;
         for round in 0..UNACKNOWLEDGED_BATCHES {
             board.report(&id(&format!("t{round}")), status(TaskState::Running), Times::default());

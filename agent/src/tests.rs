@@ -5,7 +5,7 @@ mod controller;
 mod describing;
 mod following;
 mod leases;
-mod lives;
+mod lifecycle;
 mod pauses;
 mod requests;
 mod restarts;
@@ -24,9 +24,9 @@ use tokio_util::sync::CancellationToken;
 use self::controller::Controller;
 use crate::{
     config::Config,
-    files::Files,
     run,
     runtime::memory::{MemoryRuntime, MemoryServices},
+    secrets::Files,
 };
 
 pub(crate) fn id(name: &str) -> TaskId {

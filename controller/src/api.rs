@@ -23,9 +23,9 @@ mod networks;
 mod pages;
 mod placement;
 mod plans;
-pub(crate) mod releases;
 mod rollouts;
 pub mod validate;
+pub(crate) mod version_gate;
 mod volumes;
 mod watch;
 
@@ -48,7 +48,7 @@ use tonic::{Request, Response, Status, Streaming};
 use self::{filter::Selection, pages::Pages};
 use crate::{
     cluster::{ChangeError, Changed, Cluster},
-    dispatch::{Followers, broker::Broker},
+    dispatch::{RouteAcks, broker::Broker},
     forward::{Origin, request_id},
     leader::incidents::Incidents,
     state::{ClusterState, MAX_NODE_LABELS, command::Command},
@@ -71,7 +71,7 @@ pub struct Api {
     pub(crate) cluster: Cluster,
     pub(crate) broker: Arc<Broker>,
     pub(crate) vault: Vault,
-    pub(crate) followers: Arc<Followers>,
+    pub(crate) followers: Arc<RouteAcks>,
     pub(crate) incidents: Arc<Incidents>,
     pub(crate) shutdown: CancellationToken,
 }
@@ -121,9 +121,9 @@ impl Control for Api {
         // Host paths may contain secrets.
         let with_paths = !files::is_viewer(&extensions);
         let stack = match request.earlier {
-            Some(earlier) => releases::known_to_all(&state, history::earlier(&state, &earlier)?.0)?,
+            Some(earlier) => version_gate::known_to_all(&state, history::earlier(&state, &earlier)?.0)?,
             None => {
-                let stack = releases::known_to_all(&state, checked_stack(request.stack)?)?;
+                let stack = version_gate::known_to_all(&state, checked_stack(request.stack)?)?;
                 files::refuse_guesses(&Request::from_parts(metadata, extensions, ()), &stack)?;
                 self.vault.seal(&state, stack, true).await?
             }
@@ -140,10 +140,10 @@ impl Control for Api {
         let (stack, again) = match request.earlier {
             Some(earlier) => {
                 let (stack, number) = history::earlier(&state, &earlier)?;
-                (releases::known_to_all(&state, stack)?, Some(number))
+                (version_gate::known_to_all(&state, stack)?, Some(number))
             }
             None => {
-                let stack = releases::known_to_all(&state, checked_stack(request.stack)?)?;
+                let stack = version_gate::known_to_all(&state, checked_stack(request.stack)?)?;
                 (self.vault.seal(&state, stack, false).await?, None)
             }
         };
@@ -273,14 +273,14 @@ impl Control for Api {
         if !MAINTENANCE.contains(&duration) {
             return Err(Status::invalid_argument("maintenance lasts from a second to 30 days"));
         }
-        releases::all_know(&self.cluster.read(), releases::FEATURES, "does not know maintenance")?;
+        version_gate::all_know(&self.cluster.read(), version_gate::FEATURES, "does not know maintenance")?;
         self.change(id, Command::BeginMaintenance { node, until: self.cluster.now().plus(duration) }).await
     }
 
     async fn fence_node(&self, request: Request<wire::FenceNodeRequest>) -> Reply<wire::ChangeResponse> {
         let id = request_id(&request)?;
         let node = NodeId::new(request.into_inner().node).map_err(invalid_id)?;
-        releases::all_know(&self.cluster.read(), releases::FEATURES, "does not know how to fence nodes")?;
+        version_gate::all_know(&self.cluster.read(), version_gate::FEATURES, "does not know how to fence nodes")?;
         self.change(id, Command::FenceNode { node }).await
     }
 

@@ -43,7 +43,7 @@ impl Clocks {
         let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
         let (steady, wall) = (self.origin.plus(self.begun.elapsed()), SystemTime::now().into());
         let now = shared.wall(steady, wall);
-        shared.clock.look_at(state, now, steady);
+        shared.clock.observe(state, now, steady);
         shared.clock.clone()
     }
 

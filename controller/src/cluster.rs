@@ -83,7 +83,7 @@ impl Cluster {
 
     /// The time since which this controller has known no leader; `None` while there is one.
     pub fn leaderless_since(&self) -> Option<Timestamp> {
-        self.store.vacant_since().map(Timestamp::from)
+        self.store.leaderless_since().map(Timestamp::from)
     }
 
     /// This controller's id.

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, ops::RangeInclusive, path::PathBuf, str::FromStr, tim
 use clap::{Args, Parser, ValueEnum};
 
 use crate::{
-    home::{Home, Step},
+    data_dir::{DataDirectory, Step},
     protocol::PROTOCOLS,
 };
 
@@ -153,8 +153,8 @@ pub enum AddressError {
 }
 
 impl Config {
-    pub(crate) fn home(&self) -> Home {
-        Home::new(self.data_dir.clone(), self.cut_off_at)
+    pub(crate) fn home(&self) -> DataDirectory {
+        DataDirectory::new(self.data_dir.clone(), self.cut_off_at)
     }
 
     /// The HOST:PORT at which others should reach this controller; `None` if the flags do not determine it.

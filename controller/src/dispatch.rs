@@ -1,7 +1,7 @@
 //! Serves the agents: one session per node, plus separate streams for callers' requests to a node.
 //!
 //! Only the leader serves sessions; other controllers redirect to it ([`leader`]). While there is no leader, agents
-//! still answer users' requests ([`visit`]).
+//! still answer users' requests ([`leaderless_session`]).
 //!
 //! Guarantees: a session's statuses apply only to the node named in its Hello; statuses are acknowledged in order and
 //! only once they are durable; the assignment set is sent in full first, then as a chain of diffs. Not here: deciding
@@ -10,14 +10,14 @@
 pub mod broker;
 mod duplicate;
 mod files;
-mod followers;
 mod images;
 mod leader;
+mod leaderless_session;
 mod measure;
 mod remote;
+mod route_acks;
 mod session;
 mod sessions;
-mod visit;
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
@@ -36,18 +36,18 @@ use self::{
     broker::{Broker, Part, Piece, Said},
     session::SessionTask,
 };
-pub(crate) use self::{followers::Followers, images::Turns, leader::Rounds, remote::Overviews};
+pub(crate) use self::{images::SearchLocks, leader::Rounds, remote::Overviews, route_acks::RouteAcks};
 use crate::{
     cluster::Cluster,
     forward::Origin,
-    leader::{figures::Figures, incidents::Incidents, liveness::Liveness},
+    leader::{incidents::Incidents, liveness::Liveness, usage::UsageStore},
     vault::Vault,
 };
 
 /// Messages buffered until the agent reads them: diffs, acknowledgements, requests.
 const OUTBOUND_QUEUE: usize = 64;
 /// Timeout for a stream's first message, which identifies it.
-const FIRST_MESSAGE: Duration = Duration::from_secs(5);
+const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The gRPC service.
 #[derive(Clone, Debug)]
@@ -58,10 +58,10 @@ pub struct Dispatcher {
     pub(crate) liveness: Arc<Liveness>,
     pub(crate) rounds: Rounds,
     pub(crate) overviews: Arc<Overviews>,
-    pub(crate) followers: Arc<Followers>,
-    pub(crate) figures: Arc<Figures>,
+    pub(crate) followers: Arc<RouteAcks>,
+    pub(crate) figures: Arc<UsageStore>,
     pub(crate) incidents: Arc<Incidents>,
-    pub(crate) turns: Arc<Turns>,
+    pub(crate) turns: Arc<SearchLocks>,
     pub(crate) vault: Vault,
     pub(crate) shutdown: CancellationToken,
 }
@@ -107,7 +107,7 @@ impl Dispatch for Dispatcher {
 
     async fn answer(&self, request: Request<Streaming<wire::AnswerPart>>) -> Result<Response<wire::AnswerAck>, Status> {
         let mut parts = request.into_inner();
-        let first = tokio::time::timeout(FIRST_MESSAGE, parts.message()).await.map_err(|_| {
+        let first = tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, parts.message()).await.map_err(|_| {
             Status::deadline_exceeded("timed out waiting for the first part: it must name the request")
         })??;
         let Some(wire::answer_part::Part::RequestId(id)) = first.and_then(|first| first.part) else {

@@ -13,7 +13,7 @@ use crate::{
     cluster::ChangeError,
     dispatch::broker::{AskError, AskErrors},
     identity::IssueError,
-    local::{FoundError, LocalError},
+    local::{BootstrapError, LocalError},
     peers::IncomingError,
     raft::{MembersError, ProposeError, ReadError, StepError},
     renewal::RotateError,
@@ -166,7 +166,7 @@ impl From<IncomingError> for Status {
 impl From<LocalError> for Status {
     fn from(error: LocalError) -> Self {
         let code = match &error {
-            LocalError::Change(_) | LocalError::Found(FoundError::Change(_)) => Code::Unknown,
+            LocalError::Change(_) | LocalError::Found(BootstrapError::Change(_)) => Code::Unknown,
             LocalError::Enroll(EnrollError::Refused(status)) => status.code(),
             LocalError::Name(_)
             | LocalError::HostName(_)
@@ -196,7 +196,7 @@ impl From<LocalError> for Status {
             | LocalError::Broke(_) => Code::Internal,
         };
         match error {
-            LocalError::Change(error) | LocalError::Found(FoundError::Change(error)) => error.into(),
+            LocalError::Change(error) | LocalError::Found(BootstrapError::Change(error)) => error.into(),
             error => Status::new(code, chain(&error)),
         }
     }

@@ -4,7 +4,7 @@
 //! otherwise forwarded, with streaming in either direction; metadata, flow control and cancellation pass through. The
 //! receiver is given the original caller ([`call::FORWARDED_FOR`]) and never forwards the call again.
 //!
-//! Guarantees: while there is no leader, a call waits [`PATIENCE`] for one. If the leader is lost, the call is retried
+//! Guarantees: while there is no leader, a call waits [`LEADER_TIMEOUT`] for one. If the leader is lost, the call is retried
 //! on the next one, provided that its body is still buffered and it cannot take effect twice: nothing was done yet, or
 //! it is a change with a request id (one is assigned here if the caller gave none), or it is idempotent. Otherwise it
 //! fails with UNAVAILABLE, and [`call::RETRY`] says how the caller may retry. Calls that only query agents are served
@@ -30,7 +30,7 @@ use http::{HeaderValue, Request, Response};
 use roster_model::time::Timestamp;
 use roster_proto::{
     call::{self, Kind},
-    replay::{Again, Replay},
+    retry::{Replay, RetryPolicy},
 };
 use tokio::{
     sync::watch,
@@ -46,7 +46,7 @@ use crate::{
 };
 
 /// How long a call waits for a leader: one or two elections.
-pub const PATIENCE: Duration = Duration::from_millis(2_500);
+pub const LEADER_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// Delay before retrying the same leader.
 const PAUSE: Duration = Duration::from_millis(25);
@@ -119,7 +119,7 @@ where
         }
         let next = self.inner.clone();
         let inner = std::mem::replace(&mut self.inner, next);
-        let patience = if stale { Duration::ZERO } else { PATIENCE };
+        let patience = if stale { Duration::ZERO } else { LEADER_TIMEOUT };
         let call = Call { kind, patience, forward: self.forward.clone(), inner };
         Box::pin(async move { Ok(call.answer(request).await) })
     }
@@ -139,7 +139,7 @@ enum Tried {
     Answered(Response<Body>),
     /// No response: the connection failed or broke, or the leader changed.
     Lost {
-        again: Again,
+        again: RetryPolicy,
         status: Status,
     },
 }
@@ -172,7 +172,7 @@ where
             let begun = Instant::now();
             let tried = self.try_with(leader, Request::from_parts(parts.clone(), body)).await;
             let (again, response) = match tried {
-                Tried::Answered(response) => (Again::of_answer(response.headers()), response),
+                Tried::Answered(response) => (RetryPolicy::of_answer(response.headers()), response),
                 Tried::Lost { again, status } => (again, status.into_http()),
             };
             if !again.allows(self.kind) {
@@ -181,8 +181,8 @@ where
             }
             trouble = Some(response);
             // The call may have been running for a long time before its leader was lost.
-            if begun.elapsed() > PATIENCE {
-                give_up = Instant::now() + PATIENCE;
+            if begun.elapsed() > LEADER_TIMEOUT {
+                give_up = Instant::now() + LEADER_TIMEOUT;
             }
             tokio::select! {
                 _ = leadership.changed() => {}
@@ -238,7 +238,7 @@ where
             tried = answer => tried,
             () = self.moved(leader) => {
                 let status = retry_same_id("the leader changed while the call was in progress: try again");
-                Tried::Lost { again: Again::Perhaps, status }
+                Tried::Lost { again: RetryPolicy::Perhaps, status }
             }
         };
         match tried {
@@ -267,16 +267,16 @@ where
             Ok(channel) => channel,
             Err(error) => {
                 let status = retry_safe(format!("cannot forward the call: {error}; try again"));
-                return Tried::Lost { again: Again::Safely, status };
+                return Tried::Lost { again: RetryPolicy::Safely, status };
             }
         };
         match channel.oneshot(request).await {
             Ok(response) => Tried::Answered(self.unless_removed(response)),
             Err(error) => {
                 self.forward.peers.failed(peer);
-                let again = Again::of_transport(&error);
+                let again = RetryPolicy::of_transport(&error);
                 let words = format!("lost the connection to the leader: {}; try again", chain(&error));
-                let status = if again == Again::Safely { retry_safe(words) } else { retry_same_id(words) };
+                let status = if again == RetryPolicy::Safely { retry_safe(words) } else { retry_same_id(words) };
                 Tried::Lost { again, status }
             }
         }

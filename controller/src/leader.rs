@@ -5,14 +5,14 @@
 //! all. Nothing runs when idle. Not here: the decisions, which are in [`crate::plan`].
 
 pub mod autoscale;
-pub mod busy;
 pub mod data;
 pub mod faults;
-pub mod figures;
 pub mod images;
 pub mod incidents;
 pub mod liveness;
 pub mod membership;
+pub mod node_load;
+pub mod usage;
 
 use std::{
     sync::Arc,
@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use crate::{
     cluster::{ChangeError, Cluster},
     metrics::Metrics,
-    plan::Memory,
+    plan::PlanCache,
     raft::Leadership,
     state::{
         ClusterState,
@@ -42,7 +42,7 @@ pub struct Reconciler {
     cluster: Cluster,
     metrics: Arc<Metrics>,
     states: watch::Receiver<Arc<ClusterState>>,
-    memory: Memory,
+    memory: PlanCache,
 }
 
 /// The store stopped; there is nothing left to reconcile.
@@ -56,7 +56,7 @@ struct Settled {
 impl Reconciler {
     pub fn new(cluster: Cluster, metrics: Arc<Metrics>) -> Self {
         let states = cluster.watch();
-        Self { cluster, metrics, states, memory: Memory::default() }
+        Self { cluster, metrics, states, memory: PlanCache::default() }
     }
 
     pub async fn run(self) {

@@ -34,14 +34,14 @@
 //! ```
 
 pub mod api;
+mod auth;
 pub mod clocks;
 pub mod cluster;
 pub mod config;
+mod data_dir;
 pub mod dispatch;
-mod doors;
 mod errors;
 pub mod forward;
-mod home;
 mod identity;
 pub mod leader;
 pub mod listen;
@@ -68,33 +68,33 @@ use tokio_util::sync::CancellationToken;
 
 use self::{
     api::{Api, cluster::ClusterApi, enroll::EnrollApi},
+    auth::{AuthLayer, Connections},
     cluster::Cluster,
     config::Config,
-    dispatch::{Dispatcher, Followers, Rounds, Sessions, broker::Broker},
-    doors::{Connections, Doors},
+    data_dir::{ClusterRole, DataDirectory},
+    dispatch::{Dispatcher, Rounds, RouteAcks, Sessions, broker::Broker},
     forward::Forward,
-    home::{Home, Standing},
     identity::OwnIdentity,
     leader::{
-        Reconciler, autoscale::Autoscaler, busy::Busy, faults::Faults, figures::Figures, images::Images,
-        incidents::Incidents, liveness::Liveness, membership::Membership,
+        Reconciler, autoscale::Autoscaler, faults::Faults, images::Images, incidents::Incidents, liveness::Liveness,
+        membership::Membership, node_load::NodeLoad, usage::UsageStore,
     },
     listen::ListenError,
-    local::{Here, Life, Local},
+    local::{Local, LocalRole, RestartSignal},
     metrics::Metrics,
-    peers::{Me, Peers},
+    peers::{LocalPeer, Peers},
     raft::{Alone, Begin, Fault, OpenError, Store, StoreConfig, StoreTask},
-    serve::{ServeError, Services, WaysIn},
+    serve::{Middleware, ServeError, Services},
     state::ClusterState,
     vault::{KeyFiles, Vault},
 };
-pub use self::{home::Step, listen::Listeners};
+pub use self::{data_dir::Step, listen::Listeners};
 
 /// Grace period for calls in progress once the controller is told to stop.
-const CLOSING: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the leadership transfer before this controller stops. A transfer takes a few round trips, and an
 /// election without one takes little longer than this.
-const HANDING_OVER: Duration = Duration::from_secs(1);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why the controller could not start or could not continue.
 #[derive(Debug, thiserror::Error)]
@@ -108,9 +108,9 @@ pub enum RunError {
     #[error(transparent)]
     Serve(#[from] ServeError),
     #[error(transparent)]
-    Home(#[from] home::HomeError),
+    Home(#[from] data_dir::DataDirError),
     #[error(transparent)]
-    Found(#[from] local::FoundError),
+    Found(#[from] local::BootstrapError),
     #[error("{0} contains no controller id: it is not a controller's identity")]
     NoPeer(std::path::PathBuf),
     #[error("the controller's identity cannot be used")]
@@ -134,37 +134,37 @@ enum Next {
 pub async fn run(config: Config, listeners: Listeners, shutdown: CancellationToken) -> Result<(), RunError> {
     private_directory(&config.data_dir).map_err(RunError::DataDir)?;
     let config = Arc::new(config);
-    while live(&config, &listeners, &shutdown).await? == Next::Again {
+    while run_once(&config, &listeners, &shutdown).await? == Next::Again {
         tracing::info!("the controller restarts in its new role");
     }
     Ok(())
 }
 
 /// Runs the controller once, in the role that the data directory records.
-async fn live(config: &Arc<Config>, listeners: &Listeners, shutdown: &CancellationToken) -> Result<Next, RunError> {
+async fn run_once(config: &Arc<Config>, listeners: &Listeners, shutdown: &CancellationToken) -> Result<Next, RunError> {
     let home = config.home();
     let standing = tokio::task::spawn_blocking({
         let home = home.clone();
         move || home.standing()
     });
     match standing.await.expect("looking at a directory does not panic")? {
-        Standing::Blank if config.wait => wait(config, listeners, shutdown).await,
-        standing => belong(config, home, standing, listeners, shutdown).await,
+        ClusterRole::Blank if config.wait => wait(config, listeners, shutdown).await,
+        standing => run_member(config, home, standing, listeners, shutdown).await,
     }
 }
 
 /// Waits until a user initialises, joins or restores a cluster.
 async fn wait(config: &Arc<Config>, listeners: &Listeners, shutdown: &CancellationToken) -> Result<Next, RunError> {
-    let life = Life::default();
+    let life = RestartSignal::default();
     let stopping = shutdown.child_token();
-    let services = Services::waiting(Local::new(config.clone(), life.clone(), Here::Waiting)).await?;
+    let services = Services::waiting(Local::new(config.clone(), life.clone(), LocalRole::Waiting)).await?;
     let (unix, token) = (listeners.unix.clone(), stopping.clone());
     let mut servers = JoinSet::new();
     servers.spawn(async move { Ok(services.on_unix(unix, token).await?) });
     if let Some(tcp) = listeners.tcp.clone() {
         let token = stopping.clone();
         servers.spawn(async move {
-            token.run_until_cancelled(doors::closed_door(&tcp)).await;
+            token.run_until_cancelled(auth::reject_connections(&tcp)).await;
             Ok(())
         });
     }
@@ -180,32 +180,32 @@ async fn wait(config: &Arc<Config>, listeners: &Listeners, shutdown: &Cancellati
 }
 
 /// Opens the store, serves, and closes the store again.
-async fn belong(
+async fn run_member(
     config: &Arc<Config>,
-    home: Home,
-    standing: Standing,
+    home: DataDirectory,
+    standing: ClusterRole,
     listeners: &Listeners,
     shutdown: &CancellationToken,
 ) -> Result<Next, RunError> {
-    let life = Life::default();
+    let life = RestartSignal::default();
     // Not a child of `shutdown`, because leadership is transferred before anything stops.
     let stopping = CancellationToken::new();
     let (identity, address) = match &standing {
-        Standing::Blank | Standing::Alone => (None, None),
-        Standing::Joining(identity, join) => (Some(identity), Some(join.address.clone())),
-        Standing::Member(identity) => (Some(identity), None),
+        ClusterRole::Blank | ClusterRole::Alone => (None, None),
+        ClusterRole::Joining(identity, join) => (Some(identity), Some(join.address.clone())),
+        ClusterRole::Member(identity) => (Some(identity), None),
     };
     let own = match identity {
         Some(identity) => Some(OwnIdentity::new(home.identity(), (**identity).clone()).map_err(RunError::Tls)?),
         None => None,
     };
     let peers = match &own {
-        Some(own) => Some(meet(config, &home, own, address, &stopping)?),
+        Some(own) => Some(start_peers(config, &home, own, address, &stopping)?),
         None => None,
     };
     // The store outlives the servers, so that their calls in progress can complete.
     let (store, store_task) = open(&home, &standing, peers.as_ref(), &life).await?;
-    if matches!(standing, Standing::Joining(..))
+    if matches!(standing, ClusterRole::Joining(..))
         && let Err(error) = home.end_join()
     {
         life.store_shutdown().cancel();
@@ -219,14 +219,14 @@ async fn belong(
     let here = match &peers {
         Some(peers) => {
             peers.attach(store);
-            Here::Member(cluster.clone(), peers.clone())
+            LocalRole::Member(cluster.clone(), peers.clone())
         }
         None if take_identity(&home, &cluster)? => {
             life.store_shutdown().cancel();
             store_task.await.map_err(RunError::Store)?;
             return Ok(Next::Again);
         }
-        None => Here::Alone(cluster.clone()),
+        None => LocalRole::Alone(cluster.clone()),
     };
     let local = Local::new(config.clone(), life.clone(), here);
     let mut servers = serve(config, listeners.clone(), &cluster, local, own, &metrics, &stopping).await?;
@@ -267,7 +267,7 @@ async fn belong(
 async fn hand_over(cluster: &Cluster) {
     let status = cluster.raft_status();
     let Some(next) = status.successor().filter(|_| status.leader == Some(status.id)) else { return };
-    match tokio::time::timeout(HANDING_OVER, cluster.transfer_leadership(next)).await {
+    match tokio::time::timeout(TRANSFER_TIMEOUT, cluster.transfer_leadership(next)).await {
         Ok(Ok(())) => tracing::info!(%next, "transferred leadership"),
         Ok(Err(error)) => tracing::warn!(%next, error = status::chain(&error), "could not transfer leadership"),
         Err(_) => tracing::warn!(%next, "the leadership transfer timed out"),
@@ -275,12 +275,12 @@ async fn hand_over(cluster: &Cluster) {
 }
 
 async fn open(
-    home: &Home,
-    standing: &Standing,
+    home: &DataDirectory,
+    standing: &ClusterRole,
     peers: Option<&Peers>,
-    life: &Life,
+    life: &RestartSignal,
 ) -> Result<(Store<ClusterState>, StoreTask), RunError> {
-    let begin = if matches!(standing, Standing::Joining(..)) { Begin::Joining } else { Begin::Alone };
+    let begin = if matches!(standing, ClusterRole::Joining(..)) { Begin::Joining } else { Begin::Alone };
     let config = StoreConfig { begin, peer: peers.map(|peers| peers.me().id), ..StoreConfig::new(home.dir()) };
     let shutdown = life.store_shutdown();
     Ok(match peers {
@@ -290,9 +290,9 @@ async fn open(
 }
 
 /// Sets up the transport to the other controllers.
-fn meet(
+fn start_peers(
     config: &Config,
-    home: &Home,
+    home: &DataDirectory,
     own: &OwnIdentity,
     joined_as: Option<String>,
     stopping: &CancellationToken,
@@ -300,7 +300,7 @@ fn meet(
     let identity = own.identity();
     let id = identity.peer.map(PeerId).ok_or_else(|| RunError::NoPeer(home.identity().path()))?;
     let (cluster, address) = (identity.cluster.clone(), config.advertised().or(joined_as));
-    let me = Me { id, cluster, address, protocols: config.protocols.clone() };
+    let me = LocalPeer { id, cluster, address, protocols: config.protocols.clone() };
     let own = own.clone();
     let dial: peers::Dial = Arc::new(move |address| {
         let client = own.client();
@@ -310,9 +310,9 @@ fn meet(
 }
 
 /// If the store belongs to a cluster but this controller has no identity, signs one. Returns whether it did.
-fn take_identity(home: &Home, cluster: &Cluster) -> Result<bool, RunError> {
+fn take_identity(home: &DataDirectory, cluster: &Cluster) -> Result<bool, RunError> {
     let Some(identity) = local::own_identity(&cluster.read(), cluster.me())? else { return Ok(false) };
-    home.identity().save(&identity).map_err(home::HomeError::from)?;
+    home.identity().save(&identity).map_err(data_dir::DataDirError::from)?;
     Ok(true)
 }
 
@@ -336,12 +336,12 @@ async fn serve(
     let broker = Arc::new(Broker::new(sessions.clone(), cluster.leadership(), cluster.watch()));
     let liveness = Arc::new(Liveness::new(config.heartbeat));
     let peers = match &local.here {
-        Here::Member(_, peers) => Some(peers.clone()),
-        Here::Waiting | Here::Alone(_) => None,
+        LocalRole::Member(_, peers) => Some(peers.clone()),
+        LocalRole::Waiting | LocalRole::Alone(_) => None,
     };
     let keys = KeyFiles::new(config.home());
     let vault = Vault::new(keys.clone(), cluster.clone(), peers.clone());
-    let followers: Arc<Followers> = Arc::default();
+    let followers: Arc<RouteAcks> = Arc::default();
     let incidents = Arc::new(Incidents::new(cluster.clone(), liveness.clone()));
     let api = Api {
         cluster: cluster.clone(),
@@ -354,7 +354,7 @@ async fn serve(
     let faults = Faults::new(cluster.clone(), broker.clone());
     let data = leader::data::Data::new(cluster.clone(), broker.clone());
     let images = Images::new(cluster.clone(), broker.clone(), config.image_care);
-    let figures: Arc<Figures> = Arc::default();
+    let figures: Arc<UsageStore> = Arc::default();
     let dispatcher = Dispatcher {
         cluster: cluster.clone(),
         sessions: sessions.clone(),
@@ -379,8 +379,8 @@ async fn serve(
     let protocols = config.protocols.clone();
     let enroll = EnrollApi { cluster: cluster.clone(), sessions: sessions.clone(), protocols };
     let raft = peers.as_ref().map(|peers| peers.service(keys));
-    let ways_in = WaysIn {
-        doors: Doors::new(cluster.watch()),
+    let ways_in = Middleware {
+        doors: AuthLayer::new(cluster.watch()),
         forward: peers.clone().map(|peers| Forward::new(cluster.leadership(), Arc::new(peers))),
     };
     let services = Services::new(api, dispatcher, of_cluster, enroll, raft, local, ways_in).await?;
@@ -400,10 +400,10 @@ async fn serve(
     servers.spawn(until_stopped(Box::pin(data.run())));
     servers.spawn(until_stopped(Box::pin(images.run())));
     servers.spawn(until_stopped(Box::pin(Autoscaler::new(cluster.clone(), figures.clone()).run())));
-    servers.spawn(until_stopped(Box::pin(Busy::new(cluster.clone(), figures).run())));
+    servers.spawn(until_stopped(Box::pin(NodeLoad::new(cluster.clone(), figures).run())));
     servers.spawn(until_stopped(Box::pin(async move { incidents.run().await })));
     let watched = cluster.clone();
-    servers.spawn(until_stopped(Box::pin(async move { liveness.watch_over(&watched).await })));
+    servers.spawn(until_stopped(Box::pin(async move { liveness.monitor_nodes(&watched).await })));
     if let Some(peers) = peers {
         let membership = Membership::new(cluster.clone(), peers);
         servers.spawn(until_stopped(Box::pin(membership.run())));
@@ -416,7 +416,7 @@ async fn serve(
         match own {
             Some(own) => {
                 let connections = Connections::default();
-                let fresh = renewal::keep_fresh(own.clone(), cluster.clone(), connections.clone());
+                let fresh = renewal::run_renewal(own.clone(), cluster.clone(), connections.clone());
                 servers.spawn(until_stopped(Box::pin(fresh)));
                 servers.spawn(async move { Ok(services.on_tls(tcp, own, connections, token).await?) });
             }
@@ -446,7 +446,7 @@ async fn first_error(servers: &mut JoinSet<Result<(), RunError>>) -> Result<(), 
 
 /// Waits for the servers' calls to finish, and aborts them after the grace period.
 async fn close(servers: &mut JoinSet<Result<(), RunError>>) {
-    let closed = tokio::time::timeout(CLOSING, async {
+    let closed = tokio::time::timeout(SHUTDOWN_TIMEOUT, async {
         while let Some(ended) = servers.join_next().await {
             if let Ok(Err(error)) = ended {
                 tracing::warn!(error = status::chain(&error), "a server did not shut down cleanly");

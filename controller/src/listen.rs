@@ -2,7 +2,7 @@
 //!
 //! Guarantees: the socket never exists with a mode wider than 0600; a live controller's socket is never taken over; a
 //! connection whose peer is neither root nor the controller's own user is closed before a byte of it is read. Not here:
-//! authentication on TCP, which is in [`crate::doors`].
+//! authentication on TCP, which is in [`crate::auth`].
 
 use std::{
     fs, io,

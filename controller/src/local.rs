@@ -7,12 +7,12 @@
 
 mod address;
 mod backup;
+mod bootstrap;
 mod error;
-mod found;
 mod join;
 mod leave;
-mod life;
 mod recover;
+mod restart_signal;
 mod restore;
 
 use std::{sync::Arc, time::Duration};
@@ -22,17 +22,17 @@ use roster_proto::wire::{self, local_server};
 use tokio::sync::Mutex;
 use tonic::{Request, Response, Status, Streaming};
 
-use self::found::First;
+use self::bootstrap::First;
 pub(crate) use self::{
     backup::write as write_backup,
+    bootstrap::{BootstrapError, own_identity},
     error::LocalError,
-    found::{FoundError, own_identity},
-    life::Life,
+    restart_signal::RestartSignal,
 };
 use crate::{
     cluster::Cluster,
     config::Config,
-    home::Home,
+    data_dir::DataDirectory,
     metrics::Metrics,
     peers::Peers,
     raft::{Alone, Begin, Store, StoreConfig, StoreTask},
@@ -41,7 +41,7 @@ use crate::{
 
 /// The controller's role while the service is running.
 #[derive(Clone, Debug)]
-pub(crate) enum Here {
+pub(crate) enum LocalRole {
     /// It waits for `init`, `join` or `restore`.
     Waiting,
     /// It has a store, and was never part of a cluster.
@@ -53,14 +53,14 @@ pub(crate) enum Here {
 #[derive(Clone, Debug)]
 pub(crate) struct Local {
     pub(crate) config: Arc<Config>,
-    pub(crate) home: Home,
-    pub(crate) life: Life,
-    pub(crate) here: Here,
+    pub(crate) home: DataDirectory,
+    pub(crate) life: RestartSignal,
+    pub(crate) here: LocalRole,
     busy: Arc<Mutex<()>>,
 }
 
 impl Local {
-    pub(crate) fn new(config: Arc<Config>, life: Life, here: Here) -> Self {
+    pub(crate) fn new(config: Arc<Config>, life: RestartSignal, here: LocalRole) -> Self {
         let home = config.home();
         Self { config, home, life, here, busy: Arc::default() }
     }
@@ -95,11 +95,11 @@ impl Local {
     /// Fails if wiping this controller would lose data.
     async fn refuse_unless_blank(&self, verb: &'static str) -> Result<(), LocalError> {
         match &self.here {
-            Here::Waiting => Ok(()),
-            Here::Member(cluster, _) => {
+            LocalRole::Waiting => Ok(()),
+            LocalRole::Member(cluster, _) => {
                 Err(LocalError::Member { verb, cluster: cluster.read().security.cluster.clone() })
             }
-            Here::Alone(cluster) => {
+            LocalRole::Alone(cluster) => {
                 let state = cluster.read();
                 let (services, tasks) = (state.services.len(), state.tasks.len());
                 if services + tasks == 0 { Ok(()) } else { Err(LocalError::NotBlank { verb, services, tasks }) }
@@ -109,14 +109,14 @@ impl Local {
 
     /// Closes the store, if one is open.
     async fn close_store(&self) {
-        if !matches!(self.here, Here::Waiting) {
+        if !matches!(self.here, LocalRole::Waiting) {
             self.life.close_store().await;
         }
     }
 
     /// Opens the store as a standalone controller, for as long as the returned handle is kept.
     async fn open_alone(&self) -> Result<Opened, LocalError> {
-        let life = Life::default();
+        let life = RestartSignal::default();
         let config = StoreConfig { begin: Begin::Alone, ..StoreConfig::new(self.home.dir()) };
         let (store, task) = Store::<ClusterState>::open(config, Alone, life.store_shutdown()).await?;
         Ok(Opened { cluster: Cluster::new(store, Arc::new(Metrics::default())), life, task })
@@ -126,7 +126,7 @@ impl Local {
 /// A temporarily opened store.
 struct Opened {
     cluster: Cluster,
-    life: Life,
+    life: RestartSignal,
     task: StoreTask,
 }
 
@@ -138,7 +138,7 @@ impl Opened {
 }
 
 /// Timeout for a call to another controller, once connected.
-const CALL: Duration = Duration::from_secs(45);
+const CALL_TIMEOUT: Duration = Duration::from_secs(45);
 
 #[tonic::async_trait]
 impl local_server::Local for Local {
@@ -179,18 +179,18 @@ impl Local {
         let other_addresses = self.other_addresses(&request.address, &address);
         let first = First { home: self.home.clone(), name, address, protocol: *self.config.protocols.end() };
         let founded = match &self.here {
-            Here::Member(cluster, _) => first.found_again(cluster).await?,
-            Here::Alone(cluster) => first.found(cluster).await?,
-            Here::Waiting => {
+            LocalRole::Member(cluster, _) => first.reissue_tokens(cluster).await?,
+            LocalRole::Alone(cluster) => first.found(cluster).await?,
+            LocalRole::Waiting => {
                 let opened = self.open_alone().await?;
                 let founded = first.found(&opened.cluster).await;
                 opened.close().await?;
                 founded?
             }
         };
-        if !matches!(self.here, Here::Member(..)) {
+        if !matches!(self.here, LocalRole::Member(..)) {
             tracing::info!(cluster = %founded.cluster, name = %first.name, address = first.address, "initialised a cluster");
-            self.life.begin_anew();
+            self.life.request_restart();
         }
         Ok(wire::InitResponse {
             cluster: founded.cluster.to_string(),

@@ -2,19 +2,19 @@
 //!
 //! One outbound stream to each peer carries the messages ([`link`]); the peer's responses arrive on its own stream
 //! ([`service`]). A snapshot uses a separate connection and is sent in resumable chunks ([`snapshot`], [`incoming`]),
-//! so that neither it nor anything else that grows with the cluster delays a heartbeat. [`book`] has the peers'
+//! so that neither it nor anything else that grows with the cluster delays a heartbeat. [`address_book`] has the peers'
 //! addresses: from the replicated state, from a peer's own announcement, and from its announcements to others, which
 //! relay them.
 //!
 //! Guarantees: sending never blocks and never queues more than [`link::QUEUED_BYTES`]; what cannot be sent immediately
-//! is dropped, which Raft tolerates. A returning peer is used within [`link::ATTEMPT_EVERY`] of becoming reachable. A
+//! is dropped, which Raft tolerates. A returning peer is used within [`link::ATTEMPT_INTERVAL`] of becoming reachable. A
 //! stream from an unknown sender or another cluster, for another controller, or with an incompatible protocol version
 //! is refused with an explanation.
 //!
 //! Not here: who may open a stream at all, which the auth layer decides from the certificate.
 
+mod address_book;
 mod ask;
-mod book;
 mod incoming;
 mod link;
 mod service;
@@ -39,8 +39,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status, transport::Channel};
 
 pub(crate) use self::incoming::IncomingError;
-pub use self::{book::Announced, service::RaftService};
-use self::{book::Book, incoming::Incoming, link::Link};
+use self::{address_book::AddressBook, incoming::Incoming, link::Link};
+pub use self::{address_book::Announced, service::RaftService};
 use crate::{
     forward,
     raft::{self, EncodedMachine, Message, Store, Transport},
@@ -51,7 +51,7 @@ use crate::{
 
 /// This controller, as it announces itself to its peers.
 #[derive(Clone, Debug)]
-pub struct Me {
+pub struct LocalPeer {
     pub id: PeerId,
     /// The cluster's id.
     pub cluster: String,
@@ -84,9 +84,9 @@ impl fmt::Debug for Peers {
 }
 
 struct Shared {
-    me: Me,
+    me: LocalPeer,
     dial: Dial,
-    book: Book,
+    book: AddressBook,
     links: Mutex<BTreeMap<PeerId, Link>>,
     /// Channels for calls that are forwarded to the leader.
     channels: tokio::sync::Mutex<BTreeMap<PeerId, Channel>>,
@@ -101,11 +101,11 @@ struct Shared {
 
 impl Peers {
     /// The links stop with `stopping`. Partially received snapshots are stored in `incoming`.
-    pub fn new(me: Me, dial: Dial, incoming: PathBuf, stopping: CancellationToken) -> Self {
+    pub fn new(me: LocalPeer, dial: Dial, incoming: PathBuf, stopping: CancellationToken) -> Self {
         Self(Arc::new(Shared {
             me,
             dial,
-            book: Book::default(),
+            book: AddressBook::default(),
             links: Mutex::default(),
             channels: tokio::sync::Mutex::default(),
             incoming: Incoming::new(incoming),
@@ -130,7 +130,7 @@ impl Peers {
         RaftService::new(self.clone(), keys)
     }
 
-    pub fn me(&self) -> &Me {
+    pub fn me(&self) -> &LocalPeer {
         &self.0.me
     }
 
@@ -203,7 +203,7 @@ impl forward::Peers for Peers {
     }
 
     fn leaderless_since(&self) -> Option<SystemTime> {
-        self.0.store.get()?.vacant_since()
+        self.0.store.get()?.leaderless_since()
     }
 
     fn is_removed(&self) -> bool {
@@ -296,4 +296,4 @@ impl Transport for Outbox {
 const MAX_ADDRESS: usize = 260;
 
 /// Timeout for operations that should be instant.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);

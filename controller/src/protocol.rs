@@ -23,7 +23,13 @@ pub(crate) fn speaks(own: &RangeInclusive<u32>, newest: u32, oldest: u32) -> boo
 }
 
 /// The message for a protocol mismatch. It says which side to upgrade.
-pub(crate) fn misfit(own: &RangeInclusive<u32>, who: &str, release: &str, newest: u32, oldest: u32) -> String {
+pub(crate) fn protocol_mismatch(
+    own: &RangeInclusive<u32>,
+    who: &str,
+    release: &str,
+    newest: u32,
+    oldest: u32,
+) -> String {
     let versions = |oldest, newest| match oldest {
         oldest if oldest == 0 || oldest == newest => format!("version {newest}"),
         oldest => format!("versions {oldest} to {newest}"),

@@ -30,12 +30,12 @@
 //! should be a member, which belong to the state and its users. Proposals are not forwarded: a follower returns its
 //! leader's id.
 
-mod chance;
 mod checkpoint;
 mod codec;
 mod disk;
 mod driver;
 mod error;
+mod jitter;
 mod journal;
 mod log;
 mod logger;

@@ -13,17 +13,17 @@ use tokio::{sync::watch, time::Instant};
 use self::rotation::end_rotation;
 pub(crate) use self::rotation::{RotateError, begin_rotation, yet_to_renew};
 use crate::{
+    auth::{Connections, refuse_certificate},
     cluster::{ChangeError, Cluster},
-    doors::{Connections, refuse_certificate},
     identity::{IssueError, OwnIdentity, credentials, holder, sign},
     state::{ClusterState, Grant, Holder, Security, command::Command},
     status::chain,
 };
 
 /// Delay after a failed renewal.
-const AGAIN: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Maximum time between checks: the clock may jump, and the end of a rotation may depend on time alone.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
 enum RenewError {
@@ -48,7 +48,7 @@ enum RenewError {
 }
 
 /// Runs the renewal loop. Never returns.
-pub(crate) async fn keep_fresh(own: OwnIdentity, cluster: Cluster, connections: Connections) {
+pub(crate) async fn run_renewal(own: OwnIdentity, cluster: Cluster, connections: Connections) {
     let mut states = cluster.watch();
     let mut seen: Option<Arc<Security>> = None;
     let mut try_at = Instant::now();
@@ -72,7 +72,7 @@ pub(crate) async fn keep_fresh(own: OwnIdentity, cluster: Cluster, connections: 
                 Ok(()) => tracing::info!(identity = ?own.identity(), "the certificate is renewed"),
                 Err(error) => {
                     tracing::warn!(error = chain(&error), "the certificate is due and cannot be renewed yet");
-                    try_at = Instant::now() + AGAIN;
+                    try_at = Instant::now() + RETRY_DELAY;
                 }
             }
         }
@@ -85,7 +85,7 @@ pub(crate) async fn keep_fresh(own: OwnIdentity, cluster: Cluster, connections: 
 async fn wait(states: &mut watch::Receiver<Arc<ClusterState>>, seen: Option<&Arc<Security>>) {
     let changed = states.wait_for(|state| seen.is_none_or(|seen| !Arc::ptr_eq(seen, &state.security)));
     // A closed store means that the controller is stopping; the caller then cancels this task.
-    let closed = tokio::time::timeout(LOOK, changed).await.is_ok_and(|changed| changed.is_err());
+    let closed = tokio::time::timeout(POLL_INTERVAL, changed).await.is_ok_and(|changed| changed.is_err());
     if closed {
         std::future::pending::<()>().await;
     }

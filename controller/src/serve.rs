@@ -14,7 +14,6 @@ use tonic::{
     service::Routes,
     transport::{Server, server::Router},
 };
-
 use tower::{
     layer::util::{Identity, Stack},
     util::{Either, option_layer},
@@ -22,8 +21,8 @@ use tower::{
 
 use crate::{
     api::{Api, cluster::ClusterApi, enroll::EnrollApi},
+    auth::{self, AuthLayer, AuthStack, Connections},
     dispatch::Dispatcher,
-    doors::{self, Connections, Doors, Guarding},
     forward::Forward,
     identity::OwnIdentity,
     listen::UnixSocket,
@@ -59,18 +58,18 @@ const NO_CLUSTER: &str =
 #[derive(Clone, Debug)]
 pub(crate) struct Services {
     routes: Routes,
-    ways_in: WaysIn,
+    ways_in: Middleware,
 }
 
 /// The layers that every call passes through, in this order.
 #[derive(Clone, Debug)]
-pub(crate) struct WaysIn {
-    pub(crate) doors: Doors,
+pub(crate) struct Middleware {
+    pub(crate) doors: AuthLayer,
     /// `None`: there are no other controllers.
     pub(crate) forward: Option<Forward>,
 }
 
-type Layers = Stack<Either<Forward, Identity>, Guarding>;
+type Layers = Stack<Either<Forward, Identity>, AuthStack>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
@@ -88,7 +87,7 @@ impl Services {
         enroll: EnrollApi,
         raft: Option<RaftService>,
         local: Local,
-        ways_in: WaysIn,
+        ways_in: Middleware,
     ) -> Result<Self, ServeError> {
         let containers = ContainersServer::new(api.clone()).max_decoding_message_size(MAX_MESSAGE);
         let live = LiveServer::new(api.clone()).max_decoding_message_size(MAX_MESSAGE);
@@ -131,12 +130,12 @@ impl Services {
         routes.add_service(LocalServer::new(local).max_decoding_message_size(MAX_MESSAGE)).add_service(health_service);
         let refuse = || async { retry_elsewhere(NO_CLUSTER).into_http::<tonic::body::Body>() };
         let router = routes.routes().into_axum_router().fallback(refuse);
-        let ways_in = WaysIn { doors: Doors::of_nobody(), forward: None };
+        let ways_in = Middleware { doors: AuthLayer::without_state(), forward: None };
         Ok(Self { routes: router.into(), ways_in })
     }
 
     pub(crate) async fn on_unix(self, socket: Arc<UnixSocket>, shutdown: CancellationToken) -> Result<(), ServeError> {
-        let connections = Box::pin(doors::local_connections(&socket));
+        let connections = Box::pin(auth::local_connections(&socket));
         Ok(self.router().serve_with_incoming_shutdown(connections, shutdown.cancelled_owned()).await?)
     }
 
@@ -148,10 +147,10 @@ impl Services {
         let open = listener.local_addr().is_ok_and(|address| address.ip().is_loopback());
         if !open {
             tracing::warn!("connections to --listen are refused: this controller is not in a cluster yet");
-            shutdown.run_until_cancelled(doors::closed_door(&listener)).await;
+            shutdown.run_until_cancelled(auth::reject_connections(&listener)).await;
             return Ok(());
         }
-        let connections = Box::pin(doors::plain_connections(&listener));
+        let connections = Box::pin(auth::plain_connections(&listener));
         Ok(self.router().serve_with_incoming_shutdown(connections, shutdown.cancelled_owned()).await?)
     }
 
@@ -162,7 +161,7 @@ impl Services {
         connections: Connections,
         shutdown: CancellationToken,
     ) -> Result<(), ServeError> {
-        let connections = Box::pin(doors::tls_connections(listener, own, connections));
+        let connections = Box::pin(auth::tls_connections(listener, own, connections));
         Ok(self.router().serve_with_incoming_shutdown(connections, shutdown.cancelled_owned()).await?)
     }
 

@@ -23,7 +23,7 @@ use tokio::{sync::Mutex, task::spawn_blocking};
 pub(crate) use self::key::Key;
 use crate::{
     cluster::{ChangeError, Cluster},
-    home::{Home, HomeError},
+    data_dir::{DataDirError, DataDirectory},
     peers::Peers,
     raft::ReadError,
     state::{ClusterState, command::Command},
@@ -31,12 +31,12 @@ use crate::{
 };
 
 /// Delay between attempts to fetch the key from another controller.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 pub enum VaultError {
     #[error(transparent)]
-    Home(#[from] HomeError),
+    Home(#[from] DataDirError),
     #[error("{0} is damaged: remove it, and the controller gets another copy from the others")]
     Damaged(PathBuf),
     #[error(
@@ -69,10 +69,10 @@ impl From<Unspecified> for VaultError {
 
 /// The key files on this host.
 #[derive(Clone, Debug)]
-pub(crate) struct KeyFiles(Home);
+pub(crate) struct KeyFiles(DataDirectory);
 
 impl KeyFiles {
-    pub(crate) fn new(home: Home) -> Self {
+    pub(crate) fn new(home: DataDirectory) -> Self {
         Self(home)
     }
 
@@ -128,7 +128,7 @@ impl Vault {
                     Ok(_) => return,
                     Err(error) => tracing::warn!(error = chain(&error), "this controller has no copy of the key yet"),
                 }
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             } else if states.changed().await.is_err() {
                 return;
             }

@@ -47,11 +47,11 @@ const QUEUE: usize = 4;
 /// Maximum number of attempts when build nodes fail.
 const MAX_ATTEMPTS: u32 = 3;
 /// How often the progress lines on a terminal are redrawn.
-const REDRAWN: Duration = Duration::from_millis(200);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What to build.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Recipe {
+pub struct BuildSpec {
     /// The build context; `None`: there are no files to copy from.
     pub folder: Option<PathBuf>,
     /// URL of a git repository to use as the build context. It also contains the Dockerfile.
@@ -102,7 +102,7 @@ pub struct Built {
 }
 
 /// Sorts services so that each follows those it is built from. On a dependency cycle, returns the cycle's services.
-pub fn in_order(builds: &BTreeMap<ServiceName, Recipe>) -> Result<Vec<&ServiceName>, Vec<&ServiceName>> {
+pub fn in_order(builds: &BTreeMap<ServiceName, BuildSpec>) -> Result<Vec<&ServiceName>, Vec<&ServiceName>> {
     let mut left: Vec<&ServiceName> = builds.keys().collect();
     let mut order = Vec::new();
     while !left.is_empty() {
@@ -145,7 +145,7 @@ pub fn repository(text: &str, folder: &Path) -> Result<Option<String>, Error> {
 }
 
 /// Reports the errors that can be found without a node.
-pub fn check(recipe: &Recipe) -> Result<(), Error> {
+pub fn check(recipe: &BuildSpec) -> Result<(), Error> {
     if recipe.git.is_some() {
         return Ok(());
     }
@@ -161,7 +161,7 @@ fn checked(text: &str, name: &str) -> Result<roster_dockerfile::Dockerfile, Erro
 }
 
 /// Build arguments that no ARG declares, which usually means a typo.
-fn unused<'r>(recipe: &'r Recipe, file: &roster_dockerfile::Dockerfile) -> Vec<&'r str> {
+fn unused<'r>(recipe: &'r BuildSpec, file: &roster_dockerfile::Dockerfile) -> Vec<&'r str> {
     let of_stages = file
         .stages
         .iter()
@@ -182,7 +182,7 @@ fn unused<'r>(recipe: &'r Recipe, file: &roster_dockerfile::Dockerfile) -> Vec<&
 /// `node`: the build node's name; if empty, the node that built this project before.
 pub async fn build(
     client: &mut BuildsClient<Transport>,
-    recipe: &Recipe,
+    recipe: &BuildSpec,
     node: &str,
     project: &str,
     screen: &mut Screen,
@@ -204,7 +204,7 @@ pub async fn build(
 /// Sets `lost` to the build node if that node was lost and another one can take over.
 async fn attempt(
     client: &mut BuildsClient<Transport>,
-    recipe: &Recipe,
+    recipe: &BuildSpec,
     node: &str,
     project: &str,
     screen: &mut Screen,
@@ -256,7 +256,7 @@ async fn attempt(
     let mut progress = Progress::default();
     let mut supply = Supply::new(named.folders, agents, scope, requests);
     let mut image = String::new();
-    let mut clock = tokio::time::interval(REDRAWN);
+    let mut clock = tokio::time::interval(REDRAW_INTERVAL);
     loop {
         let reply = tokio::select! {
             reply = replies.message() => reply,
@@ -300,8 +300,8 @@ async fn attempt(
 }
 
 /// The network and kernel options of build steps; `None` if all are defaults.
-fn surroundings(recipe: &Recipe) -> Option<wire::BuildSurroundings> {
-    let Recipe { network, hosts, kernel, .. } = recipe;
+fn surroundings(recipe: &BuildSpec) -> Option<wire::BuildSurroundings> {
+    let BuildSpec { network, hosts, kernel, .. } = recipe;
     let is_usual = network.is_none() && hosts.is_empty() && *kernel == KernelSettings::default();
     let network = match network {
         None | Some(NetworkMode::Bridge | NetworkMode::Service(_)) => wire::NetworkMode::Bridge,
@@ -314,7 +314,7 @@ fn surroundings(recipe: &Recipe) -> Option<wire::BuildSurroundings> {
 }
 
 /// Clones the repository and returns a recipe with it as the context, valid while the checkout lives.
-async fn fetched(address: String, recipe: &Recipe) -> Result<(Recipe, Checkout), Error> {
+async fn fetched(address: String, recipe: &BuildSpec) -> Result<(BuildSpec, Checkout), Error> {
     let keep_git_dir = recipe.args.get(KEEP_GIT_DIR).is_some_and(|keep| matches!(keep.as_str(), "1" | "true"));
     let files = blocking(move || {
         let address = git::address(&address)?;
@@ -325,11 +325,11 @@ async fn fetched(address: String, recipe: &Recipe) -> Result<(Recipe, Checkout),
         Dockerfile::File(Some(file)) => Dockerfile::File(Some(files.folder.join(file))),
         other => other.clone(),
     };
-    Ok((Recipe { folder: Some(files.folder.clone()), git: None, dockerfile, ..recipe.clone() }, files))
+    Ok((BuildSpec { folder: Some(files.folder.clone()), git: None, dockerfile, ..recipe.clone() }, files))
 }
 
 /// Returns the Dockerfile's text, its display name, and its path if it is a file.
-fn read(recipe: &Recipe) -> Result<(String, String, Option<PathBuf>), Error> {
+fn read(recipe: &BuildSpec) -> Result<(String, String, Option<PathBuf>), Error> {
     let file = match (&recipe.dockerfile, &recipe.folder) {
         (_, Some(folder)) if !folder.is_dir() => {
             return Err(Error::Refused(format!("the build context directory {} does not exist", folder.display())));

@@ -1,12 +1,12 @@
 //! Definition of the command line and its help text.
 
+mod aliases;
 mod build;
 mod cluster;
 mod containers;
 mod debug;
 mod experiment;
 pub(crate) mod fault;
-mod foreign;
 mod grammar;
 mod history;
 mod image;
@@ -30,12 +30,12 @@ use clap_complete::ArgValueCompleter;
 
 pub use self::build::{Build, StepNetwork};
 pub use self::cluster::{
-    AgentDir, Cluster, Context, Init, Join, MachineRole, PersonRole, Restore, Setting, Sure, Token, User, What,
+    AgentDir, Cluster, Confirm, Context, Init, Join, MachineRole, Restore, Setting, Token, User, UserRole, What,
 };
 pub use self::containers::{Commit, Diff, Export, Kill, Pause, Restart, Stats, Top, Unpause};
 pub use self::debug::Debug;
 pub use self::experiment::{Experiment, ReportExperiments, RunExperiment};
-pub use self::fault::{Cut, Daemon, EndFaults, Fault, KillFault, Lasting, Slow, Squeeze};
+pub use self::fault::{Cut, Daemon, EndFaults, Fault, FaultDuration, KillFault, Slow, Squeeze};
 pub use self::grammar::{command, parse};
 pub use self::history::{History, Rollback, Why};
 pub use self::image::{Image, Nodes};
@@ -47,13 +47,13 @@ pub use self::registry::{Login, Logout, Push, Search};
 pub use self::rollout::{ChangeRollout, Rollout, RolloutStatus, RolloutTarget};
 pub use self::secret::{CreateKept, Kept};
 pub use self::show::{Inspect, Kind, Listing, Logs, Output, Ps, Services, Shape};
-pub use self::spec::{Config, Document, Files, Reading, SpecFile};
+pub use self::spec::{ComposeOptions, Config, Document, Files, SpecFile};
 pub use self::timeline::{Events, Incidents};
 pub use self::values::{Moment, Revisions, Since, Tail};
 use self::values::{duration, replicas};
 pub use self::volume::{CreateVolume, ExportVolume, ImportVolume, RemoveVolumes, Volume};
 use crate::{
-    client::{Variables, Wishes},
+    client::{ConnectOptions, Variables},
     complete,
 };
 
@@ -102,7 +102,7 @@ pub struct Cli {
     pub command: Command,
 }
 
-/// clap does not read the environment variables, so that precedence is decided in one place, [`Wishes`].
+/// clap does not read the environment variables, so that precedence is decided in one place, [`ConnectOptions`].
 #[derive(Debug, Args)]
 pub struct Connection {
     /// A controller, as HOST:PORT or unix:///PATH; several separated by commas [env: ROSTER_ENDPOINT]
@@ -127,9 +127,16 @@ pub struct Connection {
 }
 
 impl Connection {
-    pub fn wishes(self) -> Wishes {
+    pub fn wishes(self) -> ConnectOptions {
         let Self { endpoint, context, credentials, stale, request_timeout } = self;
-        Wishes { endpoints: endpoint, context, credentials, variables: Variables::read(), stale, request_timeout }
+        ConnectOptions {
+            endpoints: endpoint,
+            context,
+            credentials,
+            variables: Variables::read(),
+            stale,
+            request_timeout,
+        }
     }
 }
 

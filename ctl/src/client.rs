@@ -14,8 +14,8 @@ mod tests;
 use std::sync::Once;
 
 use roster_proto::{
-    replay::Again,
-    whole,
+    paging,
+    retry::RetryPolicy,
     wire::{
         self, builds_client::BuildsClient, cluster_client::ClusterClient, containers_client::ContainersClient,
         control_client::ControlClient, faults_client::FaultsClient, files_client::FilesClient,
@@ -27,7 +27,7 @@ use roster_proto::{
 pub use self::{
     clock::now,
     endpoint::Endpoint,
-    target::{Target, Variables, Wishes},
+    target::{ConnectOptions, Target, Variables},
     transport::Transport,
 };
 use crate::{error::Error, render};
@@ -36,11 +36,11 @@ use crate::{error::Error, render};
 pub const LOCAL_ENDPOINT: &str = "unix:///run/roster/controller.sock";
 
 /// Maximum size of a response message. The largest is the plan of a large stack.
-const MAX_ANSWER: usize = 64 << 20;
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 pub type Client = ControlClient<Transport>;
 
-async fn connected(wishes: &Wishes) -> Result<Transport, Error> {
+async fn connected(wishes: &ConnectOptions) -> Result<Transport, Error> {
     // A command may connect several times.
     static WARNED: Once = Once::new();
     let target = wishes.target()?;
@@ -51,92 +51,92 @@ async fn connected(wishes: &Wishes) -> Result<Transport, Error> {
 }
 
 /// Connects eagerly, so that an unreachable controller is reported before any work begins.
-pub async fn control(wishes: &Wishes) -> Result<Client, Error> {
+pub async fn control(wishes: &ConnectOptions) -> Result<Client, Error> {
     Ok(control_over(connected(wishes).await?))
 }
 
 pub fn control_over(transport: Transport) -> Client {
-    ControlClient::new(transport).max_decoding_message_size(MAX_ANSWER)
+    ControlClient::new(transport).max_decoding_message_size(MAX_RESPONSE_BYTES)
 }
 
 pub type Containers = ContainersClient<Transport>;
 
 /// Both clients share one connection.
-pub async fn containers(wishes: &Wishes) -> Result<(Containers, Client), Error> {
+pub async fn containers(wishes: &ConnectOptions) -> Result<(Containers, Client), Error> {
     let transport = connected(wishes).await?;
-    let containers = ContainersClient::new(transport.clone()).max_decoding_message_size(MAX_ANSWER);
+    let containers = ContainersClient::new(transport.clone()).max_decoding_message_size(MAX_RESPONSE_BYTES);
     Ok((containers, control_over(transport)))
 }
 
-pub async fn builds(wishes: &Wishes) -> Result<BuildsClient<Transport>, Error> {
-    Ok(BuildsClient::new(connected(wishes).await?).max_decoding_message_size(MAX_ANSWER))
+pub async fn builds(wishes: &ConnectOptions) -> Result<BuildsClient<Transport>, Error> {
+    Ok(BuildsClient::new(connected(wishes).await?).max_decoding_message_size(MAX_RESPONSE_BYTES))
 }
 
-pub async fn library(wishes: &Wishes) -> Result<LibraryClient<Transport>, Error> {
-    Ok(LibraryClient::new(connected(wishes).await?).max_decoding_message_size(MAX_ANSWER))
+pub async fn library(wishes: &ConnectOptions) -> Result<LibraryClient<Transport>, Error> {
+    Ok(LibraryClient::new(connected(wishes).await?).max_decoding_message_size(MAX_RESPONSE_BYTES))
 }
 
 pub type Networks = NetworksClient<Transport>;
 
 /// Both clients share one connection.
-pub async fn networks(wishes: &Wishes) -> Result<(Networks, Client), Error> {
+pub async fn networks(wishes: &ConnectOptions) -> Result<(Networks, Client), Error> {
     let transport = connected(wishes).await?;
     Ok((networks_over(transport.clone()), control_over(transport)))
 }
 
 pub fn networks_over(transport: Transport) -> Networks {
-    NetworksClient::new(transport).max_decoding_message_size(MAX_ANSWER)
+    NetworksClient::new(transport).max_decoding_message_size(MAX_RESPONSE_BYTES)
 }
 
 pub type Volumes = VolumesClient<Transport>;
 
-pub async fn volumes(wishes: &Wishes) -> Result<Volumes, Error> {
+pub async fn volumes(wishes: &ConnectOptions) -> Result<Volumes, Error> {
     Ok(volumes_over(connected(wishes).await?))
 }
 
 pub fn volumes_over(transport: Transport) -> Volumes {
-    VolumesClient::new(transport).max_decoding_message_size(MAX_ANSWER)
+    VolumesClient::new(transport).max_decoding_message_size(MAX_RESPONSE_BYTES)
 }
 
 pub type Faults = FaultsClient<Transport>;
 
-pub async fn faults(wishes: &Wishes) -> Result<Faults, Error> {
+pub async fn faults(wishes: &ConnectOptions) -> Result<Faults, Error> {
     Ok(faults_over(connected(wishes).await?))
 }
 
 pub fn faults_over(transport: Transport) -> Faults {
-    FaultsClient::new(transport).max_decoding_message_size(MAX_ANSWER)
+    FaultsClient::new(transport).max_decoding_message_size(MAX_RESPONSE_BYTES)
 }
 
 /// Both clients share one connection.
-pub async fn scheduler(wishes: &Wishes) -> Result<(SchedulerClient<Transport>, Client), Error> {
+pub async fn scheduler(wishes: &ConnectOptions) -> Result<(SchedulerClient<Transport>, Client), Error> {
     let transport = connected(wishes).await?;
-    let scheduler = SchedulerClient::new(transport.clone()).max_decoding_message_size(MAX_ANSWER);
+    let scheduler = SchedulerClient::new(transport.clone()).max_decoding_message_size(MAX_RESPONSE_BYTES);
     Ok((scheduler, control_over(transport)))
 }
 
-pub async fn files(wishes: &Wishes) -> Result<FilesClient<Transport>, Error> {
+pub async fn files(wishes: &ConnectOptions) -> Result<FilesClient<Transport>, Error> {
     Ok(files_over(connected(wishes).await?))
 }
 
 pub fn files_over(transport: Transport) -> FilesClient<Transport> {
-    FilesClient::new(transport).max_decoding_message_size(MAX_ANSWER)
+    FilesClient::new(transport).max_decoding_message_size(MAX_RESPONSE_BYTES)
 }
 
-pub async fn cluster(wishes: &Wishes) -> Result<ClusterClient<Transport>, Error> {
+pub async fn cluster(wishes: &ConnectOptions) -> Result<ClusterClient<Transport>, Error> {
     Ok(cluster_over(connected(wishes).await?))
 }
 
 pub fn cluster_over(transport: Transport) -> ClusterClient<Transport> {
-    ClusterClient::new(transport).max_decoding_message_size(MAX_ANSWER)
+    ClusterClient::new(transport).max_decoding_message_size(MAX_RESPONSE_BYTES)
 }
 
-pub async fn live(wishes: &Wishes) -> Result<LiveClient<Transport>, Error> {
+pub async fn live(wishes: &ConnectOptions) -> Result<LiveClient<Transport>, Error> {
     Ok(LiveClient::new(connected(wishes).await?))
 }
 
 /// The client for calls that only root on the controller's own host may make.
-pub async fn local(wishes: &Wishes) -> Result<LocalClient<Transport>, Error> {
+pub async fn local(wishes: &ConnectOptions) -> Result<LocalClient<Transport>, Error> {
     Ok(LocalClient::new(wishes.local_target()?.connect().await?))
 }
 
@@ -144,22 +144,22 @@ pub async fn services(
     client: &Client,
     request: wire::ListServicesRequest,
 ) -> Result<wire::ListServicesResponse, tonic::Status> {
-    whole::listing(async || client.clone().list_services(request.clone()).await).await
+    paging::listing(async || client.clone().list_services(request.clone()).await).await
 }
 
 pub async fn tasks(client: &Client, request: wire::ListTasksRequest) -> Result<wire::ListTasksResponse, tonic::Status> {
-    whole::listing(async || client.clone().list_tasks(request.clone()).await).await
+    paging::listing(async || client.clone().list_tasks(request.clone()).await).await
 }
 
 pub async fn nodes(client: &Client) -> Result<wire::ListNodesResponse, tonic::Status> {
-    whole::listing(async || client.clone().list_nodes(wire::ListNodesRequest {}).await).await
+    paging::listing(async || client.clone().list_nodes(wire::ListNodesRequest {}).await).await
 }
 
 pub async fn all_networks(client: &Networks) -> Result<wire::ListNetworksResponse, tonic::Status> {
-    whole::listing(async || client.clone().list(wire::ListNetworksRequest {}).await).await
+    paging::listing(async || client.clone().list(wire::ListNetworksRequest {}).await).await
 }
 
 /// Whether a stream that failed with this status can be resumed with another controller.
-pub fn goes_on(status: &tonic::Status) -> bool {
-    Again::of_status(status) != Again::Never
+pub fn is_resumable(status: &tonic::Status) -> bool {
+    RetryPolicy::of_status(status) != RetryPolicy::Never
 }

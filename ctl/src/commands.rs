@@ -1,7 +1,7 @@
 //! One module per command. Each calls the controller, waits if required, and prints the result.
 
 mod apply;
-mod beside;
+mod bind_check;
 mod build;
 mod cluster;
 mod config;
@@ -46,15 +46,15 @@ use serde::Serialize;
 
 pub use self::live::DetachKeys;
 use crate::{
-    cli::{Cli, Command, Config, Listing, Shape, Sure},
+    cli::{Cli, Command, Config, Confirm, Listing, Shape},
     client::{self, now},
     complete,
     compose::Problem,
-    error::{Ending, Error},
+    error::{Error, Outcome},
     render::{self, Format, filter, table::Table, template::get},
 };
 
-pub async fn run(cli: Cli) -> Result<Ending, Error> {
+pub async fn run(cli: Cli) -> Result<Outcome, Error> {
     let wishes = cli.connection.wishes();
     let connect = || client::control(&wishes);
     match cli.command {
@@ -117,13 +117,13 @@ pub async fn run(cli: Cli) -> Result<Ending, Error> {
         Command::User(args) => user::run(args, &wishes).await,
         Command::Context(args) => context::run(args, wishes).await,
         Command::Version(args) => version::run(args, &wishes).await,
-        Command::Completion { shell } => write_out(&complete::script(shell)?).map(|()| Ending::Done),
+        Command::Completion { shell } => write_out(&complete::script(shell)?).map(|()| Outcome::Done),
         Command::Man { folder } => manual::write(&folder),
     }
 }
 
 /// Asks for confirmation before an irreversible action. Without a terminal, `--yes` is required.
-fn confirm(sure: &Sure, question: &str) -> Result<(), Error> {
+fn confirm(sure: &Confirm, question: &str) -> Result<(), Error> {
     if sure.yes {
         return Ok(());
     }

@@ -15,7 +15,7 @@ use tonic::Status;
 
 use crate::{
     cli,
-    client::{self, Client, Variables, Wishes},
+    client::{self, Client, ConnectOptions, Variables},
     context::{Config, LOCAL},
     error::Error,
 };
@@ -24,7 +24,7 @@ use crate::{
 const VARIABLE: &str = "ROSTER_COMPLETE";
 
 /// Timeout for fetching names; a typing user will not wait longer.
-const PATIENCE: Duration = Duration::from_millis(400);
+const COMPLETION_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// If a shell requested completions, prints them and exits.
 pub fn answer() {
@@ -42,7 +42,7 @@ pub fn script(shell: Shell) -> Result<String, Error> {
     Ok(String::from_utf8_lossy(&script).into_owned())
 }
 
-fn fitting(current: &OsStr, names: impl IntoIterator<Item = String>) -> Vec<CompletionCandidate> {
+fn matching(current: &OsStr, names: impl IntoIterator<Item = String>) -> Vec<CompletionCandidate> {
     let current = current.to_string_lossy();
     let mut names: Vec<String> = names.into_iter().filter(|name| name.starts_with(&*current)).collect();
     names.sort();
@@ -51,7 +51,7 @@ fn fitting(current: &OsStr, names: impl IntoIterator<Item = String>) -> Vec<Comp
 }
 
 /// The connection options in the partially typed command line.
-fn wishes() -> Wishes {
+fn wishes() -> ConnectOptions {
     let words: Vec<String> = std::env::args().skip_while(|word| word != "--").skip(2).collect();
     let option = |name: &str| {
         words.iter().enumerate().find_map(|(at, word)| match word.strip_prefix(name)? {
@@ -59,18 +59,18 @@ fn wishes() -> Wishes {
             rest => rest.strip_prefix('=').map(str::to_owned),
         })
     };
-    Wishes {
+    ConnectOptions {
         endpoints: option("--endpoint").map(|all| all.split(',').map(str::to_owned).collect()).unwrap_or_default(),
         context: option("--context"),
         credentials: option("--credentials").map(Into::into),
         variables: Variables::read(),
         stale: true,
-        request_timeout: PATIENCE,
+        request_timeout: COMPLETION_TIMEOUT,
     }
 }
 
 /// Runs a query against the cluster. Any error gives an empty list.
-fn asked<T, F>(question: impl FnOnce(client::Transport) -> F) -> Vec<T>
+fn query_cluster<T, F>(question: impl FnOnce(client::Transport) -> F) -> Vec<T>
 where
     F: Future<Output = Result<Vec<T>, Status>>,
 {
@@ -81,7 +81,7 @@ where
             question(transport).await.ok()
         };
         // The timer must be created inside the runtime.
-        tokio::time::timeout(PATIENCE, answered).await
+        tokio::time::timeout(COMPLETION_TIMEOUT, answered).await
     });
     runtime.shutdown_background();
     answer.ok().flatten().unwrap_or_default()
@@ -107,19 +107,19 @@ fn stacks_of(whole: &[String]) -> impl Iterator<Item = String> {
 }
 
 fn all_services() -> Vec<String> {
-    asked(async |transport| whole_services(&client::control_over(transport)).await)
+    query_cluster(async |transport| whole_services(&client::control_over(transport)).await)
 }
 
 pub fn services(current: &OsStr) -> Vec<CompletionCandidate> {
-    fitting(current, short(&all_services(), current))
+    matching(current, short(&all_services(), current))
 }
 
 pub fn services_to_scale(current: &OsStr) -> Vec<CompletionCandidate> {
-    fitting(current, short(&all_services(), current).into_iter().map(|name| name + "="))
+    matching(current, short(&all_services(), current).into_iter().map(|name| name + "="))
 }
 
 pub fn stacks(current: &OsStr) -> Vec<CompletionCandidate> {
-    fitting(current, stacks_of(&all_services()))
+    matching(current, stacks_of(&all_services()))
 }
 
 /// The revisions of the stack that precedes the argument.
@@ -128,21 +128,21 @@ pub fn revisions(current: &OsStr) -> Vec<CompletionCandidate> {
     let Some(stack) = std::env::args().skip_while(before).skip(1).find(|word| !word.starts_with('-')) else {
         return Vec::new();
     };
-    let numbers = asked(async |transport| {
+    let numbers = query_cluster(async |transport| {
         let answer = client::control_over(transport).revisions(wire::RevisionsRequest { stack: stack.clone() }).await?;
         Ok(answer.into_inner().revisions.into_iter().map(|revision| revision.number.to_string()).collect())
     });
-    fitting(current, numbers)
+    matching(current, numbers)
 }
 
 pub fn stacks_and_services(current: &OsStr) -> Vec<CompletionCandidate> {
     let whole = all_services();
-    fitting(current, stacks_of(&whole).chain(short(&whole, current)))
+    matching(current, stacks_of(&whole).chain(short(&whole, current)))
 }
 
 /// Stacks, services and, once something is typed, replicas.
 fn all_targets(current: &OsStr) -> Vec<String> {
-    asked(async |transport| {
+    query_cluster(async |transport| {
         let client = client::control_over(transport);
         let whole = whole_services(&client).await?;
         let mut names: Vec<String> = stacks_of(&whole).chain(short(&whole, current)).collect();
@@ -157,66 +157,66 @@ fn all_targets(current: &OsStr) -> Vec<String> {
 }
 
 pub fn targets(current: &OsStr) -> Vec<CompletionCandidate> {
-    fitting(current, all_targets(current))
+    matching(current, all_targets(current))
 }
 
 pub fn targets_and_nodes(current: &OsStr) -> Vec<CompletionCandidate> {
-    fitting(current, all_targets(current).into_iter().chain(all_nodes()))
+    matching(current, all_targets(current).into_iter().chain(all_nodes()))
 }
 
 /// Completes an argument of `cp`: a container or a local path.
 pub fn places(current: &OsStr) -> Vec<CompletionCandidate> {
     let mut places = PathCompleter::any().complete(current);
     if !current.to_string_lossy().starts_with(['/', '.']) {
-        places.extend(fitting(current, all_targets(current).into_iter().map(|name| name + ":")));
+        places.extend(matching(current, all_targets(current).into_iter().map(|name| name + ":")));
     }
     places
 }
 
 fn all_nodes() -> Vec<String> {
-    asked(async |transport| {
+    query_cluster(async |transport| {
         let answer = client::nodes(&client::control_over(transport)).await?;
         Ok(answer.nodes.into_iter().map(|node| node.id).collect())
     })
 }
 
 pub fn nodes(current: &OsStr) -> Vec<CompletionCandidate> {
-    fitting(current, all_nodes())
+    matching(current, all_nodes())
 }
 
 pub fn faults(current: &OsStr) -> Vec<CompletionCandidate> {
-    let ids = asked(async |transport| {
+    let ids = query_cluster(async |transport| {
         let faults = client::faults_over(transport).list(wire::ListFaultsRequest {}).await?.into_inner().faults;
         Ok(faults.into_iter().map(|fault| fault.id).collect())
     });
-    fitting(current, ids)
+    matching(current, ids)
 }
 
 pub fn networks(current: &OsStr) -> Vec<CompletionCandidate> {
-    let names = asked(async |transport| {
+    let names = query_cluster(async |transport| {
         let networks = client::all_networks(&client::networks_over(transport)).await?.networks;
         Ok(networks.into_iter().map(|network| network.name).collect())
     });
-    fitting(current, names)
+    matching(current, names)
 }
 
 pub fn images(current: &OsStr) -> Vec<CompletionCandidate> {
-    let names = asked(async |transport| {
+    let names = query_cluster(async |transport| {
         let request = wire::ListImagesRequest { nodes: Vec::new() };
         let images = client::control_over(transport).list_images(request).await?.into_inner().images;
         Ok(images.into_iter().flat_map(|image| image.names).collect())
     });
-    fitting(current, names)
+    matching(current, names)
 }
 
 pub fn volumes(current: &OsStr) -> Vec<CompletionCandidate> {
-    let names = asked(async |transport| {
+    let names = query_cluster(async |transport| {
         let answer = client::volumes_over(transport)
             .list(wire::ListVolumesRequest { spares_data: true, ..Default::default() })
             .await?;
         Ok(answer.into_inner().volumes.into_iter().map(|volume| volume.name).collect())
     });
-    fitting(current, names)
+    matching(current, names)
 }
 
 /// The names of secrets, or of configs after `rctl config`.
@@ -225,38 +225,38 @@ pub fn kept(current: &OsStr) -> Vec<CompletionCandidate> {
         true => wire::FileKind::Config,
         false => wire::FileKind::Secret,
     };
-    let names = asked(async |transport| {
+    let names = query_cluster(async |transport| {
         let answer = client::files_over(transport).list(wire::ListFilesRequest { kind: kind.into() }).await?;
         Ok(answer.into_inner().files.into_iter().map(|file| file.name).collect())
     });
-    fitting(current, names)
+    matching(current, names)
 }
 
 pub fn controllers(current: &OsStr) -> Vec<CompletionCandidate> {
-    let names = asked(async |transport| {
+    let names = query_cluster(async |transport| {
         let status = client::cluster_over(transport).status(wire::ClusterStatusRequest {}).await?.into_inner();
         Ok(status.controllers.into_iter().map(|controller| controller.name).collect())
     });
-    fitting(current, names)
+    matching(current, names)
 }
 
 pub fn tokens(current: &OsStr) -> Vec<CompletionCandidate> {
-    let ids = asked(async |transport| {
+    let ids = query_cluster(async |transport| {
         let answer = client::cluster_over(transport).list_tokens(wire::ListTokensRequest {}).await?;
         Ok(answer.into_inner().tokens.into_iter().map(|token| token.id).collect())
     });
-    fitting(current, ids)
+    matching(current, ids)
 }
 
 pub fn users(current: &OsStr) -> Vec<CompletionCandidate> {
-    let names = asked(async |transport| {
+    let names = query_cluster(async |transport| {
         let answer = client::cluster_over(transport).list_users(wire::ListUsersRequest {}).await?;
         Ok(answer.into_inner().users.into_iter().map(|user| user.name).collect())
     });
-    fitting(current, names)
+    matching(current, names)
 }
 
 pub fn contexts(current: &OsStr) -> Vec<CompletionCandidate> {
     let known = Config::load().unwrap_or_default().contexts.into_keys();
-    fitting(current, known.chain([LOCAL.to_owned()]))
+    matching(current, known.chain([LOCAL.to_owned()]))
 }

@@ -34,6 +34,7 @@ mod extends;
 mod files;
 mod gpus;
 mod health;
+mod ignored_keys;
 mod include;
 mod interpolate;
 mod json;
@@ -42,7 +43,6 @@ mod keys;
 mod limits;
 mod locate;
 mod merge;
-mod moot;
 mod mounts;
 mod names;
 mod networks;
@@ -67,8 +67,6 @@ mod words;
 mod yaml;
 
 #[cfg(test)]
-mod spellings;
-#[cfg(test)]
 mod tests;
 
 use self::{
@@ -79,7 +77,7 @@ use self::{
     sources::{Sources, Variables},
     yaml::{Entry, Node},
 };
-use crate::build::Recipe;
+use crate::build::BuildSpec;
 pub(crate) use locate::is_here;
 pub(crate) use networks::host_address;
 pub use problem::{Excerpt, Location, Problem, Problems, Severity};
@@ -102,7 +100,7 @@ pub struct Options {
 }
 
 /// The build definition of each service that has one.
-pub type Builds = BTreeMap<ServiceName, Recipe>;
+pub type Builds = BTreeMap<ServiceName, BuildSpec>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Loaded {

@@ -50,7 +50,7 @@ pub enum Error {
 
 /// The outcome of a command that did not fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
+pub enum Outcome {
     Done,
     /// `plan` found changes to apply.
     Changes,
@@ -73,13 +73,13 @@ impl Error {
     }
 }
 
-impl Ending {
+impl Outcome {
     pub fn exit_code(self) -> u8 {
         match self {
-            Ending::Done => 0,
-            Ending::Changes => 2,
-            Ending::Detached => 130,
-            Ending::Program(code) => code,
+            Outcome::Done => 0,
+            Outcome::Changes => 2,
+            Outcome::Detached => 130,
+            Outcome::Program(code) => code,
         }
     }
 }

@@ -17,10 +17,10 @@ use nix::libc;
 use roster_proto::wire::TerminalSize;
 
 /// The size to assume if neither stdout nor stdin is a terminal that reports one.
-const USUAL: TerminalSize = TerminalSize { rows: 24, columns: 80 };
+const DEFAULT_SIZE: TerminalSize = TerminalSize { rows: 24, columns: 80 };
 
 /// The original terminal settings. Set once, because rctl has only one standard input.
-static BEFORE: OnceLock<libc::termios> = OnceLock::new();
+static ORIGINAL_TERMIOS: OnceLock<libc::termios> = OnceLock::new();
 static IS_RAW: AtomicBool = AtomicBool::new(false);
 static ON_PANIC: Once = Once::new();
 
@@ -36,7 +36,7 @@ impl Raw {
         let mut now: libc::termios = unsafe { std::mem::zeroed() };
         // SAFETY: tcgetattr fills the struct, which outlives the call.
         nix::errno::Errno::result(unsafe { libc::tcgetattr(stdin, &raw mut now) })?;
-        let mut raw = *BEFORE.get_or_init(|| now);
+        let mut raw = *ORIGINAL_TERMIOS.get_or_init(|| now);
         // SAFETY: cfmakeraw only modifies the struct.
         unsafe { libc::cfmakeraw(&raw mut raw) };
         ON_PANIC.call_once(|| {
@@ -61,7 +61,7 @@ impl Drop for Raw {
 
 /// Restores the terminal. Makes only async-signal-safe calls.
 pub fn restore() {
-    if let (true, Some(before)) = (IS_RAW.swap(false, Ordering::SeqCst), BEFORE.get()) {
+    if let (true, Some(before)) = (IS_RAW.swap(false, Ordering::SeqCst), ORIGINAL_TERMIOS.get()) {
         // SAFETY: tcsetattr only reads the struct. An error means that the terminal is gone, so there is nothing to
         // restore.
         unsafe { libc::tcsetattr(libc::STDIN_FILENO, libc::TCSANOW, before) };
@@ -71,7 +71,7 @@ pub fn restore() {
 /// The size of the terminal on stdout, or else of the one on stdin.
 pub fn size() -> TerminalSize {
     let (stdout, stdin) = (io::stdout(), io::stdin());
-    size_of(stdout.as_fd()).or_else(|| size_of(stdin.as_fd())).unwrap_or(USUAL)
+    size_of(stdout.as_fd()).or_else(|| size_of(stdin.as_fd())).unwrap_or(DEFAULT_SIZE)
 }
 
 fn size_of(terminal: BorrowedFd<'_>) -> Option<TerminalSize> {

@@ -1,14 +1,14 @@
 //! Roster's API and shared data model.
 //!
 //! * [`wire`]: the generated messages and services, documented by the comments in `proto/*.proto`.
-//! * [`call`], [`replay`] and [`whole`]: classifying methods, retrying calls, and reassembling multi-message responses.
+//! * [`call`], [`retry`] and [`paging`]: classifying methods, retrying calls, and reassembling multi-message responses.
 //! * [`convert`]: the only conversion between wire and domain types. Every incoming message is validated there.
 //! * The other modules: the domain types, as plain data. They are pure: no clock, no files, no network.
 
 pub mod call;
 pub mod convert;
-pub mod replay;
-pub mod whole;
+pub mod paging;
+pub mod retry;
 
 /// The versions of the agent protocol that a controller serves: its own and the earlier ones that it still supports.
 ///

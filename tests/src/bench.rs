@@ -37,8 +37,8 @@ use nix::{
     unistd::Pid,
 };
 
-const PATIENCE: Duration = Duration::from_secs(120);
-const LOOK_EVERY: Duration = Duration::from_millis(1);
+const TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Starting many containers needs every core, so sleep between polls for this multiple of the last poll's duration.
 const REST: u32 = 4;
 const MANY: usize = 10;
@@ -48,12 +48,12 @@ const MANY: usize = 10;
 /// Polling takes CPU time from what is measured, so the command lines of unrelated processes that already exist are
 /// read only once.
 #[derive(Debug)]
-pub struct Census {
+pub struct ProcessCounter {
     wanted: Vec<u8>,
     others: BTreeSet<u32>,
 }
 
-impl Census {
+impl ProcessCounter {
     /// Call this just before the measurement starts.
     pub fn new(marker: &str) -> Self {
         let mut census = Self { wanted: command_line(marker), others: BTreeSet::new() };
@@ -80,13 +80,13 @@ impl Census {
     pub fn wait_for(&self, count: usize) -> Result<BTreeSet<u32>, String> {
         let rest = if count > MANY { REST } else { 0 };
         wait_resting(rest, || Some(self.count()).filter(|pids| pids.len() == count))
-            .ok_or_else(|| format!("{} of {count} containers run after {PATIENCE:?}", self.count().len()))
+            .ok_or_else(|| format!("{} of {count} containers run after {TIMEOUT:?}", self.count().len()))
     }
 }
 
 /// The matching PIDs at this moment.
 pub fn sleepers(marker: &str) -> BTreeSet<u32> {
-    Census { wanted: command_line(marker), others: BTreeSet::new() }.count()
+    ProcessCounter { wanted: command_line(marker), others: BTreeSet::new() }.count()
 }
 
 fn command_line(marker: &str) -> Vec<u8> {
@@ -99,24 +99,24 @@ pub fn wait_for<T>(look: impl FnMut() -> Option<T>) -> Option<T> {
 }
 
 fn wait_resting<T>(rest: u32, mut look: impl FnMut() -> Option<T>) -> Option<T> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let began = Instant::now();
         match look() {
             Some(found) => return Some(found),
             None if Instant::now() > deadline => return None,
-            None => std::thread::sleep(LOOK_EVERY.max(began.elapsed() * rest)),
+            None => std::thread::sleep(POLL_INTERVAL.max(began.elapsed() * rest)),
         }
     }
 }
 
 pub fn wait_for_count(marker: &str, count: usize) -> Result<BTreeSet<u32>, String> {
-    Census::new(marker).wait_for(count)
+    ProcessCounter::new(marker).wait_for(count)
 }
 
 /// Time from the SIGKILL of one container's process until its replacement exists.
 pub fn kill_to_replacement(marker: &str) -> Result<Duration, String> {
-    let census = Census::new(marker);
+    let census = ProcessCounter::new(marker);
     let before = census.count();
     let victim = *before.first().ok_or("no container runs")?;
     let began = Instant::now();
@@ -125,7 +125,7 @@ pub fn kill_to_replacement(marker: &str) -> Result<Duration, String> {
         let now = census.count();
         (now.len() == before.len() && !now.contains(&victim)).then(|| began.elapsed())
     })
-    .ok_or_else(|| format!("no replacement of process {victim} after {PATIENCE:?}"))
+    .ok_or_else(|| format!("no replacement of process {victim} after {TIMEOUT:?}"))
 }
 
 pub fn median(mut values: Vec<f64>) -> Option<f64> {

@@ -8,21 +8,21 @@ use std::{
     time::Duration,
 };
 
-use crate::{lab::trial::Trial, netns::Netns, wait};
+use crate::{lab::trial::TestCluster, netns::Netns, wait};
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between a client's requests. It is not a wait for anything: without it, the client would take the daemons' CPU
 /// time.
 const PACE: Duration = Duration::from_millis(10);
 /// Minimum number of requests per client, because a short event may have delayed effects.
-const FEWEST: u32 = 60;
+const MIN_REQUESTS: u32 = 60;
 
 pub type Ask<'a> = &'a (dyn Fn() -> io::Result<()> + Sync);
 
 /// Fetches a page over a new connection.
 pub fn get(address: Ipv4Addr, port: u16, path: &str) -> io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&SocketAddr::from((address, port)), PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    let mut stream = TcpStream::connect_timeout(&SocketAddr::from((address, port)), TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
@@ -38,7 +38,7 @@ pub fn throughout<T>(what: &str, clients: &[(&Netns, Ask<'_>)], happens: impl Fn
     let is_over = AtomicBool::new(false);
     let keep_asking = |ask: Ask<'_>| {
         let mut times = 0;
-        while !is_over.load(Ordering::Relaxed) || times < FEWEST {
+        while !is_over.load(Ordering::Relaxed) || times < MIN_REQUESTS {
             ask().map_err(|error| format!("after {times} requests: {error}"))?;
             times += 1;
             thread::sleep(PACE);
@@ -60,14 +60,14 @@ pub fn throughout<T>(what: &str, clients: &[(&Netns, Ask<'_>)], happens: impl Fn
 
 /// One external client for each of these hosts, which requests a service's page at its published port.
 #[derive(Clone, Copy, Debug)]
-pub struct Outsiders<'a> {
-    pub trial: &'a Trial,
+pub struct ExternalClients<'a> {
+    pub trial: &'a TestCluster,
     pub hosts: &'a [&'a str],
     pub service: &'a str,
     pub port: u16,
 }
 
-impl Outsiders<'_> {
+impl ExternalClients<'_> {
     #[track_caller]
     pub fn until_answered(self) -> Self {
         let stranger = self.trial.done(self.trial.lab.operator());

@@ -16,7 +16,7 @@ use nix::{
 };
 use tempfile::TempDir;
 
-use crate::{drive::Drive, leftovers, netns::Netns, wait};
+use crate::{drive::Rctl, leftovers, netns::Netns, wait};
 
 /// The image that `deploy/hello/build` creates.
 pub const IMAGE: &str = "roster-hello";
@@ -299,7 +299,7 @@ impl Cluster {
     }
 }
 
-impl Drive for Cluster {
+impl Rctl for Cluster {
     fn rctl_command(&self, arguments: &[&str]) -> Command {
         let mut command = self.netns.command(bin("rctl"));
         command.args(arguments).env("ROSTER_ENDPOINT", self.endpoint()).env("NO_COLOR", "1").stdin(Stdio::null());
@@ -329,11 +329,11 @@ impl Drop for Cluster {
 }
 
 fn end(child: Option<Child>, signal: Signal) {
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
     let Some(mut child) = child else { return };
     // An exited child keeps its PID until it is reaped, so the signal cannot hit another process.
     let sent = kill(Pid::from_raw(child.id().cast_signed()), signal);
-    let deadline = std::time::Instant::now() + PATIENCE;
+    let deadline = std::time::Instant::now() + TIMEOUT;
     while sent.is_ok() && matches!(child.try_wait(), Ok(None)) {
         if std::time::Instant::now() > deadline {
             eprintln!("a daemon did not end on {signal}; killing it");

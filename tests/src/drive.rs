@@ -29,7 +29,7 @@ impl From<process::Output> for Output {
     }
 }
 
-pub trait Drive {
+pub trait Rctl {
     /// Builds an `rctl` command for this cluster.
     fn rctl_command(&self, arguments: &[&str]) -> Command;
 

@@ -9,7 +9,7 @@
 //! A power cut of a namespace does not lose unsynced writes, because this machine's page cache survives. A power cut of
 //! a virtual machine does.
 
-mod founding;
+mod bootstrap;
 mod host;
 mod machine;
 mod processes;
@@ -47,7 +47,7 @@ use crate::{
 
 pub const DEFAULT_HOSTS: u8 = 5;
 /// Limited by the address range, not by the bridge.
-pub const MOST_HOSTS: u8 = 200;
+pub const MAX_HOSTS: u8 = 200;
 pub const DEFAULT_CONTROLLERS: u8 = 3;
 /// Time that containers get between SIGTERM and power-off when a host is shut down.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
@@ -72,7 +72,7 @@ pub enum Error {
     NoController { host: String, hosts: Vec<String> },
     #[error("{0} is off: deploy/lab start {0}")]
     Off(String),
-    #[error("a lab has 1 to {MOST_HOSTS} hosts, and 1 to 7 of them, an odd number, have a controller")]
+    #[error("a lab has 1 to {MAX_HOSTS} hosts, and 1 to 7 of them, an odd number, have a controller")]
     Size,
     #[error("lab {name:?} has {hosts} hosts, {controllers} of them with a controller: it can grow, but not shrink")]
     Smaller { name: String, hosts: u8, controllers: u8 },
@@ -161,7 +161,7 @@ pub struct Lab {
 
 impl Size {
     pub fn new(hosts: u8, controllers: u8) -> Result<Self> {
-        let right = (1..=MOST_HOSTS).contains(&hosts) && controllers <= hosts && controllers <= 7;
+        let right = (1..=MAX_HOSTS).contains(&hosts) && controllers <= hosts && controllers <= 7;
         let size = Self { hosts, controllers, machines: false };
         if right && controllers % 2 == 1 { Ok(size) } else { Err(Error::Size) }
     }
@@ -417,7 +417,7 @@ impl Lab {
         switch.heal()?;
         for host in &self.hosts {
             if host.is_on()? {
-                switch.hasten(host)?;
+                switch.remove_shaping(host)?;
             }
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! System tests: the real binaries on the real kernel. Each test has its own network namespace, cgroup parent and
 //! directories, so tests can run in parallel and next to a real installation.
 //!
-//! [`cluster::Cluster`] starts one controller and one agent, and [`lab::trial::Trial`] several controllers and many
+//! [`cluster::Cluster`] starts one controller and one agent, and [`lab::trial::TestCluster`] several controllers and many
 //! hosts. Both remove everything on drop, even if the test failed. Tests [drive](drive::Drive) them through `rctl`, as
 //! a user would. Deliberately absent: sleeps. [`wait`] polls a predicate until a deadline and reports the last value
 //! that it saw.
@@ -9,11 +9,11 @@
 pub mod bench;
 pub mod clients;
 pub mod cluster;
-pub mod dice;
 pub mod dockerd;
 pub mod drive;
 pub mod lab;
 pub mod leftovers;
 pub mod names;
 pub mod netns;
+pub mod rng;
 pub mod wait;

@@ -10,16 +10,16 @@ use std::{
 use crate::netns::Netns;
 
 /// How long a resolver waits before it retries.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A socket from inside a container to its DNS server.
 #[derive(Debug)]
-pub struct Asker(UdpSocket);
+pub struct DnsClient(UdpSocket);
 
-impl Asker {
+impl DnsClient {
     pub fn within(container: &Netns) -> io::Result<Self> {
         let socket = container.within(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)))?;
-        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
         socket.connect("127.0.0.11:53")?;
         Ok(Self(socket))
     }

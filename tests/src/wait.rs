@@ -6,14 +6,14 @@ use std::{
 };
 
 /// Long enough for a busy machine, short enough to fail a test in a reasonable time.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Polls `look` until it succeeds. On timeout, panics with its last error.
 #[track_caller]
 pub fn until<T, E: Debug>(what: &str, mut look: impl FnMut() -> Result<T, E>) -> T {
-    within(PATIENCE, what, &mut look)
+    within(TIMEOUT, what, &mut look)
 }
 
 #[track_caller]
@@ -25,7 +25,7 @@ pub fn within<T, E: Debug>(patience: Duration, what: &str, mut look: impl FnMut(
             Err(last) if Instant::now() >= deadline => {
                 panic!("waited {patience:?} for {what}; last seen: {last:#?}")
             }
-            Err(_) => std::thread::sleep(LOOK_EVERY),
+            Err(_) => std::thread::sleep(POLL_INTERVAL),
         }
     }
 }

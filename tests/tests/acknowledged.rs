@@ -11,7 +11,7 @@ use std::{
 
 use roster_tests::{
     cluster::{Cluster, bin},
-    drive::Drive,
+    drive::Rctl,
     wait,
 };
 use serde_json::Value;

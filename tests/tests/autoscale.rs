@@ -8,8 +8,8 @@ use std::{
 use nix::sys::signal::Signal;
 use roster_tests::{
     cluster::{Cluster, bin},
-    drive::Drive,
-    lab::{Daemon, trial::Trial},
+    drive::Rctl,
+    lab::{Daemon, trial::TestCluster},
     wait,
 };
 
@@ -33,7 +33,7 @@ struct Load(Child);
 
 impl Load {
     /// Sends load from the operator's namespace on the hosts' network.
-    fn on(trial: &Trial, host: &str, rate: u32, seconds: u32) -> Self {
+    fn on(trial: &TestCluster, host: &str, rate: u32, seconds: u32) -> Self {
         let mut command = trial.done(trial.lab.operator()).command(bin("roster-load"));
         command.arg(format!("http://{}:8080/", trial.host(host).address));
         command.args(["--rate", &rate.to_string(), "--for", &format!("{seconds}s")]);
@@ -61,14 +61,14 @@ impl Drop for Load {
 
 /// The desired number of replicas, and the number that are up.
 #[track_caller]
-fn replicas(on: &impl Drive) -> (u64, u64) {
+fn replicas(on: &impl Rctl) -> (u64, u64) {
     let services = on.json(&["services", "-o", "json"]);
     let count = |key: &str| services[0][key].as_u64().expect("a number");
     (count("wanted"), count("up"))
 }
 
 #[track_caller]
-fn until_there_are(on: &impl Drive, count: u64, within: Duration) {
+fn until_there_are(on: &impl Rctl, count: u64, within: Duration) {
     wait::within(within, &format!("{count} replicas"), || match replicas(on) {
         found if found == (count, count) => Ok(()),
         found => Err((found, decisions(on))),
@@ -77,13 +77,13 @@ fn until_there_are(on: &impl Drive, count: u64, within: Duration) {
 
 /// The autoscaler's decisions, from the events.
 #[track_caller]
-fn decisions(on: &impl Drive) -> Vec<String> {
+fn decisions(on: &impl Rctl) -> Vec<String> {
     on.ok(&["events"]).lines().filter(|line| line.contains('→')).map(str::to_owned).collect()
 }
 
 #[test]
 fn five_times_the_load_has_its_replicas_within_ten_seconds() {
-    let trial = Trial::up(3, 3);
+    let trial = TestCluster::up(3, 3);
     trial.apply(SHOP);
     assert_eq!(replicas(&trial).0, 2, "the file asks for one, and for two at least");
     let before = Load::on(&trial, "h1", RATES[0], 300);
@@ -134,7 +134,7 @@ fn cpu_is_measured_and_a_missing_metric_is_reported() {
     };
     cluster.apply(&spec("{max: 3, cpu: 40, down_after: 5s}"));
     // Each replica uses its full CPU limit, however many there are.
-    until_there_are(&cluster, 3, wait::PATIENCE);
+    until_there_are(&cluster, 3, wait::TIMEOUT);
     let why = cluster.ok(&["why", "web"]);
     assert!(why.contains("% CPU in total, target 40 % per replica"), "{why}");
 
@@ -147,11 +147,11 @@ fn cpu_is_measured_and_a_missing_metric_is_reported() {
         });
         assert_eq!(replicas(&cluster).0, 3);
     } else {
-        until_there_are(&cluster, 6, wait::PATIENCE);
+        until_there_are(&cluster, 6, wait::TIMEOUT);
         let why = cluster.ok(&["why", "web"]);
         assert!(why.contains("% CPU pressure in total, target 1 % per replica"), "{why}");
     }
     cluster.apply(&spec("{max: 2, cpu: 40}"));
-    until_there_are(&cluster, 2, wait::PATIENCE);
+    until_there_are(&cluster, 2, wait::TIMEOUT);
     cluster.down();
 }

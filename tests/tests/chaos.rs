@@ -10,8 +10,8 @@ use nix::{
 };
 use roster_tests::{
     cluster::Cluster,
-    dice::Dice,
-    drive::{Drive, is_running, pid},
+    drive::{Rctl, is_running, pid},
+    rng::Rng,
     wait,
 };
 use serde_json::Value;
@@ -32,7 +32,7 @@ enum Fault {
 
 #[test]
 fn fifty_rounds_of_kill_nine() {
-    let mut dice = Dice::seeded(0x5eed);
+    let mut dice = Rng::seeded(0x5eed);
     let mut cluster = Cluster::start();
     cluster.apply(SPEC);
     for round in 0..ROUNDS {

@@ -7,7 +7,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use roster_tests::{cluster::Cluster, drive::Drive, wait};
+use roster_tests::{cluster::Cluster, drive::Rctl, wait};
 use serde_json::Value;
 
 /// One replica that runs the script without a network, and is restarted immediately after a failure.

@@ -14,7 +14,7 @@ use nix::{
 };
 use roster_tests::{
     cluster::{Cluster, repository},
-    drive::{Drive, Output},
+    drive::{Output, Rctl},
     wait,
 };
 

@@ -7,8 +7,8 @@ use std::{
 
 use nix::sys::signal::Signal;
 use roster_tests::{
-    drive::Drive,
-    lab::{Daemon, trial::Trial},
+    drive::Rctl,
+    lab::{Daemon, trial::TestCluster},
     netns::Netns,
     wait,
 };
@@ -27,12 +27,12 @@ services:
 const HOSTS: [&str; 3] = ["h1", "h2", "h3"];
 
 /// Whether the host responds to a client on the network. The timeout is short, because packets may be dropped.
-fn answers(trial: &Trial, host: &str) -> bool {
+fn answers(trial: &TestCluster, host: &str) -> bool {
     asked(&trial.done(trial.lab.operator()), &trial.host(host).address.to_string())
 }
 
 /// The same check from the host itself.
-fn answers_at_home(trial: &Trial, host: &str) -> bool {
+fn answers_at_home(trial: &TestCluster, host: &str) -> bool {
     asked(&trial.done(trial.host(host).here()), "127.0.0.1")
 }
 
@@ -43,7 +43,7 @@ fn asked(from: &Netns, address: &str) -> bool {
 }
 
 #[track_caller]
-fn refused(trial: &Trial, arguments: &[&str], why: &str) {
+fn refused(trial: &TestCluster, arguments: &[&str], why: &str) {
     let output = trial.rctl(arguments);
     assert!(output.code != 0 && output.stderr.contains(why), "{arguments:?}: {output:?}");
 }
@@ -51,7 +51,7 @@ fn refused(trial: &Trial, arguments: &[&str], why: &str) {
 #[test]
 fn every_fault_expires_even_without_daemons() {
     const LASTS: Duration = Duration::from_secs(12);
-    let trial = Trial::up(3, 1);
+    let trial = TestCluster::up(3, 1);
     trial.apply(SHOP);
     for host in HOSTS {
         wait::until("each host to answer", || if answers(&trial, host) { Ok(()) } else { Err(host) });
@@ -109,7 +109,7 @@ fn every_fault_expires_even_without_daemons() {
 
 #[test]
 fn a_cut_locks_nobody_out_and_daemons_can_be_killed() {
-    let trial = Trial::up(2, 1);
+    let trial = TestCluster::up(2, 1);
     trial.apply(SHOP);
     trial.ok(&["fault", "cut", "h1", "--for", "60s"]);
     wait::until("the controller's host to be cut off", || if answers(&trial, "h1") { Err(()) } else { Ok(()) });

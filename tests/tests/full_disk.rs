@@ -9,7 +9,7 @@ use std::{
 use nix::sys::{signal::Signal, statvfs::statvfs};
 use roster_tests::{
     cluster::{Cluster, signal},
-    drive::{Drive, is_running, pid},
+    drive::{Rctl, is_running, pid},
     netns::Netns,
     wait,
 };

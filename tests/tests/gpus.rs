@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use roster_tests::{cluster::Cluster, drive::Drive, wait};
+use roster_tests::{cluster::Cluster, drive::Rctl, wait};
 
 const SPEC: &str = "name: a
 services:

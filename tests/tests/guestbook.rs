@@ -9,8 +9,8 @@ use nix::{
 };
 use roster_tests::{
     cluster::repository,
-    drive::Drive,
-    lab::{Daemon, trial::Trial},
+    drive::Rctl,
+    lab::{Daemon, trial::TestCluster},
     wait,
 };
 
@@ -21,7 +21,7 @@ fn example(file: &str) -> String {
 }
 
 /// Loads substitutes for the official images, which are built from Debian's packages once per checkout.
-fn load_images(trial: &Trial) {
+fn load_images(trial: &TestCluster) {
     let folder = repository().join("target/guestbook");
     let made = Command::new(example("images")).arg(&folder).status().expect("a shell");
     assert!(made.success(), "the images cannot be made: {made}");
@@ -31,27 +31,27 @@ fn load_images(trial: &Trial) {
 }
 
 /// Runs curl on the host and returns its output.
-fn curl(trial: &Trial, arguments: &[&str]) -> String {
+fn curl(trial: &TestCluster, arguments: &[&str]) -> String {
     let mut curl = trial.done(trial.host("h1").command("curl"));
     let output = curl.args(["--silent", "--fail", "--max-time", "5"]).args(arguments).output().expect("curl is there");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 #[track_caller]
-fn until_read(trial: &Trial, after: &str, entries: &[&str]) {
+fn until_read(trial: &TestCluster, after: &str, entries: &[&str]) {
     wait::until(&format!("every entry after {after}"), || {
         let read = curl(trial, &[&format!("{URL}/entries.json")]);
         if entries.iter().all(|entry| read.contains(entry)) { Ok(()) } else { Err((read, trial.ok(&["ps"]))) }
     });
 }
 
-fn sign(trial: &Trial, message: &str) {
+fn sign(trial: &TestCluster, message: &str) {
     curl(trial, &["--data-urlencode", "name=Ann", "--data-urlencode", &format!("message={message}"), URL]);
 }
 
 #[test]
 fn what_people_wrote_outlives_database_agent_and_host() {
-    let trial = Trial::up(1, 1);
+    let trial = TestCluster::up(1, 1);
     load_images(&trial);
     let spec = example("compose.yaml");
     trial.ok(&["apply", "--timeout=120s", &spec]);

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use roster_tests::{
     cluster::{Cluster, bin},
-    drive::Drive,
+    drive::Rctl,
     wait,
 };
 

@@ -2,7 +2,7 @@
 
 use roster_tests::{
     cluster::Cluster,
-    drive::{Drive, pid},
+    drive::{Rctl, pid},
     wait,
 };
 

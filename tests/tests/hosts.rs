@@ -4,9 +4,9 @@ use std::{collections::BTreeSet, fs::File};
 
 use nix::sys::signal::Signal;
 use roster_tests::{
-    clients::Outsiders,
-    drive::{Drive, is_running},
-    lab::{Daemon, OPERATOR, trial::Trial},
+    clients::ExternalClients,
+    drive::{Rctl, is_running},
+    lab::{Daemon, OPERATOR, trial::TestCluster},
     netns::Netns,
     wait,
 };
@@ -40,7 +40,7 @@ const PATH: &str = ":8080/cgi-bin/who";
 
 /// Sends requests from the client container on this host until exactly the replicas in `whom` have responded.
 #[track_caller]
-fn client_reaches(trial: &Trial, host: &str, name: &str, whom: &[&str]) {
+fn client_reaches(trial: &TestCluster, host: &str, name: &str, whom: &[&str]) {
     let (from, url) = (format!("client.{host}"), format!("http://{name}{PATH}"));
     let whom: BTreeSet<&str> = whom.iter().copied().collect();
     let mut answers = BTreeSet::new();
@@ -54,7 +54,7 @@ fn client_reaches(trial: &Trial, host: &str, name: &str, whom: &[&str]) {
 
 #[test]
 fn every_host_routes_to_every_replica() {
-    let trial = Trial::up(3, 1);
+    let trial = TestCluster::up(3, 1);
     trial.apply(SHOP);
     let all = ["h1", "h2", "h3"];
     let answers = ["web.1", "web.2"];
@@ -107,7 +107,7 @@ fn shell(netns: &Netns, script: &str) {
 
 /// Waits until the clients on both hosts reach the replicas on both.
 #[track_caller]
-fn both_hosts_reach_each_other(trial: &Trial) {
+fn both_hosts_reach_each_other(trial: &TestCluster) {
     // h2 first: `rctl exec` there waits for its agent's session.
     for host in ["h2", "h1"] {
         client_reaches(trial, host, "web", &["web.1", "web.2"]);
@@ -116,14 +116,14 @@ fn both_hosts_reach_each_other(trial: &Trial) {
 
 /// Stops the agent under maintenance, so that the node keeps its tasks.
 #[track_caller]
-fn stop_agent(trial: &Trial, host: &str) {
+fn stop_agent(trial: &TestCluster, host: &str) {
     trial.ok(&["node", "maintenance", host]);
     trial.signal(host, Daemon::Agent, Signal::SIGTERM);
 }
 
 #[test]
 fn a_host_joins_the_tunnel_with_a_late_address_and_behind_nat() {
-    let trial = Trial::up(2, 1);
+    let trial = TestCluster::up(2, 1);
     trial.apply(SHOP);
     let (h2, netns) = (trial.host("h2"), trial.done(trial.host("h2").here()));
     stop_agent(&trial, "h2");
@@ -187,9 +187,9 @@ networks:
 "
         )
     };
-    let trial = Trial::up(3, 1);
+    let trial = TestCluster::up(3, 1);
     trial.apply(&shop(1));
-    let clients = Outsiders { trial: &trial, hosts: &["h1", "h2", "h3"], service: "other", port: 8081 };
+    let clients = ExternalClients { trial: &trial, hosts: &["h1", "h2", "h3"], service: "other", port: 8081 };
     clients.until_answered().throughout("two updates", || {
         for version in 2..4 {
             trial.apply(&shop(version));
@@ -223,7 +223,7 @@ networks:
 
 /// Uses the host's own published port, because `rctl exec` does not work without a controller.
 #[track_caller]
-fn client_reaches_directly(trial: &Trial, host: &str) {
+fn client_reaches_directly(trial: &TestCluster, host: &str) {
     let here = trial.done(trial.host(host).here());
     for _ in 0..4 {
         let answer = here.get(&format!("http://127.0.0.1{PATH}"));
@@ -237,7 +237,7 @@ fn services_run_on_the_nodes_that_they_ask_for() {
     let service = |name: &str, deploy: &str| {
         format!("  {name}: {{image: roster-hello, init: true, stop_grace_period: 1s, {deploy}}}\n")
     };
-    let trial = Trial::up(3, 1);
+    let trial = TestCluster::up(3, 1);
     trial.ok(&["node", "label", "h2", "disk=ssd"]);
     let spec = [
         "name: shop\nservices:\n".to_owned(),
@@ -281,7 +281,7 @@ fn services_run_on_the_nodes_that_they_ask_for() {
 /// As with Vagrant: the default route of every host uses a NAT interface with the same address.
 #[test]
 fn hosts_with_two_interfaces_use_the_one_that_leads_to_the_cluster() {
-    let trial = Trial::hosts(3, 3);
+    let trial = TestCluster::hosts(3, 3);
     let start_controller = |name: &str, advertise: Option<&str>| {
         let host = trial.host(name);
         let mut command = trial.done(host.command(host.bin.join("roster-controller")));
@@ -327,7 +327,7 @@ fn hosts_with_two_interfaces_use_the_one_that_leads_to_the_cluster() {
 
 #[test]
 fn a_cloned_host_is_refused_while_the_original_responds() {
-    let trial = Trial::up(3, 1);
+    let trial = TestCluster::up(3, 1);
     stop_agent(&trial, "h3");
     trial.apply(
         "name: shop

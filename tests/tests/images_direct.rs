@@ -8,8 +8,8 @@ use nix::{
 };
 use roster_tests::{
     cluster::IMAGE,
-    drive::{Drive, is_running},
-    lab::{Daemon, Slowness, trial::Trial},
+    drive::{Rctl, is_running},
+    lab::{Daemon, Slowness, trial::TestCluster},
     wait,
 };
 
@@ -20,7 +20,7 @@ const BY_CONTROLLER: &str = "got the image from another node, through the contro
 const TROUBLE: &str = "cannot fetch the image from another node";
 
 /// Loads a large image onto these nodes only.
-fn load(trial: &Trial, nodes: &[&str]) {
+fn load(trial: &TestCluster, nodes: &[&str]) {
     let folder = tempfile::tempdir().expect("a folder");
     let mut data = fs::File::create(folder.path().join("data")).expect("ours");
     let random = fs::read("/proc/sys/kernel/random/uuid").expect("a kernel");
@@ -38,7 +38,7 @@ fn load(trial: &Trial, nodes: &[&str]) {
 const EVERYWHERE: &str = "name: data\nservices:\n  data:\n    image: data:1\n    init: true\n    \
                           command: [sleep, '1000']\n    stop_grace_period: 1s\n    deploy: {mode: global}\n";
 
-fn logged(trial: &Trial, hosts: &[&str], text: &str) -> usize {
+fn logged(trial: &TestCluster, hosts: &[&str], text: &str) -> usize {
     hosts.iter().map(|host| trial.host(host).log(Daemon::Agent).matches(text).count()).sum()
 }
 
@@ -53,7 +53,7 @@ fn find(dir: &Path, found: &mut Vec<(std::path::PathBuf, u64)>) {
     }
 }
 
-fn data(trial: &Trial, host: &str, below: &str) -> Vec<(std::path::PathBuf, u64)> {
+fn data(trial: &TestCluster, host: &str, below: &str) -> Vec<(std::path::PathBuf, u64)> {
     let mut found = Vec::new();
     find(&trial.host(host).agent_data().join("images").join(below), &mut found);
     found
@@ -61,7 +61,7 @@ fn data(trial: &Trial, host: &str, below: &str) -> Vec<(std::path::PathBuf, u64)
 
 #[test]
 fn a_node_that_sends_wrong_bytes_is_replaced_by_another() {
-    let trial = Trial::up(4, 1);
+    let trial = TestCluster::up(4, 1);
     load(&trial, &["h2", "h3"]);
     for (path, _) in data(&trial, "h2", "layers") {
         let file = fs::File::options().write(true).open(path).expect("there");
@@ -78,8 +78,8 @@ fn a_node_that_sends_wrong_bytes_is_replaced_by_another() {
 }
 
 /// Applies a fault to the first source halfway through the transfer.
-fn replaced_after(what: impl FnOnce(&Trial)) -> Trial {
-    let trial = Trial::up(4, 1);
+fn replaced_after(what: impl FnOnce(&TestCluster)) -> TestCluster {
+    let trial = TestCluster::up(4, 1);
     load(&trial, &["h2", "h3"]);
     let slow = Slowness { delay: None, rate: Some("20mbit".to_owned()), loss: None };
     trial.done(trial.lab.slow(trial.host("h2"), &slow));
@@ -110,7 +110,7 @@ fn a_node_that_stalls_on_the_way_is_replaced_by_another() {
 
 #[test]
 fn wrong_bytes_never_run_also_where_nobody_has_the_right_ones() {
-    let trial = Trial::up(3, 1);
+    let trial = TestCluster::up(3, 1);
     load(&trial, &["h2"]);
     for (path, _) in data(&trial, "h2", "layers") {
         let file = fs::File::options().write(true).open(path).expect("there");
@@ -129,7 +129,7 @@ fn wrong_bytes_never_run_also_where_nobody_has_the_right_ones() {
 
 #[test]
 fn nodes_that_cannot_reach_each_other_get_images_by_the_controller() {
-    let trial = Trial::up(3, 1);
+    let trial = TestCluster::up(3, 1);
     load(&trial, &["h2"]);
     trial.cut_between("h2", "h3");
     trial.apply(&EVERYWHERE.replace("{mode: global}", "{placement: {constraints: [node.hostname == h3]}}"));
@@ -152,7 +152,7 @@ impl Drop for SmallDisk {
 
 #[test]
 fn a_disk_that_fills_up_during_a_transfer_damages_no_existing_image() {
-    let trial = Trial::up(2, 1);
+    let trial = TestCluster::up(2, 1);
     load(&trial, &["h2"]);
     trial.ok(&["image", "load", "--node", "h1", &trial.image()]);
     let disk = SmallDisk(trial.host("h1").agent_data().join("images/staging"));

@@ -10,8 +10,8 @@ use std::{
 use nix::sys::signal::Signal;
 use roster_tests::{
     cluster::{IMAGE, repository},
-    drive::Drive,
-    lab::{Daemon, OPERATOR, trial::Trial},
+    drive::Rctl,
+    lab::{Daemon, OPERATOR, trial::TestCluster},
     wait,
 };
 use tempfile::TempDir;
@@ -19,7 +19,7 @@ use tempfile::TempDir;
 const PORT: u16 = 5000;
 
 /// Removes the example image from all nodes, and builds an archive of it under another name.
-fn image(trial: &Trial, folder: &Path, name: &str) -> String {
+fn image(trial: &TestCluster, folder: &Path, name: &str) -> String {
     trial.ok(&["image", "rm", IMAGE]);
     let archive = folder.join("image.tar");
     let built =
@@ -37,7 +37,7 @@ fn everywhere(image: &str) -> String {
 
 #[test]
 fn an_image_on_one_node_is_enough() {
-    let trial = Trial::up(3, 1);
+    let trial = TestCluster::up(3, 1);
     let folder = tempfile::tempdir().expect("a folder");
     let archive = image(&trial, folder.path(), "only:here");
     trial.ok(&["image", "load", "--node", "h2", &archive]);
@@ -67,7 +67,7 @@ fn an_image_on_one_node_is_enough() {
 }
 
 /// The hosts that have an image of that name, by image ID.
-fn holders(trial: &Trial, name: &str) -> BTreeMap<String, Vec<String>> {
+fn holders(trial: &TestCluster, name: &str) -> BTreeMap<String, Vec<String>> {
     let mut holders: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for image in trial.json(&["image", "ls", "-o", "json"]) {
         if image["names"].as_array().is_some_and(|names| names.iter().any(|known| known == name)) {
@@ -80,7 +80,7 @@ fn holders(trial: &Trial, name: &str) -> BTreeMap<String, Vec<String>> {
 
 #[test]
 fn two_nodes_keep_an_image_and_all_run_what_its_name_means_now() {
-    let trial = Trial::up(4, 1);
+    let trial = TestCluster::up(4, 1);
     let folder = tempfile::tempdir().expect("a folder");
     let archive = image(&trial, folder.path(), "shop:1");
     let loaded = trial.rctl(&["image", "load", &archive]);
@@ -119,7 +119,7 @@ fn two_nodes_keep_an_image_and_all_run_what_its_name_means_now() {
 
 #[test]
 fn another_node_keeps_an_image_when_one_of_two_goes_away() {
-    let trial = Trial::up(4, 1);
+    let trial = TestCluster::up(4, 1);
     trial.signal("h1", Daemon::Controller, Signal::SIGTERM);
     trial.done(trial.host("h1").start(Daemon::Controller, &["--image-care=2s"]));
     trial.until_nodes("Ready", &["h1", "h2", "h3", "h4"]);
@@ -146,16 +146,16 @@ struct Registry {
 }
 
 impl Registry {
-    fn start(trial: &Trial) -> Self {
+    fn start(trial: &TestCluster) -> Self {
         Self::start_with(trial, "")
     }
 
     /// A registry that only accepts ann, whose password is "secret".
-    fn start_closed(trial: &Trial) -> Self {
+    fn start_closed(trial: &TestCluster) -> Self {
         Self::start_with(trial, "auth: {htpasswd: {realm: closed, path: USERS}}\n")
     }
 
-    fn start_with(trial: &Trial, more: &str) -> Self {
+    fn start_with(trial: &TestCluster, more: &str) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let config = folder.path().join("config.yml");
         let text = format!(
@@ -176,7 +176,7 @@ impl Registry {
     }
 
     /// Restarts the agents with this registry marked insecure. Otherwise they require TLS.
-    fn open_to(&self, trial: &Trial, hosts: &[&str]) {
+    fn open_to(&self, trial: &TestCluster, hosts: &[&str]) {
         for host in hosts {
             trial.signal(host, Daemon::Agent, Signal::SIGTERM);
             let insecure = format!("--insecure-registry={OPERATOR}:{PORT}");
@@ -205,7 +205,7 @@ impl Drop for Registry {
 }
 
 /// Pushes the image and removes it from the nodes, so that only the registry has it.
-fn push(trial: &Trial, name: &str) {
+fn push(trial: &TestCluster, name: &str) {
     wait::until("the registry to take the image", || {
         let pushed = trial.rctl(&["push", name]);
         if pushed.code == 0 { Ok(()) } else { Err(pushed) }
@@ -215,7 +215,7 @@ fn push(trial: &Trial, name: &str) {
 
 #[test]
 fn a_tag_is_looked_up_once_for_all_replicas() {
-    let trial = Trial::up(3, 1);
+    let trial = TestCluster::up(3, 1);
     let registry = Registry::start(&trial);
     let name = format!("{OPERATOR}:{PORT}/team/hello:v1");
     trial.ok(&["image", "load", &image(&trial, registry.folder.path(), &name)]);
@@ -257,7 +257,7 @@ fn a_tag_is_looked_up_once_for_all_replicas() {
 
 #[test]
 fn a_private_image_runs_on_every_node() {
-    let trial = Trial::up(3, 1);
+    let trial = TestCluster::up(3, 1);
     let registry = Registry::start_closed(&trial);
     let name = format!("{OPERATOR}:{PORT}/team/hello:v1");
     trial.ok(&["image", "load", &image(&trial, registry.folder.path(), &name)]);
@@ -313,7 +313,7 @@ fn a_private_image_runs_on_every_node() {
 
 #[test]
 fn each_layer_leaves_the_registry_once() {
-    let trial = Trial::up(5, 1);
+    let trial = TestCluster::up(5, 1);
     let registry = Registry::start(&trial);
     let name = format!("{OPERATOR}:{PORT}/team/hello:v1");
     trial.ok(&["image", "load", "--node", "h1", &image(&trial, registry.folder.path(), &name)]);
@@ -348,7 +348,7 @@ fn each_layer_leaves_the_registry_once() {
     trial.down();
 }
 
-fn is_refused(trial: &Trial, name: &str, remedy: &str) {
+fn is_refused(trial: &TestCluster, name: &str, remedy: &str) {
     wait::until("the refusal to name its remedy", || {
         let pulled = trial.rctl(&["image", "pull", "--node", "h1", name]);
         if pulled.code == 1 && pulled.stderr.contains(remedy) { Ok(()) } else { Err(pulled) }
@@ -357,7 +357,7 @@ fn is_refused(trial: &Trial, name: &str, remedy: &str) {
 
 #[test]
 fn a_registry_of_an_own_authority_is_trusted_by_a_setting() {
-    let trial = Trial::up(1, 1);
+    let trial = TestCluster::up(1, 1);
     let folder = tempfile::tempdir().expect("a folder");
     let new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
     let script = format!(

@@ -4,12 +4,12 @@ use std::process::{Command, Stdio};
 
 use roster_tests::{
     cluster::{bin, repository},
-    lab::{Cut, Daemon, OPERATOR, Slowness, trial::Trial},
+    lab::{Cut, Daemon, OPERATOR, Slowness, trial::TestCluster},
     wait,
 };
 
 /// Starts an HTTP server on the host that responds with its name, as a user would in `deploy/lab shell`.
-fn serve(trial: &Trial, name: &str) {
+fn serve(trial: &TestCluster, name: &str) {
     let host = trial.host(name);
     let folder = host.data.join("www");
     std::fs::create_dir_all(&folder).expect("the folder is ours");
@@ -22,7 +22,7 @@ fn serve(trial: &Trial, name: &str) {
 }
 
 /// Whether one host reaches another. A partition drops packets, so a failure shows as a timeout.
-fn reaches(trial: &Trial, from: &str, to: &str) -> bool {
+fn reaches(trial: &TestCluster, from: &str, to: &str) -> bool {
     let url = format!("http://{}/", trial.host(to).address);
     let mut command = trial.done(trial.host(from).command("curl"));
     let output = command.args(["--silent", "--max-time", "1", &url]).output().expect("curl is there");
@@ -31,11 +31,11 @@ fn reaches(trial: &Trial, from: &str, to: &str) -> bool {
 
 #[test]
 fn cuts_take_effect_and_heal() {
-    let trial = Trial::hosts(3, 3);
+    let trial = TestCluster::hosts(3, 3);
     for name in ["h1", "h2", "h3"] {
         serve(&trial, name);
     }
-    let seen = |trial: &Trial| {
+    let seen = |trial: &TestCluster| {
         [("h1", "h2"), ("h2", "h1"), ("h1", "h3"), ("h2", "h3")].map(|(from, to)| reaches(trial, from, to))
     };
     assert_eq!(seen(&trial), [true; 4]);
@@ -60,7 +60,7 @@ fn cuts_take_effect_and_heal() {
 
 #[test]
 fn slowness_is_of_one_host_and_ends() {
-    let trial = Trial::hosts(2, 1);
+    let trial = TestCluster::hosts(2, 1);
     serve(&trial, "h1");
     let host = trial.host("h1");
     let big = host.data.join("www/big");
@@ -94,7 +94,7 @@ fn slowness_is_of_one_host_and_ends() {
 /// This machine may run its own cluster, whose socket is visible in every namespace.
 #[test]
 fn rctl_on_a_host_without_a_controller_stays_in_the_lab() {
-    let trial = Trial::hosts(2, 1);
+    let trial = TestCluster::hosts(2, 1);
     let host = trial.host("h2");
     let output =
         trial.done(host.command("rctl")).args(["--request-timeout", "1s", "ps"]).output().expect("it is built");
@@ -109,7 +109,7 @@ fn rctl_on_a_host_without_a_controller_stays_in_the_lab() {
 
 #[test]
 fn a_power_cut_ends_every_process_and_a_boot_brings_the_address_back() {
-    let trial = Trial::hosts(2, 1);
+    let trial = TestCluster::hosts(2, 1);
     serve(&trial, "h1");
     serve(&trial, "h2");
     let host = trial.host("h1");
@@ -135,7 +135,7 @@ fn a_power_cut_ends_every_process_and_a_boot_brings_the_address_back() {
 
 #[test]
 fn hosts_bear_their_names_and_see_the_operator() {
-    let trial = Trial::hosts(1, 1);
+    let trial = TestCluster::hosts(1, 1);
     let host = trial.host("h1");
     let said = trial.done(roster_tests::lab::run(&mut trial.done(host.command("hostname"))));
     assert_eq!(said.trim(), "h1");

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use roster_tests::{
     cluster::Cluster,
-    drive::{Drive, is_running, pid},
+    drive::{Rctl, is_running, pid},
     wait,
 };
 

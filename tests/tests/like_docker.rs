@@ -14,7 +14,7 @@ use std::{
 use roster_tests::{
     cluster::{Cluster, repository},
     dockerd::{self, Dockerd},
-    drive::Drive,
+    drive::Rctl,
 };
 
 /// Debian's client, which can build with BuildKit without a plugin.

@@ -4,7 +4,7 @@ use std::{os::unix::fs::MetadataExt, time::Instant};
 
 use roster_tests::{
     cluster::Cluster,
-    drive::{Drive, pid},
+    drive::{Rctl, pid},
     wait,
 };
 use serde_json::Value;

@@ -9,8 +9,8 @@ use nix::{
 };
 use roster_model::remote::TUNNEL_PORT;
 use roster_tests::{
-    drive::{Drive, is_running},
-    lab::{self, Daemon, trial::Trial},
+    drive::{Rctl, is_running},
+    lab::{self, Daemon, trial::TestCluster},
     wait,
 };
 
@@ -24,7 +24,7 @@ const CANARY: &str = "canary-of-the-wire";
 struct Wiretap(OwnedFd);
 
 impl Wiretap {
-    fn new(trial: &Trial) -> Self {
+    fn new(trial: &TestCluster) -> Self {
         let open = || socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_NONBLOCK, SockProtocol::EthAll);
         let socket = trial.done(trial.lab.operator()).within(open).expect("a packet socket");
         setsockopt(&socket, RcvBufForce, &(64 << 20)).expect("root may");
@@ -47,12 +47,12 @@ impl Wiretap {
     }
 }
 
-fn inside(trial: &Trial, host: &str, script: &str) -> String {
+fn inside(trial: &TestCluster, host: &str, script: &str) -> String {
     let mut command = trial.done(trial.host(host).command("sh"));
     trial.done(lab::run(command.args(["-c", script])))
 }
 
-fn every_replica_answers_through_every_host(trial: &Trial) {
+fn every_replica_answers_through_every_host(trial: &TestCluster) {
     let operator = trial.done(trial.lab.operator());
     for host in &trial.lab.hosts {
         let (url, mut answers) = (format!("http://{}:8080/?{CANARY}", host.address), BTreeSet::new());
@@ -63,7 +63,7 @@ fn every_replica_answers_through_every_host(trial: &Trial) {
     }
 }
 
-fn traffic_is_encrypted_with_keys_that_are_renewed(trial: &Trial) {
+fn traffic_is_encrypted_with_keys_that_are_renewed(trial: &TestCluster) {
     for (setting, traffic, devices) in
         [("off", " not encrypted between hosts", 0), ("on", "  encrypted between hosts", 1)]
     {
@@ -84,7 +84,7 @@ fn traffic_is_encrypted_with_keys_that_are_renewed(trial: &Trial) {
     let host = trial.host("h2");
     inside(trial, "h2", &format!("touch -t 200001010000 {}/tunnel-key", host.agent_run().display()));
     // The agent's session must have lasted for a minute.
-    wait::within(wait::PATIENCE * 3, "the key to be renewed", || {
+    wait::within(wait::TIMEOUT * 3, "the key to be renewed", || {
         let log = host.log(Daemon::Agent);
         if log.contains("rotated this host's WireGuard key") { Ok(()) } else { Err(log) }
     });
@@ -93,7 +93,7 @@ fn traffic_is_encrypted_with_keys_that_are_renewed(trial: &Trial) {
 
 #[test]
 fn three_machines_are_a_cluster_and_outlive_a_power_cut() {
-    let trial = match Trial::machines(3, 1) {
+    let trial = match TestCluster::machines(3, 1) {
         Ok(trial) => trial,
         Err(why) => {
             // Bypass the test harness's capture, which shows output only when a test fails.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use roster_tests::{cluster::Cluster, drive::Drive, wait};
+use roster_tests::{cluster::Cluster, drive::Rctl, wait};
 
 const SHOP: &str = "
 name: shop

@@ -2,7 +2,7 @@
 
 use roster_tests::{
     cluster::{Cluster, bin},
-    drive::Drive,
+    drive::Rctl,
     wait,
 };
 

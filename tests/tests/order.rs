@@ -6,8 +6,8 @@ use std::{collections::BTreeSet, fmt::Write, fs, path::Path};
 use nix::sys::signal::Signal;
 use roster_tests::{
     cluster::{Cluster, signal},
-    drive::{Drive, is_running, pid},
-    lab::trial::Trial,
+    drive::{Rctl, is_running, pid},
+    lab::trial::TestCluster,
     wait,
 };
 use serde_json::Value;
@@ -163,7 +163,7 @@ fn fifty(shared: &Path) -> String {
 
 #[test]
 fn fifty_services_on_three_hosts_come_up_in_their_order() {
-    let trial = Trial::up(3, 1);
+    let trial = TestCluster::up(3, 1);
     let shared = tempfile::tempdir().expect("a temporary folder");
     let done = trial.apply(&fifty(shared.path()));
     assert!(done.contains("25 up, 25 finished"), "{done}");

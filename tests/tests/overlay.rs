@@ -15,9 +15,9 @@ use nix::{
 };
 use roster_tests::{
     clients::{Ask, get, throughout},
-    drive::{Drive, is_running, pid},
-    lab::{Daemon, OPERATOR, run, trial::Trial},
-    names::Asker,
+    drive::{Rctl, is_running, pid},
+    lab::{Daemon, OPERATOR, run, trial::TestCluster},
+    names::DnsClient,
     netns::Netns,
     wait,
 };
@@ -76,7 +76,7 @@ networks:
 "#;
 
 const HOSTS: [&str; 5] = ["h1", "h2", "h3", "h4", "h5"];
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the name of the responding replica and the client address that it sees.
 fn who(address: Ipv4Addr, port: u16) -> String {
@@ -85,12 +85,13 @@ fn who(address: Ipv4Addr, port: u16) -> String {
 
 #[track_caller]
 fn address_of(from: &Netns, name: &str) -> Ipv4Addr {
-    let found = Asker::within(from).and_then(|asker| asker.ask(name)).unwrap_or_else(|error| panic!("{name}: {error}"));
+    let found =
+        DnsClient::within(from).and_then(|asker| asker.ask(name)).unwrap_or_else(|error| panic!("{name}: {error}"));
     *found.first().unwrap_or_else(|| panic!("nobody is called {name}"))
 }
 
 #[track_caller]
-fn container(trial: &Trial, name: &str) -> Netns {
+fn container(trial: &TestCluster, name: &str) -> Netns {
     let tasks = trial.tasks();
     let task = tasks.iter().find(|task| task["name"] == name && is_running(task));
     Netns::of(pid(task.unwrap_or_else(|| panic!("{name} does not run: {tasks:#?}")))).expect("it runs")
@@ -98,18 +99,18 @@ fn container(trial: &Trial, name: &str) -> Netns {
 
 #[test]
 fn no_request_fails_while_replicas_and_daemons_restart() {
-    let trial = Trial::up(HOSTS.len() as u8, 1);
+    let trial = TestCluster::up(HOSTS.len() as u8, 1);
     trial.apply(SHOP);
     wait::until("every host to know all containers", || trial.all_reach_all());
     connections_are_spread_over_all_hosts(&trial);
-    the_client_is_seen_whatever_the_hosts_filter(&trial);
-    whoever_asks_for_itself_finds_itself(&trial);
+    the_client_address_is_preserved_with_any_rp_filter(&trial);
+    hairpin_connections_work(&trial);
     idle_connections_last_for_days(&trial);
     a_connection_that_was_busy_carries_data_after_idling(&trial);
     a_udp_client_finds_the_next_replica(&trial);
     no_connection_is_cut_by_a_restart(&trial);
     no_connection_fails_without_daemons(&trial);
-    after_a_cut_all_know_the_same(&trial);
+    hosts_converge_after_a_partition(&trial);
     plans_name_networks_that_are_full_or_taken(&trial);
     a_container_on_the_hosts_network_finds_services_by_name(&trial);
     a_port_in_host_mode_answers_on_its_own_host_alone(&trial);
@@ -118,7 +119,7 @@ fn no_request_fails_while_replicas_and_daemons_restart() {
     trial.down();
 }
 
-fn connections_are_spread_over_all_hosts(trial: &Trial) {
+fn connections_are_spread_over_all_hosts(trial: &TestCluster) {
     let client = container(trial, "web.1");
     let address = address_of(&client, "web");
     let answers = client.within(|| {
@@ -136,10 +137,10 @@ fn connections_are_spread_over_all_hosts(trial: &Trial) {
     assert_eq!(met.len(), 1, "one client stays with one replica through every host");
 }
 
-fn the_client_is_seen_whatever_the_hosts_filter(trial: &Trial) {
+fn the_client_address_is_preserved_with_any_rp_filter(trial: &TestCluster) {
     let stranger = trial.done(trial.lab.operator());
     let server = container(trial, "one.1").within(|| UdpSocket::bind("0.0.0.0:5300")).expect("the port is free");
-    server.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+    server.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
     let mut buffer = [0; 8];
     for filter in 0..3 {
         for host in HOSTS {
@@ -150,7 +151,7 @@ fn the_client_is_seen_whatever_the_hosts_filter(trial: &Trial) {
             let address = trial.host(host).address;
             assert_eq!(stranger.within(|| who(address, 8083)), format!("one.1 {OPERATOR}"), "{host}, {filter}");
             let client = stranger.within(|| UdpSocket::bind("0.0.0.0:0")).expect("a port");
-            client.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+            client.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
             client.send_to(b"?", (address, 5300)).expect("there is a way");
             let (_, seen) = server.recv_from(&mut buffer).expect("it arrives");
             assert_eq!(seen.ip(), OPERATOR, "{host}, {filter}");
@@ -161,7 +162,7 @@ fn the_client_is_seen_whatever_the_hosts_filter(trial: &Trial) {
     }
 }
 
-fn whoever_asks_for_itself_finds_itself(trial: &Trial) {
+fn hairpin_connections_work(trial: &TestCluster) {
     let all = HOSTS.map(|host| trial.host(host).address);
     let one = container(trial, "one.1");
     let address = address_of(&one, "one");
@@ -178,7 +179,7 @@ fn whoever_asks_for_itself_finds_itself(trial: &Trial) {
     }
 }
 
-fn idle_connections_last_for_days(trial: &Trial) {
+fn idle_connections_last_for_days(trial: &TestCluster) {
     const DAY: u32 = 24 * 60 * 60;
     let host = trial.host("h3");
     let router = Netns::open(&host.agent_run().join("router/netns")).expect("it can be opened").expect("there is one");
@@ -201,7 +202,7 @@ fn idle_connections_last_for_days(trial: &Trial) {
 }
 
 /// Idles for ROSTER_IDLE_SECONDS. IPVS, which Swarm uses for load balancing, drops an idle connection after 900 s.
-fn a_connection_that_was_busy_carries_data_after_idling(trial: &Trial) {
+fn a_connection_that_was_busy_carries_data_after_idling(trial: &TestCluster) {
     let idle = std::env::var("ROSTER_IDLE_SECONDS").map_or(0, |seconds| seconds.parse().expect("a number"));
     let listener = container(trial, "one.1").within(|| TcpListener::bind("0.0.0.0:9000")).expect("the port is free");
     let tasks = trial.tasks();
@@ -213,7 +214,7 @@ fn a_connection_that_was_busy_carries_data_after_idling(trial: &Trial) {
     let converse = || {
         for (mut from, mut to) in [(&server, &client), (&client, &server)] {
             let mut heard = [0; 5];
-            to.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+            to.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
             from.write_all(b"hello").and_then(|()| to.read_exact(&mut heard)).expect("it arrives");
             assert_eq!(&heard, b"hello");
         }
@@ -223,7 +224,7 @@ fn a_connection_that_was_busy_carries_data_after_idling(trial: &Trial) {
     converse();
 }
 
-fn a_udp_client_finds_the_next_replica(trial: &Trial) {
+fn a_udp_client_finds_the_next_replica(trial: &TestCluster) {
     let serve = |from: &Netns| {
         let server = from.within(|| UdpSocket::bind("0.0.0.0:5300")).expect("the port is free");
         server.set_read_timeout(Some(Duration::from_millis(50))).expect("a timeout");
@@ -252,7 +253,7 @@ fn a_udp_client_finds_the_next_replica(trial: &Trial) {
 }
 
 /// Requests go through a host that runs none of the service's replicas.
-fn no_connection_is_cut_by_a_restart(trial: &Trial) {
+fn no_connection_is_cut_by_a_restart(trial: &TestCluster) {
     let stranger = trial.done(trial.lab.operator());
     let through = trial.host("h1").address;
     let before: BTreeSet<u32> = careful(trial);
@@ -271,16 +272,16 @@ fn no_connection_is_cut_by_a_restart(trial: &Trial) {
     assert!(after.len() == 2 && after.is_disjoint(&before), "{before:?} {after:?}");
 }
 
-fn careful(trial: &Trial) -> BTreeSet<u32> {
+fn careful(trial: &TestCluster) -> BTreeSet<u32> {
     trial.tasks().iter().filter(|task| task["service"] == "careful" && is_running(task)).map(pid).collect()
 }
 
-fn no_connection_fails_without_daemons(trial: &Trial) {
+fn no_connection_fails_without_daemons(trial: &TestCluster) {
     let stranger = trial.done(trial.lab.operator());
     let inside = container(trial, "web.1");
     let through = trial.host("h1").address;
     let outside: Ask<'_> = &|| get(through, 8081, "/").map(drop);
-    let names = Asker::within(&inside).expect("a socket");
+    let names = DnsClient::within(&inside).expect("a socket");
     let by_name: Ask<'_> = &|| {
         let found = names.ask("careful")?;
         get(*found.first().ok_or(io::ErrorKind::NotFound)?, 8080, "/").map(drop)
@@ -304,7 +305,7 @@ fn no_connection_fails_without_daemons(trial: &Trial) {
 }
 
 /// A host learns of the changes made while it was partitioned.
-fn after_a_cut_all_know_the_same(trial: &Trial) {
+fn hosts_converge_after_a_partition(trial: &TestCluster) {
     trial.cut("h2");
     trial.ok(&["scale", "--detach", "web=3"]);
     wait::until("the others to go on", || {
@@ -320,7 +321,7 @@ fn after_a_cut_all_know_the_same(trial: &Trial) {
     });
 }
 
-fn plans_name_networks_that_are_full_or_taken(trial: &Trial) {
+fn plans_name_networks_that_are_full_or_taken(trial: &TestCluster) {
     let plan = |subnet: &str| {
         let spec = format!(
             "name: big\nservices:\n  s: {{image: roster-hello, deploy: {{replicas: 20}}}}\n\
@@ -339,7 +340,7 @@ fn plans_name_networks_that_are_full_or_taken(trial: &Trial) {
 }
 
 /// The container runs on a host that has no other container of its stack.
-fn a_container_on_the_hosts_network_finds_services_by_name(trial: &Trial) {
+fn a_container_on_the_hosts_network_finds_services_by_name(trial: &TestCluster) {
     let service = |name: &str, host: &str, more: &str| {
         format!(
             "  {name}: {{image: roster-hello, stop_grace_period: 0s, {more}\
@@ -368,7 +369,7 @@ fn a_container_on_the_hosts_network_finds_services_by_name(trial: &Trial) {
     assert!(!trial.ok(&["network", "ls"]).contains("inn_default"));
 }
 
-fn a_port_in_host_mode_answers_on_its_own_host_alone(trial: &Trial) {
+fn a_port_in_host_mode_answers_on_its_own_host_alone(trial: &TestCluster) {
     trial.apply(
         "name: booth\nservices:\n  clerk: {image: roster-hello, stop_grace_period: 0s, \
          ports: [{target: 8080, published: 8090, mode: host}, '8091:8080'], \
@@ -381,7 +382,7 @@ fn a_port_in_host_mode_answers_on_its_own_host_alone(trial: &Trial) {
     assert_eq!(ask("h1", 8090), Err(io::ErrorKind::ConnectionRefused));
 }
 
-fn the_tunnel_moves_to_another_port(trial: &Trial) {
+fn the_tunnel_moves_to_another_port(trial: &TestCluster) {
     trial.ok(&["cluster", "set", "overlay-port=7650"]);
     let stranger = trial.done(trial.lab.operator());
     for host in HOSTS.map(|host| trial.host(host)) {
@@ -393,7 +394,7 @@ fn the_tunnel_moves_to_another_port(trial: &Trial) {
     }
 }
 
-fn a_host_with_a_new_address_keeps_its_containers(trial: &Trial) {
+fn a_host_with_a_new_address_keeps_its_containers(trial: &TestCluster) {
     let replica = || trial.tasks().iter().find(|task| task["name"] == "one.1" && is_running(task)).map(pid);
     let (host, before) = (trial.host("h3"), replica());
     let change = format!("ip address del {}/24 dev eth0 && ip address add 10.77.0.99/24 dev eth0", host.address);

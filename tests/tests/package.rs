@@ -8,7 +8,7 @@ use std::{
 
 use roster_tests::{
     cluster::{Cluster, bin, repository},
-    drive::Drive,
+    drive::Rctl,
     lab::run,
 };
 use serde_json::Value;
@@ -107,7 +107,7 @@ fn the_oldest_rust_that_is_promised_builds_every_dependency() {
 /// A separate target directory, because cargo moves the binary that it installs, which would break the other tests.
 /// Built dependencies are reused. The workspace's own crates are rebuilt, because cargo would treat the output of an
 /// earlier commit's build scripts as current.
-fn target_of_its_own() -> PathBuf {
+fn separate_target_dir() -> PathBuf {
     let target = repository().join("target/install");
     let script = r#"[ -d "$1" ] || { mkdir -p "$1/debug" && cd "$2" && cp -al deps build .fingerprint "$1/debug"; }
 rm -rf "$1"/debug/*/*roster* "$1"/debug/*/*rctl*"#;
@@ -124,7 +124,7 @@ fn cargo_installs_rctl_from_the_repository() {
     let url = format!("file://{}", repository().display());
     let mut cargo = Command::new("cargo");
     cargo.current_dir(folder.path()).args(["install", "--quiet", "--locked", "--debug", "--git", &url, "rctl"]);
-    cargo.arg("--root").arg(folder.path()).env("CARGO_TARGET_DIR", target_of_its_own());
+    cargo.arg("--root").arg(folder.path()).env("CARGO_TARGET_DIR", separate_target_dir());
     run(&mut cargo).unwrap_or_else(|error| panic!("{error}"));
 
     apply_with(&folder.path().join("bin/rctl"));

@@ -4,7 +4,7 @@ use std::{fs, os::unix::fs::PermissionsExt, process::Command};
 
 use roster_tests::{
     cluster::{Cluster, bin, repository},
-    drive::Drive,
+    drive::Rctl,
     lab::run,
     leftovers,
 };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_tests::{clients::Outsiders, drive::Drive, lab::trial::Trial, wait};
+use roster_tests::{clients::ExternalClients, drive::Rctl, lab::trial::TestCluster, wait};
 use serde_json::Value;
 
 const SHOP: &str = "
@@ -32,7 +32,7 @@ fn of(counts: &[(&str, usize)]) -> BTreeMap<String, usize> {
 
 #[test]
 fn replicas_move_to_a_host_that_joins_and_no_request_fails() {
-    let mut trial = Trial::up(3, 1);
+    let mut trial = TestCluster::up(3, 1);
     trial.apply(SHOP);
     assert_eq!(spread(&trial.tasks()), of(&[("h1", 2), ("h2", 2), ("h3", 2)]));
     trial.grow(4, 1);
@@ -41,9 +41,9 @@ fn replicas_move_to_a_host_that_joins_and_no_request_fails() {
     let moves = plan["moves"].as_array().expect("a list");
     assert_eq!((moves.len(), &moves[0]["to"]), (1, &Value::from("h4")), "{plan}");
 
-    Outsiders { trial: &trial, hosts: &["h1"], service: "web", port: 8080 }.throughout("a move", || {
+    ExternalClients { trial: &trial, hosts: &["h1"], service: "web", port: 8080 }.throughout("a move", || {
         // The move happens automatically once the host has been up for a while.
-        wait::within(3 * wait::PATIENCE, "a replica to move to the new host, as was said", || {
+        wait::within(3 * wait::TIMEOUT, "a replica to move to the new host, as was said", || {
             let tasks = trial.tasks();
             let (total, moved) = (spread(&tasks).values().sum::<usize>(), &moves[0]["replica"]);
             let is_there = |task: &Value| task["node"] == "h4" && task["name"] == *moved;

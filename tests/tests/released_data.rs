@@ -6,7 +6,7 @@ mod records;
 
 use std::{fs, process::Command};
 
-use roster_tests::{cluster::Cluster, drive::Drive, lab::run, wait};
+use roster_tests::{cluster::Cluster, drive::Rctl, lab::run, wait};
 
 /// One host, with its daemons not yet started, for each release that stored volumes, networks, secrets, history, jobs
 /// and built images.

@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, fs, path::Path};
 
 use roster_tests::{
     cluster::{Cluster, repository},
-    drive::{Drive, Output},
+    drive::{Output, Rctl},
     wait,
 };
 use serde_json::Value;

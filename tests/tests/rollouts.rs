@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use roster_tests::{
-    clients::Outsiders,
+    clients::ExternalClients,
     cluster::Cluster,
-    drive::{Drive, is_running},
-    lab::trial::Trial,
+    drive::{Rctl, is_running},
+    lab::trial::TestCluster,
     wait,
 };
 use serde_json::Value;
@@ -36,7 +36,7 @@ fn updated(version: u8, update: &str) -> String {
 }
 
 /// The number of running tasks per spec version.
-fn versions(cluster: &impl Drive) -> BTreeMap<u64, usize> {
+fn versions(cluster: &impl Rctl) -> BTreeMap<u64, usize> {
     let mut versions = BTreeMap::new();
     for task in cluster.tasks().iter().filter(|task| is_running(task)) {
         *versions.entry(task["spec_version"].as_u64().expect("a number")).or_default() += 1;
@@ -46,13 +46,13 @@ fn versions(cluster: &impl Drive) -> BTreeMap<u64, usize> {
 
 /// An external client sends requests to every host while `work` runs; none may fail.
 #[track_caller]
-fn without_a_failed_request<T>(trial: &Trial, what: &str, work: impl FnOnce() -> T) -> T {
-    Outsiders { trial, hosts: &HOSTS, service: "web", port: 8080 }.until_answered().throughout(what, work)
+fn without_a_failed_request<T>(trial: &TestCluster, what: &str, work: impl FnOnce() -> T) -> T {
+    ExternalClients { trial, hosts: &HOSTS, service: "web", port: 8080 }.until_answered().throughout(what, work)
 }
 
 #[test]
 fn no_update_strategy_fails_a_request() {
-    let trial = Trial::up(3, 1);
+    let trial = TestCluster::up(3, 1);
     trial.apply(&updated(1, "order: start-first"));
     let strategies = [
         "order: start-first",
@@ -81,10 +81,10 @@ fn no_update_strategy_fails_a_request() {
 
 #[test]
 fn hosts_can_be_drained_or_lost_during_an_update() {
-    let trial = Trial::up(3, 1);
+    let trial = TestCluster::up(3, 1);
     let update = "order: start-first, delay: 1s";
     trial.apply(&updated(1, update));
-    let on = |trial: &Trial, node: &str| trial.tasks().iter().filter(|task| task["node"] == node).count();
+    let on = |trial: &TestCluster, node: &str| trial.tasks().iter().filter(|task| task["node"] == node).count();
     let half_way = |version: u8| {
         let spec = trial.spec(&updated(version, update));
         trial.ok(&["apply", "--detach", "--quiet", &spec.to_string_lossy()]);

@@ -4,8 +4,8 @@ use std::{fs, path::Path, process::Command};
 
 use roster_tests::{
     cluster::Cluster,
-    drive::{Drive, is_running, pid},
-    lab::{Daemon, trial::Trial},
+    drive::{Rctl, is_running, pid},
+    lab::{Daemon, trial::TestCluster},
     wait,
 };
 use serde_json::Value;
@@ -34,11 +34,11 @@ configs:
 const PASSWORD: &str = "correct-horse-battery-staple";
 const CHANGED: &str = "another-horse-battery-staple";
 
-fn read(cluster: &impl Drive, path: &str) -> String {
+fn read(cluster: &impl Rctl, path: &str) -> String {
     cluster.ok(&["exec", "web.1", "cat", path])
 }
 
-fn write_password(cluster: &impl Drive, password: &str) {
+fn write_password(cluster: &impl Rctl, password: &str) {
     fs::write(cluster.spec_file().with_file_name("password.txt"), password).expect("the folder is ours");
 }
 
@@ -170,7 +170,7 @@ fn a_manually_created_secret_can_be_used_by_compose_files() {
 }
 
 /// Reads the secret in a container on each host.
-fn until_read_everywhere(trial: &Trial, count: usize) {
+fn until_read_everywhere(trial: &TestCluster, count: usize) {
     trial.until_running(count);
     for task in trial.tasks() {
         let name = task["name"].as_str().unwrap_or_default();
@@ -180,7 +180,7 @@ fn until_read_everywhere(trial: &Trial, count: usize) {
 
 #[test]
 fn a_secret_outlives_the_hosts_that_have_its_key() {
-    let trial = Trial::up(3, 3);
+    let trial = TestCluster::up(3, 3);
     write_password(&trial, PASSWORD);
     let spec = SPEC.replace("    - {source: token, target: /etc/app/token, uid: '33', gid: '33', mode: 0400}\n", "");
     let spec = spec.replace("  token: {environment: TOKEN}\n", "");

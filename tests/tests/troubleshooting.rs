@@ -7,8 +7,8 @@ use nix::{
     unistd::Pid,
 };
 use roster_tests::{
-    drive::{Drive, is_running, pid},
-    lab::{Daemon, trial::Trial},
+    drive::{Rctl, is_running, pid},
+    lab::{Daemon, trial::TestCluster},
     wait,
 };
 use serde_json::Value;
@@ -39,7 +39,7 @@ fn text<'a>(value: &'a Value, field: &str) -> &'a str {
 
 /// Waits until another task of the same replica is up, and returns it.
 #[track_caller]
-fn until_replaced(trial: &Trial, task: &Value) -> Value {
+fn until_replaced(trial: &TestCluster, task: &Value) -> Value {
     wait::until(&format!("{} to be replaced", task["name"]), || {
         let tasks = trial.tasks();
         let is_new = |now: &&Value| now["name"] == task["name"] && now["id"] != task["id"] && is_running(now);
@@ -49,7 +49,7 @@ fn until_replaced(trial: &Trial, task: &Value) -> Value {
 
 /// Waits until the incident for this task's failure is resolved, and returns it.
 #[track_caller]
-fn incident_of(trial: &Trial, task: &Value) -> Value {
+fn incident_of(trial: &TestCluster, task: &Value) -> Value {
     wait::until("the incident", || {
         let document: Value = serde_json::from_str(&trial.ok(&["incidents", "-o", "json"])).expect("JSON");
         let incidents = document["incidents"].as_array().expect("a list");
@@ -69,7 +69,7 @@ fn steps(incident: &Value) -> Duration {
 
 #[test]
 fn incident_durations_match_the_measured_time() {
-    let trial = Trial::up(3, 1);
+    let trial = TestCluster::up(3, 1);
     trial.apply(SLOW);
     let second = Duration::from_secs(1);
 
@@ -117,7 +117,7 @@ fn incident_durations_match_the_measured_time() {
 
 #[test]
 fn why_explains_actual_and_planned_placement() {
-    let trial = Trial::up(3, 1);
+    let trial = TestCluster::up(3, 1);
     trial.ok(&["node", "label", "h2", "disk=ssd"]);
     trial.apply(&sleepers("even", "replicas: 3"));
     trial.apply(&sleepers("picky", "placement: {constraints: [node.labels.disk == ssd]}"));
@@ -158,14 +158,14 @@ fn why_explains_actual_and_planned_placement() {
     trial.down();
 }
 
-fn events(trial: &Trial, arguments: &[&str]) -> Vec<Value> {
+fn events(trial: &TestCluster, arguments: &[&str]) -> Vec<Value> {
     let lines = trial.ok(&[&["events", "-o", "json"], arguments].concat());
     lines.lines().map(|line| serde_json::from_str(line).expect("one document a line")).collect()
 }
 
 #[test]
 fn a_script_resumes_events_from_a_cursor() {
-    let trial = Trial::up(4, 3);
+    let trial = TestCluster::up(4, 3);
     trial.apply(&sleepers("gone", "replicas: 2"));
     trial.ok(&["rm", "gone"]);
     trial.kill("h4");

@@ -10,10 +10,10 @@ use std::{
 use nix::sys::signal::Signal;
 use roster_tests::{
     cluster::repository,
-    drive::{Drive, is_running, pid},
+    drive::{Rctl, is_running, pid},
     lab::{
         Daemon, Host, run,
-        trial::{Trial, programs},
+        trial::{TestCluster, programs},
     },
     wait,
 };
@@ -27,7 +27,7 @@ fn released() -> PathBuf {
 }
 
 /// Stops a daemon of the old version and starts the current version on the same data.
-fn upgrade(trial: &Trial, name: &str, daemon: Daemon) {
+fn upgrade(trial: &TestCluster, name: &str, daemon: Daemon) {
     let host = trial.host(name);
     trial.signal(name, daemon, Signal::SIGTERM);
     wait::until(&format!("the old {} of {name} to end", daemon.program()), || match trial.done(host.pid(daemon)) {
@@ -40,12 +40,12 @@ fn upgrade(trial: &Trial, name: &str, daemon: Daemon) {
 }
 
 /// The process IDs of the service that the test never changes.
-fn web(trial: &Trial) -> BTreeSet<u32> {
+fn web(trial: &TestCluster) -> BTreeSet<u32> {
     trial.tasks().iter().filter(|task| task["service"] == "web" && is_running(task)).map(pid).collect()
 }
 
 /// Alternates changes and requests until `over` is set. Returns the number of rounds and the failures.
-fn use_it(trial: &Trial, port: u16, over: &AtomicBool) -> (usize, Vec<String>) {
+fn use_it(trial: &TestCluster, port: u16, over: &AtomicBool) -> (usize, Vec<String>) {
     let operator = trial.done(trial.lab.operator());
     let mut failed = Vec::new();
     let mut count = 0;
@@ -65,7 +65,7 @@ fn use_it(trial: &Trial, port: u16, over: &AtomicBool) -> (usize, Vec<String>) {
 }
 
 /// Upgrades every daemon while a service is scaled and HTTP requests go to the port on every host.
-fn upgrade_under_load(trial: &Trial, port: u16) {
+fn upgrade_under_load(trial: &TestCluster, port: u16) {
     let over = AtomicBool::new(false);
     let (count, failed) = std::thread::scope(|scope| {
         let user = scope.spawn(|| use_it(trial, port, &over));
@@ -92,15 +92,15 @@ fn upgrade_under_load(trial: &Trial, port: u16) {
     assert!(count > 0 && failed.is_empty(), "{} of {count} failed: {failed:#?}", failed.len());
 }
 
-/// Runs the current `rctl apply`, whereas [`Trial`] runs the release's rctl.
-fn apply_today(trial: &Trial, file: &Path) -> String {
+/// Runs the current `rctl apply`, whereas [`TestCluster`] runs the release's rctl.
+fn apply_today(trial: &TestCluster, file: &Path) -> String {
     let mut rctl = trial.done(trial.host("h1").command(programs().join("rctl")));
     trial.done(run(rctl.args(["apply", "--timeout=60s", "--settle=1s"]).arg(file)))
 }
 
 #[test]
 fn no_container_restarts_and_nothing_fails_while_each_host_is_upgraded() {
-    let trial = Trial::up_of(3, 3, &released());
+    let trial = TestCluster::up_of(3, 3, &released());
     trial.apply(SPEC);
     let before = web(&trial);
     assert_eq!(before.len(), HOSTS.len());
@@ -124,7 +124,7 @@ fn no_container_restarts_and_nothing_fails_while_each_host_is_upgraded() {
 /// The single replica of `app` is published on every host, so requests cross the tunnel between old and new agents.
 #[test]
 fn a_stateful_stack_keeps_its_containers_and_data() {
-    let trial = Trial::up_of(3, 3, &released());
+    let trial = TestCluster::up_of(3, 3, &released());
     let stack = repository().join("tests/released/stacks/store");
     let file = stack.join("compose.yaml");
     trial.apply(SPEC);

@@ -5,8 +5,8 @@ use std::fs;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use roster_tests::{
     cluster::Cluster,
-    drive::{Drive, is_running},
-    lab::trial::Trial,
+    drive::{Rctl, is_running},
+    lab::trial::TestCluster,
     wait,
 };
 
@@ -27,7 +27,7 @@ volumes: {{data: {{labels: {{keep: forever}}}}}}
     )
 }
 
-fn starts(cluster: &impl Drive, path: &str) -> usize {
+fn starts(cluster: &impl Rctl, path: &str) -> usize {
     cluster.ok(&["exec", "db", "cat", path]).lines().count()
 }
 
@@ -99,7 +99,7 @@ fn data_stays_until_the_user_removes_it() {
 }
 
 #[track_caller]
-fn until_says(cluster: &impl Drive, arguments: &[&str], text: &str) {
+fn until_says(cluster: &impl Rctl, arguments: &[&str], text: &str) {
     wait::until(text, || {
         let said = cluster.ok(arguments);
         if said.contains(text) { Ok(()) } else { Err(said) }
@@ -107,7 +107,7 @@ fn until_says(cluster: &impl Drive, arguments: &[&str], text: &str) {
 }
 
 #[track_caller]
-fn refusal(cluster: &impl Drive, arguments: &[&str]) -> String {
+fn refusal(cluster: &impl Rctl, arguments: &[&str]) -> String {
     let output = cluster.rctl(arguments);
     assert_ne!(output.code, 0, "{output:?}");
     output.stderr
@@ -115,7 +115,7 @@ fn refusal(cluster: &impl Drive, arguments: &[&str]) -> String {
 
 /// Waits until the service runs and has recorded `count` starts.
 #[track_caller]
-fn until_starts(cluster: &impl Drive, count: usize) {
+fn until_starts(cluster: &impl Rctl, count: usize) {
     wait::until(&format!("start number {count}"), || {
         let said = cluster.rctl(&["exec", "db", "cat", "/data/starts"]);
         if said.code == 0 && said.stdout.lines().count() == count { Ok(()) } else { Err(said) }
@@ -155,7 +155,7 @@ fn removal_spares_external_volumes_other_stacks_and_what_is_mounted_inside() {
 
 #[test]
 fn a_replica_never_starts_without_its_volume_and_abandoned_data_stays_away() {
-    let trial = Trial::up(3, 1);
+    let trial = TestCluster::up(3, 1);
     let on_h3 = spec("deploy: {placement: {constraints: [node.id == h3]}}");
     let volumes = trial.host("h3").agent_data().join("volumes");
     let archive = trial.spec_file().with_file_name("data.tar").to_string_lossy().into_owned();
@@ -197,7 +197,7 @@ fn a_replica_never_starts_without_its_volume_and_abandoned_data_stays_away() {
 
 #[test]
 fn a_drain_keeps_a_replica_with_its_directory_and_names_what_others_leave() {
-    let trial = Trial::up(2, 1);
+    let trial = TestCluster::up(2, 1);
     let directory = tempfile::tempdir_in("/var/tmp").expect("created");
     let root = directory.path();
     // The lab's hosts share their files, like hosts with a network share.

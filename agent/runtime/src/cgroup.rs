@@ -34,7 +34,7 @@ mod write;
 #[cfg(test)]
 mod tests;
 
-pub use dirs::{CgroupDirs, Door, OutOfMemory};
+pub use dirs::{CgroupDirs, JoinHandles, OutOfMemory};
 pub use hierarchies::Hierarchies;
 pub use memory_watch::MemoryWatch;
 pub use quota::Quota;

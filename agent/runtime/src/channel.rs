@@ -1,6 +1,6 @@
 //! Messages between a container's init process and its parent, sent as packets over a socket pair.
 //!
-//! exec closes the init process's end. So EOF after [`Word::Executing`] means that the program is running, and EOF
+//! exec closes the init process's end. So EOF after [`InitMessage::Executing`] means that the program is running, and EOF
 //! before it means that the process was killed.
 
 use std::{
@@ -28,16 +28,16 @@ use crate::{
 };
 
 /// Maximum packet size; error messages are much shorter.
-const LARGEST: usize = 64 * 1024;
+const MAX_PACKET: usize = 64 * 1024;
 /// The largest binary packet must fit: a tag, plus a seccomp filter's flags and instructions.
-const _: () = assert!(1 + size_of::<libc::c_ulong>() + libc::BPF_MAXINSNS as usize * 8 <= LARGEST);
+const _: () = assert!(1 + size_of::<libc::c_ulong>() + libc::BPF_MAXINSNS as usize * 8 <= MAX_PACKET);
 
 /// The shell's exit code for a program that cannot be run.
 pub const EXIT_NOT_RUN: i32 = 127;
 
 #[derive(Debug)]
-pub enum Word {
-    /// The process is in its namespaces and waits for [`Word::Go`], because hooks must run before it continues.
+pub enum InitMessage {
+    /// The process is in its namespaces and waits for [`InitMessage::Go`], because hooks must run before it continues.
     Namespaces,
     /// The process may continue.
     Go,
@@ -56,21 +56,21 @@ pub enum Word {
     Failed(StartError),
 }
 
-impl Word {
+impl InitMessage {
     /// Parses a packet and the file descriptor sent with it. Returns `None` for an empty packet, which means EOF.
     pub fn parse(packet: &[u8], descriptor: Option<OwnedFd>) -> io::Result<Option<Self>> {
         let misheard = || io::Error::new(io::ErrorKind::InvalidData, "unknown message from the container's process");
         let Some((tag, text)) = packet.split_first() else { return Ok(None) };
         Ok(Some(match tag {
-            b'n' => Word::Namespaces,
-            b'g' => Word::Go,
-            b'f' => Word::Filter(Filter::from_bytes(text).ok_or_else(misheard)?),
-            b't' => Word::Terminal(descriptor.ok_or_else(misheard)?),
-            b'p' => Word::Program(descriptor.ok_or_else(misheard)?),
-            b'w' => Word::Waiting,
-            b'?' => Word::Warning(String::from_utf8_lossy(text).into_owned()),
-            b'+' => Word::Executing,
-            b'!' => Word::Failed(serde_json::from_slice(text)?),
+            b'n' => InitMessage::Namespaces,
+            b'g' => InitMessage::Go,
+            b'f' => InitMessage::Filter(Filter::from_bytes(text).ok_or_else(misheard)?),
+            b't' => InitMessage::Terminal(descriptor.ok_or_else(misheard)?),
+            b'p' => InitMessage::Program(descriptor.ok_or_else(misheard)?),
+            b'w' => InitMessage::Waiting,
+            b'?' => InitMessage::Warning(String::from_utf8_lossy(text).into_owned()),
+            b'+' => InitMessage::Executing,
+            b'!' => InitMessage::Failed(serde_json::from_slice(text)?),
             _ => return Err(misheard()),
         }))
     }
@@ -110,17 +110,17 @@ impl Channel {
         unsafe { libc::close(self.0.as_raw_fd()) };
     }
 
-    pub fn say(&self, word: &Word) -> io::Result<()> {
+    pub fn send_message(&self, word: &InitMessage) -> io::Result<()> {
         let (tag, text, descriptor) = match word {
-            Word::Namespaces => (b'n', Vec::new(), None),
-            Word::Go => (b'g', Vec::new(), None),
-            Word::Filter(filter) => (b'f', filter.to_bytes(), None),
-            Word::Terminal(master) => (b't', Vec::new(), Some(master.as_raw_fd())),
-            Word::Program(pidfd) => (b'p', Vec::new(), Some(pidfd.as_raw_fd())),
-            Word::Waiting => (b'w', Vec::new(), None),
-            Word::Warning(words) => (b'?', words.clone().into_bytes(), None),
-            Word::Executing => (b'+', Vec::new(), None),
-            Word::Failed(error) => (b'!', serde_json::to_vec(error)?, None),
+            InitMessage::Namespaces => (b'n', Vec::new(), None),
+            InitMessage::Go => (b'g', Vec::new(), None),
+            InitMessage::Filter(filter) => (b'f', filter.to_bytes(), None),
+            InitMessage::Terminal(master) => (b't', Vec::new(), Some(master.as_raw_fd())),
+            InitMessage::Program(pidfd) => (b'p', Vec::new(), Some(pidfd.as_raw_fd())),
+            InitMessage::Waiting => (b'w', Vec::new(), None),
+            InitMessage::Warning(words) => (b'?', words.clone().into_bytes(), None),
+            InitMessage::Executing => (b'+', Vec::new(), None),
+            InitMessage::Failed(error) => (b'!', serde_json::to_vec(error)?, None),
         };
         let descriptors: Vec<RawFd> = descriptor.into_iter().collect();
         let control = [ControlMessage::ScmRights(&descriptors)];
@@ -132,14 +132,14 @@ impl Channel {
     }
 
     /// `None`: the other end is closed.
-    pub fn hear(&self) -> io::Result<Option<Word>> {
+    pub fn recv_message(&self) -> io::Result<Option<InitMessage>> {
         let socket = self.0.as_raw_fd();
         let mut bytes = Vec::new();
         let mut space = cmsg_space!(RawFd);
         let (length, descriptor) = loop {
             // Allocate only what is needed: a process that stays with a container keeps all memory it ever used.
             let heard = recv(socket, &mut [], MsgFlags::MSG_PEEK | MsgFlags::MSG_TRUNC).and_then(|length| {
-                bytes.resize(length.min(LARGEST), 0);
+                bytes.resize(length.min(MAX_PACKET), 0);
                 let mut parts = [IoSliceMut::new(&mut bytes)];
                 let message = recvmsg::<()>(socket, &mut parts, Some(&mut space), MsgFlags::MSG_CMSG_CLOEXEC)?;
                 Ok((message.bytes, received(message.cmsgs()?)))
@@ -151,7 +151,7 @@ impl Channel {
                 Err(error) => return Err(error.into()),
             }
         };
-        Word::parse(&bytes[..length], descriptor)
+        InitMessage::parse(&bytes[..length], descriptor)
     }
 
     /// Waits until the other end is closed; earlier messages can be received afterwards. This saves time, because
@@ -168,30 +168,30 @@ impl Channel {
 
     /// Reports why the program cannot run, and exits.
     pub fn fail(&self, error: StartError) -> ! {
-        let told = self.say(&Word::Failed(error));
+        let told = self.send_message(&InitMessage::Failed(error));
         std::process::exit(if told.is_ok() { EXIT_NOT_RUN } else { EXIT_NOT_RUN - 1 })
     }
 
     /// Asks the parent to do its part, and waits until it is done.
-    pub fn ask(&self, word: &Word) -> Result<(), StartError> {
+    pub fn ask(&self, word: &InitMessage) -> Result<(), StartError> {
         let step = || "wait for the parent process".to_owned();
-        self.say(word).step(step)?;
-        match self.hear().step(step)? {
-            Some(Word::Go) => Ok(()),
+        self.send_message(word).step(step)?;
+        match self.recv_message().step(step)? {
+            Some(InitMessage::Go) => Ok(()),
             _ => Err(io::Error::other("it is gone")).step(step),
         }
     }
 
-    pub(crate) fn hear_filter(&self) -> Result<Filter, StartError> {
+    pub(crate) fn recv_filter(&self) -> Result<Filter, StartError> {
         let step = || "receive the seccomp filter from the parent process".to_owned();
-        match self.hear().step(step)? {
-            Some(Word::Filter(filter)) => Ok(filter),
+        match self.recv_message().step(step)? {
+            Some(InitMessage::Filter(filter)) => Ok(filter),
             _ => Err(io::Error::other("it is gone")).step(step),
         }
     }
 
     /// Closes all file descriptors except this channel, `others`, and those below `first`.
-    pub(crate) fn keep_alone<'a>(
+    pub(crate) fn close_other_fds<'a>(
         &mut self,
         first: RawFd,
         others: impl IntoIterator<Item = &'a mut OwnedFd>,
@@ -270,10 +270,10 @@ pub fn await_exec(channel: &Channel, mut warn: impl FnMut(String)) -> Result<(),
     let step = || "read from the container's process".to_owned();
     let mut executing = false;
     loop {
-        match channel.hear().step(step)? {
-            Some(Word::Executing) => executing = true,
-            Some(Word::Warning(words)) => warn(words),
-            Some(Word::Failed(error)) => return Err(error),
+        match channel.recv_message().step(step)? {
+            Some(InitMessage::Executing) => executing = true,
+            Some(InitMessage::Warning(words)) => warn(words),
+            Some(InitMessage::Failed(error)) => return Err(error),
             Some(other) => return Err(io::Error::other(format!("unexpected message {other:?}"))).step(step),
             None if executing => return Ok(()),
             None => return Err(killed()),

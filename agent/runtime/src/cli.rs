@@ -3,15 +3,15 @@
 //! Each call is one single-threaded process. An error is reported once: on standard error for users, and as a line in
 //! the log file for programs.
 
+mod create;
 mod events;
 mod exec;
 mod features;
 mod foreground;
-mod hand_over;
-mod life;
+mod lifecycle;
 mod log;
-mod make;
-mod own_file;
+mod sealed_exe;
+mod send_fd;
 mod spec;
 mod subgroups;
 mod systemd;
@@ -86,31 +86,31 @@ struct Global {
 #[command(defer = true)]
 enum Command {
     /// Create a container, with its init process waiting to be started
-    Create(make::Create),
+    Create(create::Create),
     /// Start a created container
-    Start(life::Id),
+    Start(lifecycle::Id),
     /// Create and start a container, and wait until it exits
-    Run(make::Run),
+    Run(create::Run),
     /// Print a container's state as JSON
-    State(life::Id),
+    State(lifecycle::Id),
     /// Send a signal to a container's init process
-    Kill(life::Kill),
+    Kill(lifecycle::Kill),
     /// Remove a stopped container
-    Delete(life::Delete),
+    Delete(lifecycle::Delete),
     /// Run an additional program in a container
     ///
     /// Exits with the program's exit code, or with 255 when the program could not be run.
     Exec(exec::Exec),
     /// Show a container's processes
-    Ps(life::Ps),
+    Ps(lifecycle::Ps),
     /// Pause a container's processes
-    Pause(life::Id),
+    Pause(lifecycle::Id),
     /// Resume a paused container
-    Resume(life::Id),
+    Resume(lifecycle::Id),
     /// Change a container's limits
     Update(update::Update),
     /// List containers
-    List(life::List),
+    List(lifecycle::List),
     /// Print a container's resource usage periodically
     Events(events::Events),
     /// Print what this runtime supports as JSON
@@ -184,7 +184,7 @@ const NOT_EXECUTED: u8 = 255;
 
 /// Returns the exit code.
 pub fn main() -> u8 {
-    let protected = own_file::protect(std::env::args_os());
+    let protected = sealed_exe::protect(std::env::args_os());
     let cli = match parse(std::env::args_os()) {
         Ok(cli) => cli,
         Err(error) => {
@@ -242,18 +242,18 @@ fn dispatch(cli: Cli) -> Outcome {
     let root = absolute(&cli.global.root)?;
     let context = Context { store: Store::new(root), hierarchies: Hierarchies::open()? };
     match command {
-        Command::Create(create) => make::create(&context, create),
-        Command::Start(id) => life::start(&context, &id.id),
-        Command::Run(run) => make::run(&context, run),
-        Command::State(id) => life::state(&context, &id.id),
-        Command::Kill(kill) => life::kill(&context, &kill),
-        Command::Delete(delete) => life::delete(&context, &delete),
+        Command::Create(create) => create::create(&context, create),
+        Command::Start(id) => lifecycle::start(&context, &id.id),
+        Command::Run(run) => create::run(&context, run),
+        Command::State(id) => lifecycle::state(&context, &id.id),
+        Command::Kill(kill) => lifecycle::kill(&context, &kill),
+        Command::Delete(delete) => lifecycle::delete(&context, &delete),
         Command::Exec(exec) => exec::exec(&context, exec),
-        Command::Ps(ps) => life::ps(&context, &ps),
-        Command::Pause(id) => life::pause(&context, &id.id),
-        Command::Resume(id) => life::resume(&context, &id.id),
+        Command::Ps(ps) => lifecycle::ps(&context, &ps),
+        Command::Pause(id) => lifecycle::pause(&context, &id.id),
+        Command::Resume(id) => lifecycle::resume(&context, &id.id),
         Command::Update(update) => update::update(&context, &update),
-        Command::List(list) => life::list(&context, &list),
+        Command::List(list) => lifecycle::list(&context, &list),
         Command::Events(events) => events::events(&context, &events),
         Command::Features | Command::Spec(_) => unreachable!("done above"),
     }

@@ -20,7 +20,7 @@ use serde::{
 };
 use serde_json::{Map, Value};
 
-use crate::{error::StartError, process::scheduling::cpu_mask, spelling};
+use crate::{case_folding, error::StartError, process::scheduling::cpu_mask};
 
 /// The supported versions of the OCI runtime spec.
 pub const OLDEST: &str = "1.0.0";
@@ -32,7 +32,7 @@ pub fn parse(json: &[u8]) -> serde_json::Result<Spec> {
 
 /// Calls `warn` for what is skipped as the OCI spec requires: unknown capabilities.
 pub fn parse_warning(json: &[u8], warn: impl FnMut(&str)) -> serde_json::Result<Spec> {
-    let config: Config = match spelling::corrected(json)? {
+    let config: Config = match case_folding::corrected(json)? {
         Some(corrected) => serde_json::from_value(corrected)?,
         None => serde_json::from_slice(json)?,
     };
@@ -41,7 +41,7 @@ pub fn parse_warning(json: &[u8], warn: impl FnMut(&str)) -> serde_json::Result<
 
 /// Parses the file of `exec --process`. `user` defaults to root, as in other runtimes; config.json requires it.
 pub fn parse_process(json: &[u8], warn: impl FnMut(&str)) -> serde_json::Result<Process> {
-    let mut json = spelling::corrected(json)?.map_or_else(|| serde_json::from_slice(json), Ok)?;
+    let mut json = case_folding::corrected(json)?.map_or_else(|| serde_json::from_slice(json), Ok)?;
     if let Some(fields) = json.as_object_mut() {
         fields.entry("user").or_insert_with(|| Value::Object(Map::new()));
     }

@@ -29,14 +29,14 @@ use nix::{
 use oci_spec::runtime::{ContainerState, Hook, LinuxNamespaceType, Mount, Process, Spec, State};
 
 use crate::{
-    cgroup::{CgroupDirs, Door},
-    channel::{Channel, Listener, Word, die_with},
+    cgroup::{CgroupDirs, JoinHandles},
+    channel::{Channel, InitMessage, Listener, die_with},
     error::{StartError, Step},
-    hooks::{self, Surroundings},
+    hooks::{self, HookEnv},
     init,
     namespaces::Namespaces,
     process::{labels, scheduling},
-    program::{Confinement, Program, first_foreign},
+    program::{Confinement, Program, preserve_fds_until},
     rootfs::{self, Root, Sources, Way, toolbox::Toolbox},
     seccomp, signal, sys,
     sysctl::{self, Setting},
@@ -78,15 +78,15 @@ impl Stdio {
 
 /// The arguments of a container's init process, apart from the spec.
 #[derive(Debug)]
-pub struct Birth<'a> {
+pub struct InitArgs<'a> {
     pub id: &'a str,
     pub bundle: &'a Path,
     /// See [`Sources::mapped`]. If `None`, the process opens them itself, which is impossible in a user namespace.
     pub mapped: Option<Vec<Option<OwnedFd>>>,
-    /// The sysctls that the intermediate process ([`crate::bridge`]) validated, if any: init can no longer do that.
+    /// The sysctls that the intermediate process ([`crate::intermediate`]) validated, if any: init can no longer do that.
     pub sysctls: Option<Vec<Setting>>,
     /// Handles for joining the container's cgroups.
-    pub door: Door,
+    pub door: JoinHandles,
     pub cgroup: &'a CgroupDirs,
     pub stdio: Stdio,
     /// The channel to the parent.
@@ -112,13 +112,13 @@ pub struct Birth<'a> {
 ///
 /// The caller must have been forked with [`Namespaces::clone_flags`] and be single-threaded. `spec` runs here, so that
 /// a long-lived parent does not need the spec in its memory.
-pub fn become_container<'a>(mut birth: Birth<'_>, spec: impl FnOnce() -> Result<Cow<'a, Spec>, StartError>) -> ! {
+pub fn become_container<'a>(mut birth: InitArgs<'_>, spec: impl FnOnce() -> Result<Cow<'a, Spec>, StartError>) -> ! {
     // Report on the channel that is current at the failure: after `start` it is no longer the parent's.
-    let Err(error) = spec().and_then(|spec| live(&mut birth, &spec));
+    let Err(error) = spec().and_then(|spec| run_init(&mut birth, &spec));
     birth.channel.fail(error)
 }
 
-fn live(birth: &mut Birth<'_>, spec: &Spec) -> Result<Infallible, StartError> {
+fn run_init(birth: &mut InitArgs<'_>, spec: &Spec) -> Result<Infallible, StartError> {
     if birth.dies_with_maker {
         die_with(&birth.channel)?;
     }
@@ -129,7 +129,7 @@ fn live(birth: &mut Birth<'_>, spec: &Spec) -> Result<Infallible, StartError> {
     let process = spec.process().as_ref();
     let has_init = annotation(spec, ANNOTATION_INIT).is_some();
     if has_init {
-        init::disguise()?;
+        init::set_init_name()?;
     }
     create_sources(spec)?;
     let confinement = enter_namespaces(birth, spec)?;
@@ -137,7 +137,7 @@ fn live(birth: &mut Birth<'_>, spec: &Spec) -> Result<Infallible, StartError> {
     if let Some(toolbox) = birth.toolbox.take() {
         toolbox.enter()?;
     }
-    let first = first_foreign(birth.preserved)?;
+    let first = preserve_fds_until(birth.preserved)?;
     // A container may be created without a process, but not started.
     let program = process.map(|process| Program::of(process, confinement)).transpose()?;
     if let Some(program) = &program {
@@ -147,10 +147,10 @@ fn live(birth: &mut Birth<'_>, spec: &Spec) -> Result<Infallible, StartError> {
     let mut start = birth.start.take();
     drop(terminal);
     // Before the wait, which may be long: do not hold on to a lock or a pipe that the caller had open.
-    birth.channel.keep_alone(first, ended.as_mut().into_iter().chain(start.as_mut().map(Listener::descriptor)))?;
+    birth.channel.close_other_fds(first, ended.as_mut().into_iter().chain(start.as_mut().map(Listener::descriptor)))?;
     if let Some(listener) = start {
-        signal::end_by_the_usual().step(|| "install signal handlers".to_owned())?;
-        birth.channel.say(&Word::Waiting).step(|| "report to the parent process".to_owned())?;
+        signal::exit_on_termination_signals().step(|| "install signal handlers".to_owned())?;
+        birth.channel.send_message(&InitMessage::Waiting).step(|| "report to the parent process".to_owned())?;
         // From now on, messages go to the process that starts the container.
         birth.channel = listener.accept().step(|| "wait to be started".to_owned())?;
     }
@@ -165,19 +165,19 @@ fn live(birth: &mut Birth<'_>, spec: &Spec) -> Result<Infallible, StartError> {
 }
 
 /// Does all steps up to the point after which the host's root is needed only for mounting.
-fn enter_namespaces(birth: &mut Birth<'_>, spec: &Spec) -> Result<Confinement, StartError> {
+fn enter_namespaces(birth: &mut InitArgs<'_>, spec: &Spec) -> Result<Confinement, StartError> {
     let namespaces = Namespaces::of(spec)?;
     // Validated against the parent's namespaces, so before entering any.
     let settings = birth.sysctls.take().map_or_else(|| sysctl::settings(spec), Ok)?;
     if namespaces.is_new(LinuxNamespaceType::User) {
         // The parent writes the id mappings meanwhile.
-        birth.channel.ask(&Word::Namespaces)?;
+        birth.channel.ask(&InitMessage::Namespaces)?;
     }
     let door = std::mem::take(&mut birth.door);
     namespaces.enter(door, spec)?;
     scheduling::reset_cpu_affinity()?;
-    if asks_maker(spec) {
-        birth.channel.ask(&Word::Namespaces)?;
+    if has_parent_hooks(spec) {
+        birth.channel.ask(&InitMessage::Namespaces)?;
     }
     if let Some(name) = spec.hostname() {
         nix::unistd::sethostname(name).step(|| format!("set the host name {name}"))?;
@@ -192,7 +192,7 @@ fn enter_namespaces(birth: &mut Birth<'_>, spec: &Spec) -> Result<Confinement, S
         scheduling::set_oom_score_adj(score)?;
     }
     let filter = |profile| match birth.hears_filter {
-        true => birth.channel.hear_filter(),
+        true => birth.channel.recv_filter(),
         false => seccomp::compile(profile),
     };
     Ok(Confinement {
@@ -203,24 +203,24 @@ fn enter_namespaces(birth: &mut Birth<'_>, spec: &Spec) -> Result<Confinement, S
 }
 
 /// Whether the parent has hooks to run while the process waits in its namespaces.
-pub fn asks_maker(spec: &Spec) -> bool {
+pub fn has_parent_hooks(spec: &Spec) -> bool {
     ["prestart", "createRuntime"].iter().any(|stage| !stage_of(spec, stage).is_empty())
 }
 
 /// Runs the parent's hooks while the process waits in its namespaces.
-pub fn run_makers_hooks(spec: &Spec, id: &str, bundle: &Path, process: u32) -> Result<(), StartError> {
+pub fn run_parent_hooks(spec: &Spec, id: &str, bundle: &Path, process: u32) -> Result<(), StartError> {
     // In the first version of the OCI spec, prestart hooks run after the container is created, so they still get that
     // status.
     let stages = [("prestart", ContainerState::Created), ("createRuntime", ContainerState::Creating)];
     for (stage, status) in stages {
-        let around = Surroundings { directory: Some(bundle), env: None };
+        let around = HookEnv { directory: Some(bundle), env: None };
         hooks::run(stage_of(spec, stage), stage, &state(spec, id, bundle, status, process), around)?;
     }
     Ok(())
 }
 
 /// Mounts everything, changes the root, and returns the terminal, if any.
-fn make_root(birth: &mut Birth<'_>, spec: &Spec) -> Result<Option<OwnedFd>, StartError> {
+fn make_root(birth: &mut InitArgs<'_>, spec: &Spec) -> Result<Option<OwnedFd>, StartError> {
     let mapped = birth.mapped.take().map_or_else(|| Sources::mapped(spec, birth.bundle), Ok)?;
     let sources = Sources::open(spec, birth.bundle, mapped)?;
     let namespaces = Namespaces::of(spec)?;
@@ -239,7 +239,7 @@ fn make_root(birth: &mut Birth<'_>, spec: &Spec) -> Result<Option<OwnedFd>, Star
     let created = stage_of(spec, "createContainer");
     if !created.is_empty() {
         let place = spec.root().as_ref().map(|root| birth.bundle.join(root.path()));
-        let around = Surroundings { directory: place.as_deref(), env: None };
+        let around = HookEnv { directory: place.as_deref(), env: None };
         hooks::run(created, "createContainer", &state_of(spec, birth, ContainerState::Creating), around)?;
     }
     let terminal = match spec.process() {
@@ -260,7 +260,7 @@ fn make_root(birth: &mut Birth<'_>, spec: &Spec) -> Result<Option<OwnedFd>, Star
         }
     }
     if let Some(process) = spec.process() {
-        labels::take_on_exec(process)?;
+        labels::set_exec_labels(process)?;
     }
     root.enter(spec, way)?;
     if !birth.keep_keyring {
@@ -276,7 +276,7 @@ pub fn shows_cgroups(spec: &Spec) -> bool {
 }
 
 /// The state for hooks that the init process runs, with its pid as seen in the container's pid namespace.
-fn state_of(spec: &Spec, birth: &Birth<'_>, status: ContainerState) -> State {
+fn state_of(spec: &Spec, birth: &InitArgs<'_>, status: ContainerState) -> State {
     state(spec, birth.id, birth.bundle, status, std::process::id())
 }
 
@@ -328,7 +328,7 @@ pub fn create_sources(spec: &Spec) -> Result<(), StartError> {
 ///
 /// # Safety
 /// The calling process must have one thread only.
-pub unsafe fn fork(flags: libc::c_int, door: &Door) -> Result<sys::Forked, StartError> {
+pub unsafe fn fork(flags: libc::c_int, door: &JoinHandles) -> Result<sys::Forked, StartError> {
     // SAFETY: promised by the caller.
     unsafe { sys::fork_into(flags, door.directory()) }.step(|| "clone the container's first process".to_owned())
 }

@@ -1,6 +1,6 @@
 //! Starts an additional process in a running container, with its namespaces, limits, identity and confinement.
 //!
-//! An [intermediate process](crate::bridge) enters the container's namespaces; the new process joins the cgroup, takes
+//! An [intermediate process](crate::intermediate) enters the container's namespaces; the new process joins the cgroup, takes
 //! on the identity and executes the program. If requested, a [`reaper`] sits between the parent and the process.
 
 use std::{
@@ -18,15 +18,15 @@ use nix::{
 use oci_spec::runtime::{LinuxPersonality, LinuxSeccomp, Process};
 
 use crate::{
-    bridge::{Crossed, cross, group_of},
-    cgroup::Door,
-    channel::{Channel, Word, die_with, killed},
+    cgroup::JoinHandles,
+    channel::{Channel, InitMessage, die_with, killed},
     container::Stdio,
     error::{StartError, Step},
     init,
+    intermediate::{Spawned, clone_cgroup_fd, spawn_via_intermediate},
     namespaces::become_root,
     process::{labels, scheduling},
-    program::{Confinement, Program, first_foreign},
+    program::{Confinement, Program, preserve_fds_until},
     reaper,
     rootfs::{self, toolbox::Toolbox},
     seccomp, signal, sys, terminal,
@@ -39,7 +39,7 @@ pub struct Entry<'a> {
     pub container: &'a OwnedFd,
     /// See [`crate::namespaces::Namespaces::flags`].
     pub namespaces: libc::c_int,
-    pub door: Door,
+    pub door: JoinHandles,
     pub stdio: Stdio,
     pub process: &'a Process,
     pub seccomp: Option<&'a LinuxSeccomp>,
@@ -50,7 +50,7 @@ pub struct Entry<'a> {
     pub toolbox: Option<Toolbox>,
     /// Join handles for a [`reaper`], if one is wanted. It has its own cgroup, so that it is not killed with the
     /// program.
-    pub reaper: Option<Door>,
+    pub reaper: Option<JoinHandles>,
 }
 
 /// The new process: a child of the caller or of the reaper. The channel reports whether its program was executed.
@@ -81,13 +81,13 @@ impl Entered {
 /// The calling process must have one thread only.
 pub unsafe fn enter(mut entry: Entry<'_>) -> Result<Entered, StartError> {
     let ends = Channel::pair().step(|| "create a socket pair".to_owned())?;
-    let group = group_of(entry.reaper.as_ref().unwrap_or(&entry.door))?;
+    let group = clone_cgroup_fd(entry.reaper.as_ref().unwrap_or(&entry.door))?;
     let has_reaper = entry.reaper.is_some();
     // SAFETY: promised by the caller.
-    match unsafe { cross(ends, 0, group, || go_ahead(&mut entry)) }? {
-        Crossed::Maker { pidfd: reaper, channel, .. } if has_reaper => introduced(reaper, channel),
-        Crossed::Maker { pid, pidfd, channel } => Ok(Entered { pid, pidfd, channel, reaper: None }),
-        Crossed::Process(confinement, mut channel) => {
+    match unsafe { spawn_via_intermediate(ends, 0, group, || run_intermediate(&mut entry)) }? {
+        Spawned::Maker { pidfd: reaper, channel, .. } if has_reaper => recv_program_pidfd(reaper, channel),
+        Spawned::Maker { pid, pidfd, channel } => Ok(Entered { pid, pidfd, channel, reaper: None }),
+        Spawned::Process(confinement, mut channel) => {
             let Err(error) = process(entry, confinement, &mut channel);
             channel.fail(error)
         }
@@ -95,13 +95,15 @@ pub unsafe fn enter(mut entry: Entry<'_>) -> Result<Entered, StartError> {
 }
 
 /// Receives the reaper's first message, the pidfd of the program's process.
-fn introduced(reaper: OwnedFd, channel: Channel) -> Result<Entered, StartError> {
-    let error = match channel.hear().step(|| "read from the reaper".to_owned())? {
-        Some(Word::Program(pidfd)) => match sys::pid_of(&pidfd).and_then(|pid| channel.say(&Word::Go).map(|()| pid)) {
-            Ok(pid) => return Ok(Entered { pid, pidfd, channel, reaper: Some(reaper) }),
-            Err(_) => killed(),
-        },
-        Some(Word::Failed(error)) => error,
+fn recv_program_pidfd(reaper: OwnedFd, channel: Channel) -> Result<Entered, StartError> {
+    let error = match channel.recv_message().step(|| "read from the reaper".to_owned())? {
+        Some(InitMessage::Program(pidfd)) => {
+            match sys::pid_of(&pidfd).and_then(|pid| channel.send_message(&InitMessage::Go).map(|()| pid)) {
+                Ok(pid) => return Ok(Entered { pid, pidfd, channel, reaper: Some(reaper) }),
+                Err(_) => killed(),
+            }
+        }
+        Some(InitMessage::Failed(error)) => error,
         _ => killed(),
     };
     sys::wait(&reaper).step(|| "wait for the reaper".to_owned())?;
@@ -109,7 +111,7 @@ fn introduced(reaper: OwnedFd, channel: Channel) -> Result<Entered, StartError> 
 }
 
 /// The steps of the intermediate process, up to the fork.
-fn go_ahead(entry: &mut Entry<'_>) -> Result<Confinement, StartError> {
+fn run_intermediate(entry: &mut Entry<'_>) -> Result<Confinement, StartError> {
     // A process that is entering a container must not be accessible to the processes already in it.
     sys::prctl(libc::PR_SET_DUMPABLE, 0).step(|| "make the process non-dumpable".to_owned())?;
     let confinement = Confinement {
@@ -121,9 +123,9 @@ fn go_ahead(entry: &mut Entry<'_>) -> Result<Confinement, StartError> {
         scheduling::set_oom_score_adj(score)?;
     }
     // Meant for the process that is forked next: the kernel preserves the setting across fork.
-    labels::take_on_exec(entry.process)?;
+    labels::set_exec_labels(entry.process)?;
     if entry.reaper.is_some() {
-        init::disguise()?;
+        init::set_init_name()?;
     }
     // On v2 the kernel forbids cloning into a cgroup across a cgroup namespace boundary, so that one is entered later.
     let first = entry.namespaces & !libc::CLONE_NEWCGROUP;
@@ -193,8 +195,8 @@ fn process(
         entry.stdio.place().step(|| "connect standard input and output".to_owned())?;
     }
     sys::new_session_keyring().step(|| "create a session keyring".to_owned())?;
-    let first = first_foreign(entry.preserved)?;
+    let first = preserve_fds_until(entry.preserved)?;
     let program = Program::of(entry.process, confinement)?;
-    channel.keep_alone(first, None)?;
+    channel.close_other_fds(first, None)?;
     program.exec(channel)
 }

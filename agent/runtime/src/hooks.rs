@@ -6,7 +6,7 @@
 //! for the stage.
 //!
 //! The OCI spec defines neither a hook's working directory nor the environment of one without `env`: see
-//! [`Surroundings`].
+//! [`HookEnv`].
 //!
 //! Sources: config.md of the runtime specification, "POSIX-platform Hooks"; pipe(7); pidfd_open(2).
 
@@ -46,7 +46,7 @@ const EXIT_NOT_RUN: i32 = 127;
 
 /// The working directory and environment of a stage's hooks, as hooks written for runc expect them.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Surroundings<'a> {
+pub struct HookEnv<'a> {
     /// The working directory. If unset or removed, the caller's is used.
     pub directory: Option<&'a Path>,
     /// The environment for hooks without `env`. If unset, the caller's is used.
@@ -56,13 +56,13 @@ pub struct Surroundings<'a> {
 /// Runs the hooks of a stage in order, and stops at the first failure.
 ///
 /// The process must have one thread.
-pub fn run(hooks: &[Hook], stage: &str, state: &State, around: Surroundings<'_>) -> Result<(), StartError> {
+pub fn run(hooks: &[Hook], stage: &str, state: &State, around: HookEnv<'_>) -> Result<(), StartError> {
     let text = serialize(hooks, stage, state)?;
     hooks.iter().try_for_each(|hook| run_one(hook, stage, &text, around))
 }
 
 /// Like [`run`], but continues after a failure, for stages that are too late to abort. Returns the errors for logging.
-pub fn run_all(hooks: &[Hook], stage: &str, state: &State, around: Surroundings<'_>) -> Vec<StartError> {
+pub fn run_all(hooks: &[Hook], stage: &str, state: &State, around: HookEnv<'_>) -> Vec<StartError> {
     match serialize(hooks, stage, state) {
         Ok(text) => hooks.iter().filter_map(|hook| run_one(hook, stage, &text, around).err()).collect(),
         Err(error) => vec![error],
@@ -76,7 +76,7 @@ fn serialize(hooks: &[Hook], stage: &str, state: &State) -> Result<Vec<u8>, Star
     serde_json::to_vec(state).step(|| format!("write the state for the {stage} hooks"))
 }
 
-fn run_one(hook: &Hook, stage: &str, state: &[u8], around: Surroundings<'_>) -> Result<(), StartError> {
+fn run_one(hook: &Hook, stage: &str, state: &[u8], around: HookEnv<'_>) -> Result<(), StartError> {
     let what = || format!("run the {stage} hook {}", hook.path().display());
     let command = Command::of(hook, around).map_err(|reason| StartError::impossible(what(), reason))?;
     let stdin = filled_pipe(state).step(what)?;
@@ -97,8 +97,8 @@ fn run_one(hook: &Hook, stage: &str, state: &[u8], around: Surroundings<'_>) -> 
             format!("it was killed because it took longer than its timeout of {timeout:?}")
         }
     };
-    output.take_in().step(what)?;
-    Err(StartError::Step { step: what(), error: reason + &output.last_words() })
+    output.read_available().step(what)?;
+    Err(StartError::Step { step: what(), error: reason + &output.error_suffix() })
 }
 
 /// A validated hook, as arguments for execve(2).
@@ -111,7 +111,7 @@ struct Command<'a> {
 }
 
 impl<'a> Command<'a> {
-    fn of(hook: &Hook, around: Surroundings<'a>) -> Result<Self, &'static str> {
+    fn of(hook: &Hook, around: HookEnv<'a>) -> Result<Self, &'static str> {
         if !hook.path().is_absolute() {
             return Err("its path must be absolute");
         }
@@ -168,7 +168,7 @@ impl Output {
     }
 
     /// Reads the output that is currently available.
-    fn take_in(&mut self) -> io::Result<()> {
+    fn read_available(&mut self) -> io::Result<()> {
         let Some(pipe) = &mut self.pipe else { return Ok(()) };
         match pipe.read(&mut self.buffer) {
             Ok(0) => self.pipe = None,
@@ -182,7 +182,7 @@ impl Output {
         Ok(())
     }
 
-    fn last_words(&self) -> String {
+    fn error_suffix(&self) -> String {
         match String::from_utf8_lossy(&self.tail).trim() {
             "" => String::new(),
             words => format!("; output: {words}"),
@@ -209,7 +209,7 @@ fn watch(pidfd: &OwnedFd, output: &mut Output, timeout: Option<Duration>) -> io:
         }
         let ready: Vec<bool> = polled.iter().map(|polled| polled.any() == Some(true)).collect();
         if ready.get(1) == Some(&true) {
-            output.take_in()?;
+            output.read_available()?;
         }
         if ready[0] {
             return Ok(true);

@@ -30,7 +30,7 @@ use crate::{
 const NAME: &std::ffi::CStr = c"roster-init";
 
 /// Renames the process. Call this while `/proc` is still the host's: the container's cannot be trusted.
-pub(crate) fn disguise() -> Result<(), StartError> {
+pub(crate) fn set_init_name() -> Result<(), StartError> {
     let step = || "set the init's process name".to_owned();
     sys::set_process_name(NAME).step(step)?;
     sys::set_command_line(NAME).step(step)
@@ -47,7 +47,7 @@ pub(crate) fn run(program: &Program, maker: &Channel, ended: Option<&OwnedFd>) -
     // SAFETY: this process is a copy of one thread.
     match unsafe { sys::fork_into(0, None) }.step(|| "fork the program from its init".to_owned())? {
         sys::Forked::Child => {
-            lead_the_terminal()?;
+            become_foreground()?;
             signal::reset().step(|| "reset signals".to_owned())?;
             program.exec(maker)
         }
@@ -58,7 +58,7 @@ pub(crate) fn run(program: &Program, maker: &Channel, ended: Option<&OwnedFd>) -
             program.take_on(|_| Ok(()))?;
             // SAFETY: this process terminates through exit(3) below.
             unsafe { maker.close_copy() };
-            let how = pass_on(child);
+            let how = forward_signals(child);
             if let Some(ended) = ended {
                 // If this fails, the exit code still carries nearly the same information.
                 let _ = nix::unistd::write(ended, &how.to_bytes());
@@ -70,7 +70,7 @@ pub(crate) fn run(program: &Program, maker: &Channel, ended: Option<&OwnedFd>) -
 
 /// Makes the program the only foreground process of its terminal, so that a signal from the keyboard does not reach it
 /// a second time through the init. All signals must be blocked.
-fn lead_the_terminal() -> Result<(), StartError> {
+fn become_foreground() -> Result<(), StartError> {
     let stdin = std::io::stdin();
     if !stdin.is_terminal() {
         return Ok(());
@@ -82,7 +82,7 @@ fn lead_the_terminal() -> Result<(), StartError> {
 }
 
 /// Forwards signals until the program has exited.
-fn pass_on(child: u32) -> sys::WaitStatus {
+fn forward_signals(child: u32) -> sys::WaitStatus {
     let child = Pid::from_raw(child as i32);
     loop {
         match sys::wait_for_signal() {

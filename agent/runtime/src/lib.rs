@@ -11,7 +11,7 @@
 //!
 //! Deliberately absent: the systemd cgroup driver, rootless mode, checkpoints, Intel RDT.
 
-mod bridge;
+mod case_folding;
 pub mod cgroup;
 pub mod channel;
 pub mod cli;
@@ -20,10 +20,9 @@ pub mod container;
 pub mod enter;
 pub mod error;
 pub mod hooks;
-#[cfg(test)]
-mod hostile;
 pub mod identity;
 mod init;
+mod intermediate;
 pub mod namespaces;
 pub mod process;
 mod program;
@@ -31,9 +30,10 @@ mod reaper;
 pub mod rootfs;
 pub mod seccomp;
 pub mod signal;
-mod spelling;
 pub mod startup;
 pub mod store;
 pub mod sys;
 pub mod sysctl;
 mod terminal;
+#[cfg(test)]
+mod tests;

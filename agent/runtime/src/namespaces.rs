@@ -15,7 +15,7 @@ use nix::{
 use oci_spec::runtime::{LinuxIdMapping, LinuxNamespaceType, Spec};
 
 use crate::{
-    cgroup::Door,
+    cgroup::JoinHandles,
     error::{StartError, Step},
     sys,
     sysctl::{self, Setting},
@@ -119,13 +119,13 @@ impl Namespaces {
     /// Whether init must be cloned by an [intermediate process](Self::go_ahead). From inside a user namespace it could
     /// neither join namespaces created on the host nor set clock offsets; and a pid namespace whose procfs it mounts
     /// must be created from inside.
-    pub(crate) fn need_bridge(&self) -> bool {
+    pub(crate) fn needs_intermediate(&self) -> bool {
         self.has(LinuxNamespaceType::User) && (!self.joined.is_empty() || self.is_new(LinuxNamespaceType::Time))
     }
 
     /// Runs in the intermediate process: joins the existing namespaces and creates the time namespace for init. Returns
     /// the sysctls, which are validated against the parent's namespaces.
-    pub(crate) fn go_ahead(&self, spec: &Spec) -> Result<Vec<Setting>, StartError> {
+    pub(crate) fn run_intermediate(&self, spec: &Spec) -> Result<Vec<Setting>, StartError> {
         // No process in those namespaces may inspect this one.
         sys::prctl(libc::PR_SET_DUMPABLE, 0).step(|| "make the process non-dumpable".to_owned())?;
         let settings = sysctl::settings(spec)?;
@@ -141,11 +141,11 @@ impl Namespaces {
 
     /// Runs in the init process. The cgroup is joined before the cgroup namespace is created, so that the container's
     /// cgroup becomes its root; and before one is entered, because the kernel does not clone across its boundary.
-    pub(crate) fn enter(&self, door: Door, spec: &Spec) -> Result<(), StartError> {
+    pub(crate) fn enter(&self, door: JoinHandles, spec: &Spec) -> Result<(), StartError> {
         if self.has(LinuxNamespaceType::User) {
             become_root()?;
         }
-        let bridged = self.need_bridge();
+        let bridged = self.needs_intermediate();
         let own = |typ| typ != LinuxNamespaceType::Pid && (!bridged || typ == LinuxNamespaceType::Cgroup);
         let joined = self.open(own)?;
         door.enter().step(|| "join the cgroup".to_owned())?;

@@ -21,9 +21,9 @@ use nix::{
 use oci_spec::runtime::{Hook, LinuxPersonality, Process, State};
 
 use crate::{
-    channel::{Channel, Word},
+    channel::{Channel, InitMessage},
     error::{NOT_EXECUTABLE, NOT_FOUND, StartError, Step},
-    hooks::{self, Surroundings},
+    hooks::{self, HookEnv},
     process::{privileges, rlimits, scheduling, user::Ids},
     seccomp::Filter,
     sys,
@@ -90,21 +90,21 @@ impl Program {
 
     /// Executes the program. All file descriptors except the program's and the channel must be closed.
     pub(crate) fn exec(&self, maker: &Channel) -> Result<Infallible, StartError> {
-        let say = |word| maker.say(&word).step(|| "report to the parent process".to_owned());
-        self.take_on(|left_out| say(Word::Warning(left_out)))?;
+        let say = |word| maker.send_message(&word).step(|| "report to the parent process".to_owned());
+        self.take_on(|left_out| say(InitMessage::Warning(left_out)))?;
         let args = c_strings(&self.args)?;
         let env = c_strings(&self.whole_env())?;
         if self.hooks.is_none() {
-            say(Word::Executing)?;
+            say(InitMessage::Executing)?;
         }
         // Load the filter last, because it may deny every syscall except execve(2).
         if let Some(filter) = self.confinement.seccomp.as_ref().filter(|_| self.is_confined_late()) {
             filter.load()?;
         }
         if let Some((hooks, state)) = &self.hooks {
-            let around = Surroundings { directory: None, env: Some(&self.env) };
+            let around = HookEnv { directory: None, env: Some(&self.env) };
             hooks::run(hooks, "startContainer", state, around)?;
-            say(Word::Executing)?;
+            say(InitMessage::Executing)?;
         }
         let mut denied = None;
         for candidate in self.candidates() {
@@ -256,7 +256,7 @@ fn enter_directory(cwd: &Path) -> Result<(), StartError> {
 }
 
 /// Makes `preserved` file descriptors after the standard three survive exec, and returns the first number after them.
-pub(crate) fn first_foreign(preserved: u32) -> Result<RawFd, StartError> {
+pub(crate) fn preserve_fds_until(preserved: u32) -> Result<RawFd, StartError> {
     let first = i64::from(libc::STDERR_FILENO) + 1;
     let end = RawFd::try_from(first + i64::from(preserved))
         .map_err(|_| StartError::impossible("preserving descriptors", "the number is too large"))?;

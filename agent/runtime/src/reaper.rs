@@ -26,8 +26,8 @@ use nix::{
 use oci_spec::runtime::Process;
 
 use crate::{
-    cgroup::Door,
-    channel::{Channel, EXIT_NOT_RUN, Word, die_with},
+    cgroup::JoinHandles,
+    channel::{Channel, EXIT_NOT_RUN, InitMessage, die_with},
     error::{StartError, Step},
     init,
     namespaces::become_root,
@@ -51,7 +51,7 @@ pub(crate) struct Shared<'a> {
 /// Forks into the cgroup of `door`. Returns in the child, which executes the program; the caller becomes its reaper.
 pub(crate) fn part(
     shared: Shared<'_>,
-    door: &Door,
+    door: &JoinHandles,
     confinement: Confinement,
     channel: &mut Channel,
 ) -> Result<Confinement, StartError> {
@@ -89,7 +89,7 @@ fn stay(
     mut tell: OwnedFd,
 ) -> Result<Infallible, StartError> {
     // Wait for the reply, so that the parent reads the pid before the process can have exited.
-    channel.ask(&Word::Program(pidfd))?;
+    channel.ask(&InitMessage::Program(pidfd))?;
     if shared.namespaces & libc::CLONE_NEWUSER != 0 {
         become_root()?;
     }
@@ -100,7 +100,7 @@ fn stay(
     nix::unistd::setsid().step(|| "create a session".to_owned())?;
     sys::new_session_keyring().step(|| "create a session keyring".to_owned())?;
     let program = Program::of(shared.process, confinement)?;
-    channel.keep_alone(0, [&mut tell])?;
+    channel.close_other_fds(0, [&mut tell])?;
     // Warnings about omitted capabilities are left to the program's process.
     program.confine(|_| Ok(()))?;
     // SAFETY: this process terminates through exit(3) below.

@@ -10,22 +10,22 @@
 //! * [`sources`], [`id_map`]: clones of the host's mounts
 //! * [`overlay`], [`mounts`], [`cgroup`], [`copy_up`], [`dev`]: what is created beneath the root
 //! * [`root`]: safe path resolution in the root
-//! * [`cover`], [`change`]: the last steps
+//! * [`masked_paths`], [`pivot_root`]: the last steps
 //! * [`host_mount`]: containers without a mount namespace
 //! * [`toolbox`]: the host's programs, for debugging a container
 //!
 //! Deliberately absent: sysctls, `/dev/console`, hooks, and labels on files that exist already.
 
 mod cgroup;
-mod change;
 pub mod copy_up;
-mod cover;
 mod dev;
 mod host_mount;
 mod id_map;
+mod masked_paths;
 mod mounts;
 mod options;
 mod overlay;
+mod pivot_root;
 mod root;
 mod sources;
 #[cfg(test)]
@@ -40,12 +40,12 @@ use nix::{
 };
 use oci_spec::runtime::{Mount, Spec};
 
-pub(crate) use self::change::chroot_into;
+pub(crate) use self::pivot_root::chroot_into;
 pub use self::{
     cgroup::Hierarchy,
-    change::mount_points,
     host_mount::{HostMount, Prepared},
     options::MOUNT_OPTIONS,
+    pivot_root::mount_points,
     root::Root,
     sources::Sources,
 };
@@ -134,15 +134,15 @@ impl Root {
         };
         let mut root = Self::new(top);
         let skipped = usize::from(overlay.is_some());
-        let mut whose_dev = WhoseDev::Image;
+        let mut whose_dev = DevSource::Image;
         for (mount, source) in sources::mounts(spec).iter().zip(sources.mounts).skip(skipped) {
             let source = sources::source(mount, source, bundle, spec)?;
             maker.mount(&mut root, mount, source)?;
-            if whose_dev.changes_by(mount) && whose_dev == WhoseDev::New {
+            if whose_dev.changes_by(mount) && whose_dev == DevSource::New {
                 root.fill_dev(&devices)?;
             }
         }
-        if whose_dev == WhoseDev::Image {
+        if whose_dev == DevSource::Image {
             root.fill_dev(&devices)?;
         }
         devices.make(&root)?;
@@ -173,8 +173,8 @@ impl Root {
                 .step(|| "make the root read-only".to_owned())?;
         }
         match way {
-            Way::Pivot => change::pivot(&self.top),
-            Way::MoveOver => change::move_over(&self.top),
+            Way::Pivot => pivot_root::pivot(&self.top),
+            Way::MoveOver => pivot_root::move_over(&self.top),
             Way::Chroot => chroot_into(&self.top),
         }?;
         match propagation {
@@ -192,7 +192,7 @@ impl Root {
 
 /// Where the files in `/dev` come from.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum WhoseDev {
+enum DevSource {
     Image,
     /// A new file system, which must be populated.
     New,
@@ -200,7 +200,7 @@ enum WhoseDev {
     Bound,
 }
 
-impl WhoseDev {
+impl DevSource {
     /// Updates the state and returns true if `mount` is on `/dev`.
     fn changes_by(&mut self, mount: &Mount) -> bool {
         let options = sources::options(mount);

@@ -12,8 +12,8 @@
 //!
 //! Deliberately absent: `SCMP_ACT_NOTIFY` and its listener. Profiles that need them are refused.
 
+mod abi;
 mod compile;
-mod convention;
 mod profile;
 mod program;
 #[cfg(test)]
@@ -95,7 +95,7 @@ pub fn compile(profile: &LinuxSeccomp) -> Result<Filter, StartError> {
 /// The architectures whose programs run on this machine, the native one first.
 pub fn architectures() -> Vec<Arch> {
     let x32 = cfg!(target_arch = "x86_64").then_some(Arch::ScmpArchX32);
-    [convention::NATIVE.arch, convention::OTHER.arch].into_iter().chain(x32).collect()
+    [abi::NATIVE.arch, abi::OTHER.arch].into_iter().chain(x32).collect()
 }
 
 /// What [`compile()`] supports, for the runtime's `features` document.

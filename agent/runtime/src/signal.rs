@@ -28,16 +28,16 @@ pub fn parse(text: &str) -> Option<i32> {
 }
 
 /// The usual termination signals.
-const ENDING: [Signal; 4] = [Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM];
+const TERMINATING: [Signal; 4] = [Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM];
 
 /// Makes the calling process exit on the usual termination signals until it executes a program. The kernel does not
 /// deliver them to a pid namespace's init unless it has handlers.
-pub(crate) fn end_by_the_usual() -> io::Result<()> {
+pub(crate) fn exit_on_termination_signals() -> io::Result<()> {
     extern "C" fn end(signal: libc::c_int) {
         // SAFETY: async-signal-safe, signal-safety(7).
         unsafe { libc::_exit(128 + signal) }
     }
-    for signal in ENDING {
+    for signal in TERMINATING {
         // SAFETY: see above.
         unsafe { nix::sys::signal::signal(signal, SigHandler::Handler(end)) }?;
     }

@@ -35,7 +35,7 @@ const STATE: &str = "state.json";
 const MOUNT: &str = "mount.json";
 const CONFIG: &str = "config.json";
 /// The maximum length of a file name.
-const LONGEST_ID: usize = 255;
+const MAX_ID_LENGTH: usize = 255;
 
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
@@ -162,7 +162,7 @@ impl Store {
 
     fn named(&self, id: &str) -> Result<Container, StoreError> {
         let fits = |c: char| c.is_ascii_alphanumeric() || "_+-.".contains(c);
-        if id.is_empty() || id.len() > LONGEST_ID || !id.chars().all(fits) || id == "." || id == ".." {
+        if id.is_empty() || id.len() > MAX_ID_LENGTH || !id.chars().all(fits) || id == "." || id == ".." {
             return Err(StoreError::BadId(id.to_owned()));
         }
         Ok(Container { id: id.to_owned(), dir: self.root.join(id), _locked: None })
@@ -171,7 +171,7 @@ impl Store {
 
 impl Container {
     /// Whether another process holds the lock: it is creating the container or running it in the foreground.
-    pub fn is_attended(&self) -> Result<bool, StoreError> {
+    pub fn is_locked_by_other(&self) -> Result<bool, StoreError> {
         let path = self.dir.join(CONFIG);
         let mut lock = whole_file(libc::F_WRLCK);
         let asked = File::open(&path).and_then(|file| Ok(fcntl(&file, FcntlArg::F_GETLK(&mut lock))?));
@@ -228,7 +228,7 @@ impl Container {
     }
 
     /// Connects to the process that waits to be started, if there is one.
-    pub fn knock(&self) -> Result<Option<Channel>, StoreError> {
+    pub fn connect_to_init(&self) -> Result<Option<Channel>, StoreError> {
         Channel::to(&self.dir, START).map_err(failed("connect to", &self.dir.join(START)))
     }
 
@@ -323,7 +323,7 @@ mod tests {
         };
         one.write(&record).expect("written");
         // This process's own lock does not count.
-        assert!(!one.is_attended().expect("looked at"));
+        assert!(!one.is_locked_by_other().expect("looked at"));
         assert_eq!(store.find("one").expect("there").record().expect("readable"), Some(record));
         assert_eq!(store.list().expect("listed").len(), 1);
         one.remove().expect("removed");

@@ -18,7 +18,7 @@ use nix::{
 use oci_spec::runtime::Process;
 
 use crate::{
-    channel::{Channel, Word},
+    channel::{Channel, InitMessage},
     error::{StartError, Step},
     rootfs::Root,
     sys,
@@ -46,7 +46,7 @@ pub(crate) fn make(ptmx: OwnedFd, process: &Process, maker: &Channel) -> Result<
     // Lets a non-root program reopen the terminal. The group stays the one set by devpts.
     fchown(&terminal, Some(Uid::from_raw(process.user().uid())), None)
         .step(|| "change the terminal's owner".to_owned())?;
-    maker.say(&Word::Terminal(ptmx)).step(step)?;
+    maker.send_message(&InitMessage::Terminal(ptmx)).step(step)?;
     Ok(terminal)
 }
 

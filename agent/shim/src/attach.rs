@@ -4,8 +4,8 @@
 //! with its file descriptor. Each later packet is a chunk of output, prefixed by a byte for the stream. The last one
 //! gives the exit status. The connection is closed once that is recorded.
 //!
-//! Guarantees: at most [`MOST`] clients are attached. A client that does not read blocks the container for at most
-//! [`PATIENCE`] and is then disconnected. The exception is the client for which the container was started: like a pipe,
+//! Guarantees: at most [`MAX_WATCHERS`] clients are attached. A client that does not read blocks the container for at most
+//! [`WRITE_TIMEOUT`] and is then disconnected. The exception is the client for which the container was started: like a pipe,
 //! it blocks the container for as long as it is connected and the container runs. Earlier output is not replayed; it is
 //! in the log.
 
@@ -27,7 +27,7 @@ use nix::{
 use roster_model::report::LogStream;
 use serde::{Deserialize, Serialize};
 
-use crate::{exit::Ended, making::Streams, record::BundleDir};
+use crate::{create::Streams, exit::Ended, record::BundleDir};
 
 /// The socket's name in the bundle.
 pub const SOCKET: &str = "attach.sock";
@@ -48,8 +48,8 @@ pub struct Last {
     pub words: String,
 }
 
-const MOST: usize = 16;
-const PATIENCE: Duration = Duration::from_secs(10);
+const MAX_WATCHERS: usize = 16;
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct Watchers {
@@ -87,7 +87,7 @@ impl Watchers {
     }
 
     /// Whether a client has not yet read the pending output.
-    pub(crate) fn hold_up(&self) -> bool {
+    pub(crate) fn is_backlogged(&self) -> bool {
         self.all.iter().any(|watcher| watcher.waiting.is_some())
     }
 
@@ -95,7 +95,9 @@ impl Watchers {
     pub(crate) fn timeout(&self) -> PollTimeout {
         let limited = self.all.iter().filter(|watcher| watcher.is_limited(self.has_ended));
         match limited.filter_map(|watcher| watcher.waiting.as_ref().map(|(_, since)| *since)).min() {
-            Some(since) => PollTimeout::try_from(PATIENCE.saturating_sub(since.elapsed())).unwrap_or(PollTimeout::MAX),
+            Some(since) => {
+                PollTimeout::try_from(WRITE_TIMEOUT.saturating_sub(since.elapsed())).unwrap_or(PollTimeout::MAX)
+            }
             None => PollTimeout::NONE,
         }
     }
@@ -108,7 +110,7 @@ impl Watchers {
                     // SAFETY: the descriptor is new and has no other owner.
                     let socket = unsafe { OwnedFd::from_raw_fd(accepted) };
                     // Drop a client that is already gone or exceeds the limit.
-                    if self.all.len() < MOST && greet(&socket, streams).is_ok() {
+                    if self.all.len() < MAX_WATCHERS && send_input_fd(&socket, streams).is_ok() {
                         self.all.push(Watcher { socket, waiting: None, is_first: false });
                     }
                 }
@@ -117,7 +119,7 @@ impl Watchers {
                 Err(error) => return Err(error.into()),
             }
         }
-        self.go_on();
+        self.send_pending();
         Ok(())
     }
 
@@ -137,7 +139,7 @@ impl Watchers {
         for watcher in &mut self.all {
             watcher.waiting = Some((packet.clone(), now));
         }
-        self.go_on();
+        self.send_pending();
     }
 
     pub(crate) fn has_any(&self) -> bool {
@@ -152,7 +154,7 @@ impl Watchers {
     }
 
     /// Sends the exit status. All earlier output must have been delivered.
-    pub(crate) fn tell_end(&mut self, last: &Last) -> io::Result<()> {
+    pub(crate) fn send_exit(&mut self, last: &Last) -> io::Result<()> {
         let text = serde_json::to_vec(last)?;
         let packet = [&[END], &text[..]].concat();
         for watcher in &mut self.all {
@@ -162,34 +164,34 @@ impl Watchers {
     }
 
     /// From now on the write timeout applies to all clients.
-    pub(crate) fn hurry(&mut self) {
+    pub(crate) fn enforce_timeouts(&mut self) {
         self.has_ended = true;
     }
 
     /// Blocks until every client has received the pending packet or has been disconnected.
     pub(crate) fn settle(&mut self) -> io::Result<()> {
-        self.go_on();
-        while self.hold_up() {
+        self.send_pending();
+        while self.is_backlogged() {
             let mut polled: Vec<PollFd<'_>> = self.polled().skip(1).collect();
             match poll(&mut polled, self.timeout()) {
                 Ok(_) | Err(Errno::EINTR) => {}
                 Err(error) => return Err(error.into()),
             }
             drop(polled);
-            self.go_on();
+            self.send_pending();
         }
         Ok(())
     }
 
-    fn go_on(&mut self) {
+    fn send_pending(&mut self) {
         let has_ended = self.has_ended;
-        self.all.retain_mut(|watcher| watcher.go_on(has_ended));
+        self.all.retain_mut(|watcher| watcher.send_pending(has_ended));
     }
 }
 
 impl Watcher {
     /// Tries to send the pending packet. Returns false if the client is gone or too slow.
-    fn go_on(&mut self, has_ended: bool) -> bool {
+    fn send_pending(&mut self, has_ended: bool) -> bool {
         let is_limited = self.is_limited(has_ended);
         let Some((packet, since)) = &self.waiting else { return !self.is_gone() };
         match sendmsg::<()>(self.socket.as_raw_fd(), &[IoSlice::new(packet)], &[], MsgFlags::MSG_NOSIGNAL, None) {
@@ -197,7 +199,7 @@ impl Watcher {
                 self.waiting = None;
                 true
             }
-            Err(Errno::EAGAIN | Errno::EINTR | Errno::ENOBUFS) => !is_limited || since.elapsed() < PATIENCE,
+            Err(Errno::EAGAIN | Errno::EINTR | Errno::ENOBUFS) => !is_limited || since.elapsed() < WRITE_TIMEOUT,
             Err(_) => false,
         }
     }
@@ -212,7 +214,7 @@ impl Watcher {
     }
 }
 
-fn greet(socket: &OwnedFd, streams: &Streams) -> nix::Result<()> {
+fn send_input_fd(socket: &OwnedFd, streams: &Streams) -> nix::Result<()> {
     let (tag, input) = match (&streams.outputs[..], &streams.input) {
         // A terminal is both input and output.
         ([(_, terminal)], _) => (TERMINAL, Some(terminal)),

@@ -2,7 +2,7 @@
 
 use std::{ffi::OsString, net::Ipv4Addr, path::PathBuf, time::Duration};
 
-use crate::{guard::Terms, lease::LeaseFile, partner::Partner};
+use crate::{fencing::LeaseTerms, lease::LeaseFile, shared_namespaces::Partner};
 
 /// An invocation of `roster-shim`. Only the agent writes it, so parsing is strict and it is not a user interface.
 #[derive(Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub enum Call {
         /// The program starts only when a client attaches.
         attended: bool,
         /// The lease terms, for a singleton.
-        lease: Option<Terms>,
+        lease: Option<LeaseTerms>,
     },
     Exec {
         bundle: PathBuf,
@@ -69,7 +69,7 @@ impl Call {
                 if *attended {
                     option("--begin", "attended".into());
                 }
-                if let Some(Terms { file, signal, grace }) = lease {
+                if let Some(LeaseTerms { file, signal, grace }) = lease {
                     option("--lease", file.0.clone().into());
                     option("--stop-signal", signal.to_string().into());
                     option("--grace-ms", grace.as_millis().to_string().into());
@@ -128,7 +128,7 @@ impl Call {
         match verb.to_str()? {
             "run" => {
                 let lease = match lease {
-                    Some(file) => Some(Terms { file, signal: signal?, grace: grace? }),
+                    Some(file) => Some(LeaseTerms { file, signal: signal?, grace: grace? }),
                     None => None,
                 };
                 let logs = logs?;
@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn calls_come_back_as_written() {
-        let terms = Terms { file: LeaseFile("/run/lease".into()), signal: 15, grace: Duration::from_millis(2500) };
+        let terms = LeaseTerms { file: LeaseFile("/run/lease".into()), signal: 15, grace: Duration::from_millis(2500) };
         let partner = Partner { init: Identity { pid: 12, start: 345 }, ipc: true, pid: false, network: true };
         for lease in [None, Some(terms)] {
             let run = Call::Run {

@@ -17,7 +17,7 @@ use roster_runtime::{
 };
 
 use crate::{
-    foreign_container,
+    external_container,
     process::{PROGRAM, kill, report},
     record::BundleDir,
     report::ExecReport,
@@ -30,7 +30,7 @@ pub(crate) fn exec(
     command: &[OsString],
 ) -> Result<(), StartError> {
     if let Some(runtime) = bundle.foreign().step(|| "read which runtime created the container".to_owned())? {
-        report(&foreign_container::exec(&runtime, bundle, timeout, command)?);
+        report(&external_container::exec(&runtime, bundle, timeout, command)?);
         return Ok(());
     }
     let gone = || StartError::impossible("running a command in the container", "it is not running");
@@ -69,7 +69,7 @@ fn run(group: &CgroupDirs, container: &OwnedFd, spec: &Spec, timeout: Duration) 
     let entry = Entry {
         container,
         namespaces: Namespaces::of(spec)?.flags(),
-        door: commands.door().step(|| "open the command's cgroup".to_owned())?,
+        door: commands.join_handles().step(|| "open the command's cgroup".to_owned())?,
         stdio: Stdio::Given {
             input: sys::open_null().step(|| "open /dev/null".to_owned())?.into(),
             out: output()?,
@@ -81,7 +81,7 @@ fn run(group: &CgroupDirs, container: &OwnedFd, spec: &Spec, timeout: Duration) 
         dies_with_maker: true,
         preserved: 0,
         toolbox: None,
-        reaper: Some(group.door().step(|| "open the reaper's cgroup".to_owned())?),
+        reaper: Some(group.join_handles().step(|| "open the reaper's cgroup".to_owned())?),
     };
     // SAFETY: the shim never starts a thread.
     let entered = unsafe { enter(entry) }?;

@@ -6,7 +6,7 @@ use roster_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// Timeout for a client to attach to a container that waits for one.
-pub const ATTACH_DEADLINE: Duration = Duration::from_secs(30);
+pub const ATTACH_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ended {

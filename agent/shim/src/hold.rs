@@ -20,10 +20,10 @@ use roster_runtime::{
 use crate::{
     attach::Watchers,
     clock,
-    exit::{ATTACH_DEADLINE, Exit},
-    foreign_container,
+    create::{CreateArgs, Streams},
+    exit::{ATTACH_TIMEOUT, Exit},
+    external_container,
     log_file::LogFile,
-    making::{Making, Streams},
     process::kill,
     record::BundleDir,
 };
@@ -37,18 +37,18 @@ pub(crate) fn door(bundle: &BundleDir) -> io::Result<Listener> {
 }
 
 /// The exit reason and error text of a container whose program never ran.
-pub(crate) type Unbegun = Option<(Exit, String)>;
+pub(crate) type NotStarted = Option<(Exit, String)>;
 
 /// Starts the container once a client attaches. If none does, or the start fails, the container is exiting on return.
-pub(crate) fn until_watched(
-    making: &Making<'_>,
+pub(crate) fn start_on_attach(
+    making: &CreateArgs<'_>,
     pidfd: &OwnedFd,
     streams: &mut Streams,
     watchers: &mut Watchers,
     log: &mut LogFile,
-) -> Result<Unbegun, StartError> {
+) -> Result<NotStarted, StartError> {
     let step = || "wait for a client to attach".to_owned();
-    let deadline = Instant::now() + ATTACH_DEADLINE;
+    let deadline = Instant::now() + ATTACH_TIMEOUT;
     while !watchers.has_any() {
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
@@ -83,9 +83,9 @@ pub(crate) fn until_watched(
     Ok(Some((Exit::Code(code), words)))
 }
 
-fn begin(making: &Making<'_>) -> Result<(), StartError> {
+fn begin(making: &CreateArgs<'_>) -> Result<(), StartError> {
     if making.foreign {
-        return foreign_container::begin_program(making.bundle);
+        return external_container::begin_program(making.bundle);
     }
     let channel = Channel::to(&making.bundle.0, SOCKET).step(|| "start the container's program".to_owned())?;
     // Warnings about what this host cannot provide have no recipient; the container runs without it, as with Docker.

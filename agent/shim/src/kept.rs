@@ -11,7 +11,7 @@ use oci_spec::runtime::{LinuxNamespaceBuilder, LinuxNamespaceType, Mount, Spec};
 use roster_runtime::{
     cgroup::CgroupDirs,
     channel::Channel,
-    container::{self, ANNOTATION_CREATE, ANNOTATION_INIT, Birth},
+    container::{self, ANNOTATION_CREATE, ANNOTATION_INIT, InitArgs},
     enter::Entered,
     error::{StartError, Step},
     rootfs::toolbox::Toolbox,
@@ -30,17 +30,17 @@ pub(crate) fn kept(bundle: &BundleDir, cgroup: &CgroupDirs) -> Result<(), StartE
 fn begin(agent: &Agent, bundle: &BundleDir, cgroup: &CgroupDirs) -> Result<Option<i32>, StartError> {
     let order = agent.order().step(|| "read the request".to_owned())?;
     let mut spec = bundle.spec()?;
-    seclude(&mut spec, &bundle.0)?;
+    isolate(&mut spec, &bundle.0)?;
     take_over(&mut spec, &order)?;
     let toolbox = order.tools.then(|| Toolbox::of_host(&bundle.rootfs())).transpose()?;
     let (stdio, ours) = streams(&order)?;
     let (channel, process) = Channel::pair().step(|| "create a socket pair".to_owned())?;
-    let door = cgroup.door().step(|| "open the container's cgroup".to_owned())?;
+    let door = cgroup.join_handles().step(|| "open the container's cgroup".to_owned())?;
     // SAFETY: the shim never starts a thread.
     match unsafe { container::fork(libc::CLONE_NEWPID, &door) }? {
         sys::Forked::Child => {
             drop((channel, ours));
-            let birth = Birth {
+            let birth = InitArgs {
                 id: bundle.id(),
                 bundle: &bundle.0,
                 mapped: None,
@@ -72,7 +72,7 @@ fn begin(agent: &Agent, bundle: &BundleDir, cgroup: &CgroupDirs) -> Result<Optio
 
 /// Isolates the container from the host, its service's network, and its replacement's data. `own`: the directory of its
 /// kept files.
-fn seclude(spec: &mut Spec, own: &Path) -> Result<(), StartError> {
+fn isolate(spec: &mut Spec, own: &Path) -> Result<(), StartError> {
     use LinuxNamespaceType::{Cgroup, Ipc, Mount as Mounts, Network, Pid as Pids, Uts};
     let namespaces: Result<Vec<_>, _> = [Mounts, Uts, Cgroup, Pids, Ipc, Network]
         .map(|typ| LinuxNamespaceBuilder::default().typ(typ).build())

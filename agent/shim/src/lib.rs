@@ -19,36 +19,36 @@
 pub mod attach;
 mod call;
 pub mod clock;
+mod create;
 mod exec;
 mod exit;
-pub mod foreign;
-mod foreign_container;
-mod guard;
+mod external_container;
+pub mod external_runtime;
+mod fencing;
 mod hold;
 mod kept;
 pub mod lease;
 mod live;
 mod log_file;
 pub mod log_format;
-mod making;
-mod partner;
 mod process;
 pub mod record;
 pub mod report;
 mod run;
-pub mod squeeze;
+mod shared_namespaces;
+pub mod throttle;
 
 use roster_runtime::cgroup::CgroupDirs;
 
 pub use self::{
     call::Call,
-    exit::{ATTACH_DEADLINE, Ended, Exit},
-    guard::Terms,
+    exit::{ATTACH_TIMEOUT, Ended, Exit},
+    fencing::LeaseTerms,
     log_file::LogFile,
-    partner::Partner,
+    shared_namespaces::Partner,
 };
 use self::{
-    making::Making,
+    create::CreateArgs,
     process::report,
     record::BundleDir,
     report::{ExecReport, StartReport},
@@ -64,7 +64,7 @@ pub fn main() -> u8 {
         Call::Run { bundle, logs, cgroup, address, stdin, host_pid, partner, foreign, attended, lease } => {
             let (bundle, cgroup) = (BundleDir(bundle), CgroupDirs(cgroup));
             let (bundle, logs, cgroup) = (&bundle, &*logs, &cgroup);
-            let making = Making { bundle, logs, cgroup, stdin, host_pid, partner, foreign, attended };
+            let making = CreateArgs { bundle, logs, cgroup, stdin, host_pid, partner, foreign, attended };
             run::run(&making, address, lease).inspect_err(|error| {
                 report(&StartReport::Failed(error.clone()));
             })

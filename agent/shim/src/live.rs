@@ -32,7 +32,7 @@ use nix::{
 use oci_spec::runtime::{BoxBuilder, LinuxCapabilitiesBuilder, Process, Spec};
 use roster_runtime::{
     cgroup::CgroupDirs,
-    channel::{Word, killed},
+    channel::{InitMessage, killed},
     container::Stdio,
     enter::{Entered, Entry, enter},
     error::{StartError, Step},
@@ -51,15 +51,15 @@ use crate::{
 /// Maximum size of a request in bytes: what the controller accepts, encoded as JSON.
 const ORDER_LIMIT: u64 = 16 << 20;
 /// How many of the program's streams, from the first, are outputs: its terminal, or standard output and standard error.
-const WRITTEN_TO: usize = 2;
+const OUTPUT_STREAMS: usize = 2;
 /// Milliseconds before reading again from a terminal that no process had open.
-const LOOKING_AGAIN: u16 = 1000;
+const REOPEN_POLL_MS: u16 = 1000;
 /// Bytes per read when discarding output.
-const FORGOTTEN: usize = 16 * 1024;
+const DISCARD_BUFFER: usize = 16 * 1024;
 /// Docker's default for a program with a terminal.
 const TERM: &str = "TERM=xterm";
 /// Timeout for moving leftover processes to the container's own cgroup.
-const MOVING_DEADLINE: Duration = Duration::from_secs(5);
+const MOVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) fn live(bundle: &BundleDir, cgroup: &CgroupDirs, group: &str) -> Result<(), StartError> {
     serve(|agent| begin(agent, bundle, cgroup, group))
@@ -68,14 +68,14 @@ pub(crate) fn live(bundle: &BundleDir, cgroup: &CgroupDirs, group: &str) -> Resu
 /// Runs the agent's request and reports the result to it.
 pub(crate) fn serve(work: impl FnOnce(&Agent) -> Result<Option<i32>, StartError>) -> Result<(), StartError> {
     let agent = Agent::on_standard_input().step(|| "use the agent's socket".to_owned())?;
-    let ended = process::stand_alone().and_then(|()| work(&agent));
+    let ended = process::detach_from_agent().and_then(|()| work(&agent));
     let report = match &ended {
         Ok(Some(code)) => LiveReport::Exited(*code),
         Ok(None) => return Ok(()),
         Err(error) => LiveReport::Failed(error.clone()),
     };
     // Ignore the error if the agent is gone.
-    let _ = agent.tell(&report, &[]);
+    let _ = agent.send_report(&report, &[]);
     ended.map(drop)
 }
 
@@ -93,7 +93,7 @@ fn begin(agent: &Agent, bundle: &BundleDir, cgroup: &CgroupDirs, group: &str) ->
     // Only the program's own directory: the others are the container's.
     let alone = CgroupDirs(own.0[..1].to_vec());
     let left = match result {
-        Ok(Some(_)) => cgroup.beside(running.init.pid).and_then(|home| leave_behind(&alone, &home)),
+        Ok(Some(_)) => cgroup.beside(running.init.pid).and_then(|home| move_leftovers(&alone, &home)),
         _ => alone.kill(),
     };
     let cleared = left.and_then(|()| alone.remove()).step(|| "clear the program's cgroup".to_owned());
@@ -174,7 +174,7 @@ fn run(
     let entry = Entry {
         container,
         namespaces: Namespaces::of(spec)?.flags(),
-        door: programs.door().step(|| "open the program's cgroup".to_owned())?,
+        door: programs.join_handles().step(|| "open the program's cgroup".to_owned())?,
         stdio,
         process: spec.process().as_ref().ok_or_else(missing)?,
         seccomp: linux.and_then(|linux| linux.seccomp().as_ref()),
@@ -182,7 +182,7 @@ fn run(
         dies_with_maker: true,
         preserved: 0,
         toolbox,
-        reaper: Some(group.door().step(|| "open the reaper's cgroup".to_owned())?),
+        reaper: Some(group.join_handles().step(|| "open the reaper's cgroup".to_owned())?),
     };
     // SAFETY: the shim never starts a thread.
     let entered = unsafe { enter(entry) }?;
@@ -218,13 +218,13 @@ pub(crate) fn watch(
         let (spoke, moved) = (ready(0), ready(1));
         drop(polled);
         if spoke {
-            match pass_on(agent, whom).step(|| "forward a signal".to_owned())? {
-                Heard::Signals => {}
-                Heard::Detached if told => {
-                    unwatched(pidfd, ours).step(|| "watch the program".to_owned())?;
+            match forward_signals(agent, whom).step(|| "forward a signal".to_owned())? {
+                AgentEvent::Signals => {}
+                AgentEvent::Detached if told => {
+                    discard_output(pidfd, ours).step(|| "watch the program".to_owned())?;
                     return leave(entered).map(Some);
                 }
-                Heard::Detached | Heard::Gone => {
+                AgentEvent::Detached | AgentEvent::Gone => {
                     // Kill it directly, because it may not have joined its cgroup yet.
                     let _ = sys::pidfd_send_signal(pidfd, libc::SIGKILL);
                     return Ok(None);
@@ -233,11 +233,11 @@ pub(crate) fn watch(
         }
         match moved {
             true if told => return leave(entered).map(Some),
-            true => match channel.hear().step(|| "read from the program".to_owned())? {
-                Some(Word::Terminal(master)) => ours = vec![master],
-                Some(Word::Executing) => executing = true,
-                Some(Word::Warning(_)) => {}
-                Some(Word::Failed(error)) => {
+            true => match channel.recv_message().step(|| "read from the program".to_owned())? {
+                Some(InitMessage::Terminal(master)) => ours = vec![master],
+                Some(InitMessage::Executing) => executing = true,
+                Some(InitMessage::Warning(_)) => {}
+                Some(InitMessage::Failed(error)) => {
                     // Reap it, or it would stay in the container as a zombie.
                     entered.wait().step(|| "wait for the program".to_owned())?;
                     return Err(error);
@@ -247,10 +247,10 @@ pub(crate) fn watch(
                         .step(|| "read from it".to_owned());
                 }
                 None if executing => {
-                    agent.tell(&LiveReport::Running, &ours).step(|| "report to the agent".to_owned())?;
+                    agent.send_report(&LiveReport::Running, &ours).step(|| "report to the agent".to_owned())?;
                     // Drop the input, so that the program sees EOF when the agent closes it. Keep the outputs for a
                     // detach.
-                    ours.truncate(WRITTEN_TO);
+                    ours.truncate(OUTPUT_STREAMS);
                     told = true;
                 }
                 None => return Err(killed()),
@@ -265,7 +265,7 @@ fn leave(entered: &Entered) -> Result<i32, StartError> {
 }
 
 /// Discards the program's output until it exits, so that it does not block after a detach.
-fn unwatched(pidfd: &OwnedFd, written_to: Vec<OwnedFd>) -> io::Result<()> {
+fn discard_output(pidfd: &OwnedFd, written_to: Vec<OwnedFd>) -> io::Result<()> {
     // Close standard error, so that a reader that waits for its EOF does not wait for this process.
     sys::place_at(sys::open_null()?, libc::STDERR_FILENO)?;
     let mut sources: Vec<File> = written_to.into_iter().map(File::from).collect();
@@ -279,7 +279,7 @@ fn unwatched(pidfd: &OwnedFd, written_to: Vec<OwnedFd>) -> io::Result<()> {
     loop {
         let mut polled = vec![PollFd::new(pidfd.as_fd(), PollFlags::POLLIN)];
         polled.extend(sources.iter().map(|source| PollFd::new(source.as_fd(), PollFlags::POLLIN)));
-        match poll(&mut polled, if closed.is_empty() { PollTimeout::NONE } else { LOOKING_AGAIN.into() }) {
+        match poll(&mut polled, if closed.is_empty() { PollTimeout::NONE } else { REOPEN_POLL_MS.into() }) {
             Ok(_) | Err(Errno::EINTR) => {}
             Err(error) => return Err(error.into()),
         }
@@ -289,7 +289,7 @@ fn unwatched(pidfd: &OwnedFd, written_to: Vec<OwnedFd>) -> io::Result<()> {
             return Ok(());
         }
         for index in (0..sources.len()).rev().filter(|index| ready[index + 1]) {
-            match sources[index].read(&mut [0; FORGOTTEN]) {
+            match sources[index].read(&mut [0; DISCARD_BUFFER]) {
                 Ok(1..) => {}
                 Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {}
                 Err(error) if error.raw_os_error() == Some(libc::EIO) => closed.push(sources.swap_remove(index)),
@@ -325,7 +325,7 @@ pub(crate) fn streams(order: &Order) -> Result<(Stdio, Vec<OwnedFd>), StartError
     Ok((Stdio::Given { input, out, err }, ours))
 }
 
-enum Heard {
+enum AgentEvent {
     Signals,
     /// The program continues without a client.
     Detached,
@@ -334,18 +334,18 @@ enum Heard {
 }
 
 /// Forwards the agent's signals to a process, or to the program's process group as a terminal does.
-fn pass_on(agent: &Agent, whom: Pid) -> io::Result<Heard> {
+fn forward_signals(agent: &Agent, whom: Pid) -> io::Result<AgentEvent> {
     let mut signals = [0; 16];
     let length = match (&agent.socket).read(&mut signals) {
-        Ok(0) => return Ok(Heard::Gone),
+        Ok(0) => return Ok(AgentEvent::Gone),
         Ok(length) => length,
-        Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(Heard::Signals),
-        Err(error) if error.raw_os_error() == Some(libc::ECONNRESET) => return Ok(Heard::Gone),
+        Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(AgentEvent::Signals),
+        Err(error) if error.raw_os_error() == Some(libc::ECONNRESET) => return Ok(AgentEvent::Gone),
         Err(error) => return Err(error),
     };
     for signal in &signals[..length] {
         if *signal == DETACH {
-            return Ok(Heard::Detached);
+            return Ok(AgentEvent::Detached);
         }
         // SAFETY: kill(2) accepts any number, including real-time signals, which the typed wrapper does not.
         let sent = unsafe { libc::kill(whom.as_raw(), i32::from(*signal)) };
@@ -355,13 +355,13 @@ fn pass_on(agent: &Agent, whom: Pid) -> io::Result<Heard> {
             Err(error) => return Err(error.into()),
         }
     }
-    Ok(Heard::Signals)
+    Ok(AgentEvent::Signals)
 }
 
 /// Moves the program's background processes into the container's cgroup, where they keep running.
-fn leave_behind(group: &CgroupDirs, home: &CgroupDirs) -> io::Result<()> {
+fn move_leftovers(group: &CgroupDirs, home: &CgroupDirs) -> io::Result<()> {
     let home = home.0[0].join("cgroup.procs");
-    let deadline = Instant::now() + MOVING_DEADLINE;
+    let deadline = Instant::now() + MOVE_TIMEOUT;
     loop {
         let left = group.processes()?;
         if left.is_empty() {
@@ -399,7 +399,7 @@ impl Agent {
         Ok(serde_json::from_slice(&line)?)
     }
 
-    fn tell(&self, report: &LiveReport, descriptors: &[OwnedFd]) -> io::Result<()> {
+    fn send_report(&self, report: &LiveReport, descriptors: &[OwnedFd]) -> io::Result<()> {
         let mut line = serde_json::to_vec(report)?;
         line.push(b'\n');
         let numbers: Vec<RawFd> = descriptors.iter().map(AsRawFd::as_raw_fd).collect();

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Maximum bytes per entry; longer lines are split, as in the Container Runtime Interface (CRI).
-const LONGEST_LINE: usize = 16 * 1024;
+const MAX_LINE: usize = 16 * 1024;
 /// The temporary name of the new `0.log` during a rotation.
 const NEXT_FILE: &str = "next.log";
 
@@ -55,7 +55,7 @@ impl LogFile {
     pub fn write(&mut self, stream: LogStream, mut bytes: &[u8], nanos: u64) {
         self.note_loss(nanos);
         while !bytes.is_empty() {
-            let room = LONGEST_LINE - self.unfinished[stream as usize].len();
+            let room = MAX_LINE - self.unfinished[stream as usize].len();
             let (piece, partial) = match bytes.iter().take(room + 1).position(|byte| *byte == b'\n') {
                 Some(end) => (end, false),
                 None if bytes.len() > room => (room, true),
@@ -166,13 +166,13 @@ mod tests {
         log.write(LogStream::Stdout, b"one\ntw", 1);
         log.write(LogStream::Stderr, b"other\n", 2);
         log.write(LogStream::Stdout, b"o\n", 3);
-        log.write(LogStream::Stdout, &vec![b'x'; LONGEST_LINE + 3], 4);
+        log.write(LogStream::Stdout, &vec![b'x'; MAX_LINE + 3], 4);
         log.finish(LogStream::Stdout);
         let expected: [(bool, Vec<u8>); 5] = [
             (false, b"one".to_vec()),
             (false, b"other".to_vec()),
             (false, b"two".to_vec()),
-            (true, vec![b'x'; LONGEST_LINE]),
+            (true, vec![b'x'; MAX_LINE]),
             (false, b"xxx".to_vec()),
         ];
         assert_eq!(lines(dir.path(), 0), expected);

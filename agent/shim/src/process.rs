@@ -24,7 +24,7 @@ pub(crate) fn report(report: &impl serde::Serialize) {
 }
 
 /// Detaches from the agent, so that what stops it, such as Ctrl-C on its terminal, does not stop the shim.
-pub(crate) fn stand_alone() -> Result<(), StartError> {
+pub(crate) fn detach_from_agent() -> Result<(), StartError> {
     sys::set_process_name(c"roster-shim").step(|| "set the shim's process name".to_owned())?;
     nix::unistd::setsid().step(|| "create a session".to_owned())?;
     std::env::set_current_dir("/").step(|| "change to /".to_owned())?;

@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     exit::Ended,
-    foreign::{ForeignRuntime, Places},
-    squeeze::Squeezed,
+    external_runtime::{ExternalRuntime, Places},
+    throttle::Squeezed,
 };
 
 const SQUEEZED: &str = "squeeze.json";
@@ -71,11 +71,11 @@ impl BundleDir {
     }
 
     /// The external runtime that creates the container, if any.
-    pub fn foreign(&self) -> io::Result<Option<ForeignRuntime>> {
+    pub fn foreign(&self) -> io::Result<Option<ExternalRuntime>> {
         read(&self.0.join("runtime.json"))
     }
 
-    pub fn write_foreign(&self, runtime: &ForeignRuntime) -> io::Result<()> {
+    pub fn write_foreign(&self, runtime: &ExternalRuntime) -> io::Result<()> {
         write(&self.0, "runtime.json", runtime)
     }
 

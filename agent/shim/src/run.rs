@@ -15,8 +15,8 @@ use nix::{
 use roster_model::report::LogStream;
 use roster_runtime::{
     cgroup::CgroupDirs,
-    channel::{Channel, Word, killed},
-    container::{self, Birth, Stdio},
+    channel::{Channel, InitMessage, killed},
+    container::{self, InitArgs, Stdio},
     error::{StartError, Step},
     identity::Identity,
     sys,
@@ -25,30 +25,34 @@ use roster_runtime::{
 use crate::{
     attach::{Last, Watchers},
     clock,
+    create::{Begun, CreateArgs, Streams},
     exit::{Ended, Exit},
-    foreign_container,
-    guard::{Guard, Terms},
+    external_container,
+    fencing::{LeaseGuard, LeaseTerms},
     hold,
     log_file::LogFile,
-    making::{Begun, Making, Streams},
-    partner::Shared,
-    process::{pipe, report, stand_alone},
+    process::{detach_from_agent, pipe, report},
     record::{BundleDir, Running},
     report::StartReport,
-    squeeze::Squeezer,
+    shared_namespaces::Shared,
+    throttle::Throttler,
 };
 
 /// Bytes per read from the container; also the maximum length of one log entry, as in CRI logs.
 const READ_SIZE: usize = 16 * 1024;
 
-pub(crate) fn run(making: &Making<'_>, address: Option<Ipv4Addr>, lease: Option<Terms>) -> Result<(), StartError> {
-    let Making { bundle, cgroup, .. } = making;
-    stand_alone()?;
-    let mut guard = lease.map(Guard::begin).transpose()?;
+pub(crate) fn run(
+    making: &CreateArgs<'_>,
+    address: Option<Ipv4Addr>,
+    lease: Option<LeaseTerms>,
+) -> Result<(), StartError> {
+    let CreateArgs { bundle, cgroup, .. } = making;
+    detach_from_agent()?;
+    let mut guard = lease.map(LeaseGuard::begin).transpose()?;
     let mut watchers = Watchers::listen(bundle).step(|| "listen on the attach socket".to_owned())?;
     let (child, pidfd, mut streams, mut log) =
-        if making.foreign { foreign_container::start(making)? } else { fork_container(making)? };
-    let mut squeezer = Squeezer::listen(bundle, cgroup).step(|| "listen for faults".to_owned())?;
+        if making.foreign { external_container::start(making)? } else { fork_container(making)? };
+    let mut squeezer = Throttler::listen(bundle, cgroup).step(|| "listen for faults".to_owned())?;
     let init = Identity::of(child).step(|| "inspect the container's first process".to_owned())?;
     let shim = Identity::of(std::process::id()).step(|| "inspect the shim's own process".to_owned())?;
     let running = Running { shim, init, address, at: clock::now() };
@@ -58,7 +62,7 @@ pub(crate) fn run(making: &Making<'_>, address: Option<Ipv4Addr>, lease: Option<
 
     // Errors can no longer be reported: a failure kills the shim and the container, which the agent then marks as lost.
     let unbegun = match making.attended {
-        true => hold::until_watched(making, &pidfd, &mut streams, &mut watchers, &mut log)?,
+        true => hold::start_on_attach(making, &pidfd, &mut streams, &mut watchers, &mut log)?,
         false => None,
     };
     let begun = (log, watchers);
@@ -73,19 +77,19 @@ pub(crate) fn run(making: &Making<'_>, address: Option<Ipv4Addr>, lease: Option<
         _ => verdict(sys::WaitStatus::from_bytes(&told).unwrap_or(status), cgroup),
     };
     if making.foreign {
-        foreign_container::delete(bundle)?;
+        external_container::delete(bundle)?;
     }
     // The agent waits for this process to exit, so do nothing more here: the agent removes the cgroup.
     let last = Last { ended: Ended { how, at: clock::now() }, words: words.unwrap_or_default() };
     bundle.write_ended(&last.ended).step(|| "record that the container exited".to_owned())?;
     // A client that cannot be notified reads the record.
-    let _ = watchers.tell_end(&last);
+    let _ = watchers.send_exit(&last);
     Ok(())
 }
 
 /// Returns once the image's program is executing or waits to be started.
-fn fork_container(making: &Making<'_>) -> Result<Begun, StartError> {
-    let Making { bundle, logs, cgroup, .. } = *making;
+fn fork_container(making: &CreateArgs<'_>) -> Result<Begun, StartError> {
+    let CreateArgs { bundle, logs, cgroup, .. } = *making;
     let pipe = || pipe().step(|| "create a pipe".to_owned());
     let (out, out_write) = pipe()?;
     let (err, err_write) = pipe()?;
@@ -99,7 +103,7 @@ fn fork_container(making: &Making<'_>) -> Result<Begun, StartError> {
         true => Some(hold::door(bundle).step(|| "create the start socket".to_owned())?),
         false => None,
     };
-    let door = cgroup.door().step(|| "open the container's cgroup".to_owned())?;
+    let door = cgroup.join_handles().step(|| "open the container's cgroup".to_owned())?;
     let shared = making.partner.map(|partner| Shared::with(partner, bundle)).transpose()?;
     let namespaces = if making.has_own_pids() { nix::libc::CLONE_NEWPID } else { 0 };
     // SAFETY: the shim never starts a thread.
@@ -112,7 +116,7 @@ fn fork_container(making: &Making<'_>) -> Result<Begun, StartError> {
                 Some(Shared { spec, mounts, namespaces }) => (Some(spec), Some(mounts), namespaces),
                 None => (None, None, Vec::new()),
             };
-            let birth = Birth {
+            let birth = InitArgs {
                 id: bundle.id(),
                 bundle: &bundle.0,
                 mapped: mounts,
@@ -137,7 +141,7 @@ fn fork_container(making: &Making<'_>) -> Result<Begun, StartError> {
             drop((out_write, err_write, ended_write, process, input, door, start));
             // Runs in parallel with the child's setup. On failure this process exits, and the child dies with it.
             let log = LogFile::open(logs).step(|| format!("open the log in {}", logs.display()))?;
-            match converse(&channel, bundle, child) {
+            match handshake(&channel, bundle, child) {
                 Ok(terminal) => {
                     let outputs = match terminal {
                         Some(terminal) => vec![(LogStream::Stdout, terminal)],
@@ -158,22 +162,22 @@ fn fork_container(making: &Making<'_>) -> Result<Begun, StartError> {
 
 /// Runs the parent's side of the protocol until the program is executed or waits to be started. Returns the terminal,
 /// if any.
-fn converse(channel: &Channel, bundle: &BundleDir, child: u32) -> Result<Option<OwnedFd>, StartError> {
+fn handshake(channel: &Channel, bundle: &BundleDir, child: u32) -> Result<Option<OwnedFd>, StartError> {
     let step = || "read from the container's process".to_owned();
     let (mut terminal, mut executing) = (None, false);
     loop {
-        match channel.hear().step(step)? {
-            Some(Word::Namespaces) => {
-                container::run_makers_hooks(&bundle.spec()?, bundle.id(), &bundle.0, child)?;
-                channel.say(&Word::Go).step(step)?;
+        match channel.recv_message().step(step)? {
+            Some(InitMessage::Namespaces) => {
+                container::run_parent_hooks(&bundle.spec()?, bundle.id(), &bundle.0, child)?;
+                channel.send_message(&InitMessage::Go).step(step)?;
             }
-            Some(Word::Terminal(master)) => terminal = Some(master),
-            Some(Word::Executing) => executing = true,
-            Some(Word::Waiting) => return Ok(terminal),
+            Some(InitMessage::Terminal(master)) => terminal = Some(master),
+            Some(InitMessage::Executing) => executing = true,
+            Some(InitMessage::Waiting) => return Ok(terminal),
             // Warnings about what this host cannot provide have no recipient; the container runs without it, as with
             // Docker.
-            Some(Word::Warning(_)) => {}
-            Some(Word::Failed(error)) => return Err(error),
+            Some(InitMessage::Warning(_)) => {}
+            Some(InitMessage::Failed(error)) => return Err(error),
             Some(other) => return Err(io::Error::other(format!("unexpected message {other:?}"))).step(step),
             None if executing => return Ok(terminal),
             None => return Err(killed()),
@@ -193,8 +197,8 @@ fn supervise(
     (mut log, mut watchers): (LogFile, Watchers),
     pidfd: &OwnedFd,
     streams: &Streams,
-    making: &Making<'_>,
-    (mut guard, squeezer): (Option<&mut Guard>, &mut Squeezer<'_>),
+    making: &CreateArgs<'_>,
+    (mut guard, squeezer): (Option<&mut LeaseGuard>, &mut Throttler<'_>),
 ) -> io::Result<(sys::WaitStatus, Watchers)> {
     let mut open = vec![true; streams.outputs.len()];
     let mut buffer = vec![0; READ_SIZE];
@@ -203,7 +207,7 @@ fn supervise(
     }
     let status = loop {
         // A slow client applies backpressure to the container, as a terminal does, but only up to a timeout.
-        let held_up = watchers.hold_up();
+        let held_up = watchers.is_backlogged();
         let mut polled = vec![PollFd::new(pidfd.as_fd(), PollFlags::POLLIN)];
         polled.extend(
             streams
@@ -230,7 +234,7 @@ fn supervise(
         }
         watchers.serve(streams)?;
         for (index, (stream, fd)) in streams.outputs.iter().enumerate() {
-            if open[index] && !watchers.hold_up() {
+            if open[index] && !watchers.is_backlogged() {
                 open[index] = copy(&mut log, &mut watchers, *stream, fd, &mut buffer)? != Copied::End;
             }
         }
@@ -247,7 +251,7 @@ fn supervise(
             guard.act(pidfd)?;
         }
     };
-    watchers.hurry();
+    watchers.enforce_timeouts();
     // Deliver the pending chunk first, or the next one would overwrite it.
     watchers.settle()?;
     for (stream, fd) in &streams.outputs {

@@ -12,13 +12,13 @@ use roster_archive::{
 };
 use roster_util::error::Chain;
 
-use super::tree::{Owner, Tree, is_dir, through};
+use super::tree::{Owner, Tree, fd_path, is_dir};
 use crate::image::decompress;
 
 /// Opens the file if it is a tar archive, compressed or not. Its content decides, not its name.
 pub(super) fn open(tree: &Tree, path: &Path) -> io::Result<Option<File>> {
     let found = tree.find(path, true)?;
-    if is_dir(&found)? { Ok(None) } else { only_archive(File::open(through(&found))?) }
+    if is_dir(&found)? { Ok(None) } else { only_archive(File::open(fd_path(&found))?) }
 }
 
 /// Returns the file, rewound to its start, if it is an archive.
@@ -33,7 +33,7 @@ pub(super) fn only_archive(mut file: File) -> io::Result<Option<File>> {
 /// Unpacks into the directory `target`. `owner` overrides the owners recorded in the archive.
 pub(super) fn unpack(archive: &File, to: &Tree, target: &str, owner: Option<Owner>) -> io::Result<()> {
     let dir = to.directory(Path::new(target), owner.unwrap_or(Owner { uid: 0, gid: 0 }))?;
-    let root = Root::whole(File::open(through(&dir))?);
+    let root = Root::whole(File::open(fd_path(&dir))?);
     let target = Target::Over { owner: owner.map(|owner| (owner.uid, owner.gid)) };
     let unpacked = roster_archive::unpack(&root, &target, decompress(archive, "the archive")?);
     unpacked.map_err(|error| io::Error::other(Chain(&error).to_string()))

@@ -13,7 +13,7 @@ use std::{
 use roster_dockerfile::{MountKind, RunMount, Sharing};
 use serde_json::json;
 
-use super::{context::use_now, stages::Build};
+use super::{context::mark_used, stages::Build};
 use crate::image::Digest;
 
 /// Default mode, uid and gid of a cache.
@@ -83,7 +83,7 @@ impl Build {
                 made => made.map_err(cannot)?,
             }
         }
-        use_now(dir).map_err(cannot)?;
+        mark_used(dir).map_err(cannot)?;
         Ok(user)
     }
 }

@@ -21,7 +21,7 @@ use crate::session::Archive;
 pub type BuildInput = BoxStream<'static, Result<Part, String>>;
 
 /// Number of archive chunks buffered for their reader.
-const PIECES: usize = 4;
+const BUFFERED_CHUNKS: usize = 4;
 const GONE: &str = "the client that requested the build has disconnected";
 
 pub(super) struct Caller {
@@ -91,7 +91,7 @@ impl Caller {
 
     /// Requests files from the caller and returns them as a stream.
     pub(super) async fn archive(&self, wants: wire::BuildWantsContext) -> Result<Archive, String> {
-        let (sender, pieces) = mpsc::channel(PIECES);
+        let (sender, pieces) = mpsc::channel(BUFFERED_CHUNKS);
         let _asking = self.asking.lock().await;
         {
             let mut open = self.open();
@@ -100,7 +100,7 @@ impl Caller {
             }
             open.archives.push_back(sender);
         }
-        self.tell(Event::WantsContext(wants)).await?;
+        self.send_event(Event::WantsContext(wants)).await?;
         let archive = stream::unfold(Some(pieces), |pieces| async {
             let mut pieces = pieces?;
             match pieces.recv().await {
@@ -124,12 +124,12 @@ impl Caller {
             open.answers.insert(id, asked);
             (id, answer)
         };
-        self.tell(Event::Question(wire::BuildQuestion { id, question: Some(question) })).await?;
+        self.send_event(Event::Question(wire::BuildQuestion { id, question: Some(question) })).await?;
         let answer = answer.await.map_err(|_| GONE.to_owned())?;
         if answer.problem.is_empty() { Ok(answer) } else { Err(answer.problem) }
     }
 
-    async fn tell(&self, what: Event) -> Result<(), String> {
+    async fn send_event(&self, what: Event) -> Result<(), String> {
         self.events.send(event(what)).await.map_err(|_| GONE.to_owned())
     }
 

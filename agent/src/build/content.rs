@@ -16,10 +16,10 @@ use roster_dockerfile::Ignore;
 use sha2::{Digest as _, Sha256};
 use xattr::FileExt;
 
-use super::tree::{Tree, is_dir, names, open_dir, through};
+use super::tree::{Tree, fd_path, is_dir, names, open_dir};
 use crate::image::{
     Digest,
-    beneath::{file_type, stat_at},
+    safe_path::{file_type, stat_at},
 };
 
 const BUFFER: usize = 128 << 10;
@@ -35,12 +35,12 @@ pub(super) fn digest(tree: &Tree, paths: &[PathBuf], exclude: &Ignore, with_pare
         word(&mut hasher, name.as_bytes());
         let found = tree.find(path, true)?;
         match is_dir(&found)? {
-            true => directory(&mut hasher, &File::open(through(&found))?.into(), Path::new(""), exclude, 0)?,
+            true => directory(&mut hasher, &File::open(fd_path(&found))?.into(), Path::new(""), exclude, 0)?,
             false => {
                 let stat = nix::sys::stat::fstat(&found)?;
-                looks(&mut hasher, &stat);
+                hash_metadata(&mut hasher, &stat);
                 if file_type(&stat) == SFlag::S_IFREG {
-                    file(&mut hasher, &File::open(through(&found))?)?;
+                    file(&mut hasher, &File::open(fd_path(&found))?)?;
                 }
             }
         }
@@ -56,12 +56,12 @@ fn directory(hasher: &mut Sha256, dir: &OwnedFd, at: &Path, exclude: &Ignore, de
         let path = at.join(&name);
         let Some(stat) = stat_at(dir, &name)? else { continue };
         let is_directory = file_type(&stat) == SFlag::S_IFDIR;
-        let out = exclude.leaves_out(&path.to_string_lossy());
+        let out = exclude.excludes_path(&path.to_string_lossy());
         if out && !(is_directory && exclude.takes_back()) {
             continue;
         }
         word(hasher, name.as_bytes());
-        looks(hasher, &stat);
+        hash_metadata(hasher, &stat);
         match file_type(&stat) {
             SFlag::S_IFDIR => directory(hasher, &open_dir(dir, &name)?.into(), &path, exclude, depth + 1)?,
             SFlag::S_IFLNK => word(hasher, readlinkat(dir, name.as_os_str())?.as_bytes()),
@@ -78,7 +78,7 @@ pub(super) fn open_file(dir: &OwnedFd, name: &OsStr) -> io::Result<File> {
     Ok(openat(dir, name, OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty())?.into())
 }
 
-fn looks(hasher: &mut Sha256, stat: &FileStat) {
+fn hash_metadata(hasher: &mut Sha256, stat: &FileStat) {
     for number in [stat.st_mode, stat.st_uid, stat.st_gid] {
         hasher.update(number.to_le_bytes());
     }

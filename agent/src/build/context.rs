@@ -24,16 +24,16 @@ use crate::{image::Digest, session::Archive};
 const RECENT: Duration = Duration::from_secs(60 * 60);
 const GONE: &str = "gone";
 /// Maximum number of files requested in one message.
-const AT_A_TIME: usize = 100_000;
+const MAX_FILES_PER_REQUEST: usize = 100_000;
 
 /// Returns the directory of the context, if it is cached.
 pub(super) fn known(contexts: &Path, digest: Digest) -> Option<PathBuf> {
     let dir = contexts.join(digest.hex());
-    use_now(&dir).is_ok().then(|| dir.join(FILES))
+    mark_used(&dir).is_ok().then(|| dir.join(FILES))
 }
 
 /// Marks the directory as just used by updating its mtime.
-pub(super) fn use_now(dir: &Path) -> io::Result<()> {
+pub(super) fn mark_used(dir: &Path) -> io::Result<()> {
     File::open(dir)?.set_modified(SystemTime::now())
 }
 
@@ -47,7 +47,7 @@ pub(super) async fn receive(contexts: PathBuf, digest: Digest, name: &str, calle
         taking(list, move |list| Delivery::begin(&contexts, digest, &aside, list)).await?
     };
     let delivery = Arc::new(begun);
-    for numbers in delivery.missing.chunks(AT_A_TIME) {
+    for numbers in delivery.missing.chunks(MAX_FILES_PER_REQUEST) {
         let bytes = caller.archive(wants(numbers)).await?;
         let (delivery, numbers) = (delivery.clone(), numbers.to_vec());
         taking(bytes, move |bytes| delivery.fill(&numbers, bytes)).await?;

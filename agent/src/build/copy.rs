@@ -24,9 +24,9 @@ use xattr::FileExt;
 use super::{
     chmod::Chmod,
     content::{MAX_DEPTH, attributes, open_file},
-    tree::{Owner, Tree, is_dir, names, open_dir, through},
+    tree::{Owner, Tree, fd_path, is_dir, names, open_dir},
 };
-use crate::image::beneath::{file_type, stat_at};
+use crate::image::safe_path::{file_type, stat_at};
 
 /// The destination of a copy, with owner and mode overrides and exclude patterns.
 #[derive(Debug)]
@@ -55,8 +55,8 @@ impl Copying<'_> {
         if is_dir(&found)? {
             // Only the contents are copied, not the directory's own metadata: a new target gets the defaults.
             let top = self.to.directory(Path::new(target), made_by)?;
-            let top: OwnedFd = File::open(through(&top))?.into();
-            let dir: OwnedFd = File::open(through(&found))?.into();
+            let top: OwnedFd = File::open(fd_path(&top))?.into();
+            let dir: OwnedFd = File::open(fd_path(&found))?.into();
             let mut job = Job { copying: self, top: top.try_clone()?, linked: HashMap::new() };
             return job.directory(&dir, &top, Path::new(""), 0);
         }
@@ -66,7 +66,7 @@ impl Copying<'_> {
         if file_type(&stat) != SFlag::S_IFREG {
             return Err(io::Error::other(format!("{} is neither a file nor a directory", source.display())));
         }
-        self.file(&File::open(through(&found))?, &stat, &dir, &name)
+        self.file(&File::open(fd_path(&found))?, &stat, &dir, &name)
     }
 
     /// Writes a file with the given content.
@@ -103,7 +103,7 @@ impl Copying<'_> {
         let mut file = create(dir, name)?;
         // `io::copy` copies within the kernel where the file systems support it.
         io::copy(&mut &*from, &mut file)?;
-        self.dress(&file, stat)?;
+        self.set_attributes(&file, stat)?;
         // Set xattrs last, because chown clears file capabilities.
         attributes(from).into_iter().try_for_each(|(name, value)| file.set_xattr(name, &value))
     }
@@ -117,7 +117,7 @@ impl Copying<'_> {
         (Some(Uid::from_raw(owner.uid)), Some(Gid::from_raw(owner.gid)))
     }
 
-    fn dress(&self, file: &impl AsFd, stat: &FileStat) -> io::Result<()> {
+    fn set_attributes(&self, file: &impl AsFd, stat: &FileStat) -> io::Result<()> {
         let (uid, gid) = self.owner(stat);
         fchown(file, uid, gid)?;
         fchmod(file, self.mode(stat.st_mode & 0o7777, file_type(stat) == SFlag::S_IFDIR))?;
@@ -135,7 +135,7 @@ impl Job<'_> {
             let path = at.join(&name);
             let Some(stat) = stat_at(from, &name)? else { continue };
             let is_directory = file_type(&stat) == SFlag::S_IFDIR;
-            let out = self.copying.exclude.leaves_out(&path.to_string_lossy());
+            let out = self.copying.exclude.excludes_path(&path.to_string_lossy());
             if out && !(is_directory && self.copying.exclude.takes_back()) {
                 continue;
             }
@@ -162,7 +162,7 @@ impl Job<'_> {
                 }
                 let made: OwnedFd = open_dir(to, name)?.into();
                 self.directory(&open_dir(from, name)?.into(), &made, path, depth + 1)?;
-                self.copying.dress(&made, stat)
+                self.copying.set_attributes(&made, stat)
             }
             SFlag::S_IFREG => {
                 if stat.st_nlink > 1 {
@@ -178,14 +178,14 @@ impl Job<'_> {
             SFlag::S_IFLNK => {
                 clear(to, name)?;
                 symlinkat(readlinkat(from, name)?.as_os_str(), to, name)?;
-                self.dress_special(to, name, stat)
+                self.set_special_attributes(to, name, stat)
             }
             // Devices, sockets and FIFOs are skipped, as in Docker.
             _ => Ok(()),
         }
     }
 
-    fn dress_special(&self, dir: &OwnedFd, name: &OsStr, stat: &FileStat) -> io::Result<()> {
+    fn set_special_attributes(&self, dir: &OwnedFd, name: &OsStr, stat: &FileStat) -> io::Result<()> {
         let (uid, gid) = self.copying.owner(stat);
         fchownat(dir, name, uid, gid, AtFlags::AT_SYMLINK_NOFOLLOW)?;
         let time = time(stat);

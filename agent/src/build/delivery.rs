@@ -32,7 +32,7 @@ use prost::Message;
 use roster_proto::wire::ContextFile;
 use sha2::{Digest as _, Sha256};
 
-use super::tree::{Owner, Tree, open_dir, through};
+use super::tree::{Owner, Tree, fd_path, open_dir};
 use crate::image::Digest;
 
 const LIST: &str = "list";
@@ -72,7 +72,7 @@ impl Delivery {
     }
 
     fn lay_out(&self, mut known: Known) -> Result<Vec<u32>, String> {
-        let (mut missing, mut places) = (Vec::new(), Places::of(&self.tree));
+        let (mut missing, mut places) = (Vec::new(), ParentCache::of(&self.tree));
         for (number, file) in (0..).zip(&self.files) {
             let made = places.find(file).and_then(|(parent, name)| match kind(file) {
                 SFlag::S_IFDIR => Ok(mkdirat(parent, &*name, Mode::S_IRWXU)?),
@@ -96,14 +96,14 @@ impl Delivery {
 
     /// Reads the concatenated contents of these files from `bytes`. Blocks.
     pub(super) fn fill(&self, numbers: &[u32], bytes: &mut dyn Read) -> Result<(), String> {
-        let mut places = Places::of(&self.tree);
+        let mut places = ParentCache::of(&self.tree);
         for number in numbers {
             let file = &self.files[*number as usize];
             let written = places.find(file).and_then(|(parent, name)| {
                 let mut hashing = Hashing { inner: bytes.take(file.size), hasher: Sha256::new() };
                 let to = create(parent, &name)?;
                 io::copy(&mut hashing, &mut &to)?;
-                dress(&to, file)?;
+                set_attributes(&to, file)?;
                 Ok(hashing.hasher.finalize()[..] == file.digest)
             });
             if !written.map_err(|error| cannot(file, &error))? {
@@ -116,11 +116,11 @@ impl Delivery {
 
     /// Moves the finished context to the directory named by its digest. Blocks.
     pub(super) fn finish(&self, contexts: &Path, digest: Digest) -> io::Result<PathBuf> {
-        let mut places = Places::of(&self.tree);
+        let mut places = ParentCache::of(&self.tree);
         // Children before parents, because changing a child can update the parent's mtime.
         for file in self.files.iter().rev().filter(|file| kind(file) == SFlag::S_IFDIR) {
             let (parent, name) = places.find(file)?;
-            dress(&open_dir(parent, &name)?, file)?;
+            set_attributes(&open_dir(parent, &name)?, file)?;
         }
         fs::write(self.dir.join(LIST), &self.list)?;
         let dir = contexts.join(digest.hex());
@@ -173,18 +173,18 @@ fn create(dir: &OwnedFd, name: &OsStr) -> io::Result<File> {
     Ok(openat(dir, name, flags, Mode::S_IRUSR | Mode::S_IWUSR)?.into())
 }
 
-fn dress(made: &File, file: &ContextFile) -> io::Result<()> {
+fn set_attributes(made: &File, file: &ContextFile) -> io::Result<()> {
     fchmod(made, Mode::from_bits_truncate(file.mode & 0o7777))?;
     Ok(futimens(made, &time(file), &time(file))?)
 }
 
 /// Caches the last parent directory, because most files are in the same directory as the previous one.
-struct Places<'t> {
+struct ParentCache<'t> {
     tree: &'t Tree,
     last: Option<(PathBuf, OwnedFd)>,
 }
 
-impl<'t> Places<'t> {
+impl<'t> ParentCache<'t> {
     fn of(tree: &'t Tree) -> Self {
         Self { tree, last: None }
     }
@@ -205,9 +205,9 @@ impl<'t> Places<'t> {
 }
 
 /// Content digest, mode and mtime of a file.
-type Looks = (Bytes, u32, i64);
+type FileKey = (Bytes, u32, i64);
 
-fn looks(file: &ContextFile) -> Looks {
+fn file_key(file: &ContextFile) -> FileKey {
     (file.digest.clone(), file.mode, file.modified)
 }
 
@@ -215,7 +215,7 @@ fn looks(file: &ContextFile) -> Looks {
 struct Known {
     contexts: Vec<Tree>,
     /// Files with the same content, mode and mtime, from the latest context that has any.
-    same: HashMap<Looks, (usize, Vec<Bytes>)>,
+    same: HashMap<FileKey, (usize, Vec<Bytes>)>,
     /// Files with the same content only.
     alike: HashMap<Bytes, (usize, Bytes)>,
     /// Inodes already linked into this context. Linking one twice would create a hard link in the image too.
@@ -244,7 +244,7 @@ impl Known {
             known.contexts.push(tree);
             for file in decode(list.into()).map_err(io::Error::other)? {
                 if wanted.contains(&file.digest) {
-                    let (latest, paths) = known.same.entry(looks(&file)).or_insert((number, Vec::new()));
+                    let (latest, paths) = known.same.entry(file_key(&file)).or_insert((number, Vec::new()));
                     if *latest == number {
                         paths.push(file.path.clone());
                     }
@@ -257,7 +257,7 @@ impl Known {
 
     /// Links or copies the file from an earlier context. Returns false if none has it.
     fn give(&mut self, file: &ContextFile, dir: &OwnedFd, name: &OsStr) -> io::Result<bool> {
-        let same = self.same.get_mut(&looks(file)).and_then(|(context, paths)| Some((*context, paths.pop()?)));
+        let same = self.same.get_mut(&file_key(file)).and_then(|(context, paths)| Some((*context, paths.pop()?)));
         let Some((context, path)) = same.clone().or_else(|| self.alike.get(&file.digest).cloned()) else {
             return Ok(false);
         };
@@ -269,16 +269,16 @@ impl Known {
             return Ok(false);
         }
         if same.is_some() && self.taken.insert(stat.st_ino) {
-            match linkat(AT_FDCWD, &through(&found), dir, name, AtFlags::AT_SYMLINK_FOLLOW) {
+            match linkat(AT_FDCWD, &fd_path(&found), dir, name, AtFlags::AT_SYMLINK_FOLLOW) {
                 // The file was removed concurrently, or has reached the file system's hard link limit.
                 Err(Errno::ENOENT | Errno::EMLINK) => {}
                 linked => return Ok(linked.map(|()| true)?),
             }
         }
-        let Ok(from) = File::open(through(&found)) else { return Ok(false) };
+        let Ok(from) = File::open(fd_path(&found)) else { return Ok(false) };
         let to = create(dir, name)?;
         io::copy(&mut &from, &mut &to)?;
-        dress(&to, file)?;
+        set_attributes(&to, file)?;
         Ok(true)
     }
 }

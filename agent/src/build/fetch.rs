@@ -37,7 +37,7 @@ pub(super) struct Fetched {
 }
 
 /// Minimum length of an abbreviated commit hash.
-const LEAST_DIGITS: usize = 7;
+const MIN_COMMIT_DIGITS: usize = 7;
 
 /// The kind of an ADD source.
 pub(super) enum Place {
@@ -79,7 +79,7 @@ impl Repository {
         };
         if let Some(expected) = checksum {
             let expected = expected.to_ascii_lowercase();
-            if expected.len() < LEAST_DIGITS || !commit.starts_with(&expected) {
+            if expected.len() < MIN_COMMIT_DIGITS || !commit.starts_with(&expected) {
                 return Err(format!("{url} does not match --checksum: expected commit {expected}, found {commit}"));
             }
         }

@@ -281,7 +281,7 @@ fn sources(tree: &Tree, step: &CopyStep) -> Result<Vec<(PathBuf, usize)>, String
             let skipped = if step.parents { 1 + left_out } else { path.iter().count() - 1 };
             let copied: PathBuf = path.iter().skip(skipped).collect();
             let is_excluded = is_pattern
-                && exclude.leaves_out(&copied.to_string_lossy())
+                && exclude.excludes_path(&copied.to_string_lossy())
                 && (step.parents || tree.existing_directory(&path).map_err(cannot)?.is_none());
             all.extend((!is_excluded).then_some((path, left_out)));
         }

@@ -14,13 +14,13 @@ use serde_json::json;
 use tokio::sync::OwnedMutexGuard;
 
 use super::{
-    GIVEN, content,
+    STEP_MOUNTS_DIR, content,
     copy::Copying,
-    run::{Order, Place, hand_over},
+    run::{Order, Place, write_step_file},
+    run_options::RunOptions,
     ssh::Socket,
     stages::Build,
-    surroundings::Surroundings,
-    tree::{Tree, through},
+    tree::{Tree, fd_path},
 };
 use crate::image::{BuiltLayer, Digest};
 
@@ -72,7 +72,7 @@ impl Build {
         }
         let _turn = self.builder.turns.acquire().await.expect("the semaphore is never closed");
         let work = self.work_dir()?;
-        let run_dir = self.builder.run_dir.join(GIVEN).join(format!("{:016x}", rand::random::<u64>()));
+        let run_dir = self.builder.run_dir.join(STEP_MOUNTS_DIR).join(format!("{:016x}", rand::random::<u64>()));
         fs::create_dir_all(&run_dir).map_err(cannot)?;
         fs::set_permissions(&run_dir, fs::Permissions::from_mode(0o700)).map_err(cannot)?;
         let mut held = Held { run_dir, _cache_locks: caches, caches: Vec::new(), sockets: Vec::new() };
@@ -82,7 +82,7 @@ impl Build {
             dir: step.dir.clone(),
             user: step.user.clone(),
             surroundings: match step.offline {
-                true => Surroundings { network: NetworkMode::None, ..self.surroundings.clone() },
+                true => RunOptions { network: NetworkMode::None, ..self.surroundings.clone() },
                 false => self.surroundings.clone(),
             },
             places: Vec::new(),
@@ -90,7 +90,7 @@ impl Build {
         if let Some((target, text)) = &step.script {
             // Not in the run directory, because most hosts mount /run with noexec.
             let source = work.join("script");
-            hand_over(&source, text.as_bytes(), 0o755, 0, 0).map_err(cannot)?;
+            write_step_file(&source, text.as_bytes(), 0o755, 0, 0).map_err(cannot)?;
             order.places.push(Place::Host { source, target: target.clone(), read_only: true });
         }
         for (number, mount) in step.mounts.iter().enumerate() {
@@ -156,7 +156,7 @@ impl Build {
                 }
                 if !target.is_empty() {
                     let source = held.run_dir.join(format!("secret-{number}"));
-                    hand_over(&source, secret, *mode, *uid, *gid).map_err(cannot)?;
+                    write_step_file(&source, secret, *mode, *uid, *gid).map_err(cannot)?;
                     order.places.push(Place::Host { source, target, read_only: true });
                 }
             }
@@ -190,7 +190,7 @@ impl Build {
             let found = tree.find(&source, true).map_err(|errno| cannot(errno.into()))?;
             if matches!(from, Source::Context | Source::Named(_)) && mount.read_only {
                 // The file descriptor was resolved within the context, so its path is safe to mount.
-                return fs::read_link(through(&found)).map_err(cannot);
+                return fs::read_link(fd_path(&found)).map_err(cannot);
             }
             let to = Tree::open(copy).map_err(cannot)?;
             let copying = Copying { to: &to, owner: None, mode: None, exclude: &Ignore::default() };

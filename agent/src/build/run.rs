@@ -29,9 +29,9 @@ use roster_util::{disk_space, error::Chain};
 use tokio::{sync::mpsc, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-use super::{Builder, PREFIX, event, surroundings::Surroundings};
+use super::{Builder, PREFIX, event, run_options::RunOptions};
 use crate::{
-    image::beneath::Root,
+    image::safe_path::Root,
     network::Network,
     runtime::linux::{
         bundle,
@@ -43,7 +43,7 @@ use crate::{
 /// `oom_score_adj` above that of every service, so that the OOM killer picks builds first.
 const OOM_SCORE: i32 = 900;
 /// Environment variables that are set in every service container but must not end up in an image.
-const OF_SERVICES: [&str; 6] =
+const SERVICE_VARIABLES: [&str; 6] =
     ["ROSTER_TASK_NAME", "ROSTER_TASK_ID", "ROSTER_SERVICE", "ROSTER_STACK", "ROSTER_SLOT", "ROSTER_NODE"];
 
 /// A program to run, with everything it needs on this host.
@@ -53,7 +53,7 @@ pub(super) struct Order {
     pub(super) env: BTreeMap<String, String>,
     pub(super) dir: String,
     pub(super) user: String,
-    pub(super) surroundings: Surroundings,
+    pub(super) surroundings: RunOptions,
     pub(super) places: Vec<Place>,
 }
 
@@ -144,7 +144,7 @@ impl Builder {
     ) -> Result<(), String> {
         let cannot = |what: &str, error: io::Error| format!("cannot {what}: {error}");
         let stubs = dir.join("stubs");
-        stub_places(&stubs, &order.places).map_err(|error| cannot("create mount points", error))?;
+        create_mount_points(&stubs, &order.places).map_err(|error| cannot("create mount points", error))?;
         let layers: Vec<PathBuf> = [stubs].into_iter().chain(layers.iter().cloned()).collect();
         let task = TaskId::new(format!("{PREFIX}{:016x}", rand::random::<u64>())).map_err(|error| error.to_string())?;
         let (containers, network) = (self.containers.clone(), self.network.clone());
@@ -229,7 +229,7 @@ impl Builder {
         let mut spec = TaskSpec::of_image("build");
         spec.entrypoint = Some(order.args);
         spec.environment = order.env;
-        spec.environment_unset = OF_SERVICES.map(str::to_owned).into();
+        spec.environment_unset = SERVICE_VARIABLES.map(str::to_owned).into();
         spec.working_dir = Some(order.dir);
         spec.user = Some(order.user).filter(|user| !user.is_empty());
         spec.hostname = Some("build".to_owned());
@@ -276,7 +276,7 @@ fn mount(place: Place) -> Mount {
 }
 
 /// Creates a bottom layer that holds the mount points, so that they are not created in the writable layer.
-fn stub_places(stubs: &Path, places: &[Place]) -> io::Result<()> {
+fn create_mount_points(stubs: &Path, places: &[Place]) -> io::Result<()> {
     fs::create_dir_all(stubs)?;
     fs::set_permissions(stubs, Permissions::from_mode(0o755))?;
     // Mount points below /dev are created on a tmpfs.
@@ -299,11 +299,11 @@ fn remove_traces(upper: &Path, targets: &[String]) -> io::Result<()> {
         let (parent, name) = (path.parent().unwrap_or(Path::new("")), path.file_name().unwrap_or(OsStr::new("")));
         let Ok(parent) = root.at(parent) else { continue };
         // Remove only empty files and directories, because mount points are created empty.
-        match crate::image::beneath::stat_at(&parent, name)? {
-            Some(stat) if crate::image::beneath::is_dir(&stat) => {
+        match crate::image::safe_path::stat_at(&parent, name)? {
+            Some(stat) if crate::image::safe_path::is_dir(&stat) => {
                 _ = unlinkat(&parent, name, UnlinkatFlags::RemoveDir);
             }
-            Some(stat) if stat.st_size == 0 && !crate::image::beneath::is_whiteout(&stat) => {
+            Some(stat) if stat.st_size == 0 && !crate::image::safe_path::is_whiteout(&stat) => {
                 unlinkat(&parent, name, UnlinkatFlags::NoRemoveDir)?;
             }
             _ => {}
@@ -313,7 +313,7 @@ fn remove_traces(upper: &Path, targets: &[String]) -> io::Result<()> {
 }
 
 /// Writes a file to be mounted into a step, with the given mode and owner.
-pub(super) fn hand_over(path: &Path, content: &[u8], mode: u32, uid: u32, gid: u32) -> io::Result<()> {
+pub(super) fn write_step_file(path: &Path, content: &[u8], mode: u32, uid: u32, gid: u32) -> io::Result<()> {
     fs::write(path, content)?;
     fs::set_permissions(path, Permissions::from_mode(mode))?;
     chown(path, Some(uid), Some(gid))

@@ -15,9 +15,9 @@ use tokio::{
 use super::caller::Caller;
 
 /// Maximum size of one message, the same as in OpenSSH's agent.
-const LONGEST: u32 = 256 << 10;
+const MAX_MESSAGE_BYTES: u32 = 256 << 10;
 /// Delay after a failed `accept`.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// SSH_AGENT_FAILURE of the protocol.
 const FAILURE: &[u8] = &[5];
 
@@ -53,7 +53,7 @@ impl Socket {
                             connections.spawn(async move { serve(stream, &agent, &caller).await });
                         }
                         // Most likely too many files are open.
-                        Err(_) => tokio::time::sleep(PAUSE).await,
+                        Err(_) => tokio::time::sleep(ACCEPT_BACKOFF).await,
                     },
                     Some(_) = connections.join_next() => {}
                 }
@@ -66,7 +66,7 @@ impl Socket {
 async fn serve(mut stream: UnixStream, agent: &str, caller: &Caller) -> io::Result<()> {
     loop {
         let length = stream.read_u32().await?;
-        if length == 0 || length > LONGEST {
+        if length == 0 || length > MAX_MESSAGE_BYTES {
             return Err(io::ErrorKind::InvalidData.into());
         }
         let mut message = vec![0; length as usize];

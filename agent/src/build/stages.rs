@@ -14,7 +14,7 @@ use futures::{
     FutureExt,
     future::{BoxFuture, try_join_all},
 };
-use roster_dockerfile::{Action, Base, Graph, Named, Options, Platform, Problem, Scene, Settings, Step};
+use roster_dockerfile::{Action, Base, Graph, Named, Options, Platform, Problem, Settings, StageState, Step};
 use roster_proto::wire::{self, build_context::From as Origin, build_event::Event, build_question::Question};
 use serde_json::{Map, Value, json};
 use tokio::{
@@ -28,7 +28,7 @@ use super::{
     context, event,
     files::Files,
     run::Clearing,
-    surroundings::Surroundings,
+    run_options::RunOptions,
 };
 use crate::{
     image::{Building, BuiltLayer, Digest, ImageError, host_platform},
@@ -37,7 +37,7 @@ use crate::{
 
 /// The error that stopped a build.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Trouble {
+pub(super) struct BuildError {
     line: u32,
     last_line: u32,
     /// The step's id, or 0 if no step had started.
@@ -45,13 +45,13 @@ pub(super) struct Trouble {
     pub(super) message: String,
 }
 
-impl Trouble {
+impl BuildError {
     fn at(step: &Step, id: u32, message: String) -> Self {
         Self { line: step.line, last_line: step.end, id, message }
     }
 }
 
-impl From<Problem> for Trouble {
+impl From<Problem> for BuildError {
     fn from(problem: Problem) -> Self {
         Self { line: problem.line, last_line: problem.line, id: 0, message: problem.text }
     }
@@ -64,7 +64,7 @@ pub(super) struct Stage {
     pub(super) layers: Vec<BuiltLayer>,
     /// The configuration of the base image.
     config: Arc<Map<String, Value>>,
-    scene: Scene,
+    scene: StageState,
     /// One part for the base image and for each stage on it, shared so that many stages do not multiply it.
     history: Vec<Arc<Vec<Value>>>,
     /// The name of the base image.
@@ -84,7 +84,7 @@ pub(super) struct Build {
     pub(super) order: wire::BuildOrder,
     pub(super) events: mpsc::Sender<wire::BuildEvent>,
     pub(super) caller: Arc<Caller>,
-    pub(super) surroundings: Surroundings,
+    pub(super) surroundings: RunOptions,
     /// Build contexts by their names in the request. The main context has the empty name.
     contexts: BTreeMap<String, OnceCell<Files>>,
     stages: Vec<OnceCell<Arc<Stage>>>,
@@ -117,7 +117,7 @@ pub(super) async fn build(
     };
     let last = match said {
         Ok(result) => Event::Result(result),
-        Err(Trouble { line, last_line, id, message }) => {
+        Err(BuildError { line, last_line, id, message }) => {
             // Save the cache so that the next build reuses the steps that succeeded.
             building.save_cache().await?;
             Event::Failed(wire::BuildFailure { line, last_line, message, id })
@@ -133,7 +133,7 @@ fn prepared(
     building: Arc<Building>,
     order: wire::BuildOrder,
     events: mpsc::Sender<wire::BuildEvent>,
-) -> Result<Build, Trouble> {
+) -> Result<Build, BuildError> {
     let platform = host_platform();
     if !order.platform.is_empty() {
         let wanted = Platform::parse(&order.platform);
@@ -162,7 +162,7 @@ fn prepared(
         Ok((name.clone(), led))
     });
     let contexts = contexts.collect::<Result<_, _>>()?;
-    let surroundings = Surroundings::read(order.surroundings.clone().unwrap_or_default()).map_err(plain)?;
+    let surroundings = RunOptions::read(order.surroundings.clone().unwrap_or_default()).map_err(plain)?;
     let graph = Graph::new(file, Options { target, args: order.args.clone(), platform, contexts })?;
     Ok(Build {
         stages: graph.bases.iter().map(|_| OnceCell::new()).collect(),
@@ -182,8 +182,8 @@ fn prepared(
     })
 }
 
-fn plain(message: String) -> Trouble {
-    Trouble { message, ..Trouble::default() }
+fn plain(message: String) -> BuildError {
+    BuildError { message, ..BuildError::default() }
 }
 
 fn is_usual(syntax: &str) -> bool {
@@ -200,7 +200,7 @@ fn runs_here(wanted: &Platform, host: &Platform) -> Result<(), String> {
 }
 
 impl Build {
-    async fn whole(&self) -> Result<wire::BuildResult, Trouble> {
+    async fn whole(&self) -> Result<wire::BuildResult, BuildError> {
         try_join_all(self.graph.needed.iter().map(|stage| self.stage(*stage))).await?;
         let stage = self.stage(self.graph.target).await?;
         let mut settings = stage.scene.settings.clone();
@@ -251,13 +251,13 @@ impl Build {
     }
 
     /// Returns the stage. The first caller builds it, and the others wait.
-    pub(super) fn stage(&self, index: usize) -> BoxFuture<'_, Result<Arc<Stage>, Trouble>> {
+    pub(super) fn stage(&self, index: usize) -> BoxFuture<'_, Result<Arc<Stage>, BuildError>> {
         async move { self.stages[index].get_or_try_init(|| self.make(index)).await.cloned() }.boxed()
     }
 
-    async fn make(&self, index: usize) -> Result<Arc<Stage>, Trouble> {
+    async fn make(&self, index: usize) -> Result<Arc<Stage>, BuildError> {
         let line = self.graph.file.stages[index].line;
-        let at = |message: String| Trouble { line, last_line: line, id: 0, message };
+        let at = |message: String| BuildError { line, last_line: line, id: 0, message };
         if let Some(platform) = self.graph.platform(index)? {
             runs_here(&platform, &host_platform()).map_err(at)?;
         }
@@ -267,7 +267,7 @@ impl Build {
             Base::Scratch => Arc::new(Stage {
                 layers: Vec::new(),
                 config: Arc::default(),
-                scene: Scene::of_nothing(),
+                scene: StageState::of_scratch(),
                 history: Vec::new(),
                 base: String::new(),
             }),
@@ -283,13 +283,13 @@ impl Build {
                 let id = self.steps.fetch_add(1, Ordering::Relaxed);
                 let stage = self.graph.name(index);
                 let begun = wire::BuildStep { id, stage, number, count, text: step.text.clone() };
-                self.tell(Event::Begun(begun)).await;
+                self.send_event(Event::Begun(begun)).await;
                 let since = Instant::now();
                 let (layer, cached) =
-                    self.step(step, &layers, id).await.map_err(|message| Trouble::at(step, id, message))?;
+                    self.step(step, &layers, id).await.map_err(|message| BuildError::at(step, id, message))?;
                 made = layer;
                 let millis = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
-                self.tell(Event::Ended(wire::BuildStepEnd { id, cached, millis })).await;
+                self.send_event(Event::Ended(wire::BuildStepEnd { id, cached, millis })).await;
             }
             history.push(json!({ "created": self.date(), "created_by": step.text, "empty_layer": made.is_none() }));
             layers.extend(made);
@@ -308,7 +308,7 @@ impl Build {
         }
     }
 
-    pub(super) async fn tell(&self, what: Event) {
+    pub(super) async fn send_event(&self, what: Event) {
         // If the receiver is gone, the build is about to be dropped.
         _ = self.events.send(event(what)).await;
     }
@@ -327,7 +327,7 @@ impl Build {
         let (id, since) = (self.steps.fetch_add(1, Ordering::Relaxed), Instant::now());
         if !is_here {
             let text = format!("pulling {name}");
-            self.tell(Event::Begun(wire::BuildStep { id, text, ..Default::default() })).await;
+            self.send_event(Event::Begun(wire::BuildStep { id, text, ..Default::default() })).await;
         }
         let mut times = 0;
         let found = loop {
@@ -354,7 +354,7 @@ impl Build {
         let image = found.map_err(|error| format!("cannot get image {name}: {} ({hint})", error.describe()))?;
         if !is_here {
             let millis = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
-            self.tell(Event::Ended(wire::BuildStepEnd { id, cached: false, millis })).await;
+            self.send_event(Event::Ended(wire::BuildStepEnd { id, cached: false, millis })).await;
         }
         let (config, layers) = self.building.base(&image).map_err(|error| error.describe())?;
         let settings = config.get("config").filter(|settings| !settings.is_null()).cloned();
@@ -363,7 +363,7 @@ impl Build {
             .transpose()
             .map_err(|error| format!("the settings of image {name} are malformed: {error}"))?;
         let history = config.get("history").and_then(Value::as_array).cloned().unwrap_or_default();
-        let scene = Scene::of_image(settings.unwrap_or_default());
+        let scene = StageState::of_image(settings.unwrap_or_default());
         Ok(Arc::new(Stage {
             layers,
             config: Arc::new(config),
@@ -379,9 +379,9 @@ impl Build {
         let Some(seconds) = wait else { return false };
         let id = self.steps.fetch_add(1, Ordering::Relaxed);
         let text = format!("{}; trying again in {seconds} s", error.describe());
-        self.tell(Event::Begun(wire::BuildStep { id, text, ..Default::default() })).await;
+        self.send_event(Event::Begun(wire::BuildStep { id, text, ..Default::default() })).await;
         tokio::time::sleep(std::time::Duration::from_secs(seconds)).await;
-        self.tell(Event::Ended(wire::BuildStepEnd { id, cached: false, millis: seconds * 1000 })).await;
+        self.send_event(Event::Ended(wire::BuildStepEnd { id, cached: false, millis: seconds * 1000 })).await;
         true
     }
 

@@ -54,11 +54,11 @@ impl Tree {
             Err(Errno::ENOENT) => return Ok(Vec::new()),
             found => found?,
         };
-        let metadata = fs::metadata(through(&found))?;
+        let metadata = fs::metadata(fd_path(&found))?;
         if !metadata.is_file() || metadata.len() > MAX_ACCOUNTS_BYTES {
             return Err(io::Error::other(format!("it is not a regular file of at most {MAX_ACCOUNTS_BYTES} bytes")));
         }
-        fs::read(through(&found))
+        fs::read(fd_path(&found))
     }
 
     /// Opens the directory, creating it and its parents if they are missing. For a dangling symlink, creates its
@@ -110,7 +110,7 @@ impl Tree {
                 let Some(dir_fd) = self.existing_directory(dir)? else { continue };
                 let names = names(&dir_fd)?;
                 next.extend(
-                    names.iter().filter(|name| fits.leaves_out(&name.to_string_lossy())).map(|name| dir.join(name)),
+                    names.iter().filter(|name| fits.excludes_path(&name.to_string_lossy())).map(|name| dir.join(name)),
                 );
                 if next.len() > MAX_MATCHES {
                     return Err(io::Error::other(format!("{pattern} matches more than {MAX_MATCHES} names")));
@@ -138,7 +138,7 @@ impl Tree {
             if !all.insert(dir.clone()) {
                 continue;
             }
-            for entry in fs::read_dir(through(&dir_fd))? {
+            for entry in fs::read_dir(fd_path(&dir_fd))? {
                 let entry = entry?;
                 pending.extend(entry.file_type()?.is_dir().then(|| dir.join(entry.file_name())));
             }
@@ -189,21 +189,21 @@ impl Tree {
 }
 
 /// Returns a `/proc/self/fd` path that reopens the file descriptor without resolving the original path again.
-pub(super) fn through(fd: &impl AsRawFd) -> PathBuf {
+pub(super) fn fd_path(fd: &impl AsRawFd) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", fd.as_raw_fd()))
 }
 
 pub(super) fn open_dir(parent: &OwnedFd, name: &OsStr) -> io::Result<File> {
-    Ok(crate::image::beneath::open_dir_at(parent, name)?)
+    Ok(crate::image::safe_path::open_dir_at(parent, name)?)
 }
 
 pub(super) fn is_dir(fd: &OwnedFd) -> io::Result<bool> {
-    Ok(crate::image::beneath::is_dir(&fstat(fd)?))
+    Ok(crate::image::safe_path::is_dir(&fstat(fd)?))
 }
 
 /// Returns the entry names sorted, so that traversal order is deterministic.
 pub(super) fn names(dir: &impl AsRawFd) -> io::Result<Vec<OsString>> {
-    let mut names = fs::read_dir(through(dir))?
+    let mut names = fs::read_dir(fd_path(dir))?
         .map(|entry| entry.map(|entry| entry.file_name()))
         .collect::<io::Result<Vec<_>>>()?;
     names.sort_unstable();

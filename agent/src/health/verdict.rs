@@ -64,7 +64,7 @@ fn words(test: &HealthTest) -> Option<Vec<String>> {
 
 /// The result of one probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub struct ProbeResult {
     pub passed: bool,
     pub output: String,
 }
@@ -104,7 +104,7 @@ impl Verdict {
     }
 
     /// Records a probe that finished at `now`. Returns true if the health changed.
-    pub fn observe(&mut self, check: &Check, finding: Finding, now: BootTime) -> bool {
+    pub fn observe(&mut self, check: &Check, finding: ProbeResult, now: BootTime) -> bool {
         let before = self.health;
         if finding.passed {
             self.failures = 0;

@@ -22,7 +22,6 @@ use serde::Deserialize;
 use tar::EntryType;
 
 use super::{
-    beneath::EntryPath,
     compression::decompress,
     digest::{Digest, HashingReader},
     error::ImageError,
@@ -32,6 +31,7 @@ use super::{
     manifest::{self, Document, digest_of, select_platform},
     platform::{self, Host, host_architecture},
     reference::Name,
+    safe_path::EntryPath,
     store::Store,
     unpack::Budgeted,
 };

@@ -189,7 +189,7 @@ impl Building {
             }
             ParsedConfig::parse(&config, "the image that was built", &this.store.limits)?;
             let id = Digest::of(&config);
-            let names = lasting(&names, id)?;
+            let names = with_digest_names(&names, id)?;
             let writing = this.store.write_lock();
             let mut index = (*this.store.index()).clone();
             let is_known = index.images.contains_key(&id)
@@ -219,7 +219,7 @@ impl Building {
                 return Ok(false);
             }
             let mut changed = false;
-            for name in lasting(&names, id)? {
+            for name in with_digest_names(&names, id)? {
                 changed |= index.name(&name, id, Some(Origin::Given));
             }
             if changed {
@@ -245,7 +245,7 @@ impl Drop for Building {
 }
 
 /// Returns each name and its `name@id` form, which still refers to this image after the tag has moved.
-fn lasting(names: &[String], id: Digest) -> Result<Vec<Name>, ImageError> {
+fn with_digest_names(names: &[String], id: Digest) -> Result<Vec<Name>, ImageError> {
     let mut all = Vec::new();
     for name in names {
         let name = Name::parse(name)?;

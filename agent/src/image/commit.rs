@@ -64,7 +64,7 @@ impl ImageStore {
     }
 
     /// Validates the name of a new image, so that a bad name fails early.
-    pub fn may_be_called(&self, name: &str) -> Result<(), ImageError> {
+    pub fn validate_name(&self, name: &str) -> Result<(), ImageError> {
         tagged(name).map(drop)
     }
 

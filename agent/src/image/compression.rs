@@ -31,15 +31,15 @@ const HEAD: usize = 12 + 14;
 /// Base-2 logarithm of the window allowed for any stream: the size that RFC 8878 recommends every decoder to support.
 const USUAL_WINDOW_LOG: u32 = 23;
 /// Base-2 logarithm of the largest window: 128 MiB, the default decompression limit of `zstd` itself.
-const WIDEST_WINDOW_LOG: u32 = 27;
+const MAX_WINDOW_LOG: u32 = 27;
 /// Memory that xz needs in addition to its window, in KiB.
-const XZ_BESIDES: u32 = 1024;
+const XZ_OVERHEAD_KIB: u32 = 1024;
 /// Maximum number of large-window streams decoded at a time: 512 MiB in total.
 const WIDE_STREAMS: usize = 4;
 
 /// The compression format of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Packing {
+pub(super) enum CompressionFormat {
     Plain,
     Gzip,
     Bzip2,
@@ -48,11 +48,11 @@ pub(super) enum Packing {
 }
 
 pub(crate) fn decompress<'r>(input: impl Read + 'r, place: &str) -> io::Result<Box<dyn Read + 'r>> {
-    let (packing, whole) = Packing::of(input)?;
-    packing.undo(whole, place)
+    let (packing, whole) = CompressionFormat::of(input)?;
+    packing.decoder_for(whole, place)
 }
 
-impl Packing {
+impl CompressionFormat {
     /// Detects the format from the first bytes, because media types are unreliable. Also returns the complete stream.
     pub(super) fn of(mut input: impl Read) -> io::Result<(Self, impl Read)> {
         let mut head = Vec::with_capacity(HEAD);
@@ -69,36 +69,36 @@ impl Packing {
         Ok((packing, Cursor::new(head).chain(input)))
     }
 
-    pub(super) fn undo<'r>(self, input: impl Read + 'r, place: &str) -> io::Result<Box<dyn Read + 'r>> {
+    pub(super) fn decoder_for<'r>(self, input: impl Read + 'r, place: &str) -> io::Result<Box<dyn Read + 'r>> {
         let input = BufReader::with_capacity(BUFFER, input);
         Ok(match self {
             Self::Plain => Box::new(input),
             Self::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(input)),
             Self::Bzip2 => Box::new(MultiBzDecoder::new(input)),
             Self::Xz => {
-                let decoder = XzReader::new_mem_limit(input, true, (1 << (WIDEST_WINDOW_LOG - 10)) + XZ_BESIDES);
+                let decoder = XzReader::new_mem_limit(input, true, (1 << (MAX_WINDOW_LOG - 10)) + XZ_OVERHEAD_KIB);
                 let what = "its xz compression takes more than 128 MiB of memory to unpack: use xz -9 at most";
                 let decoder = Bounded { decoder, excess: ImageError::bad(place, what) };
-                Box::new(Wide { decoder, _turn: Turn::take() })
+                Box::new(Wide { decoder, _turn: Permit::take() })
             }
-            Self::Zstd { window } => undo_zstd(input, window, place)?,
+            Self::Zstd { window } => zstd_decoder(input, window, place)?,
         })
     }
 }
 
-fn undo_zstd<'r>(input: impl BufRead + 'r, window: u64, place: &str) -> io::Result<Box<dyn Read + 'r>> {
-    if window > 1 << WIDEST_WINDOW_LOG {
+fn zstd_decoder<'r>(input: impl BufRead + 'r, window: u64, place: &str) -> io::Result<Box<dyn Read + 'r>> {
+    if window > 1 << MAX_WINDOW_LOG {
         let what = format!(
             "its zstd compression takes {} MiB of memory to unpack, at most {} are allowed: compress it without --ultra, \
              and with --long=27 at most",
             window >> 20,
-            (1u64 << WIDEST_WINDOW_LOG) >> 20,
+            (1u64 << MAX_WINDOW_LOG) >> 20,
         );
         return Err(ImageError::bad(place, what).into());
     }
     let mut decoder = zstd::Decoder::with_buffer(input)?;
     let is_wide = window > 1 << USUAL_WINDOW_LOG;
-    let window_log = if is_wide { WIDEST_WINDOW_LOG } else { USUAL_WINDOW_LOG };
+    let window_log = if is_wide { MAX_WINDOW_LOG } else { USUAL_WINDOW_LOG };
     decoder.window_log_max(window_log)?;
     let what = format!(
         "a later part of its zstd compression takes more than {} MiB of memory to unpack, unlike the first: compress it \
@@ -106,7 +106,7 @@ fn undo_zstd<'r>(input: impl BufRead + 'r, window: u64, place: &str) -> io::Resu
         (1u64 << window_log) >> 20,
     );
     let decoder = Bounded { decoder, excess: ImageError::bad(place, what) };
-    Ok(if is_wide { Box::new(Wide { decoder, _turn: Turn::take() }) } else { Box::new(decoder) })
+    Ok(if is_wide { Box::new(Wide { decoder, _turn: Permit::take() }) } else { Box::new(decoder) })
 }
 
 /// Returns the window size from the header of the first frame, or `None` if the stream is not zstd.
@@ -116,7 +116,7 @@ fn zstd_window(head: &[u8]) -> Option<u64> {
         let next = usize::try_from(u32::from_le_bytes(size)).ok()?.saturating_add(8);
         // After a longer skippable frame the next header is not in `head`, so assume the largest window.
         let follows = head.get(next..).and_then(frame_window);
-        return Some(follows.unwrap_or(1 << WIDEST_WINDOW_LOG));
+        return Some(follows.unwrap_or(1 << MAX_WINDOW_LOG));
     }
     frame_window(head)
 }
@@ -157,7 +157,7 @@ impl<R: Read> Read for Bounded<R> {
 /// A large-window decoder and its permit.
 struct Wide<R> {
     decoder: R,
-    _turn: Turn,
+    _turn: Permit,
 }
 
 impl<R: Read> Read for Wide<R> {
@@ -167,24 +167,24 @@ impl<R: Read> Read for Wide<R> {
 }
 
 static TAKEN: Mutex<usize> = Mutex::new(0);
-static GIVEN_BACK: Condvar = Condvar::new();
+static PERMIT_RELEASED: Condvar = Condvar::new();
 
-struct Turn;
+struct Permit;
 
-impl Turn {
+impl Permit {
     /// Blocks until a permit is available.
     fn take() -> Self {
         let taken = TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
-        let free = GIVEN_BACK.wait_while(taken, |taken| *taken >= WIDE_STREAMS);
+        let free = PERMIT_RELEASED.wait_while(taken, |taken| *taken >= WIDE_STREAMS);
         *free.unwrap_or_else(PoisonError::into_inner) += 1;
         Self
     }
 }
 
-impl Drop for Turn {
+impl Drop for Permit {
     fn drop(&mut self) {
         *TAKEN.lock().unwrap_or_else(PoisonError::into_inner) -= 1;
-        GIVEN_BACK.notify_one();
+        PERMIT_RELEASED.notify_one();
     }
 }
 

@@ -27,13 +27,13 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::{blocking, digest::Digest, error::ImageError};
 
-const STALE: Duration = Duration::from_secs(24 * 3600);
+const MAX_AGE: Duration = Duration::from_secs(24 * 3600);
 /// Interval between cleanups of leftover downloads.
-const LOOK: Duration = Duration::from_secs(3600);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(3600);
 /// Bytes written between checks of free disk space.
-const ROOM_STEP: u64 = 16 << 20;
+const SPACE_CHECK_BYTES: u64 = 16 << 20;
 
-type Turn = tokio::sync::Mutex<()>;
+type BlobLock = tokio::sync::Mutex<()>;
 
 #[derive(Debug)]
 pub(super) struct Downloads {
@@ -41,7 +41,7 @@ pub(super) struct Downloads {
     /// Maximum total size of the files left by failed pulls.
     limit: u64,
     /// Per-blob locks. A later pull of the same blob waits, then reuses what the first one downloaded.
-    turns: Mutex<HashMap<Digest, Weak<Turn>>>,
+    turns: Mutex<HashMap<Digest, Weak<BlobLock>>>,
     is_watched: AtomicBool,
 }
 
@@ -57,7 +57,7 @@ impl Downloads {
             turns.retain(|_, turn| turn.strong_count() > 0);
             let known = turns.get(&digest).and_then(Weak::upgrade);
             known.unwrap_or_else(|| {
-                let turn = Arc::new(Turn::default());
+                let turn = Arc::new(BlobLock::default());
                 turns.insert(digest, Arc::downgrade(&turn));
                 turn
             })
@@ -86,7 +86,7 @@ impl Downloads {
             // The file may just have been removed because its image is complete.
             let Ok(meta) = entry.metadata() else { continue };
             let age = meta.modified().ok().and_then(|modified| modified.elapsed().ok()).unwrap_or_default();
-            if digest.is_none() || age > STALE {
+            if digest.is_none() || age > MAX_AGE {
                 discard(&entry.path());
             } else {
                 left.push((age, meta.len(), entry.path()));
@@ -135,7 +135,7 @@ pub(super) fn watch(downloads: &Arc<Downloads>) {
                 Err(error) => tracing::warn!("cannot clean up interrupted downloads: {}", error.describe()),
             }
             drop(downloads);
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(CLEANUP_INTERVAL).await;
         }
     });
 }
@@ -159,7 +159,7 @@ pub(super) struct Claim {
 
 /// The part of a blob that has already been downloaded.
 #[derive(Debug)]
-pub(super) struct Arrived {
+pub(super) struct PartialBlob {
     claim: Claim,
     file: File,
     pub(super) bytes: u64,
@@ -167,7 +167,7 @@ pub(super) struct Arrived {
 
 impl Claim {
     /// Opens or creates the download file. Blocks.
-    pub(super) fn open(self, size: u64) -> Result<Arrived, ImageError> {
+    pub(super) fn open(self, size: u64) -> Result<PartialBlob, ImageError> {
         let failed = |error| ImageError::io("open", &self.path, error);
         let options = OpenOptions::new().read(true).append(true).create(true).mode(0o600).clone();
         let file = options.open(&self.path).map_err(failed)?;
@@ -176,14 +176,20 @@ impl Claim {
             file.set_len(0).map_err(failed)?;
             bytes = 0;
         }
-        Ok(Arrived { claim: self, file, bytes })
+        Ok(PartialBlob { claim: self, file, bytes })
     }
 }
 
-impl Arrived {
+impl PartialBlob {
     /// Returns a reader of the downloaded part followed by `rest`, which is appended to the file as it is read.
-    pub(super) fn then<R: Read>(&self, rest: R) -> Then<'_, R> {
-        Then { arrived: self, here: (&self.file).take(self.bytes), rest, is_kept: true, unchecked: ROOM_STEP }
+    pub(super) fn then<R: Read>(&self, rest: R) -> ResumingReader<'_, R> {
+        ResumingReader {
+            arrived: self,
+            here: (&self.file).take(self.bytes),
+            rest,
+            is_kept: true,
+            unchecked: SPACE_CHECK_BYTES,
+        }
     }
 
     /// Deletes the file because its content is invalid.
@@ -194,7 +200,7 @@ impl Arrived {
     fn keep(&self, piece: &[u8], unchecked: &mut u64) -> Result<(), ImageError> {
         let failed = |error| ImageError::io("write", &self.claim.path, error);
         *unchecked += piece.len() as u64;
-        if *unchecked >= ROOM_STEP {
+        if *unchecked >= SPACE_CHECK_BYTES {
             *unchecked = 0;
             if !has_room(&self.claim.downloads.dir).map_err(failed)? {
                 self.file.set_len(0).map_err(failed)?;
@@ -207,8 +213,8 @@ impl Arrived {
 }
 
 #[derive(Debug)]
-pub(super) struct Then<'a, R> {
-    arrived: &'a Arrived,
+pub(super) struct ResumingReader<'a, R> {
+    arrived: &'a PartialBlob,
     here: io::Take<&'a File>,
     rest: R,
     is_kept: bool,
@@ -216,7 +222,7 @@ pub(super) struct Then<'a, R> {
     unchecked: u64,
 }
 
-impl<R: Read> Read for Then<'_, R> {
+impl<R: Read> Read for ResumingReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.here.limit() > 0 {
             let read = self.here.read(buffer)?;

@@ -44,7 +44,7 @@ fn make(store: Arc<Store>, wanted: &Wanted, archive: impl Read) -> Result<Digest
     let name = Some(&wanted.name).filter(|name| !name.is_empty()).map(|name| tagged(name)).transpose()?;
     let mut import = Import::begin(store, Some(Origin::Given))?;
     let (diff, dir) = import.first_layer(archive, PLACE)?;
-    if let Some(problem) = unlike_files(&dir).map_err(|error| ImageError::io("read", &dir, error))? {
+    if let Some(problem) = detect_mistaken_archive(&dir).map_err(|error| ImageError::io("read", &dir, error))? {
         return Err(ImageError::bad(PLACE, problem));
     }
     let nothing = json!({
@@ -63,7 +63,7 @@ fn make(store: Arc<Store>, wanted: &Wanted, archive: impl Read) -> Result<Digest
 }
 
 /// Detects archives that were probably imported by mistake: empty ones and saved images.
-fn unlike_files(dir: &Path) -> io::Result<Option<&'static str>> {
+fn detect_mistaken_archive(dir: &Path) -> io::Result<Option<&'static str>> {
     if fs::read_dir(dir)?.next().is_none() {
         return Ok(Some("there are no files in it"));
     }

@@ -6,8 +6,8 @@
 
 use std::{
     collections::BTreeMap,
-    fs, io,
-    io::Read,
+    fs,
+    io::{self, Read},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -18,13 +18,13 @@ use super::{
     config::ParsedConfig,
     digest::Digest,
     error::ImageError,
-    growth::{Growing, Growth},
     index::{ImageRecord, LayerRecord, Origin, sync_dir, write_durably},
-    journey::{Expected, Journey, Layer},
-    recipe::Recorder,
+    inflight::{InflightImage, Layer, PendingImage},
+    partial_layer::{PartialLayer, UnpackProgress},
     reference::Name,
     save::Content,
     store::{Staging, Store},
+    tar_split::Recorder,
     unpack,
 };
 
@@ -52,7 +52,7 @@ pub(super) struct Pending {
     layers: Vec<LayerRecord>,
     pub(super) names: Vec<Name>,
     /// Progress, shared with nodes that stream the image from this one.
-    journey: Option<Arc<Journey>>,
+    journey: Option<Arc<InflightImage>>,
 }
 
 /// The expected digest and size of a layer's blob.
@@ -115,7 +115,7 @@ impl Import {
         let chain = image.next_chain();
         let target = self.staging.path.join(format!("layer-{}", chain.hex()));
         fs::create_dir(&target).map_err(|error| ImageError::io("create", &target, error))?;
-        let growth = Arc::new(Growth::default());
+        let growth = Arc::new(UnpackProgress::default());
         let unpacked = self.unpack(image, input, blob, place, &target, &growth);
         growth.end(unpacked.is_ok());
         let size = match unpacked {
@@ -157,7 +157,7 @@ impl Import {
         blob: Option<Blob>,
         place: &str,
         target: &Path,
-        growth: &Arc<Growth>,
+        growth: &Arc<UnpackProgress>,
     ) -> Result<u64, ImageError> {
         let lowers: Vec<PathBuf> = image.layers.iter().map(|layer| self.path_of(layer.chain)).collect();
         let limits = &self.store.limits;
@@ -167,7 +167,7 @@ impl Import {
         if let Some(journey) = &image.journey {
             let chain = image.next_chain();
             let place = (self.store.recipe_path(chain), self.store.layer_path(chain));
-            let growing = Growing { growth: growth.clone(), aside: (recipe, target.to_owned()), place };
+            let growing = PartialLayer { growth: growth.clone(), aside: (recipe, target.to_owned()), place };
             journey.reach(image.layers.len(), Layer::Growing(Arc::new(growing)));
         }
         let found = unpack::unpack(input, place, target, &lowers, &mut self.budget, limits, Some(recorder))?;
@@ -279,7 +279,7 @@ impl Pending {
     }
 
     /// Lets other nodes stream the image from now on. Its names must already be set.
-    pub(super) fn show(&mut self, expected: &Expected) {
+    pub(super) fn show(&mut self, expected: &PendingImage) {
         self.journey = Some(expected.begin(&self.config, &self.names, self.diff_ids.len()));
     }
 

@@ -72,7 +72,7 @@ pub(super) async fn resolve(
         let accept = HeaderMap::from_iter([(ACCEPT, MANIFESTS)]);
         let answer = registries.head(name, &format!("manifests/{reference}"), accept).await?;
         // Not every registry sends `Docker-Content-Digest`.
-        if let Some(digest) = expected.or_else(|| said_digest(answer.headers())) {
+        if let Some(digest) = expected.or_else(|| header_digest(answer.headers())) {
             return Ok(digest);
         }
     }
@@ -96,7 +96,7 @@ pub(super) async fn manifest(
     Ok(Pull { name, store, registries }.manifest().await?.0)
 }
 
-fn said_digest(headers: &HeaderMap) -> Option<Digest> {
+fn header_digest(headers: &HeaderMap) -> Option<Digest> {
     headers.get(CONTENT_DIGEST)?.to_str().ok()?.parse().ok()
 }
 
@@ -211,7 +211,7 @@ impl Pull<'_> {
     async fn document(&self, path: &str, headers: HeaderMap, expected: Option<Digest>) -> Result<Vec<u8>, ImageError> {
         let response = self.registries.get(self.name, path, headers).await?;
         // For a tag, only the registry knows the digest.
-        let expected = expected.or_else(|| said_digest(response.headers()));
+        let expected = expected.or_else(|| header_digest(response.headers()));
         let limit = usize::try_from(self.store.limits.document_bytes).unwrap_or(usize::MAX - 1);
         let bytes = tokio::time::timeout(DOCUMENT_TIMEOUT, registry::read(self.name, response, limit))
             .await

@@ -4,7 +4,7 @@
 //! operator marks as insecure, TLS with any certificate is tried first, then plain HTTP, and no proxy is used. The
 //! protocol that worked is cached for as long as it keeps working. Mirrors are tried first, without credentials, and
 //! their failures only cost time. After a 429 or 503 the client backs off for as long as the registry asks, at most
-//! [`LONGEST_REST`]: calls wait out a short backoff, and fail immediately during a longer one.
+//! [`MAX_BACKOFF`]: calls wait out a short backoff, and fail immediately during a longer one.
 //!
 //! Every error records whether it is transient. An unreachable or overloaded registry or token server and a broken
 //! connection are transient; a missing image and a denied request are not.
@@ -12,7 +12,7 @@
 //! Guarantees: a response is read only up to the caller's limit, and a token is sent only to the registry that it is
 //! for.
 
-mod places;
+mod hosts;
 mod refusal;
 mod search;
 mod token;
@@ -33,11 +33,11 @@ use reqwest::{
 };
 
 pub use self::{
-    places::{BadAuthority, Mirror, Places, Registry},
+    hosts::{Mirror, Registry, RegistryCaError, RegistryConfig},
     search::Found,
 };
 use self::{
-    refusal::{may_pass, refusal, rest_asked_for},
+    refusal::{is_transient_status, refusal, retry_after},
     token::{Challenge, Purpose, Token},
 };
 use super::{
@@ -51,20 +51,20 @@ const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of the TLS probe of an insecure registry. Some plain HTTP servers do not reject it but wait for a newline.
 const TLS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of the second TLS probe, after plain HTTP has failed too.
-const PATIENT_TLS_TIMEOUT: Duration = Duration::from_secs(10);
+const SLOW_TLS_TIMEOUT: Duration = Duration::from_secs(10);
 const REDIRECTS: usize = 10;
 /// Maximum size of an error or token response.
-const WORDS_BYTES: usize = 64 << 10;
+const MAX_SMALL_RESPONSE_BYTES: usize = 64 << 10;
 
 /// Upper bound on the backoff, whatever `Retry-After` requests.
-const LONGEST_REST: Duration = Duration::from_secs(15 * 60);
+const MAX_BACKOFF: Duration = Duration::from_secs(15 * 60);
 /// Backoff after a 429 without `Retry-After`.
-const USUAL_REST: Duration = Duration::from_secs(5);
+const DEFAULT_BACKOFF: Duration = Duration::from_secs(5);
 /// The longest backoff that a call waits out, and how many times it does so.
-const PATIENCE: Duration = Duration::from_secs(10);
-const RESTS: usize = 3;
+const MAX_BACKOFF_WAIT: Duration = Duration::from_secs(10);
+const MAX_BACKOFF_RETRIES: usize = 3;
 /// How long a mirror is skipped after a failure.
-const MIRROR_REST: Duration = Duration::from_secs(60);
+const MIRROR_BACKOFF: Duration = Duration::from_secs(60);
 
 const RATE_LIMIT_HINT: &str =
     " (a login may raise the limit: run `rctl login`, then `rctl apply` again or `rctl image pull`)";
@@ -78,7 +78,7 @@ pub(super) struct Registries {
     /// The client for insecure registries, which accepts any certificate.
     trusting: OnceLock<Client>,
     known: Mutex<HashMap<String, Known>>,
-    places: Places,
+    places: RegistryConfig,
     credentials: Option<Credentials>,
     /// The anonymous instance, used for mirrors, which must never see the credentials. `None` in that instance itself.
     anonymous: Option<Arc<Registries>>,
@@ -129,7 +129,7 @@ impl fmt::Debug for Registries {
 }
 
 impl Registries {
-    pub(super) fn new(places: Places) -> Self {
+    pub(super) fn new(places: RegistryConfig) -> Self {
         Self { places, ..Self::default() }
     }
 
@@ -160,7 +160,7 @@ impl Registries {
                     let now = Instant::now();
                     let mut known = anonymous.known(&there);
                     if error.is_transient() && known.rests_until.is_none_or(|until| until <= now) {
-                        known.rests_until = Some(now + MIRROR_REST);
+                        known.rests_until = Some(now + MIRROR_BACKOFF);
                     }
                 }
             }
@@ -186,8 +186,8 @@ impl Registries {
             let answer = self.follow(method, name, url, &headers, self.authorization(name, Purpose::Pull)).await;
             if self.is_trusted(name) {
                 self.known(name).is_plain = was_understood(&answer).then(|| base.starts_with("http:"));
-                if may_speak_otherwise(&answer) && tls_timeout < PATIENT_TLS_TIMEOUT {
-                    tls_timeout = PATIENT_TLS_TIMEOUT;
+                if may_be_wrong_protocol(&answer) && tls_timeout < SLOW_TLS_TIMEOUT {
+                    tls_timeout = SLOW_TLS_TIMEOUT;
                     continue;
                 }
             }
@@ -201,8 +201,8 @@ impl Registries {
                 self.authorize(name, &response, Purpose::Pull).await?;
                 continue;
             }
-            let asked_for = self.note_rest(name, &response);
-            if asked_for.is_some_and(|rest| rest <= PATIENCE) && rests < RESTS {
+            let asked_for = self.record_backoff(name, &response);
+            if asked_for.is_some_and(|rest| rest <= MAX_BACKOFF_WAIT) && rests < MAX_BACKOFF_RETRIES {
                 rests += 1;
                 continue;
             }
@@ -266,7 +266,7 @@ impl Registries {
     async fn rest(&self, name: &Name) -> Result<(), ImageError> {
         let until = self.known(name).rests_until;
         let left = until.and_then(|until| until.checked_duration_since(Instant::now())).unwrap_or_default();
-        if left > PATIENCE {
+        if left > MAX_BACKOFF_WAIT {
             let hint = if self.anonymous.is_none() { RATE_LIMIT_HINT } else { "" };
             let what = format!("{}: it asked to retry after {} s{hint}", name.familiar(), left.as_secs());
             return Err(busy(name, what, left));
@@ -276,12 +276,12 @@ impl Registries {
     }
 
     /// Records the backoff that the response calls for. Returns the registry's own `Retry-After`.
-    fn note_rest(&self, name: &Name, response: &Response) -> Option<Duration> {
+    fn record_backoff(&self, name: &Name, response: &Response) -> Option<Duration> {
         let is_busy = matches!(response.status(), StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
-        let asked_for = rest_asked_for(response);
+        let asked_for = retry_after(response);
         let rest = match asked_for {
-            Some(rest) if is_busy => rest.min(LONGEST_REST),
-            None if response.status() == StatusCode::TOO_MANY_REQUESTS => USUAL_REST,
+            Some(rest) if is_busy => rest.min(MAX_BACKOFF),
+            None if response.status() == StatusCode::TOO_MANY_REQUESTS => DEFAULT_BACKOFF,
             _ => return None,
         };
         self.known(name).rests_until = Some(Instant::now() + rest);
@@ -384,11 +384,11 @@ impl Registries {
             return Err(self.not_allowed(name, purpose));
         }
         if !status.is_success() {
-            let rest = self.note_rest(name, &response).unwrap_or_default();
+            let rest = self.record_backoff(name, &response).unwrap_or_default();
             let what = format!("{}: its token server {server} responded with {status}", name.familiar());
-            return Err(if may_pass(status) { busy(name, what, rest) } else { failed(name, what, false) });
+            return Err(if is_transient_status(status) { busy(name, what, rest) } else { failed(name, what, false) });
         }
-        let bytes = read(name, response, WORDS_BYTES).await?;
+        let bytes = read(name, response, MAX_SMALL_RESPONSE_BYTES).await?;
         Token::parse(&bytes).ok_or_else(|| {
             failed(name, format!("{}: its token server {server} returned no token", name.familiar()), false)
         })
@@ -458,7 +458,7 @@ fn was_understood(answer: &Result<Response, ImageError>) -> bool {
 
 /// Whether the protocol may be wrong. A TLS server responds to plain HTTP with 400 or disconnects; a plain HTTP server
 /// disconnects on TLS.
-fn may_speak_otherwise(answer: &Result<Response, ImageError>) -> bool {
+fn may_be_wrong_protocol(answer: &Result<Response, ImageError>) -> bool {
     match answer {
         Ok(response) => response.status() == StatusCode::BAD_REQUEST,
         Err(error) => error.is_transient(),

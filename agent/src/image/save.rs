@@ -17,8 +17,8 @@ use super::{
     built::{Building, Measured},
     digest::{Digest, HashingWriter},
     error::ImageError,
-    recipe,
     store::not_here,
+    tar_split,
 };
 use crate::layers::Layers;
 
@@ -56,7 +56,7 @@ impl Content {
     pub(super) fn write(&self, out: impl Write) -> io::Result<()> {
         let mut out = HashingWriter::new(out);
         match &self.recipe {
-            Some(recipe) => recipe::follow(recipe, &self.dir, &mut out)?,
+            Some(recipe) => tar_split::follow(recipe, &self.dir, &mut out)?,
             None => _ = Layers::open(std::slice::from_ref(&self.dir))?.upper(&mut out)?,
         }
         let (_, found) = out.finish();
@@ -95,7 +95,7 @@ impl ImageStore {
                 }
                 let recipe = held.recipe(layer);
                 let size = match &recipe {
-                    Some(recipe) => recipe::length(recipe).map_err(|error| ImageError::io("read", recipe, error))?,
+                    Some(recipe) => tar_split::length(recipe).map_err(|error| ImageError::io("read", recipe, error))?,
                     None => {
                         let Measured { diff, archive, .. } = Measured::of(&path)?;
                         if diff != layer.diff {

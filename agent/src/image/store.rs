@@ -24,10 +24,10 @@ use super::{
     downloads::Downloads,
     error::ImageError,
     index::{ImageRecord, Index, LayerRecord},
-    journey::Expected,
+    inflight::PendingImage,
     limits::Limits,
     reference::{Name, Reference},
-    registry::{Places, Registries},
+    registry::{Registries, RegistryConfig},
 };
 
 /// Maximum number of parsed image configurations cached in memory.
@@ -45,7 +45,7 @@ pub(super) struct Store {
     parsed: Mutex<HashMap<Digest, Parsed>>,
     staged: AtomicU64,
     /// Images being fetched, by name.
-    pub(super) expected: Mutex<HashMap<String, Weak<Expected>>>,
+    pub(super) expected: Mutex<HashMap<String, Weak<PendingImage>>>,
     /// The build cache.
     pub(super) built: Mutex<BuildCache>,
     users: Users,
@@ -76,7 +76,7 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Store {
-    pub(super) fn open(root: &Path, limits: Limits, places: Places, users: Users) -> Result<Self, ImageError> {
+    pub(super) fn open(root: &Path, limits: Limits, places: RegistryConfig, users: Users) -> Result<Self, ImageError> {
         let downloads = root.join("downloads");
         let store = Self {
             root: root.to_owned(),

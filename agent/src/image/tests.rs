@@ -5,10 +5,10 @@
 mod build;
 mod commit;
 mod files;
-mod handover;
 mod hostile;
 mod layers;
 mod lifecycle;
+mod p2p;
 mod registry;
 mod resume;
 mod save;
@@ -22,7 +22,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{ImageStore, Places, digest::Digest, error::ImageError, limits::Limits};
+use super::{ImageStore, RegistryConfig, digest::Digest, error::ImageError, limits::Limits};
 
 /// A store in a directory of its own.
 struct Fixture {
@@ -36,10 +36,10 @@ impl Fixture {
     }
 
     fn with_limits(limits: Limits) -> Self {
-        Self::with(limits, Places::default())
+        Self::with(limits, RegistryConfig::default())
     }
 
-    fn with(limits: Limits, places: Places) -> Self {
+    fn with(limits: Limits, places: RegistryConfig) -> Self {
         assert!(nix::unistd::geteuid().is_root(), "these tests unpack images and need root");
         let dir = tempfile::tempdir().unwrap();
         // One level below, so that an escape by `..` would be seen.

@@ -1,6 +1,6 @@
 //! Unpacks a layer's tar stream into a directory that overlayfs can use as a lower directory.
 //!
-//! Guarantees: nothing is created outside the directory ([`super::beneath`]); owners, modes including setuid, times,
+//! Guarantees: nothing is created outside the directory ([`super::safe_path`]); owners, modes including setuid, times,
 //! hard links, and the `security.capability` and `user.*` xattrs are preserved; whiteouts are converted to overlayfs
 //! format. A parent directory that the layer omits gets its attributes from the layers below. An entry whose path
 //! contains a symlink is created where that symlink resolves in the container ([`route`]).
@@ -22,11 +22,11 @@ use roster_archive::read::{TarReader, Trailer};
 
 use self::layer::Layer;
 use super::{
-    compression::Packing,
+    compression::CompressionFormat,
     digest::{Digest, HashingReader},
     error::ImageError,
     limits::Limits,
-    recipe::{Recorded, Recorder},
+    tar_split::{Recorded, Recorder},
 };
 
 /// Digests and sizes of an unpacked layer.
@@ -58,12 +58,12 @@ pub(super) fn unpack(
         let plain = Budgeted { inner: plain, left: budget, limit: limits.unpacked_bytes, place };
         extract(plain, place, target, lowers, limits, recorder)
     };
-    match Packing::of(input).map_err(failed)? {
+    match CompressionFormat::of(input).map_err(failed)? {
         // Hash only once: hashing is most of the work, and without compression both digests are the same.
-        (packing @ Packing::Plain, input) => extract(&mut packing.undo(input, place).map_err(failed)?),
+        (packing @ CompressionFormat::Plain, input) => extract(&mut packing.decoder_for(input, place).map_err(failed)?),
         (packing, input) => {
             let mut blob = HashingReader::new(input);
-            let unpacked = extract(&mut packing.undo(&mut blob, place).map_err(failed)?)?;
+            let unpacked = extract(&mut packing.decoder_for(&mut blob, place).map_err(failed)?)?;
             io::copy(&mut blob, &mut io::sink()).map_err(failed)?;
             let (blob, blob_size) = blob.finish();
             Ok(Unpacked { blob, blob_size, ..unpacked })

@@ -10,7 +10,7 @@ use std::{
 use nix::sys::stat::FileStat;
 
 use super::{Change, Layers, Level, is_opaque, names};
-use crate::image::beneath::{is_dir, is_whiteout};
+use crate::image::safe_path::{is_dir, is_whiteout};
 
 /// The entries for one name in the upper layer and in the merged lower layers.
 struct Pair {

@@ -23,15 +23,15 @@ use xattr::FileExt as _;
 
 use super::{
     Layers, Level, names,
-    tar::{Head, Stretch, TarWriter},
+    tar::{Extent, Head, TarWriter},
 };
-use crate::image::beneath::{file_type, is_dir, is_whiteout};
+use crate::image::safe_path::{file_type, is_dir, is_whiteout};
 
 const BUFFER: usize = 128 << 10;
 /// Files below this size are never stored as sparse: their holes are written as zeros.
-const WORTH_IT: u64 = 1 << 20;
+const MIN_SPARSE_BYTES: u64 = 1 << 20;
 /// Maximum number of data extents per sparse file. The rest of the file is written as one extent.
-const MAX_STRETCHES: usize = 10_000;
+const MAX_EXTENTS: usize = 10_000;
 /// Maximum number of hard-linked files tracked. Further ones are written once for each name.
 const MAX_LINKED: usize = 100_000;
 
@@ -142,8 +142,9 @@ impl<'a, W: Write> Export<'a, W> {
         head.xattrs = attributes(&file);
         let size = u64::try_from(fstat(&file)?.st_size).unwrap_or(0);
         self.bytes += size;
-        let has_holes =
-            !self.dense && size >= WORTH_IT && u64::try_from(stat.st_blocks).unwrap_or(0).saturating_mul(512) < size;
+        let has_holes = !self.dense
+            && size >= MIN_SPARSE_BYTES
+            && u64::try_from(stat.st_blocks).unwrap_or(0).saturating_mul(512) < size;
         if has_holes {
             let stretches = stretches(&file, size)?;
             let stored = self.tar.sparse(&head, size, &stretches)?;
@@ -200,7 +201,7 @@ fn copy(file: &File, mut at: u64, length: u64, out: &mut impl Write) -> io::Resu
 }
 
 /// Returns the file's data extents. If it ends in a hole, a final empty extent preserves its length.
-fn stretches(file: &File, size: u64) -> io::Result<Vec<Stretch>> {
+fn stretches(file: &File, size: u64) -> io::Result<Vec<Extent>> {
     let mut file = file.try_clone()?;
     let offset = |number: u64| i64::try_from(number).map_err(io::Error::other);
     let mut found = Vec::new();
@@ -214,7 +215,7 @@ fn stretches(file: &File, size: u64) -> io::Result<Vec<Stretch>> {
         if data >= size {
             break;
         }
-        let hole = match found.len() < MAX_STRETCHES {
+        let hole = match found.len() < MAX_EXTENTS {
             true => u64::try_from(lseek64(&file, offset(data)?, Whence::SeekHole)?).unwrap_or(size).min(size),
             false => size,
         };

@@ -27,7 +27,7 @@ pub(super) struct Head {
 }
 
 /// A data extent of a sparse file: offset and length.
-pub(super) type Stretch = (u64, u64);
+pub(super) type Extent = (u64, u64);
 
 #[derive(Debug)]
 pub(super) struct TarWriter<W> {
@@ -46,7 +46,7 @@ impl<W: Write> TarWriter<W> {
 
     /// Writes a sparse file's header and map. The caller then writes the data of all extents and calls
     /// [`TarWriter::pad`] with the returned size.
-    pub(super) fn sparse(&mut self, head: &Head, size: u64, stretches: &[Stretch]) -> io::Result<u64> {
+    pub(super) fn sparse(&mut self, head: &Head, size: u64, stretches: &[Extent]) -> io::Result<u64> {
         let mut map = format!("{}\n", stretches.len());
         stretches.iter().for_each(|(at, length)| map.push_str(&format!("{at}\n{length}\n")));
         let mut map = map.into_bytes();

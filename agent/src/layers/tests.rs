@@ -49,7 +49,7 @@ impl Stack {
 
     fn opaque(&self, path: &str) {
         self.dir(path);
-        File::open(self.path(path)).expect("open").set_xattr(beneath::OPAQUE, b"y").expect("root may");
+        File::open(self.path(path)).expect("open").set_xattr(safe_path::OPAQUE, b"y").expect("root may");
     }
 
     fn layers(&self) -> Layers {
@@ -191,13 +191,13 @@ fn a_huge_sparse_file_gives_a_small_archive() {
 #[test]
 fn a_tree_that_is_too_deep_is_refused_and_not_followed() {
     let stack = Stack::new();
-    let mut dir =
-        beneath::open_dir_at(&OwnedFd::from(File::open(stack.path("")).expect("open")), OsStr::new("0")).expect("open");
+    let mut dir = safe_path::open_dir_at(&OwnedFd::from(File::open(stack.path("")).expect("open")), OsStr::new("0"))
+        .expect("open");
     let name = "d".repeat(200);
     for _ in 0..100 {
         let at = OwnedFd::from(dir);
         nix::sys::stat::mkdirat(&at, name.as_str(), Mode::S_IRWXU).expect("made");
-        dir = beneath::open_dir_at(&at, OsStr::new(&name)).expect("open");
+        dir = safe_path::open_dir_at(&at, OsStr::new(&name)).expect("open");
     }
     let refused = stack.layers().export(io::sink()).expect_err("too deep");
     assert!(refused.to_string().contains("nested too deep"), "{refused}");

@@ -14,7 +14,7 @@ use nix::sys::stat::FileStat;
 use tar::EntryType;
 
 use super::{Layers, Level, export::Export, is_opaque, names, tar::Head};
-use crate::image::beneath::{is_dir, is_whiteout};
+use crate::image::safe_path::{is_dir, is_whiteout};
 
 const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE_MARK: &[u8] = b".wh..wh..opq";

@@ -8,7 +8,7 @@ use std::{
 };
 
 use super::{
-    Network, NetworkConfig, NetworkError, naming,
+    Network, NetworkConfig, NetworkError, ifname,
     netlink::Link,
     nft::Found,
     relay,
@@ -94,7 +94,7 @@ impl Network {
         for link in self.links().await? {
             let Some(task) = self.task_of(&link) else { continue };
             self.connect(&link.name, made.index).await?;
-            self.set_port(&link.name, &naming::alias(&task)).await?;
+            self.set_port(&link.name, &ifname::alias(&task)).await?;
         }
         Ok(made.index)
     }
@@ -105,7 +105,7 @@ impl Network {
         if let Some(ports) = rules.ports.clone()
             && rules.relay != relay::port(&self.router_directory())
         {
-            self.publish_six(&mut rules, &ports).await?;
+            self.publish_ipv6(&mut rules, &ports).await?;
         }
         let wanted = rules.loaded.rules().map_or_else(|| self.scope.base(), str::to_owned);
         let found = rules.loaded.ensure(&wanted).await.map_err(|source| self.rules_error(source))?;
@@ -169,7 +169,7 @@ impl Network {
         }
         // Delete orphaned veth pairs that no task refers to any more.
         let ports = self.links().await?.into_iter().filter(|port| port.controller == Some(link.index));
-        for port in ports.filter(|port| port.mac.is_some_and(|mac| naming::address_of(&port.name, mac).is_some())) {
+        for port in ports.filter(|port| port.mac.is_some_and(|mac| ifname::address_of(&port.name, mac).is_some())) {
             self.delete_pair(&port.name).await?;
         }
         self.netlink.delete_link(bridge).await.map_err(NetworkError::netlink(format!("delete the bridge {bridge}")))

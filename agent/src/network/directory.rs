@@ -13,19 +13,19 @@ use roster_model::{
     remote::TunnelKey,
 };
 
-use super::names::{Entry, Zone};
+use super::dns::{Entry, Zone};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Directory {
     pub networks: BTreeMap<NetworkName, Arc<NetworkView>>,
     /// The replicas on any host that are running and not about to stop.
     pub replicas: Vec<Arc<Replica>>,
-    pub beyond: Beyond,
+    pub beyond: RemoteHosts,
 }
 
 /// The other hosts, and the routes to their containers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Beyond {
+pub struct RemoteHosts {
     /// This host's tunnel address. `None`: it neither receives nor sends container traffic.
     pub own: Option<Ipv4Addr>,
     /// This host's WireGuard public key, as the other hosts know it.
@@ -74,7 +74,7 @@ pub(super) struct Target {
 /// The backend addresses of each service on each network.
 type Backends<'a> = BTreeMap<(&'a NetworkName, &'a ServiceId), Vec<Ipv4Addr>>;
 
-impl Beyond {
+impl RemoteHosts {
     /// Drops a node that has this host's address, such as a Down node that had it before. The kernel rejects routes
     /// through it.
     pub(super) fn drop_own_address(&mut self) {
@@ -93,7 +93,7 @@ impl Directory {
     }
 
     /// Removes all IPv6 subnets, for a host without IPv6.
-    pub(super) fn do_without_six(&mut self) {
+    pub(super) fn disable_ipv6(&mut self) {
         for view in self.networks.values_mut().filter(|view| view.settings.ipv6.is_some()) {
             Arc::make_mut(view).settings.ipv6 = None;
         }

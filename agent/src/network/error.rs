@@ -8,7 +8,7 @@ use super::{faults::DelayError, nft::NftError, subnet::Subnet};
 use crate::capacity::CapacityError;
 
 /// BR_MAX_PORTS (net/bridge/br_private.h) minus the reserved number that means "no port".
-pub const MOST_PORTS: u32 = 1023;
+pub const MAX_BRIDGE_PORTS: u32 = 1023;
 
 #[derive(Debug, thiserror::Error)]
 pub enum NetworkError {
@@ -26,7 +26,7 @@ pub enum NetworkError {
     #[error("no address is left in {subnet}: {used} of {capacity} are in use; choose a larger subnet with --subnet")]
     Exhausted { subnet: Subnet, used: usize, capacity: usize },
     #[error(
-        "the bridge {bridge} has {MOST_PORTS} containers, the Linux maximum for one bridge: run the others on \
+        "the bridge {bridge} has {MAX_BRIDGE_PORTS} containers, the Linux maximum for one bridge: run the others on \
          other hosts, or with `network_mode: host`"
     )]
     BridgeFull { bridge: String },

@@ -22,16 +22,16 @@ pub use self::delay::DelayError;
 use super::{Network, NetworkError, nft};
 
 /// Minimum burst of a rate limit, in bytes: the kernel passes on packets of up to 64 KiB.
-const LEAST_BURST: u64 = 128 << 10;
+const MIN_BURST: u64 = 128 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Disturbance {
+pub enum NetworkFault {
     /// Drops all traffic between this host and these addresses. Empty: all other hosts.
     Cut(Vec<IpAddr>),
     Slow(Slowness),
 }
 
-impl Disturbance {
+impl NetworkFault {
     fn delay(&self) -> Option<Duration> {
         match self {
             Self::Slow(Slowness { delay, .. }) if !delay.is_zero() => Some(*delay),
@@ -42,20 +42,20 @@ impl Disturbance {
 
 impl Network {
     /// Checks whether the kernel would accept the fault. Leaves no lasting change.
-    pub async fn try_fault(&self, id: &FaultId, what: &Disturbance, lasts: Duration) -> Result<(), NetworkError> {
+    pub async fn try_fault(&self, id: &FaultId, what: &NetworkFault, lasts: Duration) -> Result<(), NetworkError> {
         let mut is_disturbed = self.is_disturbed.lock().await;
         if self.prepare_delay(&mut is_disturbed, id, what).await? {
             delay::clear().await?;
         }
-        nft::check(&self.disturbing(id, what, lasts)).await.map_err(|source| self.fault_error(id, source))
+        nft::check(&self.fault_rules(id, what, lasts)).await.map_err(|source| self.fault_error(id, source))
     }
 
     /// Starts the fault. Calling this again restarts its timeout.
-    pub async fn begin_fault(&self, id: &FaultId, what: &Disturbance, lasts: Duration) -> Result<(), NetworkError> {
+    pub async fn begin_fault(&self, id: &FaultId, what: &NetworkFault, lasts: Duration) -> Result<(), NetworkError> {
         let mut is_disturbed = self.is_disturbed.lock().await;
         let prepared = self.prepare_delay(&mut is_disturbed, id, what).await?;
         *is_disturbed = true;
-        let begun = nft::load(&self.disturbing(id, what, lasts)).await;
+        let begun = nft::load(&self.fault_rules(id, what, lasts)).await;
         if begun.is_err() && prepared {
             delay::clear().await?;
         }
@@ -67,10 +67,10 @@ impl Network {
         &self,
         is_disturbed: &mut bool,
         id: &FaultId,
-        what: &Disturbance,
+        what: &NetworkFault,
     ) -> Result<bool, NetworkError> {
         let Some(delay) = what.delay() else { return Ok(false) };
-        let on = self.look(is_disturbed).await?;
+        let on = self.active_faults(is_disturbed).await?;
         if on.iter().any(|(known, _)| known == id) {
             return Ok(false);
         }
@@ -92,17 +92,17 @@ impl Network {
 
     /// Lists the active faults and removes the leftovers of expired ones.
     pub async fn faults(&self) -> Result<Vec<FaultId>, NetworkError> {
-        let on = self.look(&mut *self.is_disturbed.lock().await).await?;
+        let on = self.active_faults(&mut *self.is_disturbed.lock().await).await?;
         Ok(on.into_iter().map(|(id, _)| id).collect())
     }
 
     /// Lists the active faults, each with whether it delays packets, and removes expired ones.
-    async fn look(&self, is_disturbed: &mut bool) -> Result<Vec<(FaultId, bool)>, NetworkError> {
+    async fn active_faults(&self, is_disturbed: &mut bool) -> Result<Vec<(FaultId, bool)>, NetworkError> {
         let mut on = Vec::new();
         if !*is_disturbed {
             return Ok(on);
         }
-        for id in self.disturbed_tables().await? {
+        for id in self.fault_ids().await? {
             match self.table_of(&id).await? {
                 Some(table) if has_elements(&table) => on.push((id, marks(&table))),
                 Some(table) => self.remove_fault(&id, &table).await?,
@@ -115,7 +115,7 @@ impl Network {
 
     /// Stops all faults.
     pub(super) async fn remove_faults(&self) -> Result<(), NetworkError> {
-        for id in self.disturbed_tables().await? {
+        for id in self.fault_ids().await? {
             self.end_fault(&id).await?;
         }
         Ok(())
@@ -138,7 +138,7 @@ impl Network {
         }
     }
 
-    async fn disturbed_tables(&self) -> Result<Vec<FaultId>, NetworkError> {
+    async fn fault_ids(&self) -> Result<Vec<FaultId>, NetworkError> {
         let listed = match nft::objects(&["list", "tables", "inet"]).await {
             Err(nft::NftError::Run(_)) => return Ok(Vec::new()),
             listed => listed.map_err(|source| self.rules_error(source))?,
@@ -148,7 +148,7 @@ impl Network {
         Ok(listed.iter().filter_map(id).collect())
     }
 
-    fn disturbing(&self, id: &FaultId, what: &Disturbance, lasts: Duration) -> String {
+    fn fault_rules(&self, id: &FaultId, what: &NetworkFault, lasts: Duration) -> String {
         rules(&self.fault_table(id), &self.config.bridge, what, lasts)
     }
 
@@ -180,7 +180,7 @@ fn removal(table: &str) -> String {
     format!("add table inet {table}\ndelete table inet {table}\n")
 }
 
-fn rules(table: &str, bridge: &str, what: &Disturbance, lasts: Duration) -> String {
+fn rules(table: &str, bridge: &str, what: &NetworkFault, lasts: Duration) -> String {
     let timeout = format!("{}ms", lasts.as_millis().max(1));
     let (from, mut to) = (effect(what, "saddr"), effect(what, "daddr"));
     if what.delay().is_some() {
@@ -210,10 +210,10 @@ fn rules(table: &str, bridge: &str, what: &Disturbance, lasts: Duration) -> Stri
 }
 
 /// The rules that apply the fault, matching the other hosts' addresses as `side` (`saddr` or `daddr`).
-fn effect(what: &Disturbance, side: &str) -> String {
+fn effect(what: &NetworkFault, side: &str) -> String {
     let lines = match what {
-        Disturbance::Cut(from) if from.is_empty() => vec!["drop".to_owned()],
-        Disturbance::Cut(from) => {
+        NetworkFault::Cut(from) if from.is_empty() => vec!["drop".to_owned()],
+        NetworkFault::Cut(from) => {
             let of = |family: &str, is_six: bool| {
                 let addresses: Vec<String> =
                     from.iter().filter(|address| address.is_ipv6() == is_six).map(ToString::to_string).collect();
@@ -221,7 +221,7 @@ fn effect(what: &Disturbance, side: &str) -> String {
             };
             [of("ip", false), of("ip6", true)].into_iter().flatten().collect()
         }
-        Disturbance::Slow(Slowness { loss, rate, .. }) => {
+        NetworkFault::Slow(Slowness { loss, rate, .. }) => {
             let loss = match *loss {
                 0 => None,
                 MILLION.. => Some("drop".to_owned()),
@@ -229,7 +229,7 @@ fn effect(what: &Disturbance, side: &str) -> String {
             };
             let rate = rate.map(|bits| {
                 let bytes = (bits / 8).max(1);
-                let burst = (bytes / 8).clamp(LEAST_BURST, u32::MAX.into());
+                let burst = (bytes / 8).clamp(MIN_BURST, u32::MAX.into());
                 format!("limit rate over {bytes} bytes/second burst {burst} bytes drop")
             });
             [loss, rate].into_iter().flatten().collect()

@@ -23,7 +23,7 @@ const BATCH_BEGIN: u16 = 16;
 const BATCH_END: u16 = 17;
 
 /// Buffer size for discarding a non-dump response. Longer responses are truncated.
-const LONGEST_ANSWER: usize = 256;
+const MAX_RESPONSE_SIZE: usize = 256;
 
 /// struct nlmsghdr.
 const HEADER: usize = 16;
@@ -48,7 +48,7 @@ impl Netfilter {
     /// Sends a request and returns the attributes of its single response; empty if the request is only acknowledged.
     pub(super) fn ask(&self, kind: Kind, flags: u16, family: u8, attributes: &[DefaultNla]) -> io::Result<Vec<u8>> {
         let mut answer = Vec::new();
-        self.converse(kind, flags, family, attributes, |message| answer = message.to_vec())?;
+        self.send_and_recv(kind, flags, family, attributes, |message| answer = message.to_vec())?;
         Ok(answer)
     }
 
@@ -60,7 +60,7 @@ impl Netfilter {
         attributes: &[DefaultNla],
         each: impl FnMut(&[u8]),
     ) -> io::Result<()> {
-        self.converse(kind, NLM_F_DUMP, family, attributes, each)
+        self.send_and_recv(kind, NLM_F_DUMP, family, attributes, each)
     }
 
     /// Applies all changes atomically. `subsystem` is the subsystem of their message types.
@@ -72,13 +72,13 @@ impl Netfilter {
         batch.extend(border(BATCH_END, subsystem));
         self.0.send_to(&batch, &SocketAddr::new(0, 0), 0)?;
         // The error for any message arrives before the acknowledgement of the last one.
-        let heard = self.hear(false, |_| {});
+        let heard = self.recv_response(false, |_| {});
         // Drain further errors, which are all queued by now, so that they are not taken for the next response.
-        while heard.is_err() && self.0.recv(&mut Vec::with_capacity(LONGEST_ANSWER), MSG_DONTWAIT).is_ok() {}
+        while heard.is_err() && self.0.recv(&mut Vec::with_capacity(MAX_RESPONSE_SIZE), MSG_DONTWAIT).is_ok() {}
         heard
     }
 
-    fn converse(
+    fn send_and_recv(
         &self,
         kind: Kind,
         flags: u16,
@@ -88,12 +88,12 @@ impl Netfilter {
     ) -> io::Result<()> {
         let kind = kind.subsystem << 8 | kind.message;
         self.0.send_to(&encoded(kind, flags, [family, 0, 0, 0], attributes), &SocketAddr::new(0, 0), 0)?;
-        self.hear(flags & NLM_F_DUMP == NLM_F_DUMP, each)
+        self.recv_response(flags & NLM_F_DUMP == NLM_F_DUMP, each)
     }
 
     /// Receives a response. Its flags do not show whether more follows: conntrack sets NLM_F_MULTI even on a single
     /// entry.
-    fn hear(&self, is_dump: bool, mut each: impl FnMut(&[u8])) -> io::Result<()> {
+    fn recv_response(&self, is_dump: bool, mut each: impl FnMut(&[u8])) -> io::Result<()> {
         loop {
             let (reply, _) = self.0.recv_from_full()?;
             let mut rest = &reply[..];

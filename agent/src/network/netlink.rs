@@ -3,7 +3,7 @@
 //! A [`Netlink`] operates in the network namespace of the thread that opened it, whichever thread uses it later.
 //! Requests succeed if the desired state already exists. Nothing is cached.
 
-mod behind;
+mod fdb;
 mod filters;
 mod removals;
 mod tunnel;
@@ -33,9 +33,9 @@ use rtnetlink::{
 };
 use tokio::sync::Mutex;
 
-pub(super) use self::{behind::Behind, filters::Direction, removals::Removals, tunnel::NETWORK_ID};
+pub(super) use self::{fdb::TunnelEntries, filters::Direction, removals::Removals, tunnel::NETWORK_ID};
 use super::{
-    naming,
+    ifname,
     subnet::{Claim, ClaimKind},
 };
 
@@ -44,7 +44,7 @@ pub(super) const LOOPBACK_INDEX: u32 = 1;
 
 /// The link group (ip-link(8)) of interfaces about to be deleted. Any other interface in it has been marked for
 /// deletion too.
-const DOOMED: u32 = 0x726f_7374;
+const DELETION_GROUP: u32 = 0x726f_7374;
 
 #[derive(Clone, Debug)]
 pub(super) struct Netlink(
@@ -72,7 +72,7 @@ pub(super) struct Link {
 }
 
 /// A veth pair: one end in this namespace, the other in a container's.
-pub(super) struct Pair<'a> {
+pub(super) struct VethPair<'a> {
     pub(super) name: &'a str,
     /// The bridge to attach the host's end to.
     pub(super) bridge: Option<u32>,
@@ -109,22 +109,22 @@ impl Netlink {
     }
 
     pub(super) async fn add_bridge(&self, name: &str, address: Ipv4Addr) -> Result<(), Error> {
-        let bridge = LinkBridge::new(name).address(naming::container_mac(address).to_vec()).build();
+        let bridge = LinkBridge::new(name).address(ifname::container_mac(address).to_vec()).build();
         present(self.0.link().add(bridge).execute().await)
     }
 
     /// Creates both ends in their namespaces in one request, so neither is ever in the wrong namespace. The host's end
     /// is up; the other cannot be yet (ENOTCONN). Unlike the other requests, this one fails with EEXIST.
-    pub(super) async fn add_pair(&self, pair: Pair<'_>) -> Result<(), Error> {
+    pub(super) async fn add_pair(&self, pair: VethPair<'_>) -> Result<(), Error> {
         let peer = LinkMessageBuilder::<LinkUnspec>::new()
-            .name(naming::CONTAINER_INTERFACE)
-            .address(naming::container_mac(pair.address).to_vec())
+            .name(ifname::CONTAINER_INTERFACE)
+            .address(ifname::container_mac(pair.address).to_vec())
             .mtu(pair.mtu)
             .append_extra_attribute(LinkAttribute::NetNsFd(pair.netns.as_raw_fd()))
             .build();
         let host = LinkMessageBuilder::<LinkVeth>::new_with_info_kind(InfoKind::Veth)
             .name(pair.name)
-            .address(naming::host_mac(pair.address).to_vec())
+            .address(ifname::host_mac(pair.address).to_vec())
             .mtu(pair.mtu)
             .set_info_data(InfoData::Veth(InfoVeth::Peer(peer)))
             .up();
@@ -165,15 +165,15 @@ impl Netlink {
     }
 
     /// Marks an interface for [`delete_doomed`](Self::delete_doomed); one that is gone already needs no mark.
-    pub(super) async fn doom(&self, name: &str) -> Result<(), Error> {
-        let link = LinkMessageBuilder::<LinkUnspec>::new().name(name).link_group(DOOMED);
+    pub(super) async fn mark_for_deletion(&self, name: &str) -> Result<(), Error> {
+        let link = LinkMessageBuilder::<LinkUnspec>::new().name(name).link_group(DELETION_GROUP);
         absent_as_none(self.0.link().set(link.build()).execute().await).map(drop)
     }
 
     /// Deletes all marked interfaces at once. This is as fast as deleting one, because the kernel spends most of the
     /// time waiting for RCU grace periods.
-    pub(super) async fn delete_doomed(&self) -> Result<(), Error> {
-        let group = LinkMessageBuilder::<LinkUnspec>::new().link_group(DOOMED).build();
+    pub(super) async fn delete_marked(&self) -> Result<(), Error> {
+        let group = LinkMessageBuilder::<LinkUnspec>::new().link_group(DELETION_GROUP).build();
         absent_as_none(LinkDelRequest::new_with_message(self.0.clone(), group).execute().await).map(drop)
     }
 

@@ -29,10 +29,10 @@ use super::{
 };
 
 /// Timeout for nft, which normally takes milliseconds. A hung nft must not block the agent.
-const PATIENCE: Duration = Duration::from_secs(10);
+const NFT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum retries when the ruleset keeps changing while it is being read.
-const RULE_READINGS: u32 = 10;
+const READ_RETRIES: u32 = 10;
 
 #[derive(Debug, thiserror::Error)]
 pub enum NftError {
@@ -40,7 +40,7 @@ pub enum NftError {
     Run(#[source] io::Error),
     #[error("cannot pass the rules to nft: {0}")]
     Input(#[source] io::Error),
-    #[error("nft did not finish within {} s", PATIENCE.as_secs())]
+    #[error("nft did not finish within {} s", NFT_TIMEOUT.as_secs())]
     Timeout,
     #[error("nft refused the rules: {0}")]
     Refused(String),
@@ -211,7 +211,7 @@ async fn feed(mut child: Child, input: &str) -> Result<Vec<u8>, NftError> {
         written.map_err(NftError::Input)?;
         Ok(output.stdout)
     };
-    timeout(PATIENCE, run).await.map_err(|_| NftError::Timeout)?
+    timeout(NFT_TIMEOUT, run).await.map_err(|_| NftError::Timeout)?
 }
 
 // linux/netfilter/nfnetlink.h and nf_tables.h.
@@ -272,7 +272,7 @@ pub(super) fn delete_chain(family: u8, table: &str, chain: &str) -> io::Result<(
 fn state(family: u8, table: &str) -> io::Result<Option<u64>> {
     // Retry, because another program may be changing rules right now.
     let mut result = read_state(family, table);
-    for _ in 0..RULE_READINGS {
+    for _ in 0..READ_RETRIES {
         match &result {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => result = read_state(family, table),
             _ => break,

@@ -7,12 +7,11 @@ use roster_model::spec::Protocol;
 use tracing::warn;
 
 use super::{
-    Beyond, Network, NetworkError, Rules, Subnet, end_flows, flows,
+    Network, NetworkError, RemoteHosts, Rules, Subnet, conntrack, delete_flows, ipv6,
     netfilter::{IPV6, Netfilter},
     nft::{self, Found, NftError},
     relay,
-    rules::{self, Tunnelled},
-    six,
+    rules::{self, TunnelPeers},
 };
 use crate::runtime::Publication;
 
@@ -23,7 +22,7 @@ impl Network {
         let former = rules.ports.replace(ports.to_vec());
         let text = self.scope.full(ports, rules.hosts.as_ref());
         let found = rules.loaded.ensure(&text).await.map_err(|source| self.rules_error(source))?;
-        self.publish_six(&mut rules, ports).await?;
+        self.publish_ipv6(&mut rules, ports).await?;
         let has_udp = |ports: &[Publication]| ports.iter().any(|port| port.protocol == Protocol::Udp);
         if found != Found::Whole && (has_udp(ports) || former.as_deref().is_none_or(has_udp)) {
             self.redirect_flows(ports).await;
@@ -32,7 +31,7 @@ impl Network {
     }
 
     /// Loads the IPv6 rules that the host needs before it routes IPv6 to the router.
-    pub(super) async fn protect_six(&self) -> Result<(), NetworkError> {
+    pub(super) async fn load_ipv6_rules(&self) -> Result<(), NetworkError> {
         let mut rules = self.rules.lock().await;
         let text = self.scope.six(rules.ports.as_deref().unwrap_or_default(), rules.relay);
         let loaded = rules.loaded6.get_or_insert_with(|| nft::Loaded::new(IPV6, &self.config.table));
@@ -40,15 +39,15 @@ impl Network {
     }
 
     /// Updates the IPv6 rules. They are loaded when first needed and maintained until the agent exits.
-    pub(super) async fn publish_six(&self, rules: &mut Rules, ports: &[Publication]) -> Result<(), NetworkError> {
+    pub(super) async fn publish_ipv6(&self, rules: &mut Rules, ports: &[Publication]) -> Result<(), NetworkError> {
         let failed = |source| self.rules_error(source);
-        if !six::is_there() {
+        if !ipv6::is_there() {
             return Ok(());
         }
         rules.relay = relay::port(&self.router_directory());
         if rules.loaded6.is_none() {
             let is_left = || nft::has_table(&Netfilter::open()?, IPV6, &self.config.table);
-            let is_needed = ports.iter().any(|port| rules::answers_six(port, rules.relay))
+            let is_needed = ports.iter().any(|port| rules::needs_ipv6_rules(port, rules.relay))
                 || is_left().map_err(|error| failed(NftError::Kernel(error)))?;
             rules.loaded6 = is_needed.then(|| nft::Loaded::new(IPV6, &self.config.table));
         }
@@ -59,10 +58,10 @@ impl Network {
     }
 
     /// Allows only these hosts to send to the tunnel.
-    pub(super) async fn know_hosts(&self, beyond: &Beyond) -> Result<(), NetworkError> {
+    pub(super) async fn allow_tunnel_hosts(&self, beyond: &RemoteHosts) -> Result<(), NetworkError> {
         let mut rules = self.rules.lock().await;
         let is_needed = beyond.own.is_some() || rules.hosts.is_some();
-        let hosts = Tunnelled { port: beyond.port, hosts: beyond.hosts.keys().copied().collect() };
+        let hosts = TunnelPeers { port: beyond.port, hosts: beyond.hosts.keys().copied().collect() };
         if !is_needed || rules.hosts.as_ref() == Some(&hosts) {
             return Ok(());
         }
@@ -101,8 +100,10 @@ impl Network {
         };
         let relay = relay::port(&self.router_directory());
         let services = rules::udp_services(ports);
-        end_flows(move || {
-            flows::end(&Netfilter::open()?, six::is_there(), |flow| flow.is_astray(&services, &subnets, &local, relay))
+        delete_flows(move || {
+            conntrack::end(&Netfilter::open()?, ipv6::is_there(), |flow| {
+                flow.is_misrouted(&services, &subnets, &local, relay)
+            })
         })
         .await;
     }

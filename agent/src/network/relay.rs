@@ -29,13 +29,13 @@ use tokio::{
 };
 
 use self::datagrams::Datagrams;
-use super::six;
+use super::ipv6;
 
 /// The file in the DNS server's directory that contains the relay's port.
 const FILE: &str = "relay";
 /// Maximum number of TCP connections, and also of UDP flows. A connection takes two file descriptors; further ones wait
 /// in the listen backlog.
-const MOST_AT_ONCE: usize = 10_000;
+const MAX_CONCURRENT: usize = 10_000;
 /// Attempts to find a port that is free for both TCP and UDP.
 const TRIES: usize = 16;
 /// Delay after a failed accept, when file descriptors or memory are short.
@@ -52,7 +52,7 @@ pub(super) fn start(
     directory: &Path,
     inherited: Option<std::net::TcpListener>,
 ) -> io::Result<Option<Arc<TcpListener>>> {
-    if !six::is_there() {
+    if !ipv6::is_there() {
         return Ok(None);
     }
     let everywhere = |port| std::net::TcpListener::bind((Ipv6Addr::UNSPECIFIED, port));
@@ -81,7 +81,7 @@ async fn serve(listener: Arc<TcpListener>) {
     if let Ok((_, most)) = getrlimit(Resource::RLIMIT_NOFILE) {
         let _ = setrlimit(Resource::RLIMIT_NOFILE, most, most);
     }
-    let places = Arc::new(Semaphore::new(MOST_AT_ONCE));
+    let places = Arc::new(Semaphore::new(MAX_CONCURRENT));
     loop {
         let place = places.clone().acquire_owned().await.expect("the semaphore is never closed");
         let Ok((client, _)) = listener.accept().await else {

@@ -46,15 +46,14 @@ use self::{
     tunnel::Tunnel,
 };
 use super::{
-    Network, NetworkError, blocking,
-    directory::{Beyond, Directory},
-    end_flows, flows,
-    names::{Zone, files::Files, process},
-    naming,
+    Network, NetworkError, blocking, conntrack, delete_flows,
+    directory::{Directory, RemoteHosts},
+    dns::{Zone, files::Files, process},
+    ifname, ipv6,
     netfilter::{IPV6, Netfilter},
     netlink::Link,
     netns::{self, Netns, Settings},
-    nft, six,
+    nft,
     subnet::Subnet,
 };
 
@@ -133,12 +132,12 @@ impl Network {
         let mut routing = self.routing.lock().await;
         routing.directory = directory.clone();
         routing.directory.beyond.drop_own_address();
-        if !six::is_there() {
-            routing.directory.do_without_six();
+        if !ipv6::is_there() {
+            routing.directory.disable_ipv6();
         }
         routing.arranged.send_replace(true);
         self.use_next_key(&directory.beyond).await?;
-        self.know_hosts(&directory.beyond).await?;
+        self.allow_tunnel_hosts(&directory.beyond).await?;
         if directory.is_empty() {
             return self.close_unused(&mut routing).await;
         }
@@ -168,14 +167,14 @@ impl Network {
         let mut errors = Vec::new();
         if let Some(mut router) = routing.router.take() {
             if router.six.is_some() {
-                errors.extend(self.route_six(&mut router, &BTreeSet::new()).await.err());
+                errors.extend(self.route_ipv6(&mut router, &BTreeSet::new()).await.err());
             }
             for subnet in &router.subnets {
                 errors.extend(self.unroute(&router, *subnet).await.err());
             }
         }
         self.routed().clear();
-        errors.extend(self.delete_pair(&naming::router(&self.config.bridge)).await.err());
+        errors.extend(self.delete_pair(&ifname::router(&self.config.bridge)).await.err());
         errors.extend(self.delete_router_neighbours().await.err());
         let removed = blocking(move || {
             process::end(&directory).map_err(NetworkError::file("stop the DNS server in", &directory))?;
@@ -209,13 +208,13 @@ impl Network {
     async fn update(&self, router: &mut Router, routing: &mut Routing) -> Result<Unrouted, NetworkError> {
         let networks = routing.networks();
         let ways = tunnel::ways(&routing.directory.beyond, networks.values());
-        self.reach_others(router, routing, &ways).await;
+        self.update_tunnel(router, routing, &ways).await;
         let subnets: BTreeSet<Subnet> = networks.values().flat_map(|settings| &settings.subnets).copied().collect();
-        let unrouted = self.lead_to(router, &networks).await?;
+        let unrouted = self.route_networks(router, &networks).await?;
         let rules =
             Rules::new(router.uplink, networks.values(), &routing.directory.targets(), &routing.directory.beyond);
         self.load(router, rules).await?;
-        if let Err(error) = self.forget_others(router, &routing.directory.beyond, &ways).await {
+        if let Err(error) = self.prune_tunnel(router, &routing.directory.beyond, &ways).await {
             warn!("{}; the next change tries again", Chain(&error));
         }
         for subnet in router.subnets.difference(&subnets).copied().collect::<Vec<_>>() {
@@ -226,8 +225,8 @@ impl Network {
     }
 
     /// Sets up the tunnel to other hosts. A failure is only recorded, because local networking works without it.
-    async fn reach_others(&self, router: &mut Router, routing: &mut Routing, ways: &BTreeMap<IpAddr, IpAddr>) {
-        let Beyond { own, port, encrypted, .. } = routing.directory.beyond;
+    async fn update_tunnel(&self, router: &mut Router, routing: &mut Routing, ways: &BTreeMap<IpAddr, IpAddr>) {
+        let RemoteHosts { own, port, encrypted, .. } = routing.directory.beyond;
         match (self.reach(router, &routing.directory.beyond, ways).await, own) {
             (Ok(()), Some(_)) => routing.trouble = None,
             (Err(error), Some(own)) => {
@@ -248,7 +247,7 @@ impl Network {
     }
 
     /// Retries opening the tunnel. The cause of the failure may be gone: a module was loaded, or a port was freed.
-    async fn retry_others(&self, routing: &mut Routing) -> Result<(), NetworkError> {
+    async fn retry_tunnel(&self, routing: &mut Routing) -> Result<(), NetworkError> {
         let Routing { router: Some(router), trouble: Some(trouble), .. } = routing else { return Ok(()) };
         let Ok(tunnel) = self.open_tunnel(router, trouble.own, trouble.port, trouble.encrypted).await else {
             return Ok(());
@@ -289,10 +288,10 @@ impl Network {
                 nft::load_within(&router.netns.file, &text).await.map_err(failed)?;
             }
             // Scan conntrack only if necessary: that is slow on a host with a large table.
-            if known.is_none_or(|known| known.strand(&rules)) {
+            if known.is_none_or(|known| known.makes_flows_stale(&rules)) {
                 let (netfilter, rules) = (router.netfilter.clone(), rules.clone());
                 let has_six = router.six.is_some();
-                end_flows(move || flows::end(&netfilter, has_six, |flow| rules.leads_astray(flow))).await;
+                delete_flows(move || conntrack::end(&netfilter, has_six, |flow| rules.is_stale_flow(flow))).await;
             }
         }
         router.loaded = Some((generation()?, rules));
@@ -300,7 +299,7 @@ impl Network {
     }
 
     /// Whether any local container, or any container behind a published port, is reachable over IPv6.
-    pub(super) async fn has_six_networks(&self) -> bool {
+    pub(super) async fn has_ipv6_networks(&self) -> bool {
         let routing = self.routing.lock().await;
         routing.router.as_ref().and_then(|router| router.six.as_ref()).is_some_and(|subnets| !subnets.is_empty())
     }
@@ -385,24 +384,24 @@ impl Network {
 
     /// Makes the router a port of the bridge. Returns its address there.
     async fn connect_router(&self, bridge: u32, netns: &Netns) -> Result<Ipv4Addr, NetworkError> {
-        let name = naming::router(&self.config.bridge);
+        let name = ifname::router(&self.config.bridge);
         let address = match self.existing_pair(&name, bridge, netns).await? {
             Some(address) => address,
             None => self.add_pair(&name, bridge, netns).await?,
         };
-        self.set_port(&name, naming::ROUTER_ALIAS).await?;
+        self.set_port(&name, ifname::ROUTER_ALIAS).await?;
         self.configure(&netns.netlink, address, "the router").await?;
         let steps = async {
             let (inside, outside) = (&netns.netlink, &self.netlink);
             inside.add_address(1, GATEWAY, 32).await?;
-            let own = inside.link(naming::CONTAINER_INTERFACE).await?.ok_or(rtnetlink::Error::RequestFailed)?;
+            let own = inside.link(ifname::CONTAINER_INTERFACE).await?.ok_or(rtnetlink::Error::RequestFailed)?;
             let port = outside.link(&name).await?.ok_or(rtnetlink::Error::RequestFailed)?;
             // Static entries keep containers on the bridge from impersonating the host to the router, or vice versa.
             let host = outside.link_at(bridge).await?.and_then(|link| link.mac);
             if let Some(mac) = host {
                 inside.add_neighbour(own.index, self.config.subnet.gateway(), mac).await?;
             }
-            let mac = naming::container_mac(address);
+            let mac = ifname::container_mac(address);
             outside.add_neighbour(bridge, address, mac).await?;
             outside.pin(port.index, mac).await
         };
@@ -411,9 +410,9 @@ impl Network {
     }
 
     /// Repairs the router and returns what was missing. Costs about ten syscalls if nothing was.
-    pub(super) async fn mend_router(&self) -> Result<Vec<String>, NetworkError> {
+    pub(super) async fn repair_router(&self) -> Result<Vec<String>, NetworkError> {
         let mut routing = self.routing.lock().await;
-        self.retry_others(&mut routing).await?;
+        self.retry_tunnel(&mut routing).await?;
         let Some(router) = &routing.router else { return Ok(Vec::new()) };
         let is_arranged = *routing.arranged.borrow();
         let is_cut_off = match &router.tunnel {
@@ -421,10 +420,10 @@ impl Network {
             None => false,
         };
         let mut missing = Vec::new();
-        let leads = |subnet: &Subnet| super::keep::source_toward(subnet.first()) == Some(router.uplink.host);
-        let port = self.link(&naming::router(&self.config.bridge)).await?;
+        let leads = |subnet: &Subnet| super::repair::source_toward(subnet.first()) == Some(router.uplink.host);
+        let port = self.link(&ifname::router(&self.config.bridge)).await?;
         let is_connected = |port: &Link| port.controller.is_some() && port.is_up;
-        let leads_six = |subnet: &Subnet6| six::leads_to_router(subnet, router.uplink.host);
+        let leads_six = |subnet: &Subnet6| ipv6::leads_to_router(subnet, router.uplink.host);
         let leads = router.subnets.iter().all(leads) && router.six.iter().flatten().all(leads_six);
         if !port.as_ref().is_some_and(is_connected) || !leads {
             missing.push("the containers' router was not connected".to_owned());
@@ -454,7 +453,7 @@ impl Network {
     }
 
     /// Adopts the router that an earlier agent set up for containers that are still running.
-    pub(super) async fn take_back_router(&self) -> Result<(), NetworkError> {
+    pub(super) async fn adopt_router(&self) -> Result<(), NetworkError> {
         let mut routing = self.routing.lock().await;
         if routing.router.is_none() && self.router_directory().join(process::NETNS).exists() {
             // Its rules and DNS records are updated when the first directory arrives.
@@ -478,7 +477,7 @@ impl Network {
 }
 
 impl Routing {
-    pub(super) fn beyond(&self) -> &Beyond {
+    pub(super) fn beyond(&self) -> &RemoteHosts {
         &self.directory.beyond
     }
 

@@ -37,7 +37,7 @@ use std::{
 
 use roster_model::spec::Protocol;
 
-use super::{flows::Service, relay::stand_in, six, subnet::Subnet};
+use super::{conntrack::Service, ipv6, relay::stand_in, subnet::Subnet};
 use crate::runtime::Publication;
 
 /// A fixed hash seed, so that all hosts send a client to the same container.
@@ -48,7 +48,7 @@ pub(super) const AFFINITY_SEED: u32 = 0x726f_7374;
 pub(super) const OBSOLETE_CHAIN: &str = "tunnel";
 
 /// The size of the `hosts` set. With a declared size, the kernel uses a faster set implementation.
-const MOST_HOSTS: u32 = 16_384;
+const MAX_HOSTS: u32 = 16_384;
 
 /// The names and the subnet that the rules refer to. `bridge` and `table` have already been validated.
 #[derive(Clone, Debug)]
@@ -60,7 +60,7 @@ pub(super) struct Scope {
 
 /// The tunnel's port, and the hosts that may send to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Tunnelled {
+pub(super) struct TunnelPeers {
     pub(super) port: u16,
     pub(super) hosts: BTreeSet<Ipv4Addr>,
 }
@@ -75,7 +75,7 @@ impl Scope {
 
     /// The whole table, with exactly these ports and these hosts that may send to the tunnel. `None` leaves the hosts
     /// unchanged.
-    pub(super) fn full(&self, ports: &[Publication], hosts: Option<&Tunnelled>) -> String {
+    pub(super) fn full(&self, ports: &[Publication], hosts: Option<&TunnelPeers>) -> String {
         let table = &self.table;
         let mut text = format!("{}flush chain ip {table} published\n", self.base());
         if let Some(hosts) = hosts {
@@ -95,7 +95,7 @@ impl Scope {
     /// and traffic from the host's loopback, which the kernel does not route elsewhere.
     pub(super) fn six(&self, ports: &[Publication], relay: Option<u16>) -> String {
         let Self { table, bridge, subnet } = self;
-        let uplink = six::UPLINK;
+        let uplink = ipv6::UPLINK;
         let gateway = uplink.of(subnet.gateway());
         let mut text = format!(
             "\
@@ -149,7 +149,7 @@ table ip6 {table} {{
         text
     }
 
-    fn strangers(&self, Tunnelled { port, hosts }: &Tunnelled) -> String {
+    fn strangers(&self, TunnelPeers { port, hosts }: &TunnelPeers) -> String {
         let Self { table, bridge, .. } = self;
         let known = hosts.iter().map(Ipv4Addr::to_string).collect::<Vec<_>>().join(", ");
         let add = if known.is_empty() { known } else { format!("add element ip {table} hosts {{ {known} }}\n") };
@@ -177,7 +177,7 @@ add rule ip {table} tunnel_output ip protocol udp udp dport {port} ip daddr @hos
         format!(
             "\
 add table ip {table}
-add set ip {table} hosts {{ type ipv4_addr; size {MOST_HOSTS}; }}
+add set ip {table} hosts {{ type ipv4_addr; size {MAX_HOSTS}; }}
 add chain ip {table} published
 add chain ip {table} strangers {{ type filter hook prerouting priority -300; policy accept; }}
 add chain ip {table} tunnel_output {{ type filter hook output priority -300; policy accept; }}
@@ -217,7 +217,7 @@ fn is_relayed(port: &Publication) -> bool {
 }
 
 /// Whether the port needs IPv6 rules.
-pub(super) fn answers_six(port: &Publication, relay: Option<u16>) -> bool {
+pub(super) fn needs_ipv6_rules(port: &Publication, relay: Option<u16>) -> bool {
     !port.backends6.is_empty() || (relay.is_some() && is_relayed(port))
 }
 

@@ -1,18 +1,18 @@
 //! Tests against the real kernel, each on a disposable host.
 
 mod clients;
-mod company;
+mod coexistence;
+mod dns;
 mod fast_path;
 mod faults;
 pub(super) mod host;
 mod hosts;
-mod names;
+mod ipv6;
 mod networks;
 mod nft_versions;
+mod repair;
 mod requests;
 mod shortcut;
-mod six;
-mod upkeep;
 
 use std::{net::UdpSocket, path::Path, time::Instant};
 
@@ -296,7 +296,7 @@ fn a_full_bridge_has_a_clear_error() {
         let network = Network::open(config(&dir)).await.unwrap();
         attach(&network, "last").await;
         // Fill the bridge's remaining ports, two per veth pair.
-        let pairs = (0..(MOST_PORTS - 1) / 2).flat_map(|number| {
+        let pairs = (0..(MAX_BRIDGE_PORTS - 1) / 2).flat_map(|number| {
             let ends = [format!("a{number}"), format!("b{number}")];
             let add = format!("link add {} type veth peer name {}\n", ends[0], ends[1]);
             std::iter::once(add).chain(ends.map(|end| format!("link set {end} master roster0\n")))

@@ -43,13 +43,13 @@ impl<R: Runtime> Reconciler<R> {
     }
 
     /// Reports the version of the remote state that this host's routing reflects.
-    pub(super) fn tell_applied(&self) {
+    pub(super) fn report_applied(&self) {
         let version = self.ports.version;
         self.parts.applied.send_if_modified(|told| std::mem::replace(told, version) != version);
     }
 
     /// Reports that the host has settled, once per set from the controller.
-    pub(super) fn tell_settled(&self) {
+    pub(super) fn report_settled(&self) {
         let Some(set) = self.current.set.as_ref().filter(|_| self.current.authoritative) else { return };
         let told = self.parts.settled.borrow().0.as_ref().is_some_and(|told| Arc::ptr_eq(told, set));
         if !told && plan::is_settled(set, &self.tasks) {

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     clock::{BootTime, Moment},
-    runtime::{ATTACH_DEADLINE, Ended, Exit, Phase, Prepared, RuntimeError, Started},
+    runtime::{ATTACH_TIMEOUT, Ended, Exit, Phase, Prepared, RuntimeError, Started},
 };
 
 /// Backoff between attempts of a failed step.
@@ -29,9 +29,9 @@ pub const RETRY: Backoff = Backoff { base: Duration::from_millis(100), cap: Dura
 pub const PREPARE_TRIES: u32 = 20;
 pub const START_TRIES: u32 = 3;
 /// A step that takes less than this is not reported: most tasks go straight from Assigned to Running.
-pub const QUIET: Duration = Duration::from_millis(25);
+pub const REPORT_DELAY: Duration = Duration::from_millis(25);
 /// Delay before a container that survived a kill is killed again.
-pub const KILL_AGAIN: Duration = Duration::from_secs(1);
+pub const KILL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One task on this host.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -219,7 +219,7 @@ impl Local {
         self.phase = phase;
     }
 
-    pub fn take_back(&mut self, started: Started) {
+    pub fn adopt(&mut self, started: Started) {
         self.facts.taken_back = true;
         // The previous agent's published ports may still forward to it.
         self.facts.exposed = true;
@@ -279,7 +279,7 @@ pub fn status(assignment: &Assignment, local: &Local, now: BootTime) -> Option<T
 
 fn running(assignment: &Assignment, facts: &Facts, started: &Started) -> TaskStatus {
     let waits = assignment.spec.attended && !facts.begun && !facts.taken_back;
-    let waits = waits.then(|| Cause::AwaitsAttach { until: started.at.plus(ATTACH_DEADLINE) });
+    let waits = waits.then(|| Cause::AwaitsAttach { until: started.at.plus(ATTACH_TIMEOUT) });
     let cause = facts.stopping.as_ref().and_then(|stopping| match &stopping.why {
         Why::Told(reason) => Some(Cause::Stopping { reason: reason.clone(), kill_at: stopping.kill_at.wall }),
         Why::Unhealthy | Why::Unwanted => None,
@@ -304,7 +304,7 @@ fn underway(assignment: &Assignment, facts: &Facts, now: BootTime) -> Option<Tas
         (None, None) => return None,
     };
     let trouble = facts.troubles.get(&verb).map(|trouble| trouble.cause.clone());
-    if trouble.is_none() && now < since.boot.plus(QUIET) {
+    if trouble.is_none() && now < since.boot.plus(REPORT_DELAY) {
         return None;
     }
     let pulling = (verb == Verb::Prepare).then(|| Cause::Pulling { image: assignment.spec.image.clone() });

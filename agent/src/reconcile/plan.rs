@@ -37,7 +37,7 @@ use roster_model::{
 
 pub use self::exposure::publish;
 use super::{
-    local::{self, Facts, KILL_AGAIN, Local, Stopping},
+    local::{self, Facts, KILL_RETRY_INTERVAL, Local, Stopping},
     step::{Step, Verb, Why},
 };
 use crate::{
@@ -48,7 +48,7 @@ use crate::{
 
 /// The conditions under which a task's next step is planned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Footing {
+pub struct PlanContext {
     /// This agent process received the set from the controller.
     pub authoritative: bool,
     /// The node holds a lease: singletons may be started.
@@ -76,7 +76,7 @@ pub struct View<'a> {
     pub set: Option<&'a AssignmentSet>,
     /// What runs on other hosts.
     pub remote: &'a Remote,
-    pub footing: Footing,
+    pub footing: PlanContext,
     pub tasks: &'a BTreeMap<TaskId, Local>,
     /// The ports and DNS records that are currently published. `None`: unknown.
     pub published: Option<&'a Exposure>,
@@ -106,8 +106,8 @@ pub fn plan(view: View<'_>) -> Plan {
     let ids: BTreeSet<&TaskId> = set.tasks.keys().chain(view.tasks.keys()).collect();
     for id in ids {
         let local = view.tasks.get(id).unwrap_or(&nothing);
-        let footing = Footing { partner: Partner::of(set.tasks.get(id), view.tasks), ..view.footing };
-        let next = next(id, Wish::of(set, id), footing, local, view.now);
+        let footing = PlanContext { partner: Partner::of(set.tasks.get(id), view.tasks), ..view.footing };
+        let next = next(id, DesiredTask::of(set, id), footing, local, view.now);
         plan.steps.extend(next.step);
         plan.wake = earlier(plan.wake, next.wake);
     }
@@ -130,7 +130,7 @@ impl Partner {
 
 /// The desired state of one task, from the assignment set.
 #[derive(Clone, Copy, Debug)]
-pub struct Wish<'a> {
+pub struct DesiredTask<'a> {
     pub assignment: Option<&'a Assignment>,
     /// The task failed and its container is to be kept for inspection.
     pub kept: bool,
@@ -139,14 +139,14 @@ pub struct Wish<'a> {
 
 type Networks = BTreeMap<NetworkName, Arc<NetworkView>>;
 
-impl<'a> Wish<'a> {
+impl<'a> DesiredTask<'a> {
     pub fn of(set: &'a AssignmentSet, task: &TaskId) -> Self {
         Self { assignment: set.tasks.get(task), kept: set.kept.contains(task), networks: &set.networks }
     }
 }
 
 /// The next step of one task.
-pub fn next(task: &TaskId, wish: Wish<'_>, footing: Footing, local: &Local, now: Moment) -> Next {
+pub fn next(task: &TaskId, wish: DesiredTask<'_>, footing: PlanContext, local: &Local, now: Moment) -> Next {
     let facts = &local.facts;
     let wanted = wish.assignment;
     if let Some((verb, since)) = facts.busy {
@@ -182,7 +182,7 @@ enum Turn {
 
 const REST: Turn = Turn::Wait(None);
 /// Maximum wait for other hosts to confirm that they no longer route to a container.
-const OTHERS_FORGET: Duration = Duration::from_secs(2);
+const REMOTE_UNPUBLISH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Plans for a task that has a step in progress. `over`: a preparation in progress is no longer needed.
 fn while_busy(task: &TaskId, over: bool, verb: Verb, since: BootTime, now: Moment) -> Next {
@@ -190,8 +190,8 @@ fn while_busy(task: &TaskId, over: bool, verb: Verb, since: BootTime, now: Momen
         return Next { step: Some(Step::Abandon { task: task.clone() }), wake: None };
     }
     // Wake up to report the step if it is slow.
-    let wake =
-        Some(since.plus(local::QUIET)).filter(|at| matches!(verb, Verb::Prepare | Verb::Start) && *at > now.boot);
+    let wake = Some(since.plus(local::REPORT_DELAY))
+        .filter(|at| matches!(verb, Verb::Prepare | Verb::Start) && *at > now.boot);
     Next { step: None, wake }
 }
 
@@ -221,7 +221,7 @@ fn settled(task: &TaskId, local: &Local, now: Moment) -> Turn {
     }
 }
 
-fn toward(assignment: &Assignment, networks: &Networks, footing: Footing, local: &Local, now: Moment) -> Turn {
+fn toward(assignment: &Assignment, networks: &Networks, footing: PlanContext, local: &Local, now: Moment) -> Turn {
     let facts = &local.facts;
     let task = assignment.task.clone();
     let grace = assignment.spec.stop_grace_period;
@@ -251,7 +251,7 @@ fn toward(assignment: &Assignment, networks: &Networks, footing: Footing, local:
     }
 }
 
-fn make(assignment: &Assignment, networks: &Networks, footing: Footing, local: &Local) -> Turn {
+fn make(assignment: &Assignment, networks: &Networks, footing: PlanContext, local: &Local) -> Turn {
     Turn::Step(match (&local.phase, &local.facts.prepared) {
         (Some(_), _) => Step::Remove { task: assignment.task.clone() },
         (None, None) => Step::Prepare { assignment: assignment.clone() },
@@ -307,7 +307,7 @@ fn pause(assignment: &Assignment, facts: &Facts, now: Moment) -> Turn {
 
 /// The deadline for other hosts to stop routing to the container. `None`: there is nothing to wait for.
 fn forgotten_at(facts: &Facts) -> Option<BootTime> {
-    facts.hidden.filter(|_| !facts.forgotten).map(|since| since.plus(OTHERS_FORGET))
+    facts.hidden.filter(|_| !facts.forgotten).map(|since| since.plus(REMOTE_UNPUBLISH_TIMEOUT))
 }
 
 fn is_known_elsewhere(facts: &Facts, now: Moment) -> bool {
@@ -334,7 +334,7 @@ fn stop(task: TaskId, why: Why, grace: Duration, facts: &Facts, now: Moment) -> 
 }
 
 fn kill_due(stopping: &Stopping) -> BootTime {
-    stopping.killed.map_or(stopping.kill_at.boot, |at| at.plus(KILL_AGAIN))
+    stopping.killed.map_or(stopping.kill_at.boot, |at| at.plus(KILL_RETRY_INTERVAL))
 }
 
 pub fn earlier(a: Option<BootTime>, b: Option<BootTime>) -> Option<BootTime> {

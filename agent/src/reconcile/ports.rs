@@ -82,11 +82,11 @@ impl<R: Runtime> Reconciler<R> {
         // Skip the computation if its inputs are unchanged: most events change none of them, and other hosts may have
         // thousands of replicas.
         if self.ports.basis.as_ref().is_some_and(|basis| basis.is_of(set, &remote)) {
-            return self.tell_applied();
+            return self.report_applied();
         }
         self.ports.basis = Some(Basis::new(set, &remote));
         let Some(step) = plan::publish(set, &remote, &self.tasks, self.ports.published.as_ref()) else {
-            return self.tell_applied();
+            return self.report_applied();
         };
         let Step::Publish { behind, .. } = &step else { return };
         self.ports.busy = true;

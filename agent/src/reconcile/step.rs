@@ -8,7 +8,7 @@ use roster_model::{
     task::{StopReason, TaskStatus},
 };
 
-use crate::{network::Leg, runtime::Exposure};
+use crate::{network::NetworkEndpoint, runtime::Exposure};
 
 /// One idempotent action.
 #[derive(Clone, Debug, PartialEq)]
@@ -23,7 +23,7 @@ pub enum Step {
     Start {
         assignment: Assignment,
         /// The container's endpoints on its networks.
-        legs: Vec<Leg>,
+        legs: Vec<NetworkEndpoint>,
     },
     Publish {
         exposure: Exposure,

@@ -35,8 +35,8 @@ use roster_model::{
     spec::{NetworkMode, Protocol, TaskSpec},
 };
 use roster_proto::wire::live_work::Work;
-use roster_shim::foreign::ForeignRuntime;
-pub use roster_shim::squeeze::OrderError;
+use roster_shim::external_runtime::ExternalRuntime;
+pub use roster_shim::throttle::OrderError;
 use roster_util::error::Chain;
 use tokio::sync::Mutex;
 
@@ -47,8 +47,8 @@ pub use self::{
 use self::{
     containers::{
         Containers, ContainersConfig, OpenError, RootImage,
+        create::{not_ready, severed},
         kept::KeptRecord,
-        making::{not_ready, severed},
     },
     failure::{blocking, failed},
     live::{LiveError, LiveInput, LiveOutput},
@@ -58,13 +58,13 @@ use super::{Ended, Exposure, Observed, Phase, Prepared, Probed, Runtime, Runtime
 use crate::{
     cdi::Cdi,
     clock::BootTime,
-    files::Files,
     image::{Image, ImageError, ImageStore},
-    network::{Attachment, Leg, Network, NetworkError},
+    network::{Attachment, Network, NetworkEndpoint, NetworkError},
+    secrets::Files,
 };
 
 /// How long to wait for secrets and configs, which arrive separately from the assignment set that names them.
-const PATIENCE: Duration = Duration::from_secs(1);
+const SECRETS_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub struct LinuxConfig {
@@ -78,7 +78,7 @@ pub struct LinuxConfig {
     /// See [`shim_beside`].
     pub shim: PathBuf,
     /// External OCI runtimes that services may select, by name.
-    pub runtimes: BTreeMap<String, ForeignRuntime>,
+    pub runtimes: BTreeMap<String, ExternalRuntime>,
     /// The CDI devices that services may request by name.
     pub cdi: Arc<Cdi>,
     /// Default disk limit of a container in bytes; `None`: no limit.
@@ -155,7 +155,7 @@ impl LinuxRuntime {
 
     /// The external runtime that created the container, if any.
     pub fn foreign(&self, task: &TaskId) -> Result<Option<String>, RuntimeError> {
-        self.containers.made_by_other(task)
+        self.containers.external_runtime_of(task)
     }
 
     /// Signals the container's init process. Returns false if it has exited.
@@ -255,7 +255,7 @@ impl LinuxRuntime {
 
     /// Sets up stack DNS for a host-network task, and returns the DNS server's address. A failure is only logged,
     /// because the task can run without it.
-    async fn welcome(&self, assignment: &Assignment, legs: &[Leg]) -> Option<Ipv4Addr> {
+    async fn welcome(&self, assignment: &Assignment, legs: &[NetworkEndpoint]) -> Option<Ipv4Addr> {
         let (task, leg) = (&assignment.task, legs.first()?);
         if let Err(error) = self.network.welcome(task, assignment.service.stack.as_str(), leg).await {
             tracing::warn!(%task, "it will not be able to resolve the service names of its stack: {}", Chain(&error));
@@ -264,7 +264,11 @@ impl LinuxRuntime {
         Some(leg.address)
     }
 
-    async fn attach(&self, assignment: &Assignment, legs: &[Leg]) -> Result<Option<Attachment>, RuntimeError> {
+    async fn attach(
+        &self,
+        assignment: &Assignment,
+        legs: &[NetworkEndpoint],
+    ) -> Result<Option<Attachment>, RuntimeError> {
         let (task, spec) = (&assignment.task, &assignment.spec);
         let attached = match spec.network {
             NetworkMode::Host | NetworkMode::None | NetworkMode::Service(_) => return Ok(None),
@@ -294,18 +298,18 @@ impl Runtime for LinuxRuntime {
         let prepared = Prepared { healthcheck: self.image(spec).await?.healthcheck };
         let files = &self.containers.files;
         // Files that arrive after the timeout are found on the next retry.
-        _ = tokio::time::timeout(PATIENCE, files.arrived(&spec.files)).await;
+        _ = tokio::time::timeout(SECRETS_TIMEOUT, files.arrived(&spec.files)).await;
         files.ready(&spec.files).map_err(not_ready)?;
         Ok(prepared)
     }
 
-    async fn start(&self, assignment: &Assignment, legs: &[Leg]) -> Result<Started, RuntimeError> {
+    async fn start(&self, assignment: &Assignment, legs: &[NetworkEndpoint]) -> Result<Started, RuntimeError> {
         let image = self.image(&assignment.spec).await?;
         self.ports_are_free(assignment).await?;
         let attachment = self.attach(assignment, legs).await?;
         let servers = self.network.resolv_conf().map_err(|error| no_network("find DNS servers", &error))?;
         let resolv_conf =
-            servers.text(&assignment.spec.names, (!legs.is_empty()).then_some(crate::network::names::ADDRESS));
+            servers.text(&assignment.spec.names, (!legs.is_empty()).then_some(crate::network::dns::ADDRESS));
         let addresses: Vec<Ipv4Addr> = match (&attachment, legs) {
             (Some(attachment), []) => vec![attachment.address],
             _ => legs.iter().map(|leg| leg.address).collect(),
@@ -376,7 +380,7 @@ impl Runtime for LinuxRuntime {
     /// not skip the other.
     async fn publish(&self, exposure: &Exposure) -> Result<(), RuntimeError> {
         let arranged = self.network.arrange(&exposure.directory).await;
-        let published = self.network.publish(&self.passable(exposure).await).await;
+        let published = self.network.publish(&self.forwardable_ports(exposure).await).await;
         published.map_err(|error| no_network("publish ports", &error))?;
         arranged.map_err(|error| no_network("bring the networks up to date", &error))
     }

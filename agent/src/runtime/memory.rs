@@ -31,9 +31,9 @@ use super::{Ended, Exit, Exposure, Observed, Phase, Prepared, Probed, Publicatio
 use crate::{
     build::BuildInput,
     clock::{self, BootTime},
-    network::Leg,
+    network::NetworkEndpoint,
     runtime::linux::live::{LiveInput, LiveOutput},
-    session::{Archive, Failure, Services},
+    session::{Archive, Failure, Handlers},
 };
 
 const SIGKILL: i32 = 9;
@@ -179,7 +179,7 @@ impl Runtime for MemoryRuntime {
         Ok(self.world().prepared.clone())
     }
 
-    async fn start(&self, assignment: &Assignment, _: &[Leg]) -> Result<Started, RuntimeError> {
+    async fn start(&self, assignment: &Assignment, _: &[NetworkEndpoint]) -> Result<Started, RuntimeError> {
         self.enter("start", assignment.task.as_str()).await?;
         let mut world = self.world();
         assert!(!world.containers.contains_key(&assignment.task), "{} is started beside its leftover", assignment.task);
@@ -317,7 +317,7 @@ impl MemoryServices {
     }
 }
 
-impl Services for MemoryServices {
+impl Handlers for MemoryServices {
     fn connected(&self, _controller: Option<DispatchClient<Channel>>) {}
 
     async fn logs(

@@ -8,10 +8,10 @@ use tokio::sync::watch;
 use tonic::{Status, transport::Channel};
 use tracing::warn;
 
-use crate::{files::Files, reconcile::Wanted};
+use crate::{reconcile::Wanted, secrets::Files};
 
 /// Delay between attempts.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs for the duration of the session.
 pub(super) async fn keep(
@@ -41,7 +41,7 @@ pub(super) async fn keep(
             }
             Err(_) => {}
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 

@@ -8,11 +8,11 @@ use tonic::transport::Channel;
 
 use super::{
     answer::{ANSWER_PARTS, Answer, part},
-    services::{Failure, Services},
+    handlers::{Failure, Handlers},
 };
 
 /// The caller's input arrives as an upload, like an archive, and continues as long as the caller is connected.
-pub(super) async fn produce<S: Services>(
+pub(super) async fn produce<S: Handlers>(
     services: &S,
     mut uploads: DispatchClient<Channel>,
     id: &str,

@@ -27,8 +27,8 @@ use tracing::{debug, warn};
 
 use super::{
     answer::{ANSWER_PARTS, Answer, part},
+    handlers::{Archive, Failure, Handlers},
     live,
-    services::{Archive, Failure, Services},
 };
 use crate::{
     image::{ImageError, is_same_reference},
@@ -45,7 +45,7 @@ pub(super) struct Requests<S> {
     tasks: JoinSet<String>,
 }
 
-impl<S: Services> Requests<S> {
+impl<S: Handlers> Requests<S> {
     pub(super) fn new(client: DispatchClient<Channel>, services: Arc<S>, wanted: watch::Receiver<Wanted>) -> Self {
         Self { client, services, wanted, running: HashMap::new(), tasks: JoinSet::new() }
     }
@@ -105,7 +105,7 @@ impl<S: Services> Requests<S> {
     }
 }
 
-async fn produce<S: Services>(
+async fn produce<S: Handlers>(
     services: &S,
     uploads: DispatchClient<Channel>,
     wanted: &Wanted,
@@ -195,7 +195,7 @@ async fn produce<S: Services>(
 }
 
 /// Pulls the base image that the archive omits, if it is missing. Returns the error to report if that fails.
-async fn lacks_base<S: Services>(services: &S, base: &str) -> Result<Option<Failure>, Failure> {
+async fn lacks_base<S: Handlers>(services: &S, base: &str) -> Result<Option<Failure>, Failure> {
     let is_base = |image: &ImageInfo| image.id == base || image.names.iter().any(|name| is_same_reference(name, base));
     if base.is_empty() || services.images().await?.iter().any(is_base) {
         return Ok(None);
@@ -207,7 +207,7 @@ async fn lacks_base<S: Services>(services: &S, base: &str) -> Result<Option<Fail
     Ok(Some(Failure::Precondition(text)))
 }
 
-fn check_removal<S: Services>(
+fn check_removal<S: Handlers>(
     services: &S,
     wanted: &Wanted,
     wire::ImageRemoveCheck { reference, needed }: wire::ImageRemoveCheck,
@@ -229,7 +229,7 @@ fn images_in_use(wanted: &Wanted) -> BTreeSet<String> {
         .collect()
 }
 
-async fn produce_logs<S: Services>(
+async fn produce_logs<S: Handlers>(
     services: &S,
     wanted: &Wanted,
     logs: wire::TaskLogs,
@@ -252,7 +252,7 @@ async fn produce_logs<S: Services>(
     result
 }
 
-async fn produce_containers<S: Services>(
+async fn produce_containers<S: Handlers>(
     services: &S,
     asked: wire::ContainerRequest,
     answer: &Answer,
@@ -270,7 +270,7 @@ async fn produce_containers<S: Services>(
     result
 }
 
-async fn produce_volumes<S: Services>(
+async fn produce_volumes<S: Handlers>(
     services: &S,
     uploads: DispatchClient<Channel>,
     id: &str,
@@ -294,7 +294,7 @@ async fn produce_volumes<S: Services>(
     result
 }
 
-async fn produce_build<S: Services>(
+async fn produce_build<S: Handlers>(
     services: &S,
     mut uploads: DispatchClient<Channel>,
     id: &str,
@@ -321,7 +321,7 @@ async fn produce_build<S: Services>(
     result
 }
 
-async fn produce_push<S: Services>(services: &S, push: wire::PushImageRequest, answer: &Answer) -> Result<(), Failure> {
+async fn produce_push<S: Handlers>(services: &S, push: wire::PushImageRequest, answer: &Answer) -> Result<(), Failure> {
     let (told, mut produced) = mpsc::channel(ANSWER_PARTS);
     let forward = async {
         while let Some(pushed) = produced.recv().await {
@@ -334,7 +334,7 @@ async fn produce_push<S: Services>(services: &S, push: wire::PushImageRequest, a
     result
 }
 
-async fn produce_archive<S: Services>(services: &S, save: wire::ImageSave, answer: &Answer) -> Result<(), Failure> {
+async fn produce_archive<S: Handlers>(services: &S, save: wire::ImageSave, answer: &Answer) -> Result<(), Failure> {
     let (pieces, mut produced) = mpsc::channel(ANSWER_PARTS);
     let forward = async {
         while let Some(piece) = produced.recv().await {
@@ -347,7 +347,7 @@ async fn produce_archive<S: Services>(services: &S, save: wire::ImageSave, answe
     result
 }
 
-async fn produce_offer<S: Services>(services: &S, offer: wire::ImageOffer, answer: &Answer) -> Result<(), Failure> {
+async fn produce_offer<S: Handlers>(services: &S, offer: wire::ImageOffer, answer: &Answer) -> Result<(), Failure> {
     let (told, offered) = oneshot::channel();
     let forward = async {
         if let Ok(offered) = offered.await {

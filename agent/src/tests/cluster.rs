@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, transport::server::Connected};
 
-use super::controller::Heard;
+use super::controller::MockState;
 
 const ID: &str = "k3vq7m2xw5ot4zpa";
 pub(super) const HOUR: Duration = Duration::from_secs(3600);
@@ -49,7 +49,7 @@ fn sign(authority: &Authority, request: &[u8], role: Role, name: &str, now: Syst
 /// Renews any certificate, for the node `vm1`.
 pub(super) struct Renewals {
     pub(super) authority: Arc<Authority>,
-    pub(super) heard: Arc<watch::Sender<Heard>>,
+    pub(super) heard: Arc<watch::Sender<MockState>>,
 }
 
 #[tonic::async_trait]

@@ -39,7 +39,7 @@ pub(crate) const HEARTBEAT: Duration = Duration::from_millis(500);
 
 /// What the mock controller has received so far, and how it responds.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Heard {
+pub(crate) struct MockState {
     pub(crate) sessions: u32,
     pub(crate) heartbeats: u32,
     pub(crate) generations: Vec<u64>,
@@ -80,7 +80,7 @@ pub(crate) enum Leader {
     At(String),
 }
 
-impl Heard {
+impl MockState {
     pub(crate) fn last(&self, task: &TaskId) -> Option<&TaskStatus> {
         self.reports.iter().rev().find(|report| report.task == *task).map(|report| &report.status)
     }
@@ -89,7 +89,7 @@ impl Heard {
 pub(crate) struct Controller {
     path: Option<PathBuf>,
     address: String,
-    heard: Arc<watch::Sender<Heard>>,
+    heard: Arc<watch::Sender<MockState>>,
     shutdown: CancellationToken,
 }
 
@@ -118,7 +118,7 @@ impl Controller {
     }
 
     fn new(path: Option<PathBuf>, address: String) -> Self {
-        let heard = Heard { lease: 3 * HEARTBEAT, ..Heard::default() };
+        let heard = MockState { lease: 3 * HEARTBEAT, ..MockState::default() };
         let heard = Arc::new(watch::Sender::new(heard));
         Self { path, address, heard, shutdown: CancellationToken::new() }
     }
@@ -217,11 +217,11 @@ impl Controller {
         });
     }
 
-    pub(crate) fn heard(&self) -> Heard {
+    pub(crate) fn heard(&self) -> MockState {
         self.heard.borrow().clone()
     }
 
-    pub(crate) async fn until(&self, what: &str, reached: impl Fn(&Heard) -> bool) -> Heard {
+    pub(crate) async fn until(&self, what: &str, reached: impl Fn(&MockState) -> bool) -> MockState {
         let mut heard = self.heard.subscribe();
         let result = tokio::time::timeout(DEADLINE, heard.wait_for(|heard| reached(heard))).await;
         match result {
@@ -260,7 +260,7 @@ pub(crate) async fn until<T: Debug>(what: &str, mut look: impl FnMut() -> Result
     }
 }
 
-impl Heard {
+impl MockState {
     fn say(&mut self, message: controller_message::Message) {
         if let Some(outbound) = &self.outbound {
             _ = outbound.try_send(Ok(wire::ControllerMessage { message: Some(message) }));
@@ -275,7 +275,7 @@ pub(crate) fn elsewhere(address: &str) -> Status {
 }
 
 struct Service {
-    heard: Arc<watch::Sender<Heard>>,
+    heard: Arc<watch::Sender<MockState>>,
 }
 
 type Messages<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;

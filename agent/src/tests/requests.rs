@@ -2,7 +2,7 @@
 
 use roster_proto::wire::{self, answer_part::Part, failure::Kind, request::Request};
 
-use super::{controller::Heard, *};
+use super::{controller::MockState, *};
 
 async fn connected() -> (Bench, Agent) {
     let bench = Bench::new();
@@ -13,7 +13,7 @@ async fn connected() -> (Bench, Agent) {
 
 async fn answer(bench: &Bench, id: &str, request: Request) -> Vec<Part> {
     bench.controller.ask(id, request);
-    let answered = |heard: &Heard| heard.answered.iter().any(|one| one == id);
+    let answered = |heard: &MockState| heard.answered.iter().any(|one| one == id);
     let heard = bench.controller.until("an answer", answered).await;
     heard.answers.get(id).cloned().unwrap_or_default()
 }

@@ -7,7 +7,7 @@ use roster_model::{
     cause::Cause,
     spec::{Limits, NetworkMode, TaskSpec},
 };
-use roster_shim::foreign::ForeignRuntime;
+use roster_shim::external_runtime::ExternalRuntime;
 
 use crate::harness::{Host, eventually, sh, task};
 
@@ -23,7 +23,7 @@ fn found() -> Vec<(&'static str, PathBuf)> {
 fn host_with(runtimes: &[(&'static str, PathBuf)]) -> Host {
     let mut host = Host::new();
     let known = |(name, program): &(&str, PathBuf)| {
-        ((*name).to_owned(), ForeignRuntime { program: program.clone(), args: Vec::new() })
+        ((*name).to_owned(), ExternalRuntime { program: program.clone(), args: Vec::new() })
     };
     host.config.runtimes = runtimes.iter().map(known).collect();
     host.restart();

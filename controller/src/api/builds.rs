@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// Timeout for the caller's first message, which says what to build.
-const FIRST_MESSAGE: Duration = Duration::from_secs(5);
+const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum total size of a build's secrets, in bytes.
 const MAX_SECRETS: usize = 1 << 20;
 
@@ -42,7 +42,7 @@ impl Builds for Api {
     async fn build(&self, request: Request<Streaming<wire::BuildRequest>>) -> Answered<Self::BuildStream> {
         let caller = request.extensions().get::<Origin>().map_or_else(String::new, |origin| origin.caller.clone());
         let mut input = request.into_inner();
-        let first = tokio::time::timeout(FIRST_MESSAGE, input.message()).await.map_err(|_| {
+        let first = tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, input.message()).await.map_err(|_| {
             Status::deadline_exceeded("timed out waiting for the first message: it must say what to build")
         })??;
         let Some(build_request::Part::Begin(begin)) = first.and_then(|first| first.part) else {

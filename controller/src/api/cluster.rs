@@ -74,7 +74,7 @@ impl ClusterRpc for ClusterApi {
     }
 
     async fn revoke_token(&self, request: Request<wire::RevokeTokenRequest>) -> Reply<wire::RevokeTokenResponse> {
-        self.take_back_token(request).await
+        self.delete_token(request).await
     }
 
     async fn add_user(&self, request: Request<wire::AddUserRequest>) -> Reply<wire::Credentials> {

@@ -21,7 +21,7 @@ use super::{
     Api, Reply, ReplyStream, change,
     images::share::Shared,
     kept, read,
-    releases::{CONTAINERS, all_know},
+    version_gate::{CONTAINERS, all_know},
 };
 use crate::{forward::request_id, state::command::Command};
 

@@ -14,12 +14,12 @@ use tonic::{Request, Response, Status};
 
 use super::Reply;
 use crate::{
+    auth::{Caller, is_root_here},
     cluster::Cluster,
     dispatch::Sessions,
-    doors::{Caller, is_root_here},
     forward::Origin,
     identity::{credentials, holder, sign},
-    protocol::{misfit, speaks},
+    protocol::{protocol_mismatch, speaks},
     state::{
         ClusterState, Grant, Holder, Secret, TokenRole,
         command::{Command, Refusal},
@@ -130,7 +130,7 @@ impl EnrollApi {
             return Ok(());
         }
         let who = format!("controller {}", request.name);
-        Err(Status::failed_precondition(misfit(&own, &who, release, *protocol, *oldest_protocol)))
+        Err(Status::failed_precondition(protocol_mismatch(&own, &who, release, *protocol, *oldest_protocol)))
     }
 
     /// Adds to the state machine's checks: refuses the name of a node or controller that existed before it needed a

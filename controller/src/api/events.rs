@@ -20,7 +20,7 @@ use crate::{
 
 /// Maps the stored wording of events to the current one. The state keeps the original wording, because it must be
 /// identical on all controllers.
-const PLAINER: [(&str, &str); 12] = [
+const REWORDINGS: [(&str, &str); 12] = [
     (" is to stop: ", " is being stopped: "),
     (" is to be restarted", " is being restarted"),
     (" is to stand still", " is being paused"),
@@ -91,7 +91,7 @@ pub(super) async fn send(
             let mut numbers = Numbers::default();
             for event in events {
                 let number = numbers.next(event.version);
-                if is_wanted(&event) && !say(&replies, &event, number).await {
+                if is_wanted(&event) && !send_event(&replies, &event, number).await {
                     return Ok(());
                 }
             }
@@ -101,7 +101,7 @@ pub(super) async fn send(
         for (place, event) in state.recent_events().rev().take(unseen).rev().enumerate() {
             let number = numbers.next(event.version);
             let is_late = !last_only || unseen - place <= EVENTS_KEPT;
-            if is_late && is_wanted(event) && !say(&replies, event, number).await {
+            if is_late && is_wanted(event) && !send_event(&replies, event, number).await {
                 return Ok(());
             }
         }
@@ -127,12 +127,13 @@ impl Numbers {
 }
 
 /// Sends one event. Returns false if the caller has disconnected.
-async fn say(replies: &mpsc::Sender<Result<wire::Event, Status>>, event: &Event, number: u32) -> bool {
-    replies.send(Ok(wire::Event { number, ..told(event).into() })).await.is_ok()
+async fn send_event(replies: &mpsc::Sender<Result<wire::Event, Status>>, event: &Event, number: u32) -> bool {
+    replies.send(Ok(wire::Event { number, ..reworded(event).into() })).await.is_ok()
 }
 
-fn told(event: &Event) -> Event {
-    let message = PLAINER.iter().fold(event.message.clone(), |message, (logged, plain)| message.replace(logged, plain));
+fn reworded(event: &Event) -> Event {
+    let message =
+        REWORDINGS.iter().fold(event.message.clone(), |message, (logged, plain)| message.replace(logged, plain));
     Event { message, ..event.clone() }
 }
 

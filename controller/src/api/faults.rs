@@ -26,12 +26,12 @@ use super::{
     Api, Reply, change,
     containers::targets,
     read,
-    releases::{FEATURES, all_know},
+    version_gate::{FEATURES, all_know},
 };
 use crate::{
     dispatch::broker::{AskError, Broker},
     forward::{Origin, request_id},
-    leader::faults::ANSWER,
+    leader::faults::FAULT_ORDER_TIMEOUT,
     state::{
         ClusterState,
         command::{Command, FaultEnd, Refusal},
@@ -105,8 +105,8 @@ impl Api {
         let refused = match to_node(state, fault, self.cluster.now()) {
             Ok(begin) => match order(&self.broker, node, fault_order::Order::Begin(begin)).await {
                 Ok(_) => return Ok(()),
-                Err(Unordered::Refused(error)) => Status::from(error),
-                Err(Unordered::Unheard(node)) => {
+                Err(OrderError::Refused(error)) => Status::from(error),
+                Err(OrderError::Unheard(node)) => {
                     let text =
                         format!("node {node} did not answer; the fault may be active: check `rctl fault ls` shortly");
                     return Err(Status::unavailable(text));
@@ -132,20 +132,21 @@ fn caller<T>(request: &Request<T>) -> String {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum Unordered {
+enum OrderError {
     #[error(transparent)]
     Refused(AskError),
     #[error("node {0} does not answer")]
     Unheard(NodeId),
 }
 
-async fn order(broker: &Arc<Broker>, node: &NodeId, order: fault_order::Order) -> Result<Vec<String>, Unordered> {
+async fn order(broker: &Arc<Broker>, node: &NodeId, order: fault_order::Order) -> Result<Vec<String>, OrderError> {
     let order = request::Request::Fault(wire::FaultOrder { order: Some(order) });
-    let answered = tokio::time::timeout(ANSWER, async { broker.ask(node, order).await?.faults().await }).await;
+    let answered =
+        tokio::time::timeout(FAULT_ORDER_TIMEOUT, async { broker.ask(node, order).await?.faults().await }).await;
     match answered {
-        Ok(Err(AskError::Lost(node))) => Err(Unordered::Unheard(node)),
-        Ok(answer) => answer.map_err(Unordered::Refused),
-        Err(_) => Err(Unordered::Unheard(node.clone())),
+        Ok(Err(AskError::Lost(node))) => Err(OrderError::Unheard(node)),
+        Ok(answer) => answer.map_err(OrderError::Refused),
+        Err(_) => Err(OrderError::Unheard(node.clone())),
     }
 }
 

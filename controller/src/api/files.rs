@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status};
 
 use super::{
     Api, Reply, read,
-    releases::{FEATURES, all_know},
+    version_gate::{FEATURES, all_know},
 };
 use crate::{
     forward::{Origin, request_id},

@@ -19,7 +19,7 @@ use crate::state::{ClusterState, Service};
 const LISTED: usize = 8;
 
 /// Maximum combined length of a stack name, a service name and a slot that is a node name.
-const LONGEST_NAME: usize = 256;
+const MAX_NAME: usize = 256;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FilterError {
@@ -72,9 +72,9 @@ impl Selection {
     /// Resolves a name as a replica (`web.2`, which looks like no other kind of name), a service, a stack or a task id.
     /// The first match in this order wins.
     pub fn named(state: &ClusterState, name: &str) -> Result<Self, FilterError> {
-        let shown = || name.chars().take(LONGEST_NAME).collect();
-        if name.len() > LONGEST_NAME {
-            let hint = format!(": names have at most {LONGEST_NAME} characters");
+        let shown = || name.chars().take(MAX_NAME).collect();
+        if name.len() > MAX_NAME {
+            let hint = format!(": names have at most {MAX_NAME} characters");
             return Err(FilterError::NotFound { what: "service or task", given: shown(), hint });
         }
         let text = || Some(name.to_owned());

@@ -10,7 +10,7 @@ use roster_model::{
 use roster_proto::wire;
 use tonic::{Response, Status};
 
-use super::{Reply, releases::FEATURES};
+use super::{Reply, version_gate::FEATURES};
 use crate::{
     plan::{difference, network_differences},
     state::{ClusterState, History, Record, Revision},

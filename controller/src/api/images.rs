@@ -122,10 +122,10 @@ pub(super) async fn load(
         nodes = share::keepers(state);
     }
     if header.import.is_some() {
-        nodes = import::makers(state, nodes)?;
+        nodes = import::importers(state, nodes)?;
     }
     let load = wire::ImageLoad { base: String::new(), import: header.import };
-    let (images, errors) = told(hand_on(broker, &nodes, &load, data(archive)).await?);
+    let (images, errors) = told(relay(broker, &nodes, &load, data(archive)).await?);
     // If the user did not choose the nodes, other nodes can replace those that failed.
     if !errors.is_empty() && (reach != Reach::OnDemand || images.is_empty()) {
         return Err(AskErrors(errors).into());
@@ -155,7 +155,7 @@ fn data(archive: Streaming<wire::LoadImageRequest>) -> impl Stream<Item = Result
 }
 
 /// Forwards an archive to the nodes as it arrives, at the speed of the slowest node. Only a few chunks are buffered.
-pub(super) async fn hand_on(
+pub(super) async fn relay(
     broker: &Arc<Broker>,
     nodes: &[NodeId],
     load: &wire::ImageLoad,
@@ -214,13 +214,13 @@ pub(crate) async fn copy(
         match archive.next().await.transpose()? {
             None => Ok(None),
             Some(Said::Archive(piece)) => Ok(Some((piece, archive))),
-            Some(_) => Err(otherwise(&archive)),
+            Some(_) => Err(unexpected_response(&archive)),
         }
     }));
     // If the image cannot be sent, fail before any node is asked to load it.
     let first = first(from, &mut pieces).await?;
     let load = wire::ImageLoad { base: base.to_owned(), import: None };
-    hand_on(broker, to, &load, stream::once(ready(Ok(first))).chain(pieces)).await
+    relay(broker, to, &load, stream::once(ready(Ok(first))).chain(pieces)).await
 }
 
 pub(super) async fn first(
@@ -231,7 +231,7 @@ pub(super) async fn first(
     archive.try_next().await?.ok_or_else(none)
 }
 
-fn otherwise(archive: &Answer) -> Status {
+fn unexpected_response(archive: &Answer) -> Status {
     Status::internal(format!("node {} sent a response that is not an archive", archive.node()))
 }
 

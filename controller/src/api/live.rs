@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// Timeout for the caller's first message, which says what to do.
-const FIRST_MESSAGE: Duration = Duration::from_secs(5);
+const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Replies = mpsc::Sender<Result<wire::LiveResponse, Status>>;
 
@@ -41,7 +41,7 @@ impl Live for Api {
     async fn open(&self, request: Request<Streaming<wire::LiveRequest>>) -> Reply<Self::OpenStream> {
         let caller = request.extensions().get::<Origin>().map_or_else(String::new, |origin| origin.caller.clone());
         let mut input = request.into_inner();
-        let first = tokio::time::timeout(FIRST_MESSAGE, input.message()).await.map_err(|_| {
+        let first = tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, input.message()).await.map_err(|_| {
             Status::deadline_exceeded("timed out waiting for the first message: it must say what to do")
         })??;
         let Some(live_request::Part::Begin(begin)) = first.and_then(|first| first.part) else {

@@ -35,7 +35,7 @@ use crate::{
 const MAX_TASKS: usize = 2_000;
 
 /// Delay before retrying a request to an agent.
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 type Lines = mpsc::Sender<Result<wire::LogLine, Status>>;
 
@@ -187,7 +187,7 @@ impl Logs {
     async fn until(&self) {
         match self.query.until {
             // Sleep slightly longer, so that the time has passed on waking.
-            Some(until) => tokio::time::sleep(Timestamp(until).since(self.cluster.now()) + ASK_AGAIN).await,
+            Some(until) => tokio::time::sleep(Timestamp(until).since(self.cluster.now()) + RETRY_DELAY).await,
             None => std::future::pending().await,
         }
     }
@@ -359,7 +359,7 @@ impl Follower {
         loop {
             if self.logs.broker.sessions().get(node).is_some() {
                 // Either only the response broke off, or the agent has reconnected. Wait briefly to avoid a busy loop.
-                tokio::time::sleep(ASK_AGAIN).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 return Ok(true);
             }
             tokio::select! {

@@ -7,9 +7,8 @@ use tonic::{Request, Response, Status};
 use super::{
     Api, Reply, ReplyStream, change,
     pages::{self, Pages},
-    read,
-    releases::{FEATURES, all_know},
-    validate,
+    read, validate,
+    version_gate::{FEATURES, all_know},
 };
 use crate::{
     forward::request_id,

@@ -21,11 +21,11 @@ use super::{
     Api, Reply, change, checked_stack,
     containers::targets,
     read,
-    releases::{FEATURES, all_know},
+    version_gate::{FEATURES, all_know},
 };
 use crate::{
     forward::request_id,
-    plan::{self, Clock, Pretended, Rebalancing, ReplicaMove},
+    plan::{self, Clock, Rebalancing, ReplicaMove, SimulatedNode},
     state::{ClusterState, command::Command},
     status::{invalid_id, retry_safe},
 };
@@ -35,7 +35,7 @@ const MAX_NODES: usize = 1_000;
 const MAX_REPLICAS: u64 = 10_000;
 
 /// A simulation occupies a whole CPU core, so only one runs at a time.
-static FREE: Semaphore = Semaphore::const_new(1);
+static SIMULATION_PERMIT: Semaphore = Semaphore::const_new(1);
 
 #[tonic::async_trait]
 impl Scheduler for Api {
@@ -67,7 +67,7 @@ impl Scheduler for Api {
             let text = format!("{lose} nodes cannot be lost: there are {}", nodes.len());
             return Err(Status::invalid_argument(text));
         }
-        let Ok(_turn) = FREE.try_acquire() else {
+        let Ok(_turn) = SIMULATION_PERMIT.try_acquire() else {
             return Err(retry_safe("this controller is busy with another simulation: try again"));
         };
         let simulated = tokio::task::spawn_blocking(move || simulated(nodes, stack, lose, seed)).await;
@@ -112,7 +112,7 @@ pub(super) fn settling(state: &ClusterState, clock: &Clock) -> BTreeMap<String, 
     plan::settling(state, clock).into_iter().map(|(node, at)| (node.to_string(), at.0)).collect()
 }
 
-fn pretended(nodes: Vec<wire::PretendedNode>) -> Result<Vec<Pretended>, Status> {
+fn pretended(nodes: Vec<wire::PretendedNode>) -> Result<Vec<SimulatedNode>, Status> {
     let mut names = BTreeSet::new();
     let pretended = |node: wire::PretendedNode| {
         let name = NodeId::new(node.name).map_err(invalid_id)?;
@@ -121,7 +121,7 @@ fn pretended(nodes: Vec<wire::PretendedNode>) -> Result<Vec<Pretended>, Status> 
         }
         let capacity = Capacity { nano_cpus: node.nano_cpus, memory: node.memory };
         let wire::PretendedNode { labels, architecture, manager, .. } = node;
-        Ok(Pretended { name, capacity, labels, architecture, manager })
+        Ok(SimulatedNode { name, capacity, labels, architecture, manager })
     };
     nodes.into_iter().map(pretended).collect()
 }
@@ -143,7 +143,7 @@ fn refuse_too_large(stack: &StackSpec, nodes: usize) -> Result<(), Status> {
 }
 
 fn simulated(
-    nodes: Vec<Pretended>,
+    nodes: Vec<SimulatedNode>,
     stack: StackSpec,
     lose: usize,
     seed: u64,

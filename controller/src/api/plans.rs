@@ -8,7 +8,7 @@ use tonic::Status;
 
 use super::{Api, filter::Selection};
 use crate::{
-    plan::{choice_of_slots, choices, foresee},
+    plan::{choice_of_slots, choices, dry_run},
     state::{
         ClusterState,
         command::{Findings, Refusal},
@@ -27,13 +27,13 @@ impl Api {
     ) -> Result<wire::PlanResponse, Status> {
         let now = self.cluster.now();
         let planned = tokio::task::spawn_blocking(move || {
-            let (plan, after) = foresee(&state, &stack, prune, found, now)?;
+            let (plan, after) = dry_run(&state, &stack, prune, found, now)?;
             let choices = if with_choices { choice_of_slots(&after, &stack.name) } else { BTreeMap::new() };
             Ok::<_, Refusal>((plan, choices))
         });
         let planned = planned.await.map_err(|error| Status::internal(format!("planning failed: {error}")))?;
         let (plan, choices) = planned?;
-        Ok(wire::PlanResponse { plan: Some(plan.into()), choices: told(choices) })
+        Ok(wire::PlanResponse { plan: Some(plan.into()), choices: to_wire(choices) })
     }
 }
 
@@ -48,9 +48,9 @@ pub(super) async fn choices_of(
         choices(&state, tasks)
     });
     let chosen = chosen.await.map_err(|error| Status::internal(format!("scoring the nodes failed: {error}")))?;
-    Ok(wire::ChoicesResponse { choices: told(chosen) })
+    Ok(wire::ChoicesResponse { choices: to_wire(chosen) })
 }
 
-fn told<K: ToString>(choices: BTreeMap<K, Choice>) -> BTreeMap<String, wire::Choice> {
+fn to_wire<K: ToString>(choices: BTreeMap<K, Choice>) -> BTreeMap<String, wire::Choice> {
     choices.into_iter().map(|(key, choice)| (key.to_string(), choice.into())).collect()
 }

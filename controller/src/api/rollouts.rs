@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status};
 use super::{
     Reply, change,
     filter::Selection,
-    releases::{FEATURES, all_know},
+    version_gate::{FEATURES, all_know},
 };
 use crate::{
     cluster::Cluster,

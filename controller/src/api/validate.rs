@@ -72,7 +72,7 @@ pub fn validated(stack: StackSpec) -> Result<StackSpec, InvalidSpec> {
     for (name, unfit) in sharing::problems(&stack.services, |_| false) {
         problems.0.push(format!("services.{name}: {unfit}"));
     }
-    for order::Misfit { service, dependency, unfit } in order::problems(&stack.services, |_| false) {
+    for order::DependencyError { service, dependency, unfit } in order::problems(&stack.services, |_| false) {
         problems.0.push(format!("services.{service}.depends_on.{dependency}: {unfit}"));
     }
     match problems.0.is_empty() {

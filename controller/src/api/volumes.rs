@@ -20,8 +20,8 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{
     Api, Reply, ReplyStream, change,
     files::is_viewer,
-    releases::{FEATURES, all_know},
     validate::validated_volume,
+    version_gate::{FEATURES, all_know},
 };
 use crate::{
     dispatch::broker::{AskError, AskErrors, Broker},

@@ -143,7 +143,7 @@ mod tests {
         spec.update.order = UpdateOrder::StartFirst;
         world.put(&[("web", spec.clone())], false);
         world.plan();
-        world.obey();
+        world.simulate_agents();
         spec.task.image = "app:2".to_owned();
         world.put(&[("web", spec)], false);
         world.plan();

@@ -18,7 +18,7 @@ use roster_model::id::NodeId;
 use roster_proto::wire;
 use tokio::sync::{mpsc, watch};
 
-use super::sessions::{CALLED_FOR, Session, Sessions};
+use super::sessions::{LEADERLESS_WINDOW, Session, Sessions};
 use crate::{raft::Leadership, state::ClusterState};
 
 /// Response parts buffered between the agent's stream and the caller's.
@@ -28,7 +28,7 @@ const UPLOAD_QUEUE: usize = 2;
 /// Maximum open requests across all nodes and callers.
 const MAX_OPEN: usize = 16_384;
 /// An agent that does not read a request from its session within this time counts as stalled.
-const HAND_OVER: Duration = Duration::from_secs(5);
+const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
 pub enum AskError {
@@ -200,7 +200,7 @@ impl Broker {
         let answer = Answer { broker: self.clone(), session, id: id.clone(), parts, complete: false };
         let message = wire::controller_message::Message::Request(wire::Request { id, request: Some(request) });
         let message = wire::ControllerMessage { message: Some(message) };
-        match answer.session.outbound().send_timeout(Ok(message), HAND_OVER).await {
+        match answer.session.outbound().send_timeout(Ok(message), SEND_TIMEOUT).await {
             Ok(()) => Ok(answer),
             Err(mpsc::error::SendTimeoutError::Timeout(_)) => Err(AskError::Stalled(node.clone())),
             Err(mpsc::error::SendTimeoutError::Closed(_)) => Err(AskError::Lost(node.clone())),
@@ -230,7 +230,7 @@ impl Broker {
             // Cannot fail: `sessions` holds the sender.
             _opened = opened.wait_for(|_| self.sessions.get(node).is_some()) => {}
             () = given_up => {}
-            () = tokio::time::sleep(CALLED_FOR) => {}
+            () = tokio::time::sleep(LEADERLESS_WINDOW) => {}
         }
         self.sessions.get(node)
     }
@@ -316,12 +316,12 @@ impl Answer {
     pub async fn next_container(&mut self) -> Option<Result<wire::ContainerAnswer, AskError>> {
         Some(match self.next().await? {
             Ok(Part::Container(answer)) => Ok(answer),
-            Ok(_) => Err(self.answered_otherwise("containers")),
+            Ok(_) => Err(self.unexpected_response("containers")),
             Err(error) => Err(error),
         })
     }
 
-    fn answered_otherwise(&self, asked: &str) -> AskError {
+    fn unexpected_response(&self, asked: &str) -> AskError {
         let message = format!("the agent sent an unexpected response to a request for {asked}");
         AskError::Failed { node: self.node().clone(), kind: wire::failure::Kind::Invalid, message }
     }
@@ -332,7 +332,7 @@ impl Answer {
         while let Some(part) = self.next().await {
             match part? {
                 Part::Faults(answer) => faults.extend(answer.ids),
-                _ => return Err(self.answered_otherwise("faults")),
+                _ => return Err(self.unexpected_response("faults")),
             }
         }
         Ok(faults)
@@ -344,7 +344,7 @@ impl Answer {
         while let Some(part) = self.next().await {
             match part? {
                 Part::Images(more) => images.extend(more),
-                _ => return Err(self.answered_otherwise("images")),
+                _ => return Err(self.unexpected_response("images")),
             }
         }
         // The agent may omit its node name; the session has it.

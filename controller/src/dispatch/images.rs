@@ -36,41 +36,41 @@ const PIECES: usize = 4;
 /// Maximum concurrent transfers relayed through this controller.
 const TRANSFERS: usize = 8;
 /// Timeout per chunk. A node that exceeds it is abandoned, and another one is tried.
-const PIECE_WITHIN: Duration = Duration::from_secs(30);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for the nodes to report whether they have an image, which they know from memory.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of nodes to try before the image is pulled.
 const TRIES: usize = 3;
 
 type Replies = mpsc::Sender<Result<wire::ImageAnswer, Status>>;
 /// Search lock, guarding the result of earlier searches: the nodes that have the image, or the one last told to pull
 /// it.
-type Turn = Arc<tokio::sync::Mutex<Vec<NodeId>>>;
+type SearchLock = Arc<tokio::sync::Mutex<Vec<NodeId>>>;
 
 /// Serialises searches for the same image. The next one starts when the previous one has found it or given up.
 #[derive(Debug)]
-pub(crate) struct Turns {
+pub(crate) struct SearchLocks {
     /// Keyed by image reference and architecture.
-    waiting: Mutex<HashMap<(String, String), Arc<Place>>>,
+    waiting: Mutex<HashMap<(String, String), Arc<SharedSearch>>>,
     transfers: Semaphore,
 }
 
 /// State shared by the searches for one image.
 #[derive(Debug, Default)]
-struct Place {
-    turn: Turn,
+struct SharedSearch {
+    turn: SearchLock,
     sources: Sources,
 }
 
-impl Default for Turns {
+impl Default for SearchLocks {
     fn default() -> Self {
         Self { waiting: Mutex::default(), transfers: Semaphore::new(TRANSFERS) }
     }
 }
 
-impl Turns {
+impl SearchLocks {
     /// The shared state for this image. It is discarded once no search holds it.
-    fn place(&self, reference: &str, architecture: &str) -> Arc<Place> {
+    fn place(&self, reference: &str, architecture: &str) -> Arc<SharedSearch> {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         waiting.retain(|_, place| Arc::strong_count(place) > 1);
         waiting.entry((reference.to_owned(), architecture.to_owned())).or_default().clone()
@@ -124,7 +124,7 @@ impl Search {
         if let Some((first, rest)) = self.found(&mut turn).await {
             // Other nodes can fetch it concurrently.
             drop(turn);
-            return hand_on(first, rest, replies).await;
+            return relay(first, rest, replies).await;
         }
         drop(transfer);
         if self.request.direct {
@@ -203,7 +203,7 @@ impl Search {
     async fn has_it(&self, node: &NodeId) -> Option<(NodeId, wire::ImageInfo)> {
         let inspect = wire::ImageInspect { reference: self.request.reference.clone() };
         let asked = async { self.dispatcher.broker.ask(node, Request::ImageInspect(inspect)).await.ok()?.next().await };
-        match tokio::time::timeout(ANSWER_WITHIN, asked).await {
+        match tokio::time::timeout(RESPONSE_TIMEOUT, asked).await {
             Ok(Some(Ok(Part::ImageDetails(details)))) => Some((node.clone(), details.image?)),
             _ => None,
         }
@@ -229,7 +229,7 @@ fn architecture(state: &ClusterState, node: &NodeId) -> Option<String> {
 }
 
 /// Relays the archive. The receiver detects truncation itself; the reason is sent only for the log.
-async fn hand_on(first: Bytes, mut rest: Answer, replies: &Replies) {
+async fn relay(first: Bytes, mut rest: Answer, replies: &Replies) {
     let mut next = first;
     loop {
         if replies.send(Ok(answer(image_answer::Answer::Archive(next)))).await.is_err() {
@@ -248,12 +248,12 @@ async fn hand_on(first: Bytes, mut rest: Answer, replies: &Replies) {
 }
 
 async fn next_piece(sender: &mut Answer) -> Result<Option<Bytes>, String> {
-    match tokio::time::timeout(PIECE_WITHIN, sender.next()).await {
+    match tokio::time::timeout(CHUNK_TIMEOUT, sender.next()).await {
         Ok(None) => Ok(None),
         Ok(Some(Ok(Part::Archive(data)))) => Ok(Some(data)),
         Ok(Some(Ok(_))) => Err(format!("node {} sent a response that is not an image", sender.node())),
         Ok(Some(Err(error))) => Err(error.to_string()),
-        Err(_) => Err(format!("node {} sent nothing for {} s", sender.node(), PIECE_WITHIN.as_secs())),
+        Err(_) => Err(format!("node {} sent nothing for {} s", sender.node(), CHUNK_TIMEOUT.as_secs())),
     }
 }
 

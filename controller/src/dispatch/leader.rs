@@ -19,7 +19,7 @@ use super::Dispatcher;
 use crate::{raft::Leadership, status::retry_safe};
 
 /// How long an agent's session waits for a leader.
-const PATIENCE: Duration = Duration::from_secs(10);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Heartbeats that arrive within the same 1/N of a period share one round of leadership confirmation.
 const ROUNDS_PER_PERIOD: u32 = 20;
 
@@ -62,7 +62,7 @@ impl Dispatcher {
         };
         let waited = tokio::select! {
             biased;
-            waited = tokio::time::timeout(PATIENCE, decision) => waited,
+            waited = tokio::time::timeout(LEADER_TIMEOUT, decision) => waited,
             () = self.shutdown.cancelled() => return Err(stopping()),
             () = called => return Ok(false),
         };

@@ -28,7 +28,7 @@ use super::{Dispatcher, session::send, sessions::Session};
 use crate::state::{ClusterState, Network};
 
 /// Changes within this time after an update are batched into the next one.
-const GATHERING: Duration = Duration::from_millis(50);
+const BATCH_DELAY: Duration = Duration::from_millis(50);
 
 /// The cluster-wide view from which each node's updates are derived.
 #[derive(Clone, Debug, Default)]
@@ -134,7 +134,7 @@ fn replica(state: &ClusterState, task: &Task, ready: &BTreeSet<NodeId>) -> Optio
 
 /// The view that has been sent to one node.
 #[derive(Debug, Default)]
-struct Told {
+struct SentView {
     overview: Overview,
     /// The networks that its own containers are on.
     own: BTreeSet<NetworkName>,
@@ -145,7 +145,7 @@ struct Told {
     forgotten: BTreeSet<TaskId>,
 }
 
-impl Told {
+impl SentView {
     /// The next update for the node, given that every node's routing has reached the version `everywhere`.
     fn next(&mut self, node: &NodeId, now: Overview, own: BTreeSet<NetworkName>, everywhere: Version) -> RemoteDiff {
         let mut diff = RemoteDiff { version: now.version, ..RemoteDiff::default() };
@@ -247,7 +247,7 @@ pub(super) async fn tell(
     let mut states = dispatcher.cluster.watch();
     let mut everywhere = dispatcher.followers.everywhere();
     let follower = dispatcher.followers.join(session.number(), &session.node);
-    let mut told = Told::default();
+    let mut told = SentView::default();
     loop {
         let state = states.borrow_and_update().clone();
         let own = state.networks_on(&session.node).into_iter().cloned().collect();
@@ -261,7 +261,7 @@ pub(super) async fn tell(
         }
         told_of.send_replace(version);
         if has_news {
-            tokio::time::sleep(GATHERING).await;
+            tokio::time::sleep(BATCH_DELAY).await;
         }
         tokio::select! {
             changed = states.changed() => {

@@ -20,11 +20,11 @@ use tokio::sync::{mpsc, watch};
 use tonic::{Status, Streaming};
 
 use super::{
-    Dispatcher, FIRST_MESSAGE, duplicate, measure, remote,
+    Dispatcher, FIRST_MESSAGE_TIMEOUT, duplicate, measure, remote,
     sessions::{Outbound, Session},
 };
 use crate::{
-    doors::is_root_here,
+    auth::is_root_here,
     forward::Origin,
     state::{ClusterState, Security, command::Command, controllers::ControllerInfo},
     status::malformed,
@@ -33,7 +33,7 @@ use crate::{
 /// Status batches that were read but not yet proposed. An agent that sends more is blocked.
 const BATCH_QUEUE: usize = 64;
 /// Timeout for sending a node its routing update; longer than that normally takes.
-const TOLD_WITHIN: Duration = Duration::from_millis(200);
+const ROUTE_UPDATE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Maximum batches merged into one command while the previous command is being persisted.
 const MERGED_BATCHES: usize = 16;
 
@@ -72,7 +72,7 @@ impl SessionTask {
         let dispatcher = self.dispatcher.clone();
         let shutdown = dispatcher.shutdown.clone();
         let end = tokio::select! {
-            end = self.converse() => end,
+            end = self.run_session() => end,
             status = dispatcher.deposed() => Err(status),
             () = shutdown.cancelled() => Err(Status::unavailable("the controller is stopping: connect again")),
         };
@@ -98,7 +98,7 @@ impl SessionTask {
         }
     }
 
-    async fn converse(&mut self) -> Result<(), Status> {
+    async fn run_session(&mut self) -> Result<(), Status> {
         let hello = self.hello().await?;
         duplicate::check(&self.dispatcher, &hello).await?;
         let Hello { node, description, protocol, instance, .. } = hello;
@@ -116,13 +116,13 @@ impl SessionTask {
         if !instance.is_empty() {
             session.instance.get_or_init(|| instance);
         }
-        let end = self.attend(&session, protocol, overlays, measures).await;
+        let end = self.serve_session(&session, protocol, overlays, measures).await;
         tracing::info!(node = %session.node, "an agent's session ended");
         end
     }
 
     pub(super) async fn hello(&mut self) -> Result<Hello, Status> {
-        let first = tokio::time::timeout(FIRST_MESSAGE, self.inbound.message())
+        let first = tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, self.inbound.message())
             .await
             .map_err(|_| Status::deadline_exceeded("timed out waiting for Hello"))??;
         let Some(wire::agent_message::Message::Hello(hello)) = first.and_then(|first| first.message) else {
@@ -132,7 +132,7 @@ impl SessionTask {
         let description: NodeDescription = hello.description.unwrap_or_default().try_into().map_err(malformed)?;
         check_origin(self.origin.as_ref(), &node)?;
         if !AGENT_PROTOCOLS.contains(&hello.protocol) {
-            return Err(misfit(&node, &description, hello.protocol));
+            return Err(protocol_mismatch(&node, &description, hello.protocol));
         }
         tracing::debug!(%node, generation = hello.generation, "hello");
         Ok(Hello {
@@ -144,7 +144,13 @@ impl SessionTask {
         })
     }
 
-    async fn attend(&mut self, session: &Session, protocol: u32, overlays: bool, measures: bool) -> Result<(), Status> {
+    async fn serve_session(
+        &mut self,
+        session: &Session,
+        protocol: u32,
+        overlays: bool,
+        measures: bool,
+    ) -> Result<(), Status> {
         let dispatcher = &self.dispatcher;
         let (batches, proposals) = mpsc::channel(BATCH_QUEUE);
         let (beats, beats_here) = watch::channel(0);
@@ -179,7 +185,7 @@ pub(super) fn check_origin(origin: Option<&Origin>, node: &NodeId) -> Result<(),
 }
 
 /// The error for a protocol mismatch. It says which side to upgrade.
-fn misfit(node: &NodeId, description: &NodeDescription, protocol: u32) -> Status {
+fn protocol_mismatch(node: &NodeId, description: &NodeDescription, protocol: u32) -> Status {
     let (oldest, newest) = AGENT_PROTOCOLS.into_inner();
     let what = if protocol > newest { "upgrade the controllers before the agents" } else { "upgrade the agent" };
     Status::failed_precondition(format!(
@@ -304,11 +310,11 @@ async fn assign(
         }
         seen = Some(now);
         if sent.as_ref().is_none_or(|sent| sent.generation != node.generation) {
-            let next = in_words_of(protocol, state.assignment_set(&session.node));
+            let next = for_protocol(protocol, state.assignment_set(&session.node));
             if sent.as_ref().is_some_and(|sent| stops_more(sent, &next)) {
                 // The node must route its ports and DNS names to the replacements before it stops its own tasks.
                 let has_heard = others_told.wait_for(|told| *told >= state.version);
-                let _one_way_or_the_other = tokio::time::timeout(TOLD_WITHIN, has_heard).await;
+                let _one_way_or_the_other = tokio::time::timeout(ROUTE_UPDATE_TIMEOUT, has_heard).await;
             }
             let message = match &sent {
                 None => wire::controller_message::Message::Set(next.clone().into()),
@@ -334,7 +340,7 @@ fn stops_more(sent: &AssignmentSet, next: &AssignmentSet) -> bool {
 }
 
 /// Protocol 1 has no stop reason for restarts, so such an agent is told that the task was updated.
-fn in_words_of(protocol: u32, mut set: AssignmentSet) -> AssignmentSet {
+fn for_protocol(protocol: u32, mut set: AssignmentSet) -> AssignmentSet {
     if protocol < 2 {
         for assignment in set.tasks.values_mut().filter(|task| task.desired == Desired::Stop(StopReason::Restarted)) {
             assignment.desired = Desired::Stop(StopReason::Updated);
@@ -343,10 +349,10 @@ fn in_words_of(protocol: u32, mut set: AssignmentSet) -> AssignmentSet {
     set
 }
 
-type Told = (OrdMap<PeerId, Arc<ControllerInfo>>, Arc<Security>);
+type SentClusterInfo = (OrdMap<PeerId, Arc<ControllerInfo>>, Arc<Security>);
 
 /// Compares pointers instead of contents, because this runs for each agent at every state change.
-fn is_same_cluster((controllers, security): &Told, state: &ClusterState) -> bool {
+fn is_same_cluster((controllers, security): &SentClusterInfo, state: &ClusterState) -> bool {
     controllers.ptr_eq(&state.controllers) && Arc::ptr_eq(security, &state.security)
 }
 

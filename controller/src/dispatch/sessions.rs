@@ -26,7 +26,7 @@ use tonic::Status;
 pub(crate) type Outbound = mpsc::Sender<Result<wire::ControllerMessage, Status>>;
 
 /// For this long after a request for a node, agents that are waiting for a leader are admitted without one.
-pub(super) const CALLED_FOR: Duration = Duration::from_secs(3);
+pub(super) const LEADERLESS_WINDOW: Duration = Duration::from_secs(3);
 
 /// The open sessions by node.
 #[derive(Debug)]
@@ -112,7 +112,7 @@ impl Sessions {
 
     /// Admits waiting agents for a while although there is no leader.
     pub(super) fn call(&self) {
-        self.called_until.send_replace(Some(Instant::now() + CALLED_FOR));
+        self.called_until.send_replace(Some(Instant::now() + LEADERLESS_WINDOW));
     }
 
     pub(super) fn are_called(&self) -> bool {

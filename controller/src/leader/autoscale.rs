@@ -16,10 +16,10 @@ use roster_model::{
 };
 use tokio::time::{Instant, MissedTickBehavior};
 
-use self::decide::{Decision, EVERY, Load, Looks};
+use self::decide::{Decision, Load, SAMPLE_INTERVAL, Samples};
 use super::{
     Stopped,
-    figures::{Figure, Figures, Use},
+    usage::{UsageSample, UsageStore, Use},
     whenever_leading,
 };
 use crate::{
@@ -30,12 +30,12 @@ use crate::{
 };
 
 /// Consecutive samples that must agree before users are told that a load cannot be measured, or can be again.
-const LASTING: u32 = 5;
+const STABLE_SAMPLES: u32 = 5;
 
 #[derive(Debug)]
 pub struct Autoscaler {
     cluster: Cluster,
-    figures: Arc<Figures>,
+    figures: Arc<UsageStore>,
 }
 
 /// The current leader's observations of a service.
@@ -43,13 +43,13 @@ pub struct Autoscaler {
 struct Watched {
     /// The policy under which the samples were taken.
     autoscale: Autoscale,
-    looks: Looks,
+    looks: Samples,
     /// Why the load cannot be measured, and for how many consecutive samples that has been the result.
     trouble: (Option<String>, u32),
 }
 
 impl Autoscaler {
-    pub fn new(cluster: Cluster, figures: Arc<Figures>) -> Self {
+    pub fn new(cluster: Cluster, figures: Arc<UsageStore>) -> Self {
         Self { cluster, figures }
     }
 
@@ -61,7 +61,7 @@ impl Autoscaler {
     async fn lead(&self) -> Result<(), Stopped> {
         let mut states = self.cluster.watch();
         let autoscales = |state: &ClusterState| state.services.values().any(|it| it.spec.autoscale.is_some());
-        let mut ticks = tokio::time::interval(EVERY);
+        let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let begun = Instant::now();
         let mut watched: BTreeMap<ServiceId, Watched> = BTreeMap::new();
@@ -98,21 +98,26 @@ impl Autoscaler {
     ) -> (Load, Option<String>) {
         let (mut load, mut trouble) = (Load::default(), None);
         let monitor = service.update_policy().monitor;
-        let counts =
-            |task: &&Arc<Task>| task.desired == Desired::Run && state.is_up(task) && clock.since_turn(task) >= monitor;
+        let counts = |task: &&Arc<Task>| {
+            task.desired == Desired::Run && state.is_up(task) && clock.since_transition(task) >= monitor
+        };
         for task in state.tasks_of(&service.id).filter(counts) {
             let Some(node) = &task.node else { continue };
             let figure = match state.node_knows(node, Feature::Autoscale) {
                 true => self.figures.of_task(node, &task.id, now),
-                false => Figure::Missing("its node's agent is too old to report this metric: upgrade it".to_owned()),
+                false => {
+                    UsageSample::Missing("its node's agent is too old to report this metric: upgrade it".to_owned())
+                }
             };
             match figure {
-                Figure::Known(used) => {
-                    load.total = load.total.saturating_add(borne(service, autoscale.measure, used));
+                UsageSample::Known(used) => {
+                    load.total = load.total.saturating_add(replica_load(service, autoscale.measure, used));
                     load.measured += 1;
                 }
-                Figure::Missing(why) => trouble = trouble.or_else(|| Some(format!("{} on {node}: {why}", task.name()))),
-                Figure::Unknown => {}
+                UsageSample::Missing(why) => {
+                    trouble = trouble.or_else(|| Some(format!("{} on {node}: {why}", task.name())))
+                }
+                UsageSample::Unknown => {}
             }
         }
         (load, trouble)
@@ -121,7 +126,7 @@ impl Autoscaler {
 
 impl Watched {
     fn new(autoscale: Autoscale) -> Self {
-        Self { autoscale, looks: Looks::default(), trouble: (None, 0) }
+        Self { autoscale, looks: Samples::default(), trouble: (None, 0) }
     }
 
     fn look(&mut self, service: &Service, load: Load, trouble: Option<String>, now: Duration) -> Vec<Command> {
@@ -131,7 +136,7 @@ impl Watched {
             self.trouble = (trouble, 0);
         }
         self.trouble.1 = self.trouble.1.saturating_add(1);
-        if self.trouble.1 >= LASTING && self.trouble.0 != service.unmeasured {
+        if self.trouble.1 >= STABLE_SAMPLES && self.trouble.0 != service.unmeasured {
             commands.push(Command::SetUnmeasured { service: id(), why: self.trouble.0.clone() });
         }
         let Some(from) = service.replicas() else { return commands };
@@ -143,7 +148,7 @@ impl Watched {
 }
 
 /// One replica's load, in thousandths like the target.
-fn borne(service: &Service, measure: Measure, used: Use) -> u64 {
+fn replica_load(service: &Service, measure: Measure, used: Use) -> u64 {
     let percent =
         |thousandths: u128, whole: u64| u64::try_from(thousandths * 100 / u128::from(whole.max(1))).unwrap_or(u64::MAX);
     match measure {

@@ -25,9 +25,9 @@ use crate::{
 };
 
 /// Timeout for a node to start or stop a fault.
-pub(crate) const ANSWER: Duration = Duration::from_secs(5);
+pub(crate) const FAULT_ORDER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Poll interval while any fault is active, and the timeout for a node to list its faults.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub struct Faults {
@@ -49,14 +49,14 @@ impl Faults {
         let mut states = self.cluster.watch();
         loop {
             let state = states.wait_for(|state| !state.faults.is_empty()).await.map_err(|_| Stopped)?.clone();
-            self.tell(over(&state, self.cluster.now()), FaultEnd::Time).await;
+            self.record_end(over(&state, self.cluster.now()), FaultEnd::Time).await;
             let state = self.cluster.read();
-            self.tell(self.gone(&state).await, FaultEnd::Gone).await;
-            tokio::time::sleep(LOOK_EVERY).await;
+            self.record_end(self.gone(&state).await, FaultEnd::Gone).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn tell(&self, faults: BTreeSet<FaultId>, end: FaultEnd) {
+    async fn record_end(&self, faults: BTreeSet<FaultId>, end: FaultEnd) {
         if faults.is_empty() {
             return;
         }
@@ -69,14 +69,14 @@ impl Faults {
     async fn gone(&self, state: &ClusterState) -> BTreeSet<FaultId> {
         let now = self.cluster.now();
         // A more recent fault may not have reached its node yet.
-        let known = |fault: &&Arc<Fault>| now.since(fault.since) > ANSWER && fault.until > now;
+        let known = |fault: &&Arc<Fault>| now.since(fault.since) > FAULT_ORDER_TIMEOUT && fault.until > now;
         let faults: Vec<&Arc<Fault>> = state.faults.values().filter(known).collect();
         let nodes: BTreeSet<&NodeId> = faults.iter().map(|fault| fault.what.node()).collect();
         let asked = nodes.into_iter().map(async |node| {
             let list = Request::Fault(wire::FaultOrder { order: Some(Order::List(wire::FaultsHere {})) });
             let answer = async { self.broker.ask(node, list).await?.faults().await };
             // A node that does not respond may still have them.
-            let there = tokio::time::timeout(LOOK_EVERY, answer).await.ok()?.ok()?;
+            let there = tokio::time::timeout(POLL_INTERVAL, answer).await.ok()?.ok()?;
             Some((node, there))
         });
         let answered = join_all(asked).await;

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Timeout for a node to list its images and remove old ones.
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub struct Images {
@@ -60,7 +60,7 @@ impl Images {
         let (mut copies, mut alone) = (Copies::default(), BTreeSet::new());
         loop {
             tokio::time::sleep(self.every).await;
-            copies = self.look(&copies).await;
+            copies = self.collect_copies(&copies).await;
             let found = copies.alone();
             for key in found.intersection(&alone) {
                 self.copy(key, &copies.0[key]).await;
@@ -70,7 +70,7 @@ impl Images {
     }
 
     /// Has every node list its images and remove those it need not keep.
-    async fn look(&self, before: &Copies) -> Copies {
+    async fn collect_copies(&self, before: &Copies) -> Copies {
         let state = self.cluster.read();
         let in_use: Vec<String> = match images::in_use(&state) {
             Ok(in_use) => in_use.into_iter().collect(),
@@ -89,10 +89,10 @@ impl Images {
                 let mut answer = self.broker.ask(node, Request::ImageCare(care)).await?;
                 answer.next().await.transpose()
             };
-            match tokio::time::timeout(ANSWER_WITHIN, answer).await {
+            match tokio::time::timeout(RESPONSE_TIMEOUT, answer).await {
                 Ok(Ok(Some(Part::ImagesKept(images)))) => Some((node.clone(), images)),
                 Ok(Err(error)) => {
-                    tell(&error);
+                    log_failure(&error);
                     None
                 }
                 _ => None,
@@ -132,7 +132,7 @@ impl Images {
     }
 }
 
-fn tell(error: &AskError) {
+fn log_failure(error: &AskError) {
     tracing::debug!(%error, "image maintenance failed on a node");
 }
 

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use self::{
     notes::Notes,
-    watch::{Look, Watch},
+    watch::{Observation, Watch},
 };
 use super::{Stopped, liveness::Liveness, one_term};
 use crate::{
@@ -99,14 +99,14 @@ impl Incidents {
                 }
             }
             if writing.is_none() && !over.is_empty() {
-                writing = Some(Box::pin(write_down(self.cluster.clone(), std::mem::take(&mut over))));
+                writing = Some(Box::pin(persist(self.cluster.clone(), std::mem::take(&mut over))));
             }
         }
     }
 
     fn look(&self, state: &ClusterState) -> Vec<Incident> {
         let heard = |node: &NodeId| self.liveness.last_heard(node);
-        let look = Look { state, now: Instant::now(), wall: self.cluster.now(), heard: &heard };
+        let look = Observation { state, now: Instant::now(), wall: self.cluster.now(), heard: &heard };
         let Inner { notes, watch } = &mut *self.lock();
         watch.look(look, notes)
     }
@@ -117,7 +117,7 @@ impl Incidents {
     }
 }
 
-async fn write_down(cluster: Cluster, incidents: Vec<Incident>) {
+async fn persist(cluster: Cluster, incidents: Vec<Incident>) {
     loop {
         match cluster.change(Command::KeepIncidents { incidents: incidents.clone() }).await {
             Ok(_) => return,

@@ -84,7 +84,7 @@ impl Liveness {
     }
 
     /// Runs whenever this controller is the leader, until the store stops.
-    pub async fn watch_over(&self, cluster: &Cluster) {
+    pub async fn monitor_nodes(&self, cluster: &Cluster) {
         whenever_leading(cluster, || self.watch_as_leader(cluster)).await;
     }
 
@@ -96,11 +96,11 @@ impl Liveness {
             let state = states.borrow_and_update().clone();
             let watched = state.nodes.values().map(|node| Watched::of(&state, node));
             let judgement = self.judge(watched, since, now);
-            let next = if write_down(cluster, &judgement).await { Some(now + RETRY) } else { judgement.next };
+            let next = if persist(cluster, &judgement).await { Some(now + RETRY) } else { judgement.next };
             tokio::select! {
                 () = sleep_until(next) => {}
                 // A node that joined may have the nearest deadline.
-                turned = nodes_turned(&mut states, &state.nodes) => turned?,
+                turned = nodes_changed(&mut states, &state.nodes) => turned?,
             }
             // Woken long after the timer: this process was suspended, so the silence is not the nodes' fault.
             if next.is_some_and(|next| Instant::now() > next + self.period) {
@@ -191,7 +191,7 @@ impl<'a> Watched<'a> {
 }
 
 /// Returns true if a write failed and must be retried.
-async fn write_down(cluster: &Cluster, judgement: &Judgement) -> bool {
+async fn persist(cluster: &Cluster, judgement: &Judgement) -> bool {
     let mut failed = false;
     for command in judgement.commands() {
         tracing::info!(?command, "nodes have been silent for too long");
@@ -207,7 +207,7 @@ async fn write_down(cluster: &Cluster, judgement: &Judgement) -> bool {
 }
 
 /// Returns once a node was added or removed, or its Ready, Down or fenced state differs from `before`.
-async fn nodes_turned(
+async fn nodes_changed(
     states: &mut watch::Receiver<Arc<ClusterState>>,
     before: &OrdMap<NodeId, Arc<Node>>,
 ) -> Result<(), Stopped> {
@@ -227,7 +227,5 @@ async fn sleep_until(moment: Option<Instant>) {
     }
 }
 
-#[cfg(test)]
-mod singletons;
 #[cfg(test)]
 mod tests;

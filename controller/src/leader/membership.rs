@@ -28,11 +28,11 @@ use crate::{
 };
 
 /// Poll interval if there are other controllers, which appear and disappear without notification.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay after a failed change.
 const RETRY: Duration = Duration::from_millis(500);
 /// A member that keeps up has every entry committed this long ago: several round trips and flushes.
-const SETTLES: Duration = Duration::from_millis(500);
+const CATCH_UP_WINDOW: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub struct Membership {
@@ -44,7 +44,7 @@ pub struct Membership {
 struct Term {
     /// When each member was first seen in the configuration. Silence counts only from then.
     members: BTreeMap<PeerId, Instant>,
-    /// Recent commit indexes with their times, oldest first, covering [`SETTLES`].
+    /// Recent commit indexes with their times, oldest first, covering [`CATCH_UP_WINDOW`].
     commits: VecDeque<(Instant, u64)>,
     /// Why the last change failed, so that it is logged only once.
     trouble: Option<String>,
@@ -66,7 +66,7 @@ impl Membership {
         loop {
             let pause = match self.step(&mut term).await {
                 Ok(true) => continue,
-                Ok(false) => LOOK_EVERY,
+                Ok(false) => POLL_INTERVAL,
                 Err(words) => {
                     if term.trouble.as_ref() != Some(&words) {
                         tracing::warn!(error = words, tried_every = ?RETRY, "the controllers could not be changed");
@@ -111,7 +111,7 @@ impl Membership {
         };
         made.map_err(|words| format!("{step}: {words}"))?;
         term.trouble = None;
-        if step.is_grave() {
+        if step.needs_attention() {
             tracing::warn!(%step, "changed the controllers");
         } else {
             tracing::info!(%step, "changed the controllers");
@@ -138,7 +138,7 @@ impl Membership {
 impl Term {
     fn settled(&mut self, now: Instant, commit: u64) -> u64 {
         self.commits.push_back((now, commit));
-        while self.commits.get(1).is_some_and(|(at, _)| now.saturating_duration_since(*at) >= SETTLES) {
+        while self.commits.get(1).is_some_and(|(at, _)| now.saturating_duration_since(*at) >= CATCH_UP_WINDOW) {
             self.commits.pop_front();
         }
         self.commits.front().map_or(commit, |(_, commit)| *commit)

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use roster_model::id::{ClusterId, InvalidId};
 
-use super::{backup::BackupError, found::FoundError};
+use super::{backup::BackupError, bootstrap::BootstrapError};
 use crate::{
     cluster::ChangeError,
-    home::HomeError,
+    data_dir::DataDirError,
     raft::{Fault, OpenError},
 };
 
@@ -81,11 +81,11 @@ pub enum LocalError {
     #[error("the backup did not arrive")]
     Stream(#[source] Box<tonic::Status>),
     #[error(transparent)]
-    Found(#[from] FoundError),
+    Found(#[from] BootstrapError),
     #[error(transparent)]
     Change(#[from] ChangeError),
     #[error(transparent)]
-    Home(#[from] HomeError),
+    Home(#[from] DataDirError),
     #[error(transparent)]
     Open(#[from] OpenError),
     #[error("the store failed")]

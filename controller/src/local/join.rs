@@ -8,7 +8,7 @@ use roster_proto::wire;
 use roster_tls::{Role, Token};
 
 use super::{Local, LocalError};
-use crate::home::{HomeError, Join, Step};
+use crate::data_dir::{DataDirError, Join, Step};
 
 impl Local {
     pub(super) async fn join_cluster(self, request: wire::JoinRequest) -> Result<wire::JoinResponse, LocalError> {
@@ -29,7 +29,7 @@ impl Local {
         };
         let (joining, cluster, asked) = (self.home.joining(), token.cluster.clone(), name.to_string());
         let key = tokio::task::spawn_blocking(move || joining.key_to_join(&cluster, &asked)).await?;
-        let key = key.map_err(HomeError::from)?;
+        let key = key.map_err(DataDirError::from)?;
         self.home.pass(Step::JoinKeyKept)?;
         let identity = roster_tls::enroll_with(key, &token, enroll).await.map_err(LocalError::Enroll)?;
         let peer = Join::peer(&identity).ok_or(LocalError::NoPeer)?;
@@ -38,7 +38,7 @@ impl Local {
         tokio::task::spawn_blocking(move || home.begin_join(&identity, &joined_as)).await??;
         tracing::info!(cluster, %name, %peer, "joining a cluster");
         self.close_store().await;
-        self.life.begin_anew();
+        self.life.request_restart();
         Ok(wire::JoinResponse { cluster, peer: peer.0, address })
     }
 }

@@ -9,17 +9,17 @@ use roster_proto::{
 };
 use tonic::{Code, metadata::MetadataValue};
 
-use super::{CALL, Here, Local, LocalError};
-use crate::{cluster::Cluster, forward::ROOT, home::Step, peers::Peers, status::chain};
+use super::{CALL_TIMEOUT, Local, LocalError, LocalRole};
+use crate::{cluster::Cluster, data_dir::Step, forward::ROOT, peers::Peers, status::chain};
 
 /// Attempts, to ride out leader changes.
 const TRIES: usize = 20;
-const BETWEEN: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 impl Local {
     pub(super) async fn leave_cluster(self, force: bool) -> Result<wire::LeaveResponse, LocalError> {
-        let Here::Member(cluster, peers) = &self.here else { return Err(LocalError::NoMember) };
-        let still_counted = match tell(cluster, peers).await {
+        let LocalRole::Member(cluster, peers) = &self.here else { return Err(LocalError::NoMember) };
+        let still_counted = match request_removal(cluster, peers).await {
             Ok(()) => false,
             Err(error) if force => {
                 tracing::warn!(error = chain(&error), "leaving although the cluster still lists this controller");
@@ -33,7 +33,7 @@ impl Local {
         let home = self.home.clone();
         let emptied = tokio::task::spawn_blocking(move || home.empty()).await;
         // Restart even after a failure, because the store is closed.
-        self.life.begin_anew();
+        self.life.request_restart();
         emptied??;
         tracing::info!("left the cluster");
         Ok(wire::LeaveResponse { still_counted })
@@ -41,7 +41,7 @@ impl Local {
 }
 
 /// Asks the others to remove this controller from the cluster.
-async fn tell(cluster: &Cluster, peers: &Peers) -> Result<(), LocalError> {
+async fn request_removal(cluster: &Cluster, peers: &Peers) -> Result<(), LocalError> {
     let me = peers.me().id;
     let status = cluster.raft_status();
     if status.voters == [me] {
@@ -79,7 +79,7 @@ async fn tell(cluster: &Cluster, peers: &Peers) -> Result<(), LocalError> {
                 }
             }
         }
-        tokio::time::sleep(BETWEEN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
     Err(LocalError::NotTold(why))
 }
@@ -87,7 +87,7 @@ async fn tell(cluster: &Cluster, peers: &Peers) -> Result<(), LocalError> {
 async fn ask(peers: &Peers, leader: roster_model::id::PeerId, me: roster_model::id::PeerId) -> Result<(), String> {
     let channel = peers.connect(leader).await.map_err(|error| chain(&error))?;
     let mut request = tonic::Request::new(wire::ControllerRequest { controller: me.to_string() });
-    request.set_timeout(CALL);
+    request.set_timeout(CALL_TIMEOUT);
     request.metadata_mut().insert(call::FORWARDED_FOR, MetadataValue::from_static(ROOT));
     match ClusterClient::new(channel).remove_controller(request).await {
         Ok(_) => Ok(()),

@@ -15,10 +15,10 @@ use futures::future::join_all;
 use roster_model::id::{PeerId, Version};
 use roster_proto::wire;
 
-use super::{Here, Local, LocalError};
+use super::{Local, LocalError, LocalRole};
 use crate::{
     cluster::Cluster,
-    home::Step,
+    data_dir::Step,
     peers::Peers,
     raft::{self, OpenError},
     state::{ClusterState, Holder, controllers::ControllerInfo},
@@ -32,7 +32,7 @@ struct Plan {
 
 impl Local {
     pub(super) async fn plan_recovery(self, lost: Vec<String>) -> Result<wire::RecoveryPlan, LocalError> {
-        let Here::Member(cluster, peers) = &self.here else { return Err(LocalError::NoMember) };
+        let LocalRole::Member(cluster, peers) = &self.here else { return Err(LocalError::NoMember) };
         refuse_with_leader(cluster)?;
         let Plan { lost, kept } = plan(cluster, peers, &lost).await?;
         let by_name = |all: BTreeMap<PeerId, String>| all.into_values().collect::<BTreeSet<_>>().into_iter().collect();
@@ -40,7 +40,7 @@ impl Local {
     }
 
     pub(super) async fn recover_cluster(self, lost: Vec<String>) -> Result<wire::RecoverResponse, LocalError> {
-        let Here::Member(cluster, peers) = &self.here else { return Err(LocalError::NoMember) };
+        let LocalRole::Member(cluster, peers) = &self.here else { return Err(LocalError::NoMember) };
         let state = cluster.read();
         // This may be a retry after a lost response.
         let was_given_up = |lost: &String| state.security.is_removed(&Holder::Controller(lost.clone()));
@@ -52,9 +52,10 @@ impl Local {
         let Plan { lost, .. } = plan(cluster, peers, &lost).await?;
         self.close_store().await;
         let home = self.home.clone();
-        let recovered = tokio::task::spawn_blocking(move || go_on(home.dir(), lost.into_keys().collect())).await;
+        let recovered =
+            tokio::task::spawn_blocking(move || recover_store(home.dir(), lost.into_keys().collect())).await;
         // Restart even after a failure, because the store is closed.
-        self.life.begin_anew();
+        self.life.request_restart();
         let version = recovered??;
         self.home.pass(Step::Recovered)?;
         tracing::warn!(%version, "recovered: the cluster continues with this controller's data");
@@ -111,7 +112,7 @@ fn listed(names: BTreeSet<String>) -> String {
     names.into_iter().collect::<Vec<_>>().join(", ")
 }
 
-fn go_on(dir: &Path, lost: BTreeSet<PeerId>) -> Result<Version, OpenError> {
+fn recover_store(dir: &Path, lost: BTreeSet<PeerId>) -> Result<Version, OpenError> {
     let edit = |state: &mut ClusterState, me: PeerId, _| {
         *state = state.recovered(me, &lost, SystemTime::now().into())?;
         Ok(state.version)

@@ -9,11 +9,11 @@ use roster_proto::wire;
 use tonic::Streaming;
 
 use super::{
-    Here, Local, LocalError,
+    Local, LocalError, LocalRole,
     backup::{self, BackupError, MAX_BACKUP},
 };
 use crate::{
-    home::Step,
+    data_dir::Step,
     raft,
     state::{ClusterState, controllers::ControllerInfo},
 };
@@ -67,7 +67,7 @@ impl Local {
         });
         let made = made.await.map_err(LocalError::from).and_then(|made| made);
         // Restart even after a failure, because the store is closed.
-        self.life.begin_anew();
+        self.life.request_restart();
         made?;
         tracing::info!(%cluster, backed_up_at = %header.at, by = header.release, %version, "restored a cluster");
         Ok(wire::RestoreResponse {
@@ -85,7 +85,7 @@ impl Local {
 
     /// Data may be discarded only with `force`, and a cluster that continues elsewhere must not also continue here.
     async fn refuse_unless_free(&self, force: bool) -> Result<(), LocalError> {
-        let Here::Member(cluster, _) = &self.here else {
+        let LocalRole::Member(cluster, _) = &self.here else {
             return if force { Ok(()) } else { self.refuse_unless_blank("restore").await };
         };
         let state = cluster.read();

@@ -14,7 +14,7 @@ use super::Peers;
 use crate::forward::ROOT;
 
 /// A healthy controller responds immediately.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Peers {
     /// The peer's view of the cluster status; `None` if it does not respond.
@@ -27,7 +27,7 @@ impl Peers {
             let answer = ClusterClient::new(channel).status(request).await;
             answer.inspect_err(|_| self.disconnect(peer)).ok().map(tonic::Response::into_inner)
         };
-        tokio::time::timeout(ANSWER_WITHIN, answer).await.ok().flatten()
+        tokio::time::timeout(RESPONSE_TIMEOUT, answer).await.ok().flatten()
     }
 
     /// Sends the peer the key in `brought`, if any, and returns its copy of the encryption key for secrets and configs.
@@ -39,6 +39,6 @@ impl Peers {
             let answer = RaftClient::new(channel).files_key(request).await;
             answer.inspect_err(|_| self.disconnect(peer)).ok()?.into_inner().key
         };
-        tokio::time::timeout(ANSWER_WITHIN, answer).await.ok().flatten()
+        tokio::time::timeout(RESPONSE_TIMEOUT, answer).await.ok().flatten()
     }
 }

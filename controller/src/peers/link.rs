@@ -1,7 +1,7 @@
 //! The outbound link to one peer: a bounded queue, and the task that drains it into a stream.
 //!
 //! The task connects only while there is something to send, so a peer that has left the cluster is no longer dialled.
-//! Without a response it starts another attempt every [`ATTEMPT_EVERY`] while the earlier ones continue, because a
+//! Without a response it starts another attempt every [`ATTEMPT_INTERVAL`] while the earlier ones continue, because a
 //! packet lost on the way to a host that was just unplugged is retransmitted only after a second.
 
 use std::{
@@ -35,7 +35,7 @@ const FRAME_BYTES: usize = 1 << 20;
 /// Frames buffered for the network.
 const FRAMES_AHEAD: usize = 2;
 /// Interval between connection attempts to an unresponsive peer; also the delay after a stream ends.
-pub(super) const ATTEMPT_EVERY: Duration = Duration::from_millis(100);
+pub(super) const ATTEMPT_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay after a peer has rejected this controller.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum concurrent connection attempts.
@@ -43,9 +43,9 @@ const ATTEMPTS: usize = 8;
 /// Attempts before checking again whether there is anything to send.
 const ATTEMPTS_IN_A_ROW: usize = 50;
 /// A stream that lasted this long was healthy, so the error that ends it is logged even if it is a repeat.
-const WELL: Duration = Duration::from_secs(5);
+const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 /// Maximum distinct errors logged until the link is healthy again.
-const TOLD: usize = 16;
+const MAX_LOGGED_ERRORS: usize = 16;
 
 pub(super) struct Link {
     queue: mpsc::Sender<Bytes>,
@@ -109,18 +109,18 @@ impl Task {
             self.flow.wanted.notified().await;
             let Some(channel) = self.connect().await else { continue };
             let begun = Instant::now();
-            let ended = self.talk(channel).await;
+            let ended = self.send_messages(channel).await;
             self.flow.open.store(false, Ordering::Release);
             self.forget_queued();
             self.report_unreachable();
-            if begun.elapsed() > WELL {
+            if begun.elapsed() > HEALTHY_AFTER {
                 self.told.clear();
             }
-            self.say(ended.message());
+            self.log_once(ended.message());
             self.shared.learn(&ended);
             let refused =
                 matches!(ended.code(), Code::FailedPrecondition | Code::PermissionDenied | Code::Unauthenticated);
-            self.pause(if refused { REFUSED_PAUSE } else { ATTEMPT_EVERY }).await;
+            self.pause(if refused { REFUSED_PAUSE } else { ATTEMPT_INTERVAL }).await;
         }
     }
 
@@ -141,12 +141,12 @@ impl Task {
                 Some(ended) = attempts.join_next() => match ended {
                     Ok(Ok(channel)) => return Some(channel),
                     Ok(Err(error)) => {
-                        self.say(&chain(&error));
-                        self.pause(ATTEMPT_EVERY).await;
+                        self.log_once(&chain(&error));
+                        self.pause(ATTEMPT_INTERVAL).await;
                     }
                     Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),
                 },
-                () = self.pause(ATTEMPT_EVERY) => {}
+                () = self.pause(ATTEMPT_INTERVAL) => {}
             }
         }
         None
@@ -155,12 +155,12 @@ impl Task {
     async fn pause(&self, at_most: Duration) {
         tokio::select! {
             () = tokio::time::sleep(at_most) => {}
-            () = self.shared.book.somebody_called() => {}
+            () = self.shared.book.peer_connected() => {}
         }
     }
 
     /// Sends until the stream ends, and returns the reason.
-    async fn talk(&mut self, channel: Channel) -> Status {
+    async fn send_messages(&mut self, channel: Channel) -> Status {
         let (frames, body) = mpsc::channel(FRAMES_AHEAD);
         let hello = wire::RaftMessages { hello: Some(self.hello()), ..Default::default() };
         frames.try_send(hello).expect("nothing is before it");
@@ -221,8 +221,8 @@ impl Task {
     }
 
     /// Logs a connection error, once per distinct message.
-    fn say(&mut self, why: &str) {
-        if self.told.len() < TOLD && self.told.insert(why.to_owned()) {
+    fn log_once(&mut self, why: &str) {
+        if self.told.len() < MAX_LOGGED_ERRORS && self.told.insert(why.to_owned()) {
             tracing::warn!(peer = %self.peer, why, "a controller cannot be reached");
         }
     }

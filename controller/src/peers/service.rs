@@ -8,11 +8,11 @@ use roster_proto::wire::{self, raft_server::Raft};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    ANSWER_WITHIN, Announced, Peers, Shared,
+    Announced, Peers, RESPONSE_TIMEOUT, Shared,
     incoming::{IncomingError, Partial},
 };
 use crate::{
-    protocol::{misfit, speaks},
+    protocol::{protocol_mismatch, speaks},
     raft::Store,
     state::ClusterState,
     vault::KeyFiles,
@@ -52,7 +52,7 @@ impl RaftService {
         let protocols = self.shared().protocols();
         if !speaks(&protocols, hello.protocol, hello.oldest_protocol) {
             let who = format!("controller {}", self.named(PeerId(hello.from)));
-            return refuse(misfit(&protocols, &who, &hello.release, hello.protocol, hello.oldest_protocol));
+            return refuse(protocol_mismatch(&protocols, &who, &hello.release, hello.protocol, hello.oldest_protocol));
         }
         if hello.cluster != me.cluster {
             return refuse(format!("this controller belongs to cluster {}, not to {}", me.cluster, hello.cluster));
@@ -77,7 +77,7 @@ impl Raft for RaftService {
         request: Request<Streaming<wire::RaftMessages>>,
     ) -> Result<Response<wire::RaftMessagesAck>, Status> {
         let mut frames = request.into_inner();
-        let first = tokio::time::timeout(ANSWER_WITHIN, frames.message()).await;
+        let first = tokio::time::timeout(RESPONSE_TIMEOUT, frames.message()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("timed out waiting for the hello"))??;
         let hello = first.and_then(|frame| frame.hello);
         let hello = hello.ok_or_else(|| Status::invalid_argument("the stream must begin with a hello"))?;

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::{ANSWER_WITHIN, Shared, Unreachable};
+use super::{RESPONSE_TIMEOUT, Shared, Unreachable};
 use crate::{
     raft::{self, EncodedMachine, Message},
     status::chain,
@@ -19,12 +19,12 @@ const PIECE_BYTES: usize = 256 << 10;
 /// Chunks buffered for the network.
 const PIECES_AHEAD: usize = 2;
 /// The transfer is abandoned if the peer accepts no chunk for this long.
-const STALLED: Duration = Duration::from_secs(10);
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout that allows the peer to verify, decode and persist the snapshot.
-const INSTALLED_WITHIN: Duration = Duration::from_secs(120);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Attempts, each resuming the previous one, before the failure is reported to Raft.
 const ATTEMPTS: usize = 20;
-const BETWEEN: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 #[derive(Debug, thiserror::Error)]
 enum SendError {
@@ -73,7 +73,7 @@ async fn attempts(shared: &Shared, message: &Message, machine: Arc<EncodedMachin
         if !shared.store.get().is_some_and(|store| store.leadership().borrow().is_self) {
             return false;
         }
-        tokio::time::sleep(BETWEEN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
     false
 }
@@ -87,7 +87,7 @@ async fn attempt(
 ) -> Result<(), SendError> {
     let mut client = RaftClient::new(shared.dial_any(peer).await?);
     let mut request = tonic::Request::new(*id);
-    request.set_timeout(ANSWER_WITHIN);
+    request.set_timeout(RESPONSE_TIMEOUT);
     let from = client.snapshot_progress(request).await?.into_inner().offset.min(id.length);
     if from > 0 {
         tracing::info!(%peer, index = id.index, from, of = id.length, "resuming an interrupted snapshot transfer");
@@ -100,7 +100,7 @@ async fn attempt(
             let begin = usize::try_from(piece.offset).expect("within bytes that are in memory");
             let end = bytes.len().min(begin + PIECE_BYTES);
             piece.data = bytes.slice(begin..end);
-            match pieces.send_timeout(piece, STALLED).await {
+            match pieces.send_timeout(piece, STALL_TIMEOUT).await {
                 Ok(()) => {}
                 Err(mpsc::error::SendTimeoutError::Timeout(_)) => return Err(SendError::Stalled),
                 // The call has ended and returns the reason.
@@ -115,7 +115,7 @@ async fn attempt(
     };
     let call = async {
         let mut request = tonic::Request::new(ReceiverStream::new(body));
-        request.set_timeout(INSTALLED_WITHIN);
+        request.set_timeout(INSTALL_TIMEOUT);
         Ok(client.snapshot(request).await.map(drop)?)
     };
     tokio::try_join!(feed, call).map(drop)

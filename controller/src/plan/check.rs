@@ -146,7 +146,7 @@ pub fn check_plan(state: &ClusterState, plan: &Plan, clock: &Clock) -> Vec<Viola
             violations.extend(check_orphan(&after, task, clock));
         }
         let before = after.clone();
-        after.rehearse(plan.at, change);
+        after.apply_change_silently(plan.at, change);
         let same = before.tasks.ptr_eq(&after.tasks)
             && before.services.ptr_eq(&after.services)
             && before.brake == after.brake

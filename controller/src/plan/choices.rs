@@ -8,11 +8,11 @@ use roster_model::{
     task::{Desired, Task},
 };
 
-use super::schedule::{Ask, Hosts};
+use super::scheduler::{Hosts, Requirements};
 use crate::state::ClusterState;
 
 /// Maximum number of node evaluations (tasks times nodes) per response: about a tenth of a second of work.
-const MAX_ASKED: usize = 200_000;
+const MAX_EVALUATIONS: usize = 200_000;
 /// Maximum number of tasks per response.
 const MAX_CHOICES: usize = 1_000;
 
@@ -20,13 +20,13 @@ const MAX_CHOICES: usize = 1_000;
 /// explained.
 pub fn choices<'a>(state: &ClusterState, tasks: impl Iterator<Item = &'a Arc<Task>>) -> BTreeMap<TaskId, Choice> {
     let mut hosts = Hosts::of(state);
-    let most = (MAX_ASKED / hosts.len().max(1)).clamp(1, MAX_CHOICES);
+    let most = (MAX_EVALUATIONS / hosts.len().max(1)).clamp(1, MAX_CHOICES);
     let placed =
         |task: &&Arc<Task>| task.node.is_some() && !task.status.state.is_terminal() && task.desired == Desired::Run;
     let choice = |task: &Arc<Task>| {
         let service = state.services.get(&task.service)?;
         let beside = task.node.as_ref().filter(|_| task.shares_with.is_some());
-        let ask = Ask::of(state, service, &task.slot, task.spec_version)?.beside(beside);
+        let ask = Requirements::of(state, service, &task.slot, task.spec_version)?.beside(beside);
         Some((task.id.clone(), hosts.choice(state, &ask, task)?))
     };
     tasks.filter(placed).take(most).filter_map(choice).collect()

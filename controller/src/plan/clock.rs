@@ -15,7 +15,7 @@ use roster_model::{
     time::Timestamp,
 };
 
-use super::rest::is_fit;
+use super::cache::is_schedulable;
 use crate::state::{Brake, ClusterState};
 
 /// A point in time, as one controller sees it. Clones are cheap.
@@ -25,34 +25,34 @@ pub struct Clock {
     pub now: Timestamp,
     /// Monotonic time: the wall clock at controller start plus the time elapsed since.
     steady: Timestamp,
-    seen: Sightings,
+    seen: Observations,
 }
 
 /// When this controller observed each change, in monotonic time.
 #[derive(Clone, Debug, Default)]
-struct Sightings {
+struct Observations {
     version: Version,
     /// The tasks at the last observation.
     tasks: OrdMap<TaskId, Arc<Task>>,
-    turns: OrdMap<TaskId, Turn>,
+    turns: OrdMap<TaskId, Transition>,
     /// The brake's `since` timestamp, and when this controller saw it engage.
     brake: Option<(Timestamp, Timestamp)>,
     /// The nodes at the last observation.
     nodes: OrdMap<NodeId, Arc<Node>>,
     /// Since when each node has been schedulable.
     open: OrdMap<NodeId, Timestamp>,
-    maintenance: OrdMap<NodeId, Maintained>,
+    maintenance: OrdMap<NodeId, MaintenanceDeadline>,
 }
 
 /// When a node's maintenance ends: in wall-clock time as reported to the user, and in monotonic time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Maintained {
+struct MaintenanceDeadline {
     until: Timestamp,
     ends: Timestamp,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Turn {
+struct Transition {
     state: TaskState,
     up: bool,
     at: Timestamp,
@@ -63,19 +63,19 @@ struct Turn {
 /// A clock without observations, which trusts every stored timestamp.
 impl From<Timestamp> for Clock {
     fn from(now: Timestamp) -> Self {
-        Self { now, steady: now, seen: Sightings::default() }
+        Self { now, steady: now, seen: Observations::default() }
     }
 }
 
 impl Clock {
     /// Advances the time and records what changed in the state. A state that is not newer than the last one is ignored.
-    pub fn look_at(&mut self, state: &ClusterState, now: Timestamp, steady: Timestamp) {
+    pub fn observe(&mut self, state: &ClusterState, now: Timestamp, steady: Timestamp) {
         (self.now, self.steady) = (now, steady);
-        self.seen.look_at(state, now, steady);
+        self.seen.observe(state, now, steady);
     }
 
     /// How long ago the task last changed its state or whether it is up.
-    pub(crate) fn since_turn(&self, task: &Task) -> Duration {
+    pub(crate) fn since_transition(&self, task: &Task) -> Duration {
         match self.seen.turn(task) {
             Some(turn) => self.steady.since(turn.at),
             None => self.now.since(task.status.since),
@@ -83,7 +83,7 @@ impl Clock {
     }
 
     /// How long the node has been schedulable: since it joined, came back or was activated.
-    pub(super) fn has_taken_tasks_for(&self, node: &Node) -> Duration {
+    pub(super) fn schedulable_for(&self, node: &Node) -> Duration {
         match self.seen.open.get(&node.id) {
             Some(since) => self.steady.since(*since),
             None => self.now.since(node.since),
@@ -103,7 +103,7 @@ impl Clock {
     }
 
     /// Time until the brake is released automatically; `None` if it never is.
-    pub(super) fn left_of_brake(&self, brake: &Brake) -> Option<Duration> {
+    pub(super) fn brake_time_left(&self, brake: &Brake) -> Option<Duration> {
         let until = brake.until?;
         Some(match self.seen.brake {
             Some((since, seen)) if since == brake.since => until.since(since).saturating_sub(self.steady.since(seen)),
@@ -112,7 +112,7 @@ impl Clock {
     }
 
     /// Time until the node's maintenance ends; `None` if it is not under maintenance.
-    pub(super) fn left_of_maintenance(&self, node: &Node) -> Option<Duration> {
+    pub(super) fn maintenance_time_left(&self, node: &Node) -> Option<Duration> {
         let Maintenance { until, .. } = node.maintenance?;
         Some(match self.seen.maintenance.get(&node.id) {
             Some(seen) if seen.until == until => seen.ends.since(self.steady),
@@ -122,18 +122,18 @@ impl Clock {
 
     /// Returns the brake if it currently prevents moving tasks off the node.
     pub(super) fn brake_of<'a>(&self, state: &'a ClusterState, node: &NodeId) -> Option<&'a Brake> {
-        let holds = |brake: &&Brake| brake.nodes.contains(node) && self.left_of_brake(brake) != Some(Duration::ZERO);
+        let holds = |brake: &&Brake| brake.nodes.contains(node) && self.brake_time_left(brake) != Some(Duration::ZERO);
         state.brake.as_ref().filter(holds)
     }
 }
 
-impl Sightings {
-    fn turn(&self, task: &Task) -> Option<&Turn> {
+impl Observations {
+    fn turn(&self, task: &Task) -> Option<&Transition> {
         self.turns.get(&task.id).filter(|turn| turn.is_of(task))
     }
 
     /// `told` is the wall-clock time, `now` the monotonic time.
-    fn look_at(&mut self, state: &ClusterState, told: Timestamp, now: Timestamp) {
+    fn observe(&mut self, state: &ClusterState, told: Timestamp, now: Timestamp) {
         if state.version <= self.version {
             return;
         }
@@ -146,7 +146,8 @@ impl Sightings {
                 DiffItem::Add(id, task) | DiffItem::Update { new: (id, task), .. } => {
                     let before = self.turns.get(id).copied();
                     if !before.is_some_and(|turn| turn.is_of(task)) {
-                        let turn = if first { Turn::before(task, now) } else { Turn::seen(task, before, now) };
+                        let turn =
+                            if first { Transition::before(task, now) } else { Transition::seen(task, before, now) };
                         self.turns.insert(id.clone(), turn);
                     }
                 }
@@ -156,17 +157,17 @@ impl Sightings {
         if self.brake.map(|(since, _)| since) != since {
             self.brake = since.map(|since| (since, now));
         }
-        self.look_at_nodes(state, first, told, now);
+        self.observe_nodes(state, first, told, now);
     }
 
-    fn look_at_nodes(&mut self, state: &ClusterState, first: bool, told: Timestamp, now: Timestamp) {
+    fn observe_nodes(&mut self, state: &ClusterState, first: bool, told: Timestamp, now: Timestamp) {
         let before = std::mem::replace(&mut self.nodes, state.nodes.clone());
         for change in before.diff(&state.nodes) {
             let (id, node) = match change {
                 DiffItem::Remove(id, _) => (id, None),
                 DiffItem::Add(id, node) | DiffItem::Update { new: (id, node), .. } => (id, Some(node)),
             };
-            match node.filter(|node| is_fit(node)) {
+            match node.filter(|node| is_schedulable(node)) {
                 None => _ = self.open.remove(id),
                 Some(_) if self.open.contains_key(id) => {}
                 Some(node) => _ = self.open.insert(id.clone(), if first { node.since.min(now) } else { now }),
@@ -176,14 +177,14 @@ impl Sightings {
                 Some(until) if self.maintenance.get(id).is_some_and(|seen| seen.until == until) => {}
                 Some(until) => {
                     let ends = now.plus(until.since(told));
-                    self.maintenance.insert(id.clone(), Maintained { until, ends });
+                    self.maintenance.insert(id.clone(), MaintenanceDeadline { until, ends });
                 }
             }
         }
     }
 }
 
-impl Turn {
+impl Transition {
     /// For a change from before this controller started: uses the stored timestamp, unless that is in the future.
     fn before(task: &Task, now: Timestamp) -> Self {
         Self { state: task.status.state, up: task.is_up(), at: task.status.since.min(now), bound: None }
@@ -215,13 +216,13 @@ mod tests {
         world.set_clock_of("a", host_ahead * 1_000_000);
         world.put(&[("web", ServiceSpec::of_image("app:1", 1))], false);
         world.plan();
-        world.obey();
+        world.simulate_agents();
         world.advance(Duration::from_secs(10));
         let mut clock = Clock::default();
-        clock.look_at(&world.state, world.now, world.now);
+        clock.observe(&world.state, world.now, world.now);
         let task = world.state.tasks.values().next().expect("it was made");
-        assert_eq!(world.clock.since_turn(task), Duration::from_secs(10), "to one that saw it");
-        clock.since_turn(task)
+        assert_eq!(world.clock.since_transition(task), Duration::from_secs(10), "to one that saw it");
+        clock.since_transition(task)
     }
 
     #[test]

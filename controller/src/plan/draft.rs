@@ -11,13 +11,12 @@ use roster_model::{
 
 use super::{
     MAX_CHANGES, Plan,
+    cache::PlanCache,
     clock::Clock,
-    lost::{Whereabouts, whereabouts},
-    order,
-    rest::Memory,
-    schedule::{Ask, Hosts},
+    colocation, depends_on,
+    lost::{Reachability, reachability},
+    scheduler::{Hosts, Requirements},
     sharing::{self, Partner},
-    together,
 };
 use crate::state::{ClusterState, Service, command::Change};
 
@@ -27,9 +26,9 @@ const CAUSE_UNIT: usize = 64;
 pub(super) struct Draft {
     /// The state after the changes so far.
     pub(super) state: ClusterState,
-    pub(super) room: Room,
+    pub(super) room: FreeCapacity,
     pub(super) clock: Clock,
-    memory: Memory,
+    memory: PlanCache,
     base: Version,
     changes: Vec<Change>,
     weight: usize,
@@ -46,23 +45,23 @@ pub(super) struct Draft {
 /// The nodes' free capacity after the assignments so far. Only shrinks during a pass.
 ///
 /// Computed lazily, when a task first needs a node, because most passes place no task.
-pub(super) struct Room {
+pub(super) struct FreeCapacity {
     /// The state at the start of the pass.
     state: ClusterState,
     hosts: OnceCell<Hosts>,
 }
 
-impl Room {
+impl FreeCapacity {
     pub(super) fn hosts(&self) -> &Hosts {
         self.hosts.get_or_init(|| Hosts::of(&self.state))
     }
 
-    fn take(&mut self, state: &ClusterState, ask: &Ask<'_>) -> Option<NodeId> {
+    fn take(&mut self, state: &ClusterState, ask: &Requirements<'_>) -> Option<NodeId> {
         self.hosts();
         self.hosts.get_mut()?.take(state, ask)
     }
 
-    fn take_previous_node(&mut self, state: &ClusterState, ask: &Ask<'_>) -> Option<NodeId> {
+    fn take_previous_node(&mut self, state: &ClusterState, ask: &Requirements<'_>) -> Option<NodeId> {
         self.hosts();
         self.hosts.get_mut()?.take_previous_node(state, ask)
     }
@@ -85,10 +84,10 @@ enum Unplaced {
 }
 
 impl Draft {
-    pub(super) fn new(state: &ClusterState, clock: &Clock, seed: u64, memory: Memory) -> Self {
+    pub(super) fn new(state: &ClusterState, clock: &Clock, seed: u64, memory: PlanCache) -> Self {
         Self {
             state: state.clone(),
-            room: Room { state: state.clone(), hosts: OnceCell::new() },
+            room: FreeCapacity { state: state.clone(), hosts: OnceCell::new() },
             clock: clock.clone(),
             memory,
             base: state.plan_base,
@@ -103,8 +102,8 @@ impl Draft {
     }
 
     /// Whether the service is steady: it needs no change, except perhaps rebalancing.
-    pub(super) fn rests(&self, service: &ServiceId) -> bool {
-        self.memory.rests(&self.state, service)
+    pub(super) fn is_steady(&self, service: &ServiceId) -> bool {
+        self.memory.is_steady(&self.state, service)
     }
 
     pub(super) fn runs_as_wanted(&self, service: &Arc<Service>) -> bool {
@@ -117,7 +116,7 @@ impl Draft {
 
     pub(super) fn push(&mut self, change: Change) {
         self.weight += weight(&change);
-        self.state.rehearse(self.clock.now, &change);
+        self.state.apply_change_silently(self.clock.now, &change);
         self.changes.push(change);
     }
 
@@ -187,16 +186,16 @@ impl Draft {
 
     /// Whether the task's node is reachable. True for an unassigned task.
     pub(super) fn answers(&self, task: &Task) -> bool {
-        matches!(whereabouts(&self.state, &self.clock, task), Whereabouts::Known)
+        matches!(reachability(&self.state, &self.clock, task), Reachability::Known)
     }
 
     /// The cause to report if the service is waiting for its dependencies.
-    pub(super) fn waits_for_others(&mut self, service: &Service) -> Option<Cause> {
+    pub(super) fn waits_for_dependencies(&mut self, service: &Service) -> Option<Cause> {
         if service.spec.depends_on.is_empty() {
             return None;
         }
         let cause = || {
-            let unmet = order::unmet(&self.state, service, &self.clock);
+            let unmet = depends_on::unmet(&self.state, service, &self.clock);
             (!unmet.is_empty()).then_some(Cause::Dependencies { unmet })
         };
         self.waiting.entry(service.id.clone()).or_insert_with(cause).clone()
@@ -215,7 +214,7 @@ impl Draft {
         version: Version,
         lost: Option<&Task>,
     ) -> Option<NodeId> {
-        if self.waits_for_others(service).is_some() {
+        if self.waits_for_dependencies(service).is_some() {
             return None;
         }
         let kind = (service.id.clone(), version);
@@ -238,8 +237,8 @@ impl Draft {
         if is_refused && !restarts || self.lacks_address(service, version, lost).is_some() {
             return None;
         }
-        let beside = beside.or_else(|| together::node(&self.state, self.room.hosts(), service, slot));
-        let ask = Ask::of(&self.state, service, slot, version)?.beside(beside.as_ref());
+        let beside = beside.or_else(|| colocation::node(&self.state, self.room.hosts(), service, slot));
+        let ask = Requirements::of(&self.state, service, slot, version)?.beside(beside.as_ref());
         let node = if is_refused { None } else { self.room.take(&self.state, &ask) };
         if node.is_none() && !pinned {
             self.refused = Some(kind);
@@ -252,7 +251,7 @@ impl Draft {
     pub(super) fn start_beside(&mut self, service: &Arc<Service>, slot: &Slot, node: &NodeId) -> bool {
         let version = service.spec_version;
         let replaces = self.state.current_task(&service.id, slot).map(|task| task.id.clone());
-        let ask = Ask::of(&self.state, service, slot, version).map(|ask| ask.beside(Some(node)));
+        let ask = Requirements::of(&self.state, service, slot, version).map(|ask| ask.beside(Some(node)));
         let taken = ask.filter(|_| self.lacks_address(service, version, None).is_none());
         if taken.and_then(|ask| self.room.take(&self.state, &ask)).is_none() {
             return false;
@@ -314,8 +313,8 @@ impl Draft {
         if let Some(cause) = self.lacks_address(service, version, None) {
             return cause;
         }
-        let beside = beside.or_else(|| together::node(&self.state, self.room.hosts(), service, slot));
-        let ask = Ask::of(&self.state, service, slot, version).map(|ask| ask.beside(beside.as_ref()));
+        let beside = beside.or_else(|| colocation::node(&self.state, self.room.hosts(), service, slot));
+        let ask = Requirements::of(&self.state, service, slot, version).map(|ask| ask.beside(beside.as_ref()));
         let rejections = ask.map(|ask| self.room.hosts().explain(&ask)).unwrap_or_default();
         Cause::NoNode { rejections }
     }

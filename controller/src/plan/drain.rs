@@ -17,11 +17,11 @@ use roster_model::{
 };
 
 use super::{
+    desired_slots::DesiredSlots,
     draft::{Creation, Draft},
     hold, placement, restart, rollout,
-    schedule::{Ask, Hosts, MAX_REJECTIONS},
+    scheduler::{Hosts, MAX_REJECTIONS, Requirements},
     slot,
-    wanted::Wanted,
 };
 use crate::state::{ClusterState, Service, command::Change};
 
@@ -29,9 +29,9 @@ use crate::state::{ClusterState, Service, command::Change};
 pub(super) type Stuck = (Arc<Service>, Arc<Task>);
 
 /// Starts the moves. Returns the tasks that fit nowhere else; [`explain`] records why, after all placements.
-pub(super) fn tend(draft: &mut Draft) -> Vec<Stuck> {
+pub(super) fn reconcile(draft: &mut Draft) -> Vec<Stuck> {
     let mut staying: BTreeMap<ServiceId, Vec<Arc<Task>>> = BTreeMap::new();
-    for task in unwelcome(draft).filter(|task| stays(&draft.state, task)) {
+    for task in tasks_to_evict(draft).filter(|task| stays(&draft.state, task)) {
         staying.entry(task.service.clone()).or_default().push(Arc::clone(task));
     }
     if staying.is_empty() {
@@ -41,18 +41,18 @@ pub(super) fn tend(draft: &mut Draft) -> Vec<Stuck> {
     let mut stuck = Vec::new();
     for (id, tasks) in staying {
         let Some(service) = draft.state.services.get(&id).cloned() else { continue };
-        let wanted = Wanted::of(&draft.state, &service, &draft.clock);
+        let wanted = DesiredSlots::of(&draft.state, &service, &draft.clock);
         let movable = |task: &&Arc<Task>| matches!(task.slot, Slot::Replica(_)) && wanted.contains(&task.slot);
         let at_once = match service.update_policy().parallelism {
             0 => usize::MAX,
             most => usize::try_from(most).unwrap_or(usize::MAX),
         };
-        let mut moving = in_motion(&draft.state, &service, &wanted);
+        let mut moving = slots_in_transition(&draft.state, &service, &wanted);
         for task in tasks.iter().filter(movable) {
             if draft.full() {
                 return Vec::new();
             }
-            if let Some(cause) = draft.waits_for_others(&service) {
+            if let Some(cause) = draft.waits_for_dependencies(&service) {
                 // Its replacement could not start yet.
                 slot::explain(draft, task, cause);
             } else if has_failed_elsewhere(&draft.state, task) {
@@ -99,7 +99,7 @@ impl Leaving {
     fn of(draft: &Draft) -> Self {
         let mut leaving = Self(draft.room.hosts().clone());
         let moving = StopReason::Moved;
-        for task in unwelcome(draft).filter(|task| task.desired == Desired::Stop(moving.clone())) {
+        for task in tasks_to_evict(draft).filter(|task| task.desired == Desired::Stop(moving.clone())) {
             if let Some(service) = draft.state.services.get(&task.service) {
                 leaving.set_aside(&draft.state, service, task);
             }
@@ -142,7 +142,7 @@ impl Leaving {
 
     /// Why no node can take the task; `None` if one can after all.
     fn why_not(&self, state: &ClusterState, service: &Service, task: &Task) -> Option<Cause> {
-        let ask = Ask::of(state, service, &task.slot, hold::next_version(state, service, Some(task)))?;
+        let ask = Requirements::of(state, service, &task.slot, hold::next_version(state, service, Some(task)))?;
         let rejections = self.0.explain(&ask);
         let all = rejections.len() == self.0.len().min(MAX_REJECTIONS);
         all.then_some(Cause::NoNode { rejections })
@@ -150,12 +150,12 @@ impl Leaving {
 
     fn set_aside(&mut self, state: &ClusterState, service: &Service, task: &Task) -> bool {
         let version = hold::next_version(state, service, Some(task));
-        Ask::of(state, service, &task.slot, version).is_some_and(|ask| self.0.take(state, &ask).is_some())
+        Requirements::of(state, service, &task.slot, version).is_some_and(|ask| self.0.take(state, &ask).is_some())
     }
 }
 
 /// The tasks that must leave their node.
-fn unwelcome(draft: &Draft) -> impl Iterator<Item = &Arc<Task>> {
+fn tasks_to_evict(draft: &Draft) -> impl Iterator<Item = &Arc<Task>> {
     let state = &draft.state;
     let drained = |node: &&Arc<Node>| node.current_availability() == Availability::Drain;
     let elsewhere = move |task: &&Arc<Task>| {
@@ -164,7 +164,7 @@ fn unwelcome(draft: &Draft) -> impl Iterator<Item = &Arc<Task>> {
     };
     let off_drained = state.nodes.values().filter(drained).flat_map(|node| state.tasks_on(&node.id));
     let placed =
-        state.services.values().filter(move |service| placement::is_limited(service) && !draft.rests(&service.id));
+        state.services.values().filter(move |service| placement::is_limited(service) && !draft.is_steady(&service.id));
     let misplaced = placed.flat_map(move |service| placement::misplaced(state, service));
     off_drained.chain(misplaced.filter(elsewhere))
 }
@@ -188,7 +188,7 @@ fn has_failed_elsewhere(state: &ClusterState, task: &Task) -> bool {
 
 /// Counts the service's slots that are being moved or updated and are not up again yet. A slot whose task failed no
 /// longer counts, so that it does not keep the other replicas on a node that is being drained.
-fn in_motion(state: &ClusterState, service: &Service, wanted: &Wanted) -> usize {
+fn slots_in_transition(state: &ClusterState, service: &Service, wanted: &DesiredSlots) -> usize {
     let moves = |task: &Task| {
         let replaced =
             matches!(task.desired, Desired::Stop(StopReason::Moved | StopReason::Updated | StopReason::Restarted));

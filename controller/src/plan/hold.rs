@@ -9,8 +9,8 @@ use roster_model::{
 };
 
 use super::{
+    desired_slots::DesiredSlots,
     draft::{Creation, Draft},
-    wanted::Wanted,
 };
 use crate::state::{ClusterState, Service, command::Change};
 
@@ -43,7 +43,7 @@ fn of_new_slot(state: &ClusterState, service: &Service) -> Version {
 }
 
 /// How many more slots may be updated for now.
-pub(super) fn room(state: &ClusterState, service: &Service, wanted: &Wanted) -> usize {
+pub(super) fn room(state: &ClusterState, service: &Service, wanted: &DesiredSlots) -> usize {
     if service.rollout.paused.is_some() {
         return 0;
     }
@@ -56,7 +56,7 @@ pub(super) fn room(state: &ClusterState, service: &Service, wanted: &Wanted) -> 
 }
 
 /// Chooses slots with no running task as the first canaries, because updating them interrupts nothing.
-pub(super) fn tend(draft: &mut Draft, service: &Arc<Service>, wanted: &Wanted) {
+pub(super) fn reconcile(draft: &mut Draft, service: &Arc<Service>, wanted: &DesiredSlots) {
     if !service.rollout.canary || service.runs.is_some() {
         return;
     }

@@ -11,7 +11,7 @@ use super::clock::Clock;
 use crate::state::ClusterState;
 
 /// The status of a task with respect to its node.
-pub(super) enum Whereabouts {
+pub(super) enum Reachability {
     /// The node is reachable, or the task has no node yet.
     Known,
     /// The task is considered lost and may be replaced. If its node comes back, the task is no longer in the node's
@@ -21,26 +21,26 @@ pub(super) enum Whereabouts {
     Held(Cause),
 }
 
-pub(super) fn whereabouts(state: &ClusterState, clock: &Clock, task: &Task) -> Whereabouts {
-    let Some(id) = &task.node else { return Whereabouts::Known };
-    let Some(node) = state.nodes.get(id) else { return Whereabouts::Lost(id.clone()) };
+pub(super) fn reachability(state: &ClusterState, clock: &Clock, task: &Task) -> Reachability {
+    let Some(id) = &task.node else { return Reachability::Known };
+    let Some(node) = state.nodes.get(id) else { return Reachability::Lost(id.clone()) };
     if node.state == NodeState::Ready {
-        return Whereabouts::Known;
+        return Reachability::Known;
     }
     // The brake does not hold tasks that are meant to stop, because orphaning them starts no replacement.
     if let Some(brake) = clock.brake_of(state, id).filter(|_| task.desired == Desired::Run) {
-        return Whereabouts::Held(Cause::Braked { node: id.clone(), since: brake.since, until: brake.until });
+        return Reachability::Held(Cause::Braked { node: id.clone(), since: brake.since, until: brake.until });
     }
     let spec = state.task_spec(task);
     let leased = spec.is_some_and(|spec| spec.is_leased());
     // A leased task stops when its lease expires, so maintenance does not keep it.
     if let Some(maintenance) = node.maintenance.filter(|_| !leased && task.desired == Desired::Run) {
-        return Whereabouts::Held(Cause::InMaintenance { node: id.clone(), until: maintenance.until });
+        return Reachability::Held(Cause::InMaintenance { node: id.clone(), until: maintenance.until });
     }
     if spec.is_some_and(|spec| node.may_still_run(spec)) {
         let (node, since) = (id.clone(), node.since);
         let cause = if leased { Cause::WaitsForLease { node, since } } else { Cause::MayStillRun { node, since } };
-        return Whereabouts::Held(cause);
+        return Reachability::Held(cause);
     }
-    Whereabouts::Lost(id.clone())
+    Reachability::Lost(id.clone())
 }

@@ -11,9 +11,9 @@ use roster_model::{
 };
 
 use super::{
-    preview::{all_at_once, apply, obey},
+    cache::PlanCache,
+    preview::{all_at_once, apply, simulate_agents},
     rebalance,
-    rest::Memory,
 };
 use crate::state::{
     ClusterState,
@@ -67,7 +67,7 @@ pub fn rebalanced(
     if let Outcome::Refused(refusal) = apply(&mut after, now, Command::Rebalance { services: movable.clone() }) {
         return Err(refusal);
     }
-    level_out(&mut after, &movable, now);
+    simulate_rebalancing(&mut after, &movable, now);
     let mut moves = moves(state, &after);
     moves.retain(|it| movable.contains(&it.service));
     let moving: BTreeSet<&ServiceId> = moves.iter().map(|it| &it.service).collect();
@@ -86,17 +86,17 @@ pub fn rebalanced(
 
 /// Simulates the moves: every agent carries out its assignments at once, and each round advances the time past the
 /// monitor period and the update delay.
-fn level_out(state: &mut ClusterState, services: &BTreeSet<ServiceId>, mut now: Timestamp) {
+fn simulate_rebalancing(state: &mut ClusterState, services: &BTreeSet<ServiceId>, mut now: Timestamp) {
     let times = services.iter().filter_map(|id| state.services.get(id)).map(|service| service.update_policy());
     let proof = times.map(|policy| policy.monitor.max(policy.delay)).max().unwrap_or_default() + Duration::from_secs(1);
-    let mut memory = Memory::default();
+    let mut memory = PlanCache::default();
     for round in 0..MAX_ROUNDS {
         now = now.plus(proof);
         let plan = memory.plan(state, &now.into(), round as u64);
         let idle = plan.changes.is_empty();
         apply(state, now, Command::ApplyPlan { base: plan.base, changes: plan.changes });
         let done = services.iter().all(|id| state.services.get(id).is_none_or(|it| it.rebalance.is_none()));
-        if !obey(state, now) && idle || done {
+        if !simulate_agents(state, now) && idle || done {
             return;
         }
     }

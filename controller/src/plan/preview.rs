@@ -15,23 +15,23 @@ use roster_model::{
     time::Timestamp,
 };
 
-use super::{MAX_CHANGES, fields, order, rest::Memory, wanted::Wanted};
+use super::{MAX_CHANGES, cache::PlanCache, depends_on, desired_slots::DesiredSlots, spec_diff};
 use crate::state::{
-    ClusterState, MAX_WANTED, Service,
+    ClusterState, MAX_TOTAL_REPLICAS, Service,
     command::{Command, Entry, Findings, Outcome, Refusal},
 };
 
 /// Planning rounds in which the copy must converge: enough to stop, replace and start a batch, plus the extra rounds
 /// that the plan size limit causes in the largest cluster.
-const MAX_ROUNDS: usize = 8 + 4 * (MAX_WANTED as usize / MAX_CHANGES);
+const MAX_ROUNDS: usize = 8 + 4 * (MAX_TOTAL_REPLICAS as usize / MAX_CHANGES);
 
 /// What `PutStack` with these arguments would do now. Returns the same refusal as the real command.
 pub fn preview(state: &ClusterState, stack: &StackSpec, prune: bool, now: Timestamp) -> Result<StackPlan, Refusal> {
-    foresee(state, stack, prune, Findings::default(), now).map(|(plan, _)| plan)
+    dry_run(state, stack, prune, Findings::default(), now).map(|(plan, _)| plan)
 }
 
 /// Runs the dry run and also returns the resulting cluster state.
-pub fn foresee(
+pub fn dry_run(
     state: &ClusterState,
     stack: &StackSpec,
     prune: bool,
@@ -50,8 +50,8 @@ pub fn foresee(
         state.services.values().chain(asked.services.values()).filter(listed).map(|service| &service.id).collect();
     let comparison = Comparison { before: state, asked: &asked, after: &after, stack, now };
     let plan = StackPlan {
-        networks: fields::networks(state, &asked, &stack.name),
-        files: fields::files(state, &asked, &stack.name),
+        networks: spec_diff::networks(state, &asked, &stack.name),
+        files: spec_diff::files(state, &asked, &stack.name),
         stack: stack.name.clone(),
         base: state.plan_base,
         services: ids.into_iter().map(|id| comparison.of_service(id)).collect(),
@@ -83,7 +83,7 @@ impl Comparison<'_> {
         };
         let fields = match action {
             ServiceAction::Remove => Vec::new(),
-            _ => fields::difference(before.map(|s| &s.spec), asked.map(|s| &s.spec)),
+            _ => spec_diff::difference(before.map(|s| &s.spec), asked.map(|s| &s.spec)),
         };
         let settled = asked.and_then(|_| self.after.services.get(id));
         let pins = settled.map(|service| data::pins([self.before, self.asked, self.after], service));
@@ -111,7 +111,8 @@ impl Comparison<'_> {
                 |slot: &Slot| SlotPlan { slot: slot.clone(), action: SlotAction::Keep, node: node(slot), cause: None };
             return live.map(keep).collect();
         }
-        let wanted = service.map_or(Wanted::First(0), |service| Wanted::of(self.asked, service, &self.now.into()));
+        let wanted =
+            service.map_or(DesiredSlots::First(0), |service| DesiredSlots::of(self.asked, service, &self.now.into()));
         let mut slots: BTreeSet<Slot> = wanted.slots().into_iter().collect();
         slots.extend(self.before.slots_of(id).filter(|slot| self.lives(id, slot)).cloned());
         slots.into_iter().map(|slot| self.slot(service, id, slot, &wanted)).collect()
@@ -121,7 +122,7 @@ impl Comparison<'_> {
         self.before.tasks_in(id, slot).any(|task| !task.status.state.is_terminal())
     }
 
-    fn slot(&self, service: Option<&Arc<Service>>, id: &ServiceId, slot: Slot, wanted: &Wanted) -> SlotPlan {
+    fn slot(&self, service: Option<&Arc<Service>>, id: &ServiceId, slot: Slot, wanted: &DesiredSlots) -> SlotPlan {
         let before = self.before.current_task(id, &slot);
         let after = self.after.current_task(id, &slot);
         let current = |task: &&Arc<Task>| service.is_some_and(|service| service.spec_version == task.spec_version);
@@ -153,7 +154,7 @@ impl Comparison<'_> {
     /// The cause for a task that will be placed only after its dependencies are met.
     fn waits(&self, service: Option<&Arc<Service>>, action: SlotAction) -> Option<Cause> {
         let service = service.filter(|_| matches!(action, SlotAction::Start | SlotAction::Replace))?;
-        let unmet = order::unmet(self.asked, service, &self.now.into());
+        let unmet = depends_on::unmet(self.asked, service, &self.now.into());
         (!unmet.is_empty()).then_some(Cause::Dependencies { unmet })
     }
 }
@@ -172,13 +173,13 @@ pub(super) fn settle(state: &mut ClusterState, stack: Option<&StackName>, now: T
     all_at_once(state, stack);
     // Rebalancing would happen without this apply too, so leave it out.
     state.settings.rebalance = false;
-    let mut memory = Memory::default();
+    let mut memory = PlanCache::default();
     for round in 0..MAX_ROUNDS {
         let plan = memory.plan(state, &now.into(), round as u64);
         let idle = plan.changes.is_empty();
         let apply_plan = Command::ApplyPlan { base: plan.base, changes: plan.changes };
         apply(state, now, apply_plan);
-        if !obey(state, now) && idle {
+        if !simulate_agents(state, now) && idle {
             return;
         }
     }
@@ -204,9 +205,9 @@ pub(super) fn all_at_once(state: &mut ClusterState, stack: Option<&StackName>) {
 
 /// Simulates the agents: every Ready node reports its tasks as running, stopped, or completed if other services wait
 /// for that. Returns true if the state changed.
-pub(super) fn obey(state: &mut ClusterState, now: Timestamp) -> bool {
+pub(super) fn simulate_agents(state: &mut ClusterState, now: Timestamp) -> bool {
     let nodes: Vec<_> = state.nodes.keys().filter(|node| state.node_is_ready(node)).cloned().collect();
-    let end: BTreeSet<ServiceId> = order::run_to_their_end(state).collect();
+    let end: BTreeSet<ServiceId> = depends_on::run_to_completion(state).collect();
     let mut news = false;
     for node in nodes {
         let told = |task: &Arc<Task>| match &task.desired {

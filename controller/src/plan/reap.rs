@@ -8,7 +8,7 @@ use roster_model::{
     task::Task,
 };
 
-use super::{draft::Draft, wanted::Wanted};
+use super::{desired_slots::DesiredSlots, draft::Draft};
 use crate::state::{ClusterState, Service, command::Change};
 
 /// Terminated tasks kept per slot, in addition to its current task and its last failed one, whose container is kept.
@@ -17,12 +17,12 @@ pub const HISTORY: usize = 4;
 /// How long a finished one-off stays before its automatic removal, so that watchers can see how it exited.
 pub const LINGER: Duration = Duration::from_secs(5);
 
-pub(super) fn tend(draft: &mut Draft) {
+pub(super) fn reconcile(draft: &mut Draft) {
     retire(draft);
     let services: Vec<Arc<Service>> =
-        draft.state.services.values().filter(|service| !draft.rests(&service.id)).cloned().collect();
+        draft.state.services.values().filter(|service| !draft.is_steady(&service.id)).cloned().collect();
     for service in services {
-        let wanted = Wanted::of(&draft.state, &service, &draft.clock);
+        let wanted = DesiredSlots::of(&draft.state, &service, &draft.clock);
         let slots: Vec<&Slot> = draft.state.slots_of(&service.id).collect();
         let done: Vec<TaskId> = slots
             .into_iter()
@@ -51,7 +51,7 @@ fn retire(draft: &mut Draft) {
         if !last.status.state.is_terminal() {
             continue;
         }
-        let left = LINGER.saturating_sub(draft.clock.since_turn(last));
+        let left = LINGER.saturating_sub(draft.clock.since_transition(last));
         if !left.is_zero() {
             draft.wake_in(left);
         } else if !draft.full() {

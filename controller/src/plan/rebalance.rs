@@ -20,24 +20,24 @@ use roster_model::{
 };
 
 use super::{
+    cache::is_schedulable,
     clock::Clock,
+    depends_on,
     draft::Draft,
-    order, placement,
-    rest::is_fit,
-    rollout,
-    schedule::{Ask, Spread},
+    placement, rollout,
+    scheduler::{Requirements, Spread},
     volumes,
 };
 use crate::state::{ClusterState, Service, command::Change};
 
 /// A node must be schedulable for this long before replicas move to it, so that a flapping node gets none.
-const SETTLED: Duration = Duration::from_secs(30);
+const MIN_SCHEDULABLE_TIME: Duration = Duration::from_secs(30);
 
 /// Backoff for a service after one of its replicas failed on the target node.
-const RETRY: Duration = Duration::from_secs(600);
+const RETRY_BACKOFF: Duration = Duration::from_secs(600);
 
 /// Cluster-wide limit on concurrent moves, because the target nodes may have to pull images.
-const AT_ONCE: usize = 10;
+const MAX_CONCURRENT_MOVES: usize = 10;
 
 enum Progress {
     /// This many moves were started.
@@ -50,11 +50,11 @@ enum Progress {
 
 /// Starts rebalancing moves. Returns the services that cannot be rebalanced, which need no retry until something
 /// changes.
-pub(super) fn tend(draft: &mut Draft) -> BTreeSet<ServiceId> {
+pub(super) fn reconcile(draft: &mut Draft) -> BTreeSet<ServiceId> {
     let mut stuck = BTreeSet::new();
     let uneven = draft.uneven();
     if !uneven.is_empty() && draft.state.brake.is_none() && !is_draining(&draft.state) {
-        let mut free = AT_ONCE.saturating_sub(on_their_way(draft));
+        let mut free = MAX_CONCURRENT_MOVES.saturating_sub(moves_in_progress(draft));
         for service in &uneven {
             if free == 0 || draft.full() {
                 break;
@@ -86,7 +86,7 @@ fn level(draft: &mut Draft, service: &Arc<Service>, free: usize) -> Progress {
         draft.wake_in(left);
         return Progress::Waits;
     }
-    if draft.waits_for_others(service).is_some() {
+    if draft.waits_for_dependencies(service).is_some() {
         return Progress::Waits;
     }
     let at_once = match service.update_policy().parallelism {
@@ -95,7 +95,7 @@ fn level(draft: &mut Draft, service: &Arc<Service>, free: usize) -> Progress {
     };
     let before = draft.state.clone();
     let any = before.slots_of(&service.id).next();
-    let Some(ask) = any.and_then(|slot| Ask::of(&before, service, slot, service.spec_version)) else {
+    let Some(ask) = any.and_then(|slot| Requirements::of(&before, service, slot, service.spec_version)) else {
         return Progress::Stuck;
     };
     let mut spread = Spread::of(&before, service, |node| draft.room.hosts().rank(&ask, &node.id));
@@ -104,7 +104,7 @@ fn level(draft: &mut Draft, service: &Arc<Service>, free: usize) -> Progress {
         && let Some(way) = spread.next()
         && let Some((slot, goal)) = spread.ends(way)
     {
-        let left = SETTLED.saturating_sub(draft.clock.has_taken_tasks_for(goal));
+        let left = MIN_SCHEDULABLE_TIME.saturating_sub(draft.clock.schedulable_for(goal));
         if !left.is_zero() && service.rebalance.is_none() {
             draft.wake_in(left);
             return if moves == 0 { Progress::Waits } else { Progress::Moves(moves) };
@@ -121,19 +121,20 @@ fn level(draft: &mut Draft, service: &Arc<Service>, free: usize) -> Progress {
 /// The nodes that are too new to receive replicas, each with the time from which it can. A node is omitted if no other
 /// node has tasks.
 pub fn settling(state: &ClusterState, clock: &Clock) -> BTreeMap<NodeId, Timestamp> {
-    let left = |node: &Node| SETTLED.saturating_sub(clock.has_taken_tasks_for(node));
+    let left = |node: &Node| MIN_SCHEDULABLE_TIME.saturating_sub(clock.schedulable_for(node));
     let busy = state.nodes.keys().filter(|node| state.tasks_on(node).next().is_some());
     // Two are enough: at least one of them differs from any given node.
     let busy: Vec<&NodeId> = busy.take(2).collect();
     let has_givers = |node: &Node| busy.iter().any(|giver| **giver != node.id);
-    let nodes = state.nodes.values().filter(|node| state.settings.rebalance && is_fit(node) && has_givers(node));
+    let nodes =
+        state.nodes.values().filter(|node| state.settings.rebalance && is_schedulable(node) && has_givers(node));
     let settling = nodes.map(|node| (node, left(node))).filter(|(_, left)| !left.is_zero());
     settling.map(|(node, left)| (node.id.clone(), clock.now.plus(left))).collect()
 }
 
 /// Whether moving replicas would spread the service more evenly, assuming that they may move and that they fit.
 pub(super) fn is_uneven(state: &ClusterState, service: &Service) -> bool {
-    let takes = |node: &Node| is_fit(node) && placement::allows(state, service, node);
+    let takes = |node: &Node| is_schedulable(node) && placement::allows(state, service, node);
     let several = service.replicas().is_some_and(|replicas| replicas > 1);
     several && Spread::of(state, service, |node| takes(node).then_some(())).next().is_some()
 }
@@ -151,7 +152,7 @@ pub(super) fn fixed(state: &ClusterState, service: &Service) -> Option<&'static 
     };
     let ends = service.spec.restart.condition != RestartCondition::Always
         || service.runs.is_some()
-        || order::run_to_their_end(state).any(|id| id == service.id);
+        || depends_on::run_to_completion(state).any(|id| id == service.id);
     let slot = Slot::Replica(1);
     if service.spec.mode == Mode::Global {
         Some("runs on every node")
@@ -186,11 +187,11 @@ fn unproven(state: &ClusterState, service: &Service, clock: &Clock) -> Option<Du
             TaskState::Failed | TaskState::Rejected | TaskState::Complete
                 if task.desired == Desired::Run && service.rebalance.is_none_or(|asked| asked < task.created) =>
             {
-                RETRY
+                RETRY_BACKOFF
             }
             _ => Duration::ZERO,
         };
-        peace.saturating_sub(clock.since_turn(task))
+        peace.saturating_sub(clock.since_transition(task))
     };
     let slots = state.slots_of(&service.id);
     let newest = slots.flat_map(|slot| [state.current_task(&service.id, slot), state.newest_task(&service.id, slot)]);
@@ -209,7 +210,7 @@ fn is_draining(state: &ClusterState) -> bool {
 }
 
 /// Counts the replicas that are being moved.
-fn on_their_way(draft: &Draft) -> usize {
+fn moves_in_progress(draft: &Draft) -> usize {
     let state = &draft.state;
     let takes_over = |task: &Task| {
         let before = task.replaces.as_ref().and_then(|before| state.tasks.get(before));
@@ -219,7 +220,7 @@ fn on_their_way(draft: &Draft) -> usize {
         Desired::Stop(reason) => *reason == StopReason::Moved,
         Desired::Run => takes_over(task),
     };
-    let busy = state.services.keys().filter(|id| !draft.rests(id)).flat_map(|id| state.tasks_of(id));
+    let busy = state.services.keys().filter(|id| !draft.is_steady(id)).flat_map(|id| state.tasks_of(id));
     busy.filter(|task| !task.status.state.is_terminal()).filter(moves).count()
 }
 
@@ -233,14 +234,14 @@ pub(super) fn could_stay(state: &ClusterState, task: &Task) -> bool {
     task.desired == Desired::Run
         && !task.status.state.is_terminal()
         && task.spec_version == service.spec_version
-        && node.is_some_and(|node| is_fit(node))
+        && node.is_some_and(|node| is_schedulable(node))
         && !is_misplaced()
 }
 
 /// Whether a rebalanced replica has proved to work on its new node. `Err` holds the remaining time if it only has to
 /// keep running.
 pub(super) fn proven(service: &Service, task: &Task, clock: &Clock) -> Result<(), Option<Duration>> {
-    let left = service.update_policy().monitor.saturating_sub(clock.since_turn(task));
+    let left = service.update_policy().monitor.saturating_sub(clock.since_transition(task));
     match task.status.health {
         _ if !task.is_up() => Err(None),
         Health::Healthy => Ok(()),

@@ -8,23 +8,23 @@ use roster_model::{
     task::{Desired, StopReason, Task, TaskState},
 };
 
-use super::{clock::Clock, hold, order};
+use super::{clock::Clock, depends_on, hold};
 use crate::state::{ClusterState, Service};
 
 /// A task that ran this long counts as healthy, unless its restart policy sets a window.
 pub const DEFAULT_WINDOW: Duration = Duration::from_secs(10);
 
 /// The maximum backoff of a policy without a delay.
-pub const LONGEST_DEFAULT_DELAY: Duration = Duration::from_secs(60);
+pub const MAX_DEFAULT_DELAY: Duration = Duration::from_secs(60);
 
 /// The maximum backoff of a policy with a delay, unless that delay is itself longer.
-pub const LONGEST_SET_DELAY: Duration = Duration::from_secs(300);
+pub const MAX_CONFIGURED_DELAY: Duration = Duration::from_secs(300);
 
 /// The backoff base of a policy without a delay.
 const DEFAULT_DELAY: Duration = Duration::from_secs(1);
 
 /// Minimum delay after a rejected task, because creating its container is unlikely to succeed an instant later.
-const SHORTEST_AFTER_REJECTION: Duration = Duration::from_secs(1);
+const MIN_DELAY_AFTER_REJECTION: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Restart {
@@ -75,7 +75,7 @@ pub(super) fn decide(state: &ClusterState, service: &Service, last: &Task, clock
         let cause = Cause::GaveUp { attempts: failures - 1, last: Box::new(why) };
         return if gave_up { Restart::Finished } else { Restart::GiveUp { cause } };
     }
-    let left = delay(policy, failures, last.status.state).saturating_sub(clock.since_turn(last));
+    let left = delay(policy, failures, last.status.state).saturating_sub(clock.since_transition(last));
     if left.is_zero() {
         return Restart::Now { attempt: failures };
     }
@@ -102,7 +102,7 @@ pub(super) fn left_to_wait(service: &Service, task: &Task, clock: &Clock) -> Dur
     // Both timestamps come from the leader's clock at task creation. The limit below covers an adjustment between them.
     let wait = task.not_before.map_or(Duration::ZERO, |moment| moment.since(task.status.since));
     let longest = delay(&service.spec.restart, task.attempt, TaskState::Rejected);
-    wait.min(longest).saturating_sub(clock.since_turn(task))
+    wait.min(longest).saturating_sub(clock.since_transition(task))
 }
 
 /// Whether the restart policy leaves a slot alone after its task terminated in the state `ended`.
@@ -111,7 +111,7 @@ pub(super) fn finished(state: &ClusterState, service: &Service, ended: TaskState
         RestartCondition::Never => true,
         RestartCondition::OnFailure => ended == TaskState::Complete,
         RestartCondition::Always => {
-            ended == TaskState::Complete && order::run_to_their_end(state).any(|id| id == service.id)
+            ended == TaskState::Complete && depends_on::run_to_completion(state).any(|id| id == service.id)
         }
     }
 }
@@ -121,10 +121,10 @@ pub(super) fn finished(state: &ClusterState, service: &Service, ended: TaskState
 fn delay(policy: &RestartPolicy, failures: u32, state: TaskState) -> Duration {
     let delay = match policy.delay {
         None if failures <= 1 => Duration::ZERO,
-        None => doubled(DEFAULT_DELAY, failures - 2).min(LONGEST_DEFAULT_DELAY),
-        Some(base) => doubled(base, failures.saturating_sub(1)).min(base.max(LONGEST_SET_DELAY)),
+        None => doubled(DEFAULT_DELAY, failures - 2).min(MAX_DEFAULT_DELAY),
+        Some(base) => doubled(base, failures.saturating_sub(1)).min(base.max(MAX_CONFIGURED_DELAY)),
     };
-    if state == TaskState::Rejected { delay.max(SHORTEST_AFTER_REJECTION) } else { delay }
+    if state == TaskState::Rejected { delay.max(MIN_DELAY_AFTER_REJECTION) } else { delay }
 }
 
 fn doubled(base: Duration, times: u32) -> Duration {

@@ -10,9 +10,9 @@ use roster_model::task::{Desired, Task, TaskState};
 
 use super::{
     clock::Clock,
+    desired_slots::DesiredSlots,
     draft::Draft,
     restart::{self, original},
-    wanted::Wanted,
 };
 use crate::state::{ClusterState, Service, command::Change};
 
@@ -24,7 +24,7 @@ enum Verdict {
 }
 
 /// Rolls back or confirms an update that is on trial. Returns the service after that change.
-pub(super) fn tend(draft: &mut Draft, service: &Arc<Service>) -> Arc<Service> {
+pub(super) fn reconcile(draft: &mut Draft, service: &Arc<Service>) -> Arc<Service> {
     if !service.rollout.on_trial || service.removing || draft.full() {
         return Arc::clone(service);
     }
@@ -40,7 +40,7 @@ pub(super) fn tend(draft: &mut Draft, service: &Arc<Service>) -> Arc<Service> {
 }
 
 fn judge(state: &ClusterState, service: &Service, clock: &Clock) -> Verdict {
-    let wanted = Wanted::of(state, service, clock);
+    let wanted = DesiredSlots::of(state, service, clock);
     let (mut failing, mut open, mut left) = (Vec::new(), false, None);
     for slot in wanted.slots() {
         if let Some(failed) = failure(state, service, &slot, clock) {
@@ -50,7 +50,7 @@ fn judge(state: &ClusterState, service: &Service, clock: &Clock) -> Verdict {
         let current = state.current_task(&service.id, &slot);
         match current.filter(|task| task.spec_version == service.spec_version) {
             Some(task) if state.is_up(task) => {
-                let rest = service.spec.update.monitor.saturating_sub(clock.since_turn(task));
+                let rest = service.spec.update.monitor.saturating_sub(clock.since_transition(task));
                 left = left.max(Some(rest).filter(|rest| !rest.is_zero()));
             }
             Some(task) if task.status.state.is_terminal() && restart::finished(state, service, task.status.state) => {}
@@ -82,7 +82,7 @@ pub(super) fn failure(
     // Consider only the newest tasks: the same spec may have run in this slot before another one.
     let since = || state.tasks_in(&service.id, slot).rev().take_while(latest);
     let newest = since().next()?;
-    let recovered = state.is_up(newest) && clock.since_turn(newest) >= service.spec.update.monitor;
+    let recovered = state.is_up(newest) && clock.since_transition(newest) >= service.spec.update.monitor;
     let failed = since().find(bad)?;
     (!recovered).then(|| Arc::clone(failed))
 }

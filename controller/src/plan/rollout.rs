@@ -16,14 +16,15 @@ use roster_model::{
 
 use super::{
     clock::Clock,
+    depends_on,
+    desired_slots::DesiredSlots,
     draft::{Creation, Draft},
-    hold, order, restart, rollback, sharing,
-    wanted::Wanted,
+    hold, restart, rollback, sharing,
 };
 use crate::state::{ClusterState, Service, command::Change};
 
 /// The progress of a rollout.
-pub(super) struct Survey {
+pub(super) struct RolloutProgress {
     /// Outdated tasks that can be stopped now, in replacement order.
     candidates: Vec<Arc<Task>>,
     /// Slots still on an outdated spec, whatever their state.
@@ -40,15 +41,15 @@ struct Hold {
     left: Option<Duration>,
 }
 
-pub(super) fn tend(draft: &mut Draft, service: &Arc<Service>, wanted: &Wanted) {
+pub(super) fn reconcile(draft: &mut Draft, service: &Arc<Service>, wanted: &DesiredSlots) {
     // A job's running tasks keep their spec until they exit.
     if service.awaits_run() {
         return;
     }
-    let survey = Survey::of(&draft.state, service, wanted, &draft.clock);
+    let survey = RolloutProgress::of(&draft.state, service, wanted, &draft.clock);
     let room = hold::room(&draft.state, service, wanted);
     // Do not stop a running task if its replacement would have to wait for dependencies.
-    if survey.candidates.is_empty() || room == 0 || draft.full() || draft.waits_for_others(service).is_some() {
+    if survey.candidates.is_empty() || room == 0 || draft.full() || draft.waits_for_dependencies(service).is_some() {
         return;
     }
     let policy = service.update_policy();
@@ -121,7 +122,7 @@ pub(super) fn proven(
     if !state.is_up(task) {
         return Err(None);
     }
-    let left = service.update_policy().monitor.saturating_sub(clock.since_turn(task));
+    let left = service.update_policy().monitor.saturating_sub(clock.since_transition(task));
     let believed = task.attempt == 0 && (!service.rollout.on_trial || task.status.health == Health::Healthy);
     if believed || left.is_zero() { Ok(()) } else { Err(Some(left)) }
 }
@@ -140,7 +141,7 @@ fn stays_as_it_is(state: &ClusterState, service: &Service, last: &Task) -> bool 
 }
 
 /// Describes what the service's rollout is waiting for; `None` if no rollout is in progress.
-pub(super) fn waits(state: &ClusterState, service: &Service, wanted: &Wanted, clock: &Clock) -> Option<String> {
+pub(super) fn waits(state: &ClusterState, service: &Service, wanted: &DesiredSlots, clock: &Clock) -> Option<String> {
     if let Some(schedule) = &service.spec.schedule
         && let Err(unfit) = schedule.times()
     {
@@ -149,13 +150,13 @@ pub(super) fn waits(state: &ClusterState, service: &Service, wanted: &Wanted, cl
     if service.awaits_run() {
         return None;
     }
-    let survey = Survey::of(state, service, wanted, clock);
+    let survey = RolloutProgress::of(state, service, wanted, clock);
     let total = wanted.count();
     let done = usize::try_from(total).unwrap_or(usize::MAX).saturating_sub(survey.outdated);
-    let unmet = if survey.outdated > 0 { order::unmet(state, service, clock) } else { Vec::new() };
+    let unmet = if survey.outdated > 0 { depends_on::unmet(state, service, clock) } else { Vec::new() };
     if survey.outdated > 0
         && hold::room(state, service, wanted) == 0
-        && let Some(what) = survey.waits_for_people(service)
+        && let Some(what) = survey.waits_for_user(service)
     {
         return Some(format!("{done} of {total} updated, {what}"));
     }
@@ -168,8 +169,8 @@ pub(super) fn waits(state: &ClusterState, service: &Service, wanted: &Wanted, cl
     Some(format!("{done} of {total} updated, waits for {what}"))
 }
 
-impl Survey {
-    fn of(state: &ClusterState, service: &Service, wanted: &Wanted, clock: &Clock) -> Self {
+impl RolloutProgress {
+    fn of(state: &ClusterState, service: &Service, wanted: &DesiredSlots, clock: &Clock) -> Self {
         let mut survey = Self { candidates: Vec::new(), outdated: 0, hold: None, last_up: None };
         let slots = wanted.slots();
         let policy = service.update_policy();
@@ -182,7 +183,7 @@ impl Survey {
         let passed_over = |slot: &Slot| policy.tolerates(count, wanted.count()) && failing.contains(slot);
         for slot in &slots {
             if !passed_over(slot) {
-                survey.look_at(state, service, slot, clock);
+                survey.observe(state, service, slot, clock);
             }
         }
         // Replace tasks that are down first, and last those that would stay if the update were rolled back.
@@ -191,14 +192,14 @@ impl Survey {
         survey
     }
 
-    fn look_at(&mut self, state: &ClusterState, service: &Service, slot: &Slot, clock: &Clock) {
+    fn observe(&mut self, state: &ClusterState, service: &Service, slot: &Slot, clock: &Clock) {
         let Some(current) = state.current_task(&service.id, slot) else { return };
         let newest = state.newest_task(&service.id, slot).unwrap_or(current);
         let lives = |task: &&Arc<Task>| !task.status.state.is_terminal() && task.id != current.id;
         let others_live = state.tasks_in(&service.id, slot).any(|task| lives(&task));
         if current.spec_version == service.spec_version {
             self.outdated += usize::from(others_live);
-            return self.look_at_updated(state, service, current, others_live, clock);
+            return self.observe_updated(state, service, current, others_live, clock);
         }
         self.outdated += 1;
         if newest.spec_version == service.spec_version {
@@ -217,7 +218,7 @@ impl Survey {
         }
     }
 
-    fn look_at_updated(
+    fn observe_updated(
         &mut self,
         state: &ClusterState,
         service: &Service,
@@ -242,7 +243,7 @@ impl Survey {
         match proven(state, service, task, clock) {
             Ok(()) if older_lives => self.hold(format!("the task that {} replaces to stop", task.name()), None),
             Ok(()) => {
-                let up = clock.since_turn(task);
+                let up = clock.since_transition(task);
                 self.last_up = Some(self.last_up.map_or(up, |last| last.min(up)));
             }
             Err(Some(left)) => {
@@ -260,7 +261,7 @@ impl Survey {
     }
 
     /// Describes the user action that the rollout waits for. A canary rollout first waits for its current batch.
-    fn waits_for_people(&self, service: &Service) -> Option<String> {
+    fn waits_for_user(&self, service: &Service) -> Option<String> {
         let id = &service.id;
         match service.hold()? {
             RolloutHold::Paused(paused) => {

@@ -13,7 +13,7 @@ use roster_model::{
     task::{Desired, StopReason, Task, TaskState},
 };
 
-use super::{clock::Clock, draft::Draft, wanted::Wanted};
+use super::{clock::Clock, desired_slots::DesiredSlots, draft::Draft};
 use crate::state::{ClusterState, Service, command::Change};
 
 /// The task whose namespaces a slot's task will share.
@@ -53,7 +53,7 @@ pub(super) fn is_surplus(state: &ClusterState, task: &Task, clock: &Clock) -> bo
     let partner = state.task_spec(task).and_then(|spec| spec.shares_with());
     let Some(name) = partner.filter(|_| task.node.is_none()) else { return false };
     let id = ServiceId { stack: task.service.stack.clone(), name: name.clone() };
-    !state.services.get(&id).is_some_and(|partner| Wanted::of(state, partner, clock).contains(&task.slot))
+    !state.services.get(&id).is_some_and(|partner| DesiredSlots::of(state, partner, clock).contains(&task.slot))
 }
 
 /// Whether the partner whose namespaces the task shares is stopping or gone.
@@ -72,7 +72,7 @@ fn can_be_joined(task: &Task) -> bool {
 }
 
 /// Stops tasks whose partner was stopped later in the pass, after their own service was reconciled.
-pub(super) fn tend(draft: &mut Draft) {
+pub(super) fn reconcile(draft: &mut Draft) {
     let sharing: Vec<Arc<Service>> = draft.state.services.values().filter(|service| shares(service)).cloned().collect();
     for service in sharing {
         let severed: Vec<Arc<Task>> = draft

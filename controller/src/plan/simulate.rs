@@ -16,9 +16,9 @@ use roster_model::{
 };
 
 use super::{
+    desired_slots::DesiredSlots,
     draft::Random,
     preview::{apply, settle},
-    wanted::Wanted,
 };
 use crate::state::{
     ClusterState,
@@ -28,7 +28,7 @@ use crate::state::{
 
 /// A simulated node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pretended {
+pub struct SimulatedNode {
     pub name: NodeId,
     pub capacity: Capacity,
     pub labels: BTreeMap<String, String>,
@@ -49,8 +49,8 @@ pub struct Loss {
 const NOW: Timestamp = Timestamp(1_000_000_000_000);
 
 /// The converged state of a cluster with only these nodes and this stack.
-pub fn simulate(nodes: Vec<Pretended>, stack: StackSpec) -> Result<ClusterState, Refusal> {
-    let stack = by_itself(stack);
+pub fn simulate(nodes: Vec<SimulatedNode>, stack: StackSpec) -> Result<ClusterState, Refusal> {
+    let stack = standalone(stack);
     let specs = || stack.services.values().map(|service| &service.task);
     // Every simulated node has all runtimes and devices that the stack needs.
     let runtimes: BTreeSet<String> = specs().filter_map(|spec| spec.runtime.clone()).collect();
@@ -71,11 +71,11 @@ pub fn simulate(nodes: Vec<Pretended>, stack: StackSpec) -> Result<ClusterState,
             devices: devices.iter().cloned().collect(),
             ..NodeDescription::default()
         };
-        carry_out(&mut state, Command::RegisterNode { node: node.name.clone(), description: description.into() })?;
+        apply_command(&mut state, Command::RegisterNode { node: node.name.clone(), description: description.into() })?;
         let generation = state.nodes.get(&node.name).map_or(Version(0), |node| node.generation);
-        carry_out(&mut state, Command::SettleNode { node: node.name, generation })?;
+        apply_command(&mut state, Command::SettleNode { node: node.name, generation })?;
     }
-    carry_out(
+    apply_command(
         &mut state,
         Command::PutStack { stack, prune: false, base: None, record: None, found: Default::default() },
     )?;
@@ -92,13 +92,13 @@ pub fn lose(state: &mut ClusterState, count: usize, seed: u64) -> Result<Loss, R
         let place = random.next() % left.len() as u64;
         nodes.insert(left.swap_remove(usize::try_from(place).unwrap_or_default()));
     }
-    carry_out(state, Command::SetNodesDown { nodes: nodes.iter().cloned().collect() })?;
+    apply_command(state, Command::SetNodesDown { nodes: nodes.iter().cloned().collect() })?;
     let braked = state.brake.is_some();
     if braked {
-        carry_out(state, Command::ReleaseBrake)?;
+        apply_command(state, Command::ReleaseBrake)?;
     }
     for node in &nodes {
-        carry_out(state, Command::SetNodeFenced { node: node.clone() })?;
+        apply_command(state, Command::SetNodeFenced { node: node.clone() })?;
     }
     settle(state, None, NOW);
     Ok(Loss { nodes, braked })
@@ -108,7 +108,7 @@ pub fn lose(state: &mut ClusterState, count: usize, seed: u64) -> Result<Loss, R
 pub fn unplaced(state: &ClusterState) -> Vec<(Arc<Task>, Cause)> {
     let mut unplaced = Vec::new();
     for service in state.services.values() {
-        let slots = Wanted::of(state, service, &NOW.into()).slots();
+        let slots = DesiredSlots::of(state, service, &NOW.into()).slots();
         for slot in slots.iter().filter(|slot| matches!(slot, Slot::Replica(_))) {
             let Some(task) = state.current_task(&service.id, slot) else { continue };
             let runs =
@@ -121,7 +121,7 @@ pub fn unplaced(state: &ClusterState) -> Vec<(Arc<Task>, Cause)> {
     unplaced
 }
 
-fn carry_out(state: &mut ClusterState, command: Command) -> Result<(), Refusal> {
+fn apply_command(state: &mut ClusterState, command: Command) -> Result<(), Refusal> {
     match apply(state, NOW, command) {
         Outcome::Applied | Outcome::Unchanged => Ok(()),
         Outcome::Refused(refusal) => Err(refusal),
@@ -130,7 +130,7 @@ fn carry_out(state: &mut ClusterState, command: Command) -> Result<(), Refusal> 
 
 /// Removes the stack's networks, secrets and configs and makes its external volumes its own: none of that affects
 /// placement.
-fn by_itself(mut stack: StackSpec) -> StackSpec {
+fn standalone(mut stack: StackSpec) -> StackSpec {
     stack.networks.clear();
     stack.files.clear();
     for service in stack.services.values_mut() {

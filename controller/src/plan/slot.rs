@@ -10,32 +10,33 @@ use roster_model::{
 };
 
 use super::{
+    cron,
+    desired_slots::DesiredSlots,
     draft::{Creation, Draft},
     hold,
-    lost::{Whereabouts, whereabouts},
+    lost::{Reachability, reachability},
     rebalance, removal,
     restart::{self, Restart},
-    rollback, rollout, runs, sharing,
+    rollback, rollout, sharing,
     volumes::{self, Data},
-    wanted::Wanted,
 };
 use crate::state::{Service, command::Change};
 
 /// How often a slot is reconciled in one pass at most. Stopping an unassigned task terminates it at once, and the
 /// follow-up belongs in the same plan, as does the follow-up to a cancelled handover. The longest chain needs two
 /// repeats.
-const LOOKS: usize = 3;
+const MAX_SLOT_ROUNDS: usize = 3;
 
 /// How far a reported backoff deadline may be off before it is corrected.
-const NOTICEABLE: Duration = Duration::from_secs(1);
+const DEADLINE_TOLERANCE: Duration = Duration::from_secs(1);
 
-pub(super) fn tend_service(draft: &mut Draft, service: &Arc<Service>) {
+pub(super) fn reconcile_service(draft: &mut Draft, service: &Arc<Service>) {
     if removal::waits_for(&draft.state, service).is_some() {
         return stop_unstarted(draft, service);
     }
-    let service = &rollback::tend(draft, service);
-    let service = &runs::tend(draft, service);
-    let wanted = Wanted::of(&draft.state, service, &draft.clock);
+    let service = &rollback::reconcile(draft, service);
+    let service = &cron::reconcile(draft, service);
+    let wanted = DesiredSlots::of(&draft.state, service, &draft.clock);
     let mut surplus: Vec<Slot> =
         draft.state.slots_of(&service.id).filter(|slot| !wanted.contains(slot)).cloned().collect();
     surplus.reverse();
@@ -45,18 +46,18 @@ pub(super) fn tend_service(draft: &mut Draft, service: &Arc<Service>) {
         }
         stop_surplus(draft, service, slot);
     }
-    hold::tend(draft, service, &wanted);
+    hold::reconcile(draft, service, &wanted);
     for slot in wanted.slots() {
-        for _ in 0..LOOKS {
+        for _ in 0..MAX_SLOT_ROUNDS {
             if draft.full() {
                 return;
             }
-            if !tend(draft, service, &slot) {
+            if !reconcile(draft, service, &slot) {
                 break;
             }
         }
     }
-    rollout::tend(draft, service, &wanted);
+    rollout::reconcile(draft, service, &wanted);
 }
 
 /// A task without a node has no clients, and need not wait for the dependents of a service that is being removed.
@@ -83,7 +84,7 @@ fn stop_surplus(draft: &mut Draft, service: &Service, slot: &Slot) {
 }
 
 /// Reconciles one slot; true if it must be reconciled again.
-fn tend(draft: &mut Draft, service: &Arc<Service>, slot: &Slot) -> bool {
+fn reconcile(draft: &mut Draft, service: &Arc<Service>, slot: &Slot) -> bool {
     let tasks = live(draft, service, slot);
     let mut lost = false;
     for task in tasks.iter().filter(|task| task.desired != Desired::Run) {
@@ -110,14 +111,14 @@ fn keep(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>) -> bool {
     if task.node.is_none() {
         return wait(draft, service, task);
     }
-    match whereabouts(&draft.state, &draft.clock, task) {
-        Whereabouts::Lost(node) => move_away(draft, service, task, node),
-        Whereabouts::Held(cause) => explain(draft, task, cause),
-        Whereabouts::Known if sharing::is_severed(&draft.state, task) => stop(draft, task, StopReason::Severed),
-        Whereabouts::Known if task.spec_version != service.spec_version && hand_over_failed(draft, service, task) => {
+    match reachability(&draft.state, &draft.clock, task) {
+        Reachability::Lost(node) => move_away(draft, service, task, node),
+        Reachability::Held(cause) => explain(draft, task, cause),
+        Reachability::Known if sharing::is_severed(&draft.state, task) => stop(draft, task, StopReason::Severed),
+        Reachability::Known if task.spec_version != service.spec_version && hand_over_failed(draft, service, task) => {
             refill(draft, service, &task.slot);
         }
-        Whereabouts::Known => {}
+        Reachability::Known => {}
     }
     false
 }
@@ -140,21 +141,21 @@ fn hand_over(draft: &mut Draft, service: &Arc<Service>, older: &[&Arc<Task>], ne
     if newest.node.is_none() && !by_choice {
         return wait(draft, service, newest);
     }
-    match whereabouts(&draft.state, &draft.clock, newest) {
-        Whereabouts::Known if by_choice && !rebalance::could_stay(&draft.state, newest) => {
+    match reachability(&draft.state, &draft.clock, newest) {
+        Reachability::Known if by_choice && !rebalance::could_stay(&draft.state, newest) => {
             stop(draft, newest, StopReason::Moved);
             return true;
         }
-        Whereabouts::Known => {}
-        Whereabouts::Lost(node) if by_choice => {
+        Reachability::Known => {}
+        Reachability::Lost(node) if by_choice => {
             draft.push(Change::OrphanTask { task: newest.id.clone(), cause: Cause::NodeLost { node } });
             return true;
         }
-        Whereabouts::Lost(node) => {
+        Reachability::Lost(node) => {
             move_away(draft, service, newest, node);
             return false;
         }
-        Whereabouts::Held(cause) => {
+        Reachability::Held(cause) => {
             explain(draft, newest, cause);
             return false;
         }
@@ -201,7 +202,7 @@ fn wait(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>) -> bool {
 fn correct_backoff(draft: &mut Draft, task: &Task, left: Duration) {
     let Some(Cause::Backoff { until, failures, last }) = &task.status.cause else { return };
     let right = draft.clock.now.plus(left);
-    if right.since(*until).max(until.since(right)) > NOTICEABLE {
+    if right.since(*until).max(until.since(right)) > DEADLINE_TOLERANCE {
         let cause = Cause::Backoff { until: right, failures: *failures, last: last.clone() };
         draft.push(Change::Explain { task: task.id.clone(), cause });
     }
@@ -257,7 +258,7 @@ fn move_away(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>, node: 
         draft.create_on(creation, other);
         return;
     }
-    if let Some(cause) = draft.waits_for_others(service) {
+    if let Some(cause) = draft.waits_for_dependencies(service) {
         explain(draft, task, cause);
         return;
     }
@@ -290,13 +291,13 @@ fn orphan_if_lost(draft: &mut Draft, id: &TaskId) -> bool {
     if task.status.state.is_terminal() || task.desired == Desired::Run {
         return false;
     }
-    match whereabouts(&draft.state, &draft.clock, &task) {
-        Whereabouts::Known => false,
-        Whereabouts::Held(cause) => {
+    match reachability(&draft.state, &draft.clock, &task) {
+        Reachability::Known => false,
+        Reachability::Held(cause) => {
             explain(draft, &task, cause);
             false
         }
-        Whereabouts::Lost(node) => {
+        Reachability::Lost(node) => {
             draft.push(Change::OrphanTask { task: id.clone(), cause: Cause::NodeLost { node } });
             true
         }

@@ -9,7 +9,7 @@ use roster_model::{
     task::{Desired, Task, TaskState},
 };
 
-use super::{clock::Clock, removal, restart, rollout, runs, wanted::Wanted};
+use super::{clock::Clock, cron, desired_slots::DesiredSlots, removal, restart, rollout};
 use crate::state::{ClusterState, Service};
 
 /// `None` when there is no such service.
@@ -18,7 +18,7 @@ use crate::state::{ClusterState, Service};
 /// that failed permanently counts as finished, but keeps the service from converging.
 pub fn service_view(state: &ClusterState, id: &ServiceId, clock: &Clock) -> Option<ServiceView> {
     let service = state.services.get(id)?;
-    let wanted = Wanted::of(state, service, clock);
+    let wanted = DesiredSlots::of(state, service, clock);
     let mut view = ServiceView {
         id: id.clone(),
         spec: service.spec.clone(),
@@ -41,7 +41,7 @@ pub fn service_view(state: &ClusterState, id: &ServiceId, clock: &Clock) -> Opti
         rolled_back: service.rollout.rolled_back.clone(),
         hold: service.hold(),
         undone: service.rollout.undone.clone(),
-        runs: runs::view(state, service, clock),
+        runs: cron::view(state, service, clock),
         scaled: service.scaled.clone(),
         unmeasured: service.unmeasured.clone(),
         local_data: state.local_data(service),

@@ -1,6 +1,6 @@
 //! Data locality: tasks that use node-local data are placed on the nodes that have it.
 //!
-//! A volume's first task goes to a node that suits all of its users ([`super::together`]), and every other task that
+//! A volume's first task goes to a node that suits all of its users ([`super::colocation`]), and every other task that
 //! uses it follows, including those of the same service. In global mode each node has its own data.
 //! [`super::directories`] does the same for bind mounts.
 

@@ -24,9 +24,9 @@ use tokio::sync::{oneshot, watch};
 pub(super) use super::snapshots::SnapshotPolicy;
 use super::{
     Machine,
-    chance::{election_timeout, mix},
     disk::Disk,
     error::{End, Fault, MembersError, ProposeError},
+    jitter::{election_timeout, mix},
     log::Log,
     logger,
     reads::Reads,

@@ -9,7 +9,6 @@
 use std::collections::VecDeque;
 
 use ::raft::eraftpb::{ConfState, Entry, HardState, SnapshotMetadata};
-
 use bytes::Bytes;
 
 use super::{
@@ -281,7 +280,7 @@ impl<D: Disk> Log<D> {
     }
 
     fn append(&mut self, entry: Entry, batch: &mut Batch) {
-        let (link, bytes) = Link::forge(self.end().2, entry);
+        let (link, bytes) = Link::chained(self.end().2, entry);
         for key in link.keys() {
             let Key::Entry { part, .. } = key else { unreachable!("an entry's keys are entries'") };
             batch.put(key, &record::cut(&bytes, part));

@@ -18,7 +18,7 @@ impl Drain for ToTracing {
 
     fn log(&self, record: &Record<'_>, context: &OwnedKVList) -> Result<(), Never> {
         // Most of raft's messages are filtered out, and formatting them would cost more than the rest of raft's work.
-        if !is_heard(record.level()) {
+        if !is_enabled(record.level()) {
             return Ok(());
         }
         let mut fields = Fields(String::new());
@@ -36,7 +36,7 @@ impl Drain for ToTracing {
     }
 }
 
-fn is_heard(level: Level) -> bool {
+fn is_enabled(level: Level) -> bool {
     match level {
         Level::Critical | Level::Error => tracing::enabled!(target: "raft", tracing::Level::ERROR),
         Level::Warning => tracing::enabled!(target: "raft", tracing::Level::WARN),

@@ -18,7 +18,7 @@ use super::{
     error::{DiskError, Fault, OpenError},
     log::{Beginning, Found, Log},
     record::FORMAT,
-    sled_disk::{Pace, SledDisk},
+    sled_disk::{JournalConfig, SledDisk},
     snapshots::SnapshotPolicy,
     transport::Transport,
 };
@@ -66,7 +66,12 @@ pub(super) fn open_driver<M: Machine>(
     config: &StoreConfig,
     transport: Box<dyn Transport>,
 ) -> Result<Driver<M, SledDisk>, OpenError> {
-    start_driver(config, SledDisk::open(&config.dir, rand::random(), Pace::default())?, transport, rand::random())
+    start_driver(
+        config,
+        SledDisk::open(&config.dir, rand::random(), JournalConfig::default())?,
+        transport,
+        rand::random(),
+    )
 }
 
 /// Returns a driver that has applied the entries known to be committed. A sole voter is the leader on return.
@@ -110,7 +115,7 @@ pub fn restore<M: Machine>(
     version: Version,
     machine: &[u8],
 ) -> Result<PeerId, OpenError> {
-    restore_to::<M, _>(dir, SledDisk::open(dir, rand::random(), Pace::default())?, peer, version, machine)
+    restore_to::<M, _>(dir, SledDisk::open(dir, rand::random(), JournalConfig::default())?, peer, version, machine)
 }
 
 pub(super) fn restore_to<M: Machine, D: Disk>(
@@ -137,7 +142,7 @@ pub type EditError = Box<dyn std::error::Error + Send + Sync>;
 /// that reached this peer. Use it only when the other peers are permanently lost: they must never contact this log
 /// again. The whole operation, including `edit`, is atomic across a crash.
 pub fn recover<M: Machine>(dir: &Path, edit: Edit<M>) -> Result<(PeerId, Version), OpenError> {
-    recover_on(dir, SledDisk::open(dir, rand::random(), Pace::default())?, edit)
+    recover_on(dir, SledDisk::open(dir, rand::random(), JournalConfig::default())?, edit)
 }
 
 pub(super) fn recover_on<M: Machine, D: Disk>(

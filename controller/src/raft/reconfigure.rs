@@ -30,7 +30,7 @@ pub(super) type MembersAnswer = oneshot::Sender<Result<(), MembersError>>;
 const TRANSFER_TICKS: u64 = 3 * ELECTION_TICKS as u64;
 
 /// After this time a new leader has received a message from every reachable peer.
-const NEW_TICKS: u64 = 2 * ELECTION_TICKS as u64;
+const NEW_LEADER_TICKS: u64 = 2 * ELECTION_TICKS as u64;
 
 #[derive(Default)]
 pub(super) struct Reconfiguration {
@@ -118,7 +118,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         }
         if self.conf.voters_outgoing.is_empty() {
             if self.is_leader() && !self.conf.voters.contains(&self.id()) {
-                self.abdicate();
+                self.step_down();
             } else {
                 self.reconfiguration.settling = Some(entry.index);
                 // Send the new commit index to the followers at once.
@@ -146,7 +146,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
 
     /// Steps down in favour of the most up-to-date voter. raft would keep this peer as leader although it is no longer
     /// a voter.
-    fn abdicate(&mut self) {
+    fn step_down(&mut self) {
         let raft = &mut self.node.raft;
         // The others must know that the change is committed before they may campaign.
         raft.bcast_append();
@@ -226,7 +226,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
             voters: peers(&self.conf.voters),
             outgoing: peers(&self.conf.voters_outgoing),
             learners: peers(&[&self.conf.learners[..], &self.conf.learners_next[..]].concat()),
-            new_to_lead: self.is_leader() && self.now - self.leading_since < NEW_TICKS,
+            new_to_lead: self.is_leader() && self.now - self.leading_since < NEW_LEADER_TICKS,
             progress: self.progress(),
         }
     }

@@ -169,7 +169,7 @@ pub(super) struct Link {
 
 impl Link {
     /// Creates the link that follows the chain checksum `before`, and its encoded bytes.
-    pub(super) fn forge(before: u32, entry: Entry) -> (Self, Vec<u8>) {
+    pub(super) fn chained(before: u32, entry: Entry) -> (Self, Vec<u8>) {
         let message = encode(&entry);
         let chain = checksum(before, &message);
         let mut bytes = Vec::with_capacity(4 + message.len());

@@ -51,14 +51,14 @@ pub(super) enum Arrival<M: Machine> {
 pub(super) struct Queues<M: Machine> {
     pub(super) requests: mpsc::Receiver<Request<M>>,
     pub(super) arrivals: mpsc::Receiver<Arrival<M>>,
-    pub(super) vacancy: Vacancy,
+    pub(super) vacancy: NoLeaderSince,
 }
 
 /// Since when there has been no leader. Tracked here because the driver has no clock.
 #[derive(Default)]
-pub(super) struct Vacancy(pub(super) watch::Sender<Option<SystemTime>>);
+pub(super) struct NoLeaderSince(pub(super) watch::Sender<Option<SystemTime>>);
 
-impl Vacancy {
+impl NoLeaderSince {
     fn note(&self, is_led: bool) {
         self.0.send_if_modified(|since| {
             let changed = is_led == since.is_some();

@@ -41,18 +41,18 @@ use super::{
     journal::{Found, Journal},
     record::{FORMAT, Head, Key, unseal},
     witness::{self, Witness},
-    writer::{Desk, Writer},
+    writer::{Writer, WriterState},
 };
 
 /// sled's cache size. Small, because the log is read only once, when it is opened.
 const CACHE_BYTES: u64 = 2 << 20;
 /// How long to wait for sled to release its file lock after its handle was dropped.
-const LET_GO: Duration = Duration::from_secs(5);
-const LOOK_AGAIN: Duration = Duration::from_millis(2);
+const SLED_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+const SLED_LOCK_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Journal size and checkpoint thresholds.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Pace {
+pub(super) struct JournalConfig {
     /// Everything is checkpointed into sled after this long without a write.
     pub(super) idle: Duration,
     /// The size of each of the journal's two segments: 1.5 times what is logged between two snapshots.
@@ -61,7 +61,7 @@ pub(super) struct Pace {
     pub(super) hand_over_at: u64,
 }
 
-impl Default for Pace {
+impl Default for JournalConfig {
     fn default() -> Self {
         Self { idle: Duration::from_secs(1), segment_bytes: 12 << 20, hand_over_at: 6 << 20 }
     }
@@ -80,7 +80,7 @@ pub(super) struct SledDisk {
 
 impl SledDisk {
     /// Opens the store in `dir`, or creates an empty one; `store` is the id for a new one.
-    pub(super) fn open(dir: &Path, store: u64, pace: Pace) -> Result<Self, OpenError> {
+    pub(super) fn open(dir: &Path, store: u64, pace: JournalConfig) -> Result<Self, OpenError> {
         let disk_error = |source| OpenError::Disk { dir: dir.to_owned(), source };
         let damaged = |damage| OpenError::Damaged { dir: dir.to_owned(), damage };
         let unreadable = |error| match error {
@@ -124,10 +124,10 @@ impl SledDisk {
         let db_file = db_file.map_err(DiskError::failed_to("open", &db_path)).map_err(disk_error)?;
         let target =
             Target { db: db.clone(), db_file, db_path: db_path.clone(), synchronous, witness_file, witness_path };
-        let done = take_over(&target, found).map_err(unreadable)?;
+        let done = replay_journal(&target, found).map_err(unreadable)?;
         journal.restart();
         let checkpointer = Arc::new(Checkpointer::start(target, pace.idle, done)?);
-        let desk = Desk { journal, checkpointer: checkpointer.clone(), hand_over_at: pace.hand_over_at };
+        let desk = WriterState { journal, checkpointer: checkpointer.clone(), hand_over_at: pace.hand_over_at };
         Ok(Self { writer: Writer::start(desk)?, checkpointer, db, db_path, witness, _lock: lock })
     }
 
@@ -144,7 +144,7 @@ impl SledDisk {
 }
 
 /// Replays into sled the journal batches that it lacks; returns sled's sequence.
-fn take_over(target: &Target, Found { mut entries, beyond }: Found) -> Result<u64, ReadError> {
+fn replay_journal(target: &Target, Found { mut entries, beyond }: Found) -> Result<u64, ReadError> {
     let key = Key::Head.to_bytes();
     let record = target.db.get(&key).map_err(DiskError::failed_to("read", &target.db_path))?;
     let head = record.as_ref().and_then(|record| Head::from_bytes(unseal(&key, record)?));
@@ -341,7 +341,7 @@ fn open_sled(log: &Path, dir: &Path) -> Result<sled::Db, OpenError> {
     unfinished.map_err(|source| OpenError::Disk { dir: dir.to_owned(), source })?;
     let config = sled::Config::new().path(log).cache_capacity(CACHE_BYTES).flush_every_ms(None);
     let damaged = |reason| OpenError::Damaged { dir: dir.to_owned(), damage: Damage::Sled(reason) };
-    let deadline = Instant::now() + LET_GO;
+    let deadline = Instant::now() + SLED_LOCK_TIMEOUT;
     // A corrupt file can trigger sled's assertions.
     match catch_unwind(AssertUnwindSafe(|| open_once_free(&config, deadline))) {
         Ok(Ok(db)) => Ok(db),
@@ -359,7 +359,7 @@ fn open_once_free(config: &sled::Config, deadline: Instant) -> sled::Result<sled
     loop {
         match config.open() {
             Err(sled::Error::Io(error)) if is_still_held(&error) && Instant::now() < deadline => {
-                std::thread::sleep(LOOK_AGAIN);
+                std::thread::sleep(SLED_LOCK_POLL_INTERVAL);
             }
             result => return result,
         }

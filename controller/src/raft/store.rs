@@ -20,7 +20,7 @@ use super::{
     error::{End, Fault, MembersError, OpenError, ProposeError, ReadError, StepError, Undecodable},
     members::MemberChange,
     open::{StoreConfig, open_driver},
-    serve::{Arrival, QUEUED_MESSAGES, QUEUED_REQUESTS, Queues, Request, Vacancy, run},
+    serve::{Arrival, NoLeaderSince, QUEUED_MESSAGES, QUEUED_REQUESTS, Queues, Request, run},
     snapshots::Received,
     status::RaftStatus,
     transport::Transport,
@@ -29,7 +29,7 @@ use super::{
 /// How many bytes of commands may be queued or in flight before proposers wait.
 const QUEUED_BYTES: usize = 4 * MAX_COMMAND_BYTES;
 /// The minimum size that a command is charged, which also limits the number of small ones.
-const LEAST_BYTES: usize = 4 << 10;
+const MIN_COMMAND_COST: usize = 4 << 10;
 /// How many reads may be pending before further readers wait.
 const QUEUED_READS: usize = 4096;
 
@@ -116,7 +116,7 @@ impl<M: Machine> Store<M> {
         if command.len() > MAX_COMMAND_BYTES {
             return Err(ProposeError::TooLarge { bytes: command.len(), limit: MAX_COMMAND_BYTES });
         }
-        let size = u32::try_from(command.len().max(LEAST_BYTES)).expect("a command is far smaller than 4 GiB");
+        let size = u32::try_from(command.len().max(MIN_COMMAND_COST)).expect("a command is far smaller than 4 GiB");
         // The permit is released when the response arrives.
         let Ok(_budget) = self.budget.acquire_many(size).await else { return Err(self.why_ended().into()) };
         self.ask(|answer| Request::Propose { command, answer }).await
@@ -161,7 +161,7 @@ impl<M: Machine> Store<M> {
 
     /// Since when this peer has known no leader (at the earliest, since it was opened); `None` while there is one. Its
     /// state is no newer than that.
-    pub fn vacant_since(&self) -> Option<SystemTime> {
+    pub fn leaderless_since(&self) -> Option<SystemTime> {
         *self.vacant_since.borrow()
     }
 
@@ -225,7 +225,7 @@ impl<M: Machine> Store<M> {
 pub(super) fn connect<M: Machine, D: Disk>(driver: &Driver<M, D>) -> (Store<M>, Queues<M>) {
     let (request, requests) = mpsc::channel(QUEUED_REQUESTS);
     let (arrival, arrivals) = mpsc::channel(QUEUED_MESSAGES);
-    let vacancy = Vacancy::default();
+    let vacancy = NoLeaderSince::default();
     let store = Store {
         requests: request,
         arrivals: arrival,

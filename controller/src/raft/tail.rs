@@ -7,7 +7,7 @@ use super::record::Link;
 
 /// The size limit is multiplied by this while a snapshot is being sent, because it is useless without the entries after
 /// it.
-const WHILE_SENDING: usize = 8;
+const SNAPSHOT_SEND_FACTOR: usize = 8;
 /// The memory that an entry takes in addition to its encoded bytes.
 const ENTRY_OVERHEAD: usize = 192;
 
@@ -41,7 +41,7 @@ impl Tail {
 
     /// Drops the oldest entries until the rest fits in `bytes`.
     pub(super) fn trim(&mut self, bytes: usize, sending: bool) {
-        let limit = if sending { WHILE_SENDING * bytes } else { bytes };
+        let limit = if sending { SNAPSHOT_SEND_FACTOR * bytes } else { bytes };
         while let Some(Link { entry, length, .. }) = self.links.front() {
             if self.size <= limit {
                 return;

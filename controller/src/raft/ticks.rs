@@ -9,7 +9,7 @@ use super::{
 };
 
 /// Ticks between two pre-vote attempts.
-const ASK_AGAIN_TICKS: usize = 2;
+const PRE_VOTE_RETRY_TICKS: usize = 2;
 
 impl<M: Machine, D: Disk> Driver<M, D> {
     /// Makes a learner forget a silent leader. Voters notice that through elections, in which a learner takes no part;
@@ -43,7 +43,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
     /// A pre-vote commits no peer to anything, so it is retried soon instead of after a whole election timeout.
     fn ask_again_for_votes(&mut self) {
         let raft = &mut self.node.raft;
-        if raft.state == StateRole::PreCandidate && raft.election_elapsed >= ASK_AGAIN_TICKS {
+        if raft.state == StateRole::PreCandidate && raft.election_elapsed >= PRE_VOTE_RETRY_TICKS {
             raft.election_elapsed = 0;
             // An error here recurs with the next message and is reported then; raft's own tick ignores it too.
             let _ = self.node.campaign();

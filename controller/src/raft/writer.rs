@@ -34,7 +34,7 @@ struct Job {
 
 /// State owned by the journal's writer thread.
 #[derive(Debug)]
-pub(super) struct Desk {
+pub(super) struct WriterState {
     pub(super) journal: Journal,
     pub(super) checkpointer: Arc<Checkpointer>,
     /// The previous journal segment is checkpointed into sled when this many bytes of the current one are used.
@@ -42,7 +42,7 @@ pub(super) struct Desk {
 }
 
 impl Writer {
-    pub(super) fn start(mut desk: Desk) -> Result<Self, OpenError> {
+    pub(super) fn start(mut desk: WriterState) -> Result<Self, OpenError> {
         let (jobs, inbox) = mpsc::sync_channel::<Job>(1);
         let body = move || {
             while let Ok(Job { batch, witness, done }) = inbox.recv() {
@@ -87,7 +87,7 @@ impl Drop for Writer {
     }
 }
 
-impl Desk {
+impl WriterState {
     fn write(&mut self, batch: Batch, witness: Witness) -> Result<(), DiskError> {
         match self.journal.needs_checkpoint() {
             Some(sequence) => {

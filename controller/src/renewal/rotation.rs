@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use roster_model::{cause::Brief, time::Timestamp};
+use roster_model::{cause::HumanDuration, time::Timestamp};
 
 use crate::{
     cluster::{ChangeError, Cluster},
@@ -25,7 +25,10 @@ pub(crate) enum RotateError {
          it; remove those that are permanently gone"
     )]
     UnderWay(String),
-    #[error("the CA was just rotated and all certificates are renewed: the old CA is removed within {}", Brief(GRACE))]
+    #[error(
+        "the CA was just rotated and all certificates are renewed: the old CA is removed within {}",
+        HumanDuration(GRACE)
+    )]
     Ending,
     #[error(transparent)]
     Issue(#[from] IssueError),

@@ -84,12 +84,12 @@ impl ClusterState {
         if !self.tracks_data() && edit.state.tracks_data() {
             edit.begin_tracking_data();
         }
-        edit.tell_networks();
+        edit.refresh_network_assignments();
         if matches!(
             entry.command,
             Command::RegisterNode { .. } | Command::RemoveNode { .. } | Command::Configure { .. }
         ) {
-            edit.tell_encryption(self.overlay_is_encrypted());
+            edit.emit_encryption_change(self.overlay_is_encrypted());
         }
         let (changed, events) = (edit.changed, edit.events);
         let outcome = match result {
@@ -106,7 +106,7 @@ impl ClusterState {
     }
 
     /// Applies one change of a plan to this state without recording events, for planning.
-    pub(crate) fn rehearse(&mut self, at: Timestamp, change: &Change) {
+    pub(crate) fn apply_change_silently(&mut self, at: Timestamp, change: &Change) {
         let version = self.version;
         let mut edit = Edit::new(self, version, at);
         edit.silent = true;
@@ -299,7 +299,7 @@ impl<'a> Edit<'a> {
             self.renamed.extend(was.keys().chain(is.keys()).filter(differs).map(|name| (*name).clone()));
         }
         if let Some(before) = before {
-            self.state.addresses.take_back(&before.addresses);
+            self.state.addresses.deallocate(&before.addresses);
             if self.state.tracks_data() && before.task_spec().full_host_name() != service.task_spec().full_host_name() {
                 self.renamed.extend(is.keys().map(|name| (*name).clone()));
             }
@@ -326,7 +326,7 @@ impl<'a> Edit<'a> {
         let after = index::offer(&task);
         match (before, after) {
             (None, Some(_)) => self.state.addresses.give(&task.addresses),
-            (Some(_), None) => self.state.addresses.take_back(&task.addresses),
+            (Some(_), None) => self.state.addresses.deallocate(&task.addresses),
             _ => {}
         }
         if before != after {
@@ -381,7 +381,7 @@ impl<'a> Edit<'a> {
         self.drop_unused_files();
     }
 
-    fn tell(&mut self, subject: Subject, message: impl FnOnce() -> String, cause: Option<&Cause>) {
+    fn emit(&mut self, subject: Subject, message: impl FnOnce() -> String, cause: Option<&Cause>) {
         if !self.silent {
             let event =
                 Event { version: self.version, at: self.at, subject, message: message(), cause: cause.cloned() };
@@ -389,23 +389,23 @@ impl<'a> Edit<'a> {
         }
     }
 
-    fn tell_service(&mut self, service: &ServiceId, message: impl FnOnce() -> String) {
-        self.tell(Subject::Service { service: service.clone() }, message, None);
+    fn emit_service(&mut self, service: &ServiceId, message: impl FnOnce() -> String) {
+        self.emit(Subject::Service { service: service.clone() }, message, None);
     }
 
-    fn tell_service_why(&mut self, service: &ServiceId, message: String, cause: &Cause) {
-        self.tell(Subject::Service { service: service.clone() }, || message, Some(cause));
+    fn emit_service_with_cause(&mut self, service: &ServiceId, message: String, cause: &Cause) {
+        self.emit(Subject::Service { service: service.clone() }, || message, Some(cause));
     }
 
-    fn tell_node(&mut self, node: &NodeId, message: impl FnOnce() -> String) {
-        self.tell(Subject::Node { node: node.clone() }, message, None);
+    fn emit_node(&mut self, node: &NodeId, message: impl FnOnce() -> String) {
+        self.emit(Subject::Node { node: node.clone() }, message, None);
     }
 
-    fn tell_task(&mut self, task: &Task, message: impl FnOnce() -> String) {
+    fn emit_task(&mut self, task: &Task, message: impl FnOnce() -> String) {
         if self.silent {
             return;
         }
         let subject = Subject::Task { task: task.id.clone(), service: task.service.clone(), slot: task.slot.clone() };
-        self.tell(subject, message, task.status.cause.as_ref());
+        self.emit(subject, message, task.status.cause.as_ref());
     }
 }

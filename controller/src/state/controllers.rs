@@ -75,13 +75,13 @@ const SECOND: u64 = 1_000_000;
 const DAY: u64 = 24 * 60 * 60 * SECOND;
 
 /// The minimum nonzero value of the durations that may be 0.
-pub const SHORTEST_DELAY: u64 = SECOND;
+pub const MIN_DELAY: u64 = SECOND;
 
 /// The minimum certificate lifetime, which leaves time for renewal.
-pub const SHORTEST_CERTIFICATE: u64 = 60 * SECOND;
+pub const MIN_CERTIFICATE_LIFETIME: u64 = 60 * SECOND;
 
 /// The maximum certificate lifetime; a longer one is most likely a mistake.
-pub const LONGEST_CERTIFICATE: u64 = 3_650 * DAY;
+pub const MAX_CERTIFICATE_LIFETIME: u64 = 3_650 * DAY;
 
 impl Default for Settings {
     fn default() -> Self {
@@ -128,7 +128,7 @@ impl ClusterState {
 
     /// The state after restoring a backup: `me` is the only controller, and the certificates of the others are revoked.
     pub fn restored(mut self, me: ControllerInfo, at: Timestamp) -> Self {
-        self.outrun(at);
+        self.advance_version(at);
         let security = Arc::make_mut(&mut self.security);
         for gone in self.controllers.values().filter(|gone| gone.name != me.name) {
             let holder = Holder::Controller(gone.name.to_string());
@@ -145,7 +145,7 @@ impl ClusterState {
     /// controllers are removed and their certificates revoked. `Err` says what must be done first.
     pub fn recovered(&self, me: PeerId, lost: &BTreeSet<PeerId>, at: Timestamp) -> Result<Self, Refusal> {
         let mut next = self.clone();
-        next.outrun(at);
+        next.advance_version(at);
         if let Some(own) = next.controllers.get_mut(&me) {
             let own = Arc::make_mut(own);
             (own.spare, own.leaving, own.silent_since) = (false, false, None);
@@ -163,7 +163,7 @@ impl ClusterState {
 
     /// Advances the version past any that was issued but is unknown to this state, so that agents accept new
     /// assignments.
-    fn outrun(&mut self, at: Timestamp) {
+    fn advance_version(&mut self, at: Timestamp) {
         // Higher than a million commands per second could have reached by now.
         let by_the_clock = (at.0 / SECOND) << 20;
         let version = Version(by_the_clock.max(self.version.0 + 1));

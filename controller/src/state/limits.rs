@@ -20,7 +20,7 @@ pub const MAX_SERVICES: usize = 1_000;
 pub const MAX_REPLICAS: u32 = 10_000;
 
 /// Replicas of all replicated services together.
-pub const MAX_WANTED: u64 = 50_000;
+pub const MAX_TOTAL_REPLICAS: u64 = 50_000;
 
 pub const MAX_NODES: usize = 5_000;
 

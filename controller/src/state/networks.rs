@@ -28,7 +28,7 @@ use super::{ClusterState, Service};
 
 /// The pool from which the controller allocates subnets: 1,024 subnets of 4,094 addresses each.
 const POOL: (Ipv4Addr, u8) = (Ipv4Addr::new(10, 192, 0, 0), 10);
-const PIECE: u8 = 20;
+const SUBNET_PREFIX: u8 = 20;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Network {
@@ -124,7 +124,7 @@ impl Addresses {
         }
     }
 
-    pub(super) fn take_back(&mut self, addresses: &BTreeMap<NetworkName, Ipv4Addr>) {
+    pub(super) fn deallocate(&mut self, addresses: &BTreeMap<NetworkName, Ipv4Addr>) {
         for (network, address) in addresses {
             let Some(given) = self.given.get_mut(network) else { continue };
             given.remove(address);
@@ -159,7 +159,7 @@ impl Addresses {
     }
 
     /// Whether the address is allocated or statically reserved.
-    fn is_spoken_for(&self, network: &NetworkName, address: Ipv4Addr) -> bool {
+    fn is_allocated_or_reserved(&self, network: &NetworkName, address: Ipv4Addr) -> bool {
         self.is_given(network, address) || self.fixed.contains_key(&(network.clone(), address))
     }
 
@@ -171,14 +171,15 @@ impl Addresses {
 /// A subnet that neither another network nor a host uses. One that shadows part of a wider host route is chosen only as
 /// a last resort.
 pub(super) fn free_subnet(state: &ClusterState) -> Option<Subnet> {
-    let piece = |n: u32| Subnet::new(Ipv4Addr::from(u32::from(POOL.0) + (n << (32 - PIECE))), PIECE).ok();
+    let piece =
+        |n: u32| Subnet::new(Ipv4Addr::from(u32::from(POOL.0) + (n << (32 - SUBNET_PREFIX))), SUBNET_PREFIX).ok();
     let claims = || state.nodes.values().flat_map(|node| &node.description.claims);
     let others = |subnet: &Subnet| {
         state.networks.values().all(|other| !subnet.overlaps(other.subnet.network(), other.subnet.prefix()))
     };
     let untouched = |subnet: &Subnet| !claims().any(|claim| subnet.overlaps(claim.address, claim.prefix));
     let usable = |subnet: &Subnet| !claims().any(|claim| claim.takes_from(*subnet));
-    let pieces = || (0..1 << (PIECE - POOL.1)).filter_map(piece).filter(others);
+    let pieces = || (0..1 << (SUBNET_PREFIX - POOL.1)).filter_map(piece).filter(others);
     pieces().find(untouched).or_else(|| pieces().find(usable))
 }
 
@@ -228,7 +229,7 @@ impl ClusterState {
 
     /// Picks a free address of the network for the holder with this name.
     pub(super) fn pick(&self, network: &Network, holder: &str) -> Result<Ipv4Addr, Cause> {
-        let is_taken = |address| self.addresses.is_spoken_for(&network.name, address);
+        let is_taken = |address| self.addresses.is_allocated_or_reserved(&network.name, address);
         network.pick(holder, is_taken).ok_or_else(|| self.full(network))
     }
 
@@ -273,7 +274,7 @@ impl ClusterState {
     /// The networks that the node's tasks are attached to, or that its host-network tasks use for DNS.
     pub(crate) fn networks_on(&self, node: &NodeId) -> BTreeSet<&NetworkName> {
         let as_guest = |task: &Task| {
-            let name = self.task_spec(task)?.guest_of(&task.service.stack)?;
+            let name = self.task_spec(task)?.dns_network(&task.service.stack)?;
             self.networks.get(&name).map(|network| &network.name)
         };
         self.tasks_on(node).flat_map(|task| task.addresses.keys().chain(as_guest(task))).collect()
@@ -308,7 +309,7 @@ impl ClusterState {
         self.services.values().filter(move |service| {
             self.specs_in_force(service).any(|spec| {
                 spec.networks.iter().any(|connection| connection.network == *network)
-                    || spec.guest_of(&service.id.stack).as_ref() == Some(network)
+                    || spec.dns_network(&service.id.stack).as_ref() == Some(network)
             })
         })
     }

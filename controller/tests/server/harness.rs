@@ -13,7 +13,7 @@ use roster_model::{
     time::Timestamp,
 };
 use roster_proto::{
-    whole::{self, Versions},
+    paging::{self, Versions},
     wire::{self, control_client::ControlClient, controller_message::Message, dispatch_client::DispatchClient},
 };
 use roster_tls::KeyAndRequest;
@@ -108,7 +108,7 @@ impl Controller {
 }
 
 pub(crate) async fn nodes(control: &ControlClient<Channel>) -> Result<wire::ListNodesResponse, Status> {
-    whole::listing(async || control.clone().list_nodes(wire::ListNodesRequest {}).await).await
+    paging::listing(async || control.clone().list_nodes(wire::ListNodesRequest {}).await).await
 }
 
 async fn node_becomes(control: ControlClient<Channel>, name: &str, state: wire::node::State) {

@@ -2,9 +2,9 @@
 //! wire protocol and create no containers.
 
 mod cluster;
-mod doors;
 mod harness;
 mod images;
+mod listeners;
 mod live;
 mod logs;
 mod members;

@@ -2,9 +2,9 @@
 
 mod changes;
 mod crashes;
+mod leaderless;
 mod rescue;
 mod snapshots;
-mod vacant;
 mod versions;
 
 use std::{
@@ -14,7 +14,7 @@ use std::{
 
 use roster_controller::{Listeners, RunError, config::Config, run};
 use roster_proto::{
-    whole,
+    paging,
     wire::{
         self, cluster_client::ClusterClient, control_client::ControlClient, controller::Role, local_client::LocalClient,
     },
@@ -196,7 +196,7 @@ impl Member {
     async fn services(&self) -> Result<Vec<String>, Status> {
         let request = wire::ListServicesRequest { filter: None };
         let control = self.control();
-        let listed = whole::listing(async || control.clone().list_services(request.clone()).await).await?;
+        let listed = paging::listing(async || control.clone().list_services(request.clone()).await).await?;
         Ok(listed.services.into_iter().map(|service| service.id).collect())
     }
 

@@ -110,7 +110,7 @@ impl Secured {
             loop {
                 let stranger = self.stranger().await;
                 let Ok(channel) = stranger else {
-                    look_again().await;
+                    poll_delay().await;
                     continue;
                 };
                 let request = tonic_health::pb::HealthCheckRequest { service: String::new() };
@@ -158,7 +158,7 @@ impl Secured {
 }
 
 /// Pauses between polls, because a busy loop would starve the awaited event.
-pub(crate) async fn look_again() {
+pub(crate) async fn poll_delay() {
     tokio::time::sleep(Duration::from_millis(5)).await;
 }
 

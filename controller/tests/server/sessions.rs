@@ -1,7 +1,7 @@
 //! What an agent's session may and may not do.
 
 use roster_proto::{
-    whole,
+    paging,
     wire::{self, agent_message::Message, dispatch_client::DispatchClient},
 };
 use tokio::sync::mpsc;
@@ -174,7 +174,7 @@ async fn statuses_of_another_nodes_tasks_change_nothing() {
 
     let request = wire::ListTasksRequest { filter: None, all: true };
     let control = controller.control();
-    let listed = whole::listing(async || control.clone().list_tasks(request.clone()).await).await;
+    let listed = paging::listing(async || control.clone().list_tasks(request.clone()).await).await;
     let tasks = listed.expect("list").tasks;
     assert_eq!(tasks, seen.tasks);
     controller.stop().await;

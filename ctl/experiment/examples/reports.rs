@@ -3,7 +3,7 @@
 
 use std::{error::Error, fs, path::PathBuf};
 
-use roster_experiment::{Experiment, Folder, Run, compare, summary};
+use roster_experiment::{Experiment, ResultsDir, Run, compare, summary};
 
 #[path = "../tests/whole/sample.rs"]
 mod sample;
@@ -15,7 +15,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let better = self::replicas(&mut Sample::new(10), 1.15);
     let all = [("replicas", &replicas), ("images", &images()), ("categories", &categories()), ("rates", &rates())];
     for (name, (experiment, runs)) in all {
-        let (mut folder, before) = Folder::open(&dir.join(name), experiment)?;
+        let (mut folder, before) = ResultsDir::open(&dir.join(name), experiment)?;
         for run in &runs[before.len()..] {
             folder.add(run)?;
         }

@@ -2,9 +2,9 @@
 
 use crate::{
     Experiment, Kind, Limit,
-    figures::{Figures, StepFigures, percentiles},
-    grid::{Grid, Place, Series},
+    grid::{CellRuns, Grid, Series},
     number::{percent, rate, time, times},
+    run_stats::{RunStats, StepStats, percentiles},
     statistics::{Median, Ratio, Verdict, median},
 };
 
@@ -22,7 +22,7 @@ pub(crate) fn limit(limit: &Limit) -> String {
     parts.join(" and ")
 }
 
-pub(crate) fn question(experiment: &Experiment, runs: &[Figures]) -> String {
+pub(crate) fn question(experiment: &Experiment, runs: &[RunStats]) -> String {
     let varied: Vec<String> = experiment
         .vary
         .iter()
@@ -43,7 +43,7 @@ pub(crate) fn question(experiment: &Experiment, runs: &[Figures]) -> String {
 }
 
 /// The result in one to three sentences.
-pub(crate) fn answer(experiment: &Experiment, runs: &[Figures]) -> Vec<String> {
+pub(crate) fn answer(experiment: &Experiment, runs: &[RunStats]) -> Vec<String> {
     if runs.is_empty() {
         return vec!["Nothing was measured yet.".to_owned()];
     }
@@ -60,7 +60,7 @@ pub(crate) fn answer(experiment: &Experiment, runs: &[Figures]) -> Vec<String> {
 }
 
 /// A sentence on how many runs are missing, or `None` if the experiment is complete.
-pub(crate) fn missing(experiment: &Experiment, runs: &[Figures]) -> Option<String> {
+pub(crate) fn missing(experiment: &Experiment, runs: &[RunStats]) -> Option<String> {
     let cells: usize = experiment.vary.iter().map(|varied| varied.values.len()).product();
     let wanted = cells * experiment.repetitions as usize;
     let mut done: Vec<_> =
@@ -89,7 +89,8 @@ fn capacity(experiment: &Experiment, grid: &Grid) -> Vec<String> {
         return vec![format!("Not even the lowest rate met {kept}.")];
     }
     let carries = format!("{} requests per second{} with {kept}", rate(most.value), between(&most));
-    let mut sentences = vec![format!("{} {carries}{}.", subject(grid, series, best), than_least(grid, series, best))];
+    let mut sentences =
+        vec![format!("{} {carries}{}.", subject(grid, series, best), versus_baseline(grid, series, best))];
     let mut more = series.places.iter().filter(|place| place.replicas > best.replicas && place.capacity().is_some());
     if let (Some(replicas), Some(_)) = (best.replicas, more.next()) {
         sentences.push(format!("Scaling beyond {replicas} did not increase throughput."));
@@ -111,7 +112,7 @@ fn capacity(experiment: &Experiment, grid: &Grid) -> Vec<String> {
 }
 
 /// `4 replicas of web sustain`, `With shop:2, the stack sustains`
-fn subject(grid: &Grid, series: &Series, place: &Place) -> String {
+fn subject(grid: &Grid, series: &Series, place: &CellRuns) -> String {
     let with = if series.name.is_empty() { String::new() } else { format!("With {}, ", series.name) };
     match (grid.service, place.replicas) {
         (Some(service), Some(1)) => format!("{with}1 replica of {service} sustains"),
@@ -122,7 +123,7 @@ fn subject(grid: &Grid, series: &Series, place: &Place) -> String {
 }
 
 /// A clause that compares the best cell with the lowest replica count, or with the only other series.
-fn than_least(grid: &Grid, series: &Series, best: &Place) -> String {
+fn versus_baseline(grid: &Grid, series: &Series, best: &CellRuns) -> String {
     let other = match grid.service {
         Some(_) => series.places.first().filter(|first| first.replicas != best.replicas).map(|first| {
             let replicas = first.replicas.unwrap_or_default();
@@ -153,10 +154,10 @@ pub(crate) fn within(ratio: &Ratio) -> String {
 }
 
 /// A step of a valid run, with the series and cell that it belongs to.
-type Whose<'a> = (&'a Series<'a>, &'a Place<'a>, &'a StepFigures);
+type CellStep<'a> = (&'a Series<'a>, &'a CellRuns<'a>, &'a StepStats);
 
 fn rates(experiment: &Experiment, grid: &Grid) -> Vec<String> {
-    let steps: Vec<Whose> = grid
+    let steps: Vec<CellStep> = grid
         .places()
         .flat_map(|(series, place)| place.runs.iter().map(move |run| (series, place, run)))
         .filter(|(_, _, run)| run.kind == Kind::Rates && run.doubts.is_empty())
@@ -169,9 +170,9 @@ fn rates(experiment: &Experiment, grid: &Grid) -> Vec<String> {
     }]
 }
 
-fn held(limit: &str, grid: &Grid, steps: &[Whose]) -> String {
+fn held(limit: &str, grid: &Grid, steps: &[CellStep]) -> String {
     let all = steps.len();
-    let missed: Vec<&Whose> = steps.iter().filter(|(_, _, step)| step.held == Some(false)).collect();
+    let missed: Vec<&CellStep> = steps.iter().filter(|(_, _, step)| step.held == Some(false)).collect();
     match missed.iter().min_by(|a, b| a.2.rate.total_cmp(&b.2.rate)) {
         None => format!("Yes: all {all} steps met {limit}."),
         Some((series, place, step)) => format!(
@@ -184,7 +185,7 @@ fn held(limit: &str, grid: &Grid, steps: &[Whose]) -> String {
 }
 
 /// Describes the p99 latency at the highest rate, which is the most informative one.
-fn slowest(experiment: &Experiment, grid: &Grid, steps: &[Whose]) -> String {
+fn slowest(experiment: &Experiment, grid: &Grid, steps: &[CellStep]) -> String {
     let highest = steps.iter().map(|(_, _, step)| step.rate).fold(0.0, f64::max);
     let told = percentiles(experiment).iter().position(|percentile| *percentile == 99.0);
     let mut times: Vec<(f64, String)> = grid

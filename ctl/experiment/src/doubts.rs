@@ -2,16 +2,16 @@
 
 use crate::{
     Kind,
-    figures::{Figures, StepFigures},
     number::{rate, time},
+    run_stats::{RunStats, StepStats},
     statistics::halves,
 };
 
 /// Returns a message if latency was not in a steady state during the measurement. Fault runs are not expected to be
 /// steady.
-pub(crate) fn unsteady(run: &Figures, percentiles: &[f64]) -> Option<String> {
+pub(crate) fn unsteady(run: &RunStats, percentiles: &[f64]) -> Option<String> {
     let typical = percentiles.iter().position(|percentile| *percentile == 50.0)?;
-    let told = |step: &&StepFigures| match run.kind {
+    let told = |step: &&StepStats| match run.kind {
         Kind::Capacity => Some(step.rate) == run.capacity,
         Kind::Rates => true,
         Kind::Faults | Kind::Own => false,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     Experiment, Kind, Varied,
-    figures::Figures,
+    run_stats::RunStats,
     statistics::{Interval, Median, Ratio, median, ratio},
 };
 
@@ -22,23 +22,23 @@ pub(crate) struct Series<'a> {
     key: Vec<usize>,
     /// Empty if there is only one series.
     pub(crate) name: String,
-    pub(crate) places: Vec<Place<'a>>,
+    pub(crate) places: Vec<CellRuns<'a>>,
 }
 
 /// All runs of one cell.
 #[derive(Debug)]
-pub(crate) struct Place<'a> {
+pub(crate) struct CellRuns<'a> {
     /// `None` if no replica count varies.
     pub(crate) replicas: Option<u32>,
-    pub(crate) runs: Vec<&'a Figures>,
+    pub(crate) runs: Vec<&'a RunStats>,
 }
 
 impl<'a> Grid<'a> {
-    pub(crate) fn new(experiment: &'a Experiment, runs: &'a [Figures]) -> Self {
+    pub(crate) fn new(experiment: &'a Experiment, runs: &'a [RunStats]) -> Self {
         let vary = &experiment.vary;
         let axis = vary.iter().position(|varied| varied.is_replicas && varied.values.len() > 1);
         let others: Vec<usize> = (0..vary.len()).filter(|at| Some(*at) != axis && vary[*at].values.len() > 1).collect();
-        let mut sorted: BTreeMap<Vec<usize>, BTreeMap<Option<u32>, Vec<&Figures>>> = BTreeMap::new();
+        let mut sorted: BTreeMap<Vec<usize>, BTreeMap<Option<u32>, Vec<&RunStats>>> = BTreeMap::new();
         for run in runs {
             let place = |at: &usize| vary[*at].values.iter().position(|value| *value == run.cell[*at]);
             // Runs with an unknown value sort last.
@@ -49,18 +49,18 @@ impl<'a> Grid<'a> {
         let series = sorted.into_iter().map(|(key, places)| {
             let first = places.values().flatten().next();
             let name = first.map(|run| name(vary, &others, &run.cell)).unwrap_or_default();
-            let places = places.into_iter().map(|(replicas, runs)| Place { replicas, runs }).collect();
+            let places = places.into_iter().map(|(replicas, runs)| CellRuns { replicas, runs }).collect();
             Series { key, name, places }
         });
         Self { service: axis.map(|at| vary[at].name.as_str()), series: series.collect() }
     }
 
-    pub(crate) fn places(&self) -> impl Iterator<Item = (&Series<'a>, &Place<'a>)> {
+    pub(crate) fn places(&self) -> impl Iterator<Item = (&Series<'a>, &CellRuns<'a>)> {
         self.series.iter().flat_map(|series| series.places.iter().map(move |place| (series, place)))
     }
 
     /// `web × 4, shop:2`
-    pub(crate) fn name(&self, series: &Series, place: &Place) -> String {
+    pub(crate) fn name(&self, series: &Series, place: &CellRuns) -> String {
         let replicas = self.service.zip(place.replicas).map(|(service, count)| format!("{service} × {count}"));
         let series = Some(series.name.clone()).filter(|name| !name.is_empty());
         let parts: Vec<String> = replicas.into_iter().chain(series).collect();
@@ -68,7 +68,7 @@ impl<'a> Grid<'a> {
     }
 
     /// ` with web × 4, shop:2`, or an empty string if nothing varies.
-    pub(crate) fn with(&self, series: &Series, place: &Place) -> String {
+    pub(crate) fn with(&self, series: &Series, place: &CellRuns) -> String {
         let nothing = place.replicas.is_none() && series.name.is_empty();
         if nothing { String::new() } else { format!(" with {}", self.name(series, place)) }
     }
@@ -86,7 +86,7 @@ impl<'a> Grid<'a> {
     }
 }
 
-impl Place<'_> {
+impl CellRuns<'_> {
     /// The capacities of the valid runs. A run that met the limit at no rate counts as 0.
     pub(crate) fn capacities(&self) -> Vec<f64> {
         self.trusted().map(|run| run.capacity.unwrap_or(0.0)).collect()
@@ -94,7 +94,7 @@ impl Place<'_> {
 
     /// For each valid run, the next higher rate, which missed the limit. The true capacity lies between the two.
     fn missed(&self) -> Vec<f64> {
-        let next = |run: &Figures| {
+        let next = |run: &RunStats| {
             let capacity = run.capacity.unwrap_or(0.0);
             let above = run.steps.iter().map(|step| step.rate).filter(|rate| *rate > capacity);
             above.min_by(f64::total_cmp).unwrap_or(capacity)
@@ -102,7 +102,7 @@ impl Place<'_> {
         self.trusted().map(next).collect()
     }
 
-    fn trusted(&self) -> impl Iterator<Item = &Figures> {
+    fn trusted(&self) -> impl Iterator<Item = &RunStats> {
         let runs = self.runs.iter().copied();
         runs.filter(|run| run.kind == Kind::Capacity && run.doubts.is_empty())
     }
@@ -114,7 +114,7 @@ impl Place<'_> {
     }
 
     /// The ratio of this cell's capacity to `other`'s.
-    pub(crate) fn ratio(&self, other: &Place) -> Option<Ratio> {
+    pub(crate) fn ratio(&self, other: &CellRuns) -> Option<Ratio> {
         let held = ratio(&self.capacities(), &other.capacities())?;
         let least = ratio(&self.capacities(), &other.missed())?.interval;
         let most = ratio(&self.missed(), &other.capacities())?.interval;

@@ -2,8 +2,6 @@
 
 mod answer;
 mod doubts;
-mod figures;
-mod folder;
 mod grid;
 pub mod histogram;
 mod html;
@@ -14,16 +12,18 @@ mod number;
 mod plot;
 mod record;
 mod report;
+mod results_dir;
+mod run_stats;
 mod schedule;
 mod search;
 pub mod statistics;
 
 pub use self::{
-    folder::{Folder, FolderError},
     latency::Latency,
     measured::merged,
     record::{Bound, Cell, Event, Experiment, Kind, Limit, Output, Run, Second, Step, Varied},
     report::{compare, summary},
+    results_dir::{ResultsDir, ResultsDirError},
     schedule::{Pace, Planned, cells, runs},
-    search::{Search, leaps},
+    search::{Search, ramp_rates},
 };

@@ -1,12 +1,5 @@
 //! Presents an experiment's results: a self-contained HTML page, and a short summary for the terminal.
 
-use crate::{
-    Experiment, Run,
-    answer::{answer, missing, question},
-    figures::{Figures, percentiles},
-    grid::Grid,
-};
-
 mod capacity;
 mod comparison;
 mod differences;
@@ -19,9 +12,15 @@ mod timeline;
 
 use self::page::{Page, Table, number, words};
 pub use self::{comparison::compare, summary::summary};
+use crate::{
+    Experiment, Run,
+    answer::{answer, missing, question},
+    grid::Grid,
+    run_stats::{RunStats, percentiles},
+};
 
 /// Renders the HTML report. `notes` are warnings that cannot be derived from the runs.
-pub(crate) fn report(experiment: &Experiment, runs: &[Figures], notes: &[String]) -> String {
+pub(crate) fn report(experiment: &Experiment, runs: &[RunStats], notes: &[String]) -> String {
     let mut page = Page::new(&experiment.name);
     page.heading(1, &experiment.name);
     if experiment.quick {
@@ -50,7 +49,7 @@ pub(crate) fn report(experiment: &Experiment, runs: &[Figures], notes: &[String]
 }
 
 /// Plots, tables and excluded runs: the sections shared by single reports and comparisons.
-fn results(page: &mut Page, experiment: &Experiment, runs: &[Figures], notes: &[String]) {
+fn results(page: &mut Page, experiment: &Experiment, runs: &[RunStats], notes: &[String]) {
     let grid = Grid::new(experiment, runs);
     capacity::write(page, experiment, &grid, runs);
     latency::write(page, experiment, &grid);
@@ -64,7 +63,7 @@ fn doubts(page: &mut Page, grid: &Grid, notes: &[String]) {
     for note in notes {
         page.text(note);
     }
-    let (doubtful, remarkable) = (said(grid, |run| &run.doubts), said(grid, |run| &run.remarks));
+    let (doubtful, remarkable) = (message_rows(grid, |run| &run.doubts), message_rows(grid, |run| &run.remarks));
     if notes.is_empty() && doubtful.is_empty() && remarkable.is_empty() {
         page.text("No problems were found.");
     }
@@ -81,7 +80,7 @@ fn doubts(page: &mut Page, grid: &Grid, notes: &[String]) {
 }
 
 /// One row per message about a run, ordered by run number.
-fn said<'a>(grid: &'a Grid, of: impl Fn(&'a Figures) -> &'a [String]) -> Vec<Vec<String>> {
+fn message_rows<'a>(grid: &'a Grid, of: impl Fn(&'a RunStats) -> &'a [String]) -> Vec<Vec<String>> {
     let mut rows = Vec::new();
     for (series, place) in grid.places() {
         for run in &place.runs {
@@ -94,7 +93,7 @@ fn said<'a>(grid: &'a Grid, of: impl Fn(&'a Figures) -> &'a [String]) -> Vec<Vec
     rows.into_iter().map(|(_, row)| row).collect()
 }
 
-fn figures(experiment: &Experiment, runs: &[Run]) -> Vec<Figures> {
+fn figures(experiment: &Experiment, runs: &[Run]) -> Vec<RunStats> {
     let percentiles = percentiles(experiment);
-    runs.iter().map(|run| Figures::new(run, &percentiles)).collect()
+    runs.iter().map(|run| RunStats::new(run, &percentiles)).collect()
 }

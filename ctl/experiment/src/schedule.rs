@@ -31,7 +31,7 @@ pub struct Pace {
 }
 
 /// Estimated time to deploy a stack and remove it again.
-const AROUND: Duration = Duration::from_secs(12);
+const STACK_OVERHEAD: Duration = Duration::from_secs(12);
 /// Typical number of steps in a capacity search.
 const STEPS: u32 = 8;
 
@@ -77,9 +77,9 @@ impl Pace {
             Kind::Rates => self.step * rates,
             Kind::Faults => self.faulted + self.recovery,
             // The duration of a custom generator is unknown.
-            Kind::Own => return AROUND + self.faulted,
+            Kind::Own => return STACK_OVERHEAD + self.faulted,
         };
-        AROUND + self.warm_up + measuring
+        STACK_OVERHEAD + self.warm_up + measuring
     }
 }
 

@@ -21,12 +21,12 @@ const CREDIT: Duration = Duration::from_millis(50);
 /// milliseconds late matters little.
 const WORK: Duration = Duration::from_millis(200);
 
-struct Turns {
+struct RateLimiter {
     every: Duration,
     next: Mutex<Instant>,
 }
 
-impl Turns {
+impl RateLimiter {
     /// Takes the next time slot and returns when to send the response.
     fn take(&self) -> Instant {
         let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
@@ -38,7 +38,7 @@ impl Turns {
 
 fn main() -> Result<(), Box<dyn Error>> {
     let rate: f64 = env::args().nth(1).ok_or("usage: limited REQUESTS_A_SECOND")?.parse()?;
-    let turns = Arc::new(Turns { every: Duration::from_secs_f64(1.0 / rate), next: Mutex::new(Instant::now()) });
+    let turns = Arc::new(RateLimiter { every: Duration::from_secs_f64(1.0 / rate), next: Mutex::new(Instant::now()) });
     for connection in TcpListener::bind((Ipv4Addr::UNSPECIFIED, 8080))?.incoming() {
         let (connection, turns) = (connection?, Arc::clone(&turns));
         // A failed connection does not affect the others.
@@ -47,7 +47,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-fn serve(connection: &TcpStream, turns: &Turns) -> io::Result<()> {
+fn serve(connection: &TcpStream, turns: &RateLimiter) -> io::Result<()> {
     connection.set_nodelay(true)?;
     let mut lines = BufReader::new(connection).lines();
     // An empty line ends a request without a body.

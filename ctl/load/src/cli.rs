@@ -15,22 +15,22 @@ use super::{
     pool::Limits,
     random::random,
     request::{Header, Request, Url},
-    tally::LONGEST,
+    tally::MAX_LATENCY,
 };
 
 /// Default for `--connections`.
-const MOST_CONNECTIONS: u32 = 1000;
-const CLOSED_CONNECTIONS: u32 = 50;
+const DEFAULT_MAX_CONNECTIONS: u32 = 1000;
+const CLOSED_LOOP_CONNECTIONS: u32 = 50;
 /// One connection is kept open per this many requests per second, within the bounds below.
-const RATE_OF_CONNECTION: f64 = 10.0;
-const KEPT_OPEN: (u32, u32) = (10, 100);
+const RATE_PER_CONNECTION: f64 = 10.0;
+const MIN_POOL_BOUNDS: (u32, u32) = (10, 100);
 
 /// Delay before the start, to open the first connections.
-const LEAD: Duration = Duration::from_millis(100);
+const START_DELAY: Duration = Duration::from_millis(100);
 /// How far `--at` may be in the past, to allow for clock skew between hosts and for startup time.
-const LATEST_START: Duration = Duration::from_secs(1);
+const MAX_START_LAG: Duration = Duration::from_secs(1);
 /// An `--at` further in the future than this is most likely a mistake.
-const FURTHEST_START: Duration = Duration::from_secs(24 * 60 * 60);
+const MAX_START_AHEAD: Duration = Duration::from_secs(24 * 60 * 60);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -110,7 +110,7 @@ fn duration(text: &str) -> Result<Duration, String> {
 }
 
 fn timeout(text: &str) -> Result<Duration, String> {
-    duration(text)?.le(&LONGEST).then(|| duration(text)).ok_or("latencies are measured up to 60s")?
+    duration(text)?.le(&MAX_LATENCY).then(|| duration(text)).ok_or("latencies are measured up to 60s")?
 }
 
 fn body(text: &str) -> Result<Body, String> {
@@ -150,11 +150,11 @@ impl Cli {
         let (load, fewest, most) = match self.rate {
             Rate::PerSecond(rate) => {
                 let arrivals = Arrivals::new(self.count(rate), self.span, self.seed.unwrap_or_else(random));
-                let fewest = ((rate / RATE_OF_CONNECTION) as u32).clamp(KEPT_OPEN.0, KEPT_OPEN.1);
-                (Load::Open(Box::new(arrivals)), fewest, self.connections.unwrap_or(MOST_CONNECTIONS))
+                let fewest = ((rate / RATE_PER_CONNECTION) as u32).clamp(MIN_POOL_BOUNDS.0, MIN_POOL_BOUNDS.1);
+                (Load::Open(Box::new(arrivals)), fewest, self.connections.unwrap_or(DEFAULT_MAX_CONNECTIONS))
             }
             Rate::Max => {
-                let most = self.connections.unwrap_or(CLOSED_CONNECTIONS);
+                let most = self.connections.unwrap_or(CLOSED_LOOP_CONNECTIONS);
                 (Load::Closed(most as usize), most, most)
             }
         };
@@ -164,12 +164,12 @@ impl Cli {
 
     fn start(&self) -> Result<Instant, Error> {
         let now = Instant::now();
-        let Some(at) = self.at else { return Ok(now + LEAD) };
+        let Some(at) = self.at else { return Ok(now + START_DELAY) };
         let at = UNIX_EPOCH + Duration::from_millis(at);
         match at.duration_since(SystemTime::now()) {
-            Ok(left) if left > FURTHEST_START => Err(Error::Far),
+            Ok(left) if left > MAX_START_AHEAD => Err(Error::Far),
             Ok(left) => Ok(now + left),
-            Err(past) if past.duration() > LATEST_START => Err(Error::Past(past.duration())),
+            Err(past) if past.duration() > MAX_START_LAG => Err(Error::Past(past.duration())),
             Err(_) => Ok(now),
         }
     }

@@ -8,11 +8,8 @@ use std::{
 
 use mio::{Interest, Registry, Token, net::TcpStream};
 
-use super::{
-    answer::{Answer, Reader},
-    request::Request,
-    tally::Failure,
-};
+use super::{request::Request, tally::Failure};
+use crate::http_response::{HttpResponse, Reader};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
@@ -82,12 +79,12 @@ impl Connection {
 
     /// Continues writing the request and reading the response. Returns `None` until the response is complete.
     /// `is_closed`: the server has closed the connection.
-    pub(super) fn go_on(
+    pub(super) fn advance_request(
         &mut self,
         request: &Request,
         buffer: &mut [u8],
         is_closed: bool,
-    ) -> Result<Option<Answer>, Failure> {
+    ) -> Result<Option<HttpResponse>, Failure> {
         if self.written < request.bytes.len() {
             self.write(request).map_err(|error| Failure::from(&error))?;
         }
@@ -97,7 +94,7 @@ impl Connection {
                 Ok(length) => {
                     if let Some(answer) = self.reader.read(&buffer[..length]).map_err(Failure::Malformed)? {
                         let keeps = answer.keeps && !is_closed && self.written == request.bytes.len();
-                        return Ok(Some(Answer { keeps, ..answer }));
+                        return Ok(Some(HttpResponse { keeps, ..answer }));
                     }
                     // A short read drained the socket; more data will trigger another event.
                     if length < buffer.len() && !is_closed {

@@ -17,24 +17,24 @@ use roster_experiment::{Second, line::End};
 
 use super::{
     arrivals::Arrivals,
-    names::Addresses,
-    pool::{Id, Limits, News, Pool},
+    pool::{Id, Limits, Pool, PoolEvent},
     request::Request,
     tally::{Failure, Tally, histogram, micros},
     wake::{Alarm, OUTPUT, SIGNALS, TIMER},
 };
+use crate::resolver::Addresses;
 
 /// Grace period for outstanding responses after SIGINT or SIGTERM.
-const LAST_WAIT: Duration = Duration::from_millis(500);
+const GRACE_PERIOD: Duration = Duration::from_millis(500);
 /// Due requests are sent in batches of this size, so that responses are read in between.
-const PORTION: usize = 64;
+const BATCH_SIZE: usize = 64;
 const EVENTS: usize = 256;
 
 /// Thresholds above which the generator itself may have been the bottleneck.
 const BUSY: f64 = 0.8;
 const LATE: Duration = Duration::from_millis(1);
 /// A send delay below the median latency divided by this is also negligible.
-const SMALL_PART: u32 = 20;
+const NEGLIGIBLE_DELAY_DIVISOR: u32 = 20;
 const SHORT_OF_CONNECTIONS: f64 = 0.01;
 
 #[derive(Debug)]
@@ -126,12 +126,12 @@ impl Generator {
             let now = Instant::now();
             self.send_due(now);
             self.give_up(now);
-            self.pool.keep_up(now);
+            self.pool.maintain(now);
             self.provide(now);
             if self.used.is_none() && now >= self.end {
-                self.used = Some(processor_time()?);
+                self.used = Some(cpu_time()?);
             }
-            self.tell(now, seconds);
+            self.report_seconds(now, seconds);
             if self.interrupted.is_some_and(|at| at <= now) {
                 self.fail_all();
             }
@@ -144,12 +144,12 @@ impl Generator {
             }
         }
         // The last second may not be over yet, but it will get no more requests.
-        self.tell(Instant::now() + Duration::from_secs(1), seconds);
+        self.report_seconds(Instant::now() + Duration::from_secs(1), seconds);
         Ok(self.outcome())
     }
 
     /// Sends the completed seconds. A send error is ignored: it means that the program is about to exit.
-    fn tell(&mut self, now: Instant, seconds: &Sender<(u64, Second)>) {
+    fn report_seconds(&mut self, now: Instant, seconds: &Sender<(u64, Second)>) {
         // If sending is behind schedule, a second that is already over may still get requests.
         let complete = self.next.map_or(now, |next| next.min(now));
         while let Some(second) = self.tally.take(complete) {
@@ -165,7 +165,7 @@ impl Generator {
     }
 
     fn send_due(&mut self, mut now: Instant) {
-        for _ in 0..PORTION {
+        for _ in 0..BATCH_SIZE {
             let due = match self.load {
                 Load::Open(_) => match self.next.filter(|due| *due <= now) {
                     None => break,
@@ -277,7 +277,7 @@ impl Generator {
             SIGNALS => return self.interrupt(),
             OUTPUT => {
                 if event.is_write_closed() || event.is_error() {
-                    super::end_by_broken_pipe();
+                    super::exit_by_sigpipe();
                 }
                 return Ok(());
             }
@@ -286,13 +286,13 @@ impl Generator {
         let news = self.pool.on_event(event.token().0, event.is_read_closed(), Instant::now());
         let now = Instant::now();
         match news {
-            News::None => {}
-            News::Answered { due, status } => {
+            PoolEvent::None => {}
+            PoolEvent::Answered { due, status } => {
                 self.open -= 1;
                 self.tally.answer(due, status, now - due);
             }
-            News::Failed { due, failure } => self.fail(due, failure),
-            News::NotConnected(failure) => self.fail_waiting(failure),
+            PoolEvent::Failed { due, failure } => self.fail(due, failure),
+            PoolEvent::NotConnected(failure) => self.fail_waiting(failure),
         }
         // Many events may remain, and due requests must not wait for them.
         self.send_due(now);
@@ -303,7 +303,7 @@ impl Generator {
     fn interrupt(&mut self) -> io::Result<()> {
         if self.alarm.take_signal()? {
             let now = Instant::now();
-            self.interrupted = Some(if self.interrupted.is_some() { now } else { now + LAST_WAIT });
+            self.interrupted = Some(if self.interrupted.is_some() { now } else { now + GRACE_PERIOD });
             self.next = None;
             self.end = self.end.min(now);
         }
@@ -323,7 +323,7 @@ impl Generator {
         if busy > BUSY {
             reasons.push(format!("its thread was busy for {:.0} % of the time", busy * 100.0));
         }
-        if late > micros(LATE.max(self.tally.typical() / SMALL_PART)) {
+        if late > micros(LATE.max(self.tally.typical() / NEGLIGIBLE_DELAY_DIVISOR)) {
             reasons.push(format!("1 % of the requests were sent at least {:.1} ms late", late as f64 / 1000.0));
         }
         if short > SHORT_OF_CONNECTIONS {
@@ -345,6 +345,6 @@ impl Generator {
 }
 
 /// CPU time that this thread has used since it started.
-fn processor_time() -> io::Result<Duration> {
+fn cpu_time() -> io::Result<Duration> {
     Ok(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID)?.into())
 }

@@ -3,15 +3,15 @@
 //! One thread sends and receives ([`generator`]), the main thread prints its results, and a third resolves the host
 //! name.
 
-pub mod answer;
 mod arrivals;
 mod cli;
 mod connection;
 mod generator;
-mod names;
+pub mod http_response;
 mod pool;
 mod random;
 mod request;
+mod resolver;
 mod summary;
 mod tally;
 mod wake;
@@ -31,12 +31,12 @@ use nix::sys::{
 };
 use roster_experiment::line::Line;
 
-use self::{cli::Cli, generator::Generator, names::Addresses, summary::Summary};
+use self::{cli::Cli, generator::Generator, resolver::Addresses, summary::Summary};
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
     #[error(transparent)]
-    Name(#[from] names::NameError),
+    Name(#[from] resolver::NameError),
     #[error("--at was {:.1} s ago: the program started too late, or the clocks of the hosts differ", .0.as_secs_f64())]
     Past(Duration),
     #[error("--at is more than a day in the future; it must be a Unix time in milliseconds")]
@@ -70,8 +70,8 @@ pub fn main() -> ExitCode {
 
 fn measure(cli: &Cli) -> Result<(), Error> {
     let addresses = Addresses::find(cli.url())?;
-    allow_many_files()?;
-    wake::hold_signals()?;
+    raise_fd_limit()?;
+    wake::block_signals()?;
     let generator = Generator::new(cli.plan()?, cli.request(), addresses)?;
     let (sender, seconds) = mpsc::channel();
     let sending = thread::spawn(move || generator.run(&sender));
@@ -110,13 +110,13 @@ fn write_line(output: &mut impl Write, line: &Line) -> io::Result<()> {
 }
 
 /// Raises the file descriptor limit to its maximum, because each connection needs one.
-fn allow_many_files() -> io::Result<()> {
+fn raise_fd_limit() -> io::Result<()> {
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
     Ok(setrlimit(Resource::RLIMIT_NOFILE, most, most)?)
 }
 
 /// Exits by SIGPIPE, as any Unix filter does when the reader of its output has gone.
-fn end_by_broken_pipe() -> ! {
+fn exit_by_sigpipe() -> ! {
     // Returns only in PID 1 of a container, which ignores signals that have no handler.
     let _ = raise(Signal::SIGPIPE);
     std::process::exit(128 + Signal::SIGPIPE as i32)

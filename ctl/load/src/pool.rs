@@ -12,21 +12,21 @@ use slab::Slab;
 
 use super::{
     connection::{Connection, State},
-    names::Addresses,
     random::random,
     request::Request,
     tally::Failure,
 };
+use crate::resolver::Addresses;
 
 /// Backoff after a failed connect, before opening a connection that no request is waiting for.
-const PAUSE: Duration = Duration::from_millis(100);
+const CONNECT_BACKOFF: Duration = Duration::from_millis(100);
 /// How long a request waits for a free connection before a new one is opened. Connecting takes time away from handling
 /// responses: after a stall of the machine, opening a connection for every overdue request would prolong the stall.
-const PATIENCE: Duration = Duration::from_millis(1);
+const GROW_DELAY: Duration = Duration::from_millis(1);
 /// Limits growth to one concurrent connect per this many existing connections.
 const GROWTH: usize = 4;
 /// Connect timeout. It allows for the kernel's SYN retransmission after one second.
-const CONNECT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const BUFFER: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug)]
@@ -47,7 +47,7 @@ pub(super) struct Id {
 
 /// The outcome of an event, for a request or a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum News {
+pub(super) enum PoolEvent {
     None,
     Answered { due: Instant, status: u16 },
     Failed { due: Instant, failure: Failure },
@@ -64,7 +64,7 @@ enum Role {
 }
 
 #[derive(Debug)]
-struct Place {
+struct Slot {
     connection: Connection,
     serial: u64,
     role: Role,
@@ -78,7 +78,7 @@ pub(super) struct Pool {
     request: Request,
     addresses: Addresses,
     registry: Registry,
-    places: Slab<Place>,
+    places: Slab<Slot>,
     /// FIFO queue: the least recently used connection is next, so that all are used evenly.
     idle: VecDeque<usize>,
     members: usize,
@@ -138,7 +138,7 @@ impl Pool {
     pub(super) fn next_task(&self, now: Instant) -> Option<Instant> {
         let renewal = self.renewals.peek().map(|Reverse((at, _))| *at);
         let attempt = self.attempts.front().map(|(at, _)| *at);
-        let opening = self.short_since.map(|since| since + PATIENCE).filter(|at| *at > now);
+        let opening = self.short_since.map(|since| since + GROW_DELAY).filter(|at| *at > now);
         [renewal, attempt, self.paused_until, opening].into_iter().flatten().min()
     }
 
@@ -158,7 +158,7 @@ impl Pool {
     /// Opens connections for `waiting` queued requests, or one in advance if none is idle.
     pub(super) fn provide(&mut self, waiting: usize, now: Instant) -> Result<(), Failure> {
         self.short_since = if waiting == 0 { None } else { self.short_since.or(Some(now)) };
-        let is_short = self.short_since.is_some_and(|since| now >= since + PATIENCE);
+        let is_short = self.short_since.is_some_and(|since| now >= since + GROW_DELAY);
         loop {
             let may_prepare = !self.is_paused(now);
             let is_needed = match waiting {
@@ -175,7 +175,7 @@ impl Pool {
     }
 
     fn pause(&mut self, error: &io::Error, now: Instant) -> Failure {
-        self.paused_until = Some(now + PAUSE);
+        self.paused_until = Some(now + CONNECT_BACKOFF);
         Failure::from(error)
     }
 
@@ -185,8 +185,8 @@ impl Pool {
         let entry = self.places.vacant_entry();
         let id = Id { key: entry.key(), serial: self.opened };
         let connection = Connection::open(self.addresses.get(turn), &self.registry, Token(id.key), &self.request)?;
-        entry.insert(Place { connection, serial: id.serial, role, misses });
-        self.attempts.push_back((now + CONNECT, id));
+        entry.insert(Slot { connection, serial: id.serial, role, misses });
+        self.attempts.push_back((now + CONNECT_TIMEOUT, id));
         if role == Role::Member {
             self.members += 1;
             self.connecting += 1;
@@ -206,7 +206,7 @@ impl Pool {
         }
     }
 
-    fn find(&self, id: Id) -> Option<&Place> {
+    fn find(&self, id: Id) -> Option<&Slot> {
         self.places.get(id.key).filter(|place| place.serial == id.serial)
     }
 
@@ -223,14 +223,14 @@ impl Pool {
     }
 
     /// Handles a readiness event of a connection. `is_closed`: the server has closed it.
-    pub(super) fn on_event(&mut self, key: usize, is_closed: bool, now: Instant) -> News {
-        let Some(place) = self.places.get_mut(key) else { return News::None };
+    pub(super) fn on_event(&mut self, key: usize, is_closed: bool, now: Instant) -> PoolEvent {
+        let Some(place) = self.places.get_mut(key) else { return PoolEvent::None };
         match place.connection.state {
             State::Connecting => match place.connection.finish_connecting() {
-                Ok(false) => News::None,
+                Ok(false) => PoolEvent::None,
                 Ok(true) => {
                     self.join(key, now);
-                    News::None
+                    PoolEvent::None
                 }
                 Err(error) => self.miss(key, &error, now),
             },
@@ -238,10 +238,10 @@ impl Pool {
                 if !place.connection.is_quiet() {
                     self.remove(key);
                 }
-                News::None
+                PoolEvent::None
             }
-            State::Busy { due } => match place.connection.go_on(&self.request, &mut self.buffer, is_closed) {
-                Ok(None) => News::None,
+            State::Busy { due } => match place.connection.advance_request(&self.request, &mut self.buffer, is_closed) {
+                Ok(None) => PoolEvent::None,
                 Ok(Some(answer)) => {
                     if answer.keeps && place.role != Role::Leaving {
                         place.connection.state = State::Idle;
@@ -249,11 +249,11 @@ impl Pool {
                     } else {
                         self.remove(key);
                     }
-                    News::Answered { due, status: answer.status }
+                    PoolEvent::Answered { due, status: answer.status }
                 }
                 Err(failure) => {
                     self.remove(key);
-                    News::Failed { due, failure }
+                    PoolEvent::Failed { due, failure }
                 }
             },
         }
@@ -296,24 +296,24 @@ impl Pool {
     }
 
     /// Handles a failed connect by trying the next address, as browsers do.
-    fn miss(&mut self, key: usize, error: &io::Error, now: Instant) -> News {
-        let Place { role, misses, .. } = self.places[key];
+    fn miss(&mut self, key: usize, error: &io::Error, now: Instant) -> PoolEvent {
+        let Slot { role, misses, .. } = self.places[key];
         self.remove(key);
         if let Role::Successor(before) = role {
             self.renewals.push(Reverse((now + self.limits.renew, before)));
-            return News::None;
+            return PoolEvent::None;
         }
         if misses + 1 < self.addresses.count() {
             return match self.open(role, misses + 1, now) {
-                Ok(()) => News::None,
-                Err(error) => News::NotConnected(self.pause(&error, now)),
+                Ok(()) => PoolEvent::None,
+                Err(error) => PoolEvent::NotConnected(self.pause(&error, now)),
             };
         }
-        News::NotConnected(self.pause(error, now))
+        PoolEvent::NotConnected(self.pause(error, now))
     }
 
     /// Renews old connections and aborts connects that have timed out.
-    pub(super) fn keep_up(&mut self, now: Instant) {
+    pub(super) fn maintain(&mut self, now: Instant) {
         self.paused_until = self.paused_until.filter(|until| now < *until);
         while let Some((at, id)) = self.attempts.front().copied()
             && at <= now

@@ -10,10 +10,10 @@ use hdrhistogram::Histogram;
 use nix::errno::Errno;
 use roster_experiment::Second;
 
-use super::answer::Malformed;
+use crate::http_response::Malformed;
 
 /// Upper bound of the latency histogram. Longer latencies are recorded as this value.
-pub(super) const LONGEST: Duration = Duration::from_secs(60);
+pub(super) const MAX_LATENCY: Duration = Duration::from_secs(60);
 
 /// Why a request has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,7 +90,7 @@ pub(super) struct Tally {
 /// An empty latency histogram, in microseconds.
 pub(super) fn histogram() -> Histogram<u64> {
     const DIGITS: u8 = 3;
-    let longest = u64::try_from(LONGEST.as_micros()).expect("a minute");
+    let longest = u64::try_from(MAX_LATENCY.as_micros()).expect("a minute");
     Histogram::new_with_bounds(1, longest, DIGITS).expect("the bounds are valid")
 }
 

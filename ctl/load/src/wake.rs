@@ -36,7 +36,7 @@ fn signals() -> SigSet {
 }
 
 /// Blocks SIGINT and SIGTERM so that an [`Alarm`] receives them. Must be called before any other thread starts.
-pub(super) fn hold_signals() -> io::Result<()> {
+pub(super) fn block_signals() -> io::Result<()> {
     Ok(signals().thread_block()?)
 }
 

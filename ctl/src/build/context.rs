@@ -125,8 +125,8 @@ impl Context {
         names.sort_unstable();
         for name in names {
             let (path, file) = (at.join(&name), dir.join(&name));
-            let is_out = self.ignore.leaves_out(&path.to_string_lossy());
-            if is_out && !self.ignore.takes_back_below(&path.to_string_lossy()) {
+            let is_out = self.ignore.excludes_path(&path.to_string_lossy());
+            if is_out && !self.ignore.has_exception_below(&path.to_string_lossy()) {
                 continue;
             }
             let metadata = fs::symlink_metadata(&file).map_err(|error| cannot(&file, error))?;

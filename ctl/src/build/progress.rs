@@ -12,11 +12,11 @@ use crate::render::table::clean;
 /// Number of output lines shown for a failed step.
 const LAST_LINES: usize = 10;
 /// Maximum number of characters shown of an instruction.
-const LONGEST: usize = 100;
+const MAX_INSTRUCTION_CHARS: usize = 100;
 /// Number of Dockerfile lines shown before and after the failed one.
-const AROUND: usize = 2;
+const CONTEXT_LINES: usize = 2;
 /// Steps that have run for less time get no transient progress line.
-const NOTICED: Duration = Duration::from_millis(500);
+const MIN_SHOWN_DURATION: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub(super) struct Progress {
@@ -39,7 +39,7 @@ impl Progress {
         match event {
             Event::Begun(wire::BuildStep { id, stage, number, count, text }) => {
                 let mut text = clean(text);
-                if let Some((end, _)) = text.char_indices().nth(LONGEST) {
+                if let Some((end, _)) = text.char_indices().nth(MAX_INSTRUCTION_CHARS) {
                     text.replace_range(end.., "…");
                 }
                 let name = match number {
@@ -50,7 +50,7 @@ impl Progress {
                 String::new()
             }
             Event::Output(wire::BuildOutput { id, data }) => {
-                let mut shown = self.turn_to(*id);
+                let mut shown = self.switch_to(*id);
                 let Some(step) = self.steps.get_mut(id) else { return shown };
                 for line in String::from_utf8_lossy(data).lines() {
                     // If carriage returns overwrite the line, keep only its final state.
@@ -83,14 +83,14 @@ impl Progress {
     pub(super) fn running(&self, now: Instant) -> Vec<String> {
         let long = self.steps.values().filter_map(|step| {
             let since = now.duration_since(step.since?);
-            (since >= NOTICED).then(|| format!("{}: {} s", step.name, since.as_secs()))
+            (since >= MIN_SHOWN_DURATION).then(|| format!("{}: {} s", step.name, since.as_secs()))
         });
         long.collect()
     }
 
     /// Steps of different stages run in parallel, so print the step's name whenever the output switches to another
     /// step.
-    fn turn_to(&mut self, id: u32) -> String {
+    fn switch_to(&mut self, id: u32) -> String {
         if self.current == id {
             return String::new();
         }
@@ -104,7 +104,7 @@ impl Progress {
         let (first, last) = (failure.line as usize, failure.last_line.max(failure.line) as usize);
         if first > 0 {
             text.push_str(&format!("\n{name}:{first}"));
-            let shown = first.saturating_sub(AROUND).max(1)..=last + AROUND;
+            let shown = first.saturating_sub(CONTEXT_LINES).max(1)..=last + CONTEXT_LINES;
             for (line, number) in dockerfile.lines().zip(1..).filter(|(_, number)| shown.contains(number)) {
                 let mark = if (first..=last).contains(&number) { '>' } else { ' ' };
                 text.push_str(format!("\n{mark} {number:>4} | {}", clean(line)).trim_end());

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use roster_dockerfile::{Dockerfile, GitAddress, Graph, Options, Platform};
 
-use super::{Named, Recipe, git};
+use super::{BuildSpec, Named, git};
 use crate::{error::Error, registry};
 
 /// `TARGETARCH` can select stages, and the node's architecture is not known here.
@@ -20,7 +20,7 @@ pub(super) struct Scope {
 }
 
 impl Scope {
-    pub(super) fn of(file: &Dockerfile, recipe: &Recipe) -> Self {
+    pub(super) fn of(file: &Dockerfile, recipe: &BuildSpec) -> Self {
         let mut scope = Self::default();
         let mut options = Options {
             target: Some(recipe.target.clone()).filter(|target| !target.is_empty()),
@@ -84,10 +84,10 @@ mod tests {
                     RUN --mount=type=cache,target=/c,uid=$OF_THE_BASE --mount=from=mount.example/a,target=/m x\n\
                     ADD https://$HOST/a.git#v$OF_THE_BASE /a\n";
         let contexts = [("i", Named::Image("option.example/a".into())), ("g", Named::Git("git://option/b#c".into()))];
-        let recipe = Recipe {
+        let recipe = BuildSpec {
             args: [("REGISTRY".to_owned(), "arg.example".to_owned())].into(),
             contexts: contexts.map(|(name, context)| (name.to_owned(), context)).into(),
-            ..Recipe::default()
+            ..BuildSpec::default()
         };
         let scope = Scope::of(&roster_dockerfile::parse(text).unwrap(), &recipe);
         for registry in ["arg", "trigger", "mount", "option"] {

@@ -25,25 +25,25 @@ const FAILURE: u8 = 5;
 const REQUEST_IDENTITIES: u8 = 11;
 const SIGN_REQUEST: u8 = 13;
 /// Maximum size of a response; OpenSSH has the same limit.
-const LONGEST: u32 = 256 << 10;
+const MAX_RESPONSE_BYTES: u32 = 256 << 10;
 /// Shell script that keeps the keys loaded until its stdin is closed.
-const KEEPER: &str = "ssh-add -q -- \"$@\" && echo ready && cat > /dev/null; ssh-agent -k > /dev/null";
+const AGENT_SCRIPT: &str = "ssh-add -q -- \"$@\" && echo ready && cat > /dev/null; ssh-agent -k > /dev/null";
 
 /// SSH agents, by the ids that the Dockerfile uses.
 #[derive(Debug, Default)]
 pub(super) struct Agents {
     sockets: BTreeMap<String, PathBuf>,
-    own: Vec<Own>,
+    own: Vec<PrivateAgent>,
 }
 
 /// An agent that rctl started for key files.
 #[derive(Debug)]
-struct Own {
+struct PrivateAgent {
     child: Child,
     _dir: TempDir,
 }
 
-impl Drop for Own {
+impl Drop for PrivateAgent {
     fn drop(&mut self) {
         drop(self.child.stdin.take());
         // The child has already exited, or exits now that its stdin is closed.
@@ -98,12 +98,12 @@ impl Agents {
         let child = Command::new("ssh-agent")
             .arg("-a")
             .arg(&socket)
-            .args(["sh", "-c", KEEPER, "sh"])
+            .args(["sh", "-c", AGENT_SCRIPT, "sh"])
             .args(keys)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn();
-        let mut own = Own { child: child.map_err(cannot)?, _dir: dir };
+        let mut own = PrivateAgent { child: child.map_err(cannot)?, _dir: dir };
         let mut said = String::new();
         if let Some(out) = own.child.stdout.take() {
             BufReader::new(out).read_line(&mut said).map_err(cannot)?;
@@ -131,7 +131,7 @@ pub(super) async fn ask(socket: &Path, message: &[u8]) -> io::Result<Vec<u8>> {
     stream.write_u32(u32::try_from(message.len()).map_err(io::Error::other)?).await?;
     stream.write_all(message).await?;
     let length = stream.read_u32().await?;
-    if length > LONGEST {
+    if length > MAX_RESPONSE_BYTES {
         return Err(io::ErrorKind::InvalidData.into());
     }
     let mut answer = vec![0; length as usize];

@@ -26,7 +26,7 @@ use super::{
 use crate::{error::Error, registry};
 
 /// Maximum bytes of file data per message.
-const PIECE: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 pub(super) type Requests = mpsc::Sender<wire::BuildRequest>;
 
@@ -55,7 +55,7 @@ impl Supply {
         let (counted, allowed) = (sent.clone(), scope.clone());
         let sending = tokio::task::spawn_blocking(move || {
             while let Some(wants) = wanted.blocking_recv() {
-                match supplied(wants, &folders, &allowed, &Outlet { requests: &to, sent: &counted }) {
+                match supplied(wants, &folders, &allowed, &ChunkWriter { requests: &to, sent: &counted }) {
                     // If the receiver is gone, the node reports the reason.
                     Err(_) if to.is_closed() => break,
                     sent => sent?,
@@ -138,7 +138,7 @@ fn supplied(
     wants: wire::BuildWantsContext,
     folders: &BTreeMap<String, Listing>,
     scope: &Scope,
-    outlet: &Outlet<'_>,
+    outlet: &ChunkWriter<'_>,
 ) -> Result<(), Error> {
     match (wants.git, folders.get(&wants.name)) {
         (None, Some(listing)) => send(outlet, |out| listing.write(&wants.files, out)),
@@ -150,8 +150,11 @@ fn supplied(
     }
 }
 
-fn send(outlet: &Outlet<'_>, write: impl FnOnce(io::BufWriter<&Outlet<'_>>) -> Result<(), Error>) -> Result<(), Error> {
-    let written = write(io::BufWriter::with_capacity(PIECE, outlet));
+fn send(
+    outlet: &ChunkWriter<'_>,
+    write: impl FnOnce(io::BufWriter<&ChunkWriter<'_>>) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let written = write(io::BufWriter::with_capacity(CHUNK_BYTES, outlet));
     outlet.sent.store(0, Ordering::Relaxed);
     written?;
     // Fails only if the call has already finished.
@@ -159,14 +162,14 @@ fn send(outlet: &Outlet<'_>, write: impl FnOnce(io::BufWriter<&Outlet<'_>>) -> R
     Ok(())
 }
 
-struct Outlet<'a> {
+struct ChunkWriter<'a> {
     requests: &'a Requests,
     sent: &'a AtomicU64,
 }
 
-impl io::Write for &Outlet<'_> {
+impl io::Write for &ChunkWriter<'_> {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        let piece = &data[..data.len().min(PIECE)];
+        let piece = &data[..data.len().min(CHUNK_BYTES)];
         let sent = self.requests.blocking_send(request(build_request::Part::Context(Bytes::copy_from_slice(piece))));
         self.sent.fetch_add(piece.len() as u64, Ordering::Relaxed);
         sent.map(|()| piece.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())

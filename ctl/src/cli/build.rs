@@ -29,7 +29,7 @@ pub enum StepNetwork {
 
 /// Options of `docker build` that are accepted for scripts and ignored: they are the default here, or do not apply.
 #[derive(Debug, Args)]
-pub struct Moot {
+pub struct IgnoredOptions {
     /// Ignored: the image is always stored on the nodes
     #[arg(long, hide = true)]
     load: bool,
@@ -114,7 +114,7 @@ pub struct Build {
     #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub iidfile: Option<PathBuf>,
     #[command(flatten)]
-    pub moot: Moot,
+    pub moot: IgnoredOptions,
     /// Push the image to its registry afterwards, like `rctl push`
     #[arg(long)]
     pub push: bool,

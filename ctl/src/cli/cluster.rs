@@ -51,7 +51,7 @@ Examples:
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        sure: Sure,
+        sure: Confirm,
     },
 
     /// Promote a spare or learner controller to voter
@@ -81,7 +81,7 @@ Examples:
         #[command(flatten)]
         controller: Controller,
         #[command(flatten)]
-        sure: Sure,
+        sure: Confirm,
     },
 
     /// Show the controllers, the leader, and replication lag
@@ -163,7 +163,7 @@ Examples:
         #[arg(long, required = true, value_name = "NAME")]
         lost: Vec<String>,
         #[command(flatten)]
-        sure: Sure,
+        sure: Confirm,
     },
 
     /// Replace the CA that signs the cluster's certificates
@@ -259,7 +259,7 @@ pub struct Controller {
 }
 
 #[derive(Debug, Args)]
-pub struct Sure {
+pub struct Confirm {
     /// Do not ask for confirmation
     #[arg(short, long)]
     pub yes: bool,
@@ -353,7 +353,7 @@ Examples:
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum PersonRole {
+pub enum UserRole {
     Admin,
     Operator,
     Viewer,
@@ -377,7 +377,7 @@ Examples:
         name: String,
         /// The user's role, as explained below
         #[arg(long, value_enum)]
-        role: PersonRole,
+        role: UserRole,
         /// Write the credentials to this file [default: NAME.json]
         #[arg(long, value_name = "FILE", conflicts_with = "save_as")]
         out: Option<PathBuf>,

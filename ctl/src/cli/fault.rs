@@ -10,7 +10,7 @@ use super::{Listing, duration};
 use crate::complete;
 
 /// The smallest CPU quota that the kernel can enforce, in cores.
-const LEAST_CPUS: f64 = 0.01;
+const MIN_CPUS: f64 = 0.01;
 
 #[derive(Debug, Subcommand)]
 pub enum Fault {
@@ -96,7 +96,7 @@ pub struct Cut {
     #[arg(value_name = "OTHER", add = ArgValueCompleter::new(complete::nodes))]
     pub from: Option<String>,
     #[command(flatten)]
-    pub lasting: Lasting,
+    pub lasting: FaultDuration,
 }
 
 #[derive(Debug, Args)]
@@ -115,7 +115,7 @@ pub struct Slow {
     #[arg(long, value_name = "RATE", value_parser = rate)]
     pub rate: Option<u64>,
     #[command(flatten)]
-    pub lasting: Lasting,
+    pub lasting: FaultDuration,
 }
 
 #[derive(Debug, Args)]
@@ -131,11 +131,11 @@ pub struct Squeeze {
     #[arg(long)]
     pub freeze: bool,
     #[command(flatten)]
-    pub lasting: Lasting,
+    pub lasting: FaultDuration,
 }
 
 #[derive(Clone, Copy, Debug, Args)]
-pub struct Lasting {
+pub struct FaultDuration {
     /// How long the fault lasts, such as 30s or 5m
     #[arg(long = "for", required = true, value_name = "DURATION", value_parser = duration)]
     pub lasts: Duration,
@@ -179,8 +179,8 @@ pub(crate) fn rate(text: &str) -> Result<u64, String> {
 /// Parses a number of CPUs into nano-CPUs.
 pub(crate) fn cpus(text: &str) -> Result<u64, String> {
     match text.parse::<f64>() {
-        Ok(cpus) if (LEAST_CPUS..=4096.0).contains(&cpus) => Ok((cpus * 1e9).round() as u64),
-        _ => Err(format!("write a number of CPUs, such as 0.2; the minimum is {LEAST_CPUS}")),
+        Ok(cpus) if (MIN_CPUS..=4096.0).contains(&cpus) => Ok((cpus * 1e9).round() as u64),
+        _ => Err(format!("write a number of CPUs, such as 0.2; the minimum is {MIN_CPUS}")),
     }
 }
 

@@ -9,7 +9,7 @@ use clap::{
 
 use super::{
     Cli,
-    foreign::{self, Answer},
+    aliases::{self, Answer},
 };
 
 /// The command groups in `--help`. Every command is in exactly one.
@@ -109,7 +109,7 @@ pub fn parse(mut words: Vec<OsString>) -> Result<Cli, Error> {
                     "there is no `-H`: use `--endpoint HOST:PORT` with `--credentials FILE`, or `--context NAME`\n";
                 return Err(Error::raw(ErrorKind::UnknownArgument, text));
             }
-            Err(error) => return Err(modest(error)),
+            Err(error) => return Err(trim_suggestions(error)),
         };
         let at = command_begins(&grammar, &words);
         if words[at..].first().is_some_and(|word| word == "help") {
@@ -118,14 +118,14 @@ pub fn parse(mut words: Vec<OsString>) -> Result<Cli, Error> {
             words.push("--help".into());
             continue;
         }
-        match foreign::answer(&words[at..]) {
+        match aliases::answer(&words[at..]) {
             Some((count, Answer::Same(ours))) => {
                 words.splice(at..at + count, ours.split(' ').map(OsString::from));
             }
             Some((count, Answer::Say(text))) => {
-                return Err(Error::raw(ErrorKind::InvalidSubcommand, foreign::say(text, &words[at..], count) + "\n"));
+                return Err(Error::raw(ErrorKind::InvalidSubcommand, aliases::say(text, &words[at..], count) + "\n"));
             }
-            None => return Err(modest(error)),
+            None => return Err(trim_suggestions(error)),
         }
     }
     Err(Error::raw(ErrorKind::InvalidSubcommand, "there is no such command: `rctl --help` lists the commands\n"))
@@ -154,7 +154,7 @@ pub(super) fn command_begins(grammar: &Command, words: &[OsString]) -> usize {
 }
 
 /// Keeps only suggestions that are a typo away, and drops the advice about `--`, which is rarely what the user meant.
-fn modest(mut error: Error) -> Error {
+fn trim_suggestions(mut error: Error) -> Error {
     error.remove(ContextKind::Suggested);
     let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand).cloned() else { return error };
     if let Some(ContextValue::Strings(guesses)) = error.remove(ContextKind::SuggestedSubcommand) {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use clap_complete::ArgValueCompleter;
 
-use super::{Kind, Output, Reading, Waiting};
+use super::{ComposeOptions, Kind, Output, Waiting};
 use crate::complete;
 
 pub(super) const HISTORY: &str = "\
@@ -53,7 +53,7 @@ pub struct Why {
     #[arg(short = 'f', long = "file", value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub files: Vec<PathBuf>,
     #[command(flatten)]
-    pub reading: Reading,
+    pub reading: ComposeOptions,
     #[command(flatten)]
     pub output: Output,
 }

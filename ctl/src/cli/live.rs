@@ -32,7 +32,7 @@ pub struct Inside {
 
 /// Options for detaching from a program.
 #[derive(Debug, Args)]
-pub struct Leaving {
+pub struct DetachOptions {
     /// The key sequence for detaching, separated by commas: a letter, or ctrl- and a letter or one of @ [ \ ] ^ _
     #[arg(long, value_name = "KEYS", default_value = "ctrl-p,ctrl-q", value_parser = DetachKeys::parse)]
     pub detach_keys: DetachKeys,
@@ -64,7 +64,7 @@ pub struct Exec {
     #[arg(short, long)]
     pub detach: bool,
     #[command(flatten)]
-    pub leaving: Leaving,
+    pub leaving: DetachOptions,
     /// A service, a replica, or a task id or id prefix
     #[arg(add = ArgValueCompleter::new(complete::targets))]
     pub target: String,
@@ -123,7 +123,7 @@ pub struct Run {
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
     #[command(flatten)]
-    pub leaving: Leaving,
+    pub leaving: DetachOptions,
     /// A service, or STACK/SERVICE if several stacks have one of this name
     #[arg(add = ArgValueCompleter::new(complete::services))]
     pub service: String,
@@ -156,7 +156,7 @@ pub struct Attach {
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
     pub sig_proxy: bool,
     #[command(flatten)]
-    pub leaving: Leaving,
+    pub leaving: DetachOptions,
     /// A service, a replica, or a task id or id prefix
     #[arg(add = ArgValueCompleter::new(complete::targets))]
     pub target: String,

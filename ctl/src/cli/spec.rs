@@ -20,12 +20,12 @@ pub struct Files {
     pub named: Vec<PathBuf>,
 
     #[command(flatten)]
-    pub reading: Reading,
+    pub reading: ComposeOptions,
 }
 
 /// Options that control how Compose files are read.
 #[derive(Debug, Args)]
-pub struct Reading {
+pub struct ComposeOptions {
     /// The stack's name, instead of the file's `name` or its directory's name
     #[arg(short, long, value_name = "NAME", env = "COMPOSE_PROJECT_NAME")]
     pub project_name: Option<String>,
@@ -92,7 +92,7 @@ impl Files {
     }
 }
 
-impl Reading {
+impl ComposeOptions {
     pub fn options(&self) -> Options {
         Options {
             profiles: self.profiles.clone(),

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use clap_complete::ArgValueCompleter;
 
-use super::{Listing, Output, Shape, Sure};
+use super::{Confirm, Listing, Output, Shape};
 use crate::complete;
 
 #[derive(Debug, Subcommand)]
@@ -68,7 +68,7 @@ Examples:
         #[arg(short, long)]
         all: bool,
         #[command(flatten)]
-        sure: Sure,
+        sure: Confirm,
     },
 
     /// Export a volume's files as a tar archive

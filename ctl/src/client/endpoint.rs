@@ -104,7 +104,7 @@ impl Endpoint {
                 .await
                 .map_err(|error| {
                     let not_root = io_kind(&error) == Some(io::ErrorKind::PermissionDenied);
-                    Failure { not_root, passes: !not_root && self.has_a_place(), ..fail(innermost(&error)) }
+                    Failure { not_root, passes: !not_root && self.may_be_installed(), ..fail(innermost(&error)) }
                 }),
         }
     }
@@ -117,7 +117,7 @@ impl Endpoint {
     }
 
     /// The socket's directory is created when a controller or agent first starts, so without it none was ever set up.
-    fn has_a_place(&self) -> bool {
+    fn may_be_installed(&self) -> bool {
         match self {
             Self::Unix(path) => Path::new(path).parent().is_some_and(Path::is_dir),
             Self::Plain(_) | Self::Tls(_) => true,

@@ -24,7 +24,7 @@ use crate::{
 
 /// The connection options from the command line, with the environment variables as a fallback.
 #[derive(Clone, Debug, Default)]
-pub struct Wishes {
+pub struct ConnectOptions {
     pub endpoints: Vec<String>,
     pub context: Option<String>,
     pub credentials: Option<PathBuf>,
@@ -77,7 +77,7 @@ impl Variables {
     }
 
     /// A warning that names the variable that overrides the context chosen with `rctl context use`, if any.
-    pub fn overruling(&self, context: &str) -> Option<String> {
+    pub fn override_warning(&self, context: &str) -> Option<String> {
         let variable = match self {
             Self { endpoints, .. } if !endpoints.is_empty() => format!("ROSTER_ENDPOINT={}", endpoints.join(",")),
             Self { credentials: Some(file), .. } => format!("ROSTER_CREDENTIALS={}", file.display()),
@@ -91,7 +91,7 @@ impl Variables {
     }
 }
 
-impl Wishes {
+impl ConnectOptions {
     /// Selects the cluster according to the table in `rctl --help`.
     fn choice(&self, config: &Config) -> Result<Choice, Error> {
         let Variables { endpoints, context, credentials } = &self.variables;
@@ -111,7 +111,7 @@ impl Wishes {
                     None if endpoints.iter().any(Endpoint::is_authenticated) => known(in_use)?.credentials,
                     named => named.clone(),
                 };
-                let warning = in_use.filter(|_| leads_away).and_then(|name| self.variables.overruling(name));
+                let warning = in_use.filter(|_| leads_away).and_then(|name| self.variables.override_warning(name));
                 Ok(Choice { endpoints, listed_in: credentials.clone(), credentials, warning })
             }
             ([], None, Some(file)) => {

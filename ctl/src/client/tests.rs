@@ -89,11 +89,11 @@ async fn start(behave: fn(usize) -> Result<u64, Status>) -> Running {
     Running { address, ids, stop, server: tokio::spawn(server) }
 }
 
-fn wishes(endpoints: &[SocketAddr]) -> Wishes {
-    Wishes {
+fn wishes(endpoints: &[SocketAddr]) -> ConnectOptions {
+    ConnectOptions {
         endpoints: endpoints.iter().map(|address| format!("http://{address}")).collect(),
         request_timeout: Duration::from_secs(10),
-        ..Wishes::default()
+        ..ConnectOptions::default()
     }
 }
 
@@ -155,7 +155,7 @@ async fn fails_over_from_a_controller_without_a_leader() {
 #[tokio::test]
 async fn gives_up_in_time_with_the_last_error() {
     let controller = start(|_| Err(no_leader(call::RETRY_SAFE))).await;
-    let wishes = Wishes { request_timeout: Duration::from_millis(400), ..wishes(&[controller.address]) };
+    let wishes = ConnectOptions { request_timeout: Duration::from_millis(400), ..wishes(&[controller.address]) };
     let begun = std::time::Instant::now();
     let status = scale(&mut control(&wishes).await.unwrap()).await.unwrap_err();
     assert_eq!((status.code(), status.message()), (Code::Unavailable, "no leader at present"));
@@ -191,7 +191,7 @@ async fn fails_over_from_a_controller_that_is_in_no_cluster() {
 async fn a_timed_out_attempt_does_not_hide_the_earlier_error() {
     let controller =
         start(|number| Err(if number == 1 { no_leader(call::RETRY_SAFE) } else { Status::cancelled(SILENCE) })).await;
-    let wishes = Wishes { request_timeout: Duration::from_millis(400), ..wishes(&[controller.address]) };
+    let wishes = ConnectOptions { request_timeout: Duration::from_millis(400), ..wishes(&[controller.address]) };
     let status = scale(&mut control(&wishes).await.unwrap()).await.unwrap_err();
     assert_eq!(status.code(), Code::DeadlineExceeded);
     assert_eq!(status.message(), "no leader at present (tried for 0.4 s; --request-timeout tries longer)");
@@ -200,7 +200,7 @@ async fn a_timed_out_attempt_does_not_hide_the_earlier_error() {
 #[tokio::test]
 async fn the_error_lists_every_unreachable_endpoint() {
     let (one, other) = (nowhere().await, nowhere().await);
-    let wishes = Wishes { request_timeout: Duration::from_millis(300), ..wishes(&[one, other]) };
+    let wishes = ConnectOptions { request_timeout: Duration::from_millis(300), ..wishes(&[one, other]) };
     let begun = std::time::Instant::now();
     let error = control(&wishes).await.unwrap_err().to_string();
     assert!(error.contains(&one.to_string()) && error.contains(&other.to_string()), "{error}");
@@ -208,11 +208,11 @@ async fn the_error_lists_every_unreachable_endpoint() {
 }
 
 /// Options for a unix socket whose directory may or may not exist.
-fn by_socket(path: &std::path::Path) -> Wishes {
-    Wishes {
+fn by_socket(path: &std::path::Path) -> ConnectOptions {
+    ConnectOptions {
         endpoints: vec![format!("unix://{}", path.display())],
         request_timeout: Duration::from_secs(30),
-        ..Wishes::default()
+        ..ConnectOptions::default()
     }
 }
 
@@ -256,7 +256,7 @@ async fn does_not_wait_if_the_socket_directory_is_missing() {
 #[tokio::test]
 async fn stale_applies_only_to_reads() {
     let controller = start(|_| Ok(0)).await;
-    let mut client = control(&Wishes { stale: true, ..wishes(&[controller.address]) }).await.unwrap();
+    let mut client = control(&ConnectOptions { stale: true, ..wishes(&[controller.address]) }).await.unwrap();
     scale(&mut client).await.unwrap();
     // An empty message is a valid response to every call.
     client.list_nodes(wire::ListNodesRequest {}).await.unwrap();
@@ -288,9 +288,9 @@ fn endpoints() {
 
 #[test]
 fn remote_endpoints_require_credentials() {
-    let wishes = Wishes { endpoints: vec!["10.0.0.1".to_owned()], ..Wishes::default() };
+    let wishes = ConnectOptions { endpoints: vec!["10.0.0.1".to_owned()], ..ConnectOptions::default() };
     // Selects `local`, so that this machine's own contexts have no effect.
-    let wishes = Wishes { context: Some(crate::context::LOCAL.to_owned()), ..wishes };
+    let wishes = ConnectOptions { context: Some(crate::context::LOCAL.to_owned()), ..wishes };
     let error = wishes.target().unwrap_err().to_string();
     assert!(error.contains("10.0.0.1:7640 requires credentials"), "{error}");
     let error = wishes.local_target().unwrap_err().to_string();

@@ -5,7 +5,7 @@
 //! error as retryable; retries stop at the request timeout, and happen only where they cannot apply the call twice. The
 //! first connection is retried too while the failure is transient, because the controller may be restarting. A
 //! controller that is in no cluster is skipped. A broken stream fails with a status that marks it as resumable
-//! ([`super::goes_on`]); its reader must resume it.
+//! ([`super::is_resumable`]); its reader must resume it.
 
 use std::{
     collections::BTreeSet,
@@ -24,10 +24,10 @@ use bytes::Bytes;
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use http::{HeaderMap, HeaderValue, Request, Response, request::Parts};
 use http_body::Frame;
-use roster_model::{cause::Brief, time::Timestamp};
+use roster_model::{cause::HumanDuration, time::Timestamp};
 use roster_proto::{
     call::{self, Kind},
-    replay::{Again, Replay},
+    retry::{Replay, RetryPolicy},
 };
 use tokio::{
     sync::Mutex,
@@ -45,9 +45,9 @@ use crate::error::Error;
 /// If an endpoint has not connected after this long, the next one is tried in parallel.
 const STAGGER: Duration = Duration::from_millis(200);
 /// The initial and the maximum backoff between attempts.
-const PAUSE: std::ops::RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_secs(1);
+const BACKOFF: std::ops::RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_secs(1);
 /// After this long without a connection, tell the user what rctl is waiting for.
-const SILENCE: Duration = Duration::from_secs(1);
+const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
 /// Maximum attempts per call; the request timeout normally expires first.
 const MAX_TRIES: usize = 1_000;
 
@@ -92,25 +92,25 @@ impl Transport {
         let transport =
             Self(Arc::new(Shared { target, connection: Mutex::default(), said_age: AtomicBool::default() }));
         let begun = Instant::now();
-        let (mut pause, mut said) = (*PAUSE.start(), false);
+        let (mut pause, mut said) = (*BACKOFF.start(), false);
         loop {
             let Err(failures) = transport.0.open().await else { return Ok(transport) };
             let waited = begun.elapsed();
             if waited >= patience || !failures.iter().any(|failure| failure.passes) {
                 return Err(told(&failures));
             }
-            if waited >= SILENCE && !said {
+            if waited >= WAIT_NOTICE_DELAY && !said {
                 said = true;
-                say_waiting(&failures, patience);
+                print_waiting(&failures, patience);
             }
             sleep(pause.min(patience - waited)).await;
-            pause = (pause * 2).min(*PAUSE.end());
+            pause = (pause * 2).min(*BACKOFF.end());
         }
     }
 }
 
 /// Prints only on a terminal: a script that reads stderr gets just the final error.
-fn say_waiting(failures: &[Failure], patience: Duration) {
+fn print_waiting(failures: &[Failure], patience: Duration) {
     if io::stderr().is_terminal() {
         let lines: Vec<_> = failures.iter().map(line).collect();
         let patience = patience.as_secs_f32();
@@ -156,7 +156,7 @@ impl Shared {
     }
 
     /// Skips this endpoint from now on. Returns false if no other is left, and then allows all of them again.
-    async fn pass_over(&self, open: &Open) -> bool {
+    async fn skip_endpoint(&self, open: &Open) -> bool {
         self.give_up(open.number).await;
         let mut connection = self.connection.lock().await;
         connection.useless.insert(open.index);
@@ -207,22 +207,22 @@ impl Shared {
         }
         let replay = Replay::new(body);
         let deadline = Instant::now() + self.target.request_timeout;
-        let mut pause = *PAUSE.start();
+        let mut pause = *BACKOFF.start();
         let mut trouble = None;
         for _ in 0..MAX_TRIES {
             let Some(body) = replay.body() else { break };
             let (again, outcome) = self.one_try(kind, &parts, body, deadline).await;
-            if again == Again::Elsewhere {
+            if again == RetryPolicy::Elsewhere {
                 trouble = Some(outcome);
                 continue;
             }
             if !again.allows(kind) || Instant::now() + pause >= deadline {
                 replay.forget();
-                return outcome.map_err(|status| self.recalled(status, trouble));
+                return outcome.map_err(|status| self.with_previous_error(status, trouble));
             }
             trouble = Some(outcome);
             sleep(pause).await;
-            pause = (pause * 2).min(*PAUSE.end());
+            pause = (pause * 2).min(*BACKOFF.end());
         }
         trouble.unwrap_or_else(|| Err(Status::internal("a call without a body")))
     }
@@ -233,13 +233,13 @@ impl Shared {
         parts: &Parts,
         body: Body,
         deadline: Instant,
-    ) -> (Again, Result<Response<Body>, Status>) {
+    ) -> (RetryPolicy, Result<Response<Body>, Status>) {
         let open = match self.open().await {
             Ok(open) => open,
             Err(failures) => {
                 let lines: Vec<_> = failures.iter().map(line).collect();
                 return (
-                    Again::Safely,
+                    RetryPolicy::Safely,
                     Err(Status::unavailable(format!("no controller is reachable ({})", lines.join("; ")))),
                 );
             }
@@ -254,19 +254,19 @@ impl Shared {
         match answer {
             Ok(Ok(response)) => {
                 clock::note(response.headers());
-                self.say_age(response.headers());
-                let mut again = Again::of_answer(response.headers());
-                if again == Again::Elsewhere {
-                    again = if self.pass_over(&open).await { again } else { Again::Never };
-                } else if again != Again::Never && self.target.endpoints.len() > 1 {
+                self.warn_if_stale(response.headers());
+                let mut again = RetryPolicy::of_answer(response.headers());
+                if again == RetryPolicy::Elsewhere {
+                    again = if self.skip_endpoint(&open).await { again } else { RetryPolicy::Never };
+                } else if again != RetryPolicy::Never && self.target.endpoints.len() > 1 {
                     self.give_up(open.number).await;
                 }
                 let endpoint = open.endpoint;
-                (again, Ok(response.map(|body| Body::new(Answer { body, endpoint }))))
+                (again, Ok(response.map(|body| Body::new(ResponseBody { body, endpoint }))))
             }
             Ok(Err(error)) => {
                 self.give_up(open.number).await;
-                let again = Again::of_transport(&error);
+                let again = RetryPolicy::of_transport(&error);
                 (again, Err(lost(&open.endpoint, &chain(&error))))
             }
             Err(_) => {
@@ -276,7 +276,7 @@ impl Shared {
                     open.endpoint,
                     self.target.request_timeout.as_secs_f32()
                 );
-                (Again::Never, Err(Status::deadline_exceeded(words)))
+                (RetryPolicy::Never, Err(Status::deadline_exceeded(words)))
             }
         }
     }
@@ -290,7 +290,7 @@ fn lost(endpoint: &Endpoint, reason: &str) -> Status {
 
 impl Shared {
     /// On a timeout, reports the previous attempt's error, which is more informative than the timeout itself.
-    fn recalled(&self, status: Status, trouble: Option<Result<Response<Body>, Status>>) -> Status {
+    fn with_previous_error(&self, status: Status, trouble: Option<Result<Response<Body>, Status>>) -> Status {
         let told = trouble.and_then(|outcome| match outcome {
             Ok(response) => Status::from_header_map(response.headers()),
             Err(status) => Some(status),
@@ -306,11 +306,11 @@ impl Shared {
     }
 
     /// Warns once about the age of a response that no leader has confirmed.
-    fn say_age(&self, answer: &HeaderMap) {
+    fn warn_if_stale(&self, answer: &HeaderMap) {
         let since = answer.get(call::LEADERLESS_SINCE).and_then(|since| since.to_str().ok()?.parse().ok());
         let Some(since) = since.map(Timestamp) else { return };
         if !self.said_age.swap(true, Ordering::Relaxed) {
-            let age = Brief(clock::now().since(since));
+            let age = HumanDuration(clock::now().since(since));
             anstream::eprintln!(
                 "warning: there has been no leader for {age}: this is one controller's last known state, and nodes and tasks may \
                  have changed since"
@@ -335,12 +335,12 @@ impl tower::Service<Request<Body>> for Transport {
 }
 
 /// A response body that reports errors as a lost connection.
-struct Answer {
+struct ResponseBody {
     body: Body,
     endpoint: Endpoint,
 }
 
-impl http_body::Body for Answer {
+impl http_body::Body for ResponseBody {
     type Data = Bytes;
     type Error = Status;
 

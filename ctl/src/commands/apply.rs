@@ -9,15 +9,15 @@ use roster_model::{
 use roster_proto::wire;
 
 use super::{
-    beside,
+    bind_check,
     build::{self, Choices},
     converge, data, now, tags, write_out,
 };
 use crate::{
     cli::{Apply, Files, Plan, Waiting},
-    client::{Client, Wishes},
+    client::{Client, ConnectOptions},
     compose,
-    error::{Ending, Error},
+    error::{Error, Outcome},
     render::{self, views::PlanView},
 };
 
@@ -46,14 +46,14 @@ impl Wanted {
     }
 }
 
-async fn ask_for_plan(client: &mut Client, wanted: &Wanted, prune: bool) -> Result<StackPlan, Error> {
+async fn request_plan(client: &mut Client, wanted: &Wanted, prune: bool) -> Result<StackPlan, Error> {
     let (stack, earlier) = wanted.parts();
     let request = wire::PlanRequest { stack, prune, earlier, choices: false };
     let plan = client.plan(request).await?.into_inner().plan.unwrap_or_default();
     Ok(plan.try_into()?)
 }
 
-pub(super) async fn plan<F>(args: Plan, connect: impl FnOnce() -> F, wishes: &Wishes) -> Result<Ending, Error>
+pub(super) async fn plan<F>(args: Plan, connect: impl FnOnce() -> F, wishes: &ConnectOptions) -> Result<Outcome, Error>
 where
     F: Future<Output = Result<Client, Error>>,
 {
@@ -64,17 +64,21 @@ where
     let mut client = connect().await?;
     tags::look_up(&mut loaded, false, &mut client).await?;
     let wanted = Wanted::File(loaded.stack.clone().into());
-    let plan = ask_for_plan(&mut client, &wanted, args.spec.prune).await?;
-    beside::warn(&loaded.stack, &plan, &loaded.folder, wishes).await;
+    let plan = request_plan(&mut client, &wanted, args.spec.prune).await?;
+    bind_check::warn(&loaded.stack, &plan, &loaded.folder, wishes).await;
     data::warn(&loaded.stack, &plan, |_| true, wishes).await;
     match args.output.output.document(&PlanView::from(&plan)) {
         Some(document) => write_out(&document)?,
         None => write_out(&render::plan::plan(&plan, now()))?,
     }
-    Ok(if plan.changes_anything() { Ending::Changes } else { Ending::Done })
+    Ok(if plan.changes_anything() { Outcome::Changes } else { Outcome::Done })
 }
 
-pub(super) async fn apply<F>(args: Apply, connect: impl FnOnce() -> F, wishes: &Wishes) -> Result<Ending, Error>
+pub(super) async fn apply<F>(
+    args: Apply,
+    connect: impl FnOnce() -> F,
+    wishes: &ConnectOptions,
+) -> Result<Outcome, Error>
 where
     F: Future<Output = Result<Client, Error>>,
 {
@@ -84,9 +88,9 @@ where
     tags::look_up(&mut loaded, true, &mut client).await?;
     let wanted = Wanted::File(loaded.stack.clone().into());
     let (mut told, mut unchecked) = (false, BTreeSet::new());
-    let carried = carry_out(&mut client, &wanted, args.spec.prune, args.quiet, async |plan| {
+    let carried = plan_and_apply(&mut client, &wanted, args.spec.prune, args.quiet, async |plan| {
         if !std::mem::replace(&mut told, true) {
-            beside::warn(&loaded.stack, plan, &loaded.folder, wishes).await;
+            bind_check::warn(&loaded.stack, plan, &loaded.folder, wishes).await;
             let left = data::warn(&loaded.stack, plan, data::is_changed, wishes).await;
             unchecked.extend(left.into_iter().map(|service| service.service.clone()));
         }
@@ -100,7 +104,7 @@ where
 }
 
 /// Plans and applies, and plans again if the cluster changed in between. `look` sees each plan before it is printed.
-pub(super) async fn carry_out(
+pub(super) async fn plan_and_apply(
     client: &mut Client,
     wanted: &Wanted,
     prune: bool,
@@ -110,7 +114,7 @@ pub(super) async fn carry_out(
     let mut tries = 0;
     loop {
         tries += 1;
-        let plan = ask_for_plan(client, wanted, prune).await?;
+        let plan = request_plan(client, wanted, prune).await?;
         look(&plan).await;
         // Applying it would only add a revision, as after an automatic rollback.
         if matches!(wanted, Wanted::Earlier(_)) && !plan.changes_anything() {
@@ -140,12 +144,12 @@ pub(super) async fn converged(
     (version, plan): (Version, StackPlan),
     waiting: Waiting,
     quiet: bool,
-) -> Result<Ending, Error> {
+) -> Result<Outcome, Error> {
     if waiting.detach {
         if !quiet {
-            converge::say_detached(version);
+            converge::print_detached(version);
         }
-        return Ok(Ending::Done);
+        return Ok(Outcome::Done);
     }
     let those = |wanted: &[ServiceAction]| -> BTreeSet<ServiceId> {
         let concerned = plan.services.iter().filter(|service| wanted.contains(&service.action));

@@ -8,15 +8,15 @@ use roster_model::{
 };
 
 use super::{
-    image::{tell_of_others, warn_of},
+    image::{report_distribution, warn_of},
     registry, write_out,
 };
 use crate::{
-    build::{self, Dockerfile, Named, Recipe, Screen, input},
+    build::{self, BuildSpec, Dockerfile, Named, Screen, input},
     cli::{Build, StepNetwork},
-    client::{self, Wishes},
+    client::{self, ConnectOptions},
     compose::{self, Builds, Options},
-    error::{Ending, Error},
+    error::{Error, Outcome},
 };
 
 /// The controller's limit for all secrets of a build together.
@@ -40,7 +40,7 @@ pub(super) async fn services(
     builds: &Builds,
     choices: &Choices,
     quiet: bool,
-    wishes: &Wishes,
+    wishes: &ConnectOptions,
 ) -> Result<(), Error> {
     if builds.is_empty() {
         return Ok(());
@@ -81,7 +81,7 @@ pub(super) async fn services(
 }
 
 /// Builds the services of the Compose file in the current directory.
-async fn of_file(args: &Build, wishes: &Wishes) -> Result<Ending, Error> {
+async fn of_file(args: &Build, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let only_with_folder = !args.tags.is_empty() || args.file.is_some() || args.target.is_some();
     if only_with_folder
         || !args.labels.is_empty()
@@ -125,10 +125,10 @@ async fn of_file(args: &Build, wishes: &Wishes) -> Result<Ending, Error> {
             write_out(&registry::send(name.clone(), args.node.clone(), wishes).await?)?;
         }
     }
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
-pub(super) async fn run(args: Build, wishes: &Wishes) -> Result<Ending, Error> {
+pub(super) async fn run(args: Build, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let Some(folder) = &args.folder else { return of_file(&args, wishes).await };
     let recipe = recipe(&args, folder)?;
     if args.push && recipe.names.is_empty() {
@@ -156,7 +156,7 @@ pub(super) async fn run(args: Build, wishes: &Wishes) -> Result<Ending, Error> {
     }
     match args.quiet || recipe.names.is_empty() {
         true => warn_of(&built.problems),
-        false => tell_of_others(&built.on, &built.problems, &mut client::control(wishes).await?).await?,
+        false => report_distribution(&built.on, &built.problems, &mut client::control(wishes).await?).await?,
     }
     for name in recipe.names.iter().filter(|_| args.push) {
         let pushed = registry::send(name.clone(), args.node.clone(), wishes).await?;
@@ -164,7 +164,7 @@ pub(super) async fn run(args: Build, wishes: &Wishes) -> Result<Ending, Error> {
             write_out(&pushed)?;
         }
     }
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
 /// The short form of an id, as in Docker.
@@ -181,7 +181,7 @@ fn untagged(name: &str) -> &str {
     }
 }
 
-fn recipe(args: &Build, folder: &Path) -> Result<Recipe, Error> {
+fn recipe(args: &Build, folder: &Path) -> Result<BuildSpec, Error> {
     let address = folder.to_string_lossy();
     let git = build::repository(&address, folder)?;
     let (folder, dockerfile) = match (folder == Path::new("-"), &args.file) {
@@ -194,7 +194,7 @@ fn recipe(args: &Build, folder: &Path) -> Result<Recipe, Error> {
             (Some(folder), if is_given { given_dockerfile()? } else { Dockerfile::File(file.clone()) })
         }
     };
-    Ok(Recipe {
+    Ok(BuildSpec {
         folder,
         git,
         dockerfile,

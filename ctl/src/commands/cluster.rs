@@ -10,15 +10,15 @@ use roster_proto::wire::{self, cluster_client::ClusterClient};
 use super::{confirm, now, write_out};
 use crate::{
     cli::{Cluster, Setting},
-    client::{self, Transport, Wishes},
-    error::{Ending, Error},
+    client::{self, ConnectOptions, Transport},
+    error::{Error, Outcome},
     render::{
         Format,
         cluster::{self, ClusterView},
     },
 };
 
-pub(super) async fn run(args: Cluster, wishes: &Wishes) -> Result<Ending, Error> {
+pub(super) async fn run(args: Cluster, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let request = |controller: String| wire::ControllerRequest { controller };
     match args {
         Cluster::Init(args) => host::init(args, wishes).await,
@@ -66,7 +66,7 @@ pub(super) async fn run(args: Cluster, wishes: &Wishes) -> Result<Ending, Error>
                 true => "Released: tasks of nodes that are Down now start elsewhere.\n",
                 false => "The brake is not on: there is nothing to release.\n",
             })?;
-            Ok(Ending::Done)
+            Ok(Outcome::Done)
         }
         Cluster::RotateCa => {
             let mut client = client::cluster(wishes).await?;
@@ -85,20 +85,20 @@ pub(super) async fn status(client: &mut ClusterClient<Transport>) -> Result<wire
 }
 
 /// Prints what was done, then the cluster's status.
-fn done(status: &wire::ClusterStatus, words: &str) -> Result<Ending, Error> {
+fn done(status: &wire::ClusterStatus, words: &str) -> Result<Outcome, Error> {
     write_out(&format!("{words}\n\n"))?;
     show(status, Format::Table)
 }
 
-fn show(status: &wire::ClusterStatus, format: Format) -> Result<Ending, Error> {
+fn show(status: &wire::ClusterStatus, format: Format) -> Result<Outcome, Error> {
     let view = ClusterView::new(status, now());
     let text = format.document(&view).unwrap_or_else(|| cluster::status(&view, format == Format::Wide));
     write_out(&text)?;
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
 /// The request carries all settings, so those that were not specified are sent with their current values.
-async fn set(settings: Vec<Setting>, client: &mut ClusterClient<Transport>) -> Result<Ending, Error> {
+async fn set(settings: Vec<Setting>, client: &mut ClusterClient<Transport>) -> Result<Outcome, Error> {
     let mut wanted = status(client).await?.settings.unwrap_or_default();
     let micros = |value: Duration| u64::try_from(value.as_micros()).unwrap_or(u64::MAX);
     for setting in settings {
@@ -113,5 +113,5 @@ async fn set(settings: Vec<Setting>, client: &mut ClusterClient<Transport>) -> R
     }
     let now = client.configure(wanted).await?.into_inner();
     write_out(&cluster::settings(&now))?;
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }

@@ -6,11 +6,11 @@ use super::write_out;
 use crate::{
     cli::{Config, Document},
     compose,
-    error::{Ending, Error},
+    error::{Error, Outcome},
     render::Format,
 };
 
-pub(super) fn run(args: &Config) -> Result<Ending, Error> {
+pub(super) fn run(args: &Config) -> Result<Outcome, Error> {
     let resolved = compose::resolve(&args.files.paths(), &args.files.options())?;
     super::warn(&resolved.warnings);
     let services = &resolved.stack.services;
@@ -29,5 +29,5 @@ pub(super) fn run(args: &Config) -> Result<Ending, Error> {
         format.document(&resolved.document).unwrap_or_default()
     };
     write_out(&text)?;
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }

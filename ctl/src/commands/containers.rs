@@ -14,43 +14,43 @@ use roster_proto::wire;
 use super::{converge, write_out};
 use crate::{
     cli::{Kill, Restart},
-    client::{self, Wishes},
-    error::{Ending, Error},
+    client::{self, ConnectOptions},
+    error::{Error, Outcome},
     render::usage::escaped_lines,
 };
 
 /// Prints the tasks that got the signal, then the failures.
-pub(super) async fn kill(args: Kill, wishes: &Wishes) -> Result<Ending, Error> {
+pub(super) async fn kill(args: Kill, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let (mut containers, _) = client::containers(wishes).await?;
     let request = wire::KillRequest { targets: args.targets, signal: args.signal };
     let answer = containers.kill(request).await?.into_inner();
-    tell(&answer.tasks, &answer.failures)
+    print_results(&answer.tasks, &answer.failures)
 }
 
 /// Prints the tasks that are now in the requested state, then the failures.
-pub(super) async fn set_paused(targets: Vec<String>, paused: bool, wishes: &Wishes) -> Result<Ending, Error> {
+pub(super) async fn set_paused(targets: Vec<String>, paused: bool, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let (mut containers, _) = client::containers(wishes).await?;
     let answer = containers.set_paused(wire::SetPausedRequest { targets, paused }).await?.into_inner();
-    tell(&answer.tasks, &answer.failures)
+    print_results(&answer.tasks, &answer.failures)
 }
 
-fn tell(tasks: &[wire::TaskName], failures: &[String]) -> Result<Ending, Error> {
+fn print_results(tasks: &[wire::TaskName], failures: &[String]) -> Result<Outcome, Error> {
     for task in tasks {
         write_out(&format!("{} ({})\n", task.name, task.task))?;
     }
     match failures {
-        [] => Ok(Ending::Done),
+        [] => Ok(Outcome::Done),
         failures => Err(Error::Refused(escaped_lines(failures))),
     }
 }
 
-pub(super) async fn restart(args: Restart, wishes: &Wishes) -> Result<Ending, Error> {
+pub(super) async fn restart(args: Restart, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let (mut containers, mut control) = client::containers(wishes).await?;
     let answer = containers.restart(wire::RestartRequest { targets: args.targets }).await?.into_inner();
     let version = Version(answer.version);
     if args.waiting.detach {
-        converge::say_detached(version);
-        return Ok(Ending::Done);
+        converge::print_detached(version);
+        return Ok(Outcome::Done);
     }
     let service = |name: &String| {
         name.parse::<ServiceId>()

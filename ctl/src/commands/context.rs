@@ -8,9 +8,9 @@ use serde::Serialize;
 use super::{cluster, now, print, print_listing, write_out};
 use crate::{
     cli::{Context as Command, Listing, Output},
-    client::{self, Endpoint, Variables, Wishes},
+    client::{self, ConnectOptions, Endpoint, Variables},
     context::{Config, Context, LOCAL},
-    error::{Ending, Error},
+    error::{Error, Outcome},
     render::{
         self,
         list::ago_or_ahead,
@@ -18,7 +18,7 @@ use crate::{
     },
 };
 
-pub(super) async fn run(args: Command, wishes: Wishes) -> Result<Ending, Error> {
+pub(super) async fn run(args: Command, wishes: ConnectOptions) -> Result<Outcome, Error> {
     match args {
         Command::Ls(listing) => list(&listing)?,
         Command::Use { name } => {
@@ -40,7 +40,7 @@ pub(super) async fn run(args: Command, wishes: Wishes) -> Result<Ending, Error> 
             write_out(&format!("deleted {name}\n"))?;
         }
     }
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
 #[derive(Clone, Serialize)]
@@ -104,7 +104,7 @@ impl ContextView {
 
 /// Warns if an environment variable overrides the current context.
 fn warn(variables: &Variables, in_use: &str) {
-    if let Some(warning) = variables.overruling(in_use) {
+    if let Some(warning) = variables.override_warning(in_use) {
         anstream::eprintln!("{}", render::problem(&format!("warning: {warning}")));
     }
 }
@@ -113,7 +113,7 @@ fn list(listing: &Listing) -> Result<(), Error> {
     let config = Config::load()?;
     let views = config.contexts.iter().map(|(name, context)| ContextView::of(name, context, &config));
     let views = views.collect::<Result<Vec<_>, _>>()?;
-    super::list::say_if_empty(listing, &views, "no contexts; `rctl context set` adds one");
+    super::list::note_if_empty(listing, &views, "no contexts; `rctl context set` adds one");
     print_listing(listing, views, |view| view.clone(), |views, _| table(views))?;
     if let Some(in_use) = &config.current {
         warn(&Variables::read(), in_use);
@@ -158,7 +158,7 @@ async fn set(
     from: Option<PathBuf>,
     refresh: bool,
     select: bool,
-    wishes: Wishes,
+    wishes: ConnectOptions,
 ) -> Result<(), Error> {
     let mut config = Config::load()?;
     let known = config.contexts.contains_key(&name);
@@ -192,8 +192,8 @@ async fn set(
 }
 
 /// Fetches the controllers' current addresses and renews the certificate.
-async fn refresh(name: &str, wishes: Wishes) -> Result<(), Error> {
-    let wishes = Wishes { context: Some(name.to_owned()), endpoints: Vec::new(), credentials: None, ..wishes };
+async fn refresh(name: &str, wishes: ConnectOptions) -> Result<(), Error> {
+    let wishes = ConnectOptions { context: Some(name.to_owned()), endpoints: Vec::new(), credentials: None, ..wishes };
     let status = cluster::status(&mut client::cluster(&wishes).await?).await?;
     let addresses: Vec<String> = status.controllers.into_iter().map(|controller| controller.address).collect();
     let mut config = Config::load()?;

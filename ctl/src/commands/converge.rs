@@ -1,8 +1,8 @@
 //! Waits until the cluster converges, shows progress, and explains why if it does not.
 
+mod blocked;
 mod held;
 mod settling;
-mod vain;
 
 use std::{
     collections::BTreeSet,
@@ -12,27 +12,27 @@ use std::{
 };
 
 use roster_model::{
-    cause::{Brief, Cause},
+    cause::{Cause, HumanDuration},
     id::{ServiceId, Version},
     report::{LogLine, RolledBack, ServiceView, Undone},
     spec::{Condition, RestartCondition},
     task::Task,
 };
-use roster_proto::{whole::Versions, wire};
+use roster_proto::{paging::Versions, wire};
 
-use self::{settling::Settling, vain::waits_in_vain};
-use super::{all, follow::Patience, now, target, write_out};
+use self::{blocked::is_blocked, settling::Settling};
+use super::{all, follow::Reconnect, now, target, write_out};
 use crate::{
     cli::Waiting,
     client::{self, Client},
-    error::{Ending, Error},
+    error::{Error, Outcome},
     render::{list, progress::Progress, rollout, style::GOOD, table::clean},
 };
 
 /// Log lines shown for each task that is not up when the wait fails.
 const LAST_LINES: u64 = 10;
 /// Maximum number of tasks whose problems are explained in full.
-const TASKS_TOLD: usize = 3;
+const MAX_TASKS_SHOWN: usize = 3;
 
 /// The state to wait for.
 #[derive(Debug)]
@@ -99,7 +99,7 @@ impl Goal {
         } else if seen
             .services
             .iter()
-            .any(|view| self.services.contains(&view.id) && !ran_before(view) && list::has_failed_for_good(view))
+            .any(|view| self.services.contains(&view.id) && !ran_before(view) && list::has_failed_permanently(view))
         {
             // An earlier failure does not matter in a service that is being removed.
             Verdict::Stuck
@@ -107,7 +107,7 @@ impl Goal {
             .tasks
             .iter()
             .filter(|task| self.services.contains(&task.service) && !present(&task.service).is_some_and(ran_before))
-            .any(|task| waits_in_vain(&seen.services, task))
+            .any(|task| is_blocked(&seen.services, task))
         {
             Verdict::Stuck
         } else {
@@ -146,7 +146,7 @@ impl Goal {
     }
 }
 
-pub(super) fn say_detached(version: Version) {
+pub(super) fn print_detached(version: Version) {
     anstream::println!("Accepted as version {version}; `rctl ps` shows its progress.");
 }
 
@@ -155,7 +155,7 @@ pub(super) async fn wait(
     goal: Goal,
     Waiting { timeout, settle, .. }: Waiting,
     quiet: bool,
-) -> Result<Ending, Error> {
+) -> Result<Outcome, Error> {
     let began = Instant::now();
     let mut progress = (!quiet).then(Progress::on_stderr);
     let mut seen = Seen::default();
@@ -176,7 +176,7 @@ pub(super) async fn wait(
     match outcome {
         None => {
             anstream::eprintln!("Stopped waiting. The change continues; `rctl ps` shows its progress.");
-            Ok(Ending::Detached)
+            Ok(Outcome::Detached)
         }
         Some(Verdict::Reached) => {
             if !quiet {
@@ -184,7 +184,7 @@ pub(super) async fn wait(
                 let said = std::iter::once(reached(&goal, &seen, began.elapsed())).chain(held);
                 write_out(&said.map(|line| line + "\n").collect::<String>())?;
             }
-            Ok(Ending::Done)
+            Ok(Outcome::Done)
         }
         Some(Verdict::Undone) => {
             let who = |(view, undone): (&ServiceView, &Undone)| {
@@ -199,7 +199,7 @@ pub(super) async fn wait(
                 paused.filter_map(|view| rollout::next(view, now())).map(|it| format!("\n  {it}")).collect();
             Err(Error::NotConverged(format!("applied, but the update is paused:{told}")))
         }
-        Some(Verdict::RolledBack) => Err(Error::RolledBack(went_back(client, &goal, &seen).await)),
+        Some(Verdict::RolledBack) => Err(Error::RolledBack(explain_rollback(client, &goal, &seen).await)),
         Some(verdict) => Err(Error::NotConverged(explain(client, &goal, &seen, &verdict, timeout).await)),
     }
 }
@@ -220,7 +220,7 @@ async fn watch(
         },
         () = until(deadline) => return Ok(Verdict::NotYet),
     };
-    let mut patience = Patience::default();
+    let mut patience = Reconnect::default();
     let mut last = 0;
     let mut tick = tokio::time::interval(Duration::from_secs(1));
     let mut current = false;
@@ -312,7 +312,7 @@ fn reached(goal: &Goal, seen: &Seen, took: Duration) -> String {
     if !goal.gone.is_empty() {
         parts.push(format!("{} removed", goal.gone.len()));
     }
-    format!("{GOOD}Done{GOOD:#} in {}: {}.", Brief(took), parts.join(", "))
+    format!("{GOOD}Done{GOOD:#} in {}: {}.", HumanDuration(took), parts.join(", "))
 }
 
 /// Fails if the last update was rolled back, however long ago.
@@ -325,12 +325,12 @@ pub(super) async fn refuse_rolled_back(
     let seen = Seen { services: views, tasks: Vec::new() };
     match goal.rolled_back(&seen).next() {
         None => Ok(()),
-        Some(_) => Err(Error::RolledBack(went_back(client, &goal, &seen).await)),
+        Some(_) => Err(Error::RolledBack(explain_rollback(client, &goal, &seen).await)),
     }
 }
 
 /// Lists the services that were rolled back, the task that caused it, and its last log lines.
-async fn went_back(client: &mut Client, goal: &Goal, seen: &Seen) -> String {
+async fn explain_rollback(client: &mut Client, goal: &Goal, seen: &Seen) -> String {
     let mut out = "the update failed and was rolled back:\n".to_owned();
     for (view, back) in goal.rolled_back(seen) {
         let why = clean(&list::cause(&back.cause, now()));
@@ -350,13 +350,13 @@ async fn went_back(client: &mut Client, goal: &Goal, seen: &Seen) -> String {
 /// Lists the tasks that are not up, with their causes and last log lines.
 async fn explain(client: &mut Client, goal: &Goal, seen: &Seen, verdict: &Verdict, timeout: Duration) -> String {
     let mut out = match verdict {
-        Verdict::Stuck if !seen.services.iter().any(list::has_failed_for_good) => {
+        Verdict::Stuck if !seen.services.iter().any(list::has_failed_permanently) => {
             "applied, but a replica is waiting for a condition that cannot be met without intervention:\n".to_owned()
         }
         Verdict::Stuck => "applied, but a replica failed and its restart policy allows no more retries:\n".to_owned(),
         _ => format!(
             "applied, but some replicas are not up after {}. Roster keeps trying; use --timeout to wait longer:\n",
-            Brief(timeout)
+            HumanDuration(timeout)
         ),
     };
     for view in seen.services.iter().filter(|view| !view.converged) {
@@ -366,7 +366,7 @@ async fn explain(client: &mut Client, goal: &Goal, seen: &Seen, verdict: &Verdic
         let _ = writeln!(out, "  {}: the job is still running; `rctl logs -f {0}` follows it", view.id);
     }
     let waiting = in_the_way(seen);
-    for task in waiting.iter().take(TASKS_TOLD) {
+    for task in waiting.iter().take(MAX_TASKS_SHOWN) {
         let why = task.status.cause.as_ref().map(|cause| format!(": {}", list::cause(cause, now())));
         let why = clean(&why.unwrap_or_default());
         let _ = writeln!(out, "  {} ({}) is {}{why}", task.name(), task.id, list::state(task));
@@ -386,7 +386,7 @@ async fn explain(client: &mut Client, goal: &Goal, seen: &Seen, verdict: &Verdic
             view.id
         );
     }
-    match waiting.len().saturating_sub(TASKS_TOLD) {
+    match waiting.len().saturating_sub(MAX_TASKS_SHOWN) {
         0 => {}
         1 => out.push_str("  and one more task: `rctl ps` lists it\n"),
         more => {

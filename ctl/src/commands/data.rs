@@ -12,7 +12,7 @@ use roster_proto::wire;
 use serde_json::Value;
 
 use crate::{
-    client::{self, Wishes},
+    client::{self, ConnectOptions},
     render::{style::BUSY, table::clean},
 };
 
@@ -28,11 +28,11 @@ pub(super) async fn warn<'a>(
     stack: &StackSpec,
     plan: &'a StackPlan,
     wanted: impl Fn(&ServicePlan) -> bool,
-    wishes: &Wishes,
+    wishes: &ConnectOptions,
 ) -> Vec<&'a ServicePlan> {
     let services: Vec<&ServicePlan> = plan.services.iter().filter(|service| wanted(service)).collect();
     for service in &services {
-        service.warnings.iter().for_each(|text| say(service, text));
+        service.warnings.iter().for_each(|text| print_warning(service, text));
     }
     warn_of_images(stack, services, wishes).await
 }
@@ -41,7 +41,7 @@ pub(super) async fn warn<'a>(
 pub(super) async fn warn_of_images<'a>(
     stack: &StackSpec,
     services: Vec<&'a ServicePlan>,
-    wishes: &Wishes,
+    wishes: &ConnectOptions,
 ) -> Vec<&'a ServicePlan> {
     let task = |service: &ServicePlan| stack.services.get(&service.service.name).map(|spec| &spec.task);
     let images: BTreeSet<&str> =
@@ -66,7 +66,7 @@ pub(super) async fn warn_of_images<'a>(
     for (service, task) in services.into_iter().filter_map(|service| Some((service, task(service)?))) {
         match declared.iter().find(|(image, _)| *image == task.image) {
             Some((_, paths)) => {
-                paths.iter().filter_map(|path| risk(task, service, path)).for_each(|text| say(service, &text))
+                paths.iter().filter_map(|path| risk(task, service, path)).for_each(|text| print_warning(service, &text))
             }
             None => unknown.push(service),
         }
@@ -74,7 +74,7 @@ pub(super) async fn warn_of_images<'a>(
     unknown
 }
 
-fn say(service: &ServicePlan, text: &str) {
+fn print_warning(service: &ServicePlan, text: &str) {
     anstream::eprintln!("{BUSY}warning:{BUSY:#} {}: {}", service.service, clean(text));
 }
 

@@ -10,18 +10,18 @@ use roster_proto::{call, wire};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{follow::Patience, now, target};
+use super::{follow::Reconnect, now, target};
 use crate::{
     cli::{Events, Since},
     client::Client,
-    error::{Ending, Error},
+    error::{Error, Outcome},
     render::{Format, filter, list, views::EventView},
 };
 
 /// Number of past events shown before following, as in `journalctl -f`.
 const EARLIER: usize = 10;
 
-pub(super) async fn run(mut args: Events, client: &mut Client) -> Result<Ending, Error> {
+pub(super) async fn run(mut args: Events, client: &mut Client) -> Result<Outcome, Error> {
     let now = now();
     let since = match args.since {
         Some(Since::Moment(moment)) => Some(moment.micros(now)),
@@ -40,7 +40,7 @@ pub(super) async fn run(mut args: Events, client: &mut Client) -> Result<Ending,
     let earlier = (args.follow && args.since.is_none() && for_people).then(VecDeque::new);
     let follow_at_once = args.follow && earlier.is_none();
     let readings = args.target.as_deref().map_or_else(|| vec![wire::Filter::default()], target::readings_and_nodes);
-    let mut told = Told::new(args.since);
+    let mut told = EventCursor::new(args.since);
     // Version 0 is the start of the cluster, so no earlier event can be missed.
     let everything = args.since == Some(Since::Place { version: 0, number: 0 });
     let (after, since) = if everything { (None, Some(0)) } else { (told.resume(), span.since) };
@@ -56,11 +56,11 @@ pub(super) async fn run(mut args: Events, client: &mut Client) -> Result<Ending,
     }
     let stream = answer.into_inner();
     tokio::select! {
-        ended = follow(client.clone(), args, span, earlier, filter, told, stream) => ended.map(|()| Ending::Done),
-        () = after_time(over) => Ok(Ending::Done),
+        ended = follow(client.clone(), args, span, earlier, filter, told, stream) => ended.map(|()| Outcome::Done),
+        () = after_time(over) => Ok(Outcome::Done),
         interrupt = tokio::signal::ctrl_c() => {
             interrupt.map_err(|error| Error::io("cannot listen for Ctrl-C", error))?;
-            Ok(Ending::Detached)
+            Ok(Outcome::Detached)
         }
     }
 }
@@ -81,14 +81,14 @@ struct Span {
 
 /// The position of the last event received. One version can have several events.
 #[derive(Debug, Default)]
-struct Told {
+struct EventCursor {
     last: (u64, u32),
     /// The position in the current stream. Older controllers do not number their events, but always start at a
     /// version's first.
     counted: (u64, u32),
 }
 
-impl Told {
+impl EventCursor {
     fn new(since: Option<Since>) -> Self {
         match since {
             Some(Since::Place { version, number }) => Self { last: (version, number), ..Self::default() },
@@ -148,10 +148,10 @@ async fn follow(
     span: Span,
     mut earlier: Option<VecDeque<Placed>>,
     filter: wire::Filter,
-    mut told: Told,
+    mut told: EventCursor,
     mut stream: tonic::Streaming<wire::Event>,
 ) -> Result<(), Error> {
-    let mut patience = Patience::default();
+    let mut patience = Reconnect::default();
     // Set while the retained events are being requested again from the start.
     let mut anew = false;
     loop {
@@ -272,7 +272,7 @@ mod tests {
         all.into_iter().filter(|event| after.is_none_or(|after| event.version > after)).collect()
     }
 
-    fn news(told: &mut Told, events: &[wire::Event]) -> Vec<(u64, u32)> {
+    fn news(told: &mut EventCursor, events: &[wire::Event]) -> Vec<(u64, u32)> {
         events.iter().filter_map(|event| told.place_of(event)).collect()
     }
 
@@ -282,7 +282,7 @@ mod tests {
     fn a_break_anywhere_neither_repeats_nor_loses_an_event() {
         for (cut, numbered) in (0..=EVENTS.len()).flat_map(|cut| [(cut, true), (cut, false)]) {
             let whole = stream(&EVENTS, None, numbered);
-            let mut told = Told::default();
+            let mut told = EventCursor::default();
             let mut printed = news(&mut told, &whole[..cut]);
             let after = told.resume();
             printed.extend(news(&mut told, &stream(&EVENTS, after, numbered)));
@@ -293,7 +293,7 @@ mod tests {
     #[test]
     fn a_cursor_resumes_after_its_event() {
         for (place, rest) in [("3.2", 5), ("3.3", 4), ("3", 4), ("5.1", 3), ("8.1", 2), ("9", 0)] {
-            let mut told = Told::new(Some(place.parse().unwrap()));
+            let mut told = EventCursor::new(Some(place.parse().unwrap()));
             let after = told.resume();
             assert_eq!(news(&mut told, &stream(&EVENTS, after, true)).len(), rest, "since {place}");
         }
@@ -301,7 +301,7 @@ mod tests {
 
     #[test]
     fn retained_events_are_not_repeated_after_a_gap() {
-        let mut told = Told::default();
+        let mut told = EventCursor::default();
         assert_eq!(news(&mut told, &stream(&[3, 5, 8], None, true)).len(), 3);
         told.counted = (0, 0);
         assert_eq!(news(&mut told, &stream(&[8, 9, 9, 12], None, true)), [(9, 1), (9, 2), (12, 1)]);

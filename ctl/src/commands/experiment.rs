@@ -8,11 +8,11 @@ mod driver;
 mod faults;
 mod generators;
 mod image;
+mod imbalance;
 mod measuring;
 mod nodes;
 mod progress;
 mod report;
-mod uneven;
 
 use std::{
     fs,
@@ -20,22 +20,22 @@ use std::{
     time::Duration,
 };
 
-use roster_experiment::{Cell, Experiment, Folder, FolderError, Kind, Pace, Planned, Run};
-use roster_model::{cause::Brief, id::StackName};
+use roster_experiment::{Cell, Experiment, Kind, Pace, Planned, ResultsDir, ResultsDirError, Run};
+use roster_model::{cause::HumanDuration, id::StackName};
 
 use self::{cells::Cells, driver::Driver, nodes::Nodes, progress::Progress};
 use super::{build, warn};
 use crate::{
     cli::{self, RunExperiment},
-    client::{self, Client, Wishes},
+    client::{self, Client, ConnectOptions},
     compose::{
         self,
         experiment::{self, Definition, Http, Load},
     },
-    error::{Ending, Error},
+    error::{Error, Outcome},
 };
 
-const USUAL: Pace = Pace {
+const DEFAULT_PACE: Pace = Pace {
     warm_up: Duration::from_secs(30),
     step: Duration::from_secs(10),
     repetitions: 6,
@@ -50,14 +50,14 @@ const QUICK: Pace = Pace {
     recovery: Duration::from_secs(10),
 };
 
-pub(super) async fn run(args: cli::Experiment, wishes: &Wishes) -> Result<Ending, Error> {
+pub(super) async fn run(args: cli::Experiment, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     match args {
         cli::Experiment::Run(args) => measure(&args, wishes).await,
         cli::Experiment::Report(args) => report::run(&args),
     }
 }
 
-fn refused(error: FolderError) -> Error {
+fn refused(error: ResultsDirError) -> Error {
     Error::Refused(error.to_string())
 }
 
@@ -114,7 +114,7 @@ impl Plan {
             repetitions: self.pace.repetitions,
             quick: args.quick,
             // A resumed experiment keeps its seed, and so its order of runs.
-            seed: Folder::read(&self.folder).map_or_else(|_| rand::random(), |(before, _)| before.seed),
+            seed: ResultsDir::read(&self.folder).map_or_else(|_| rand::random(), |(before, _)| before.seed),
             environment: nodes.environment(),
         })
     }
@@ -144,10 +144,10 @@ fn pace(definition: &Definition, quick: bool) -> Pace {
         return QUICK;
     }
     Pace {
-        warm_up: definition.warm_up.unwrap_or(USUAL.warm_up),
-        step: definition.step.unwrap_or(USUAL.step),
-        repetitions: definition.repetitions.unwrap_or(USUAL.repetitions),
-        ..USUAL
+        warm_up: definition.warm_up.unwrap_or(DEFAULT_PACE.warm_up),
+        step: definition.step.unwrap_or(DEFAULT_PACE.step),
+        repetitions: definition.repetitions.unwrap_or(DEFAULT_PACE.repetitions),
+        ..DEFAULT_PACE
     }
 }
 
@@ -158,12 +158,12 @@ fn command(args: &RunExperiment, folder: &Path) -> String {
     format!("rctl experiment run{quick} {file} -o {folder}")
 }
 
-async fn measure(args: &RunExperiment, wishes: &Wishes) -> Result<Ending, Error> {
+async fn measure(args: &RunExperiment, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let mut plan = Plan::read(args)?;
     let mut client = client::control(wishes).await?;
     let nodes = Nodes::choose(&mut client, plan.definition.from.as_ref()).await?;
     let experiment = plan.experiment(args, &nodes)?;
-    let (mut folder, mut runs) = Folder::open(&plan.folder, &experiment).map_err(refused)?;
+    let (mut folder, mut runs) = ResultsDir::open(&plan.folder, &experiment).map_err(refused)?;
     let planned = plan.runs(experiment.seed);
     let left: Vec<&Planned> = planned.iter().filter(|planned| !planned.is_done(&runs)).collect();
     let mut progress = Progress::new(left.iter().map(|run| plan.time_of(run)).sum());
@@ -188,7 +188,7 @@ async fn measure(args: &RunExperiment, wishes: &Wishes) -> Result<Ending, Error>
                 runs.len(),
                 planned.len()
             );
-            return Ok(Ending::Detached);
+            return Ok(Outcome::Detached);
         };
         let run = match run {
             Ok(run) => run,
@@ -223,7 +223,7 @@ async fn interruptible<T>(work: impl Future<Output = T>) -> Result<Option<T>, Er
 }
 
 /// Builds the services' images, and adds the load generators to each stack.
-async fn provide(plan: &mut Plan, client: &mut Client, nodes: &Nodes, wishes: &Wishes) -> Result<(), Error> {
+async fn provide(plan: &mut Plan, client: &mut Client, nodes: &Nodes, wishes: &ConnectOptions) -> Result<(), Error> {
     let from = plan.definition.from.as_ref();
     let generators = match &plan.definition.load {
         Load::Http(_) => cells::generators(&image::provide(client, &nodes.generators).await?, from),
@@ -247,8 +247,10 @@ fn announced(plan: &Plan, left: &[&Planned], all: usize, nodes: &Nodes) -> Strin
     let folder = plan.folder.display();
     match (left.len(), all - left.len()) {
         (0, _) => format!("all {all} runs are done already; results in {folder}"),
-        (left, 0) => format!("{left} runs, about {}; {from}; results in {folder}", Brief(time)),
-        (left, _) => format!("{left} of {all} runs are left, about {}; {from}; results in {folder}", Brief(time)),
+        (left, 0) => format!("{left} runs, about {}; {from}; results in {folder}", HumanDuration(time)),
+        (left, _) => {
+            format!("{left} of {all} runs are left, about {}; {from}; results in {folder}", HumanDuration(time))
+        }
     }
 }
 

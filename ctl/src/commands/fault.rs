@@ -5,18 +5,18 @@ use std::time::Duration;
 use roster_model::fault::{Fault, Slowness};
 use roster_proto::wire::{self, begin_fault_request::Fault as Wanted};
 
-use super::{all, containers, list::say_if_empty, now, print_listing, write_out};
+use super::{all, containers, list::note_if_empty, now, print_listing, write_out};
 use crate::{
-    cli::{self, Cut, Daemon, EndFaults, KillFault, Lasting, Listing, Slow, Squeeze},
-    client::{self, Faults, Wishes},
-    error::{Ending, Error},
+    cli::{self, Cut, Daemon, EndFaults, FaultDuration, KillFault, Listing, Slow, Squeeze},
+    client::{self, ConnectOptions, Faults},
+    error::{Error, Outcome},
     render::{
         fault::{self, FaultView},
         usage::escaped_lines,
     },
 };
 
-pub(super) async fn run(args: cli::Fault, wishes: &Wishes) -> Result<Ending, Error> {
+pub(super) async fn run(args: cli::Fault, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let (wanted, lasting) = match args {
         cli::Fault::Kill(KillFault { target, daemon: None }) => {
             let kill = cli::Kill { signal: "SIGKILL".to_owned(), targets: vec![target] };
@@ -28,7 +28,7 @@ pub(super) async fn run(args: cli::Fault, wishes: &Wishes) -> Result<Ending, Err
                 Daemon::Controller => wire::kill_fault::Daemon::Controller,
             };
             let kill = wire::KillFault { node: target, daemon: daemon.into() };
-            (Wanted::Kill(kill), Lasting { lasts: Duration::ZERO, long: false })
+            (Wanted::Kill(kill), FaultDuration { lasts: Duration::ZERO, long: false })
         }
         cli::Fault::Cut(Cut { node, from, lasting }) => (Wanted::Cut(wire::CutFault { node, from }), lasting),
         cli::Fault::Slow(Slow { node, delay, loss, rate, lasting }) => {
@@ -43,11 +43,11 @@ pub(super) async fn run(args: cli::Fault, wishes: &Wishes) -> Result<Ending, Err
     };
     let fault = begin(&mut client::faults(wishes).await?, wanted, lasting).await?;
     write_out(&fault::begun(&fault))?;
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
 /// Injects a fault and returns it with its expiry time. It may not have taken effect yet.
-pub(super) async fn begin(faults: &mut Faults, wanted: Wanted, lasting: Lasting) -> Result<Fault, Error> {
+pub(super) async fn begin(faults: &mut Faults, wanted: Wanted, lasting: FaultDuration) -> Result<Fault, Error> {
     let lasts = u64::try_from(lasting.lasts.as_micros()).unwrap_or(u64::MAX);
     let request = wire::BeginFaultRequest { fault: Some(wanted), lasts, long: lasting.long };
     let fault = faults.begin(request).await.map_err(explained)?.into_inner().fault;
@@ -56,10 +56,10 @@ pub(super) async fn begin(faults: &mut Faults, wanted: Wanted, lasting: Lasting)
         .try_into()?)
 }
 
-async fn ls(listing: &Listing, faults: &mut Faults) -> Result<Ending, Error> {
+async fn ls(listing: &Listing, faults: &mut Faults) -> Result<Outcome, Error> {
     let answer = faults.list(wire::ListFaultsRequest {}).await.map_err(explained)?.into_inner();
     let found: Vec<Fault> = all(answer.faults)?;
-    say_if_empty(listing, &found, "no active faults");
+    note_if_empty(listing, &found, "no active faults");
     let is_silent = |fault: &Fault| answer.silent.iter().any(|node| node == fault.what.node().as_str());
     print_listing(
         listing,
@@ -67,15 +67,15 @@ async fn ls(listing: &Listing, faults: &mut Faults) -> Result<Ending, Error> {
         |fault| FaultView::new(fault, is_silent(fault)),
         |faults, _| fault::list(faults, is_silent, now()),
     )?;
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
-async fn end(args: EndFaults, faults: &mut Faults) -> Result<Ending, Error> {
+async fn end(args: EndFaults, faults: &mut Faults) -> Result<Outcome, Error> {
     let answer = faults.end(wire::EndFaultsRequest { ids: args.ids }).await.map_err(explained)?.into_inner();
     let ended: Vec<Fault> = all(answer.ended)?;
     write_out(&ended.iter().map(fault::ended).collect::<String>())?;
     match &answer.failures[..] {
-        [] => Ok(Ending::Done),
+        [] => Ok(Outcome::Done),
         failures => Err(Error::Refused(escaped_lines(failures))),
     }
 }

@@ -8,17 +8,17 @@ use tonic::Status;
 use crate::{client, error::Error};
 
 /// How long to retry before giving up on the stream; a leader election takes far less.
-const GIVE_UP: Duration = Duration::from_secs(60);
-const PAUSE: std::ops::RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_secs(1);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+const BACKOFF: std::ops::RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_secs(1);
 
 /// How long a stream has been broken, and the current backoff.
 #[derive(Debug, Default)]
-pub(super) struct Patience {
+pub(super) struct Reconnect {
     since: Option<Instant>,
     pause: Option<Duration>,
 }
 
-impl Patience {
+impl Reconnect {
     /// Resets the backoff after a message was received.
     pub(super) fn renew(&mut self) {
         *self = Self::default();
@@ -27,12 +27,12 @@ impl Patience {
     /// Sleeps for the backoff if another controller may be able to resume the stream; otherwise returns the error.
     pub(super) async fn broke(&mut self, status: Status) -> Result<(), Error> {
         let since = *self.since.get_or_insert_with(Instant::now);
-        if !client::goes_on(&status) || since.elapsed() > GIVE_UP {
+        if !client::is_resumable(&status) || since.elapsed() > RECONNECT_TIMEOUT {
             return Err(status.into());
         }
-        let pause = self.pause.unwrap_or(*PAUSE.start());
+        let pause = self.pause.unwrap_or(*BACKOFF.start());
         sleep(pause).await;
-        self.pause = Some((pause * 2).min(*PAUSE.end()));
+        self.pause = Some((pause * 2).min(*BACKOFF.end()));
         Ok(())
     }
 }

@@ -14,11 +14,11 @@ use super::{
 use crate::{
     cli::{Diff, History, Revisions, Rollback},
     client::{self, Client},
-    error::{Ending, Error},
+    error::{Error, Outcome},
     render::history::{self, DifferenceInfo, RevisionInfo},
 };
 
-pub(super) async fn list(args: History, client: &mut Client) -> Result<Ending, Error> {
+pub(super) async fn list(args: History, client: &mut Client) -> Result<Outcome, Error> {
     let request = wire::RevisionsRequest { stack: args.stack.unwrap_or_default() };
     let stack = request.stack.clone();
     let answer = client.revisions(request).await.map_err(|status| match status.code() {
@@ -38,14 +38,14 @@ pub(super) async fn list(args: History, client: &mut Client) -> Result<Ending, E
         };
         let document = args.output.output.document(&RevisionInfo::from(revision));
         write_out(&document.unwrap_or_else(|| history::one(revision, now())))?;
-        return Ok(Ending::Done);
+        return Ok(Outcome::Done);
     }
     let views = || revisions.iter().map(RevisionInfo::from).collect::<Vec<_>>();
     print(args.output.output, views, |wide| history::table(&revisions, wide, now()))?;
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
-pub(super) async fn diff(args: Diff, client: &mut Client) -> Result<Ending, Error> {
+pub(super) async fn diff(args: Diff, client: &mut Client) -> Result<Outcome, Error> {
     let (stack, revisions) = match args.revisions {
         Some(revisions) => (args.target, revisions),
         None => (only_stack(client, &args.target).await?, args.target.parse().map_err(Error::Usage)?),
@@ -58,7 +58,7 @@ pub(super) async fn diff(args: Diff, client: &mut Client) -> Result<Ending, Erro
     let changes = StackPlan::try_from(changes)?;
     let document = args.output.output.document(&DifferenceInfo::new(answer.before, answer.after, &changes));
     write_out(&document.unwrap_or_else(|| history::difference(answer.before, answer.after, &changes)))?;
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
 /// The name of the only stack; an error unless there is exactly one.
@@ -71,8 +71,8 @@ async fn only_stack(client: &mut Client, typed: &str) -> Result<String, Error> {
     }
 }
 
-pub(super) async fn roll_back(args: Rollback, client: &mut Client) -> Result<Ending, Error> {
+pub(super) async fn roll_back(args: Rollback, client: &mut Client) -> Result<Outcome, Error> {
     let wanted = Wanted::Earlier(wire::EarlierStack { stack: args.stack, revision: args.revision.unwrap_or_default() });
-    let carried = apply::carry_out(client, &wanted, args.prune, args.quiet, async |_| {}).await?;
+    let carried = apply::plan_and_apply(client, &wanted, args.prune, args.quiet, async |_| {}).await?;
     apply::converged(client, carried, args.waiting, args.quiet).await
 }

@@ -18,8 +18,8 @@ use tokio_util::io::ReaderStream;
 use super::{all, build::short, containers::commit::changes, node, print_listing, unknown, write_out};
 use crate::{
     cli::{Image, Shape},
-    client::{Client, Wishes, now},
-    error::{Ending, Error},
+    client::{Client, ConnectOptions, now},
+    error::{Error, Outcome},
     registry::for_image,
     render::{self, list, style::BUSY, views::ImageView},
 };
@@ -27,7 +27,7 @@ use crate::{
 /// Well below gRPC's 4 MiB message limit, and large enough that the overhead is negligible.
 const CHUNK: usize = 256 << 10;
 
-pub(super) async fn run(args: Image, client: &mut Client, wishes: &Wishes) -> Result<Ending, Error> {
+pub(super) async fn run(args: Image, client: &mut Client, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     match args {
         Image::Tag { reference, name } => library::tag(reference, name, wishes).await?,
         Image::Inspect { reference, node, format } => {
@@ -65,7 +65,7 @@ pub(super) async fn run(args: Image, client: &mut Client, wishes: &Wishes) -> Re
         }
         Image::Rm { references, nodes } => remove(references, &nodes.nodes, client).await?,
     }
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
 /// As in Docker, a failure to remove one image does not stop the others from being removed.
@@ -113,11 +113,11 @@ async fn load(
     let answer = answer?.into_inner();
     let images: Vec<ImageInfo> = all(answer.images)?;
     report(if is_import { "imported" } else { "loaded" }, &images)?;
-    tell_of_others(&images, &answer.problems, client).await
+    report_distribution(&images, &answer.problems, client).await
 }
 
 /// Prints any problems, and how the nodes without the image will get it.
-pub(super) async fn tell_of_others(
+pub(super) async fn report_distribution(
     images: &[ImageInfo],
     problems: &[String],
     client: &mut Client,
@@ -131,7 +131,7 @@ pub(super) async fn tell_of_others(
         anstream::eprintln!("Other nodes fetch the image from there when they need it.");
     }
     if !away.is_empty() {
-        anstream::eprintln!("{BUSY}warning:{BUSY:#} {}", words_for_those_away(&away, images));
+        anstream::eprintln!("{BUSY}warning:{BUSY:#} {}", unreachable_warning(&away, images));
     }
     Ok(())
 }
@@ -141,7 +141,7 @@ pub(super) fn warn_of(problems: &[String]) {
 }
 
 /// The warning for unreachable nodes, which do not learn about the moved tags.
-fn words_for_those_away(away: &[&Node], images: &[ImageInfo]) -> String {
+fn unreachable_warning(away: &[&Node], images: &[ImageInfo]) -> String {
     let names: Vec<&str> = away.iter().map(|node| node.id.as_str()).collect();
     let (they, go, are) = if names.len() == 1 { ("it", "goes", "it is") } else { ("they", "go", "they are") };
     let tags = images.iter().flat_map(|image| image.names.iter().map(move |name| (name, image)));

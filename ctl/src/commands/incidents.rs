@@ -7,11 +7,11 @@ use super::{all, now, target, write_out};
 use crate::{
     cli::Incidents,
     client::Client,
-    error::{Ending, Error},
+    error::{Error, Outcome},
     render::incidents::{self, IncidentsView},
 };
 
-pub(super) async fn run(args: Incidents, client: &mut Client) -> Result<Ending, Error> {
+pub(super) async fn run(args: Incidents, client: &mut Client) -> Result<Outcome, Error> {
     let now = now();
     let since = args.since.map_or(0, |moment| moment.micros(now));
     let readings = args.target.as_deref().map_or_else(|| vec![wire::Filter::default()], target::readings_and_nodes);
@@ -31,5 +31,5 @@ pub(super) async fn run(args: Incidents, client: &mut Client) -> Result<Ending, 
         None if incidents.is_empty() => anstream::eprintln!("No replica has failed."),
         None => write_out(&incidents::table(&incidents, now).render())?,
     }
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }

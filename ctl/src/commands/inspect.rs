@@ -15,8 +15,8 @@ use serde::Serialize;
 use super::{all, node::listed, now, target, volume};
 use crate::{
     cli::{Inspect, Kind, Shape},
-    client::{self, Client, Networks, Wishes},
-    error::{Ending, Error},
+    client::{self, Client, ConnectOptions, Networks},
+    error::{Error, Outcome},
     render::{
         Format, inspect,
         list::Load,
@@ -48,7 +48,7 @@ struct NodeDocument {
 
 /// The output options.
 #[derive(Clone, Copy)]
-pub(super) struct How<'a> {
+pub(super) struct OutputOptions<'a> {
     pub(super) format: Format,
     pub(super) shape: &'a Shape,
 }
@@ -59,8 +59,8 @@ enum Found {
     Node(Box<Node>, Load),
 }
 
-pub(super) async fn run(args: Inspect, client: &mut Client) -> Result<Ending, Error> {
-    let how = How { format: args.output.output, shape: &args.shape };
+pub(super) async fn run(args: Inspect, client: &mut Client) -> Result<Outcome, Error> {
+    let how = OutputOptions { format: args.output.output, shape: &args.shape };
     let has_registry = args.target.rsplit_once('/').is_some_and(|(before, _)| before.contains(['.', '/']));
     if has_registry || args.target.contains([':', '@']) {
         return Err(Error::NotFound(format!(
@@ -114,7 +114,7 @@ pub(super) async fn run(args: Inspect, client: &mut Client) -> Result<Ending, Er
 }
 
 /// Always prints the whole stack, because `apply --prune` removes the services that a file omits.
-pub(super) async fn compose_file(name: &str, wishes: &Wishes) -> Result<Ending, Error> {
+pub(super) async fn compose_file(name: &str, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let client = &mut client::control(wishes).await?;
     let mut stack = name.to_owned();
     // A stack's name has no slash.
@@ -142,7 +142,7 @@ pub(super) async fn compose_file(name: &str, wishes: &Wishes) -> Result<Ending, 
     };
     let file = spec::file(&stack, kept, &volumes, &networks);
     super::write_out(&Format::Yaml.document(&file).unwrap_or_default())?;
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
 async fn own_networks(client: &Networks, stack: &str) -> Result<BTreeMap<NetworkName, NetworkSpec>, Error> {
@@ -192,14 +192,14 @@ async fn node(client: &mut Client, name: &str) -> Result<Option<Found>, Error> {
 }
 
 /// Implements `node inspect`.
-pub(super) async fn one_node(client: &mut Client, name: &str, how: How<'_>) -> Result<Ending, Error> {
+pub(super) async fn one_node(client: &mut Client, name: &str, how: OutputOptions<'_>) -> Result<Outcome, Error> {
     match node(client, name).await? {
         Some(Found::Node(node, load)) => show_node(client, *node, load, how).await,
         _ => Err(super::node::no_such(name)),
     }
 }
 
-async fn show_service(client: &mut Client, view: ServiceView, how: How<'_>) -> Result<Ending, Error> {
+async fn show_service(client: &mut Client, view: ServiceView, how: OutputOptions<'_>) -> Result<Outcome, Error> {
     let tasks = list_tasks(client, target::by_service(&view.id.to_string()), how.format != Format::Table).await?;
     let document =
         ServiceDocument { service: ServiceInfo::new(&view, true), tasks: tasks.iter().map(TaskView::from).collect() };
@@ -207,7 +207,7 @@ async fn show_service(client: &mut Client, view: ServiceView, how: How<'_>) -> R
 }
 
 /// Shows the newest of a slot's tasks, with the older ones as its history. A task id selects that task.
-async fn show_task(client: &mut Client, tasks: Vec<Task>, how: How<'_>) -> Result<Ending, Error> {
+async fn show_task(client: &mut Client, tasks: Vec<Task>, how: OutputOptions<'_>) -> Result<Outcome, Error> {
     let Some(newest) = tasks.into_iter().max_by_key(|task| task.created) else {
         return Err(Error::NotFound("the task no longer exists".to_owned()));
     };
@@ -223,18 +223,22 @@ async fn show_task(client: &mut Client, tasks: Vec<Task>, how: How<'_>) -> Resul
     show(how, &document, || inspect::task(&newest, &history, now()))
 }
 
-async fn show_node(client: &mut Client, node: Node, load: Load, how: How<'_>) -> Result<Ending, Error> {
+async fn show_node(client: &mut Client, node: Node, load: Load, how: OutputOptions<'_>) -> Result<Outcome, Error> {
     let filter = wire::Filter { node: Some(node.id.to_string()), ..Default::default() };
     let tasks = list_tasks(client, filter, false).await?;
     let document = NodeDocument { node: NodeView::new(&node, load), tasks: tasks.iter().map(TaskView::from).collect() };
     show(how, &document, || inspect::node(&node, load, &tasks, now()))
 }
 
-pub(super) fn show(how: How<'_>, document: &impl Serialize, text: impl FnOnce() -> String) -> Result<Ending, Error> {
+pub(super) fn show(
+    how: OutputOptions<'_>,
+    document: &impl Serialize,
+    text: impl FnOnce() -> String,
+) -> Result<Outcome, Error> {
     if how.shape.format.is_some() {
         super::print_shaped(how.shape, &[serde_json::to_value(document).expect("views are plain data")])?;
-        return Ok(Ending::Done);
+        return Ok(Outcome::Done);
     }
     super::write_out(&how.format.document(document).unwrap_or_else(text))?;
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }

@@ -11,14 +11,14 @@ use super::{all, fault, now, print_listing, target};
 use crate::{
     cli::{Listing, Ps, Services},
     client::{self, Client},
-    error::{Ending, Error},
+    error::{Error, Outcome},
     render::{
         list, rollout,
         views::{ServiceInfo, TaskView},
     },
 };
 
-pub(super) async fn tasks(mut args: Ps, client: &mut Client) -> Result<Ending, Error> {
+pub(super) async fn tasks(mut args: Ps, client: &mut Client) -> Result<Outcome, Error> {
     let filters: Result<Vec<_>, _> = args.listing.filter.iter().map(|filter| filter.for_tasks()).collect();
     args.listing.filter = filters.map_err(Error::Usage)?.concat();
     let readings = args.target.as_deref().map_or_else(|| vec![wire::Filter::default()], target::readings);
@@ -29,7 +29,7 @@ pub(super) async fn tasks(mut args: Ps, client: &mut Client) -> Result<Ending, E
     })
     .await?;
     let tasks: Vec<Task> = all(answer.tasks)?;
-    say_if_empty(&args.listing, &tasks, "no tasks; `rctl services` shows how many are wanted");
+    note_if_empty(&args.listing, &tasks, "no tasks; `rctl services` shows how many are wanted");
     print_listing(&args.listing, tasks, |task| TaskView::from(task), |tasks, wide| list::tasks(tasks, wide, now()))?;
     if args.listing.is_for_people() {
         for held in answer.held {
@@ -46,24 +46,24 @@ pub(super) async fn tasks(mut args: Ps, client: &mut Client) -> Result<Ending, E
             anstream::eprintln!("{service}: next run {}", list::ahead(now(), Timestamp(next)));
         }
     }
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
-pub(super) async fn services(args: Services, client: &mut Client) -> Result<Ending, Error> {
+pub(super) async fn services(args: Services, client: &mut Client) -> Result<Outcome, Error> {
     let request = wire::ListServicesRequest { filter: Some(target::by_stack(args.stack)) };
     let services: Vec<ServiceView> = all(client::services(client, request).await?.services)?;
-    say_if_empty(&args.listing, &services, "no services; `rctl apply` creates some");
+    note_if_empty(&args.listing, &services, "no services; `rctl apply` creates some");
     print_listing(
         &args.listing,
         services,
         |view| ServiceInfo::new(view, false),
         |services, wide| list::services(services, wide, now()),
     )?;
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
 /// Explains an empty table on stderr, so that stdout contains only the table.
-pub(super) fn say_if_empty<T>(listing: &Listing, entries: &[T], why: &str) {
+pub(super) fn note_if_empty<T>(listing: &Listing, entries: &[T], why: &str) {
     if entries.is_empty() && listing.is_for_people() {
         anstream::eprintln!("{why}");
     }

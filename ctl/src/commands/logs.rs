@@ -17,16 +17,16 @@ use roster_model::{
 use roster_proto::wire;
 
 use self::unfinished::{Place, Unfinished};
-use super::{all, follow::Patience, now, target};
+use super::{all, follow::Reconnect, now, target};
 use crate::{
     cli::{Logs, Moment},
     client::{self, Client},
-    error::{Ending, Error},
+    error::{Error, Outcome},
     render::style,
 };
 
 /// Explains empty output: a service without replicas has no logs, and those of earlier replicas are not kept.
-async fn say_if_none(client: &Client, target: &str, filter: &wire::Filter) -> Result<(), Error> {
+async fn note_if_no_replicas(client: &Client, target: &str, filter: &wire::Filter) -> Result<(), Error> {
     let request = wire::ListServicesRequest { filter: Some(filter.clone()) };
     let services: Vec<ServiceView> = all(client::services(client, request).await?.services)?;
     if services.iter().all(|view| view.wanted == 0 && view.up == 0) {
@@ -35,7 +35,7 @@ async fn say_if_none(client: &Client, target: &str, filter: &wire::Filter) -> Re
     Ok(())
 }
 
-pub(super) async fn run(args: Logs, client: &mut Client) -> Result<Ending, Error> {
+pub(super) async fn run(args: Logs, client: &mut Client) -> Result<Outcome, Error> {
     let now = now();
     let micros = |moment: Option<Moment>| moment.map(|moment| moment.micros(now));
     let query =
@@ -53,7 +53,7 @@ pub(super) async fn run(args: Logs, client: &mut Client) -> Result<Ending, Error
         })
         .await?;
         if filter.task.is_none() {
-            say_if_none(client, target, &filter).await?;
+            note_if_no_replicas(client, target, &filter).await?;
         }
         let request = wire::LogsRequest { filter: Some(filter), query: Some(query), ..Default::default() };
         logs.push((request, answer.into_inner()));
@@ -68,10 +68,10 @@ pub(super) async fn run(args: Logs, client: &mut Client) -> Result<Ending, Error
     });
     let followed = logs.into_iter().map(|(request, stream)| follow(client.clone(), request, stream, &printer));
     tokio::select! {
-        ended = futures::future::try_join_all(followed) => ended.map(|_| Ending::Done),
+        ended = futures::future::try_join_all(followed) => ended.map(|_| Outcome::Done),
         interrupt = tokio::signal::ctrl_c() => {
             interrupt.map_err(|error| Error::io("cannot listen for Ctrl-C", error))?;
-            Ok(Ending::Detached)
+            Ok(Outcome::Detached)
         }
     }
 }
@@ -83,7 +83,7 @@ async fn follow(
     mut stream: tonic::Streaming<wire::LogLine>,
     printer: &Mutex<Printer>,
 ) -> Result<(), Error> {
-    let mut patience = Patience::default();
+    let mut patience = Reconnect::default();
     loop {
         let mut broken = match stream.message().await {
             Ok(Some(line)) => {

@@ -5,13 +5,13 @@ use std::{fs, path::Path};
 use super::write_out;
 use crate::{
     cli,
-    error::{Ending, Error},
+    error::{Error, Outcome},
 };
 
-pub(super) fn write(folder: &Path) -> Result<Ending, Error> {
+pub(super) fn write(folder: &Path) -> Result<Outcome, Error> {
     let failed = |error| Error::io(format!("cannot write manual pages to {}", folder.display()), error);
     fs::create_dir_all(folder).map_err(failed)?;
     clap_mangen::generate_to(cli::command(), folder).map_err(failed)?;
     write_out(&format!("wrote rctl(1) and a page for each command to {}\n", folder.display()))?;
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }

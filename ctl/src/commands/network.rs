@@ -14,22 +14,22 @@ use roster_proto::wire;
 
 use super::{
     all,
-    inspect::{How, show},
+    inspect::{OutputOptions, show},
     now, print_listing, target, write_out,
 };
 use crate::{
     cli::{CreateNetwork, Network},
-    client::{self, Client, Networks, Wishes},
-    error::{Ending, Error},
+    client::{self, Client, ConnectOptions, Networks},
+    error::{Error, Outcome},
     render::networks::{self, NetworkDocument, NetworkView},
 };
 
-pub(super) async fn run(args: Network, wishes: &Wishes) -> Result<Ending, Error> {
+pub(super) async fn run(args: Network, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let (mut client, control) = client::networks(wishes).await?;
     match args {
         Network::Ls(listing) => {
             let networks = listed(&client).await?;
-            super::list::say_if_empty(&listing, &networks, "there are no networks: applying a stack creates one");
+            super::list::note_if_empty(&listing, &networks, "there are no networks: applying a stack creates one");
             print_listing(
                 &listing,
                 networks,
@@ -44,7 +44,7 @@ pub(super) async fn run(args: Network, wishes: &Wishes) -> Result<Ending, Error>
             tasks.retain(|task| task.addresses.contains_key(&network.name) && !task.status.state.is_terminal());
             let behind = client::all_networks(&client).await?.behind;
             let document = NetworkDocument::new(&network, &tasks, &behind);
-            let how = How { format: output.output, shape: &shape };
+            let how = OutputOptions { format: output.output, shape: &shape };
             return show(how, &document, || networks::one(&network, &tasks, &behind, now()));
         }
         Network::Why { service, name, output } => {
@@ -72,7 +72,7 @@ pub(super) async fn run(args: Network, wishes: &Wishes) -> Result<Ending, Error>
             }
         }
     }
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
 async fn known(client: &Networks, control: &Client) -> Result<why::Known, Error> {

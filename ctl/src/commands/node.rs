@@ -4,14 +4,14 @@ mod drain;
 
 use std::collections::BTreeMap;
 
-use roster_model::{cause::Brief, id::NodeId, node::Node, time::Timestamp};
+use roster_model::{cause::HumanDuration, id::NodeId, node::Node, time::Timestamp};
 use roster_proto::wire::{self, node::Availability};
 
-use super::{all, fault, inspect::How, list, now, print_listing, write_out};
+use super::{all, fault, inspect::OutputOptions, list, now, print_listing, write_out};
 use crate::{
     cli::{self, Label, LabelChange, Listing, Maintain, RemoveNodes},
     client::{self, Client},
-    error::{Ending, Error},
+    error::{Error, Outcome},
     render::{
         Format, cluster,
         list::{self as lists, Load},
@@ -30,18 +30,18 @@ pub(super) struct Listed {
     settling: BTreeMap<String, u64>,
 }
 
-pub(super) async fn run(args: cli::Node, client: &mut Client) -> Result<Ending, Error> {
+pub(super) async fn run(args: cli::Node, client: &mut Client) -> Result<Outcome, Error> {
     match args {
         cli::Node::Ls(listing) => ls(&listing, client).await,
         cli::Node::Inspect { node, output, shape } => {
-            super::inspect::one_node(client, &node, How { format: output.output, shape: &shape }).await
+            super::inspect::one_node(client, &node, OutputOptions { format: output.output, shape: &shape }).await
         }
         cli::Node::Drain(args) => drain::drain(args, client).await,
         cli::Node::Activate(args) => {
             let words = "accepts tasks again";
             set_each(client, &args.nodes, Availability::Active, |node| format!("{node} {words}\n")).await?;
-            tell_settling(&listed(client).await?.settling, Some(&args.nodes));
-            Ok(Ending::Done)
+            print_settling(&listed(client).await?.settling, Some(&args.nodes));
+            Ok(Outcome::Done)
         }
         cli::Node::Pause(args) => {
             let words = "accepts no new tasks; running tasks stay";
@@ -55,7 +55,7 @@ pub(super) async fn run(args: cli::Node, client: &mut Client) -> Result<Ending, 
                 client.fence_node(wire::FenceNodeRequest { node: node.clone() }).await?;
                 write_out(&format!("{node} is fenced: its containers can start elsewhere\n"))?;
             }
-            Ok(Ending::Done)
+            Ok(Outcome::Done)
         }
         cli::Node::Rm(args) => remove(args, client).await,
     }
@@ -71,9 +71,9 @@ pub(super) async fn listed(client: &mut Client) -> Result<Listed, Error> {
     Ok(Listed { load: load.collect(), nodes, brake: answer.brake, faults: answer.faults, settling: answer.settling })
 }
 
-async fn ls(listing: &Listing, client: &mut Client) -> Result<Ending, Error> {
+async fn ls(listing: &Listing, client: &mut Client) -> Result<Outcome, Error> {
     let Listed { nodes, load, brake, faults, settling } = listed(client).await?;
-    list::say_if_empty(listing, &nodes, "no node has joined yet: start roster-agent on a host");
+    list::note_if_empty(listing, &nodes, "no node has joined yet: start roster-agent on a host");
     let of = |node: &Node| load.get(&node.id).copied().unwrap_or_default();
     let warnings = cluster::node_warnings(&nodes);
     print_listing(
@@ -87,19 +87,19 @@ async fn ls(listing: &Listing, client: &mut Client) -> Result<Ending, Error> {
     }
     fault::warn(listing, faults)?;
     if listing.is_for_people() {
-        tell_settling(&settling, None);
+        print_settling(&settling, None);
     }
     if let (Some(brake), Format::Table | Format::Wide) = (brake, listing.output.output) {
         // On stderr, so that stdout contains only the table.
         anstream::eprintln!("\n{BUSY}warning:{BUSY:#} {}", clean(&cluster::brake_warning(&brake, now())));
     }
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
 /// Prints when replicas will be rebalanced onto nodes that have just joined, returned or been activated.
-fn tell_settling(settling: &BTreeMap<String, u64>, of: Option<&[String]>) {
+fn print_settling(settling: &BTreeMap<String, u64>, of: Option<&[String]>) {
     for (node, at) in settling.iter().filter(|(node, _)| of.is_none_or(|names| names.contains(node))) {
-        let left = Brief(Timestamp(*at).since(now()));
+        let left = HumanDuration(Timestamp(*at).since(now()));
         // On stderr, like the warning about the brake (rescheduling pause).
         anstream::eprintln!("{} takes over replicas of other nodes in {left}, if it stays available", clean(node));
     }
@@ -128,30 +128,30 @@ async fn set_each(
     names: &[String],
     availability: Availability,
     words: impl Fn(&str) -> String,
-) -> Result<Ending, Error> {
+) -> Result<Outcome, Error> {
     check_names(client, names).await?;
     for node in names {
         set(client, node, availability).await?;
         write_out(&words(node))?;
     }
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
-async fn maintain(args: Maintain, client: &mut Client) -> Result<Ending, Error> {
+async fn maintain(args: Maintain, client: &mut Client) -> Result<Outcome, Error> {
     let names = args.nodes.nodes;
     check_names(client, &names).await?;
     let duration = u64::try_from(args.duration.as_micros()).unwrap_or(u64::MAX);
     for node in names {
         client.begin_maintenance(wire::BeginMaintenanceRequest { node: node.clone(), duration }).await?;
-        let time = Brief(args.duration);
+        let time = HumanDuration(args.duration);
         write_out(&format!(
             "{node} keeps its tasks for {time}, even if it does not respond, and accepts no new ones\n"
         ))?;
     }
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
-async fn label(args: Label, client: &mut Client) -> Result<Ending, Error> {
+async fn label(args: Label, client: &mut Client) -> Result<Outcome, Error> {
     let Label { node, changes } = args;
     let (mut put, mut remove) = (BTreeMap::new(), Vec::new());
     for change in changes {
@@ -173,15 +173,15 @@ async fn label(args: Label, client: &mut Client) -> Result<Ending, Error> {
     let now = known.iter().find(|known| known.id.as_str() == node).ok_or_else(|| no_such(&node))?;
     let labels = lists::labels(now);
     write_out(&format!("{node}: {}\n", if labels.is_empty() { "no labels" } else { &labels }))?;
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
-async fn remove(args: RemoveNodes, client: &mut Client) -> Result<Ending, Error> {
+async fn remove(args: RemoveNodes, client: &mut Client) -> Result<Outcome, Error> {
     let RemoveNodes { nodes, force } = args;
     check_names(client, &nodes.nodes).await?;
     for node in nodes.nodes {
         client.remove_node(wire::RemoveNodeRequest { node: node.clone(), force }).await?;
         write_out(&format!("removed {node}\n"))?;
     }
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }

@@ -8,13 +8,13 @@ use roster_proto::wire;
 use super::{converge, write_out};
 use crate::{
     cli::{Rebalance, Simulate},
-    client::{self, Wishes},
+    client::{self, ConnectOptions},
     compose,
-    error::{Ending, Error},
+    error::{Error, Outcome},
     render::placement::{self, RebalancingView, SimulationView},
 };
 
-pub(super) async fn rebalance(args: Rebalance, wishes: &Wishes) -> Result<Ending, Error> {
+pub(super) async fn rebalance(args: Rebalance, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let (mut scheduler, mut control) = client::scheduler(wishes).await?;
     let request = wire::RebalanceRequest { names: args.services };
     let (version, plan) = if args.dry_run {
@@ -27,7 +27,7 @@ pub(super) async fn rebalance(args: Rebalance, wishes: &Wishes) -> Result<Ending
     let services: BTreeSet<ServiceId> = view.moves.iter().filter_map(|it| it.service.parse().ok()).collect();
     write_out(&args.output.output.document(&view).unwrap_or_else(|| placement::rebalancing(&view, args.dry_run)))?;
     match version {
-        Some(version) if !services.is_empty() && args.waiting.detach => converge::say_detached(version),
+        Some(version) if !services.is_empty() && args.waiting.detach => converge::print_detached(version),
         Some(version) if !services.is_empty() => {
             let goal = converge::Goal { version, services, gone: BTreeSet::new() };
             let quiet = args.output.output.document(&()).is_some();
@@ -35,14 +35,14 @@ pub(super) async fn rebalance(args: Rebalance, wishes: &Wishes) -> Result<Ending
         }
         _ => {}
     }
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
-pub(super) async fn simulate(args: Simulate, wishes: &Wishes) -> Result<Ending, Error> {
+pub(super) async fn simulate(args: Simulate, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     // Load the file first, so that its errors are reported without a controller.
     let loaded = compose::load(&args.files.paths(), &args.files.options())?;
     super::warn(&loaded.warnings);
-    let nodes = pretended(&args);
+    let nodes = simulated_nodes(&args);
     let (mut scheduler, _) = client::scheduler(wishes).await?;
     let stack = Some(loaded.stack.into());
     let request = wire::SimulateRequest { stack, nodes: nodes.clone(), lose: args.lose, seed: args.seed };
@@ -52,10 +52,10 @@ pub(super) async fn simulate(args: Simulate, wishes: &Wishes) -> Result<Ending, 
     write_out(&args.output.output.document(&view).unwrap_or_else(|| placement::simulation(&view)))?;
     // On stderr, so that stdout is the same in every run.
     anstream::eprintln!("Planned in {:.1} ms.", took.as_secs_f64() * 1e3);
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
-fn pretended(args: &Simulate) -> Vec<wire::PretendedNode> {
+fn simulated_nodes(args: &Simulate) -> Vec<wire::PretendedNode> {
     let width = args.nodes.to_string().len();
     let in_turn = |values: &[u64], place: usize| values.iter().cycle().nth(place % values.len().max(1)).copied();
     let node = |number: u32| {

@@ -15,8 +15,8 @@ use tonic::Status;
 use super::{print_listing, unknown, write_out};
 use crate::{
     cli::{Login, Logout, Push, Search},
-    client::{self, Client, Wishes},
-    error::{Ending, Error},
+    client::{self, Client, ConnectOptions},
+    error::{Error, Outcome},
     registry::{Logins, for_image},
     render::{
         list::{self, bytes},
@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-pub(super) async fn login(args: Login, wishes: &Wishes) -> Result<Ending, Error> {
+pub(super) async fn login(args: Login, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let registry = args.registry.trim_start_matches("https://").trim_end_matches('/').to_owned();
     let user = match args.username {
         Some(user) => user,
@@ -52,29 +52,29 @@ pub(super) async fn login(args: Login, wishes: &Wishes) -> Result<Ending, Error>
     client::library(wishes).await?.verify(request).await?;
     let place = logins.keep(&registry, &credentials)?;
     write_out(&format!("logged in to {registry} as {}; credentials stored in {place}\n", clean(&credentials.user)))?;
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
-pub(super) fn logout(args: &Logout) -> Result<Ending, Error> {
+pub(super) fn logout(args: &Logout) -> Result<Outcome, Error> {
     let registry = &args.registry;
     match Logins::read()?.forget(registry)? {
         true => write_out(&format!("logged out of {registry}\n"))?,
         false => write_out(&format!("not logged in to {registry}\n"))?,
     }
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
-pub(super) async fn push(args: Push, wishes: &Wishes) -> Result<Ending, Error> {
+pub(super) async fn push(args: Push, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     write_out(&send(args.reference, args.node, wishes).await?)?;
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
 /// Pushes an image and returns the line to print.
-pub(super) async fn send(reference: String, node: Option<String>, wishes: &Wishes) -> Result<String, Error> {
+pub(super) async fn send(reference: String, node: Option<String>, wishes: &ConnectOptions) -> Result<String, Error> {
     let credentials = for_image(&reference)?;
     let request = wire::PushImageRequest { reference: reference.clone(), node: node.unwrap_or_default(), credentials };
     let library = client::library(wishes).await?;
-    patiently(|| async {
+    retry_while_busy(|| async {
         let mut pushed = library.clone().push(request.clone()).await?.into_inner();
         while let Some(wire::ImagePushed { pushed: Some(event) }) = pushed.message().await? {
             match event {
@@ -91,11 +91,11 @@ pub(super) async fn send(reference: String, node: Option<String>, wishes: &Wishe
 }
 
 pub(super) async fn pull(client: &Client, request: wire::PullImageRequest) -> Result<Vec<wire::ImageInfo>, Error> {
-    patiently(|| async { Ok(client.clone().pull_image(request.clone()).await?.into_inner().images) }).await
+    retry_while_busy(|| async { Ok(client.clone().pull_image(request.clone()).await?.into_inner().images) }).await
 }
 
 /// Retries while the registry is busy, and reports each wait.
-async fn patiently<T, F: Future<Output = Result<T, Status>>>(attempt: impl Fn() -> F) -> Result<T, Error> {
+async fn retry_while_busy<T, F: Future<Output = Result<T, Status>>>(attempt: impl Fn() -> F) -> Result<T, Error> {
     let mut times = 0;
     loop {
         let status = match attempt().await {
@@ -112,13 +112,13 @@ async fn patiently<T, F: Future<Output = Result<T, Status>>>(attempt: impl Fn() 
     }
 }
 
-pub(super) async fn search(args: Search, wishes: &Wishes) -> Result<Ending, Error> {
+pub(super) async fn search(args: Search, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let Search { term, limit, listing } = args;
     let request = wire::SearchImagesRequest { credentials: for_image(&term)?, term, limit };
     let found = client::library(wishes).await?.search(request).await;
     let found = found.map_err(|status| unknown(status, "search registries"))?.into_inner().images;
     print_listing(&listing, found, |image| FoundView::from(image), list::found)?;
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
 fn ask(question: &str) -> Result<String, Error> {

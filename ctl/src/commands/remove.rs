@@ -8,40 +8,41 @@ use roster_proto::wire;
 use super::{all, converge, volume, write_out};
 use crate::{
     cli::Rm,
-    client::{self, Wishes},
-    error::{Ending, Error},
+    client::{self, ConnectOptions},
+    error::{Error, Outcome},
 };
 
-enum Doomed {
+enum ToRemove {
     Stack(String),
     Service(String),
 }
 
-pub(super) async fn run(args: Rm, wishes: &Wishes) -> Result<Ending, Error> {
+pub(super) async fn run(args: Rm, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let client = &mut client::control(wishes).await?;
     let services: Vec<ServiceView> =
         all(client::services(client, wire::ListServicesRequest::default()).await?.services)?;
     // Resolve all names before anything is removed.
-    let mut doomed = args.targets.iter().map(|target| understand(target, &services)).collect::<Result<Vec<_>, _>>()?;
-    let stacks: Vec<String> = doomed.iter().filter_map(Doomed::stack).map(str::to_owned).collect();
+    let mut doomed =
+        args.targets.iter().map(|target| resolve_target(target, &services)).collect::<Result<Vec<_>, _>>()?;
+    let stacks: Vec<String> = doomed.iter().filter_map(ToRemove::stack).map(str::to_owned).collect();
     if args.volumes && stacks.len() < doomed.len() {
         let text = "--volumes works only with whole stacks: use `rctl volume rm` for other volumes";
         return Err(Error::Usage(text.to_owned()));
     }
     // Remove dependents first, because a service waits only for dependents that are already being removed.
     doomed.sort_by_cached_key(|target| match target {
-        Doomed::Stack(_) => Reverse(usize::MAX),
-        Doomed::Service(service) => Reverse(dependencies(service, &services)),
+        ToRemove::Stack(_) => Reverse(usize::MAX),
+        ToRemove::Service(service) => Reverse(dependencies(service, &services)),
     });
     let mut version = Version(0);
     let mut gone = BTreeSet::new();
     for target in doomed {
         let answer = match target {
-            Doomed::Stack(stack) => {
+            ToRemove::Stack(stack) => {
                 gone.extend(services.iter().filter(|view| view.id.stack.as_str() == stack).map(|view| view.id.clone()));
                 client.remove_stack(wire::RemoveStackRequest { stack }).await?
             }
-            Doomed::Service(service) => {
+            ToRemove::Service(service) => {
                 gone.extend(services.iter().filter(|view| view.id.to_string() == service).map(|view| view.id.clone()));
                 client.remove_service(wire::RemoveServiceRequest { service }).await?
             }
@@ -49,12 +50,12 @@ pub(super) async fn run(args: Rm, wishes: &Wishes) -> Result<Ending, Error> {
         version = version.max(Version(answer.into_inner().version));
     }
     if args.waiting.detach {
-        converge::say_detached(version);
-        return Ok(Ending::Done);
+        converge::print_detached(version);
+        return Ok(Outcome::Done);
     }
     let goal = converge::Goal { version, services: BTreeSet::new(), gone: gone.clone() };
     let ending = converge::wait(client, goal, args.waiting, false).await?;
-    if args.volumes && matches!(ending, Ending::Done) {
+    if args.volumes && matches!(ending, Outcome::Done) {
         let client = &mut client::volumes(wishes).await?;
         for stack in stacks {
             let (names, kept) = volume::of_stack(client, &stack, &gone).await?;
@@ -80,19 +81,19 @@ fn dependencies(service: &str, services: &[ServiceView]) -> usize {
     found.len()
 }
 
-impl Doomed {
+impl ToRemove {
     fn stack(&self) -> Option<&str> {
         match self {
-            Doomed::Stack(stack) => Some(stack),
-            Doomed::Service(_) => None,
+            ToRemove::Stack(stack) => Some(stack),
+            ToRemove::Service(_) => None,
         }
     }
 }
 
-fn understand(target: &str, services: &[ServiceView]) -> Result<Doomed, Error> {
+fn resolve_target(target: &str, services: &[ServiceView]) -> Result<ToRemove, Error> {
     if target.contains('/') {
         return match services.iter().any(|view| view.id.to_string() == target) {
-            true => Ok(Doomed::Service(target.to_owned())),
+            true => Ok(ToRemove::Service(target.to_owned())),
             false => Err(Error::NotFound(format!("there is no service {target}: `rctl services` lists them"))),
         };
     }
@@ -102,9 +103,9 @@ fn understand(target: &str, services: &[ServiceView]) -> Result<Doomed, Error> {
     let lasting = of_stack.iter().filter(|view| view.one_off.is_none()).count();
     match (!of_stack.is_empty(), &named[..]) {
         // A stack named like its only service: both readings are equivalent.
-        (true, [one]) if lasting == 1 && one.id.stack.as_str() == target => Ok(Doomed::Stack(target.to_owned())),
-        (true, []) => Ok(Doomed::Stack(target.to_owned())),
-        (false, [one]) => Ok(Doomed::Service(one.id.to_string())),
+        (true, [one]) if lasting == 1 && one.id.stack.as_str() == target => Ok(ToRemove::Stack(target.to_owned())),
+        (true, []) => Ok(ToRemove::Stack(target.to_owned())),
+        (false, [one]) => Ok(ToRemove::Service(one.id.to_string())),
         (false, []) => {
             Err(Error::NotFound(format!("there is no stack or service {target}: `rctl services` lists them")))
         }
@@ -163,13 +164,13 @@ mod tests {
 
     #[test]
     fn a_stack_named_like_its_only_service_is_removed_whole() {
-        let meant = understand("shop", &services(&["shop/shop", "lab/web"]));
-        assert!(matches!(meant, Ok(Doomed::Stack(stack)) if stack == "shop"));
+        let meant = resolve_target("shop", &services(&["shop/shop", "lab/web"]));
+        assert!(matches!(meant, Ok(ToRemove::Stack(stack)) if stack == "shop"));
     }
 
     #[test]
     fn a_stack_named_like_one_of_its_services_is_ambiguous() {
-        let refused = understand("shop", &services(&["shop/db", "shop/shop"])).err().expect("it is not clear");
+        let refused = resolve_target("shop", &services(&["shop/db", "shop/shop"])).err().expect("it is not clear");
         assert_eq!(
             refused.to_string(),
             "shop is the name of a stack and of a service: `rctl rm shop/shop` removes the service, `rctl rm shop/db \

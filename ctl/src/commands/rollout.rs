@@ -16,19 +16,19 @@ use super::{
 use crate::{
     cli::{ChangeRollout, Rollout, RolloutStatus, Waiting},
     client::{self, Client},
-    error::{Ending, Error},
+    error::{Error, Outcome},
     render::rollout::{self, RolloutInfo, RolloutState},
 };
 
-pub(super) async fn run(args: Rollout, client: &mut Client) -> Result<Ending, Error> {
+pub(super) async fn run(args: Rollout, client: &mut Client) -> Result<Outcome, Error> {
     match args {
         Rollout::Status(args) => status(args, client).await,
         Rollout::Pause(args) => {
             let (_, services) = change(client, &args.target, Action::Pause).await?;
-            let (_, views) = meant(client, &args.target).await?;
+            let (_, views) = target_services(client, &args.target).await?;
             let paused = views.iter().filter(|view| services.contains(&view.id));
             write_out(&paused.map(|view| rollout::line(view, now())).collect::<String>())?;
-            Ok(Ending::Done)
+            Ok(Outcome::Done)
         }
         Rollout::Resume(args) => go(args, client, Action::Resume).await,
         Rollout::Undo(args) => go(args, client, Action::Undo).await,
@@ -47,50 +47,50 @@ async fn change(client: &mut Client, target: &str, action: Action) -> Result<(Ve
 }
 
 /// Resumes or undoes an update, and waits for the result.
-async fn go(args: ChangeRollout, client: &mut Client, action: Action) -> Result<Ending, Error> {
+async fn go(args: ChangeRollout, client: &mut Client, action: Action) -> Result<Outcome, Error> {
     let (version, services) = change(client, &args.target.target, action).await?;
     if args.waiting.detach {
         if !args.quiet {
-            converge::say_detached(version);
+            converge::print_detached(version);
         }
-        return Ok(Ending::Done);
+        return Ok(Outcome::Done);
     }
     let goal = Goal { version, services, gone: BTreeSet::new() };
     converge::wait(client, goal, args.waiting, args.quiet).await
 }
 
-async fn status(args: RolloutStatus, client: &mut Client) -> Result<Ending, Error> {
+async fn status(args: RolloutStatus, client: &mut Client) -> Result<Outcome, Error> {
     let name = &args.target.target;
-    let (version, before) = meant(client, name).await?;
+    let (version, before) = target_services(client, name).await?;
     let services: BTreeSet<ServiceId> = before.iter().map(|view| view.id.clone()).collect();
     let output = args.output.output;
     let is_document = output.document(&()).is_some();
-    let mut end = Ok(Ending::Done);
+    let mut end = Ok(Outcome::Done);
     if args.watch {
         let goal = Goal { version, services: services.clone(), gone: BTreeSet::new() };
         let waiting = Waiting { detach: false, timeout: args.timeout, settle: None };
         end = converge::wait(client, goal, waiting, is_document).await;
     }
-    let views = if args.watch { meant(client, name).await?.1 } else { before };
+    let views = if args.watch { target_services(client, name).await?.1 } else { before };
     match output.document(&views.iter().map(RolloutInfo::from).collect::<Vec<_>>()) {
         Some(document) => write_out(&document)?,
         None if args.watch => {}
         None => write_out(&views.iter().map(|view| rollout::line(view, now())).collect::<String>())?,
     }
     let end = end?;
-    if end != Ending::Done {
+    if end != Outcome::Done {
         return Ok(end);
     }
     let open: Vec<String> = views.iter().filter(|view| is_under_way(view)).map(|view| view.id.to_string()).collect();
     converge::refuse_rolled_back(client, services, views).await?;
     match args.watch || open.is_empty() {
-        true => Ok(Ending::Done),
+        true => Ok(Outcome::Done),
         false => Err(Error::NotConverged(format!("not converged yet: {}", open.join(", ")))),
     }
 }
 
 /// The updatable services that `name` refers to: one service, or those of a stack.
-async fn meant(client: &mut Client, name: &str) -> Result<(Version, Vec<ServiceView>), Error> {
+async fn target_services(client: &mut Client, name: &str) -> Result<(Version, Vec<ServiceView>), Error> {
     if target::is_replica(name) {
         return Err(Error::Usage(format!("{name} is a single replica: specify its service, or its stack")));
     }

@@ -12,10 +12,10 @@ use super::{all, converge, target};
 use crate::{
     cli::Scale,
     client::{self, Client},
-    error::{Ending, Error},
+    error::{Error, Outcome},
 };
 
-pub(super) async fn run(args: Scale, client: &mut Client) -> Result<Ending, Error> {
+pub(super) async fn run(args: Scale, client: &mut Client) -> Result<Outcome, Error> {
     let mut replicas = BTreeMap::new();
     let mut services = BTreeSet::new();
     for (name, count) in args.replicas {
@@ -28,9 +28,9 @@ pub(super) async fn run(args: Scale, client: &mut Client) -> Result<Ending, Erro
     let version = Version(client.scale(wire::ScaleRequest { replicas }).await?.into_inner().version);
     if args.waiting.detach {
         if !args.quiet {
-            converge::say_detached(version);
+            converge::print_detached(version);
         }
-        return Ok(Ending::Done);
+        return Ok(Outcome::Done);
     }
     let goal = converge::Goal { version, services, gone: BTreeSet::new() };
     converge::wait(client, goal, args.waiting, args.quiet).await

@@ -14,12 +14,12 @@ use roster_proto::wire;
 use super::{all, now, print_listing, write_out};
 use crate::{
     cli::{CreateKept, Kept},
-    client::{self, Wishes},
-    error::{Ending, Error},
+    client::{self, ConnectOptions},
+    error::{Error, Outcome},
     render::files::{self, FileDocument},
 };
 
-pub(super) async fn run(kind: FileKind, args: Kept, wishes: &Wishes) -> Result<Ending, Error> {
+pub(super) async fn run(kind: FileKind, args: Kept, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let wire_kind = wire::FileKind::from(kind).into();
     match args {
         Kept::Ls(listing) => {
@@ -39,7 +39,7 @@ pub(super) async fn run(kind: FileKind, args: Kept, wishes: &Wishes) -> Result<E
             write_out(&names.iter().map(|name| format!("removed {name}\n")).collect::<String>())?;
         }
     }
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
 fn content(kind: FileKind, path: &Path) -> Result<Vec<u8>, Error> {

@@ -5,12 +5,12 @@ use roster_proto::wire;
 use super::{now, print_listing, write_out};
 use crate::{
     cli::{MachineRole, Token},
-    client::{self, Wishes},
-    error::{Ending, Error},
+    client::{self, ConnectOptions},
+    error::{Error, Outcome},
     render::cluster::{self, TokenInfo},
 };
 
-pub(super) async fn run(args: Token, wishes: &Wishes) -> Result<Ending, Error> {
+pub(super) async fn run(args: Token, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let mut client = client::cluster(wishes).await?;
     match args {
         Token::Create { role, ttl, uses, quiet } => {
@@ -23,7 +23,7 @@ pub(super) async fn run(args: Token, wishes: &Wishes) -> Result<Ending, Error> {
             let wire::CreateTokenResponse { token, view } = client.create_token(request).await?.into_inner();
             if quiet {
                 write_out(&format!("{token}\n"))?;
-                return Ok(Ending::Done);
+                return Ok(Outcome::Done);
             }
             let until = view.map(|view| cluster::token_limits(&view, now())).unwrap_or_default();
             write_out(&format!(
@@ -47,5 +47,5 @@ pub(super) async fn run(args: Token, wishes: &Wishes) -> Result<Ending, Error> {
             }
         }
     }
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }

@@ -7,14 +7,14 @@ use roster_tls::{Identity, KeyAndRequest};
 
 use super::{now, print_listing, write_out};
 use crate::{
-    cli::{PersonRole, User},
-    client::{self, Wishes},
+    cli::{User, UserRole},
+    client::{self, ConnectOptions},
     context::Config,
-    error::{Ending, Error},
+    error::{Error, Outcome},
     render::cluster::{self, UserInfo},
 };
 
-pub(super) async fn run(args: User, wishes: &Wishes) -> Result<Ending, Error> {
+pub(super) async fn run(args: User, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let mut client = client::cluster(wishes).await?;
     match args {
         User::Add { name, role, out, save_as, ttl } => {
@@ -25,9 +25,9 @@ pub(super) async fn run(args: User, wishes: &Wishes) -> Result<Ending, Error> {
             };
             let key = KeyAndRequest::generate(&name).map_err(|error| Error::Refused(error.to_string()))?;
             let role = match role {
-                PersonRole::Admin => "admin",
-                PersonRole::Operator => "operator",
-                PersonRole::Viewer => "viewer",
+                UserRole::Admin => "admin",
+                UserRole::Operator => "operator",
+                UserRole::Viewer => "viewer",
             };
             let request = wire::AddUserRequest {
                 name: name.clone(),
@@ -38,7 +38,7 @@ pub(super) async fn run(args: User, wishes: &Wishes) -> Result<Ending, Error> {
             let credentials = client.add_user(request).await?.into_inner();
             let identity = Identity::assemble(key, credentials).map_err(|error| Error::Refused(error.to_string()))?;
             match (file, save_as) {
-                (Some(file), _) => hand_over(&identity, &name, role, &file)?,
+                (Some(file), _) => write_credentials(&identity, &name, role, &file)?,
                 (None, context) => keep(&identity, &name, role, context.unwrap_or_default())?,
             }
         }
@@ -53,7 +53,7 @@ pub(super) async fn run(args: User, wishes: &Wishes) -> Result<Ending, Error> {
             }
         }
     }
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
 /// Rejects an existing file, so that another user's credentials are not overwritten.
@@ -64,7 +64,7 @@ fn free(file: PathBuf) -> Result<PathBuf, Error> {
     }
 }
 
-fn hand_over(identity: &Identity, name: &str, role: &str, file: &Path) -> Result<(), Error> {
+fn write_credentials(identity: &Identity, name: &str, role: &str, file: &Path) -> Result<(), Error> {
     identity.write(file).map_err(|error| Error::Usage(error.to_string()))?;
     write_out(&format!(
         "{name} is now {role} of cluster {}. Give {file} to {name}, who uses it with\n    rctl context set NAME --from \

@@ -5,8 +5,8 @@ use serde::Serialize;
 
 use crate::{
     cli::Version,
-    client::{self, Wishes},
-    error::{Ending, Error},
+    client::{self, ConnectOptions},
+    error::{Error, Outcome},
 };
 
 #[derive(Serialize)]
@@ -33,26 +33,26 @@ struct Leader {
     version: String,
 }
 
-pub(super) async fn run(args: Version, wishes: &Wishes) -> Result<Ending, Error> {
+pub(super) async fn run(args: Version, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let mut versions = Versions { rctl: env!("CARGO_PKG_VERSION"), controller: None, leader: None };
     if !args.client {
         let answer = client::control(wishes).await?.version(wire::VersionRequest {}).await?.into_inner();
         let wire::VersionResponse { version, state_version, leader, term } = answer;
-        versions.leader = who_leads(wishes, leader).await?;
+        versions.leader = find_leader(wishes, leader).await?;
         versions.controller = Some(Controller { version, state_version, leader, term });
     }
     if args.shape.format.is_some() {
         super::print_shaped(&args.shape, &[serde_json::to_value(&versions).expect("views are plain data")])?;
-        return Ok(Ending::Done);
+        return Ok(Outcome::Done);
     }
     let text = args.output.output.document(&versions).unwrap_or_else(|| table(&versions));
     super::write_out(&text)?;
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
 /// Uses a stale read, so that the command also works in a cluster without a leader.
-async fn who_leads(wishes: &Wishes, leader: u64) -> Result<Option<Leader>, Error> {
-    let wishes = Wishes { stale: true, ..wishes.clone() };
+async fn find_leader(wishes: &ConnectOptions, leader: u64) -> Result<Option<Leader>, Error> {
+    let wishes = ConnectOptions { stale: true, ..wishes.clone() };
     let status = match client::cluster(&wishes).await?.status(wire::ClusterStatusRequest {}).await {
         Ok(status) => status.into_inner(),
         // The controller's release predates cluster support.

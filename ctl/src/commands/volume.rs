@@ -17,15 +17,15 @@ use super::{
 };
 use crate::{
     cli::{CreateVolume, ExportVolume, ImportVolume, RemoveVolumes, Volume},
-    client::{self, Volumes, Wishes},
-    error::{Ending, Error},
+    client::{self, ConnectOptions, Volumes},
+    error::{Error, Outcome},
     render::{
         style::BUSY,
         volumes::{self, VolumeDocument},
     },
 };
 
-pub(super) async fn run(args: Volume, wishes: &Wishes) -> Result<Ending, Error> {
+pub(super) async fn run(args: Volume, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let mut client = client::volumes(wishes).await?;
     match args {
         Volume::Ls(listing) => {
@@ -59,7 +59,7 @@ pub(super) async fn run(args: Volume, wishes: &Wishes) -> Result<Ending, Error> 
             let found = listed(&mut client, Vec::new(), false).await?;
             let names: Vec<String> = found.iter().filter(|volume| unused(volume)).map(|v| v.name.to_string()).collect();
             if names.is_empty() {
-                return write_out("no unused volumes\n").map(|()| Ending::Done);
+                return write_out("no unused volumes\n").map(|()| Outcome::Done);
             }
             confirm(&sure, &format!("This removes {} with all data.", names.join(", ")))?;
             remove(&mut client, names, false).await?;
@@ -76,7 +76,7 @@ pub(super) async fn run(args: Volume, wishes: &Wishes) -> Result<Ending, Error> 
         }
         Volume::Import(args) => import(args, &mut client).await?,
     }
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
 pub(super) async fn listed(client: &mut Volumes, names: Vec<String>, measure: bool) -> Result<Vec<VolumeView>, Error> {

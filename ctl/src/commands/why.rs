@@ -17,7 +17,7 @@ use super::{all, now, target, write_out};
 use crate::{
     cli::{Kind, Why},
     client::{self, Client},
-    error::{Ending, Error},
+    error::{Error, Outcome},
     render::why::{self, Known, WhyView},
 };
 
@@ -25,7 +25,7 @@ use crate::{
 const EVENTS: usize = 8;
 const DECISIONS: usize = 4;
 
-pub(super) async fn run<F>(args: Why, connect: impl FnOnce() -> F) -> Result<Ending, Error>
+pub(super) async fn run<F>(args: Why, connect: impl FnOnce() -> F) -> Result<Outcome, Error>
 where
     F: Future<Output = Result<Client, Error>>,
 {
@@ -77,7 +77,7 @@ where
     let services = asked_about.chain(known.services.iter().map(|view| &view.id)).cloned().collect();
     known.revision = revision(client, services).await?;
     write_out(&format.document(&WhyView::from(&known)).unwrap_or_else(|| why::why(&known, now())))?;
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
 /// The task that this one replaced, if it is still retained.

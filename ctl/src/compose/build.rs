@@ -21,7 +21,7 @@ use super::{
     typos::nearest,
     yaml::{Entry, Node, Value},
 };
-use crate::build::{self, Dockerfile, Named, Recipe};
+use crate::build::{self, BuildSpec, Dockerfile, Named};
 
 /// The location of the build context.
 enum Place {
@@ -30,16 +30,16 @@ enum Place {
 }
 
 impl Place {
-    fn recipe(self) -> Recipe {
+    fn recipe(self) -> BuildSpec {
         match self {
-            Self::Folder(folder) => Recipe { folder: Some(folder), ..Recipe::default() },
-            Self::Git(address) => Recipe { git: Some(address), ..Recipe::default() },
+            Self::Folder(folder) => BuildSpec { folder: Some(folder), ..BuildSpec::default() },
+            Self::Git(address) => BuildSpec { git: Some(address), ..BuildSpec::default() },
         }
     }
 }
 
 /// Returns `None` if there is no `build`, or if it is invalid, in which case the error has been reported.
-pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> Option<Recipe> {
+pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> Option<BuildSpec> {
     let entry = fields.entry("build").filter(|entry| !entry.value.is_empty())?;
     let node = &entry.value;
     if let Value::Scalar { text, .. } = &node.value {
@@ -85,7 +85,7 @@ pub(super) fn read(context: &mut Context<'_>, fields: &Fields<'_>) -> Option<Rec
         shm_size: kernel::shm_size(context, &fields, &IpcMode::Private),
         ..KernelSettings::default()
     };
-    Some(Recipe {
+    Some(BuildSpec {
         dockerfile,
         names: fields.get("tags").and_then(|node| context.texts(node, "tags")).unwrap_or_default(),
         target,

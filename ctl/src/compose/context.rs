@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use roster_model::spec::rules::Unfit;
+use roster_model::spec::rules::RuleError;
 
 use super::{
     keys::{self, Section},
@@ -253,7 +253,7 @@ impl<'a> Context<'a> {
     }
 
     /// Reports a failed spec validation at `span`, or returns the valid value.
-    pub(super) fn fit<T>(&mut self, span: Span, checked: Result<T, Unfit>) -> Option<T> {
+    pub(super) fn fit<T>(&mut self, span: Span, checked: Result<T, RuleError>) -> Option<T> {
         checked
             .map_err(|unfit| {
                 self.error(span, unfit.what).help(unfit.help);

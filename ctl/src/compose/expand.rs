@@ -70,7 +70,7 @@ impl<'a> Expander<'a> {
             Ok(expansion) => {
                 for (name, range) in expansion.unset {
                     let message = format!("the variable `{name}` is not set: using an empty string");
-                    if self.diagnostics.has_told(&message) {
+                    if self.diagnostics.has_reported(&message) {
                         continue;
                     }
                     let place = self.locate(text, range, span);

@@ -346,12 +346,12 @@ fn planned_fault(context: &mut Context<'_>, node: &Node) -> Option<PlannedFault>
 fn only_with(context: &mut Context<'_>, fields: &Fields<'_>, kind: &str, owners: &[(&str, &[&str])]) {
     for (owner, keys) in owners.iter().filter(|(owner, _)| *owner != kind) {
         for entry in keys.iter().filter_map(|key| fields.entry(key)) {
-            told(context, entry.key_span, &entry.key, owner);
+            report_misplaced(context, entry.key_span, &entry.key, owner);
         }
     }
 }
 
-fn told(context: &mut Context<'_>, span: Span, key: &str, owner: &str) {
+fn report_misplaced(context: &mut Context<'_>, span: Span, key: &str, owner: &str) {
     context
         .error(span, format!("`{key}` has no effect without `{owner}`"))
         .help(format!("remove it, or write `{owner}`"));

@@ -18,7 +18,7 @@ const NVIDIA: &str = "nvidia.com/gpu";
 /// Capabilities for which Docker selects the NVIDIA driver if none is specified.
 const CAPABILITIES: [&str; 8] = ["gpu", "nvidia", "compute", "compat32", "graphics", "utility", "video", "display"];
 /// Maximum device count; no machine has more.
-const MOST: u64 = 128;
+const MAX_DEVICES: u64 = 128;
 
 /// The CDI names of all devices that a service requests, without duplicates.
 pub(super) fn read(context: &mut Context<'_>, service: &Fields<'_>) -> Vec<String> {
@@ -104,7 +104,9 @@ fn request(context: &mut Context<'_>, node: &Node) -> Option<Vec<String>> {
         // `docker compose config` prints -1.
         (None, Some(count)) => match context.text(count, "count")? {
             "all" | "-1" => (count.span, vec!["all".to_owned()]),
-            _ => (count.span, (0..context.integer(count, "count", 0..=MOST)?).map(|id| id.to_string()).collect()),
+            _ => {
+                (count.span, (0..context.integer(count, "count", 0..=MAX_DEVICES)?).map(|id| id.to_string()).collect())
+            }
         },
     };
     let name = |id: String| match kind {

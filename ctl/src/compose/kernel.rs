@@ -50,7 +50,7 @@ pub(super) fn ulimits(context: &mut Context<'_>, node: &Node) -> BTreeMap<String
         let Some(both) = both else { continue };
         let checked = rules::ulimit(&entry.key, both).map_err(|unfit| {
             match nearest(&entry.key, rules::ULIMITS).filter(|near| *near != entry.key) {
-                Some(near) => rules::Unfit { help: format!("did you mean `{near}`?"), ..unfit },
+                Some(near) => rules::RuleError { help: format!("did you mean `{near}`?"), ..unfit },
                 None => unfit,
             }
         });

@@ -31,7 +31,7 @@ const fn plain(key: &'static str) -> Later {
     later(key, "")
 }
 
-const fn moot(key: &'static str, why: &'static str) -> Later {
+const fn ignored(key: &'static str, why: &'static str) -> Later {
     Later { key, instead: why, is_moot: true }
 }
 
@@ -58,13 +58,13 @@ pub(super) const BUILD: Section = Section {
         "ulimits",
     ],
     later: &[
-        moot("cache_from", "the build node keeps its own build cache"),
-        moot("cache_to", "the build node keeps its own build cache"),
+        ignored("cache_from", "the build node keeps its own build cache"),
+        ignored("cache_to", "the build node keeps its own build cache"),
         plain("entitlements"),
-        moot("isolation", "it is for Windows"),
+        ignored("isolation", "it is for Windows"),
         plain("privileged"),
-        moot("provenance", "images are built without it"),
-        moot("sbom", "images are built without it"),
+        ignored("provenance", "images are built without it"),
+        ignored("sbom", "images are built without it"),
     ],
 };
 
@@ -180,8 +180,8 @@ pub(super) const SERVICE: Section = Section {
         "uts",
     ],
     later: &[
-        moot("annotations", "no part of Roster reads them"),
-        moot("attach", "`rctl apply` shows no logs; `rctl logs -f` does"),
+        ignored("annotations", "no part of Roster reads them"),
+        ignored("attach", "`rctl apply` shows no logs; `rctl logs -f` does"),
         later(
             "cgroup_parent",
             "remove it: every task needs its own cgroup below the agent's (set by its --cgroup-parent)",
@@ -190,18 +190,18 @@ pub(super) const SERVICE: Section = Section {
         later("cpu_percent", "use `deploy.resources.limits.cpus`"),
         plain("cpu_rt_period"),
         plain("cpu_rt_runtime"),
-        moot("credential_spec", "it is for Windows containers"),
-        moot("develop", "Roster does not watch source files"),
+        ignored("credential_spec", "it is for Windows containers"),
+        ignored("develop", "Roster does not watch source files"),
         later("external_links", "join the other stack's network: `external: true` under `networks`"),
-        moot("isolation", "it is for Windows containers"),
-        moot("logging", "the nodes keep all logs, bounded in size, and `rctl logs` shows them"),
+        ignored("isolation", "it is for Windows containers"),
+        ignored("logging", "the nodes keep all logs, bounded in size, and `rctl logs` shows them"),
         plain("mac_address"),
         plain("models"),
         plain("post_start"),
         plain("pre_start"),
         plain("pre_stop"),
         plain("provider"),
-        moot("pull_refresh_after", "a node pulls an image that it does not have"),
+        ignored("pull_refresh_after", "a node pulls an image that it does not have"),
         plain("use_api_socket"),
         plain("volumes_from"),
     ],
@@ -267,7 +267,7 @@ pub(super) const DEVICE_REQUEST: Section = Section {
     name: "a device request",
     path: "",
     known: &["driver", "count", "device_ids", "capabilities"],
-    later: &[moot("options", "the device's CDI spec defines how containers get it")],
+    later: &[ignored("options", "the device's CDI spec defines how containers get it")],
 };
 
 pub(super) const RESTART_POLICY: Section = Section {
@@ -366,7 +366,7 @@ pub(super) const FILE: Section = Section {
     path: "",
     known: &["name", "file", "environment", "content", "external"],
     later: &[
-        moot("labels", "no part of Roster reads them"),
+        ignored("labels", "no part of Roster reads them"),
         later("driver", "remove it: the cluster stores secrets itself"),
         later("driver_opts", "remove it: the cluster stores secrets itself"),
         later("template_driver", "write the final text: variables in `content` are expanded"),
@@ -421,13 +421,13 @@ pub(super) const ENV_FILE: Section =
 const MAX_LISTED: usize = 20;
 
 /// Sections in which a misplaced key may belong.
-const HOMES: [&Section; 8] =
+const HINT_SECTIONS: [&Section; 8] =
     [&SERVICE, &DEPLOY, &HEALTHCHECK, &RESOURCES, &LIMITS, &RESTART_POLICY, &UPDATE_CONFIG, &BLKIO];
 
 /// The hint for a key that is unknown in its section.
 pub(super) fn advice(key: &str, section: &Section) -> String {
     let listed = || section.known.iter().copied().chain(section.later.iter().map(|later| later.key));
-    let home = HOMES.iter().find(|home| home.known.contains(&key) && home.path != section.path);
+    let home = HINT_SECTIONS.iter().find(|home| home.known.contains(&key) && home.path != section.path);
     if let Some(home) = home.filter(|_| !key.is_empty()) {
         return format!("`{key}` belongs under {}", home.path);
     }

@@ -182,14 +182,14 @@ impl Merger<'_> {
             (_, Value::Scalar { .. }, value) => return Node::new(over.span, value),
             (_, a, b) => {
                 let (base, over) = (Node::new(span, a), Node::new(over.span, b));
-                self.unlike(&base, &over);
+                self.report_type_mismatch(&base, &over);
                 Value::Told
             }
         };
         Node::new(span, value)
     }
 
-    fn unlike(&mut self, base: &Node, over: &Node) {
+    fn report_type_mismatch(&mut self, base: &Node, over: &Node) {
         let key = self.path.last().map_or("the file", String::as_str);
         let message = format!("{} is {} here, which cannot be merged with {}", quoted(key), over.kind(), base.kind());
         self.diagnostics

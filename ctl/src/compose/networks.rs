@@ -53,7 +53,7 @@ pub(super) fn resolve(
         service.endpoint_mode = endpoint_mode(context, &fields);
         service.task.names = names::read(context, &fields, &service.task.network, &names);
         service.task.networks = connections(context, &fields, service, &declared);
-        only_inside(context, &fields, service, &declared);
+        warn_of_internal_ports(context, &fields, service, &declared);
         if let Some(node) = fields.filled("container_name")
             && let Value::Scalar { text, .. } = &node.value
             && let Some(other) = containers.insert(text, &entry.key)
@@ -72,7 +72,7 @@ pub(super) fn resolve(
 }
 
 /// Warns about published ports on a service with only internal networks, which cannot be reached from outside.
-fn only_inside(context: &mut Context<'_>, fields: &Fields<'_>, service: &ServiceSpec, declared: &Declared) {
+fn warn_of_internal_ports(context: &mut Context<'_>, fields: &Fields<'_>, service: &ServiceSpec, declared: &Declared) {
     let is_internal = |connection: &Connection| {
         let mut specs = declared.values().filter(|(name, _)| *name == connection.network);
         specs.any(|(_, spec)| spec.as_ref().is_some_and(|spec| spec.internal))
@@ -191,7 +191,7 @@ fn connection(
     }
     if let Some(node) = fields.get("ipv4_address") {
         connection.address = address(context, node, "ipv4_address");
-        if service.most_replicas().is_none_or(|most| most > 1) {
+        if service.max_replicas().is_none_or(|most| most > 1) {
             context
                 .error(node.span, "`ipv4_address` is for a service with one replica: replicas cannot share an address")
                 .help("remove it, or ask for one replica");
@@ -222,7 +222,7 @@ fn address(context: &mut Context<'_>, node: &Node, key: &str) -> Option<Ipv4Addr
 /// Reads `container_name`, which becomes an alias of the service's only replica.
 fn container_name(context: &mut Context<'_>, node: &Node, service: &ServiceSpec) -> Option<String> {
     let name = context.word(node, "container_name")?;
-    if service.most_replicas().is_none_or(|most| most > 1) {
+    if service.max_replicas().is_none_or(|most| most > 1) {
         context
             .error(node.span, "`container_name` is for a service with one replica: replicas cannot share a name")
             .help("remove it: replicas are named after the service plus a number, like web.2");

@@ -25,7 +25,7 @@ pub(super) fn read(context: &mut Context<'_>, node: &Node) -> Placement {
 
 fn constraint(context: &mut Context<'_>, node: &Node) -> Option<Constraint> {
     let text = context.item(node, "constraints")?;
-    told(context, node.span, "constraint", text, text.parse())
+    report_invalid(context, node.span, "constraint", text, text.parse())
 }
 
 fn preference(context: &mut Context<'_>, node: &Node) -> Option<Attribute> {
@@ -35,10 +35,10 @@ fn preference(context: &mut Context<'_>, node: &Node) -> Option<Attribute> {
         return None;
     };
     let text = context.text(spread, "spread")?;
-    told(context, spread.span, "preference", text, text.trim().parse())
+    report_invalid(context, spread.span, "preference", text, text.trim().parse())
 }
 
-fn told<T>(
+fn report_invalid<T>(
     context: &mut Context<'_>,
     span: Span,
     what: &str,

@@ -14,7 +14,7 @@ const EXCERPT_WIDTH: usize = 110;
 /// The key that holds a secret's inline content.
 const CONTENT: &str = "content:";
 /// How many lines above an excerpt are searched for that key.
-const MOST_LINES_OF_CONTENT: usize = 1000;
+const MAX_CONTENT_LINES: usize = 1000;
 /// Characters of a value quoted in a message.
 const QUOTE_WIDTH: usize = 60;
 
@@ -235,7 +235,7 @@ impl Source {
         }
         let indent = |line: &str| line.len() - line.trim_start().len();
         let above = (1..number).rev().map(|number| self.line(number)).filter(|above| !above.trim().is_empty());
-        let parent = above.take(MOST_LINES_OF_CONTENT).find(|above| indent(above) < indent(line))?;
+        let parent = above.take(MAX_CONTENT_LINES).find(|above| indent(above) < indent(line))?;
         parent.trim_start().starts_with(CONTENT).then_some(0)
     }
 
@@ -319,7 +319,7 @@ impl Diagnostics {
     }
 
     /// Whether this message has already been reported, at any location.
-    pub(super) fn has_told(&self, message: &str) -> bool {
+    pub(super) fn has_reported(&self, message: &str) -> bool {
         self.found.iter().any(|known| known.message == message)
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roster_model::{id::ServiceName, spec::rules::Unfit};
+use roster_model::{id::ServiceName, spec::rules::RuleError};
 
 use super::{
     context::Context,
@@ -17,9 +17,9 @@ const EVERY: &str = "*";
 pub(super) type LeftOut = BTreeMap<String, Vec<String>>;
 
 /// The error for a reference to a service that its profiles disable.
-pub(super) fn unfit(left_out: &LeftOut, service: &ServiceName) -> Option<Unfit> {
+pub(super) fn unfit(left_out: &LeftOut, service: &ServiceName) -> Option<RuleError> {
     let profile = left_out.get(service.as_str())?.first()?;
-    Some(Unfit::new(
+    Some(RuleError::new(
         format_args!("the service {service} is disabled because its profile {profile} is not active"),
         format_args!("add `--profile {profile}`, or remove this reference to {service}"),
     ))

@@ -57,7 +57,7 @@ fn words(
     context: &mut Context<'_>,
     fields: &Fields<'_>,
     key: &str,
-    check: impl Fn(&str) -> Result<String, rules::Unfit>,
+    check: impl Fn(&str) -> Result<String, rules::RuleError>,
 ) -> Vec<String> {
     let Some(node) = fields.get(key) else { return Vec::new() };
     let items = context.list(node, key).unwrap_or_default();
@@ -65,8 +65,8 @@ fn words(
         .iter()
         .filter_map(|item| {
             let checked = check(context.item(item, key)?);
-            let near = |unfit: rules::Unfit| match nearest_capability(key, &item.value) {
-                Some(near) => rules::Unfit { help: format!("did you mean `{near}`?"), ..unfit },
+            let near = |unfit: rules::RuleError| match nearest_capability(key, &item.value) {
+                Some(near) => rules::RuleError { help: format!("did you mean `{near}`?"), ..unfit },
                 None => unfit,
             };
             context.fit(item.span, checked.map_err(near))
@@ -225,7 +225,7 @@ fn ipc(context: &mut Context<'_>, fields: &Fields<'_>) -> IpcMode {
         ("host", IpcMode::Host),
     ];
     let Some(node) = fields.filled("ipc") else { return IpcMode::Private };
-    if let Some(service) = is_of_another(context, node, "ipc", "IPC namespace") {
+    if let Some(service) = shared_with(context, node, "ipc", "IPC namespace") {
         return service.map_or(IpcMode::Private, IpcMode::Service);
     }
     context.choice(node, "ipc", &modes).unwrap_or_default()
@@ -233,7 +233,7 @@ fn ipc(context: &mut Context<'_>, fields: &Fields<'_>) -> IpcMode {
 
 fn pid(context: &mut Context<'_>, fields: &Fields<'_>) -> PidMode {
     let Some(node) = fields.filled("pid") else { return PidMode::Private };
-    if let Some(service) = is_of_another(context, node, "pid", "processes") {
+    if let Some(service) = shared_with(context, node, "pid", "processes") {
         return service.map_or(PidMode::Private, PidMode::Service);
     }
     context.choice(node, "pid", &[("host", PidMode::Host)]).unwrap_or_default()
@@ -241,7 +241,7 @@ fn pid(context: &mut Context<'_>, fields: &Fields<'_>) -> PidMode {
 
 /// Parses `service:NAME`. Returns `None` if the value does not ask to share a namespace, and `Some(None)` after
 /// reporting an invalid or unsupported request.
-fn is_of_another(context: &mut Context<'_>, node: &Node, key: &str, what: &str) -> Option<Option<ServiceName>> {
+fn shared_with(context: &mut Context<'_>, node: &Node, key: &str, what: &str) -> Option<Option<ServiceName>> {
     let Value::Scalar { text, .. } = &node.value else { return None };
     if let Some(name) = text.strip_prefix("service:") {
         let named = ServiceName::new(name).map_err(|invalid| {

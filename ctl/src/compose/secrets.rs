@@ -26,7 +26,7 @@ use super::{
 };
 
 /// Maximum total size that one apply can send to a controller.
-const MAX_TOGETHER: usize = 3 << 20;
+const MAX_TOTAL_BYTES: usize = 3 << 20;
 /// World-readable, as in Docker.
 const MODE: u32 = 0o444;
 
@@ -39,7 +39,7 @@ fn key(kind: FileKind) -> &'static str {
 }
 
 /// The base directory of a relative target.
-fn home(kind: FileKind) -> &'static Path {
+fn base_dir(kind: FileKind) -> &'static Path {
     Path::new(match kind {
         FileKind::Config => "/",
         FileKind::Secret => "/run/secrets",
@@ -71,7 +71,7 @@ fn named(context: &mut Context<'_>, kind: FileKind, span: Span, text: &str) -> O
     let name = FileName::new(text).map_err(|invalid| {
         context.error(span, format!("{} is not a valid {} name", quoted(text), kind.as_str())).help(invalid.rule);
     });
-    let target = home(kind).join(text);
+    let target = base_dir(kind).join(text);
     Some(FileMount {
         file: FileId { kind, name: name.ok()? },
         revision: String::new(),
@@ -106,7 +106,7 @@ fn long(context: &mut Context<'_>, kind: FileKind, node: &Node) -> Option<FileMo
 
 fn target(context: &mut Context<'_>, kind: FileKind, node: &Node) -> Option<PathBuf> {
     let text = context.word(node, "target")?;
-    let path = clean(&home(kind).join(text));
+    let path = clean(&base_dir(kind).join(text));
     if text.ends_with('/') || path.file_name().is_none() || path.starts_with("/proc") {
         let message = format!("{} is not a valid file path in a container", quoted(text));
         context.error(node.span, message).help("write a file's path, like /etc/app.conf");
@@ -159,9 +159,9 @@ pub(super) fn resolve(
         let Some(source) = content(context, found) else { continue };
         if let FileSource::Open(Content(content)) = &source {
             size += content.len();
-            if size > MAX_TOGETHER && size - content.len() <= MAX_TOGETHER {
+            if size > MAX_TOTAL_BYTES && size - content.len() <= MAX_TOTAL_BYTES {
                 let message =
-                    format!("the secrets and configs of one file may total at most {} MiB", MAX_TOGETHER >> 20);
+                    format!("the secrets and configs of one file may total at most {} MiB", MAX_TOTAL_BYTES >> 20);
                 let help = format!(
                     "create some in the cluster with `rctl {} create`, and write `external: true` here",
                     id.kind.as_str()
@@ -190,7 +190,7 @@ fn for_builds(
                 _ => context.item(item, "secrets").and_then(|text| named(context, kind, item.span, text)),
             };
             let Some(mount) = mount else { continue };
-            let id = mount.target.strip_prefix(home(kind)).unwrap_or(&mount.target).to_string_lossy().into_owned();
+            let id = mount.target.strip_prefix(base_dir(kind)).unwrap_or(&mount.target).to_string_lossy().into_owned();
             match declared.get(mount.file.name.as_str()) {
                 Some(Some(found)) => match content(context, found) {
                     Some(FileSource::Open(Content(content))) => _ = recipe.secrets.insert(id, content.to_vec()),

@@ -7,9 +7,9 @@ use roster_model::spec::{
 use super::{
     MAX_REPLICAS, autoscale, build,
     context::{Context, Fields},
-    depends, deploy, environment, health, json, kernel,
+    depends, deploy, environment, health, ignored_keys, json, kernel,
     keys::SERVICE,
-    limits, moot, mounts, networks, placement,
+    limits, mounts, networks, placement,
     ports::{self, Placed},
     problem::{Span, quoted},
     rights, schedule, secrets,
@@ -34,7 +34,7 @@ pub(super) struct Service {
     /// The location of each dependency.
     pub(super) waits: depends::Spans,
     /// How to build the image before deploying. Without `image`, the image has no name yet.
-    pub(super) build: Option<crate::build::Recipe>,
+    pub(super) build: Option<crate::build::BuildSpec>,
     /// Whether the service keeps its current image even if the tag moves to a newer one.
     pub(super) keeps_image: bool,
 }
@@ -70,7 +70,7 @@ pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> 
     }
     let mut resources = deploy.resources;
     limits::read(context, &fields, &mut resources);
-    let keeps_image = moot::read(context, &fields);
+    let keeps_image = ignored_keys::read(context, &fields);
     let rights = rights::read(context, &fields);
     let environment = environment::read(context, &fields);
     let kernel = kernel::read(context, &fields, &network, &rights.ipc);

@@ -12,12 +12,14 @@ use super::*;
 
 mod autoscale;
 mod builds;
-mod habits;
 mod placement;
 mod printed;
+mod real_world;
 mod rights;
 mod secrets;
 mod several_files;
+#[cfg(test)]
+mod spellings;
 mod updates;
 mod volumes;
 

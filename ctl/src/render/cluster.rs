@@ -5,7 +5,7 @@ mod access;
 use std::{collections::BTreeMap, fmt::Write};
 
 use roster_model::{
-    cause::Brief,
+    cause::HumanDuration,
     node::{Node, NodeState},
     time::Timestamp,
 };
@@ -154,7 +154,7 @@ fn span(micros: u64) -> String {
     match micros {
         0 => "never".to_owned(),
         days if days % DAY == 0 => format!("{}d", days / DAY),
-        other => Brief(std::time::Duration::from_micros(other)).to_string(),
+        other => HumanDuration(std::time::Duration::from_micros(other)).to_string(),
     }
 }
 
@@ -245,7 +245,7 @@ impl ClusterView {
             leaderless: moment(status.leaderless_since).map(|since| ago(now, since)),
             warnings: Vec::new(),
         };
-        view.warnings = view.judge(status, by_leader, now);
+        view.warnings = view.collect_warnings(status, by_leader, now);
         view
     }
 
@@ -264,7 +264,7 @@ impl ClusterView {
     }
 
     /// The warnings that need an operator's attention.
-    fn judge(&self, status: &wire::ClusterStatus, by_leader: bool, now: Timestamp) -> Vec<String> {
+    fn collect_warnings(&self, status: &wire::ClusterStatus, by_leader: bool, now: Timestamp) -> Vec<String> {
         let mut warnings = Vec::new();
         let voters: Vec<_> = self.controllers.iter().filter(|controller| controller.role == "voter").collect();
         let gone = voters.iter().filter(|controller| by_leader && !controller.reachable).count();
@@ -341,8 +341,9 @@ pub fn node_warnings(nodes: &[Node]) -> String {
 
 /// The warning while the brake (rescheduling pause) is on: since when, for which nodes, and how it is released.
 pub fn brake_warning(brake: &wire::Brake, now: Timestamp) -> String {
-    let until =
-        brake.until.map(|until| format!(", or until the brake expires in {}", Brief(Timestamp(until).since(now))));
+    let until = brake
+        .until
+        .map(|until| format!(", or until the brake expires in {}", HumanDuration(Timestamp(until).since(now))));
     format!(
         "the brake has been on for {}: {} went Down at once ({}). Their tasks are not rescheduled until they return, or until `rctl \
          cluster release`{}",

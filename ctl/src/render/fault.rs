@@ -1,7 +1,7 @@
 //! Renders active faults.
 
 use roster_model::{
-    cause::Brief,
+    cause::HumanDuration,
     fault::{Fault, What},
     time::Timestamp,
 };
@@ -76,7 +76,7 @@ pub fn begun(fault: &Fault) -> String {
     let what = clean(&fault.what.to_string());
     match fault.what {
         What::Kill { .. } => format!("{what}\n"),
-        _ => format!("{}  {what} for {}\n", fault.id, Brief(fault.until.since(fault.since))),
+        _ => format!("{}  {what} for {}\n", fault.id, HumanDuration(fault.until.since(fault.since))),
     }
 }
 

@@ -105,7 +105,7 @@ impl From<&Incident> for IncidentView {
 }
 
 /// Formats milliseconds, with one decimal below 10 ms.
-fn told(micros: Option<u64>) -> Cell {
+fn millis_cell(micros: Option<u64>) -> Cell {
     match micros.map(milliseconds) {
         None => "".into(),
         Some(took) if took < 10.0 => format!("{took:.1}").into(),
@@ -142,7 +142,7 @@ pub fn table(incidents: &[Incident], now: Timestamp) -> Table {
             or_dash(incident.node.as_ref().map(ToString::to_string)).into(),
             to,
         ];
-        cells.extend(columns(incident).map(|(_, took)| told(took)));
+        cells.extend(columns(incident).map(|(_, took)| millis_cell(took)));
         cells.push(cause(&incident.cause, now).into());
         table.row(cells);
     }
@@ -155,7 +155,7 @@ pub fn table(incidents: &[Incident], now: Timestamp) -> Table {
     for percent in PERCENTILES {
         let mut cells = vec![Cell::styled(format!("p{percent}"), STRONG)];
         cells.extend((1..5).map(|_| Cell::from("")));
-        cells.extend(known.iter().map(|(_, values)| told(percentile(values, percent))));
+        cells.extend(known.iter().map(|(_, values)| millis_cell(percentile(values, percent))));
         table.row(cells);
     }
     table

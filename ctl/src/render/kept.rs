@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use roster_model::{cause::Brief, time::Timestamp};
+use roster_model::{cause::HumanDuration, time::Timestamp};
 use roster_proto::wire;
 use serde::Serialize;
 
@@ -60,9 +60,12 @@ pub fn words(view: &KeptView, now: Timestamp) -> String {
         ("Task", format!("{} ({})", view.name, view.task)),
         ("Node", view.node.clone()),
         ("Failure", view.failure.clone()),
-        ("Exited", format!("{} ago, after {}", list::ago(now, view.ended), Brief(view.ended.since(view.started)))),
+        (
+            "Exited",
+            format!("{} ago, after {}", list::ago(now, view.ended), HumanDuration(view.ended.since(view.started))),
+        ),
     ];
-    let seconds = |seconds: f64| Brief(Duration::try_from_secs_f64(seconds).unwrap_or_default()).to_string();
+    let seconds = |seconds: f64| HumanDuration(Duration::try_from_secs_f64(seconds).unwrap_or_default()).to_string();
     let limit = view.memory_limit.map(|limit| format!(" of {}", list::bytes(limit))).unwrap_or_default();
     lines.extend(view.cpu_seconds.map(|time| ("CPU time", seconds(time))));
     lines.extend(view.memory_peak.map(|peak| ("Memory", format!("{}{limit} at peak", list::bytes(peak)))));

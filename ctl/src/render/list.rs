@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anstyle::Style;
 use roster_model::{
-    cause::{Brief, Bytes, Cause, Cpus},
+    cause::{Bytes, Cause, Cpus, HumanDuration},
     node::{Availability, Node, NodeState},
     report::{Event, ImageInfo, RolloutHold, RunState, ServiceView, Subject},
     spec::Mode,
@@ -24,12 +24,12 @@ const DESCRIPTION: usize = 60;
 
 /// The text of an age column.
 pub fn ago(now: Timestamp, then: Timestamp) -> String {
-    Brief(now.since(then)).to_string()
+    HumanDuration(now.since(then)).to_string()
 }
 
 /// Formats a time that may be in the past or in the future.
 pub fn ago_or_ahead(now: Timestamp, then: Timestamp) -> String {
-    if then > now { format!("in {}", Brief(then.since(now))) } else { format!("{} ago", ago(now, then)) }
+    if then > now { format!("in {}", HumanDuration(then.since(now))) } else { format!("{} ago", ago(now, then)) }
 }
 
 pub fn bytes(count: u64) -> String {
@@ -40,11 +40,11 @@ pub fn bytes(count: u64) -> String {
 pub fn cause(cause: &Cause, now: Timestamp) -> String {
     match cause {
         Cause::Backoff { until, failures, last } => {
-            let again = if *until > now { format!("in {}", Brief(until.since(now))) } else { "now".to_owned() };
+            let again = if *until > now { format!("in {}", HumanDuration(until.since(now))) } else { "now".to_owned() };
             format!("restarts {again} after failure {failures} in a row: {last}")
         }
         Cause::Stopping { reason, kill_at } => {
-            format!("stopping ({reason}), killed in {}", Brief(kill_at.since(now)))
+            format!("stopping ({reason}), killed in {}", HumanDuration(kill_at.since(now)))
         }
         Cause::NodeDown { node, since, volume, directory } => {
             let when = format!("for {}", ago(now, *since));
@@ -57,7 +57,7 @@ pub fn cause(cause: &Cause, now: Timestamp) -> String {
         ),
         Cause::InMaintenance { node, until } => format!(
             "node {node} does not respond, which is expected: it is under maintenance for another {}",
-            Brief(until.since(now))
+            HumanDuration(until.since(now))
         ),
         Cause::GaveUp { attempts, last } => {
             format!("gave up after {attempts} restarts: {}", self::cause(last, now))
@@ -155,7 +155,7 @@ pub fn service_state(view: &ServiceView) -> (String, Style) {
                 (format!("ok, more replicas get the earlier version until `rctl rollout resume {}`", view.id), BUSY)
             }
         },
-        None if has_failed_for_good(view) => ("failed".to_owned(), BAD),
+        None if has_failed_permanently(view) => ("failed".to_owned(), BAD),
         None if view.up < view.wanted => ("starting".to_owned(), BUSY),
         None => ("updating".to_owned(), BUSY),
     }
@@ -185,11 +185,11 @@ pub fn service_state_at(view: &ServiceView, now: Timestamp) -> (String, Style) {
 
 /// `in 3h20m`, or `now` for a time that is not in the future.
 pub fn ahead(now: Timestamp, then: Timestamp) -> String {
-    if then > now { format!("in {}", Brief(then.since(now))) } else { "now".to_owned() }
+    if then > now { format!("in {}", HumanDuration(then.since(now))) } else { "now".to_owned() }
 }
 
 /// Whether a replica failed and will not be restarted: every slot is up or finished, but the service has not converged.
-pub fn has_failed_for_good(view: &ServiceView) -> bool {
+pub fn has_failed_permanently(view: &ServiceView) -> bool {
     !view.converged && !view.removing && view.finished > 0 && view.up + view.finished >= view.wanted
 }
 
@@ -265,7 +265,7 @@ pub fn labels(node: &Node) -> String {
 /// The node's availability, with the remaining time during maintenance.
 pub fn availability(node: &Node, now: Timestamp) -> String {
     match node.maintenance {
-        Some(maintenance) => format!("Maintenance ({} left)", Brief(maintenance.until.since(now))),
+        Some(maintenance) => format!("Maintenance ({} left)", HumanDuration(maintenance.until.since(now))),
         None => node.availability.to_string(),
     }
 }

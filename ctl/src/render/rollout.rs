@@ -7,7 +7,7 @@ use roster_model::{
 use serde::Serialize;
 
 use super::{
-    list::{ago, has_failed_for_good, service_line},
+    list::{ago, has_failed_permanently, service_line},
     table::clean,
 };
 
@@ -85,7 +85,7 @@ pub fn state(view: &ServiceView) -> RolloutState {
         Some(RolloutHold::Paused(_)) => RolloutState::Paused,
         _ if view.converged => RolloutState::Done,
         Some(RolloutHold::Canary { .. }) => RolloutState::Canary,
-        None if has_failed_for_good(view) => RolloutState::Failed,
+        None if has_failed_permanently(view) => RolloutState::Failed,
         None => RolloutState::Updating,
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use roster_model::cause::Brief;
+use roster_model::cause::HumanDuration;
 use roster_proto::wire;
 use serde::Serialize;
 
@@ -57,7 +57,7 @@ pub fn processes(views: &[ProcessView], named: bool) -> Table {
         false => Table::new(["USER", "PID", "PPID", "STATE", "CPU", "MEMORY", "FOR", "TIME", "COMMAND"]),
     };
     for view in views {
-        let brief = |seconds: f64| Brief(Duration::try_from_secs_f64(seconds).unwrap_or_default()).to_string();
+        let brief = |seconds: f64| HumanDuration(Duration::try_from_secs_f64(seconds).unwrap_or_default()).to_string();
         let user = view.user.as_deref().map_or_else(|| view.uid.to_string(), |user| escaped(user.as_bytes()));
         let cells = [
             user,

@@ -24,7 +24,7 @@ use crate::{
 /// Bytes read from a file before its reported size is trusted.
 const START: u64 = 64 * 1024;
 /// Maximum size of a file that reports size 0, because it is read completely before anything is written.
-const MOST_MADE_UP: u64 = 32 << 20;
+const MAX_UNSIZED_FILE: u64 = 32 << 20;
 
 /// Counts of the entries that were skipped, because an archive cannot hold them or a copy should not have them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub fn pack<W: Write>(root: &Root, path: &Path, follow: bool, to: W) -> Result<L
         Errno::ENOTDIR => TreeError::NotADirectory(path.to_owned()),
         error => cannot("open", path)(error.into()),
     })?;
-    let archive = Builder::new(Valve { to, shut: false });
+    let archive = Builder::new(ClosableWriter { to, shut: false });
     let mut packing = Packing { archive, left_out: LeftOut::default() };
     // The root, and a path that ends in `..`, have no file name.
     let name = path.file_name().unwrap_or(OsStr::new("."));
@@ -63,12 +63,12 @@ pub fn pack<W: Write>(root: &Root, path: &Path, follow: bool, to: W) -> Result<L
 
 /// A writer that can be shut off. A dropped builder writes the trailer, which would make a broken archive look
 /// complete.
-struct Valve<W> {
+struct ClosableWriter<W> {
     to: W,
     shut: bool,
 }
 
-impl<W: Write> Write for Valve<W> {
+impl<W: Write> Write for ClosableWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.shut {
             return Err(io::ErrorKind::BrokenPipe.into());
@@ -87,7 +87,7 @@ fn cannot(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> TreeEr
 }
 
 struct Packing<W: Write> {
-    archive: Builder<Valve<W>>,
+    archive: Builder<ClosableWriter<W>>,
     left_out: LeftOut,
 }
 
@@ -185,7 +185,7 @@ fn header(stat: &FileStat, kind: EntryType) -> Header {
 /// Returns the file's first bytes and its size. Kernel-generated files report size 0 (`/proc`) or an upper bound
 /// (`/sys`), so only EOF gives their real size.
 fn start_of(file: &mut File, told: u64) -> io::Result<(Vec<u8>, u64)> {
-    let most = if told == 0 { MOST_MADE_UP + 1 } else { told.min(START) };
+    let most = if told == 0 { MAX_UNSIZED_FILE + 1 } else { told.min(START) };
     let mut start = Vec::new();
     file.take(most).read_to_end(&mut start)?;
     let read = start.len() as u64;

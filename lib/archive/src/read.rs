@@ -317,10 +317,10 @@ fn until_nul(mut bytes: Vec<u8>) -> Vec<u8> {
 
 /// Formats a path from an archive for a message: escapes control characters and limits the length.
 pub fn printable(path: &[u8]) -> String {
-    const LONGEST: usize = 200;
-    let shown = &path[..path.len().min(LONGEST)];
+    const MAX_LENGTH: usize = 200;
+    let shown = &path[..path.len().min(MAX_LENGTH)];
     let mut text: String = String::from_utf8_lossy(shown).escape_debug().collect();
-    if path.len() > LONGEST {
+    if path.len() > MAX_LENGTH {
         text.push('…');
     }
     text

@@ -208,7 +208,7 @@ impl<'a> Unpacking<'a> {
         };
         let parent = self.base.join(path.parent().unwrap_or(Path::new("")));
         let opened = match self.root.directory(&parent) {
-            Err(Errno::ENOENT) if matches!(self.renamed, Renamed::Nothing) => self.make_way(&parent),
+            Err(Errno::ENOENT) if matches!(self.renamed, Renamed::Nothing) => self.create_parents(&parent),
             opened => opened,
         };
         let parent = opened.map_err(|error| match error {
@@ -265,7 +265,7 @@ impl<'a> Unpacking<'a> {
         }
         let follow_none = AtFlags::AT_SYMLINK_NOFOLLOW;
         let (uid, gid) = (Some(Uid::from_raw(entry.uid)), Some(Gid::from_raw(entry.gid)));
-        may_not(fchownat(&parent, last.as_os_str(), uid, gid, follow_none)).map_err(failed("set the owner of"))?;
+        ignore_eperm(fchownat(&parent, last.as_os_str(), uid, gid, follow_none)).map_err(failed("set the owner of"))?;
         if entry.kind == EntryType::Fifo {
             pipe::set_mode(&parent, last, entry).map_err(cannot("set the mode of", &shown))?;
         }
@@ -275,7 +275,7 @@ impl<'a> Unpacking<'a> {
     }
 
     /// Creates a directory and its missing parents.
-    fn make_way(&self, path: &Path) -> nix::Result<OwnedFd> {
+    fn create_parents(&self, path: &Path) -> nix::Result<OwnedFd> {
         let mut reached = self.root.directory(&self.base)?;
         let mut way = self.base.clone();
         for name in path.strip_prefix(&self.base).unwrap_or(path) {
@@ -302,18 +302,18 @@ impl<'a> Unpacking<'a> {
             Errno::ENOTDIR | Errno::ELOOP => TreeError::InTheWay(shown.to_owned()),
             error => failed("open")(error),
         })?;
-        look(&made, entry).map_err(failed("set the owner and mode of"))
+        set_owner_and_mode(&made, entry).map_err(failed("set the owner and mode of"))
     }
 
     /// Sets the times of the directories that are complete.
     fn close_others(&mut self, next: &Path) -> Result<(), TreeError> {
         while let Some((path, mtime)) = self.open.pop_if(|(path, _)| !next.starts_with(path)) {
-            self.date(&path, mtime)?;
+            self.apply_mtime(&path, mtime)?;
         }
         Ok(())
     }
 
-    fn date(&self, path: &Path, mtime: (i64, u32)) -> Result<(), TreeError> {
+    fn apply_mtime(&self, path: &Path, mtime: (i64, u32)) -> Result<(), TreeError> {
         let path = self.base.join(path);
         match self.root.open_directory(&path) {
             Ok(directory) => {
@@ -328,7 +328,7 @@ impl<'a> Unpacking<'a> {
 
     fn finish(mut self) -> Result<(), TreeError> {
         while let Some((path, mtime)) = self.open.pop() {
-            self.date(&path, mtime)?;
+            self.apply_mtime(&path, mtime)?;
         }
         Ok(())
     }
@@ -383,7 +383,7 @@ fn make_file(
     }
     copied.map_err(cannot("write", shown))?;
     let made = OwnedFd::from(file);
-    look(&made, entry).map_err(failed("set the owner and mode of"))?;
+    set_owner_and_mode(&made, entry).map_err(failed("set the owner and mode of"))?;
     let time = time(entry.mtime);
     futimens(&made, &time, &time).map_err(failed("set the times of"))
 }
@@ -492,13 +492,13 @@ impl<R: Read> Read for Source<'_, R> {
 }
 
 /// Sets owner and mode. The owner comes first, because chown clears the setuid bit.
-fn look(made: &OwnedFd, entry: &Entry) -> nix::Result<()> {
-    may_not(fchown(made, Some(Uid::from_raw(entry.uid)), Some(Gid::from_raw(entry.gid))))?;
+fn set_owner_and_mode(made: &OwnedFd, entry: &Entry) -> nix::Result<()> {
+    ignore_eperm(fchown(made, Some(Uid::from_raw(entry.uid)), Some(Gid::from_raw(entry.gid))))?;
     fchmod(made, mode(entry))
 }
 
 /// Ignores EPERM from chown for a non-root user, who then owns the extracted files, as with tar(1).
-fn may_not(given: nix::Result<()>) -> nix::Result<()> {
+fn ignore_eperm(given: nix::Result<()>) -> nix::Result<()> {
     match given {
         Err(Errno::EPERM) if !nix::unistd::geteuid().is_root() => Ok(()),
         given => given,

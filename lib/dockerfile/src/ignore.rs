@@ -55,11 +55,11 @@ impl Ignore {
     }
 
     /// Whether a path, relative to the context root, is excluded.
-    pub fn leaves_out(&self, path: &str) -> bool {
+    pub fn excludes_path(&self, path: &str) -> bool {
         let mut out = false;
         for rule in &self.rules {
             // Skip rules that could not change the result.
-            if rule.takes_back == out && rule.fits_or_above(path) {
+            if rule.takes_back == out && rule.matches_path_or_parent(path) {
                 out = !rule.takes_back;
             }
         }
@@ -72,9 +72,10 @@ impl Ignore {
     }
 
     /// Whether an exception can match anything below this excluded directory. If not, it need not be read.
-    pub fn takes_back_below(&self, directory: &str) -> bool {
+    pub fn has_exception_below(&self, directory: &str) -> bool {
         let inside = format!("{directory}/");
-        let later = self.rules.iter().rev().take_while(|rule| rule.takes_back || !rule.fits_or_above(directory));
+        let later =
+            self.rules.iter().rev().take_while(|rule| rule.takes_back || !rule.matches_path_or_parent(directory));
         later.filter(|rule| rule.takes_back).any(|rule| matches(&rule.pattern, &inside) != Match::No)
     }
 
@@ -103,7 +104,7 @@ impl Rule {
         Ok(Some(Self { takes_back, pattern: pieces(&names.join("/"))? }))
     }
 
-    fn fits_or_above(&self, path: &str) -> bool {
+    fn matches_path_or_parent(&self, path: &str) -> bool {
         let above = path.char_indices().filter(|(_, letter)| *letter == '/').map(|(at, _)| &path[..at]);
         above.chain([path]).any(|path| matches(&self.pattern, path) == Match::Whole)
     }

@@ -32,7 +32,7 @@ pub use self::{
     mounts::{MountFlag, MountKind, Sharing},
     parse::{Dockerfile, decode, parse},
     settings::{Healthcheck, Settings},
-    steps::{Action, CopyStep, References, RunMount, RunStep, Scene, Step, Steps},
+    steps::{Action, CopyStep, References, RunMount, RunStep, StageState, Step, Steps},
 };
 
 /// Maximum size of a Dockerfile.

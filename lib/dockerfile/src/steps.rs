@@ -29,7 +29,7 @@ const PATTERN_BYTE_COST: usize = 32;
 
 /// The build state at one point in a stage.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Scene {
+pub struct StageState {
     pub settings: Settings,
     /// Variables from ENV and ARG. The later definition of a name wins.
     variables: BTreeMap<String, String>,
@@ -41,7 +41,7 @@ pub struct Scene {
 pub struct Steps {
     pub steps: Vec<Step>,
     /// The state after the last step.
-    pub scene: Scene,
+    pub scene: StageState,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -116,8 +116,8 @@ pub struct CopyStep {
     pub keep_git_dir: bool,
 }
 
-impl Scene {
-    pub fn of_nothing() -> Self {
+impl StageState {
+    pub fn of_scratch() -> Self {
         let env = vec![format!("PATH={DEFAULT_PATH}")];
         Self::of_image(Settings { env, working_dir: "/".to_owned(), ..Settings::default() })
     }
@@ -132,11 +132,11 @@ impl Scene {
 
 impl Graph {
     /// Computes the steps of a stage, starting from the state of its base.
-    pub fn steps(&self, stage: usize, base: Scene) -> Result<Steps, Problem> {
+    pub fn steps(&self, stage: usize, base: StageState) -> Result<Steps, Problem> {
         let of = &self.file.stages[stage];
         let copied = self.budget.spend_on(&(&base.settings, &base.variables));
         copied.map_err(|problem| Problem::new(of.line, problem))?;
-        let mut making = Making { graph: self, stage, scene: Scene { has_command: false, ..base } };
+        let mut making = StageBuilder { graph: self, stage, scene: StageState { has_command: false, ..base } };
         let mut steps = Vec::new();
         for text in std::mem::take(&mut making.scene.settings.on_build) {
             let wrong = |problem: String| Problem::new(of.line, format!("ONBUILD {text} of the base image: {problem}"));
@@ -165,7 +165,7 @@ impl Graph {
     /// The images and repositories that the needed stages refer to, as far as that can be known without their base
     /// images.
     pub fn references(&self) -> References {
-        let (mut found, mut scenes) = (References::default(), BTreeMap::<usize, Scene>::new());
+        let (mut found, mut scenes) = (References::default(), BTreeMap::<usize, StageState>::new());
         for &stage in &self.needed {
             let base = match &self.bases[stage] {
                 Base::Stage(base) => scenes.get(base),
@@ -178,7 +178,8 @@ impl Graph {
             if base.is_some_and(|base| self.budget.spend_on(&(&base.settings, &base.variables)).is_err()) {
                 break;
             }
-            let mut making = Making { graph: self, stage, scene: base.cloned().unwrap_or_else(Scene::of_nothing) };
+            let mut making =
+                StageBuilder { graph: self, stage, scene: base.cloned().unwrap_or_else(StageState::of_scratch) };
             let triggers = std::mem::take(&mut making.scene.settings.on_build);
             let triggers: Vec<Instruction> = triggers.iter().filter_map(|text| kept(text, '\\').ok()).collect();
             let own = self.file.stages[stage].instructions.iter().map(|located| &located.instruction);
@@ -201,13 +202,13 @@ impl Graph {
     }
 }
 
-struct Making<'g> {
+struct StageBuilder<'g> {
     graph: &'g Graph,
     stage: usize,
-    scene: Scene,
+    scene: StageState,
 }
 
-impl Making<'_> {
+impl StageBuilder<'_> {
     fn apply(&mut self, instruction: &Instruction) -> Result<Action, String> {
         let action = self.action(instruction)?;
         self.graph.budget.spend(STEP_COST)?;

@@ -22,10 +22,10 @@ const STAGGER: Duration = Duration::from_millis(200);
 /// TCP_USER_TIMEOUT: data unacknowledged for this long closes the connection, because the peer is dead or partitioned.
 const USER_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// TCP keepalive interval on an idle connection. The user timeout counts from when the peer went silent.
-const PROBE: Duration = Duration::from_secs(1);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// HTTP/2 ping interval and timeout. It detects a hung process, whose kernel still answers TCP; generous for busy
 /// machines.
-const PING: Duration = Duration::from_secs(5);
+const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// HTTP/2 flow control window per stream, in bytes.
 const STREAM_WINDOW: u32 = 1 << 20;
 /// The connection window must never be the limit: a controller forwards responses for many callers, and one that does
@@ -98,8 +98,8 @@ pub async fn connect(addresses: &[String], config: Arc<ClientConfig>) -> Result<
     Endpoint::from_static("https://controller.roster")
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .http2_keep_alive_interval(PING)
-        .keep_alive_timeout(PING)
+        .http2_keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_INTERVAL)
         .keep_alive_while_idle(true)
         .connect_with_connector(connector)
         .await
@@ -184,7 +184,7 @@ fn explain(address: String, source: io::Error) -> ConnectError {
 /// immediately.
 pub fn tune(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let seconds = u32::try_from(PROBE.as_secs()).unwrap_or(1);
+    let seconds = u32::try_from(KEEPALIVE_INTERVAL.as_secs()).unwrap_or(1);
     let timeout = u32::try_from(USER_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
     setsockopt(stream, sockopt::KeepAlive, &true)?;
     setsockopt(stream, sockopt::TcpKeepIdle, &seconds)?;

@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// Timeout for one call. A controller without a leader responds immediately, so silence means a worse problem.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 pub enum EnrollError {
@@ -60,7 +60,7 @@ where
     let request =
         wire::EnrollRequest { token: token.to_string(), signing_request: key.request_der.clone().into(), ..request };
     let mut request = tonic::Request::new(request);
-    request.set_timeout(ANSWER_TIMEOUT);
+    request.set_timeout(RESPONSE_TIMEOUT);
     let answer = EnrollClient::new(way).enroll(request).await.map_err(EnrollError::Refused)?;
     let identity = Identity::assemble(key, answer.into_inner())?;
     let asked = format!("{}/{name} of {}", token.role, token.cluster);
@@ -74,7 +74,7 @@ pub async fn renew(channel: Channel, present: &Identity) -> Result<Identity, Enr
     let subject = present.subject()?;
     let key = KeyAndRequest::generate(&subject.name)?;
     let mut request = tonic::Request::new(wire::RenewRequest { signing_request: key.request_der.clone().into() });
-    request.set_timeout(ANSWER_TIMEOUT);
+    request.set_timeout(RESPONSE_TIMEOUT);
     let answer = EnrollClient::new(channel).renew(request).await.map_err(EnrollError::Refused)?;
     let mut renewed = Identity::assemble(key, answer.into_inner())?;
     renewed.peer = renewed.peer.or(present.peer);

@@ -24,7 +24,7 @@ use crate::{
 
 const FILE: &str = "identity.json";
 /// The file that holds the key and CSR while enrollment is pending.
-const ASKING: &str = "asking.json";
+const PENDING_FILE: &str = "asking.json";
 /// Size limit for the identity file; a valid one has a few KB.
 const MAX_FILE: u64 = 1024 * 1024;
 
@@ -143,7 +143,7 @@ impl Identity {
         };
         let mut text = Zeroizing::new(String::new());
         io::Read::read_to_string(&mut io::Read::take(file, MAX_FILE), &mut text).map_err(failed)?;
-        let written: Written = serde_json::from_str(&text).map_err(|error| damaged(error.to_string()))?;
+        let written: IdentityFile = serde_json::from_str(&text).map_err(|error| damaged(error.to_string()))?;
         let identity = written.identity().map_err(|error| damaged(error.to_string()))?;
         identity.check().map_err(|error| damaged(error.to_string()))?;
         Ok(Some(identity))
@@ -151,7 +151,7 @@ impl Identity {
 
     /// Replaces the file atomically and durably, readable only by its owner. Creates its directory if needed.
     pub fn write(&self, path: &Path) -> Result<(), IdentityError> {
-        write_private(path, &Written::of(self))
+        write_private(path, &IdentityFile::of(self))
     }
 }
 
@@ -166,7 +166,7 @@ impl fmt::Debug for Identity {
 
 /// The file format. Certificates are PEM, so that `openssl x509` can read one copied from it.
 #[derive(Serialize, Deserialize)]
-struct Written {
+struct IdentityFile {
     cluster: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     peer: Option<u64>,
@@ -177,7 +177,7 @@ struct Written {
     key: Zeroizing<String>,
 }
 
-impl Written {
+impl IdentityFile {
     fn of(identity: &Identity) -> Self {
         let pem = |ders: &[Der]| ders.iter().map(|der| certificate_pem(der)).collect();
         Self {
@@ -224,7 +224,7 @@ pub struct IdentityDir(pub PathBuf);
 
 /// A pending key and CSR, stored until the certificate is issued.
 #[derive(Serialize, Deserialize)]
-struct Asking {
+struct PendingRequest {
     cluster: String,
     name: String,
     key: Zeroizing<String>,
@@ -240,21 +240,21 @@ impl IdentityDir {
     /// The key for joining `cluster` as `name`: the one from an interrupted attempt, or a new one, which is stored. The
     /// cluster accepts a retry with the same key; with a different key the name would already be taken.
     pub fn key_to_join(&self, cluster: &str, name: &str) -> Result<KeyAndRequest, IdentityError> {
-        let path = self.0.join(ASKING);
+        let path = self.0.join(PENDING_FILE);
         let kept = match fs::read(&path) {
-            Ok(bytes) => serde_json::from_slice::<Asking>(&Zeroizing::new(bytes)).ok(),
+            Ok(bytes) => serde_json::from_slice::<PendingRequest>(&Zeroizing::new(bytes)).ok(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(source) => return Err(IdentityError::File { verb: "read", path, source }),
         };
         // An unparsable file is from a crash before any request was sent.
         let kept = kept.filter(|kept| kept.cluster == cluster && kept.name == name);
-        if let Some(Asking { key, request, .. }) = kept
+        if let Some(PendingRequest { key, request, .. }) = kept
             && let Ok(request_der) = BASE64.decode(request)
         {
             return Ok(KeyAndRequest { key_pem: key, request_der });
         }
         let new = KeyAndRequest::generate(name)?;
-        let asking = Asking {
+        let asking = PendingRequest {
             cluster: cluster.to_owned(),
             name: name.to_owned(),
             key: new.key_pem.clone(),
@@ -270,12 +270,12 @@ impl IdentityDir {
 
     pub fn save(&self, identity: &Identity) -> Result<(), IdentityError> {
         identity.write(&self.path())?;
-        remove_file(&self.0.join(ASKING))
+        remove_file(&self.0.join(PENDING_FILE))
     }
 
     /// Removes the identity when the member leaves its cluster. Succeeds if there is none.
     pub fn remove(&self) -> Result<(), IdentityError> {
-        remove_file(&self.0.join(ASKING))?;
+        remove_file(&self.0.join(PENDING_FILE))?;
         remove_file(&self.path())
     }
 }

@@ -1,7 +1,7 @@
 //! Tests of trust between peers over real sockets, and of credential storage.
 
 mod handshake;
-mod keeping;
+mod storage;
 
 use std::time::{Duration, SystemTime};
 

@@ -7,11 +7,11 @@ use nix::sys::statvfs::statvfs;
 /// One twentieth of the disk is kept free of such data.
 const FREE_SHARE: u64 = 20;
 /// Upper limit of that reserve: on a large disk, a hundred free gigabytes are not an emergency.
-const MOST_FREE: u64 = 2 << 30;
+const MAX_RESERVE: u64 = 2 << 30;
 
 /// A disk with fewer free bytes counts as full. Not zero, because a little space may be free right after a failed
 /// write.
-const NOTHING: u64 = 1 << 20;
+const FULL_THRESHOLD: u64 = 1 << 20;
 
 /// Disk usage thresholds in percent: above the upper one, old images are removed until usage falls to the lower one.
 const FILLING: std::ops::Range<u64> = 80..85;
@@ -30,7 +30,7 @@ pub fn is_filling(dir: &Path, removing: bool) -> io::Result<bool> {
 
 /// Whether the disk is practically full.
 pub fn is_full(dir: &Path) -> io::Result<bool> {
-    Ok(usage(dir)?.1 < NOTHING)
+    Ok(usage(dir)?.1 < FULL_THRESHOLD)
 }
 
 /// Used and available bytes, as df(1) counts them: blocks reserved for root are in neither.
@@ -42,7 +42,7 @@ fn usage(dir: &Path) -> io::Result<(u64, u64)> {
 
 /// The bytes to keep free on a disk with `usable` bytes.
 fn kept_free(usable: u64) -> u64 {
-    (usable / FREE_SHARE).min(MOST_FREE)
+    (usable / FREE_SHARE).min(MAX_RESERVE)
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Maximum number of nodes that one reason lists.
-const NAMED: usize = 3;
+const MAX_NAMED_NODES: usize = 3;
 
 mod unmet;
 
@@ -417,8 +417,8 @@ pub fn node_down(node: &NodeId, when: &str, volume: Option<&VolumeName>, directo
 }
 
 fn some_names(nodes: &[NodeId]) -> String {
-    let names: Vec<&str> = nodes.iter().take(NAMED).map(NodeId::as_str).collect();
-    names.join(", ") + if nodes.len() > NAMED { " and others" } else { "" }
+    let names: Vec<&str> = nodes.iter().take(MAX_NAMED_NODES).map(NodeId::as_str).collect();
+    names.join(", ") + if nodes.len() > MAX_NAMED_NODES { " and others" } else { "" }
 }
 
 impl RejectReason {
@@ -513,9 +513,9 @@ impl fmt::Display for Cpus {
 
 /// Formats a duration for users: `850ms`, `4.2s`, `3m10s`, `2h5m`, `3d4h`.
 #[derive(Clone, Copy, Debug)]
-pub struct Brief(pub Duration);
+pub struct HumanDuration(pub Duration);
 
-impl fmt::Display for Brief {
+impl fmt::Display for HumanDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = self.0.as_secs();
         let text = match seconds {

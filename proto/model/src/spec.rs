@@ -410,7 +410,7 @@ impl TaskSpec {
 
     /// The network whose DNS names a host-network container resolves: its stack's `default`, if that exists, although
     /// the container has no address on it. `None` if the spec sets its own DNS servers.
-    pub fn guest_of(&self, stack: &StackName) -> Option<NetworkName> {
+    pub fn dns_network(&self, stack: &StackName) -> Option<NetworkName> {
         let is_guest = self.network == NetworkMode::Host && self.names.dns.is_empty();
         is_guest.then(|| NetworkName::of_stack(stack, DEFAULT_NETWORK).ok()).flatten()
     }

@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use roster_load::answer::{Malformed, Reader};
+use roster_load::http_response::{Malformed, Reader};
 
 fn status<'a>(answers_head: bool, pieces: impl IntoIterator<Item = &'a [u8]>) -> Result<Option<u16>, Malformed> {
     let mut reader = Reader::new(answers_head);

@@ -4,15 +4,15 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use roster_dockerfile::{Graph, Ignore, Options, Scene, parse};
+use roster_dockerfile::{Graph, Ignore, Options, StageState, parse};
 
 fuzz_target!(|text: &str| {
     let (dockerfile, ignore) = text.split_once('\0').unwrap_or((text, ""));
     if let Ok(ignore) = Ignore::parse(ignore) {
-        ignore.leaves_out("a/b.c");
+        ignore.excludes_path("a/b.c");
     }
     let steps = |graph: Graph| {
-        graph.needed.iter().try_for_each(|stage| graph.steps(*stage, Scene::of_nothing()).map(drop))
+        graph.needed.iter().try_for_each(|stage| graph.steps(*stage, StageState::of_scratch()).map(drop))
     };
     if let Err(problem) = parse(dockerfile).and_then(|file| Graph::new(file, Options::default())).and_then(steps) {
         assert!(!problem.text.is_empty() && problem.line > 0);

@@ -10,7 +10,7 @@ use libfuzzer_sys::{
 };
 use roster_fuzz::Place;
 use roster_runtime::{
-    channel::{Channel, Word},
+    channel::{Channel, InitMessage},
     store::Store,
 };
 use roster_shim::{
@@ -55,7 +55,7 @@ fn same_again<T: serde::Serialize + serde::de::DeserializeOwned>(text: &[u8]) {
 
 fn word(packet: &[u8], descriptor: bool) {
     let descriptor = descriptor.then(|| OwnedFd::from(File::open("/dev/null").expect("opened")));
-    let Ok(Some(word)) = Word::parse(packet, descriptor) else { return };
+    let Ok(Some(word)) = InitMessage::parse(packet, descriptor) else { return };
     let (one, other) = Channel::pair().expect("a pair");
     // A message that exceeds the packet size fails when it is sent.
     if one.say(&word).is_ok() {

@@ -36,8 +36,8 @@ use tonic::transport::Channel;
 
 use super::{weight, wire as connect};
 use crate::{
-    drive::Drive,
-    lab::{Daemon, trial::Trial},
+    drive::Rctl,
+    lab::{Daemon, trial::TestCluster},
     netns::Netns,
 };
 
@@ -46,10 +46,10 @@ const AGENTS: usize = 1_000;
 const CONNECTIONS: usize = 20;
 /// Two services, each of the maximum size.
 const TASKS: usize = 20_000;
-const PATIENCE: Duration = Duration::from_secs(120);
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The agents are blocked while the benchmark waits for rctl.
-const ASK_EVERY: Duration = Duration::from_millis(500);
+const RCTL_POLL_INTERVAL: Duration = Duration::from_millis(500);
 const QUEUE: usize = 64;
 
 /// The benchmark's results.
@@ -208,7 +208,7 @@ fn hello(node: &str, description: NodeDescription) -> wire::Hello {
 }
 
 /// Expects a lab with running controllers and no agents.
-pub fn measure(trial: &Trial) -> Result<Figures, String> {
+pub fn measure(trial: &TestCluster) -> Result<Figures, String> {
     let text = |error: crate::lab::Error| error.to_string();
     let leader = trial.lab.host(&trial.leader()).map_err(text)?.clone();
     let leader_pid = leader.pid(Daemon::Controller).map_err(text)?.ok_or("the leader does not run")?;
@@ -232,22 +232,25 @@ pub fn measure(trial: &Trial) -> Result<Figures, String> {
             let node = format!("sim{number}");
             handles.push(agents.spawn(Agent::live(channel, node.clone(), description(&node), running.clone())));
         }
-        until("all agents to be Ready", ASK_EVERY, &mut agents, || trial.nodes("Ready").len() == AGENTS).await?;
+        until("all agents to be Ready", RCTL_POLL_INTERVAL, &mut agents, || trial.nodes("Ready").len() == AGENTS)
+            .await?;
 
         let began = Instant::now();
         let applied = apply();
         if applied.code != 0 {
             return Err(format!("rctl apply: {}", applied.stderr));
         }
-        until("all tasks to run", LOOK_EVERY, &mut agents, || running.load(Ordering::Relaxed) == TASKS).await?;
+        until("all tasks to run", POLL_INTERVAL, &mut agents, || running.load(Ordering::Relaxed) == TASKS).await?;
         let placed = began.elapsed().as_secs_f64();
 
         let before = plans(&on_leader)?;
         let began = Instant::now();
         handles[0].abort();
-        until("the dead agent's tasks to be gone", LOOK_EVERY, &mut agents, || running.load(Ordering::Relaxed) < TASKS)
-            .await?;
-        until("them to run elsewhere", LOOK_EVERY, &mut agents, || running.load(Ordering::Relaxed) == TASKS).await?;
+        until("the dead agent's tasks to be gone", POLL_INTERVAL, &mut agents, || {
+            running.load(Ordering::Relaxed) < TASKS
+        })
+        .await?;
+        until("them to run elsewhere", POLL_INTERVAL, &mut agents, || running.load(Ordering::Relaxed) == TASKS).await?;
         let replaced = began.elapsed().as_secs_f64();
         let longest_plan = longest_since(&before, &plans(&on_leader)?) * 1000.0;
         Ok(Figures { placed, replaced, longest_plan, memory: weight::rss(&[leader_pid]) })
@@ -261,10 +264,10 @@ async fn until(
     agents: &mut JoinSet<Result<(), String>>,
     mut done: impl FnMut() -> bool,
 ) -> Result<(), String> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !done() {
         if Instant::now() > deadline {
-            return Err(format!("waited {PATIENCE:?} for {what}"));
+            return Err(format!("waited {TIMEOUT:?} for {what}"));
         }
         while let Some(ended) = agents.try_join_next() {
             // A join error comes from the agent that was aborted on purpose.

@@ -12,7 +12,7 @@ use super::{
     wire::Load,
     writes,
 };
-use crate::lab::trial::Trial;
+use crate::lab::trial::TestCluster;
 
 /// Number of rounds for each measurement.
 #[derive(Clone, Copy, Debug)]
@@ -43,7 +43,7 @@ const REPLICAS: usize = 20;
 /// From SIGKILL of the leader to the next acknowledged change.
 pub fn failover(effort: Effort) -> Result<Vec<Row>, String> {
     let Effort { kills, peer, with_peers, .. } = effort;
-    let ours = in_lab(CONTROLLERS, Trial::up, |trial| failover::roster(trial, kills))?;
+    let ours = in_lab(CONTROLLERS, TestCluster::up, |trial| failover::roster(trial, kills))?;
     let alone = [
         Row::new("failover", "leader's SIGKILL to next write, median", (ours.median()?, "s"), None, Aim::AtMost(1.0)),
         Row::new("failover", "the same, longest", (ours.most(), "s"), None, Aim::AtMost(2.0)),
@@ -55,11 +55,12 @@ pub fn failover(effort: Effort) -> Result<Vec<Row>, String> {
         Ok(())
     };
     if with_peers && swarm::is_installed() {
-        let theirs = in_lab(CONTROLLERS, Trial::hosts, |trial| failover::swarm(&mut Swarms::start(trial)?, peer))?;
+        let theirs =
+            in_lab(CONTROLLERS, TestCluster::hosts, |trial| failover::swarm(&mut Swarms::start(trial)?, peer))?;
         beside("swarm", &theirs)?;
     }
     if with_peers && etcd::is_installed() {
-        let theirs = in_lab(CONTROLLERS, Trial::hosts, |trial| failover::etcd(&mut Etcd::start(trial)?, kills))?;
+        let theirs = in_lab(CONTROLLERS, TestCluster::hosts, |trial| failover::etcd(&mut Etcd::start(trial)?, kills))?;
         beside("etcd", &theirs)?;
     }
     Ok(if rows.is_empty() { alone.into() } else { rows })
@@ -68,13 +69,13 @@ pub fn failover(effort: Effort) -> Result<Vec<Row>, String> {
 /// From the moment a host is cut off to all of its tasks running elsewhere.
 pub fn cut(effort: Effort) -> Result<Vec<Row>, String> {
     let Effort { cuts, peer, with_peers, .. } = effort;
-    let ours = in_lab(HOSTS, Trial::up, |trial| failover::roster_cut(trial, "770021", REPLICAS, cuts))?;
+    let ours = in_lab(HOSTS, TestCluster::up, |trial| failover::roster_cut(trial, "770021", REPLICAS, cuts))?;
     let mut rows = vec![
         Row::new("cut", "host cut off to its tasks elsewhere, median", (ours.median()?, "s"), None, Aim::AtMost(3.5)),
         Row::new("cut", "the same, longest", (ours.most(), "s"), None, Aim::AtMost(5.0)),
     ];
     if with_peers && swarm::is_installed() {
-        let theirs = in_lab(HOSTS, Trial::hosts, |trial| {
+        let theirs = in_lab(HOSTS, TestCluster::hosts, |trial| {
             failover::swarm_cut(trial, &Swarms::start(trial)?, "770022", REPLICAS, peer)
         })?;
         rows = vec![rows[0].beside("swarm", theirs.median()?), rows[1].beside("swarm", theirs.most())];
@@ -87,9 +88,9 @@ pub fn writes(effort: Effort) -> Result<Vec<Row>, String> {
     let measure = |measure: &dyn Fn(usize) -> Result<Load, String>| -> Result<Vec<Load>, String> {
         writes::CLIENTS.iter().map(|clients| measure(*clients)).collect()
     };
-    let ours = in_lab(CONTROLLERS, Trial::up, |trial| measure(&|clients| writes::roster(trial, clients)))?;
+    let ours = in_lab(CONTROLLERS, TestCluster::up, |trial| measure(&|clients| writes::roster(trial, clients)))?;
     let theirs = if effort.with_peers && etcd::is_installed() {
-        let theirs = in_lab(CONTROLLERS, Trial::hosts, |trial| {
+        let theirs = in_lab(CONTROLLERS, TestCluster::hosts, |trial| {
             let etcd = Etcd::start(trial)?;
             measure(&|clients| writes::etcd(trial, &etcd, clients))
         })?;
@@ -114,7 +115,7 @@ pub fn writes(effort: Effort) -> Result<Vec<Row>, String> {
 
 /// A thousand agents and twenty thousand tasks.
 pub fn agents() -> Result<Vec<Row>, String> {
-    let figures = in_lab(CONTROLLERS, Trial::without_agents, agents::measure)?;
+    let figures = in_lab(CONTROLLERS, TestCluster::without_agents, agents::measure)?;
     let row = |metric, value, unit, most| Row::new("agents", metric, (value, unit), None, Aim::AtMost(most));
     Ok(vec![
         row("20,000 tasks placed and acknowledged", figures.placed, "s", 10.0),
@@ -135,9 +136,9 @@ pub fn overlay(effort: Effort) -> Result<Vec<Row>, String> {
     const SWARM: usize = 4;
     const SWARM_ALONE: usize = 5;
     const INGRESS: usize = 6;
-    let trial = Trial::up(2, 1);
+    let trial = TestCluster::up(2, 1);
     let kinds = [true, false].into_iter().filter(|_| effort.with_peers && swarm::is_installed());
-    let peers: Vec<_> = kinds.map(|iptables| (Trial::hosts(2, 1), iptables)).collect();
+    let peers: Vec<_> = kinds.map(|iptables| (TestCluster::hosts(2, 1), iptables)).collect();
     let swarms = peers.iter().map(|(peer, iptables)| Swarms::with_iptables(peer, *iptables));
     let swarms = swarms.collect::<Result<Vec<_>, _>>()?;
     let [inside, by_service, through] = overlay::roster(&trial)?;
@@ -160,7 +161,7 @@ pub fn overlay(effort: Effort) -> Result<Vec<Row>, String> {
         }
     }
     drop((ways, swarms));
-    peers.into_iter().map(|(peer, _)| peer).chain([trial]).for_each(Trial::down);
+    peers.into_iter().map(|(peer, _)| peer).chain([trial]).for_each(TestCluster::down);
     let (between, by_port) = ("between containers of two hosts", "by a port of a host without replicas");
     let mut rows = Vec::new();
     for (metric, ours, peer, theirs, aim) in [
@@ -187,7 +188,7 @@ pub fn overlay(effort: Effort) -> Result<Vec<Row>, String> {
 
 /// Counts the requests that fail while all replicas are replaced.
 pub fn rolling(effort: Effort, rarer: u32) -> Result<Vec<Row>, String> {
-    let count = in_lab_of(3, 1, Trial::up, |trial| rolling::roster(trial, REPLICAS, effort.cuts, rarer))?;
+    let count = in_lab_of(3, 1, TestCluster::up, |trial| rolling::roster(trial, REPLICAS, effort.cuts, rarer))?;
     let row = |metric, value, unit, aim| Row::new("rolling", metric, (value, unit), None, aim);
     let mut rows = vec![
         row("requests while 20 replicas are updated", count.sent as f64, "", Aim::Stated),
@@ -195,7 +196,7 @@ pub fn rolling(effort: Effort, rarer: u32) -> Result<Vec<Row>, String> {
         row("of these, failed", count.failed as f64, "", Aim::AtMost(0.0)),
     ];
     if effort.with_peers && swarm::is_installed() && swarms::has_ingress() {
-        let count = in_lab_of(3, 1, Trial::hosts, |trial| rolling::swarm(trial, REPLICAS, rarer))?;
+        let count = in_lab_of(3, 1, TestCluster::hosts, |trial| rolling::swarm(trial, REPLICAS, rarer))?;
         rows.push(row("requests while Swarm updates them once", count.sent as f64, "", Aim::Stated));
         rows.push(row("the same, through each of 3 hosts", count.rate, "/s", Aim::Stated));
         rows.push(row("of these, failed", count.failed as f64, "", Aim::Stated));
@@ -205,14 +206,14 @@ pub fn rolling(effort: Effort, rarer: u32) -> Result<Vec<Row>, String> {
 
 /// Distributes a large image to five hosts, compared with one. Each host has its own link.
 pub fn spread(effort: Effort) -> Result<Vec<Row>, String> {
-    let [one, all] = in_lab_of(HOSTS + 1, 1, Trial::up, |trial| spread::measure(trial, effort.cuts))?;
+    let [one, all] = in_lab_of(HOSTS + 1, 1, TestCluster::up, |trial| spread::measure(trial, effort.cuts))?;
     let metric = "500 MB to 5 hosts with 1 Gbit/s, running";
     Ok(vec![Row::in_turns("spread", metric, (&all, "s"), ("1 host", &one), Better::Less, 1.0 / 1.5)])
 }
 
 /// How soon a new container's name resolves on every host.
 pub fn names(effort: Effort) -> Result<Vec<Row>, String> {
-    let mut took = in_lab_of(50, 1, Trial::up, |trial| overlay::found_by_name(trial, effort.kills))?;
+    let mut took = in_lab_of(50, 1, TestCluster::up, |trial| overlay::found_by_name(trial, effort.kills))?;
     took.sort_by(f64::total_cmp);
     let p99 = took.get(took.len() * 99 / 100).ok_or("no rounds")?;
     Ok(vec![Row::new("names", "running to found by name, 50 hosts, p99", (*p99, "s"), None, Aim::AtMost(0.3))])
@@ -220,7 +221,7 @@ pub fn names(effort: Effort) -> Result<Vec<Row>, String> {
 
 /// The work of one host among 250 when a service changes.
 pub fn routes() -> Result<Vec<Row>, String> {
-    let change = in_lab_of(1, 1, Trial::up, overlay::change)?;
+    let change = in_lab_of(1, 1, TestCluster::up, overlay::change)?;
     let row = |metric, value, unit, most| Row::new("routes", metric, (value, unit), None, Aim::AtMost(most));
     Ok(vec![
         row("1 change, 5,000 replicas on 250 hosts", change.took, "ms", 50.0),
@@ -247,7 +248,7 @@ pub fn repair(effort: Effort) -> Result<Vec<Row>, String> {
         (effort.cuts, &[("a cut of 30 s ends", LongCut)]),
         (effort.kills * 5, &[("random cuts, kills and scalings", Random)]),
     ];
-    in_lab_of(repair::HOSTS, 1, Trial::up, |trial| {
+    in_lab_of(repair::HOSTS, 1, TestCluster::up, |trial| {
         let (mut repairs, mut rows) = (Repairs::begin(trial), Vec::new());
         for (rounds, events) in series {
             let mut longest = vec![0.0_f64; events.len()];
@@ -301,8 +302,8 @@ pub fn plan() -> Result<Vec<Row>, String> {
 
 fn in_lab<T>(
     hosts: u8,
-    make: impl FnOnce(u8, u8) -> Trial,
-    measure: impl FnOnce(&Trial) -> Result<T, String>,
+    make: impl FnOnce(u8, u8) -> TestCluster,
+    measure: impl FnOnce(&TestCluster) -> Result<T, String>,
 ) -> Result<T, String> {
     in_lab_of(hosts, CONTROLLERS, make, measure)
 }
@@ -310,8 +311,8 @@ fn in_lab<T>(
 fn in_lab_of<T>(
     hosts: u8,
     controllers: u8,
-    make: impl FnOnce(u8, u8) -> Trial,
-    measure: impl FnOnce(&Trial) -> Result<T, String>,
+    make: impl FnOnce(u8, u8) -> TestCluster,
+    measure: impl FnOnce(&TestCluster) -> Result<T, String>,
 ) -> Result<T, String> {
     let trial = make(hosts, controllers);
     let measured = measure(&trial)?;

@@ -5,14 +5,14 @@ use std::process::{Child, Command, Stdio};
 use serde_json::Value;
 
 use super::{run, wait_for};
-use crate::lab::{Host, trial::Trial};
+use crate::lab::{Host, trial::TestCluster};
 
 const CLIENTS: u16 = 2379;
 const PEERS: u16 = 2380;
 
 #[derive(Debug)]
 pub struct Etcd<'a> {
-    trial: &'a Trial,
+    trial: &'a TestCluster,
     members: Vec<Option<Child>>,
 }
 
@@ -25,7 +25,7 @@ fn url(host: &Host, port: u16) -> String {
 }
 
 impl<'a> Etcd<'a> {
-    pub fn start(trial: &'a Trial) -> Result<Self, String> {
+    pub fn start(trial: &'a TestCluster) -> Result<Self, String> {
         let mut etcd = Self { trial, members: trial.lab.hosts.iter().map(|_| None).collect() };
         for number in 0..etcd.members.len() {
             etcd.start_member(number)?;

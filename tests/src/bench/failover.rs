@@ -10,10 +10,10 @@ use nix::{
     unistd::Pid,
 };
 
-use super::{Census, etcd::Etcd, median, run, swarms::Swarms, wait_for, wait_for_count};
+use super::{ProcessCounter, etcd::Etcd, median, run, swarms::Swarms, wait_for, wait_for_count};
 use crate::{
-    drive::{Drive, is_running},
-    lab::{Daemon, trial::Trial},
+    drive::{Rctl, is_running},
+    lab::{Daemon, trial::TestCluster},
 };
 
 /// Delay before a client retries a rejected write.
@@ -46,7 +46,7 @@ fn until_written(began: Instant, mut write: impl FnMut() -> bool) -> Result<f64,
 }
 
 /// Writes with `rctl apply`, as a user would.
-pub fn roster(trial: &Trial, rounds: usize) -> Result<Rounds, String> {
+pub fn roster(trial: &TestCluster, rounds: usize) -> Result<Rounds, String> {
     let text = |error: crate::lab::Error| error.to_string();
     let mut times = Vec::new();
     for round in 0..rounds {
@@ -68,7 +68,7 @@ pub fn roster(trial: &Trial, rounds: usize) -> Result<Rounds, String> {
     Ok(Rounds(times))
 }
 
-fn all_reachable(trial: &Trial) -> bool {
+fn all_reachable(trial: &TestCluster) -> bool {
     let status = trial.status().unwrap_or_default();
     let controllers = status["controllers"].as_array().cloned().unwrap_or_default();
     !controllers.is_empty() && controllers.iter().all(|controller| controller["reachable"] == true)
@@ -106,11 +106,11 @@ pub fn etcd(etcd: &mut Etcd, rounds: usize) -> Result<Rounds, String> {
 }
 
 /// Time from cutting off a host until as many processes as before run on the others. Those on the host keep running.
-fn until_elsewhere(trial: &Trial, name: &str, marker: &str, replicas: usize) -> Result<f64, String> {
+fn until_elsewhere(trial: &TestCluster, name: &str, marker: &str, replicas: usize) -> Result<f64, String> {
     let text = |error: crate::lab::Error| error.to_string();
     let host = trial.lab.host(name).map_err(text)?;
     let there: BTreeSet<u32> = host.processes().map_err(text)?.iter().map(|process| process.pid).collect();
-    let census = Census::new(marker);
+    let census = ProcessCounter::new(marker);
     let before = census.count();
     let lost = before.intersection(&there).count();
     if lost == 0 {
@@ -123,7 +123,7 @@ fn until_elsewhere(trial: &Trial, name: &str, marker: &str, replicas: usize) -> 
     took.ok_or_else(|| format!("{lost} tasks of {name} do not run elsewhere"))
 }
 
-pub fn roster_cut(trial: &Trial, marker: &str, replicas: usize, rounds: usize) -> Result<Rounds, String> {
+pub fn roster_cut(trial: &TestCluster, marker: &str, replicas: usize, rounds: usize) -> Result<Rounds, String> {
     let file = trial.spec(&format!(
         "name: bench\nservices:\n  s:\n    image: roster-hello\n    network_mode: host\n    \
          command: [sleep, '{marker}']\n    stop_grace_period: 0s\n    \
@@ -150,7 +150,7 @@ pub fn roster_cut(trial: &Trial, marker: &str, replicas: usize, rounds: usize) -
 }
 
 pub fn swarm_cut(
-    trial: &Trial,
+    trial: &TestCluster,
     swarms: &Swarms,
     marker: &str,
     replicas: usize,

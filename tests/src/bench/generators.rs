@@ -13,7 +13,7 @@ use super::{
     web_server::WebServer,
 };
 
-const PROCESSOR: usize = 0;
+const CPU: usize = 0;
 const CONNECTIONS: &str = "50";
 const SECONDS: u32 = 3;
 const ROUNDS: usize = 7;
@@ -29,7 +29,7 @@ pub fn measure(with_peers: bool, rounds: Option<usize>) -> Result<Vec<Row>, Stri
             None => eprintln!("bench: {peer} is not installed, so it is not compared with"),
         }
     }
-    let server = WebServer::start(PROCESSOR).map_err(|error| format!("cannot start a web server: {error}"))?;
+    let server = WebServer::start(CPU).map_err(|error| format!("cannot start a web server: {error}"))?;
     let url = format!("http://{}/", server.address);
 
     let (mut rates, mut late) = (Vec::new(), Vec::new());
@@ -59,7 +59,7 @@ pub fn measure(with_peers: bool, rounds: Option<usize>) -> Result<Vec<Row>, Stri
 
 fn on_one_processor(program: &Path) -> Command {
     let mut command = Command::new("taskset");
-    command.args(["--cpu-list", &PROCESSOR.to_string()]).arg(program);
+    command.args(["--cpu-list", &CPU.to_string()]).arg(program);
     command
 }
 

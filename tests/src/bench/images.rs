@@ -22,7 +22,7 @@ use super::{
 use crate::{
     cluster::{Cluster, repository},
     dockerd::Dockerd,
-    drive::Drive,
+    drive::Rctl,
 };
 
 const BUILDS: usize = 7;

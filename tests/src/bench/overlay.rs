@@ -18,16 +18,16 @@ use roster_model::{feature::Feature, node::NodeDescription};
 use tokio::{task::JoinSet, time::timeout};
 
 use super::{
-    Census, PATIENCE, REST,
+    ProcessCounter, REST, TIMEOUT,
     agents::{self, Agent, Running},
     run,
     swarms::Swarms,
     wait_for, wait_resting, weight, wire,
 };
 use crate::{
-    drive::{Drive, is_running, pid},
-    lab::{Daemon, Host, trial::Trial},
-    names::Asker,
+    drive::{Rctl, is_running, pid},
+    lab::{Daemon, Host, trial::TestCluster},
+    names::DnsClient,
     netns::Netns,
 };
 
@@ -49,7 +49,7 @@ pub const BBR: &str = "bbr";
 
 /// A network path from one namespace to another, through the given address.
 #[derive(Debug)]
-pub struct Way {
+pub struct NetworkPath {
     from: Netns,
     to: Netns,
     address: SocketAddr,
@@ -60,7 +60,7 @@ pub fn is_available(algorithm: &str) -> bool {
     all.is_ok_and(|all| all.split_whitespace().any(|name| name == algorithm))
 }
 
-impl Way {
+impl NetworkPath {
     /// Throughput of one connection, in Gbit/s.
     pub fn data(&self, algorithm: &str) -> Result<f64, String> {
         let send = || {
@@ -136,7 +136,7 @@ fn ask(mut stream: TcpStream, began: Instant, count: &AtomicUsize) -> io::Result
 }
 
 /// Two namespaces that are connected only by a veth pair.
-pub fn plain() -> Result<Way, String> {
+pub fn plain() -> Result<NetworkPath, String> {
     let failed = |error: io::Error| format!("a network namespace: {error}");
     let (one, other) = (Netns::new().map_err(failed)?, Netns::new().map_err(failed)?);
     let peer = ["link", "add", LINK, "type", "veth", "peer", "name", LINK, "netns"];
@@ -145,12 +145,12 @@ pub fn plain() -> Result<Way, String> {
         run(netns.command("ip").args(["address", "add", address, "dev", LINK]))?;
         run(netns.command("ip").args(["link", "set", LINK, "up"]))?;
     }
-    Ok(Way { from: one, to: other, address: ([10, 0, 0, 2], PORT).into() })
+    Ok(NetworkPath { from: one, to: other, address: ([10, 0, 0, 2], PORT).into() })
 }
 
 /// Three paths: between containers on two hosts by the container's address, the same by the service's address, and from
 /// outside through the host that has no replica.
-pub fn roster(trial: &Trial) -> Result<[Way; 3], String> {
+pub fn roster(trial: &TestCluster) -> Result<[NetworkPath; 3], String> {
     // Swarm does not encrypt by default.
     trial.ok(&["cluster", "set", "overlay-encryption=off"]);
     trial.apply(
@@ -163,32 +163,32 @@ pub fn roster(trial: &Trial) -> Result<[Way; 3], String> {
     let (client, to) = (container("client.1")?, container("server.1")?);
     crate::wait::until("every host to know all containers", || trial.all_reach_all());
     let by_name = |name: &str| {
-        let found = Asker::within(&client).and_then(|asker| asker.ask(name)).map_err(|error| error.to_string())?;
+        let found = DnsClient::within(&client).and_then(|asker| asker.ask(name)).map_err(|error| error.to_string())?;
         let address = *found.first().ok_or(format!("{name} has no address"))?;
-        Ok::<_, String>(Way { from: client.clone(), to: to.clone(), address: (address, PORT).into() })
+        Ok::<_, String>(NetworkPath { from: client.clone(), to: to.clone(), address: (address, PORT).into() })
     };
     let outside = trial.lab.operator().map_err(|error| error.to_string())?;
     let through = trial.lab.hosts[0].address;
-    Ok([by_name("server.1")?, by_name("server")?, Way { from: outside, to, address: (through, PORT).into() }])
+    Ok([by_name("server.1")?, by_name("server")?, NetworkPath { from: outside, to, address: (through, PORT).into() }])
 }
 
 /// From outside through the host that has no replica.
-pub fn ingress(swarms: &Swarms<'_>, trial: &Trial) -> Result<Way, String> {
+pub fn ingress(swarms: &Swarms<'_>, trial: &TestCluster) -> Result<NetworkPath, String> {
     let to = Netns::of(swarms.behind_port(PORT)?).map_err(|error| format!("a container's network: {error}"))?;
     let from = trial.lab.operator().map_err(|error| error.to_string())?;
-    let way = Way { from, to, address: (trial.lab.hosts[0].address, PORT).into() };
+    let way = NetworkPath { from, to, address: (trial.lab.hosts[0].address, PORT).into() };
     wait_for(|| way.connect(1, CUBIC).ok()).ok_or("Swarm's published port does not answer")?;
     Ok(way)
 }
 
 /// Between containers on two hosts.
-pub fn swarm(swarms: &Swarms<'_>) -> Result<Way, String> {
+pub fn swarm(swarms: &Swarms<'_>) -> Result<NetworkPath, String> {
     let [(client, _), (server, address)] = swarms.on_overlay()?[..] else { return Err("not two hosts".to_owned()) };
     let of = |pid| Netns::of(pid).map_err(|error| format!("a container's network: {error}"));
-    Ok(Way { from: of(client)?, to: of(server)?, address: (address, PORT).into() })
+    Ok(NetworkPath { from: of(client)?, to: of(server)?, address: (address, PORT).into() })
 }
 
-fn containers(trial: &Trial) -> Result<BTreeMap<String, Netns>, String> {
+fn containers(trial: &TestCluster) -> Result<BTreeMap<String, Netns>, String> {
     let of = |task: &serde_json::Value| {
         let netns = Netns::of(pid(task)).map_err(|error| format!("a container's network: {error}"))?;
         Ok((task["name"].as_str().unwrap_or_default().to_owned(), netns))
@@ -200,7 +200,7 @@ fn containers(trial: &Trial) -> Result<BTreeMap<String, Netns>, String> {
 const BETWEEN_QUESTIONS: Duration = Duration::from_millis(5);
 
 /// Seconds from a container's start until the containers of each host resolve its name.
-pub fn found_by_name(trial: &Trial, rounds: usize) -> Result<Vec<f64>, String> {
+pub fn found_by_name(trial: &TestCluster, rounds: usize) -> Result<Vec<f64>, String> {
     const MARKER: &str = "770031";
     // The network is internal, so that a name that does not exist yet is not forwarded to an external DNS server.
     trial.apply(&format!(
@@ -209,19 +209,19 @@ pub fn found_by_name(trial: &Trial, rounds: usize) -> Result<Vec<f64>, String> {
          networks: {{default: {{internal: true}}}}\n"
     ));
     let all = containers(trial)?;
-    let askers = all.iter().filter(|(name, _)| name.starts_with("asker.")).map(|(_, netns)| Asker::within(netns));
-    let askers: Vec<Asker> = askers.collect::<io::Result<_>>().map_err(|error| format!("a socket: {error}"))?;
+    let askers = all.iter().filter(|(name, _)| name.starts_with("asker.")).map(|(_, netns)| DnsClient::within(netns));
+    let askers: Vec<DnsClient> = askers.collect::<io::Result<_>>().map_err(|error| format!("a socket: {error}"))?;
     let mut took = Vec::new();
     for number in 2..2 + rounds {
-        let census = Census::new(MARKER);
+        let census = ProcessCounter::new(MARKER);
         trial.ok(&["scale", "--detach", &format!("s={number}")]);
         census.wait_for(number)?;
         let began = Instant::now();
         let name = format!("s.{number}");
-        let mut waiting: Vec<&Asker> = askers.iter().collect();
+        let mut waiting: Vec<&DnsClient> = askers.iter().collect();
         while !waiting.is_empty() {
-            if began.elapsed() > PATIENCE {
-                return Err(format!("{} hosts do not know {name} after {PATIENCE:?}", waiting.len()));
+            if began.elapsed() > TIMEOUT {
+                return Err(format!("{} hosts do not know {name} after {TIMEOUT:?}", waiting.len()));
             }
             waiting.retain(|asker| {
                 let is_known = asker.ask(&name).is_ok_and(|found| !found.is_empty());
@@ -251,7 +251,7 @@ pub struct Change {
 }
 
 /// Measures one real host. The others are simulated.
-pub fn change(trial: &Trial) -> Result<Change, String> {
+pub fn change(trial: &TestCluster) -> Result<Change, String> {
     let text = |error: crate::lab::Error| error.to_string();
     let host = &trial.lab.hosts[0];
     let agent = host.pid(Daemon::Agent).map_err(text)?.ok_or("the agent does not run")?;
@@ -293,9 +293,9 @@ async fn simulate(host: &Host, is_over: &AtomicBool) -> Result<(), String> {
 }
 
 /// How long the host takes for one change, in milliseconds.
-fn follow(trial: &Trial, host: &Host, spec: &str) -> Result<f64, String> {
+fn follow(trial: &TestCluster, host: &Host, spec: &str) -> Result<f64, String> {
     let until = |what: &str, is_so: &dyn Fn() -> bool| {
-        wait_resting(REST, || is_so().then_some(())).ok_or_else(|| format!("waited {PATIENCE:?} for {what}"))
+        wait_resting(REST, || is_so().then_some(())).ok_or_else(|| format!("waited {TIMEOUT:?} for {what}"))
     };
     until("all hosts to be Ready", &|| trial.nodes("Ready").len() == HOSTS + 1)?;
     let file = trial.spec(spec);

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Instant};
 
 use roster_controller::{
-    plan::Memory,
+    plan::PlanCache,
     state::{
         ClusterState,
         command::{Change, Command, Entry},
@@ -37,7 +37,7 @@ pub struct Took {
 struct World {
     state: ClusterState,
     /// The plan cache that the leader keeps.
-    memory: Memory,
+    memory: PlanCache,
     seed: u64,
 }
 

@@ -11,13 +11,13 @@ use std::{
 
 use nix::sys::signal::Signal;
 
-use super::{PATIENCE, run, wait_for};
+use super::{TIMEOUT, run, wait_for};
 use crate::{
-    dice::Dice,
-    drive::{Drive, is_running, pid},
-    lab::{Daemon, Host, trial::Trial},
-    names::Asker,
+    drive::{Rctl, is_running, pid},
+    lab::{Daemon, Host, trial::TestCluster},
+    names::DnsClient,
     netns::Netns,
+    rng::Rng,
 };
 
 pub const HOSTS: u8 = 5;
@@ -58,17 +58,17 @@ pub enum Event {
 
 #[derive(Debug)]
 pub struct Repairs<'a> {
-    trial: &'a Trial,
-    dice: Dice,
+    trial: &'a TestCluster,
+    dice: Rng,
     replicas: usize,
     /// The victim's address, while it is powered on.
     address: Option<Ipv4Addr>,
 }
 
 impl<'a> Repairs<'a> {
-    pub fn begin(trial: &'a Trial) -> Self {
+    pub fn begin(trial: &'a TestCluster) -> Self {
         trial.apply(SPEC);
-        Self { trial, dice: Dice::seeded(0x5eed), replicas: 1, address: Some(trial.host(VICTIM).address) }
+        Self { trial, dice: Rng::seeded(0x5eed), replicas: 1, address: Some(trial.host(VICTIM).address) }
     }
 
     /// Triggers the event and returns the recovery time in seconds.
@@ -151,7 +151,7 @@ impl<'a> Repairs<'a> {
     fn until_right(&self) -> Result<(), String> {
         match wait_for(|| self.is_right().ok()) {
             Some(()) => Ok(()),
-            None => self.is_right().map_err(|why| format!("for {PATIENCE:?}, {why}")),
+            None => self.is_right().map_err(|why| format!("for {TIMEOUT:?}, {why}")),
         }
     }
 
@@ -173,7 +173,7 @@ impl<'a> Repairs<'a> {
             return Err(format!("the tasks are {tasks:?}"));
         }
         for asker in of("asker") {
-            let found = Netns::of(pid(asker)).and_then(|netns| Asker::within(&netns)?.ask("tasks.web"));
+            let found = Netns::of(pid(asker)).and_then(|netns| DnsClient::within(&netns)?.ask("tasks.web"));
             if found.as_ref().ok() != Some(&web) {
                 return Err(format!("{} finds {found:?}, and {web:?} run", asker["node"]));
             }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use super::{swarms::Swarms, wait_for};
-use crate::{drive::Drive, lab::trial::Trial, wait};
+use crate::{drive::Rctl, lab::trial::TestCluster, wait};
 
 /// Clients per host, which together send 200 requests per second. A client that is late catches up.
 const CLIENTS: u32 = 10;
@@ -29,7 +29,7 @@ pub struct Count {
 }
 
 /// `rarer` divides the rate of requests and health checks.
-pub fn roster(trial: &Trial, replicas: usize, updates: usize, rarer: u32) -> Result<Count, String> {
+pub fn roster(trial: &TestCluster, replicas: usize, updates: usize, rarer: u32) -> Result<Count, String> {
     // No encryption, like Swarm.
     trial.ok(&["cluster", "set", "overlay-encryption=off"]);
     let apply = |version| {
@@ -45,7 +45,7 @@ pub fn roster(trial: &Trial, replicas: usize, updates: usize, rarer: u32) -> Res
 }
 
 /// The same service, updated once.
-pub fn swarm(trial: &Trial, replicas: usize, rarer: u32) -> Result<Count, String> {
+pub fn swarm(trial: &TestCluster, replicas: usize, rarer: u32) -> Result<Count, String> {
     let swarms = Swarms::with_iptables(trial, true)?;
     let options = [
         &format!("--replicas={replicas}"),
@@ -63,7 +63,11 @@ pub fn swarm(trial: &Trial, replicas: usize, rarer: u32) -> Result<Count, String
     during(trial, rarer, || swarms.update("web", 1))
 }
 
-fn during(trial: &Trial, rarer: u32, update: impl FnOnce() -> Result<(), String> + Send) -> Result<Count, String> {
+fn during(
+    trial: &TestCluster,
+    rarer: u32,
+    update: impl FnOnce() -> Result<(), String> + Send,
+) -> Result<Count, String> {
     let outside = trial.lab.operator().map_err(|error| error.to_string())?;
     let pace = PACE * rarer;
     let (sent, failed, began) = (AtomicUsize::new(0), AtomicUsize::new(0), Instant::now());

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Census, kill_to_replacement, median, run, wait_for, wait_for_count};
-use crate::{cluster::Cluster, drive::Drive};
+use super::{ProcessCounter, kill_to_replacement, median, run, wait_for, wait_for_count};
+use crate::{cluster::Cluster, drive::Rctl};
 
 /// Without a network.
 pub const ALONE: &str = "    network_mode: none\n";
@@ -39,7 +39,7 @@ pub fn apply_to_running(
 ) -> Result<f64, String> {
     let mut times = Vec::new();
     for _ in 0..rounds {
-        let census = Census::new(marker);
+        let census = ProcessCounter::new(marker);
         let began = Instant::now();
         apply(cluster, marker, replicas, network)?;
         census.wait_for(replicas)?;
@@ -55,7 +55,7 @@ pub fn scale(cluster: &Cluster, marker: &str, from: usize, to: usize, rounds: us
     for _ in 0..rounds {
         wait_for_count(marker, from)?;
         wait_for_quiet(cluster, from)?;
-        let census = Census::new(marker);
+        let census = ProcessCounter::new(marker);
         let began = Instant::now();
         run(&mut cluster.rctl_command(&["scale", "--detach", &format!("s={to}")]))?;
         census.wait_for(to)?;
@@ -87,7 +87,7 @@ pub fn update(
     let mut times = Vec::new();
     for _ in 0..rounds {
         wait_for_quiet(cluster, replicas)?;
-        let census = Census::new(new);
+        let census = ProcessCounter::new(new);
         let began = Instant::now();
         put(new)?;
         census.wait_for(replicas)?;
@@ -115,7 +115,7 @@ pub fn one_more(cluster: &Cluster, marker: &str, others: usize, rounds: usize) -
     run(&mut cluster.rctl_command(&["apply", "--quiet", &file.to_string_lossy()]))?;
     let mut times = Vec::new();
     for _ in 0..rounds {
-        let census = Census::new(marker);
+        let census = ProcessCounter::new(marker);
         let began = Instant::now();
         apply(cluster, marker, 1, NETWORKED)?;
         census.wait_for(1)?;
@@ -189,7 +189,7 @@ pub fn sick_to_replaced(
     for _ in 0..rounds {
         let before = wait_for_count(marker, 1)?;
         wait_for(|| healthy().then_some(())).ok_or("the container never became healthy")?;
-        let census = Census::new(marker);
+        let census = ProcessCounter::new(marker);
         let began = Instant::now();
         std::fs::write(flag, "").map_err(io)?;
         wait_for(|| census.count().is_disjoint(&before).then_some(())).ok_or("it was never stopped")?;

@@ -7,11 +7,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::Census;
+use super::ProcessCounter;
 use crate::{
     cluster::IMAGE,
-    drive::Drive,
-    lab::{Slowness, trial::Trial},
+    drive::Rctl,
+    lab::{Slowness, trial::TestCluster},
 };
 
 const MARKER: &str = "770041";
@@ -23,7 +23,7 @@ const LAYER: u64 = 100_000_000;
 const RATE: &str = "1gbit";
 
 /// Returns the seconds for one host, and for all hosts except the first, which has the image.
-pub fn measure(trial: &Trial, rounds: usize) -> Result<[Vec<f64>; 2], String> {
+pub fn measure(trial: &TestCluster, rounds: usize) -> Result<[Vec<f64>; 2], String> {
     let [first, others @ ..] = &trial.lab.hosts[..] else { return Err("no hosts".to_owned()) };
     make(trial, &first.name).map_err(|error| format!("an image of random bytes: {error}"))?;
     let slowness = Slowness { delay: None, rate: Some(RATE.to_owned()), loss: None };
@@ -41,7 +41,7 @@ pub fn measure(trial: &Trial, rounds: usize) -> Result<[Vec<f64>; 2], String> {
     Ok(took)
 }
 
-fn make(trial: &Trial, host: &str) -> io::Result<()> {
+fn make(trial: &TestCluster, host: &str) -> io::Result<()> {
     let folder = tempfile::tempdir()?;
     let mut dockerfile = format!("FROM {IMAGE}\n");
     for layer in 0..LAYERS {
@@ -60,7 +60,7 @@ fn make(trial: &Trial, host: &str) -> io::Result<()> {
 }
 
 /// Time from apply until a replica runs on each of these hosts. Removes the image from them afterwards.
-fn run(trial: &Trial, hosts: &[&str]) -> Result<Duration, String> {
+fn run(trial: &TestCluster, hosts: &[&str]) -> Result<Duration, String> {
     let others = trial.lab.hosts.iter().map(|host| host.name.as_str()).filter(|name| !hosts.contains(name));
     let constraints: Vec<String> = others.map(|host| format!("'node.hostname != {host}'")).collect();
     let spec = trial.spec(&format!(
@@ -68,7 +68,7 @@ fn run(trial: &Trial, hosts: &[&str]) -> Result<Duration, String> {
          network_mode: none\n    deploy: {{mode: global, placement: {{constraints: [{}]}}}}\n",
         constraints.join(", ")
     ));
-    let census = Census::new(MARKER);
+    let census = ProcessCounter::new(MARKER);
     let began = Instant::now();
     trial.ok(&["apply", "--detach", "--quiet", &spec.to_string_lossy()]);
     census.wait_for(hosts.len())?;

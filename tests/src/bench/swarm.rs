@@ -2,7 +2,7 @@
 
 use std::{process::Command, time::Instant};
 
-use super::{Census, kill_to_replacement, median, roster::sick_to_replaced, run, wait_for, wait_for_count};
+use super::{ProcessCounter, kill_to_replacement, median, roster::sick_to_replaced, run, wait_for, wait_for_count};
 pub use crate::dockerd::is_installed;
 use crate::{cluster::repository, dockerd::Dockerd};
 
@@ -72,7 +72,7 @@ impl Swarm {
     ) -> Result<f64, String> {
         let mut times = Vec::new();
         for _ in 0..rounds {
-            let census = Census::new(marker);
+            let census = ProcessCounter::new(marker);
             let began = Instant::now();
             self.create(marker, replicas, network, &[])?;
             census.wait_for(replicas)?;
@@ -91,7 +91,7 @@ impl Swarm {
         let settings = [format!("--update-parallelism={parallelism}"), format!("--update-order={order}")];
         self.create(old, replicas, HOST, &settings.each_ref().map(String::as_str))?;
         wait_for_count(old, replicas)?;
-        let census = Census::new(new);
+        let census = ProcessCounter::new(new);
         let began = Instant::now();
         self.docker(&["service", "update", "--detach", "--no-resolve-image", &format!("--args=sleep {new}"), "s"])?;
         census.wait_for(replicas)?;
@@ -106,7 +106,7 @@ impl Swarm {
         self.create(marker, from, HOST, &[])?;
         for _ in 0..rounds {
             wait_for_count(marker, from)?;
-            let census = Census::new(marker);
+            let census = ProcessCounter::new(marker);
             let began = Instant::now();
             self.docker(&["service", "scale", "--detach", &format!("s={to}")])?;
             census.wait_for(to)?;

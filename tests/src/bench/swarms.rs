@@ -10,7 +10,7 @@ use std::{
 use super::{run, sleepers, wait_for, wait_for_count};
 use crate::{
     cluster::repository,
-    lab::{Host, trial::Trial},
+    lab::{Host, trial::TestCluster},
     netns::Netns,
 };
 
@@ -32,7 +32,7 @@ pub fn has_ingress() -> bool {
 
 #[derive(Debug)]
 pub struct Swarms<'a> {
-    trial: &'a Trial,
+    trial: &'a TestCluster,
     daemons: Vec<Option<Child>>,
     image: String,
     iptables: bool,
@@ -40,12 +40,12 @@ pub struct Swarms<'a> {
 
 impl<'a> Swarms<'a> {
     /// The hosts that have a controller in the lab are managers.
-    pub fn start(trial: &'a Trial) -> Result<Self, String> {
+    pub fn start(trial: &'a TestCluster) -> Result<Self, String> {
         Self::with_iptables(trial, false)
     }
 
     /// Docker uses iptables by default. Without it, Docker publishes no ports and containers have no outside access.
-    pub fn with_iptables(trial: &'a Trial, iptables: bool) -> Result<Self, String> {
+    pub fn with_iptables(trial: &'a TestCluster, iptables: bool) -> Result<Self, String> {
         let mut swarms =
             Self { trial, daemons: trial.lab.hosts.iter().map(|_| None).collect(), image: String::new(), iptables };
         let archive = trial.lab.place.data.join("hello.tar").display().to_string();

@@ -21,7 +21,7 @@ use nix::{
 const ANSWER: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhello";
 const LISTENER: u64 = u64::MAX;
 /// Interval in milliseconds for checking whether to stop.
-const LOOK_EVERY: u8 = 100;
+const POLL_INTERVAL: u8 = 100;
 
 /// Runs on one CPU until it is dropped.
 #[derive(Debug)]
@@ -65,7 +65,7 @@ fn serve(listener: &TcpListener, is_over: &AtomicBool) -> io::Result<()> {
     let mut connections: BTreeMap<u64, TcpStream> = BTreeMap::new();
     let mut events = [EpollEvent::empty(); 256];
     while !is_over.load(Ordering::Relaxed) {
-        let count = epoll.wait(&mut events, LOOK_EVERY)?;
+        let count = epoll.wait(&mut events, POLL_INTERVAL)?;
         for event in &events[..count] {
             if event.data() == LISTENER {
                 accept(listener, &epoll, &mut connections)?;

@@ -13,7 +13,7 @@ use super::{
     etcd::Etcd,
     wire::{self, Load},
 };
-use crate::lab::trial::Trial;
+use crate::lab::trial::TestCluster;
 
 pub const CLIENTS: [usize; 3] = [1, 16, 128];
 const LENGTH: Duration = Duration::from_secs(10);
@@ -27,7 +27,7 @@ fn value(number: u64) -> String {
     format!("{number:0>VALUE$}")
 }
 
-pub fn roster(trial: &Trial, clients: usize) -> Result<Load, String> {
+pub fn roster(trial: &TestCluster, clients: usize) -> Result<Load, String> {
     let leader = trial.leader();
     let socket = trial.lab.host(&leader).map_err(|error| error.to_string())?.socket();
     let nodes: Vec<String> = trial.lab.hosts.iter().map(|host| host.name.clone()).collect();
@@ -60,7 +60,7 @@ struct PutRequest {
 #[derive(Clone, PartialEq, Message)]
 struct PutResponse {}
 
-pub fn etcd(trial: &Trial, etcd: &Etcd, clients: usize) -> Result<Load, String> {
+pub fn etcd(trial: &TestCluster, etcd: &Etcd, clients: usize) -> Result<Load, String> {
     let leader = etcd.endpoints()[etcd.leader()?].clone();
     let operator = trial.lab.operator().map_err(|error| error.to_string())?;
     wire::inside(&operator, async || {

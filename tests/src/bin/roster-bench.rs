@@ -14,7 +14,7 @@ use roster_tests::{
     },
     cluster::Cluster,
     dockerd::Dockerd,
-    drive::Drive,
+    drive::Rctl,
 };
 
 const BENCHES: [&str; 22] = [

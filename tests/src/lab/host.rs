@@ -33,7 +33,7 @@ use crate::netns::Netns;
 
 /// Timeout for processes to exit after SIGKILL, and for daemons to stop on request.
 const ENDING: Duration = Duration::from_secs(30);
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 pub const PORT: u16 = 7640;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -293,7 +293,7 @@ impl Host {
                     let left = format!("{:?}", self.processes()?);
                     return Err(Error::Late(format!("all processes of {} to end: {left}", self.name)));
                 }
-                std::thread::sleep(LOOK_EVERY);
+                std::thread::sleep(POLL_INTERVAL);
             }
         }
         Ok(())
@@ -306,7 +306,7 @@ impl Host {
         }
         let deadline = Instant::now() + patience;
         while Instant::now() < deadline && !self.contained()?.is_empty() {
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -326,7 +326,7 @@ pub(super) fn wait_until(what: impl Fn() -> String, mut done: impl FnMut() -> Re
         if Instant::now() > deadline {
             return Err(Error::Late(what()));
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }

@@ -38,7 +38,7 @@ const BOOTING: Duration = Duration::from_secs(180);
 const PROBING: &str = "10";
 /// Exit code of `deploy/vm/image` when a package or kernel is unavailable.
 const CANNOT_BE_HAD: i32 = 3;
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Quotes a command's arguments, because ssh passes a single line to a shell. `$1` is the lab's image directory, `$2`
 /// the address.
@@ -181,7 +181,7 @@ impl Machine {
                 Err(error) if Instant::now() > deadline => {
                     return Err(Error::Late(format!("{} to answer: {error}\n{}", self.name, self.console())));
                 }
-                Err(_) => std::thread::sleep(LOOK_EVERY),
+                Err(_) => std::thread::sleep(POLL_INTERVAL),
             }
         }
     }

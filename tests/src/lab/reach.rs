@@ -2,13 +2,13 @@
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
-use super::{run, trial::Trial};
+use super::{run, trial::TestCluster};
 use crate::{
-    drive::{Drive, is_running},
+    drive::{Rctl, is_running},
     netns::Netns,
 };
 
-impl Trial {
+impl TestCluster {
     /// Checks that every host with networked containers routes to exactly the running containers, by their own
     /// addresses and by their services'. Assumes that every service of the cluster is on networks or has no network at
     /// all.

@@ -31,7 +31,7 @@ pub const LINK: &str = "eth0";
 /// segment and pace each packet, which a real host's network card does.
 const TICKS: u64 = 250;
 /// A few full-size packets.
-const LEAST_BURST: u64 = 4096;
+const MIN_BURST: u64 = 4096;
 
 type Tc<'a> = dyn Fn() -> Result<Command> + 'a;
 
@@ -205,7 +205,7 @@ impl Switch {
         Ok(notes)
     }
 
-    pub(super) fn hasten(&self, host: &Host) -> Result<()> {
+    pub(super) fn remove_shaping(&self, host: &Host) -> Result<()> {
         for (tc, link) in self.ends(host) {
             if is_shaped(&*tc, link)? {
                 run(tc()?.args(["qdisc", "del", "dev", link, "root"]))?;
@@ -255,8 +255,8 @@ fn shape(tc: &Tc<'_>, link: &str, slowness: &Slowness) -> Result<Option<String>>
     let limit =
         |burst: u64| run(replace()?.args(["tbf", "rate", rate, "burst", &burst.to_string(), "latency", "400ms"]));
     // Set the rate once so that tc parses its unit, then read it back to compute the burst.
-    limit(LEAST_BURST)?;
-    limit(LEAST_BURST.max(bytes_a_second(tc, link)? / TICKS))?;
+    limit(MIN_BURST)?;
+    limit(MIN_BURST.max(bytes_a_second(tc, link)? / TICKS))?;
     let note = "this kernel has no netem (sch_netem): packets are not delayed, only the rate is limited";
     Ok(slowness.delay.is_some().then(|| note.to_owned()))
 }

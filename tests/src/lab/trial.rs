@@ -1,6 +1,6 @@
 //! A lab for one test: in its own directories, and removed on drop, even if the test failed.
 //!
-//! What actually runs is read from the kernel ([`Trial::running`]), and what should run from `rctl`. Every operation
+//! What actually runs is read from the kernel ([`TestCluster::running`]), and what should run from `rctl`. Every operation
 //! panics on failure, and a test that panics prints the daemons' logs.
 
 use std::{
@@ -20,7 +20,7 @@ use tempfile::TempDir;
 use super::{Cut, Daemon, Error, Host, Lab, Place, Size};
 use crate::{
     cluster::{bin, repository},
-    drive::Drive,
+    drive::Rctl,
     leftovers, wait,
 };
 
@@ -33,7 +33,7 @@ static TRIALS: AtomicU32 = AtomicU32::new(0);
 static TURN: Mutex<()> = Mutex::new(());
 
 #[derive(Debug)]
-pub struct Trial {
+pub struct TestCluster {
     pub lab: Lab,
     /// Removed on drop, after the lab.
     folders: [TempDir; 2],
@@ -44,8 +44,8 @@ pub struct Trial {
 
 /// Runs `rctl` on one host, against only that host's controller.
 #[derive(Clone, Copy, Debug)]
-pub struct Seat<'a> {
-    trial: &'a Trial,
+pub struct HostClient<'a> {
+    trial: &'a TestCluster,
     host: &'a Host,
 }
 
@@ -54,7 +54,7 @@ pub fn programs() -> PathBuf {
     bin("rctl").parent().expect("programs lie in a folder").to_owned()
 }
 
-impl Trial {
+impl TestCluster {
     #[track_caller]
     fn make(size: Size, bin: &Path) -> Self {
         let number = TRIALS.fetch_add(1, Ordering::Relaxed);
@@ -171,8 +171,8 @@ impl Trial {
     }
 
     #[track_caller]
-    pub fn on(&self, name: &str) -> Seat<'_> {
-        Seat { trial: self, host: self.host(name) }
+    pub fn on(&self, name: &str) -> HostClient<'_> {
+        HostClient { trial: self, host: self.host(name) }
     }
 
     #[track_caller]
@@ -290,7 +290,7 @@ impl Trial {
     }
 }
 
-impl Drop for Trial {
+impl Drop for TestCluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("{}", self.logs());
@@ -303,7 +303,7 @@ impl Drop for Trial {
     }
 }
 
-impl Drive for Trial {
+impl Rctl for TestCluster {
     /// Uses any controller that responds.
     fn rctl_command(&self, arguments: &[&str]) -> Command {
         let mut command = self.done(self.lab.rctl_command());
@@ -330,7 +330,7 @@ impl Drive for Trial {
     }
 }
 
-impl Drive for Seat<'_> {
+impl Rctl for HostClient<'_> {
     fn rctl_command(&self, arguments: &[&str]) -> Command {
         let mut command = self.trial.done(self.host.command(self.host.bin.join("rctl")));
         command.args(arguments).env("NO_COLOR", "1").stdin(Stdio::null());

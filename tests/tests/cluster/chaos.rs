@@ -14,9 +14,9 @@ use std::{
 use nix::sys::signal::Signal;
 use roster_tests::{
     bench::sleepers as processes_of,
-    dice::Dice,
-    drive::Drive,
-    lab::{Cut, Daemon, Slowness, is_alive, trial::Trial},
+    drive::Rctl,
+    lab::{Cut, Daemon, Slowness, is_alive, trial::TestCluster},
+    rng::Rng,
     wait,
 };
 use serde_json::Value;
@@ -43,7 +43,7 @@ enum Fault {
 }
 
 impl Fault {
-    fn roll(dice: &mut Dice, trial: &Trial) -> Self {
+    fn roll(dice: &mut Rng, trial: &TestCluster) -> Self {
         let names: Vec<&str> = trial.lab.hosts.iter().map(|host| host.name.as_str()).collect();
         let host = (*dice.pick(&names)).to_owned();
         let controller = (*dice.pick(&names[..usize::from(CONTROLLERS)])).to_owned();
@@ -62,7 +62,7 @@ impl Fault {
         }
     }
 
-    fn begin(&self, trial: &Trial, dice: &mut Dice) {
+    fn begin(&self, trial: &TestCluster, dice: &mut Rng) {
         match self {
             Self::PowerCut(host) => trial.kill(host),
             Self::Killed(host, daemon) => trial.signal(host, *daemon, Signal::SIGKILL),
@@ -86,7 +86,7 @@ impl Fault {
         }
     }
 
-    fn end(&self, trial: &Trial) {
+    fn end(&self, trial: &TestCluster) {
         match self {
             Self::PowerCut(host) => trial.start(host),
             Self::Killed(host, daemon) => trial.start_daemon(host, *daemon),
@@ -98,7 +98,7 @@ impl Fault {
 }
 
 /// Applies one stack after another and records which were acknowledged.
-fn write(trial: &Trial, stop: &AtomicBool, acknowledged: &Mutex<Vec<String>>) {
+fn write(trial: &TestCluster, stop: &AtomicBool, acknowledged: &Mutex<Vec<String>>) {
     for number in 0.. {
         if stop.load(Ordering::Relaxed) {
             break;
@@ -125,7 +125,7 @@ fn watch_singleton(stop: &AtomicBool) -> usize {
     most
 }
 
-fn torment(trial: &Trial, dice: &mut Dice, length: Duration) {
+fn inject_faults(trial: &TestCluster, dice: &mut Rng, length: Duration) {
     let began = Instant::now();
     while began.elapsed() < length {
         let faults: Vec<Fault> = (0..=dice.roll(2)).map(|_| Fault::roll(dice, trial)).collect();
@@ -155,8 +155,8 @@ fn torment(trial: &Trial, dice: &mut Dice, length: Duration) {
 #[test]
 fn nothing_acknowledged_is_lost_and_nothing_is_left_over() {
     let seconds = std::env::var("ROSTER_CHAOS_SECONDS").ok().and_then(|text| text.parse().ok()).unwrap_or(SECONDS);
-    let mut dice = Dice::seeded(0x5eed);
-    let trial = Trial::up(HOSTS, CONTROLLERS);
+    let mut dice = Rng::seeded(0x5eed);
+    let trial = TestCluster::up(HOSTS, CONTROLLERS);
     trial.apply(&sleepers("load", REPLICAS).replace("network_mode: none", "networks: [default]"));
     trial.apply(&format!(
         "name: one\nservices:\n  s:\n    image: roster-hello\n    command: [sleep, '{SINGLETON}']\n    \
@@ -168,7 +168,7 @@ fn nothing_acknowledged_is_lost_and_nothing_is_left_over() {
         let writer = scope.spawn(|| write(&trial, &stop, &acknowledged));
         let watcher = scope.spawn(|| watch_singleton(&stop));
         let tormented = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            torment(&trial, &mut dice, Duration::from_secs(seconds));
+            inject_faults(&trial, &mut dice, Duration::from_secs(seconds));
         }));
         stop.store(true, Ordering::Relaxed);
         writer.join().expect("the writer does not panic");
@@ -200,7 +200,7 @@ fn nothing_acknowledged_is_lost_and_nothing_is_left_over() {
 }
 
 /// Checks that the tasks that rctl reports match the kernel's processes, with each task on one host.
-fn whole(trial: &Trial) -> Result<(), (Vec<Value>, String)> {
+fn whole(trial: &TestCluster) -> Result<(), (Vec<Value>, String)> {
     let tasks = trial.tasks();
     let running = trial.running();
     let said: BTreeSet<String> = tasks.iter().map(id).collect();

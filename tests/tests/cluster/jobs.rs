@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use roster_tests::{drive::Drive, lab::trial::Trial, wait};
+use roster_tests::{drive::Rctl, lab::trial::TestCluster, wait};
 use serde_json::Value;
 
 /// One job runs every minute, and one once a year.
@@ -19,9 +19,9 @@ services:
 "#;
 
 /// One minute plus the startup time.
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
-fn runs(trial: &Trial, name: &str) -> Value {
+fn runs(trial: &TestCluster, name: &str) -> Value {
     let services = trial.json(&["services", "-o", "json"]);
     let service = services.iter().find(|service| service["service"] == name);
     service.unwrap_or_else(|| panic!("no {name}: {services:#?}"))["runs"].clone()
@@ -29,10 +29,10 @@ fn runs(trial: &Trial, name: &str) -> Value {
 
 #[test]
 fn a_job_runs_at_its_time_and_when_it_is_told_to() {
-    let trial = Trial::up(1, 1);
+    let trial = TestCluster::up(1, 1);
     trial.apply(SPEC);
     assert_eq!(runs(&trial, "yearly")["last"], Value::Null, "applying it does not run it");
-    let last = wait::within(PATIENCE, "the run of the next minute", || {
+    let last = wait::within(TIMEOUT, "the run of the next minute", || {
         let last = runs(&trial, "tick")["last"].clone();
         if last["state"] == "succeeded" { Ok(last) } else { Err(last) }
     });

@@ -10,8 +10,8 @@ mod upkeep;
 use std::collections::{BTreeMap, BTreeSet};
 
 use roster_tests::{
-    drive::{Drive, is_running, pid},
-    lab::trial::Trial,
+    drive::{Rctl, is_running, pid},
+    lab::trial::TestCluster,
     wait,
 };
 use serde_json::Value;
@@ -52,7 +52,7 @@ fn pids(tasks: &[Value]) -> BTreeSet<u32> {
 
 /// Waits until `count` tasks run, none on these nodes, and the kernel's process list agrees.
 #[track_caller]
-fn until_running_elsewhere(trial: &Trial, count: usize, not_on: &[&str]) -> Vec<Value> {
+fn until_running_elsewhere(trial: &TestCluster, count: usize, not_on: &[&str]) -> Vec<Value> {
     wait::until(&format!("{count} tasks to run, none on {not_on:?}"), || {
         let tasks = trial.tasks();
         let well = |task: &Value| is_running(task) && !not_on.contains(&node(task).as_str());

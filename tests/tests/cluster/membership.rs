@@ -4,11 +4,10 @@ use std::{collections::BTreeSet, fs};
 
 use nix::sys::signal::Signal;
 use roster_tests::{
-    drive::{Drive, is_running},
-    lab::{Daemon, trial::Trial},
+    drive::{Rctl, is_running},
+    lab::{Daemon, trial::TestCluster},
     wait,
 };
-
 use serde_json::Value;
 
 use super::{node, pids, sleepers};
@@ -21,7 +20,7 @@ fn controllers(status: &Value, role: &str) -> BTreeSet<String> {
 }
 
 #[track_caller]
-fn until_voters(trial: &impl Drive, names: &[&str]) {
+fn until_voters(trial: &impl Rctl, names: &[&str]) {
     let wanted: BTreeSet<String> = names.iter().map(|name| (*name).to_owned()).collect();
     wait::until(&format!("{names:?} to be the voters"), || {
         let answer = trial.rctl(&["cluster", "status", "-o", "json"]);
@@ -32,7 +31,7 @@ fn until_voters(trial: &impl Drive, names: &[&str]) {
 
 #[test]
 fn a_node_that_joins_gets_its_part() {
-    let mut trial = Trial::up(3, 1);
+    let mut trial = TestCluster::up(3, 1);
     let global = "name: everywhere\nservices:\n  s:\n    image: roster-hello\n    init: true\n    command: sleep inf\n    \
                   network_mode: none\n    deploy: {mode: global}\n";
     trial.apply(global);
@@ -46,7 +45,7 @@ fn a_node_that_joins_gets_its_part() {
 /// The agent may connect to its host's controller before the cluster exists, or just as it is created.
 #[test]
 fn a_cluster_begins_under_the_agent_of_its_first_host() {
-    let trial = Trial::hosts(1, 1);
+    let trial = TestCluster::hosts(1, 1);
     let (host, here) = (trial.host("h1"), trial.on("h1"));
     let until_ready = || {
         wait::until("the node to be Ready", || {
@@ -95,7 +94,7 @@ fn a_cluster_begins_under_the_agent_of_its_first_host() {
 
 #[test]
 fn one_controller_becomes_three_and_a_dead_one_is_removed() {
-    let mut trial = Trial::up(3, 1);
+    let mut trial = TestCluster::up(3, 1);
     trial.apply(&sleepers("a", 3));
     let before = pids(&trial.until_running(3));
     trial.grow(3, 3);
@@ -122,7 +121,7 @@ fn one_controller_becomes_three_and_a_dead_one_is_removed() {
 
 #[test]
 fn a_survivor_goes_on_alone_when_the_majority_is_lost() {
-    let trial = Trial::up(4, 3);
+    let trial = TestCluster::up(4, 3);
     trial.apply(&sleepers("a", 4));
     let before = pids(&trial.until_running(4));
     trial.kill("h2");
@@ -145,7 +144,7 @@ fn a_survivor_goes_on_alone_when_the_majority_is_lost() {
 
 #[test]
 fn a_backup_brings_a_lost_cluster_back_under_the_running_tasks() {
-    let trial = Trial::up(4, 3);
+    let trial = TestCluster::up(4, 3);
     trial.apply(&sleepers("a", 8));
     let before = pids(&trial.until_running(8));
     let file = trial.spec_file().with_file_name("cluster.backup");
@@ -177,7 +176,7 @@ fn a_backup_brings_a_lost_cluster_back_under_the_running_tasks() {
 }
 
 /// One controller's entry in `rctl cluster status`.
-fn controller(trial: &Trial, name: &str) -> Value {
+fn controller(trial: &TestCluster, name: &str) -> Value {
     let status = trial.status().unwrap_or_default();
     let all = status["controllers"].as_array().cloned().unwrap_or_default();
     all.into_iter().find(|controller| controller["name"] == name).unwrap_or_default()
@@ -185,7 +184,7 @@ fn controller(trial: &Trial, name: &str) -> Value {
 
 #[test]
 fn a_spare_takes_the_place_of_a_dead_controller() {
-    let mut trial = Trial::up(4, 3);
+    let mut trial = TestCluster::up(4, 3);
     trial.lab.hosts[3].has_controller = true;
     trial.start_daemon("h4", Daemon::Controller);
     let token = trial.ok(&["token", "create", "--role", "controller", "--quiet"]);
@@ -219,7 +218,7 @@ fn a_spare_takes_the_place_of_a_dead_controller() {
 
 #[test]
 fn a_controller_with_another_address_is_found_again() {
-    let mut trial = Trial::up(3, 3);
+    let mut trial = TestCluster::up(3, 3);
     trial.signal("h3", Daemon::Controller, Signal::SIGKILL);
     let old = trial.host("h3").address;
     let new = std::net::Ipv4Addr::new(10, 77, 0, 103);

@@ -2,8 +2,8 @@
 
 use nix::sys::signal::Signal;
 use roster_tests::{
-    drive::{Drive, is_running},
-    lab::{Daemon, trial::Trial},
+    drive::{Rctl, is_running},
+    lab::{Daemon, trial::TestCluster},
     wait,
 };
 
@@ -11,7 +11,7 @@ use super::{by_node, node, pids, sleepers, until_running_elsewhere};
 
 #[test]
 fn a_drained_node_is_emptied_and_an_active_one_filled() {
-    let trial = Trial::up(3, 1);
+    let trial = TestCluster::up(3, 1);
     trial.apply(&sleepers("a", 6));
     trial.until_running(6);
     trial.ok(&["node", "drain", "h2"]);
@@ -31,7 +31,7 @@ fn a_drained_node_is_emptied_and_an_active_one_filled() {
 
 #[test]
 fn every_daemon_is_restarted_in_turn_and_no_task_notices() {
-    let trial = Trial::up(5, 3);
+    let trial = TestCluster::up(5, 3);
     trial.apply(&sleepers("a", 10));
     let before = pids(&trial.until_running(10));
     for (number, host) in trial.lab.hosts.iter().enumerate() {
@@ -60,7 +60,7 @@ fn every_daemon_is_restarted_in_turn_and_no_task_notices() {
 
 #[test]
 fn any_controller_takes_any_request() {
-    let trial = Trial::up(3, 3);
+    let trial = TestCluster::up(3, 3);
     for (number, name) in ["h1", "h2", "h3"].into_iter().enumerate() {
         let file = trial.spec(&sleepers(&format!("by-{name}"), 1));
         trial.on(name).ok(&["apply", "--timeout=60s", &file.to_string_lossy()]);

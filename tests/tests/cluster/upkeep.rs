@@ -4,9 +4,9 @@ use std::thread;
 
 use nix::sys::signal::Signal;
 use roster_tests::{
-    clients::Outsiders,
-    drive::Drive,
-    lab::{Daemon, trial::Trial},
+    clients::ExternalClients,
+    drive::Rctl,
+    lab::{Daemon, trial::TestCluster},
     wait,
 };
 
@@ -33,7 +33,7 @@ services:
 
 #[test]
 fn under_maintenance_nothing_is_replaced_though_the_agent_is_stopped() {
-    let trial = Trial::up(3, 1);
+    let trial = TestCluster::up(3, 1);
     trial.apply(&sleepers("a", 6));
     let before = trial.until_running(6);
     trial.ok(&["node", "maintenance", "h2", "--for", "10m"]);
@@ -72,10 +72,10 @@ fn under_maintenance_nothing_is_replaced_though_the_agent_is_stopped() {
 
 #[test]
 fn two_nodes_are_drained_at_once_and_no_request_fails() {
-    let trial = Trial::up(4, 1);
+    let trial = TestCluster::up(4, 1);
     trial.apply(WEB);
     wait::until("every host to know all containers", || trial.all_reach_all());
-    let clients = Outsiders { trial: &trial, hosts: &["h1"], service: "web", port: 8080 };
+    let clients = ExternalClients { trial: &trial, hosts: &["h1"], service: "web", port: 8080 };
     let said = clients.throughout("two drains", || {
         // Two users drain concurrently, without coordination.
         thread::scope(|scope| {

@@ -1,6 +1,6 @@
 //! Images created from containers (`rctl commit`).
 
-use roster_tests::{cluster::Cluster, drive::Drive, lab::trial::Trial};
+use roster_tests::{cluster::Cluster, drive::Rctl, lab::trial::TestCluster};
 
 fn started(extra: &str) -> Cluster {
     let cluster = Cluster::start();
@@ -120,7 +120,7 @@ fn what_cannot_be_is_refused_and_leaves_nothing() {
 
 #[test]
 fn a_committed_image_is_copied_to_a_host_that_lacks_its_base() {
-    let trial = Trial::up(3, 1);
+    let trial = TestCluster::up(3, 1);
     for host in ["h1", "h3"] {
         trial.ok(&["node", "drain", host]);
     }

@@ -1,6 +1,6 @@
 use roster_tests::{
     cluster::Cluster,
-    drive::{Drive, pid},
+    drive::{Rctl, pid},
     wait,
 };
 

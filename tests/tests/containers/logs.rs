@@ -1,4 +1,4 @@
-use roster_tests::{cluster::Cluster, drive::Drive};
+use roster_tests::{cluster::Cluster, drive::Rctl};
 
 use super::{shell, until_logged};
 

@@ -9,7 +9,7 @@ mod pause;
 mod restart;
 mod sharing;
 
-use roster_tests::{cluster::Cluster, drive::Drive};
+use roster_tests::{cluster::Cluster, drive::Rctl};
 
 /// A spec of one service without network, whose program is this shell script.
 fn shell(name: &str, extra: &str, script: &str) -> String {

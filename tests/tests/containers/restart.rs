@@ -5,7 +5,7 @@ use std::{
 
 use roster_tests::{
     cluster::Cluster,
-    drive::{Drive, pid},
+    drive::{Rctl, pid},
     wait,
 };
 

@@ -1,7 +1,7 @@
 use nix::sys::signal::Signal;
 use roster_tests::{
     cluster::{Cluster, signal},
-    drive::{Drive, pid},
+    drive::{Rctl, pid},
     wait,
 };
 use serde_json::Value;

@@ -7,7 +7,7 @@ use std::{
     process::Command,
 };
 
-use roster_tests::{cluster::Cluster, drive::Drive, wait};
+use roster_tests::{cluster::Cluster, drive::Rctl, wait};
 
 use super::{
     built, folder, no_traces,

@@ -6,7 +6,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use roster_tests::{cluster::Cluster, drive::Drive, wait};
+use roster_tests::{cluster::Cluster, drive::Rctl, wait};
 
 use super::{built, folder, no_traces};
 

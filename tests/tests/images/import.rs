@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use roster_tests::{cluster::Cluster, drive::Drive};
+use roster_tests::{cluster::Cluster, drive::Rctl};
 
 use super::{folder, no_traces};
 

@@ -9,7 +9,7 @@ use std::{
 
 use roster_tests::{
     cluster::Cluster,
-    drive::{Drive, Output},
+    drive::{Output, Rctl},
 };
 use serde_json::json;
 use sha2::{Digest, Sha256};

@@ -10,7 +10,7 @@ use std::{
     thread,
 };
 
-use roster_tests::{cluster::Cluster, drive::Drive, lab::run, wait};
+use roster_tests::{cluster::Cluster, drive::Rctl, lab::run, wait};
 
 use super::{
     folder,

@@ -15,8 +15,8 @@ use std::{fs, path::Path, process::Command};
 use nix::sys::signal::Signal;
 use roster_tests::{
     cluster::{Cluster, repository},
-    drive::Drive,
-    lab::{Daemon, trial::Trial},
+    drive::Rctl,
+    lab::{Daemon, trial::TestCluster},
     wait,
 };
 use tempfile::TempDir;
@@ -58,7 +58,7 @@ fn folder(files: &[(&str, &str)]) -> TempDir {
 }
 
 /// Runs a build that must succeed and returns its output.
-fn built(cluster: &impl Drive, folder: &Path, more: &[&str]) -> String {
+fn built(cluster: &impl Rctl, folder: &Path, more: &[&str]) -> String {
     let said = cluster.rctl(&[&["build", &*folder.to_string_lossy()], more].concat());
     assert_eq!(said.code, 0, "{said:?}");
     said.stderr + &said.stdout
@@ -268,7 +268,7 @@ fn a_build_ends_with_its_caller_and_with_its_agent() {
 
 #[test]
 fn every_host_has_what_one_built() {
-    let trial = Trial::up(2, 1);
+    let trial = TestCluster::up(2, 1);
     let hello = folder(&[]);
     let archive = hello.path().join("hello.tar");
     let made = Command::new(repository().join("deploy/hello/build")).arg(&archive).status().expect("a shell");
@@ -302,7 +302,7 @@ fn every_host_has_what_one_built() {
 }
 
 /// The step waits for a file in its cache, which only the second node gets.
-fn a_build_outlives_its_node(trial: &Trial) {
+fn a_build_outlives_its_node(trial: &TestCluster) {
     let step = "RUN --mount=type=cache,target=/c for i in $(seq 600); do test -e /c/go && exit; sleep 0.1; done; false";
     let folder = folder(&[("Dockerfile", &format!("FROM made\n{step}\n"))]);
     let cache_on = |host: &str| fs::read_dir(trial.host(host).agent_data().join("builds/caches")).ok()?.next()?.ok();

@@ -13,7 +13,7 @@ use std::{
     thread,
 };
 
-use roster_tests::{cluster::Cluster, drive::Drive, wait};
+use roster_tests::{cluster::Cluster, drive::Rctl, wait};
 
 pub(super) const REGISTRY: &str = "127.0.0.1:5000";
 

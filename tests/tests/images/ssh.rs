@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, process::Command};
 
-use roster_tests::{cluster::Cluster, drive::Drive};
+use roster_tests::{cluster::Cluster, drive::Rctl};
 
 use super::{built, folder};
 

@@ -1,6 +1,6 @@
 //! Build inputs other than the main context directory, set by flags and by a Compose file.
 
-use roster_tests::{cluster::Cluster, drive::Drive};
+use roster_tests::{cluster::Cluster, drive::Rctl};
 
 use super::{built, folder};
 

@@ -11,12 +11,11 @@ use std::{
 
 use roster_model::spec::{ServiceSpec, StackSpec};
 use roster_proto::{
-    call,
-    replay::Again,
-    whole,
+    call, paging,
+    retry::RetryPolicy,
     wire::{self, control_client::ControlClient},
 };
-use roster_tests::{dice::Dice, lab::trial::Trial};
+use roster_tests::{lab::trial::TestCluster, rng::Rng};
 use tokio::time::{sleep, timeout};
 use tonic::{
     Code, Request, Status,
@@ -38,7 +37,7 @@ const PAUSE_MILLIS: usize = 60;
 const ATTEMPT: Duration = Duration::from_secs(1);
 const BETWEEN_ATTEMPTS: Duration = Duration::from_millis(20);
 /// Far longer than any fault and its recovery.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// One in this many writes is abandoned if its outcome is unknown.
 const IMPATIENT: usize = 3;
 const LABEL: &str = "value";
@@ -51,7 +50,7 @@ pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
 #[derive(Debug)]
 pub(crate) struct Client {
     controllers: Vec<ControlClient<Channel>>,
-    dice: Dice,
+    dice: Rng,
 }
 
 /// The outcome of a request.
@@ -65,7 +64,7 @@ enum Outcome<T> {
 
 impl Client {
     /// Connects lazily, on the first request.
-    pub(crate) fn new(sockets: &[PathBuf], dice: &mut Dice) -> Self {
+    pub(crate) fn new(sockets: &[PathBuf], dice: &mut Rng) -> Self {
         let connect = |socket: &PathBuf| {
             let endpoint = Endpoint::from_shared(format!("unix://{}", socket.display())).expect("a path");
             ControlClient::new(endpoint.connect_lazy())
@@ -120,16 +119,16 @@ impl Client {
         ask: impl AsyncFn(&mut ControlClient<Channel>) -> Result<What, Status>,
         patient: bool,
     ) -> Result<Outcome<What>, String> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let mut perhaps_done = false;
         loop {
             let number = self.dice.roll(self.controllers.len());
             match timeout(ATTEMPT, ask(&mut self.controllers[number])).await {
                 Ok(Ok(answer)) => return Ok(Outcome::Answered(answer)),
                 Ok(Err(status)) => match again(&status) {
-                    Again::Never => return Err(format!("an answer that nothing explains: {status:?}")),
-                    Again::Safely | Again::Elsewhere => {}
-                    Again::Perhaps => perhaps_done = true,
+                    RetryPolicy::Never => return Err(format!("an answer that nothing explains: {status:?}")),
+                    RetryPolicy::Safely | RetryPolicy::Elsewhere => {}
+                    RetryPolicy::Perhaps => perhaps_done = true,
                 },
                 Err(_) => perhaps_done = true,
             }
@@ -147,7 +146,7 @@ impl Client {
 
 async fn read(controller: &ControlClient<Channel>, key: &str, stale: bool) -> Result<What, Status> {
     let filter = wire::Filter { stack: Some(key.to_owned()), ..wire::Filter::default() };
-    let asked = whole::listing(async || {
+    let asked = paging::listing(async || {
         let mut request = Request::new(wire::ListServicesRequest { filter: Some(filter.clone()) });
         if stale {
             request.metadata_mut().insert(call::CONSISTENCY, MetadataValue::from_static(call::STALE));
@@ -167,10 +166,10 @@ async fn read(controller: &ControlClient<Channel>, key: &str, stale: bool) -> Re
 }
 
 /// A status that no controller sent has the transport error as its source.
-fn again(status: &Status) -> Again {
+fn again(status: &Status) -> RetryPolicy {
     match status.source() {
-        Some(error) => Again::of_transport(error),
-        None => Again::of_status(status),
+        Some(error) => RetryPolicy::of_transport(error),
+        None => RetryPolicy::of_status(status),
     }
 }
 
@@ -179,7 +178,7 @@ fn again(status: &Status) -> Again {
 pub(crate) struct Clients<'a> {
     history: &'a History,
     sockets: Vec<PathBuf>,
-    dice: Vec<Dice>,
+    dice: Vec<Rng>,
     /// Number of requests so far, which determines the registers in use.
     questions: AtomicUsize,
     /// The next process ID and the next value to write. Neither is ever reused.
@@ -188,7 +187,7 @@ pub(crate) struct Clients<'a> {
 }
 
 impl<'a> Clients<'a> {
-    pub(crate) fn new(trial: &Trial, history: &'a History, dice: &mut Dice) -> Self {
+    pub(crate) fn new(trial: &TestCluster, history: &'a History, dice: &mut Rng) -> Self {
         Self {
             history,
             sockets: trial.lab.controllers().map(|host| host.socket()).collect(),
@@ -202,7 +201,7 @@ impl<'a> Clients<'a> {
     /// Runs the clients until `stop` is set.
     pub(crate) fn run(&self, stop: &AtomicBool) -> Result<(), String> {
         thread::scope(|scope| {
-            let ask = |dice: &Dice| {
+            let ask = |dice: &Rng| {
                 let dice = dice.clone();
                 scope.spawn(move || block_on(self.ask_on(dice, stop)))
             };
@@ -211,7 +210,7 @@ impl<'a> Clients<'a> {
         })
     }
 
-    async fn ask_on(&self, mut dice: Dice, stop: &AtomicBool) -> Result<(), String> {
+    async fn ask_on(&self, mut dice: Rng, stop: &AtomicBool) -> Result<(), String> {
         let mut client = Client::new(&self.sockets, &mut dice);
         let mut process = self.process.fetch_add(1, Ordering::Relaxed);
         while !stop.load(Ordering::Relaxed) {

@@ -7,8 +7,8 @@ use std::{
 
 use nix::sys::signal::Signal;
 use roster_tests::{
-    dice::Dice,
-    lab::{Cut, Daemon, trial::Trial},
+    lab::{Cut, Daemon, trial::TestCluster},
+    rng::Rng,
 };
 
 #[derive(Debug)]
@@ -23,7 +23,7 @@ enum Fault {
 }
 
 impl Fault {
-    fn roll(dice: &mut Dice, trial: &Trial) -> Self {
+    fn roll(dice: &mut Rng, trial: &TestCluster) -> Self {
         let names: Vec<String> = trial.lab.controllers().map(|host| host.name.clone()).collect();
         let victim = if dice.roll(3) > 0 { trial.leader() } else { dice.pick(&names).clone() };
         match dice.roll(6) {
@@ -38,7 +38,7 @@ impl Fault {
         }
     }
 
-    fn begin(&self, trial: &Trial) {
+    fn begin(&self, trial: &TestCluster) {
         match self {
             Self::Killed(host) => trial.signal(host, Daemon::Controller, Signal::SIGKILL),
             Self::PowerCut(host) => trial.kill(host),
@@ -48,7 +48,7 @@ impl Fault {
         }
     }
 
-    fn end(&self, trial: &Trial) {
+    fn end(&self, trial: &TestCluster) {
         match self {
             Self::Killed(host) => trial.start_daemon(host, Daemon::Controller),
             Self::PowerCut(host) => {
@@ -62,7 +62,7 @@ impl Fault {
 }
 
 /// Injects random faults for `length`. All controllers are healthy afterwards.
-pub(crate) fn torment(trial: &Trial, dice: &mut Dice, length: Duration) {
+pub(crate) fn inject_faults(trial: &TestCluster, dice: &mut Rng, length: Duration) {
     let began = Instant::now();
     while began.elapsed() < length {
         let fault = Fault::roll(dice, trial);

@@ -16,20 +16,21 @@ use std::{
     time::Duration,
 };
 
+use roster_tests::{lab::trial::TestCluster, rng::Rng, wait};
+
 use clients::{Client, Clients};
-use faults::torment;
+use faults::inject_faults;
 use history::{History, What};
-use roster_tests::{dice::Dice, lab::trial::Trial, wait};
 
 const CONTROLLERS: u8 = 3;
 /// `ROSTER_LINEARIZABLE_SECONDS` overrides this.
 const SECONDS: u64 = 20;
 /// A short history proves little.
-const LEAST_ANSWERS: usize = 200;
+const MIN_RESPONSES: usize = 200;
 
 /// The cluster tolerates the loss of a controller only once all three are voters.
-fn all_voting() -> Trial {
-    let trial = Trial::without_agents(CONTROLLERS, CONTROLLERS);
+fn all_voting() -> TestCluster {
+    let trial = TestCluster::without_agents(CONTROLLERS, CONTROLLERS);
     wait::until("all controllers to vote", || {
         let status = trial.status().ok_or("no answer")?;
         let controllers = status["controllers"].as_array().ok_or("no controllers")?;
@@ -43,13 +44,13 @@ fn all_voting() -> Trial {
 fn what_clients_see_under_faults_is_linearizable() {
     let seconds = std::env::var("ROSTER_LINEARIZABLE_SECONDS").ok().and_then(|text| text.parse().ok());
     let length = Duration::from_secs(seconds.unwrap_or(SECONDS));
-    let mut dice = Dice::seeded(0x5eed);
+    let mut dice = Rng::seeded(0x5eed);
     let trial = all_voting();
     let (history, stop) = (History::default(), AtomicBool::new(false));
     let clients = Clients::new(&trial, &history, &mut dice);
     thread::scope(|scope| {
         let asked = scope.spawn(|| clients.run(&stop));
-        let tormented = catch_unwind(AssertUnwindSafe(|| torment(&trial, &mut dice, length)));
+        let tormented = catch_unwind(AssertUnwindSafe(|| inject_faults(&trial, &mut dice, length)));
         stop.store(true, Ordering::Relaxed);
         let asked = asked.join().expect("clients do not panic");
         tormented.unwrap_or_else(|panic| resume_unwind(panic));
@@ -58,7 +59,7 @@ fn what_clients_see_under_faults_is_linearizable() {
     clients.look_again().unwrap_or_else(|error| panic!("{error}"));
     let answers = history.check().unwrap_or_else(|violation| panic!("{violation}"));
     eprintln!("{answers:?}");
-    assert!(answers.writes + answers.reads >= LEAST_ANSWERS, "{answers:?}");
+    assert!(answers.writes + answers.reads >= MIN_RESPONSES, "{answers:?}");
     trial.down();
 }
 
@@ -71,7 +72,7 @@ fn a_stale_read_is_found_out() {
     let alone = names.clone().find(|name| *name != leader).expect("there are three");
     let (history, misled) = (History::default(), History::default());
     clients::block_on(async {
-        let mut dice = Dice::seeded(1);
+        let mut dice = Rng::seeded(1);
         let mut at = |name: &str| Client::new(&[trial.host(name).socket()], &mut dice);
         let (mut writer, mut reader) = (at(&leader), at(alone));
         for history in [&history, &misled] {

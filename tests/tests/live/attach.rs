@@ -11,7 +11,7 @@ use nix::{
 };
 use roster_tests::{
     cluster::Cluster,
-    drive::{Drive, pid},
+    drive::{Rctl, pid},
     wait,
 };
 

@@ -7,7 +7,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use roster_tests::{cluster::Cluster, drive::Drive};
+use roster_tests::{cluster::Cluster, drive::Rctl};
 
 use crate::{Running, started};
 

@@ -14,12 +14,12 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use roster_tests::{cluster::Cluster, drive::Drive, wait};
+use roster_tests::{cluster::Cluster, drive::Rctl, wait};
 
 use crate::{Running, inside, sleepers, started, until_inside};
 
 /// Number of bytes that are piped into a container, and out of it.
-const GIGABYTES: usize = 256 << 20;
+const STREAM_BYTES: usize = 256 << 20;
 /// Allowed memory growth of each process on the path, however much data flows through it: 64 MiB.
 const GROWTH: u64 = 64 << 20;
 
@@ -161,7 +161,7 @@ fn large_streams_flow_through_in_bounded_memory() {
     let mut sum = Running::start(sum.stdin(Stdio::piped()).stdout(Stdio::piped()));
     {
         let mut inputs = [child.0.stdin.take().expect("a pipe"), sum.0.stdin.take().expect("a pipe")];
-        for piece in 0..GIGABYTES >> 20 {
+        for piece in 0..STREAM_BYTES >> 20 {
             let bytes = noise(piece);
             inputs.iter_mut().for_each(|input| input.write_all(&bytes).expect("it reads"));
         }
@@ -191,7 +191,7 @@ fn large_streams_flow_through_in_bounded_memory() {
     });
     assert!(last.trim().parse::<usize>().expect("a number") < 64, "{last} MiB are on the way");
     let count = std::io::copy(&mut output, &mut std::io::sink()).expect("the rest");
-    assert_eq!(count as usize + 1, GIGABYTES);
+    assert_eq!(count as usize + 1, STREAM_BYTES);
     assert_eq!(child.code(), Some(0));
 
     for (pid, before) in daemons.iter().zip(before) {

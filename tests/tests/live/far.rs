@@ -3,8 +3,8 @@
 use std::{io::Write, process::Stdio};
 
 use roster_tests::{
-    drive::{Drive, Output},
-    lab::trial::Trial,
+    drive::{Output, Rctl},
+    lab::trial::TestCluster,
     wait,
 };
 
@@ -12,7 +12,7 @@ use crate::{Running, sleepers};
 
 #[test]
 fn a_program_runs_by_way_of_a_follower_and_not_for_a_viewer() {
-    let trial = Trial::up(3, 3);
+    let trial = TestCluster::up(3, 3);
     trial.apply(&sleepers(3));
     trial.until_running(3);
     let leader = trial.leader();

@@ -13,7 +13,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use roster_tests::{cluster::Cluster, drive::Drive, wait};
+use roster_tests::{cluster::Cluster, drive::Rctl, wait};
 
 /// Containers that only run an init and `sleep`, so any other process in them was started by the test.
 fn sleepers(replicas: usize) -> String {

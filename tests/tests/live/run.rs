@@ -6,13 +6,13 @@ use std::{
     process::{Command, Stdio},
 };
 
-use roster_tests::{cluster::Cluster, drive::Drive, wait};
+use roster_tests::{cluster::Cluster, drive::Rctl, wait};
 use serde_json::Value;
 
 use crate::{Running, terminal::Terminal};
 
 /// Size of the output and piped input: far more than any pipe or flow-control window holds.
-const MUCH: usize = 8 << 20;
+const STREAM_BYTES: usize = 8 << 20;
 
 fn started() -> Cluster {
     let cluster = Cluster::start();
@@ -141,11 +141,11 @@ fn no_output_or_input_is_lost() {
         assert_eq!((said.code, said.stdout), (0, format!("{word}\n")), "{}", said.stderr);
     }
     let said = run(&cluster, &["--rm", "web", "sh", "-c", "head -c 8388608 /dev/zero; echo last >&2"]);
-    assert_eq!((said.code, said.stdout.len(), said.stderr.as_str()), (0, MUCH, "last\n"));
+    assert_eq!((said.code, said.stdout.len(), said.stderr.as_str()), (0, STREAM_BYTES, "last\n"));
 
     let sent = cluster.path("sent");
     let bytes: Vec<u8> =
-        (0..MUCH / 8).flat_map(|n| (n as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15).to_le_bytes()).collect();
+        (0..STREAM_BYTES / 8).flat_map(|n| (n as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15).to_le_bytes()).collect();
     fs::write(&sent, &bytes).expect("the folder is ours");
     let mut command = cluster.rctl_command(&["run", "--rm", "-i", "web", "md5sum"]);
     let said = command.stdin(fs::File::open(&sent).expect("just written")).output().expect("rctl starts");

@@ -17,7 +17,7 @@ use nix::{
     },
     unistd::Pid,
 };
-use roster_tests::{cluster::Cluster, drive::Drive, wait};
+use roster_tests::{cluster::Cluster, drive::Rctl, wait};
 
 use crate::{Running, started, until_inside};
 

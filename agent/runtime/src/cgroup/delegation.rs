@@ -15,14 +15,14 @@ use super::{absent, roots::ALWAYS};
 use crate::error::{StartError, Step};
 
 /// An ancestor cgroup and the controllers that it already enables for its children.
-struct Above {
+struct Ancestor {
     path: PathBuf,
     handed: String,
 }
 
 /// The controllers missing from a cgroup's `cgroup.subtree_control`.
 #[derive(Debug, PartialEq, Eq)]
-struct HandDown {
+struct MissingControllers {
     path: PathBuf,
     lacking: Vec<String>,
 }
@@ -37,17 +37,17 @@ pub(super) fn enable(root: &Path, group: &Path, asked: &[&str]) -> Result<(), St
     }
     let mut above = Vec::new();
     for path in group.ancestors().skip(1).take_while(|dir| dir.starts_with(root)) {
-        above.push(Above { path: path.to_owned(), handed: read(&path.join("cgroup.subtree_control"))? });
+        above.push(Ancestor { path: path.to_owned(), handed: read(&path.join("cgroup.subtree_control"))? });
     }
     above.reverse();
-    for HandDown { path, lacking } in plan(&offered, above, asked)? {
-        hand_down(&path, &lacking, asked)?;
+    for MissingControllers { path, lacking } in plan(&offered, above, asked)? {
+        enable_in_subtree(&path, &lacking, asked)?;
     }
     Ok(())
 }
 
 /// The writes to make, ordered from the root down.
-fn plan(offered: &str, above: Vec<Above>, asked: &[&str]) -> Result<Vec<HandDown>, StartError> {
+fn plan(offered: &str, above: Vec<Ancestor>, asked: &[&str]) -> Result<Vec<MissingControllers>, StartError> {
     if let Some(name) = lacking(asked, offered).first() {
         let otherwise =
             "it is not available in the cgroup v2 root: enable it in the kernel, or unmount it from cgroup v1";
@@ -55,15 +55,15 @@ fn plan(offered: &str, above: Vec<Above>, asked: &[&str]) -> Result<Vec<HandDown
         return Err(StartError::impossible(format!("using the cgroup controller {name}"), reason));
     }
     let all: Vec<&str> = offered.split_ascii_whitespace().collect();
-    let hand_down = |Above { path, handed }| {
+    let hand_down = |Ancestor { path, handed }| {
         let lacking: Vec<_> = lacking(&all, &handed).into_iter().map(str::to_owned).collect();
-        (!lacking.is_empty()).then_some(HandDown { path, lacking })
+        (!lacking.is_empty()).then_some(MissingControllers { path, lacking })
     };
     Ok(above.into_iter().filter_map(hand_down).collect())
 }
 
 /// Uses a single write if the kernel accepts all controllers, which it does except in special cgroups.
-fn hand_down(path: &Path, lacking: &[String], asked: &[&str]) -> Result<(), StartError> {
+fn enable_in_subtree(path: &Path, lacking: &[String], asked: &[&str]) -> Result<(), StartError> {
     let write = |names: &[&String]| {
         let value = names.iter().map(|name| format!("+{name}")).collect::<Vec<_>>().join(" ");
         fs::write(path.join("cgroup.subtree_control"), &value).map_err(|error| refused(path, &value, error))
@@ -103,8 +103,8 @@ fn refused(path: &Path, value: &str, error: io::Error) -> StartError {
 mod tests {
     use super::*;
 
-    fn above(groups: &[(&str, &str)]) -> Vec<Above> {
-        groups.iter().map(|(path, handed)| Above { path: path.into(), handed: (*handed).to_owned() }).collect()
+    fn above(groups: &[(&str, &str)]) -> Vec<Ancestor> {
+        groups.iter().map(|(path, handed)| Ancestor { path: path.into(), handed: (*handed).to_owned() }).collect()
     }
 
     #[test]
@@ -113,7 +113,7 @@ mod tests {
         let plan = plan("cpu io memory pids\n", above, &["pids", "memory"]).unwrap();
         let expected =
             [("/c/roster", vec!["cpu", "io", "pids"]), ("/c/roster/web", vec!["cpu", "io", "memory", "pids"])].map(
-                |(path, lacking)| HandDown {
+                |(path, lacking)| MissingControllers {
                     path: path.into(),
                     lacking: lacking.into_iter().map(str::to_owned).collect(),
                 },

@@ -56,18 +56,18 @@ pub fn program(rules: &[Rule]) -> Vec<Instruction> {
         load(MINOR, 8),
     ];
     for rule in rules.iter().rev() {
-        if rule.is_whole() {
+        if rule.matches_all() {
             // The verifier rejects unreachable code.
             program.extend(answer(rule.allow));
             return program;
         }
-        program.extend(ask(rule));
+        program.extend(compile_rule(rule));
     }
     program.extend(answer(true));
     program
 }
 
-fn ask(rule: &Rule) -> Vec<Instruction> {
+fn compile_rule(rule: &Rule) -> Vec<Instruction> {
     let bits = rule.access.0 & Access::ALL.0;
     let mut decide = if rule.allow {
         vec![on(AND, UNDECIDED, !bits as i32), jump(JUMP_UNLESS_EQUAL, UNDECIDED, 0, 2)]
@@ -116,7 +116,7 @@ mod tests {
     use crate::{cgroup::devices::rules, sys};
 
     /// A device access request.
-    struct Question {
+    struct AccessRequest {
         kind: Kind,
         access: u32,
         major: u32,
@@ -124,7 +124,7 @@ mod tests {
     }
 
     /// Interprets the subset of eBPF that [`program`] uses.
-    fn run(program: &[Instruction], question: &Question) -> bool {
+    fn run(program: &[Instruction], question: &AccessRequest) -> bool {
         let context = [question.access << 16 | kind_number(question.kind) as u32, question.major, question.minor];
         let mut registers = [0u32; 7];
         let mut next = 0;
@@ -170,7 +170,7 @@ mod tests {
     }
 
     fn allows(program: &[Instruction], kind: Kind, number: (u32, u32), access: Access) -> bool {
-        run(program, &Question { kind, access: access.0, major: number.0, minor: number.1 })
+        run(program, &AccessRequest { kind, access: access.0, major: number.0, minor: number.1 })
     }
 
     const READ_WRITE: Access = Access(6);

@@ -47,7 +47,7 @@ impl Access {
 
 impl Rule {
     /// Whether the rule covers all access to all devices, which makes earlier rules irrelevant.
-    pub fn is_whole(&self) -> bool {
+    pub fn matches_all(&self) -> bool {
         self.is_like(&Rule { allow: self.allow, kind: None, major: None, minor: None, access: Access::ALL })
             && self.access == Access::ALL
     }
@@ -57,7 +57,7 @@ impl Rule {
     }
 
     /// Whether both rules match some read or write access to the same device.
-    fn meets(&self, other: &Rule) -> bool {
+    fn overlaps(&self, other: &Rule) -> bool {
         fn meet<T: PartialEq>(one: Option<T>, other: Option<T>) -> bool {
             one.is_none() || other.is_none() || one == other
         }
@@ -81,7 +81,7 @@ impl Rule {
 /// The config's rules in order, plus the defaults. Empty if the config has none: the parent cgroup's rules apply.
 pub fn rules(config: &[LinuxDeviceCgroup]) -> Result<Vec<Rule>, StartError> {
     let mut rules = config.iter().map(rule).collect::<Result<Vec<_>, _>>()?;
-    if let Some(last) = rules.iter().rposition(Rule::is_whole)
+    if let Some(last) = rules.iter().rposition(Rule::matches_all)
         && !rules[last].allow
     {
         let place = rules[last + 1..].iter().position(|rule| !rule.allow).map_or(rules.len(), |next| last + 1 + next);
@@ -161,7 +161,7 @@ pub fn v1_writes(rules: &[Rule]) -> Result<Vec<Write>, StartError> {
 fn split_kinds(rules: &[Rule]) -> Vec<Rule> {
     let mut split = Vec::new();
     for rule in rules {
-        if rule.kind.is_some() || rule.is_whole() {
+        if rule.kind.is_some() || rule.matches_all() {
             split.push(*rule);
         } else {
             split.extend([Kind::Block, Kind::Char].map(|kind| Rule { kind: Some(kind), ..*rule }));
@@ -174,12 +174,12 @@ fn refuse_what_v1_ignores(rules: &[Rule]) -> Result<(), StartError> {
     let mut otherwise = true;
     let mut exceptions: Vec<Rule> = Vec::new();
     for rule in split_kinds(rules) {
-        if rule.is_whole() {
+        if rule.matches_all() {
             otherwise = rule.allow;
             exceptions.clear();
         } else if rule.allow != otherwise {
             exceptions.push(rule);
-        } else if let Some(exception) = exceptions.iter().find(|e| e.meets(&rule) && !e.is_like(&rule)) {
+        } else if let Some(exception) = exceptions.iter().find(|e| e.overlaps(&rule) && !e.is_like(&rule)) {
             let line = |rule: &Rule| rule.kind.map_or(String::new(), |kind| rule.line(kind));
             let reason = format!(
                 "cgroup v1, which this host uses, cannot exclude {:?} from {:?}: list exactly the devices \

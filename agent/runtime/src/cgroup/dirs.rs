@@ -20,9 +20,9 @@ use nix::{sys::signal, unistd::Pid};
 use crate::rootfs::Hierarchy;
 
 /// Timeout for processes to exit after SIGKILL.
-const EMPTYING_DEADLINE: Duration = Duration::from_secs(20);
+const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum interval between polls of a cgroup that is not empty yet.
-const LONGEST_PAUSE: Duration = Duration::from_millis(20);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A v1 memory limit above this means unlimited: the kernel rounds that value down to whole pages.
 const NO_LIMIT: u64 = i64::MAX as u64 - 65536;
 
@@ -43,7 +43,7 @@ pub struct OutOfMemory {
 
 /// Open file descriptors with which a process joins its cgroups, even after its view of the file system has changed.
 #[derive(Debug, Default)]
-pub struct Door {
+pub struct JoinHandles {
     /// cgroup v1: `tasks` files, which the process writes to itself.
     pub(super) tasks: Vec<(PathBuf, File)>,
     /// cgroup v2: the directory passed to clone3.
@@ -55,12 +55,12 @@ impl CgroupDirs {
         self.0.first().is_some_and(|dir| dir.join("cgroup.controllers").exists())
     }
 
-    pub fn door(&self) -> io::Result<Door> {
-        let mut door = Door::default();
+    pub fn join_handles(&self) -> io::Result<JoinHandles> {
+        let mut door = JoinHandles::default();
         if self.is_v2() {
-            door.lead_into_v2(&self.0[0])?;
+            door.open_v2(&self.0[0])?;
         } else {
-            self.0.iter().try_for_each(|dir| door.lead_into_v1(dir))?;
+            self.0.iter().try_for_each(|dir| door.open_v1(dir))?;
         }
         Ok(door)
     }
@@ -127,7 +127,7 @@ impl CgroupDirs {
 
     /// Moves all processes into a cgroup of another hierarchy. Repeats until none is missing, because a process may
     /// fork before it is moved.
-    pub(super) fn gather_into(&self, dir: &Path, deadline: Instant) -> io::Result<()> {
+    pub(super) fn move_all_into(&self, dir: &Path, deadline: Instant) -> io::Result<()> {
         let path = dir.join("cgroup.procs");
         loop {
             let missing = self.missing_from(dir)?;
@@ -151,7 +151,7 @@ impl CgroupDirs {
     ///
     /// Terminates even with a fork bomb: the pids limit applies, and all of a container's processes die with its init.
     pub fn kill(&self) -> io::Result<()> {
-        let deadline = Instant::now() + EMPTYING_DEADLINE;
+        let deadline = Instant::now() + KILL_TIMEOUT;
         let mut pause = Duration::from_micros(100);
         loop {
             let processes = self.processes()?;
@@ -159,12 +159,12 @@ impl CgroupDirs {
                 return Ok(());
             }
             if Instant::now() > deadline {
-                let text = format!("processes {processes:?} did not exit within {EMPTYING_DEADLINE:?} of SIGKILL");
+                let text = format!("processes {processes:?} did not exit within {KILL_TIMEOUT:?} of SIGKILL");
                 return Err(io::Error::new(io::ErrorKind::TimedOut, text));
             }
             self.kill_once(&processes)?;
             thread::sleep(pause);
-            pause = (pause * 2).min(LONGEST_PAUSE);
+            pause = (pause * 2).min(MAX_POLL_INTERVAL);
         }
     }
 
@@ -196,7 +196,7 @@ impl CgroupDirs {
 
     /// Kills all processes and removes the directories. Succeeds if they are already gone.
     pub fn remove(&self) -> io::Result<()> {
-        let deadline = Instant::now() + EMPTYING_DEADLINE;
+        let deadline = Instant::now() + KILL_TIMEOUT;
         let mut pause = Duration::from_micros(50);
         loop {
             let busy = match self.0.iter().try_for_each(|dir| remove_below(dir)) {
@@ -210,7 +210,7 @@ impl CgroupDirs {
             // An exiting process keeps its cgroup busy for a moment after it has left the process list.
             self.kill()?;
             thread::sleep(pause);
-            pause = (pause * 2).min(LONGEST_PAUSE);
+            pause = (pause * 2).min(MAX_POLL_INTERVAL);
         }
     }
 
@@ -229,7 +229,7 @@ impl CgroupDirs {
     }
 }
 
-impl Door {
+impl JoinHandles {
     /// The cgroup v2 directory to clone the process into.
     pub fn directory(&self) -> Option<BorrowedFd<'_>> {
         self.directory.as_ref().map(AsFd::as_fd)
@@ -240,14 +240,14 @@ impl Door {
         self.tasks.into_iter().try_for_each(|(path, mut file)| file.write_all(b"0").map_err(|e| at(&path, e)))
     }
 
-    pub(super) fn lead_into_v1(&mut self, dir: &Path) -> io::Result<()> {
+    pub(super) fn open_v1(&mut self, dir: &Path) -> io::Result<()> {
         let tasks = dir.join("tasks");
         let file = OpenOptions::new().write(true).open(&tasks).map_err(|e| at(&tasks, e))?;
         self.tasks.push((tasks, file));
         Ok(())
     }
 
-    pub(super) fn lead_into_v2(&mut self, dir: &Path) -> io::Result<()> {
+    pub(super) fn open_v2(&mut self, dir: &Path) -> io::Result<()> {
         self.directory = Some(File::open(dir).map_err(|e| at(dir, e))?.into());
         Ok(())
     }

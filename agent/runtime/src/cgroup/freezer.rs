@@ -24,7 +24,7 @@ use super::{
 };
 use crate::error::{StartError, Step};
 
-const LONGEST_PAUSE: Duration = Duration::from_millis(10);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Hierarchies {
     /// Returns when all processes are frozen. If that takes longer than the timeout `patience`, thaws them all.
@@ -65,7 +65,7 @@ impl Hierarchies {
             return Ok(());
         }
         let what = format!("using the cgroup {}", freezer.dir().display());
-        let (file, value) = freezer.culprit().switch(false);
+        let (file, value) = freezer.frozen_ancestor().switch(false);
         let reason = format!("it is frozen: thaw it (echo {value} > {}), or choose another cgroup", file.display());
         Err(StartError::impossible(what, reason))
     }
@@ -93,7 +93,7 @@ impl Freezer {
     }
 
     /// The cgroup on which the freeze was requested: on v2 its descendants are frozen too.
-    fn culprit(self) -> Self {
+    fn frozen_ancestor(self) -> Self {
         let is_told = |dir: &&Path| fs::read_to_string(dir.join("cgroup.freeze")).is_ok_and(|told| told.trim() == "1");
         match self {
             Freezer::V2(dir) => Freezer::V2(dir.ancestors().find(is_told).unwrap_or(&dir).to_owned()),
@@ -107,7 +107,7 @@ impl Freezer {
         loop {
             match self {
                 // On every attempt: a process may have joined through handles opened before the freezer existed.
-                Freezer::V1(dir) => home.gather_into(dir, deadline)?,
+                Freezer::V1(dir) => home.move_all_into(dir, deadline)?,
                 Freezer::V2(_) => {}
             }
             let (file, value) = self.switch(true);
@@ -120,7 +120,7 @@ impl Freezer {
                 return Err(io::Error::new(io::ErrorKind::TimedOut, text));
             }
             thread::sleep(pause);
-            pause = (pause * 2).min(LONGEST_PAUSE);
+            pause = (pause * 2).min(MAX_POLL_INTERVAL);
         }
     }
 

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Timeout for moving a container's processes: each move waits for a kernel grace period.
-const GATHERING_DEADLINE: Duration = Duration::from_secs(20);
+const MOVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The host's cgroup hierarchies. A container's cgroup is a path below the root of each, such as `/roster/web-1`.
 #[derive(Debug)]
@@ -130,7 +130,7 @@ impl Hierarchies {
                 Ok(()) => error,
                 Err(left) => StartError::Step { step: error.to_string(), error: left.to_string() },
             };
-            remove_made(made, error)
+            remove_created(made, error)
         })
     }
 
@@ -248,10 +248,10 @@ fn update_v1(roots: &Roots, path: &Path, writes: &[Write], home: &CgroupDirs) ->
     }
     let updated = fill_cpuset(roots, path, &dirs).and_then(|()| limit_v1(roots, path, writes));
     if let Err(error) = updated {
-        return Err(remove_made(made, error));
+        return Err(remove_created(made, error));
     }
     for dir in new {
-        home.gather_into(dir, Instant::now() + GATHERING_DEADLINE)
+        home.move_all_into(dir, Instant::now() + MOVE_TIMEOUT)
             .step(|| format!("move the container's processes to {}", dir.display()))?;
     }
     Ok(())
@@ -265,7 +265,7 @@ fn limit_v1(roots: &Roots, path: &Path, writes: &[Write]) -> Result<(), StartErr
     loop {
         let limited = realtime::make_room(root, OWN_PARENT, path, writes).and_then(|()| apply());
         if limited.is_ok() || tries == realtime::TRIES {
-            return limited.and_then(|()| realtime::give_back(root, OWN_PARENT, path));
+            return limited.and_then(|()| realtime::shrink_ancestors(root, OWN_PARENT, path));
         }
         // Another container may have taken the real-time budget meanwhile.
         tries += 1;
@@ -316,7 +316,7 @@ pub(super) fn make(dir: &Path, made: &mut Vec<PathBuf>) -> Result<(), StartError
     Ok(())
 }
 
-fn remove_made(made: Vec<PathBuf>, error: StartError) -> StartError {
+fn remove_created(made: Vec<PathBuf>, error: StartError) -> StartError {
     match CgroupDirs(made).remove() {
         Ok(()) => error,
         Err(left) => StartError::Step { step: format!("{error}; then remove the cgroup"), error: left.to_string() },

@@ -10,7 +10,7 @@ use std::{
 use super::CgroupDirs;
 
 /// The smallest quota that the kernel accepts, in microseconds.
-const LEAST: u64 = 1_000;
+const MIN_QUOTA: u64 = 1_000;
 const NANO: u128 = 1_000_000_000;
 
 /// A CPU quota, in microseconds.
@@ -25,7 +25,7 @@ impl Quota {
     /// The quota for `nano_cpus` billionths of a CPU.
     pub fn of(nano_cpus: u64, period: u64) -> Self {
         let time = u128::from(nano_cpus) * u128::from(period) / NANO;
-        Self { time: Some(u64::try_from(time).unwrap_or(u64::MAX).max(LEAST)), period }
+        Self { time: Some(u64::try_from(time).unwrap_or(u64::MAX).max(MIN_QUOTA)), period }
     }
 }
 
@@ -84,7 +84,7 @@ mod tests {
         assert!(groups.quota().is_err());
         let fifth = Quota::of(200_000_000, 100_000);
         assert_eq!(fifth, Quota { time: Some(20_000), period: 100_000 });
-        assert_eq!(Quota::of(1, 100_000).time, Some(LEAST));
+        assert_eq!(Quota::of(1, 100_000).time, Some(MIN_QUOTA));
         for (file, unlimited, told) in [("cpu.cfs_quota_us", "-1\n", "20000"), ("cpu.max", "max 100000\n", "20000")] {
             fs::write(dir.path().join("cpu.cfs_period_us"), "100000\n").expect("written");
             fs::write(dir.path().join(file), unlimited).expect("written");

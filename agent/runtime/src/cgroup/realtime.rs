@@ -57,7 +57,7 @@ pub(super) fn make_room(root: &Path, ours: &str, path: &Path, writes: &[Write]) 
     }
     // Top down, because each budget must fit into its parent's.
     for (group, needed) in raises.iter().rev() {
-        fs::write(group.join(RUNTIME), needed.to_string()).map_err(|error| no_room(group, *needed, error))?;
+        fs::write(group.join(RUNTIME), needed.to_string()).map_err(|error| budget_error(group, *needed, error))?;
     }
     Ok(())
 }
@@ -69,11 +69,11 @@ pub(super) fn release(root: &Path, ours: &str, path: &Path) -> Result<(), StartE
         return Ok(());
     }
     tolerate(settle(&group), &group)?;
-    give_back(root, ours, path)
+    shrink_ancestors(root, ours, path)
 }
 
 /// Lowers the ancestors' budgets after the cgroup at `path` has reduced its own.
-pub(super) fn give_back(root: &Path, ours: &str, path: &Path) -> Result<(), StartError> {
+pub(super) fn shrink_ancestors(root: &Path, ours: &str, path: &Path) -> Result<(), StartError> {
     let ours = root.join(ours.trim_start_matches('/'));
     let group = root.join(path);
     if !group.starts_with(&ours) {
@@ -113,17 +113,17 @@ pub(super) fn refused(group: &Path, write: &Write, error: io::Error) -> StartErr
     let (budget, period) = match (write.file.as_str(), read(&group.join(RUNTIME)), read(&group.join(PERIOD))) {
         (RUNTIME, _, Ok(period)) => (value, period),
         (_, Ok(budget), _) => (budget, value),
-        _ => return no_room(group, value, error),
+        _ => return budget_error(group, value, error),
     };
     if budget <= period {
-        return no_room(group, budget, error);
+        return budget_error(group, budget, error);
     }
     let what = format!("writing {value} to {}", group.join(&write.file).display());
     StartError::impossible(what, format!("a budget of {budget} is more than the whole period, which is {period}"))
 }
 
 /// The error for a budget that does not fit into the cgroup's ancestors.
-fn no_room(group: &Path, budget: i128, error: io::Error) -> StartError {
+fn budget_error(group: &Path, budget: i128, error: io::Error) -> StartError {
     let file = |dir: &Path| dir.join(RUNTIME);
     let above = group.ancestors().skip(1).map(file).map_while(|file| Some((read(&file).ok()?, file)));
     let above: Vec<(i128, PathBuf)> = above.collect();

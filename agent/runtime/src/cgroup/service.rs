@@ -12,17 +12,17 @@ use std::{
 
 use cgroups_rs::hierarchies::UNIFIED_MOUNTPOINT;
 
-use super::{CgroupDirs, Door, Hierarchies, OWN_PARENT, Version, hierarchies::make};
+use super::{CgroupDirs, Hierarchies, JoinHandles, OWN_PARENT, Version, hierarchies::make};
 use crate::error::{StartError, Step};
 
 /// systemd's two hierarchies, relative to the directory in which all hierarchies are mounted.
-const OF_V1: &str = "systemd";
-const OF_V2: &str = "unified";
+const SYSTEMD_V1: &str = "systemd";
+const SYSTEMD_V2: &str = "unified";
 
 impl Hierarchies {
-    /// Like [`CgroupDirs::door`], for a process that must outlive the service that starts it.
-    pub fn door(&self, dirs: &CgroupDirs) -> Result<Door, StartError> {
-        let mut door = dirs.door().step(|| "open the container's cgroup".to_owned())?;
+    /// Like [`CgroupDirs::join_handles`], for a process that must outlive the service that starts it.
+    pub fn join_handles(&self, dirs: &CgroupDirs) -> Result<JoinHandles, StartError> {
+        let mut door = dirs.join_handles().step(|| "open the container's cgroup".to_owned())?;
         if self.version() == Version::V1 {
             let own =
                 fs::read_to_string("/proc/self/cgroup").step(|| "find the runtime's systemd service".to_owned())?;
@@ -38,12 +38,12 @@ impl Hierarchies {
     }
 }
 
-fn leave(root: &Path, version: Version, door: &mut Door) -> Result<(), StartError> {
+fn leave(root: &Path, version: Version, door: &mut JoinHandles) -> Result<(), StartError> {
     let group: PathBuf = root.join(OWN_PARENT.trim_start_matches('/'));
     make(&group, &mut Vec::new())?;
     let opened: io::Result<()> = match version {
-        Version::V1 => door.lead_into_v1(&group),
-        Version::V2 => door.lead_into_v2(&group),
+        Version::V1 => door.open_v1(&group),
+        Version::V2 => door.open_v2(&group),
     };
     opened.step(|| "leave the caller's systemd service".to_owned())
 }
@@ -52,8 +52,8 @@ fn leave(root: &Path, version: Version, door: &mut Door) -> Result<(), StartErro
 fn in_service(own: &str) -> Vec<(&'static str, Version)> {
     let is_in = |line: &str| match line.split_once(':')?.1.split_once(':')? {
         (_, "/" | OWN_PARENT) => None,
-        ("name=systemd", _) => Some((OF_V1, Version::V1)),
-        ("", _) => Some((OF_V2, Version::V2)),
+        ("name=systemd", _) => Some((SYSTEMD_V1, Version::V1)),
+        ("", _) => Some((SYSTEMD_V2, Version::V2)),
         _ => None,
     };
     own.lines().filter_map(is_in).collect()
@@ -67,7 +67,7 @@ mod tests {
     fn only_what_is_in_a_service_leaves_it() {
         let own =
             "12:pids:/system.slice/ci.service\n1:name=systemd:/system.slice/ci.service\n0::/system.slice/ci.service\n";
-        assert_eq!(in_service(own), [(OF_V1, Version::V1), (OF_V2, Version::V2)]);
+        assert_eq!(in_service(own), [(SYSTEMD_V1, Version::V1), (SYSTEMD_V2, Version::V2)]);
         assert_eq!(in_service("5:cpu:/x\n1:name=systemd:/\n0::/roster-runtime\n"), []);
     }
 }

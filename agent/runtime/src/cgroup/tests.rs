@@ -16,7 +16,7 @@ use super::{
     *,
 };
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A test cgroup. It is removed with all its processes, even if the test fails.
 struct Group {
@@ -73,9 +73,9 @@ fn start(dirs: &CgroupDirs, script: &str) -> Child {
         return child;
     }
     command.args(["-c", script]);
-    let mut door = Some(dirs.door().unwrap());
+    let mut door = Some(dirs.join_handles().unwrap());
     // SAFETY: the child has one thread and only writes to descriptors that are open.
-    unsafe { command.pre_exec(move || door.take().map_or(Ok(()), Door::enter)) };
+    unsafe { command.pre_exec(move || door.take().map_or(Ok(()), JoinHandles::enter)) };
     command.spawn().unwrap()
 }
 
@@ -86,7 +86,7 @@ fn read(dirs: &CgroupDirs, v1: &str, v2: &str) -> String {
 }
 
 fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !condition() {
         assert!(Instant::now() < deadline, "{what} did not come true");
         std::thread::yield_now();
@@ -138,7 +138,7 @@ fn a_group_that_is_gone_is_not_made_again_by_changing_it() {
     let group = Group::named("gone");
     let error = group.update(r#"{"pids": {"limit": 5}}"#).unwrap_err().to_string();
     assert!(error.contains("find the cgroup"), "{error}");
-    assert!(group.hierarchies.freeze(&group.path, PATIENCE).is_err());
+    assert!(group.hierarchies.freeze(&group.path, TIMEOUT).is_err());
     assert!(group.dirs().0.iter().all(|dir| !dir.exists()));
 }
 
@@ -254,7 +254,7 @@ fn runtime_owned_ancestors_get_the_real_time_budget_of_their_children() {
     assert!((119_999..=120_000).contains(&budget(&top)), "{}", budget(&top));
     ask("container", r#"{"cpu": {"realtimeRuntime": 1000}}"#).unwrap();
     assert_eq!(budget(&top.join("container")), 1000);
-    realtime::give_back(root, ours, group.path.strip_prefix("/").unwrap()).unwrap();
+    realtime::shrink_ancestors(root, ours, group.path.strip_prefix("/").unwrap()).unwrap();
     assert!((39_999..=40_000).contains(&budget(&top)), "{}", budget(&top));
 
     // The host reserves part of the period for itself.
@@ -318,7 +318,7 @@ fn freeze_and_thaw(group: &Group) {
     // Forks continuously.
     let mut child = start(&group.dirs(), "while :; do /bin/true; done");
     for _ in 0..3 {
-        hierarchies.freeze(path, PATIENCE).unwrap();
+        hierarchies.freeze(path, TIMEOUT).unwrap();
         assert!(hierarchies.is_frozen(path).unwrap());
         let then = group.dirs().processes().unwrap();
         assert!(then.contains(&(child.id() as i32)));
@@ -327,7 +327,7 @@ fn freeze_and_thaw(group: &Group) {
         until("thawed", || !hierarchies.is_frozen(path).unwrap());
         until("going on", || group.dirs().processes().unwrap() != then);
     }
-    hierarchies.freeze(path, PATIENCE).unwrap();
+    hierarchies.freeze(path, TIMEOUT).unwrap();
     group.dirs().remove().unwrap();
     child.wait().unwrap();
     assert!(group.dirs().0.iter().all(|dir| !dir.exists()));

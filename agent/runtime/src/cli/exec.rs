@@ -11,15 +11,15 @@ use clap::Args;
 use nix::poll::PollFlags;
 use oci_spec::runtime::{Capability, Process, Spec};
 
-use super::{Context, Doing, Error, Outcome, foreground, hand_over, make, subgroups, warn};
+use super::{Context, Doing, Error, Outcome, create, foreground, send_fd, subgroups, warn};
 use crate::{
-    channel::{Word, killed},
+    channel::{InitMessage, killed},
     config,
     container::Stdio,
     enter::{Entered, Entry, enter},
     error::Step,
     namespaces::Namespaces,
-    program::{first_foreign, own_pipes},
+    program::{own_pipes, preserve_fds_until},
     store::Status,
 };
 
@@ -89,7 +89,7 @@ pub(super) struct Exec {
 }
 
 pub(super) fn exec(context: &Context, exec: Exec) -> Outcome {
-    first_foreign(exec.preserve_fds)?;
+    preserve_fds_until(exec.preserve_fds)?;
     let fitting: &[Status] = match exec.ignore_paused {
         true => &[Status::Created, Status::Running, Status::Paused],
         false => &[Status::Created, Status::Running],
@@ -125,7 +125,7 @@ pub(super) fn exec(context: &Context, exec: Exec) -> Outcome {
     let entry = Entry {
         container: &init,
         namespaces: namespaces.flags(),
-        door: context.hierarchies.door(&dirs)?,
+        door: context.hierarchies.join_handles(&dirs)?,
         stdio: Stdio::Inherited,
         process: &process,
         seccomp: linux.and_then(|linux| linux.seccomp().as_ref()),
@@ -141,7 +141,7 @@ pub(super) fn exec(context: &Context, exec: Exec) -> Outcome {
     // SAFETY: this program never starts a thread.
     let entered = unsafe { enter(entry) }?;
     // Kill and reap it on error, or it would become a zombie of the container's init, which may never reap it.
-    let master = begin(&exec, &entered, signals.as_ref()).map_err(|error| make::end(&entered.pidfd, error))?;
+    let master = begin(&exec, &entered, signals.as_ref()).map_err(|error| create::end(&entered.pidfd, error))?;
     match signals {
         Some(signals) => foreground::stay(&entered.pidfd, master, None, signals),
         None => Ok(0),
@@ -151,10 +151,10 @@ pub(super) fn exec(context: &Context, exec: Exec) -> Outcome {
 /// Returns once the program is running, with its terminal master unless that was sent to the console socket.
 fn begin(exec: &Exec, entered: &Entered, signals: Option<&foreground::Signals>) -> Result<Option<OwnedFd>, Error> {
     if let Some(file) = &exec.pid_file {
-        make::write_pid(file, entered.pid)?;
+        create::write_pid(file, entered.pid)?;
     }
     if let Some(socket) = &exec.pidfd_socket {
-        hand_over::process(&entered.pidfd, socket)?;
+        send_fd::process(&entered.pidfd, socket)?;
     }
     let mut master = None;
     let mut executing = false;
@@ -162,17 +162,17 @@ fn begin(exec: &Exec, entered: &Entered, signals: Option<&foreground::Signals>) 
         if let Some(signals) = signals {
             signals.await_ready(entered.channel.as_fd(), PollFlags::POLLIN)?;
         }
-        match entered.channel.hear().step(|| "read from the container's process".to_owned())? {
-            Some(Word::Terminal(terminal)) => master = Some(terminal),
-            Some(Word::Warning(words)) => warn(&words),
-            Some(Word::Executing) => executing = true,
-            Some(Word::Failed(error)) => return Err(error.into()),
+        match entered.channel.recv_message().step(|| "read from the container's process".to_owned())? {
+            Some(InitMessage::Terminal(terminal)) => master = Some(terminal),
+            Some(InitMessage::Warning(words)) => warn(&words),
+            Some(InitMessage::Executing) => executing = true,
+            Some(InitMessage::Failed(error)) => return Err(error.into()),
             None if executing => break,
             _ => return Err(killed().into()),
         }
     }
     if let (Some(terminal), Some(socket)) = (&master, &exec.console_socket) {
-        hand_over::terminal(terminal, socket)?;
+        send_fd::terminal(terminal, socket)?;
         master = None;
     }
     Ok(master)

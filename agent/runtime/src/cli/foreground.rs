@@ -18,7 +18,7 @@ use nix::{
     unistd,
 };
 
-use super::{Doing, Error, Outcome, make::has_terminal, systemd::Notices, warn};
+use super::{Doing, Error, Outcome, create::has_terminal, systemd::NotifyProxy, warn};
 use crate::sys;
 
 /// Bytes per read; no more is read from the caller until the program has consumed them. The buffer is on the heap,
@@ -74,7 +74,7 @@ impl Signals {
 pub(super) fn stay(
     program: &OwnedFd,
     terminal: Option<OwnedFd>,
-    notices: Option<Notices>,
+    notices: Option<NotifyProxy>,
     signals: Signals,
 ) -> Outcome {
     let relay = terminal.map(Relay::begin).transpose().doing(|| "use the terminal".to_owned())?;
@@ -85,7 +85,7 @@ pub(super) fn stay(
 fn watch(
     program: &OwnedFd,
     mut relay: Option<&Relay>,
-    notices: Option<&Notices>,
+    notices: Option<&NotifyProxy>,
     signals: &Signals,
 ) -> io::Result<sys::WaitStatus> {
     let mut reads = relay.is_some();
@@ -126,12 +126,12 @@ fn watch(
             }
             terminal.feed(&mut to_program)?;
             // No process has the terminal open any more, so further input would not be read either.
-            if shows && terminal.show()? == Shown::End {
+            if shows && terminal.show()? == Relayed::End {
                 relay = None;
             }
         }
         if ended {
-            while relay.map(Relay::show).transpose()? == Some(Shown::Some) {}
+            while relay.map(Relay::show).transpose()? == Some(Relayed::Some) {}
             return sys::wait(program);
         }
     }
@@ -158,7 +158,7 @@ const STDIN: BorrowedFd<'static> = unsafe { BorrowedFd::borrow_raw(libc::STDIN_F
 const STDOUT: BorrowedFd<'static> = unsafe { BorrowedFd::borrow_raw(libc::STDOUT_FILENO) };
 
 #[derive(PartialEq, Eq)]
-enum Shown {
+enum Relayed {
     Some,
     Nothing,
     End,
@@ -193,12 +193,12 @@ impl Relay {
     }
 
     /// Copies one read from the terminal to standard output. A hangup shows as EIO.
-    fn show(&self) -> io::Result<Shown> {
+    fn show(&self) -> io::Result<Relayed> {
         let mut bytes = vec![0; BUFFER];
         match unistd::read(&self.master, &mut bytes) {
-            Ok(0) | Err(Errno::EIO) => Ok(Shown::End),
-            Ok(length) => write_all(STDOUT, &bytes[..length]).map(|()| Shown::Some),
-            Err(Errno::EAGAIN | Errno::EINTR) => Ok(Shown::Nothing),
+            Ok(0) | Err(Errno::EIO) => Ok(Relayed::End),
+            Ok(length) => write_all(STDOUT, &bytes[..length]).map(|()| Relayed::Some),
+            Err(Errno::EAGAIN | Errno::EINTR) => Ok(Relayed::Nothing),
             Err(error) => Err(error.into()),
         }
     }

@@ -25,19 +25,19 @@ pub(super) fn write_to(file: Option<PathBuf>, format: Format) {
 }
 
 pub(super) fn error(words: &str) {
-    tell(words);
+    write_stderr(words);
     append("error", words);
 }
 
 /// Reports a problem that does not stop the command.
 pub(super) fn warn(words: &str) {
     if !append("warning", words) {
-        tell(&format!("warning: {words}"));
+        write_stderr(&format!("warning: {words}"));
     }
 }
 
 /// Writes to standard error. Failure is ignored, because the reader may be gone.
-fn tell(words: &str) {
+fn write_stderr(words: &str) {
     let _ = writeln!(std::io::stderr(), "roster-runtime: {words}");
 }
 
@@ -48,7 +48,7 @@ fn append(level: &str, words: &str) -> bool {
     let written = OpenOptions::new().create(true).append(true).open(path).and_then(|mut file| file.write_all(&line));
     if let Err(error) = &written {
         // Standard error is the only place left to report this.
-        tell(&format!("cannot write {}: {error}", path.display()));
+        write_stderr(&format!("cannot write {}: {error}", path.display()));
     }
     written.is_ok()
 }

@@ -33,14 +33,14 @@ use super::{Doing, Error};
 use crate::{store::Container, sys};
 
 /// Name of the socket's directory: in the container's state directory on the host, and below /run in the container.
-const FOLDER: &str = "notify";
+const NOTIFY_DIR: &str = "notify";
 const SOCKET: &str = "notify.sock";
 /// Maximum message size; longer messages are truncated.
-const LONGEST: usize = 4096;
+const MAX_MESSAGE: usize = 4096;
 /// How long systemd may take to identify the sender of a message.
-const SEEING: Duration = Duration::from_secs(5);
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Fields that are not forwarded: only the host can set them, or they need an accompanying file descriptor.
-const HOSTS_OWN: [&str; 5] = ["MAINPID=", "MAINPIDFDID=", "BARRIER=", "FDSTORE=", "FDNAME="];
+const HOST_ONLY: [&str; 5] = ["MAINPID=", "MAINPIDFDID=", "BARRIER=", "FDSTORE=", "FDNAME="];
 
 /// The number of socket-activation sockets, which are the first file descriptors after the standard three.
 pub(super) fn sockets() -> u32 {
@@ -63,9 +63,9 @@ pub(super) fn make_room(container: &Container, spec: &mut Spec) -> Result<(), Er
         return Ok(());
     }
     let Some(mut process) = spec.process().clone() else { return Ok(()) };
-    let folder = container.dir.join(FOLDER);
+    let folder = container.dir.join(NOTIFY_DIR);
     DirBuilder::new().mode(0o755).create(&folder).doing(|| format!("create {}", folder.display()))?;
-    let place = Path::new("/run").join(FOLDER);
+    let place = Path::new("/run").join(NOTIFY_DIR);
     let mut env = process.env().clone().unwrap_or_default();
     env.push(format!("NOTIFY_SOCKET={}", place.join(SOCKET).display()));
     process.set_env(Some(env));
@@ -81,17 +81,17 @@ pub(super) fn make_room(container: &Container, spec: &mut Spec) -> Result<(), Er
 
 /// Forwards notifications from a container to systemd.
 #[derive(Debug)]
-pub(super) struct Notices {
+pub(super) struct NotifyProxy {
     container: UnixDatagram,
     manager: UnixDatagram,
 }
 
-impl Notices {
+impl NotifyProxy {
     /// Call this before the program runs. `None`: systemd expects no notifications, or the container has no mount for
     /// the socket.
     pub(super) fn listen(container: &Container) -> Result<Option<Self>, Error> {
         let Some(manager) = manager() else { return Ok(None) };
-        let folder = match File::open(container.dir.join(FOLDER)) {
+        let folder = match File::open(container.dir.join(NOTIFY_DIR)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             folder => folder.doing(|| "open the directory of the container's socket for systemd".to_owned())?,
         };
@@ -112,7 +112,7 @@ impl Notices {
     /// Forwards one message, if there is one, and returns whether it reported readiness. `main` is the process that
     /// systemd should watch from then on.
     pub(super) fn pass_on(&self, main: Option<u32>) -> io::Result<bool> {
-        let mut message = [0; LONGEST];
+        let mut message = [0; MAX_MESSAGE];
         let length = match self.container.recv(&mut message) {
             Ok(length) => length,
             Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {
@@ -142,7 +142,7 @@ impl Notices {
             }
             if polled[1].any() == Some(true) {
                 if self.pass_on(Some(pid)).doing(doing)? {
-                    return self.await_seen().doing(doing);
+                    return self.await_barrier().doing(doing);
                 }
             } else if polled[0].any() == Some(true) {
                 return Ok(());
@@ -151,7 +151,7 @@ impl Notices {
     }
 
     /// systemd looks up the sender of a message, which must still be running by then: sd_notify_barrier(3).
-    fn await_seen(&self) -> io::Result<()> {
+    fn await_barrier(&self) -> io::Result<()> {
         let (ours, theirs) = pipe2(OFlag::O_CLOEXEC)?;
         let descriptors = [theirs.as_raw_fd()];
         let control = [ControlMessage::ScmRights(&descriptors)];
@@ -159,7 +159,7 @@ impl Notices {
         sendmsg::<()>(self.manager.as_raw_fd(), &text, &control, MsgFlags::MSG_NOSIGNAL, None)?;
         drop(theirs);
         // A systemd without barrier support keeps the descriptor for longer, or closes it immediately.
-        sys::wait_readable(&ours, SEEING).map(drop)
+        sys::wait_readable(&ours, BARRIER_TIMEOUT).map(drop)
     }
 }
 
@@ -176,7 +176,7 @@ fn connect(path: &str) -> io::Result<UnixDatagram> {
 
 /// The lines of a message to forward to systemd, and whether one of them reports readiness.
 fn passed_on(message: &str) -> (String, bool) {
-    let is_passed_on = |line: &&str| !line.is_empty() && !HOSTS_OWN.iter().any(|own| line.starts_with(own));
+    let is_passed_on = |line: &&str| !line.is_empty() && !HOST_ONLY.iter().any(|own| line.starts_with(own));
     let lines: Vec<_> = message.lines().filter(is_passed_on).collect();
     (lines.iter().map(|line| format!("{line}\n")).collect(), lines.contains(&"READY=1"))
 }

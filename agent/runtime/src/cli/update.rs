@@ -11,7 +11,7 @@ use oci_spec::runtime::{LinuxBlockIo, LinuxCpu, LinuxMemory, LinuxPidsBuilder, L
 
 use super::{Context, Doing, Error, Outcome, warn};
 use crate::{
-    spelling::{RESOURCES, correct},
+    case_folding::{RESOURCES, correct},
     store::Status,
 };
 

@@ -22,7 +22,7 @@ fn state() -> State {
 
 /// Runs the hooks in a single-threaded process, and returns the error text.
 fn outcome(hooks: &[Hook], state: &State) -> String {
-    in_child(|| failure(run(hooks, "prestart", state, Surroundings::default())))
+    in_child(|| failure(run(hooks, "prestart", state, HookEnv::default())))
 }
 
 fn written(place: &Path) -> String {
@@ -74,9 +74,9 @@ fn without_an_environment_of_its_own_it_has_the_callers_or_the_stages() {
         written(place.path())
     };
     let own: String = std::env::vars().map(|(name, value)| format!("{name}={value}|")).collect();
-    assert_eq!(seen(Surroundings::default()), own);
+    assert_eq!(seen(HookEnv::default()), own);
     let env = ["A=1".to_owned(), "B=".to_owned()];
-    assert_eq!(seen(Surroundings { env: Some(&env), directory: None }), "A=1|B=|");
+    assert_eq!(seen(HookEnv { env: Some(&env), directory: None }), "A=1|B=|");
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn a_hook_begins_in_its_stages_directory_unless_that_is_gone() {
     let place = tempfile::tempdir().unwrap();
     let hook = shell("pwd; exit 1");
     let seen = |directory: &Path| {
-        let around = Surroundings { directory: Some(directory), env: None };
+        let around = HookEnv { directory: Some(directory), env: None };
         in_child(|| failure(run(std::slice::from_ref(&hook), "prestart", &state(), around)))
     };
     let said = |path: &Path| format!("output: {}", path.canonicalize().unwrap().display());
@@ -164,7 +164,7 @@ fn a_hook_inherits_no_descriptor_and_no_signal_setting() {
         sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::all()), None).unwrap();
         // SAFETY: no handler is installed.
         unsafe { nix::sys::signal::signal(Signal::SIGUSR1, SigHandler::SigIgn) }.unwrap();
-        failure(run(&[hook], "prestart", &state(), Surroundings::default()))
+        failure(run(&[hook], "prestart", &state(), HookEnv::default()))
     });
     assert!(seen.contains(" 2 -> pipe:") && !seen.contains("secret"), "{seen}");
     assert!(seen.contains("SigBlk:\t0000000000000000") && seen.contains("SigIgn:\t0000000000000000"), "{seen}");
@@ -175,7 +175,7 @@ fn late_hooks_all_run_and_all_errors_are_told() {
     let place = tempfile::tempdir().unwrap();
     let last = shell(&format!("echo done > {}/out", place.path().display()));
     let errors = in_child(|| {
-        let errors = run_all(&[shell("exit 1"), shell("exit 2"), last], "poststop", &state(), Surroundings::default());
+        let errors = run_all(&[shell("exit 1"), shell("exit 2"), last], "poststop", &state(), HookEnv::default());
         errors.iter().map(|error| error.to_string() + "\n").collect()
     });
     assert_eq!(errors.lines().count(), 2);

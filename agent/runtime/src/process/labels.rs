@@ -17,7 +17,7 @@ const APPARMOR_ENABLED: &str = "/sys/module/apparmor/parameters/enabled";
 const SELINUX: &str = "/sys/fs/selinux";
 
 /// Fails if the host lacks the requested security module, because the process would run unconfined.
-pub fn take_on_exec(process: &Process) -> Result<(), StartError> {
+pub fn set_exec_labels(process: &Process) -> Result<(), StartError> {
     if let Some(label) = asked(process.selinux_label()) {
         if !Path::new(SELINUX).exists() {
             return Err(absent("SELinux label", label, SELINUX));
@@ -26,7 +26,7 @@ pub fn take_on_exec(process: &Process) -> Result<(), StartError> {
     }
     if let Some(profile) = asked(process.apparmor_profile()) {
         match fs::read_to_string(APPARMOR_ENABLED) {
-            Ok(enabled) if enabled.starts_with('Y') => take_on_profile(profile)?,
+            Ok(enabled) if enabled.starts_with('Y') => apply_apparmor_profile(profile)?,
             _ if profile == "unconfined" => {}
             _ => return Err(absent("AppArmor profile", profile, APPARMOR_ENABLED)),
         }
@@ -45,7 +45,7 @@ fn absent(what: &str, label: &str, place: &str) -> StartError {
 }
 
 /// AppArmor has its own file since Linux 5.8; older kernels have one shared by all security modules.
-fn take_on_profile(profile: &str) -> Result<(), StartError> {
+fn apply_apparmor_profile(profile: &str) -> Result<(), StartError> {
     let wish = format!("exec {profile}");
     let what = || format!("apply the AppArmor profile {profile}");
     match procfs::write_own("attr/apparmor/exec", &wish) {
@@ -75,16 +75,16 @@ mod tests {
     #[test]
     fn nothing_is_asked_for_by_an_empty_label() {
         for field in ["apparmorProfile", "selinuxLabel"] {
-            assert_eq!(in_child(|| failure(take_on_exec(&process(field, "")))), "");
+            assert_eq!(in_child(|| failure(set_exec_labels(&process(field, "")))), "");
         }
-        assert_eq!(in_child(|| failure(take_on_exec(&process("apparmorProfile", "unconfined")))), "");
+        assert_eq!(in_child(|| failure(set_exec_labels(&process("apparmorProfile", "unconfined")))), "");
     }
 
     #[test]
     fn a_label_that_the_host_cannot_give_is_refused() {
-        let apparmor = in_child(|| failure(take_on_exec(&process("apparmorProfile", "no such profile"))));
+        let apparmor = in_child(|| failure(set_exec_labels(&process("apparmorProfile", "no such profile"))));
         assert!(apparmor.contains("AppArmor is not enabled") || apparmor.contains("it is not loaded"), "{apparmor}");
-        let selinux = in_child(|| failure(take_on_exec(&process("selinuxLabel", "no such label"))));
+        let selinux = in_child(|| failure(set_exec_labels(&process("selinuxLabel", "no such label"))));
         assert!(selinux.contains("SELinux is not enabled") || selinux.contains("apply the SELinux"), "{selinux}");
     }
 }

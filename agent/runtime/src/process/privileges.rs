@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// More than any kernel has; the kernel reports the end of its range with EINVAL.
-const MOST_CAPABILITIES: u32 = 64;
+const MAX_CAPABILITIES: u32 = 64;
 
 /// Permanently sets identity, umask and capabilities. Returns the capabilities that could not be granted, for logging.
 ///
@@ -93,7 +93,7 @@ fn set_ambient(mask: u64) -> Result<(), StartError> {
 }
 
 fn numbers(mask: u64) -> impl Iterator<Item = u32> {
-    (0..MOST_CAPABILITIES).filter(move |number| mask & 1 << number != 0)
+    (0..MAX_CAPABILITIES).filter(move |number| mask & 1 << number != 0)
 }
 
 /// Sets the groups before the user, because a non-root user may not set them.

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// More CPUs than any kernel is built for.
-const MOST_CPUS: u32 = 1 << 14;
+const MAX_CPUS: u32 = 1 << 14;
 
 const PER_LINUX: libc::c_ulong = 0;
 const PER_LINUX32: libc::c_ulong = 8;
@@ -63,7 +63,7 @@ pub fn set_cpu_affinity(cpus: &str) -> Result<(), StartError> {
 /// Lets the calling process run on all CPUs of its cgroup. The parent's affinity, from systemd's `CPUAffinity=` or
 /// taskset(1), is not meant for the container.
 pub fn reset_cpu_affinity() -> Result<(), StartError> {
-    const ALL: [u64; (MOST_CPUS / u64::BITS) as usize] = [u64::MAX; (MOST_CPUS / u64::BITS) as usize];
+    const ALL: [u64; (MAX_CPUS / u64::BITS) as usize] = [u64::MAX; (MAX_CPUS / u64::BITS) as usize];
     sys::set_cpu_affinity(&ALL).step(|| "run on all CPUs".to_owned())
 }
 
@@ -157,7 +157,7 @@ fn io_priority(priority: &LinuxIOPriority) -> Result<libc::c_int, StartError> {
 pub(crate) fn cpu_mask(cpus: &str) -> Result<Vec<u64>, StartError> {
     let impossible =
         || StartError::impossible(format!("the CPUs {cpus:?}"), "they are not a list of numbers such as 0-3,7");
-    let number = |text: &str| text.parse::<u32>().ok().filter(|cpu| *cpu < MOST_CPUS);
+    let number = |text: &str| text.parse::<u32>().ok().filter(|cpu| *cpu < MAX_CPUS);
     let mut mask = Vec::new();
     for part in cpus.split(',') {
         let (first, last) = part.split_once('-').unwrap_or((part, part));

@@ -22,20 +22,20 @@ use nix::{
 };
 
 /// Maximum directory depth, because each level holds a few file descriptors.
-const DEEPEST: u32 = 128;
+const MAX_DEPTH: u32 = 128;
 
 /// Copies the contents of `from` into `to`, and gives `to` the owner of `from`.
 pub fn copy(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
     let to = readable(to, OFlag::O_DIRECTORY)?;
     let of = fstat(from)?;
-    copy_directory(from, &to, DEEPEST)?;
+    copy_directory(from, &to, MAX_DEPTH)?;
     fchown(&to, Some(Uid::from_raw(of.st_uid)), Some(Gid::from_raw(of.st_gid)))?;
     Ok(())
 }
 
 fn copy_directory(from: &OwnedFd, to: &OwnedFd, deepest: u32) -> io::Result<()> {
     let Some(deepest) = deepest.checked_sub(1) else {
-        return Err(io::Error::other(format!("directories are nested more than {DEEPEST} levels deep")));
+        return Err(io::Error::other(format!("directories are nested more than {MAX_DEPTH} levels deep")));
     };
     let mut directory = Dir::from_fd(readable(from, OFlag::O_DIRECTORY)?)?;
     for entry in directory.iter() {

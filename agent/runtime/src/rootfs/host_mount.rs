@@ -14,7 +14,7 @@ use nix::mount::{MntFlags, umount2};
 use oci_spec::runtime::Spec;
 use serde::{Deserialize, Serialize};
 
-use super::{change::mount_point, sources};
+use super::{pivot_root::mount_point, sources};
 use crate::{
     error::{StartError, Step},
     sys,

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Maximum number of symlinks followed while creating a missing mount point.
-const MOST_LINKS: u32 = 16;
+const MAX_LINKS: u32 = 16;
 
 /// The mounted root, before any process has switched to it.
 #[derive(Debug)]
@@ -58,12 +58,12 @@ impl Root {
 
     /// Opens whatever is at `path`. If it is missing, creates a directory and its parents.
     pub fn directory(&self, path: &Path) -> io::Result<OwnedFd> {
-        self.open_or_make(&without_dots(path), true, MOST_LINKS)
+        self.open_or_make(&without_dots(path), true, MAX_LINKS)
     }
 
     /// Like [`Self::directory`], but creates an empty file.
     pub fn file(&self, path: &Path) -> io::Result<OwnedFd> {
-        self.open_or_make(&without_dots(path), false, MOST_LINKS)
+        self.open_or_make(&without_dots(path), false, MAX_LINKS)
     }
 
     /// Like [`Self::directory`], but no component of the path may be a symlink.

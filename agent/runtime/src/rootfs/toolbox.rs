@@ -38,7 +38,7 @@ use nix::{
     unistd::symlinkat,
 };
 
-use super::{change, root::file_type};
+use super::{pivot_root, root::file_type};
 use crate::{
     error::{StartError, Step},
     sys::{self, FsContext, MountChange},
@@ -51,7 +51,7 @@ const SHELLS: [&str; 2] = ["/usr/bin/sh", "/bin/sh"];
 /// The mount point of the container's root.
 const CONTAINER: &str = "container";
 /// Maximum number of top-level entries of the container's root that are exposed.
-const MOST: usize = 1000;
+const MAX_ENTRIES: usize = 1000;
 /// The search path for the host's programs.
 pub const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
@@ -128,7 +128,7 @@ impl Toolbox {
         }
         sys::change_mount(&root, MountChange { set: sys::MOUNT_ATTR_RDONLY, ..MountChange::default() }, false)
             .step(step)?;
-        change::pivot(&root)
+        pivot_root::pivot(&root)
     }
 }
 
@@ -157,7 +157,7 @@ fn entries(container: &OwnedFd) -> io::Result<Vec<(OsString, Entry)>> {
     let mut found = Vec::new();
     let names = fs::read_dir("/")?.filter_map(|entry| entry.ok().map(|entry| entry.file_name()));
     let ours = |name: &OsString| name == CONTAINER || PLACES.iter().any(|place| name == place);
-    for name in names.filter(|name| !ours(name)).take(MOST) {
+    for name in names.filter(|name| !ours(name)).take(MAX_ENTRIES) {
         match entry(container, &name) {
             Ok(entry) => found.push((name, entry)),
             // Removed or replaced meanwhile; it is still available below /container.

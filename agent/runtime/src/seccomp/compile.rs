@@ -18,7 +18,7 @@ use oci_spec::runtime::{
 use seccompiler::{BackendError, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompRule};
 
 use super::{
-    convention::{Convention, NATIVE, OTHER, X32_BIT, x32_number},
+    abi::{Abi, NATIVE, OTHER, X32_BIT, x32_number},
     program::{Answer, Plan, Range, Table, Verdict},
 };
 use crate::error::StartError;
@@ -58,7 +58,7 @@ const NO_CALL: u32 = u32::MAX;
 
 const EPERM: u32 = libc::EPERM as u32;
 /// The kernel's MAX_ERRNO, to which it would clamp larger values.
-const MOST_ERRNO: u32 = 4095;
+const MAX_ERRNO: u32 = 4095;
 
 /// One entry of the profile's `syscalls`, shared by all syscalls that it names.
 struct Entry {
@@ -116,7 +116,7 @@ fn entry(entry: &LinuxSyscall, default: &SeccompAction, width: &SeccompCmpArgLen
 }
 
 /// Pairs of syscall number and index of an entry that names it, sorted by number.
-fn named(profile: &LinuxSeccomp, convention: &Convention, with_x32: bool) -> Vec<(u32, usize)> {
+fn named(profile: &LinuxSeccomp, convention: &Abi, with_x32: bool) -> Vec<(u32, usize)> {
     let names = profile.syscalls().iter().flatten().map(|entry| entry.names().len());
     let mut named = Vec::with_capacity(names.sum());
     for (at, entry) in profile.syscalls().iter().flatten().enumerate() {
@@ -133,7 +133,7 @@ fn named(profile: &LinuxSeccomp, convention: &Convention, with_x32: bool) -> Vec
 fn table(
     profile: &LinuxSeccomp,
     default: &SeccompAction,
-    convention: &Convention,
+    convention: &Abi,
     with_x32: bool,
 ) -> Result<Table, StartError> {
     let entries = profile.syscalls().iter().flatten().map(|one| entry(one, default, &convention.width));
@@ -193,7 +193,7 @@ fn action(field: &str, action: LinuxSeccompAction, errno: Option<u32>) -> Result
         errno => Err(refused(field, format!("{action} cannot return {errno}: the maximum is {most}"))),
     };
     let plain = match action {
-        LinuxSeccompAction::ScmpActErrno => return Ok(SeccompAction::Errno(within(MOST_ERRNO)?)),
+        LinuxSeccompAction::ScmpActErrno => return Ok(SeccompAction::Errno(within(MAX_ERRNO)?)),
         LinuxSeccompAction::ScmpActTrace => return Ok(SeccompAction::Trace(within(libc::SECCOMP_RET_DATA)?)),
         LinuxSeccompAction::ScmpActNotify => {
             return Err(refused(field, format!("{action} is not supported: use another action")));

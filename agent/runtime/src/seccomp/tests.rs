@@ -2,7 +2,7 @@
 
 mod default;
 mod effect;
-mod meaning;
+mod semantics;
 
 use std::str::FromStr;
 
@@ -10,7 +10,7 @@ use nix::libc::{self, sock_filter};
 use oci_spec::runtime::LinuxSeccomp;
 use syscalls::Sysno;
 
-use super::{Filter, compile, convention::NATIVE};
+use super::{Filter, abi::NATIVE, compile};
 use crate::error::StartError;
 
 const I386: u32 = 0x4000_0003;

@@ -5,7 +5,7 @@ mod escapes;
 mod exhaustion;
 mod harness;
 mod hooks;
-mod life;
+mod lifecycle;
 mod privileges;
 mod programs;
 mod swaps;

@@ -15,7 +15,7 @@ use serde_json::json;
 use crate::harness::{Bundle, Said, until};
 
 /// Long enough to win any race that can be won this way.
-const TRIED: Duration = Duration::from_secs(3);
+const RACE_DURATION: Duration = Duration::from_secs(3);
 
 /// Exchanges two names as fast as it can until `body` returns.
 fn swapping<T>(one: PathBuf, other: PathBuf, body: impl FnOnce() -> T) -> T {
@@ -61,7 +61,7 @@ fn runs(bundle: &Bundle, mut check: impl FnMut(&Said)) {
         let said = bundle.call(&["run", "one"]);
         check(&said);
         made |= said.code == 0;
-        made && begin.elapsed() > TRIED
+        made && begin.elapsed() > RACE_DURATION
     });
 }
 

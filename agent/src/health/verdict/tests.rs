@@ -29,7 +29,7 @@ fn healths(check: &Check, probes: &str) -> String {
     let mut told = String::new();
     for (second, probe) in (1..).zip(probes.chars()) {
         let before = verdict.health();
-        let finding = Finding { passed: probe == '+', output: format!("at {second}") };
+        let finding = ProbeResult { passed: probe == '+', output: format!("at {second}") };
         let changed = verdict.observe(check, finding, at(second));
         assert_eq!(changed, before != verdict.health());
         told.push(letter(verdict.health()));
@@ -52,7 +52,7 @@ fn probes_add_up_to_a_health() {
 fn the_last_failure_is_reported() {
     let mut verdict = Verdict::new(at(0));
     for second in 1..=2 {
-        verdict.observe(&check(2, 0), Finding { passed: false, output: format!("at {second}") }, at(second));
+        verdict.observe(&check(2, 0), ProbeResult { passed: false, output: format!("at {second}") }, at(second));
     }
     assert_eq!((verdict.failures(), verdict.output()), (2, "at 2"));
 }
@@ -62,7 +62,7 @@ fn probes_come_faster_in_the_start_period() {
     let mut verdict = Verdict::new(at(0));
     assert_eq!(verdict.pause(&check(3, 5), at(0)), SECOND / 10);
     assert_eq!(verdict.pause(&check(3, 5), at(5)), SECOND);
-    verdict.observe(&check(3, 5), Finding { passed: true, output: String::new() }, at(1));
+    verdict.observe(&check(3, 5), ProbeResult { passed: true, output: String::new() }, at(1));
     assert_eq!(verdict.pause(&check(3, 5), at(1)), SECOND);
 }
 

@@ -17,7 +17,7 @@ use crate::image::{
 };
 
 /// Maximum number of manifests fetched, because registries count each one as a pull.
-const MOST_ASKED: usize = 4;
+const MAX_MANIFEST_REQUESTS: usize = 4;
 
 /// The blobs of the image's lowest layers, and the repository that has them.
 #[derive(Debug, Default)]
@@ -71,7 +71,7 @@ fn candidates(index: &Index, target: &Name, image: Digest) -> Vec<(usize, Name)>
     all.sort_by_key(|(shared, name)| (Reverse(*shared), name != target, name.is_tag()));
     let mut seen = std::collections::BTreeSet::new();
     all.retain(|(_, name)| name == target || seen.insert(name.repository.clone()));
-    all.truncate(MOST_ASKED);
+    all.truncate(MAX_MANIFEST_REQUESTS);
     all
 }
 

@@ -5,23 +5,23 @@ use std::time::Duration;
 use reqwest::{Response, StatusCode, header::RETRY_AFTER};
 use serde::Deserialize;
 
-use super::{WORDS_BYTES, busy, failed, read};
+use super::{MAX_SMALL_RESPONSE_BYTES, busy, failed, read};
 use crate::image::{error::ImageError, reference::Name};
 
 /// Whether the status is transient: the server is overloaded or failing, rather than refusing the request.
-pub(super) fn may_pass(status: StatusCode) -> bool {
+pub(super) fn is_transient_status(status: StatusCode) -> bool {
     status.is_server_error() || matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS)
 }
 
 /// An error body as defined by the distribution specification.
 #[derive(Default, Deserialize)]
-struct Words {
+struct ErrorBody {
     #[serde(default)]
-    errors: Vec<Word>,
+    errors: Vec<ErrorDetail>,
 }
 
 #[derive(Deserialize)]
-struct Word {
+struct ErrorDetail {
     #[serde(default)]
     code: String,
     #[serde(default)]
@@ -30,10 +30,10 @@ struct Word {
 
 /// `hint` is appended to the message.
 pub(super) async fn refusal(name: &Name, response: Response, hint: &str) -> ImageError {
-    let (status, rest) = (response.status(), rest_asked_for(&response).unwrap_or_default());
+    let (status, rest) = (response.status(), retry_after(&response).unwrap_or_default());
     // If the body is unreadable or in another format, only the status is reported.
-    let bytes = read(name, response, WORDS_BYTES).await.unwrap_or_default();
-    let words: Words = serde_json::from_slice(&bytes).unwrap_or_default();
+    let bytes = read(name, response, MAX_SMALL_RESPONSE_BYTES).await.unwrap_or_default();
+    let words: ErrorBody = serde_json::from_slice(&bytes).unwrap_or_default();
     let has = |codes: &[&str]| words.errors.iter().any(|word| codes.contains(&word.code.as_str()));
     if status == StatusCode::NOT_FOUND || has(&["MANIFEST_UNKNOWN", "NAME_UNKNOWN", "BLOB_UNKNOWN", "NOT_FOUND"]) {
         let place = format!("{} does not have it", name.registry);
@@ -44,15 +44,19 @@ pub(super) async fn refusal(name: &Name, response: Response, hint: &str) -> Imag
         what = format!("{what}: {}", word.message);
     }
     what += hint;
-    if may_pass(status) || has(&["TOOMANYREQUESTS"]) { busy(name, what, rest) } else { failed(name, what, false) }
+    if is_transient_status(status) || has(&["TOOMANYREQUESTS"]) {
+        busy(name, what, rest)
+    } else {
+        failed(name, what, false)
+    }
 }
 
-pub(super) fn rest_asked_for(response: &Response) -> Option<Duration> {
-    rest_of(response.headers().get(RETRY_AFTER)?.to_str().ok()?)
+pub(super) fn retry_after(response: &Response) -> Option<Duration> {
+    parse_retry_after(response.headers().get(RETRY_AFTER)?.to_str().ok()?)
 }
 
 /// Parses a Retry-After header: seconds, or a date (RFC 9110, 10.2.3).
-fn rest_of(header: &str) -> Option<Duration> {
+fn parse_retry_after(header: &str) -> Option<Duration> {
     let header = header.trim();
     if let Ok(seconds) = header.parse() {
         return Some(Duration::from_secs(seconds));
@@ -67,12 +71,12 @@ mod tests {
 
     #[test]
     fn retry_after_is_given_in_seconds_or_as_a_date() {
-        assert_eq!(rest_of("120"), Some(Duration::from_secs(120)));
-        assert_eq!(rest_of("Fri, 01 Jan 2021 00:00:00 GMT"), Some(Duration::ZERO));
+        assert_eq!(parse_retry_after("120"), Some(Duration::from_secs(120)));
+        assert_eq!(parse_retry_after("Fri, 01 Jan 2021 00:00:00 GMT"), Some(Duration::ZERO));
         let soon = jiff::Timestamp::now() + Duration::from_secs(100);
         let soon = soon.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string();
-        let rest = rest_of(&soon).unwrap();
+        let rest = parse_retry_after(&soon).unwrap();
         assert!(rest > Duration::from_secs(60) && rest <= Duration::from_secs(100), "{rest:?} until {soon}");
-        assert_eq!(rest_of("soon"), None);
+        assert_eq!(parse_retry_after("soon"), None);
     }
 }

@@ -17,7 +17,7 @@ const DOCKER_HUB: &str = "https://index.docker.io/v1/search";
 const HUB_LIMIT: usize = 100;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of one response.
-const ANSWER_BYTES: usize = 4 << 20;
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
 /// Names per catalog page, and the maximum number of pages requested.
 const PAGE: usize = 1000;
 const PAGES: usize = 100;
@@ -122,7 +122,7 @@ fn any_of(registry: &str) -> Result<Name, ImageError> {
 }
 
 async fn parsed<T: DeserializeOwned>(name: &Name, answer: Response) -> Result<T, ImageError> {
-    let bytes = read(name, answer, ANSWER_BYTES).await?;
+    let bytes = read(name, answer, MAX_RESPONSE_BYTES).await?;
     serde_json::from_slice(&bytes)
         .map_err(|error| failed(name, format!("{} sent a malformed response: {error}", name.registry), false))
 }

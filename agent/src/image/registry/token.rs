@@ -11,7 +11,7 @@ use reqwest::{
 use serde::Deserialize;
 
 /// The specification's default lifetime in seconds, for a token without `expires_in`.
-const USUAL_LIFETIME: u64 = 60;
+const DEFAULT_LIFETIME: u64 = 60;
 /// A token is not used within this time of its expiry.
 const MARGIN: Duration = Duration::from_secs(5);
 
@@ -98,7 +98,7 @@ impl Token {
         }
         let answer: Answer = serde_json::from_slice(answer).ok()?;
         let text = answer.token.or(answer.access_token).filter(|token| !token.is_empty())?;
-        let lifetime = Duration::from_secs(answer.expires_in.unwrap_or(USUAL_LIFETIME).min(24 * 3600));
+        let lifetime = Duration::from_secs(answer.expires_in.unwrap_or(DEFAULT_LIFETIME).min(24 * 3600));
         Some(Self { text, until: Instant::now() + lifetime })
     }
 

@@ -13,7 +13,8 @@ use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio_util::io::ReaderStream;
 
 use super::{
-    AUTHORIZATION, CONNECT_TIMEOUT, PATIENCE, Purpose, Registries, TLS_TIMEOUT, failed, may_pass, unreachable, url,
+    AUTHORIZATION, CONNECT_TIMEOUT, MAX_BACKOFF_WAIT, Purpose, Registries, TLS_TIMEOUT, failed, is_transient_status,
+    unreachable, url,
 };
 use crate::image::{digest::Digest, error::ImageError, reference::Name};
 
@@ -23,9 +24,9 @@ pub(super) const TRIES: u32 = 5;
 /// Backoff before the first retry, doubled for each further one.
 const DELAY: Duration = Duration::from_millis(500);
 /// Maximum chunk size. Some registries reject larger chunks.
-const MAX_PIECE: u64 = 4 << 20;
+const MAX_CHUNK: u64 = 4 << 20;
 /// A chunk that a proxy rejects is halved, down to this size. nginx allows 1 MiB by default.
-const MIN_PIECE: u64 = 64 << 10;
+const MIN_CHUNK: u64 = 64 << 10;
 
 type MakeRequest<'a> = &'a (dyn Fn(&Client, Url) -> io::Result<RequestBuilder> + Sync);
 
@@ -83,11 +84,11 @@ impl Registries {
 
     pub(in crate::image) async fn put_blob(&self, name: &Name, digest: Digest, path: &Path) -> Result<(), ImageError> {
         let size = path.metadata().map_err(|error| ImageError::io("read", path, error))?.len();
-        let mut upload = Upload { name, digest, path, size, place: self.begin(name).await?, piece: MAX_PIECE };
+        let mut upload = Upload { name, digest, path, size, place: self.begin(name).await?, piece: MAX_CHUNK };
         let (mut tries, mut arrived) = (0, None);
         loop {
             let sent = match arrived {
-                Some(bytes) => self.put_pieces(&mut upload, bytes).await,
+                Some(bytes) => self.put_chunks(&mut upload, bytes).await,
                 None => self.put_whole(&mut upload).await,
             };
             let Err(error) = sent else { return Ok(()) };
@@ -113,7 +114,7 @@ impl Registries {
         // An empty upload is also reported as `0-0`.
         let Some(last) = last.filter(|last| (1..upload.size).contains(last)) else { return Ok(None) };
         if answer.headers().contains_key(LOCATION) {
-            upload.place = self.next_place(upload.name, answer).await?;
+            upload.place = self.next_location(upload.name, answer).await?;
         }
         Ok(Some(last + 1))
     }
@@ -131,13 +132,13 @@ impl Registries {
             status if status.is_success() => Ok(()),
             StatusCode::PAYLOAD_TOO_LARGE | StatusCode::RANGE_NOT_SATISFIABLE => {
                 upload.place = self.begin(name).await?;
-                self.put_pieces(upload, 0).await
+                self.put_chunks(upload, 0).await
             }
             _ => Err(self.refused(name, answer, Purpose::Push).await),
         }
     }
 
-    async fn put_pieces(&self, upload: &mut Upload<'_>, mut at: u64) -> Result<(), ImageError> {
+    async fn put_chunks(&self, upload: &mut Upload<'_>, mut at: u64) -> Result<(), ImageError> {
         let Upload { name, digest, path, size, .. } = *upload;
         let cannot = |error| ImageError::io("read", path, error);
         let mut file = tokio::fs::File::open(path).await.map_err(cannot)?;
@@ -151,11 +152,11 @@ impl Registries {
                 Ok(binary(client.patch(url), piece.len() as u64).header(CONTENT_RANGE, &range).body(piece.clone()))
             };
             let answer = self.send_at_most(1, Purpose::Push, name, upload.place.clone(), &patch).await?;
-            if answer.status() == StatusCode::PAYLOAD_TOO_LARGE && end - at > MIN_PIECE {
+            if answer.status() == StatusCode::PAYLOAD_TOO_LARGE && end - at > MIN_CHUNK {
                 upload.piece = (end - at).next_power_of_two() / 2;
                 continue;
             }
-            upload.place = self.next_place(name, answer).await?;
+            upload.place = self.next_location(name, answer).await?;
             at = end;
         }
         let end = with_digest(upload.place.clone(), digest);
@@ -179,11 +180,11 @@ impl Registries {
     async fn begin(&self, name: &Name) -> Result<Url, ImageError> {
         let address = self.address(name, "blobs/uploads/").await?;
         let answer = self.send(name, address, &|client, url| Ok(client.post(url).header(CONTENT_LENGTH, 0))).await?;
-        self.next_place(name, answer).await
+        self.next_location(name, answer).await
     }
 
     /// Returns the upload URL for the next request, from the `Location` header.
-    async fn next_place(&self, name: &Name, answer: Response) -> Result<Url, ImageError> {
+    async fn next_location(&self, name: &Name, answer: Response) -> Result<Url, ImageError> {
         if !answer.status().is_success() {
             return Err(self.refused(name, answer, Purpose::Push).await);
         }
@@ -239,9 +240,9 @@ impl Registries {
                         Err(_) => {}
                     }
                 }
-                Ok(answer) if !may_pass(answer.status()) => return Ok(answer),
+                Ok(answer) if !is_transient_status(answer.status()) => return Ok(answer),
                 Ok(answer) => {
-                    if self.note_rest(name, &answer).is_some_and(|rest| rest > PATIENCE) || tries >= most {
+                    if self.record_backoff(name, &answer).is_some_and(|rest| rest > MAX_BACKOFF_WAIT) || tries >= most {
                         return Ok(answer);
                     }
                 }

@@ -16,7 +16,8 @@ use super::{
     script::Script,
 };
 use crate::image::{
-    Credentials, ErrorKind, ImageError, Places, Pushed, digest::Digest, limits::Limits, platform::host_architecture,
+    Credentials, ErrorKind, ImageError, Pushed, RegistryConfig, digest::Digest, limits::Limits,
+    platform::host_architecture,
 };
 
 /// A docker-registry process on its own port, killed on drop.
@@ -108,7 +109,7 @@ async fn mirrors_are_asked_first_and_may_fail() {
     let hub = fill(&mirror, "library/hello:v1");
     let mirrors = ["127.0.0.1:1", &*format!("http://{}", mirror.address)]
         .map(|at| [at.parse(), format!("{}={at}", registry.address).parse()].map(Result::unwrap));
-    let fixture = Fixture::with(Limits::default(), Places::new(&[], &mirrors.concat()));
+    let fixture = Fixture::with(Limits::default(), RegistryConfig::new(&[], &mirrors.concat()));
     let id = async |name: &str| fixture.store.pull(name).await.unwrap().id;
     assert_eq!(id("hello:v1").await, hub, "Docker Hub's");
     assert_eq!(id(&format!("{}/both", registry.address)).await, both);

@@ -29,7 +29,7 @@ use super::{
     build::{ImageSource, Tar, docker_archive},
     registry::{Registry, ann, push},
 };
-use crate::image::{ErrorKind, ImageError, Places, limits::Limits};
+use crate::image::{ErrorKind, ImageError, RegistryConfig, limits::Limits};
 
 /// A fault that is injected once, into a request with matching method and path.
 #[derive(Clone, Copy, Debug)]
@@ -334,7 +334,7 @@ async fn a_mirror_is_asked_with_a_login_too_and_never_gets_it() {
     let pulled_through = async |name: &str, path: &str| {
         push(&fixture, name, Some(ann("secret"))).await.unwrap();
         let mirror = format!("127.0.0.1:1=http://{}/{path}", mirror.address).parse().unwrap();
-        let node = Fixture::with(Limits::default(), Places::new(&[], &[mirror]));
+        let node = Fixture::with(Limits::default(), RegistryConfig::new(&[], &[mirror]));
         node.store.pull_as("127.0.0.1:1/web:1", ann("secret")).await.map(|image| image.id)
     };
     assert_eq!(pulled_through(&public, "public/hub").await.unwrap(), id);

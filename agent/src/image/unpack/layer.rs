@@ -27,19 +27,19 @@ use roster_archive::read::{Entry, printable};
 use tar::EntryType;
 use xattr::FileExt;
 
-use super::route::{self, Astray};
+use super::route::{self, ResolveError};
 use crate::image::{
-    beneath::{self, EntryPath, Made, Root},
     error::ImageError,
     limits::Limits,
-    recipe::Recorder,
+    safe_path::{self, EntryPath, Made, Root},
+    tar_split::Recorder,
 };
 
 /// Size of each write. The kernel caches a file in pieces as large as its writes, and each piece has a fixed cost.
 const BUFFER: usize = 256 << 10;
 /// Writeback of a large file is started after this many bytes, so that the final sync does not have to flush
 /// everything.
-const STRETCH: u64 = 8 << 20;
+const WRITEBACK_BYTES: u64 = 8 << 20;
 const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE_MARK: &[u8] = b".wh..wh..opq";
 /// Prefix of aufs' internal files, which are skipped.
@@ -47,14 +47,14 @@ const AUFS_MARK: &[u8] = b".wh..wh.";
 
 /// Owner, mode and mtime of a file.
 #[derive(Clone, Copy, Debug)]
-struct Look {
+struct Attributes {
     uid: u32,
     gid: u32,
     mode: u32,
     mtime: (i64, u32),
 }
 
-impl Look {
+impl Attributes {
     fn of(entry: &Entry) -> Self {
         Self { uid: entry.uid, gid: entry.gid, mode: entry.mode, mtime: entry.mtime }
     }
@@ -99,8 +99,8 @@ impl<'l> Layer<'l> {
             size: 0,
             buffer: vec![0; BUFFER].into_boxed_slice(),
         };
-        let look = layer.look_below(Path::new(""))?;
-        layer.dress_dir(Path::new(""), look, &[])?;
+        let look = layer.lower_attributes(Path::new(""))?;
+        layer.set_dir_attributes(Path::new(""), look, &[])?;
         Ok(layer)
     }
 
@@ -108,7 +108,7 @@ impl<'l> Layer<'l> {
         let Some(path) = EntryPath::parse(&entry.path, self.limits).map_err(|what| self.bad(what))? else {
             // The entry is the root itself, which can only set attributes.
             return match entry.kind {
-                EntryType::Directory => self.dress_dir(Path::new(""), Look::of(entry), &entry.xattrs),
+                EntryType::Directory => self.set_dir_attributes(Path::new(""), Attributes::of(entry), &entry.xattrs),
                 _ => Err(self.bad("its root is not a directory")),
             };
         };
@@ -152,17 +152,17 @@ impl<'l> Layer<'l> {
 
     fn add_dir(&mut self, path: &EntryPath, entry: &Entry) -> Result<(), ImageError> {
         let (parent, path) = self.place(path)?;
-        match beneath::make_dir(&parent, path.name()) {
+        match safe_path::make_dir(&parent, path.name()) {
             Ok(_) => {}
             Err(error) if error.raw_os_error() == Some(Errno::EEXIST as i32) => {
                 self.clear(&parent, &path)?;
-                beneath::make_dir(&parent, path.name())
-                    .and_then(|_| beneath::make_opaque(&beneath::open_dir_at(&parent, path.name())?))
+                safe_path::make_dir(&parent, path.name())
+                    .and_then(|_| safe_path::make_opaque(&safe_path::open_dir_at(&parent, path.name())?))
                     .map_err(|error| ImageError::io("create", path.as_path(), error))?;
             }
             Err(error) => return Err(ImageError::io("create", path.as_path(), error)),
         }
-        self.dress_dir(path.as_path(), Look::of(entry), &entry.xattrs)
+        self.set_dir_attributes(path.as_path(), Attributes::of(entry), &entry.xattrs)
     }
 
     fn add_file(&mut self, path: &EntryPath, entry: &Entry, content: &mut impl Read) -> Result<(), ImageError> {
@@ -181,13 +181,13 @@ impl<'l> Layer<'l> {
             content.read_exact(piece).map_err(|error| ImageError::reading(self.place, error))?;
             file.write_all(piece).map_err(|error| ImageError::io("write", path.as_path(), error))?;
             written += piece.len() as u64;
-            if written % STRETCH == 0 {
+            if written % WRITEBACK_BYTES == 0 {
                 begin_writeback(&file).map_err(|error| ImageError::io("write", path.as_path(), error))?;
             }
         }
         self.size += entry.size;
-        self.dress(&file, path.as_path(), Look::of(entry), &entry.xattrs)?;
-        let time = Look::of(entry).time();
+        self.set_attributes(&file, path.as_path(), Attributes::of(entry), &entry.xattrs)?;
+        let time = Attributes::of(entry).time();
         futimens(&file, &time, &time).map_err(|errno| self.root.error("set the time of", path.as_path(), errno))
     }
 
@@ -199,7 +199,7 @@ impl<'l> Layer<'l> {
         self.clear(&parent, &path)?;
         symlinkat(OsStr::from_bytes(&entry.link), &parent, path.name())
             .map_err(|errno| self.root.error("create", path.as_path(), errno))?;
-        self.dress_special(&parent, &path, entry)
+        self.set_special_attributes(&parent, &path, entry)
     }
 
     fn add_fifo(&mut self, path: &EntryPath, entry: &Entry) -> Result<(), ImageError> {
@@ -207,7 +207,7 @@ impl<'l> Layer<'l> {
         self.clear(&parent, &path)?;
         let failed = |errno| self.root.error("create", path.as_path(), errno);
         mkfifoat(&parent, path.name(), Mode::S_IRUSR).map_err(failed)?;
-        self.dress_special(&parent, &path, entry)?;
+        self.set_special_attributes(&parent, &path, entry)?;
         // Following symlinks is safe here, because this is the FIFO that was just created.
         fchmodat(&parent, path.name(), Mode::from_bits_truncate(entry.mode), FchmodatFlags::FollowSymlink)
             .map_err(failed)
@@ -222,9 +222,9 @@ impl<'l> Layer<'l> {
             .map_err(|what| wrong(&what))?
             .ok_or_else(|| wrong("a directory cannot be linked"))?;
         let (target_dir, target) = self.find(&target)?.ok_or_else(|| wrong("there is no such file in this layer"))?;
-        match beneath::stat_at(&target_dir, target.name()) {
-            Ok(Some(stat)) if beneath::is_dir(&stat) => return Err(wrong("a directory cannot be linked")),
-            Ok(Some(stat)) if !beneath::is_whiteout(&stat) => {}
+        match safe_path::stat_at(&target_dir, target.name()) {
+            Ok(Some(stat)) if safe_path::is_dir(&stat) => return Err(wrong("a directory cannot be linked")),
+            Ok(Some(stat)) if !safe_path::is_whiteout(&stat) => {}
             Err(errno) => return Err(self.root.error("look up", target.as_path(), errno)),
             _ => return Err(wrong("there is no such file in this layer")),
         }
@@ -249,11 +249,11 @@ impl<'l> Layer<'l> {
         let path = parent.join(name);
         let failed = |error: io::Error| ImageError::io("create", &path, error);
         // A whiteout hides only entries of lower layers. An entry of this layer stays.
-        match beneath::stat_at(&dir, name).map_err(|errno| failed(errno.into()))? {
-            None => beneath::make_whiteout(&dir, name).map_err(|errno| failed(errno.into())),
-            Some(stat) if beneath::is_dir(&stat) => beneath::open_dir_at(&dir, name)
+        match safe_path::stat_at(&dir, name).map_err(|errno| failed(errno.into()))? {
+            None => safe_path::make_whiteout(&dir, name).map_err(|errno| failed(errno.into())),
+            Some(stat) if safe_path::is_dir(&stat) => safe_path::open_dir_at(&dir, name)
                 .map_err(io::Error::from)
-                .and_then(|dir| beneath::make_opaque(&dir))
+                .and_then(|dir| safe_path::make_opaque(&dir))
                 .map_err(failed),
             Some(_) => Ok(()),
         }
@@ -262,7 +262,7 @@ impl<'l> Layer<'l> {
     fn make_opaque(&mut self, path: &Path) -> Result<(), ImageError> {
         let (_, path) = self.parent(path)?;
         let dir = self.root.dir(&path).map_err(|errno| self.root.error("open", &path, errno))?;
-        beneath::make_opaque(&dir).map_err(|error| ImageError::io("make opaque", &path, error))
+        safe_path::make_opaque(&dir).map_err(|error| ImageError::io("make opaque", &path, error))
     }
 
     /// Returns the entry's parent directory, creating it if necessary, and the entry's path with symlinks resolved.
@@ -275,7 +275,7 @@ impl<'l> Layer<'l> {
     fn find<'p>(&self, path: &'p EntryPath) -> Result<Option<(OwnedFd, Cow<'p, EntryPath>)>, ImageError> {
         match self.root.at(path.parent()) {
             Ok(dir) => return Ok(Some((dir, Cow::Borrowed(path)))),
-            Err(errno) if route::may_lead_on(errno) => {}
+            Err(errno) if route::may_involve_symlink(errno) => {}
             Err(errno) => return Err(self.root.error("open", path.parent(), errno)),
         }
         let parent = self.route(path.parent())?;
@@ -287,27 +287,27 @@ impl<'l> Layer<'l> {
     fn parent<'p>(&mut self, path: &'p Path) -> Result<(OwnedFd, Cow<'p, Path>), ImageError> {
         match self.root.at(path) {
             Ok(dir) => return Ok((dir, Cow::Borrowed(path))),
-            Err(errno) if route::may_lead_on(errno) => {}
-            Err(errno) => return Err(self.way_error(path, errno)),
+            Err(errno) if route::may_involve_symlink(errno) => {}
+            Err(errno) => return Err(self.path_error(path, errno)),
         }
         let path = self.route(path)?;
         let mut reached = PathBuf::new();
         for name in path.iter() {
-            let dir = self.root.at(&reached).map_err(|errno| self.way_error(&path, errno))?;
+            let dir = self.root.at(&reached).map_err(|errno| self.path_error(&path, errno))?;
             reached.push(name);
-            match beneath::make_dir(&dir, name) {
+            match safe_path::make_dir(&dir, name) {
                 Ok(Made::WasThere) => {}
                 Ok(Made::New) => {
-                    let look = self.look_below(&reached)?;
-                    self.dress_dir(&reached, look, &[])?;
+                    let look = self.lower_attributes(&reached)?;
+                    self.set_dir_attributes(&reached, look, &[])?;
                 }
                 Err(error) if error.raw_os_error() == Some(Errno::EEXIST as i32) => {
-                    return Err(self.way_error(&reached, Errno::ENOTDIR));
+                    return Err(self.path_error(&reached, Errno::ENOTDIR));
                 }
                 Err(error) => return Err(ImageError::io("create", &reached, error)),
             }
         }
-        let dir = self.root.at(&path).map_err(|errno| self.way_error(&path, errno))?;
+        let dir = self.root.at(&path).map_err(|errno| self.path_error(&path, errno))?;
         Ok((dir, Cow::Owned(path)))
     }
 
@@ -315,13 +315,17 @@ impl<'l> Layer<'l> {
         let layers: Vec<&Root> = std::iter::once(&self.root).chain(&self.lowers).collect();
         let shown = || printable(path.as_os_str().as_bytes());
         route::route(&layers, path, self.limits).map_err(|astray| match astray {
-            Astray::TooManyLinks => self.bad(format!("the path {} goes through too many symbolic links", shown())),
-            Astray::TooLong => self.bad(format!("the path {} is too long after resolving its symbolic links", shown())),
-            Astray::Io(error) => ImageError::io("resolve", path, error),
+            ResolveError::TooManyLinks => {
+                self.bad(format!("the path {} goes through too many symbolic links", shown()))
+            }
+            ResolveError::TooLong => {
+                self.bad(format!("the path {} is too long after resolving its symbolic links", shown()))
+            }
+            ResolveError::Io(error) => ImageError::io("resolve", path, error),
         })
     }
 
-    fn way_error(&self, path: &Path, errno: Errno) -> ImageError {
+    fn path_error(&self, path: &Path, errno: Errno) -> ImageError {
         let shown = printable(path.as_os_str().as_bytes());
         match errno {
             Errno::ENOTDIR => self.bad(format!("the path {shown} has a component that is not a directory")),
@@ -336,21 +340,21 @@ impl<'l> Layer<'l> {
             if let Some(recorder) = self.recorder {
                 recorder.borrow_mut().replace(parent, path.as_path())?;
             }
-            beneath::remove_at(parent, path.name(), &stat)
+            safe_path::remove_at(parent, path.name(), &stat)
         };
-        beneath::stat_at(parent, path.name())
+        safe_path::stat_at(parent, path.name())
             .map_err(io::Error::from)
             .and_then(remove)
             .map_err(|error| ImageError::io("replace", path.as_path(), error))
     }
 
     /// Returns the attributes that the lower layers give a directory that this layer omits.
-    fn look_below(&self, path: &Path) -> Result<Look, ImageError> {
+    fn lower_attributes(&self, path: &Path) -> Result<Attributes, ImageError> {
         for lower in &self.lowers {
             match lower.dir(path) {
                 Ok(dir) => {
-                    let stat = beneath::stat(&dir).map_err(|errno| self.root.error("look up", path, errno))?;
-                    return Ok(Look {
+                    let stat = safe_path::stat(&dir).map_err(|errno| self.root.error("look up", path, errno))?;
+                    return Ok(Attributes {
                         uid: stat.st_uid,
                         gid: stat.st_gid,
                         mode: stat.st_mode & 0o7777,
@@ -361,12 +365,17 @@ impl<'l> Layer<'l> {
                 Err(_) => break,
             }
         }
-        Ok(Look { uid: 0, gid: 0, mode: 0o755, mtime: (0, 0) })
+        Ok(Attributes { uid: 0, gid: 0, mode: 0o755, mtime: (0, 0) })
     }
 
-    fn dress_dir(&mut self, path: &Path, look: Look, xattrs: &[(Vec<u8>, Vec<u8>)]) -> Result<(), ImageError> {
-        let dir = self.root.dir(path).map_err(|errno| self.way_error(path, errno))?;
-        self.dress(&dir, path, look, xattrs)?;
+    fn set_dir_attributes(
+        &mut self,
+        path: &Path,
+        look: Attributes,
+        xattrs: &[(Vec<u8>, Vec<u8>)],
+    ) -> Result<(), ImageError> {
+        let dir = self.root.dir(path).map_err(|errno| self.path_error(path, errno))?;
+        self.set_attributes(&dir, path, look, xattrs)?;
         self.path_bytes += path.as_os_str().len() + size_of::<(PathBuf, (i64, u32))>();
         if self.path_bytes > self.limits.directory_path_bytes {
             let what = format!("the length of all directories' paths in {}", self.place);
@@ -377,7 +386,13 @@ impl<'l> Layer<'l> {
     }
 
     /// Owner before mode and attributes: chown(2) clears setuid and file capabilities.
-    fn dress(&self, file: &File, path: &Path, look: Look, xattrs: &[(Vec<u8>, Vec<u8>)]) -> Result<(), ImageError> {
+    fn set_attributes(
+        &self,
+        file: &File,
+        path: &Path,
+        look: Attributes,
+        xattrs: &[(Vec<u8>, Vec<u8>)],
+    ) -> Result<(), ImageError> {
         fchown(file, Some(Uid::from_raw(look.uid)), Some(Gid::from_raw(look.gid)))
             .map_err(|errno| self.root.error("set the owner of", path, errno))?;
         fchmod(file, Mode::from_bits_truncate(look.mode))
@@ -394,11 +409,11 @@ impl<'l> Layer<'l> {
     }
 
     /// Sets owner and mtime of entries that cannot be opened: symlinks and FIFOs.
-    fn dress_special(&self, parent: &OwnedFd, path: &EntryPath, entry: &Entry) -> Result<(), ImageError> {
+    fn set_special_attributes(&self, parent: &OwnedFd, path: &EntryPath, entry: &Entry) -> Result<(), ImageError> {
         let (uid, gid) = (Uid::from_raw(entry.uid), Gid::from_raw(entry.gid));
         fchownat(parent, path.name(), Some(uid), Some(gid), AtFlags::AT_SYMLINK_NOFOLLOW)
             .map_err(|errno| self.root.error("set the owner of", path.as_path(), errno))?;
-        let time = Look::of(entry).time();
+        let time = Attributes::of(entry).time();
         utimensat(parent, path.name(), &time, &time, UtimensatFlags::NoFollowSymlink)
             .map_err(|errno| self.root.error("set the time of", path.as_path(), errno))
     }

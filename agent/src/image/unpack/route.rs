@@ -4,7 +4,7 @@
 //! files belong in the symlink's target. Symlinks resolve as they will in the container: an absolute target is relative
 //! to the root, `..` cannot go above it, and symlinks of lower layers apply unless this layer hides them.
 //!
-//! This module only computes paths. They are opened by calls that do not follow symlinks ([`beneath`]), so at worst a
+//! This module only computes paths. They are opened by calls that do not follow symlinks ([`safe_path`]), so at worst a
 //! bug here puts a file into another directory of the same layer.
 
 use std::{
@@ -16,21 +16,21 @@ use std::{
 use nix::{errno::Errno, fcntl::readlinkat};
 
 use crate::image::{
-    beneath::{self, Root, is_opaque},
     limits::Limits,
+    safe_path::{self, Root, is_opaque},
 };
 
 /// Maximum number of symlinks in one path, the same as in the kernel.
 const LINKS: usize = 40;
 
 #[derive(Debug)]
-pub(super) enum Astray {
+pub(super) enum ResolveError {
     TooManyLinks,
     TooLong,
     Io(std::io::Error),
 }
 
-impl<E: Into<std::io::Error>> From<E> for Astray {
+impl<E: Into<std::io::Error>> From<E> for ResolveError {
     fn from(error: E) -> Self {
         Self::Io(error.into())
     }
@@ -44,7 +44,7 @@ enum Next {
 }
 
 /// Resolves `path` in these layers (topmost first). Components that do not exist are kept as they are.
-pub(super) fn route(layers: &[&Root], path: &Path, limits: &Limits) -> Result<PathBuf, Astray> {
+pub(super) fn route(layers: &[&Root], path: &Path, limits: &Limits) -> Result<PathBuf, ResolveError> {
     let mut reached = PathBuf::new();
     // For the root and each resolved component, the layers that have that directory.
     let mut levels: Vec<Vec<usize>> = vec![(0..layers.len()).collect()];
@@ -66,7 +66,7 @@ pub(super) fn route(layers: &[&Root], path: &Path, limits: &Limits) -> Result<Pa
             Next::Link(target) => {
                 links += 1;
                 if links > LINKS {
-                    return Err(Astray::TooManyLinks);
+                    return Err(ResolveError::TooManyLinks);
                 }
                 if target.as_bytes().starts_with(b"/") {
                     reached.clear();
@@ -77,26 +77,26 @@ pub(super) fn route(layers: &[&Root], path: &Path, limits: &Limits) -> Result<Pa
             }
         }
         if levels.len() + ahead.len() > limits.path_depth || reached.as_os_str().len() > limits.path_bytes {
-            return Err(Astray::TooLong);
+            return Err(ResolveError::TooLong);
         }
     }
     Ok(reached)
 }
 
-fn next(layers: &[&Root], among: &[usize], reached: &Path, name: &OsStr) -> Result<Next, Astray> {
+fn next(layers: &[&Root], among: &[usize], reached: &Path, name: &OsStr) -> Result<Next, ResolveError> {
     let mut inside = Vec::new();
     for &layer in among {
         let dir = OwnedFd::from(layers[layer].dir(reached)?);
-        match beneath::stat_at(&dir, name)? {
+        match safe_path::stat_at(&dir, name)? {
             None => {}
-            Some(stat) if beneath::is_dir(&stat) => {
+            Some(stat) if safe_path::is_dir(&stat) => {
                 inside.push(layer);
-                if is_opaque(&beneath::open_dir_at(&dir, name)?)? {
+                if is_opaque(&safe_path::open_dir_at(&dir, name)?)? {
                     break;
                 }
             }
             // A directory in a higher layer hides the symlink.
-            Some(stat) if beneath::is_symlink(&stat) && inside.is_empty() => {
+            Some(stat) if safe_path::is_symlink(&stat) && inside.is_empty() => {
                 return Ok(Next::Link(readlinkat(&dir, name)?));
             }
             // A whiteout or a file hides the layers below.
@@ -107,6 +107,6 @@ fn next(layers: &[&Root], among: &[usize], reached: &Path, name: &OsStr) -> Resu
 }
 
 /// Whether an error from opening a path without following symlinks means that resolving them might help.
-pub(super) fn may_lead_on(errno: Errno) -> bool {
+pub(super) fn may_involve_symlink(errno: Errno) -> bool {
     matches!(errno, Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP)
 }

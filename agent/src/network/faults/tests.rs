@@ -1,6 +1,6 @@
 use super::*;
 
-fn text(what: &Disturbance) -> String {
+fn text(what: &NetworkFault) -> String {
     rules("roster_fault_3f9a", "roster0", what, Duration::from_secs(30))
 }
 
@@ -26,13 +26,13 @@ table inet roster_fault_3f9a {
  }
 }
 "#;
-    assert_eq!(text(&Disturbance::Cut(Vec::new())), expected);
+    assert_eq!(text(&NetworkFault::Cut(Vec::new())), expected);
 }
 
 #[test]
 fn one_host_is_cut_off_by_its_addresses() {
     let from = ["192.0.2.7", "2001:db8::7"].map(|address| address.parse().expect("an address")).to_vec();
-    let text = text(&Disturbance::Cut(from));
+    let text = text(&NetworkFault::Cut(from));
     assert!(text.contains("  ip saddr { 192.0.2.7 } drop\n  ip6 saddr { 2001:db8::7 } drop\n }\n"), "{text}");
     assert!(text.contains("  ip daddr { 192.0.2.7 } drop\n  ip6 daddr { 2001:db8::7 } drop\n }\n"), "{text}");
 }
@@ -40,7 +40,7 @@ fn one_host_is_cut_off_by_its_addresses() {
 #[test]
 fn a_slow_host_loses_packets_each_way() {
     let slowness = Slowness { loss: 50_000, rate: Some(80_000_000), ..Slowness::default() };
-    let text = text(&Disturbance::Slow(slowness));
+    let text = text(&NetworkFault::Slow(slowness));
     let expected = "  numgen random mod 1000000 < 50000 drop
   limit rate over 10000000 bytes/second burst 1250000 bytes drop
  }

@@ -16,7 +16,7 @@ use nix::errno::Errno;
 use rtnetlink::{Error, IpVersion, LinkVxlan, LinkWireguard, RouteMessageBuilder};
 
 use super::{Netlink, errno, present};
-use crate::network::{naming, secrecy::INSIDE, six};
+use crate::network::{ifname, ipv6, wireguard_keys::INSIDE};
 
 /// The VXLAN network identifier (VNI). It distinguishes Roster's tunnels if others use the same port.
 pub(in crate::network) const NETWORK_ID: u32 = 0x72_6f_73;
@@ -58,7 +58,7 @@ impl Netlink {
             IpAddr::V4(end) => device.local(end).df(VxlanDf::Set),
             IpAddr::V6(end) => device.local6(end),
         };
-        let device = device.address(naming::tunnel_mac(own).to_vec()).mtu(mtu);
+        let device = device.address(ifname::tunnel_mac(own).to_vec()).mtu(mtu);
         let device = device.append_extra_attribute(LinkAttribute::NetNsFd(netns.as_raw_fd()));
         self.0.link().add(device.build()).execute().await
     }
@@ -66,7 +66,7 @@ impl Netlink {
     /// Adds rules that send unmarked packets straight to the main table, skipping the per-host rules. The same goes for
     /// packets to be encrypted, which inherit the mark of the inner packet.
     pub(in crate::network) async fn spare_unmarked(&self) -> Result<(), Error> {
-        if six::is_there() {
+        if ipv6::is_there() {
             let rule = self.0.rule().add().priority(UNMARKED).action(RuleAction::ToTable).table_id(MAIN_TABLE).v6();
             present(rule.destination_prefix(INSIDE.network(), INSIDE.prefix()).execute().await)?;
         }
@@ -95,7 +95,7 @@ impl Netlink {
     /// Deletes the routing rules of one host or, with `None`, those of all hosts behind a deleted device.
     pub(in crate::network) async fn forget_marks(&self, host: Option<Ipv4Addr>) -> Result<(), Error> {
         let is_of = |rule: &RuleMessage| {
-            let mark = host.map(|host| RuleAttribute::FwMark(naming::mark(host)));
+            let mark = host.map(|host| RuleAttribute::FwMark(ifname::mark(host)));
             rule.attributes.contains(&RuleAttribute::Priority(MARKED))
                 && mark.is_none_or(|mark| rule.attributes.contains(&mark))
         };
@@ -117,14 +117,14 @@ impl Netlink {
         end: IpAddr,
         has_six: bool,
     ) -> Result<(), Error> {
-        let (mac, mark) = (naming::tunnel_mac(host), naming::mark(host));
+        let (mac, mark) = (ifname::tunnel_mac(host), ifname::mark(host));
         let forward = self.0.neighbours().add_bridge(tunnel, &mac).destination(end);
         forward.flags(NeighbourFlags::Own).replace().execute().await?;
         let four = RouteMessageBuilder::<Ipv4Addr>::new().gateway(host);
         self.set_route(four.output_interface(tunnel).onlink().table_id(mark)).await?;
         if has_six {
-            self.add_neighbour(tunnel, six::next_hop(host), mac).await?;
-            let six = RouteMessageBuilder::<Ipv6Addr>::new().gateway(six::next_hop(host));
+            self.add_neighbour(tunnel, ipv6::next_hop(host), mac).await?;
+            let six = RouteMessageBuilder::<Ipv6Addr>::new().gateway(ipv6::next_hop(host));
             self.set_route(six.output_interface(tunnel).table_id(mark)).await?;
         }
         for version in versions() {
@@ -135,16 +135,16 @@ impl Netlink {
     }
 
     pub(in crate::network) async fn remove_host(&self, tunnel: u32, host: Ipv4Addr, end: IpAddr) -> Result<(), Error> {
-        let (mac, mark) = (naming::tunnel_mac(host), naming::mark(host));
-        for address in [IpAddr::from(host), six::next_hop(host).into()] {
+        let (mac, mark) = (ifname::tunnel_mac(host), ifname::mark(host));
+        for address in [IpAddr::from(host), ipv6::next_hop(host).into()] {
             let mut neighbour = self.0.neighbours().add(tunnel, address).link_layer_address(&mac);
             absent(self.0.neighbours().del(std::mem::take(neighbour.message_mut())).execute().await)?;
         }
         self.forget_marks(Some(host)).await?;
         let four = RouteMessageBuilder::<Ipv4Addr>::new().gateway(host).output_interface(tunnel).table_id(mark);
         self.delete_route(four).await?;
-        if six::is_there() {
-            let six = RouteMessageBuilder::<Ipv6Addr>::new().gateway(six::next_hop(host));
+        if ipv6::is_there() {
+            let six = RouteMessageBuilder::<Ipv6Addr>::new().gateway(ipv6::next_hop(host));
             self.delete_route(six.output_interface(tunnel).table_id(mark)).await?;
         }
         let forward = self.0.neighbours().add_bridge(tunnel, &mac).destination(end);
@@ -154,7 +154,7 @@ impl Netlink {
 }
 
 pub(super) fn versions() -> Vec<IpVersion> {
-    if six::is_there() { vec![IpVersion::V4, IpVersion::V6] } else { vec![IpVersion::V4] }
+    if ipv6::is_there() { vec![IpVersion::V4, IpVersion::V6] } else { vec![IpVersion::V4] }
 }
 
 fn absent(result: Result<(), Error>) -> Result<(), Error> {

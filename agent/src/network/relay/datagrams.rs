@@ -25,10 +25,10 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{MOST_AT_ONCE, stand_in};
-use crate::network::{flows, netfilter::Netfilter};
+use super::{MAX_CONCURRENT, stand_in};
+use crate::network::{conntrack, netfilter::Netfilter};
 
-const LARGEST: usize = 65535;
+const MAX_DATAGRAM_SIZE: usize = 65535;
 /// A flow expires after this idle time, as it does in conntrack.
 const IDLE: Duration = Duration::from_secs(120);
 
@@ -64,7 +64,7 @@ impl Datagrams {
     }
 
     pub(super) async fn serve(mut self) {
-        let mut buffer = vec![0; LARGEST];
+        let mut buffer = vec![0; MAX_DATAGRAM_SIZE];
         let mut sweep = interval(IDLE);
         loop {
             tokio::select! {
@@ -78,7 +78,7 @@ impl Datagrams {
     }
 
     fn pass_on(&mut self, datagram: &[u8], client: SocketAddrV6, local: Ipv6Addr) -> io::Result<()> {
-        let meant = flows::meant(&self.netfilter, Protocol::Udp, client.into(), (local, self.port).into())?;
+        let meant = conntrack::meant(&self.netfilter, Protocol::Udp, client.into(), (local, self.port).into())?;
         let flow = match meant {
             (IpAddr::V6(address), port) if port != self.port => {
                 Flow { client, local, stand_in: (stand_in(address), port).into() }
@@ -87,7 +87,7 @@ impl Datagrams {
             _ => return Ok(()),
         };
         if self.upstreams.get(&flow).is_none_or(|(_, answering)| answering.is_finished()) {
-            if self.upstreams.len() >= MOST_AT_ONCE {
+            if self.upstreams.len() >= MAX_CONCURRENT {
                 self.make_room();
             }
             // File descriptors or ports may run out before that limit is reached.
@@ -128,7 +128,7 @@ impl Upstream {
     /// Relays responses until the flow is refused. The client's next datagram then starts a new flow.
     async fn answer(self: Arc<Self>, flow: Flow, relay: Arc<UdpSocket>) {
         let carry = || {
-            let mut buffer = [0; LARGEST];
+            let mut buffer = [0; MAX_DATAGRAM_SIZE];
             let length = recv(self.socket.as_raw_fd(), &mut buffer, MsgFlags::empty())?;
             let from = in6_pktinfo { ipi6_addr: in6_addr { s6_addr: flow.local.octets() }, ipi6_ifindex: 0 };
             let (data, from) = ([IoSlice::new(&buffer[..length])], [ControlMessage::Ipv6PacketInfo(&from)]);

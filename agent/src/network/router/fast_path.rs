@@ -31,7 +31,7 @@ use self::{
 };
 use super::Router;
 use crate::network::{
-    Network, NetworkError, naming,
+    Network, NetworkError, ifname,
     netlink::{Direction, LOOPBACK_INDEX},
     netns::{self, Netns},
 };
@@ -73,7 +73,7 @@ impl FastPath {
     /// be loaded.
     async fn install(router: &Netns) -> Result<Self, FastPathError> {
         let links = router.netlink.links().await?;
-        let to_host = links.iter().find(|link| link.name == naming::CONTAINER_INTERFACE);
+        let to_host = links.iter().find(|link| link.name == ifname::CONTAINER_INTERFACE);
         let to_host = to_host.ok_or(rtnetlink::Error::RequestFailed)?.index;
         let path = Self::new().map_err(FastPathError::Load)?;
         let load = |program: Vec<_>| sys::load_program(ProgramKind::Packets, &program).map_err(FastPathError::Load);
@@ -131,11 +131,11 @@ impl Network {
         self.prepare_shortcut(path.linux).await.map(|()| path)
     }
 
-    pub(in crate::network) async fn tend_fast_path(&self) -> Result<(), NetworkError> {
+    pub(in crate::network) async fn reconcile_fast_path(&self) -> Result<(), NetworkError> {
         let mut routing = self.routing.lock().await;
         let Some(Router { netns, tunnel, fast_path: Some(path), .. }) = &mut routing.router else { return Ok(()) };
         adjust_tracking(netns).map_err(NetworkError::file("adjust connection tracking in", self.router_directory()))?;
-        self.tend_shortcut(path, tunnel.as_ref()).await
+        self.reconcile_shortcut(path, tunnel.as_ref()).await
     }
 }
 

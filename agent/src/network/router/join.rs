@@ -19,11 +19,12 @@ use rtnetlink::RouteMessageBuilder;
 use super::{GATEWAY, Routing, host, subnets::destination};
 use crate::network::{
     Attachment, Network, NetworkError, blocking,
-    legs::Leg,
-    names::{self, Asker, process},
-    naming::{self, CONTAINER_INTERFACE},
-    netlink::{self, Netlink, Pair},
-    netns, six,
+    dns::{self, DnsClient, process},
+    endpoints::NetworkEndpoint,
+    ifname::{self, CONTAINER_INTERFACE},
+    ipv6,
+    netlink::{self, Netlink, VethPair},
+    netns,
     subnet::Subnet,
 };
 
@@ -37,7 +38,7 @@ impl Network {
         &self,
         task: &TaskId,
         stack: &str,
-        legs: &[Leg],
+        legs: &[NetworkEndpoint],
         names: &Names,
     ) -> Result<Attachment, NetworkError> {
         let _turn = self.turn(task).await;
@@ -46,45 +47,47 @@ impl Network {
         self.take_away(task).await?;
         let asker = self.asker(stack, legs, names);
         let router = self.admit(task, &asker.networks).await?;
-        let written = self.names().write_asker(task, &asker);
+        let written = self.names().write_client(task, &asker);
         written.map_err(NetworkError::file("write DNS settings to", self.router_directory()))?;
         let path = self.netns_path(task);
         let made = netns::open_or_create(path.clone(), netns::ON_NETWORKS).await;
         let netns = made.map_err(NetworkError::file("create the network namespace", &path))?;
         let uplink = self.mtu().await?;
         let mtu = legs.iter().filter_map(|leg| leg.settings.mtu).min().map_or(uplink, |mtu| mtu.min(uplink));
-        let name = naming::veth(&self.config.bridge, task);
-        let pair = || Pair { name: &name, bridge: None, address: first.address, netns: netns.file.as_fd(), mtu };
+        let name = ifname::veth(&self.config.bridge, task);
+        let pair = || VethPair { name: &name, bridge: None, address: first.address, netns: netns.file.as_fd(), mtu };
         let failed = || NetworkError::netlink(format!("connect task {task} to its networks"));
         connect(&router, pair, &netns.netlink, legs).await.map_err(failed())?;
-        let twins = if six::is_there() && mtu >= six::SMALLEST_MTU { twins(legs) } else { Vec::new() };
+        let twins = if ipv6::is_there() && mtu >= ipv6::MIN_MTU { twins(legs) } else { Vec::new() };
         if !twins.is_empty() {
             let enabled =
-                six::enable(&router.file, &[&name]).and_then(|()| six::enable(&netns.file, &["all", "default"]));
+                ipv6::enable(&router.file, &[&name]).and_then(|()| ipv6::enable(&netns.file, &["all", "default"]));
             enabled.map_err(NetworkError::file("turn on IPv6 in", &path))?;
-            let router_mac = naming::host_mac(first.address);
-            connect_six(&router.netlink, &name, &netns.netlink, &twins, router_mac).await.map_err(failed())?;
+            let router_mac = ifname::host_mac(first.address);
+            connect_ipv6(&router.netlink, &name, &netns.netlink, &twins, router_mac).await.map_err(failed())?;
         }
         // An internal network has no route to the host either, so its gateway is unreachable.
         Ok(Attachment { netns: path, address: first.address, host: first.settings.gateway })
     }
 
     /// Lets a host-network task use this network's gateway as its DNS server.
-    pub async fn welcome(&self, task: &TaskId, stack: &str, leg: &Leg) -> Result<(), NetworkError> {
+    pub async fn welcome(&self, task: &TaskId, stack: &str, leg: &NetworkEndpoint) -> Result<(), NetworkError> {
         let _turn = self.turn(task).await;
-        let asker = Asker { internal: false, ..self.asker(stack, std::slice::from_ref(leg), &Names::default()) };
+        let asker = DnsClient { internal: false, ..self.asker(stack, std::slice::from_ref(leg), &Names::default()) };
         self.admit(task, &asker.networks).await?;
         // All host-network containers that use a network write the same file.
         let _routing = self.routing.lock().await;
-        let written = self.names().write_guests(leg.address, &asker);
+        let written = self.names().write_host_network_client(leg.address, &asker);
         written.map_err(NetworkError::file("write DNS settings to", self.router_directory()))
     }
 
-    fn asker(&self, stack: &str, legs: &[Leg], names: &Names) -> Asker {
+    fn asker(&self, stack: &str, legs: &[NetworkEndpoint], names: &Names) -> DnsClient {
         let link = |(alias, service): (&String, &ServiceName)| (alias.to_ascii_lowercase(), service.to_string());
-        let settings =
-            |leg: &Leg| NetworkSettings { ipv6: leg.settings.ipv6.filter(|_| six::is_there()), ..leg.settings.clone() };
-        Asker {
+        let settings = |leg: &NetworkEndpoint| NetworkSettings {
+            ipv6: leg.settings.ipv6.filter(|_| ipv6::is_there()),
+            ..leg.settings.clone()
+        };
+        DnsClient {
             stack: stack.to_owned(),
             addresses: legs.iter().map(|leg| leg.address).collect(),
             networks: legs.iter().map(|leg| (leg.network.clone(), settings(leg))).collect(),
@@ -131,10 +134,10 @@ impl Network {
     async fn take_away(&self, task: &TaskId) -> Result<(), NetworkError> {
         let files = self.names();
         let told = files
-            .remove_asker(task)
+            .remove_client(task)
             .map_err(NetworkError::file("remove DNS settings from", self.router_directory()))?;
         let Some(asker) = told else { return Ok(()) };
-        self.forget_ways(task, &asker).await?;
+        self.remove_routes(task, &asker).await?;
         // The veth pair is deleted with the namespace.
         let path = self.netns_path(task);
         blocking(move || netns::remove(&path).map_err(NetworkError::file("remove the network namespace", path))).await
@@ -142,17 +145,17 @@ impl Network {
 
     /// Removes the routes to a task. Its addresses may be reused soon, but its namespace lives as long as any process
     /// has it open.
-    async fn forget_ways(&self, task: &TaskId, asker: &Asker) -> Result<(), NetworkError> {
+    async fn remove_routes(&self, task: &TaskId, asker: &DnsClient) -> Result<(), NetworkError> {
         let router = self.routing.lock().await.router.as_ref().map(|router| router.netns.netlink.clone());
         let Some(router) = router else { return Ok(()) };
         let steps = async {
-            let Some(port) = router.link(&naming::veth(&self.config.bridge, task)).await? else { return Ok(()) };
+            let Some(port) = router.link(&ifname::veth(&self.config.bridge, task)).await? else { return Ok(()) };
             for address in &asker.addresses {
                 let way = host(*address).output_interface(port.index).scope(RouteScope::Link);
                 router.delete_route(way).await?;
                 let mut networks = asker.networks.iter().filter(|(_, network)| network.has(*address));
                 if let Some(subnet) = networks.find_map(|(_, network)| network.ipv6) {
-                    router.delete_route(six::host(subnet.of(*address)).output_interface(port.index)).await?;
+                    router.delete_route(ipv6::host(subnet.of(*address)).output_interface(port.index)).await?;
                 }
             }
             Ok(())
@@ -177,12 +180,12 @@ struct Inside {
 }
 
 /// The endpoints' IPv6 addresses, each with its subnet. That of the default route comes last.
-fn twins(legs: &[Leg]) -> Vec<(Subnet6, Ipv6Addr)> {
+fn twins(legs: &[NetworkEndpoint]) -> Vec<(Subnet6, Ipv6Addr)> {
     legs.iter().rev().filter_map(|leg| Some((leg.settings.ipv6?, leg.settings.ipv6?.of(leg.address)))).collect()
 }
 
 /// Sets up the IPv6 addresses and routes between a container and the router.
-async fn connect_six(
+async fn connect_ipv6(
     router: &Netlink,
     port: &str,
     container: &Netlink,
@@ -192,15 +195,15 @@ async fn connect_six(
     let port = router.link(port).await?.ok_or(rtnetlink::Error::RequestFailed)?.index;
     let own = container.link(CONTAINER_INTERFACE).await?.ok_or(rtnetlink::Error::RequestFailed)?;
     let mac = own.mac.ok_or(rtnetlink::Error::RequestFailed)?;
-    container.add_neighbour(own.index, six::GATEWAY, router_mac).await?;
+    container.add_neighbour(own.index, ipv6::GATEWAY, router_mac).await?;
     let by_router = |route: RouteMessageBuilder<Ipv6Addr>, address| {
-        route.gateway(six::GATEWAY).output_interface(own.index).pref_source(address)
+        route.gateway(ipv6::GATEWAY).output_interface(own.index).pref_source(address)
     };
     for (subnet, address) in twins.iter().copied() {
         router.add_neighbour(port, address, mac).await?;
-        router.set_route(six::host(address).output_interface(port)).await?;
+        router.set_route(ipv6::host(address).output_interface(port)).await?;
         let _is_new = container.add_address(own.index, address, 128).await?;
-        container.set_route(by_router(six::destination(subnet), address)).await?;
+        container.set_route(by_router(ipv6::destination(subnet), address)).await?;
     }
     let Some((_, address)) = twins.last() else { return Ok(()) };
     container.set_route(by_router(RouteMessageBuilder::<Ipv6Addr>::new(), *address)).await
@@ -208,11 +211,11 @@ async fn connect_six(
 
 async fn connect<'a>(
     Inside { netlink: router, has_fast_path, .. }: &Inside,
-    pair: impl Fn() -> Pair<'a>,
+    pair: impl Fn() -> VethPair<'a>,
     container: &Netlink,
-    legs: &[Leg],
+    legs: &[NetworkEndpoint],
 ) -> Result<(), rtnetlink::Error> {
-    let Pair { name, address, .. } = pair();
+    let VethPair { name, address, .. } = pair();
     match router.add_pair(pair()).await {
         // The existing veth's peer is in a namespace that has lost its name or is being destroyed.
         Err(error) if netlink::errno(&error) == Some(Errno::EEXIST) => {
@@ -228,16 +231,16 @@ async fn connect<'a>(
         }
         for leg in legs {
             router.set_route(host(leg.address).output_interface(port).scope(RouteScope::Link)).await?;
-            router.add_neighbour(port, leg.address, naming::container_mac(address)).await?;
+            router.add_neighbour(port, leg.address, ifname::container_mac(address)).await?;
         }
         Ok(())
     };
-    tokio::try_join!(outside, configure(container, legs, naming::host_mac(address))).map(drop)
+    tokio::try_join!(outside, configure(container, legs, ifname::host_mac(address))).map(drop)
 }
 
 /// Configures the container's side. Traffic to a network uses the container's address on that network as its source;
 /// all other traffic uses the first address.
-async fn configure(netlink: &Netlink, legs: &[Leg], router: [u8; 6]) -> Result<(), rtnetlink::Error> {
+async fn configure(netlink: &Netlink, legs: &[NetworkEndpoint], router: [u8; 6]) -> Result<(), rtnetlink::Error> {
     netlink.set_loopback_up().await?;
     let interface = netlink.link(CONTAINER_INTERFACE).await?.ok_or(rtnetlink::Error::RequestFailed)?.index;
     for leg in legs {
@@ -255,6 +258,6 @@ async fn configure(netlink: &Netlink, legs: &[Leg], router: [u8; 6]) -> Result<(
     let Some(first) = legs.first() else { return Ok(()) };
     netlink.set_route(by_router(RouteMessageBuilder::<Ipv4Addr>::new(), first.address)).await?;
     // In the local table, so that it overrides the container's own route for 127.0.0.0/8.
-    let names = by_router(host(names::ADDRESS).output_interface(interface), first.address);
+    let names = by_router(host(dns::ADDRESS).output_interface(interface), first.address);
     netlink.set_route(names.table_id(LOCAL_TABLE)).await
 }

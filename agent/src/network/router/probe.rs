@@ -15,12 +15,12 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 use roster_model::id::NodeId;
 
 use super::Trouble;
-use crate::network::{Network, NetworkError, blocking, netns, six};
+use crate::network::{Network, NetworkError, blocking, ipv6, netns};
 
 /// Total timeout for all replies.
-const PATIENCE: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Consecutive missed replies before a warning. A single lost or late reply means nothing.
-const MOST_MISSED: u32 = 3;
+const MAX_MISSED: u32 = 3;
 /// Maximum number of hosts named in one warning.
 const NAMED: usize = 3;
 
@@ -50,7 +50,7 @@ impl Network {
             let failed = NetworkError::file("use the network namespace of", self.router_directory());
             (hosts, beyond.port, router.netns.file.try_clone().map_err(failed)?, tunnel.index())
         };
-        if hosts.is_empty() || !six::is_there() {
+        if hosts.is_empty() || !ipv6::is_there() {
             return Ok(None);
         }
         let asked: BTreeSet<Ipv4Addr> = hosts.keys().copied().collect();
@@ -59,7 +59,7 @@ impl Network {
         let mut routing = self.routing.lock().await;
         let missed = hosts.keys().filter(|host| !answered.contains(host));
         routing.missed = missed.map(|host| (*host, routing.missed.get(host).map_or(1, |count| count + 1))).collect();
-        let silent = routing.missed.iter().filter(|(_, count)| **count >= MOST_MISSED);
+        let silent = routing.missed.iter().filter(|(_, count)| **count >= MAX_MISSED);
         Ok(warning(silent.filter_map(|(host, _)| Some((host, hosts.get(host)?))), port))
     }
 }
@@ -88,10 +88,10 @@ fn echo(netns: &File, tunnel: u32, hosts: &BTreeSet<Ipv4Addr>) -> io::Result<BTr
     let socket = UdpSocket::from(socket?);
     for host in hosts {
         // A failed send counts as a missed reply.
-        let _ = socket.send_to(&ECHO, SocketAddrV6::new(six::next_hop(*host), 0, 0, tunnel));
+        let _ = socket.send_to(&ECHO, SocketAddrV6::new(ipv6::next_hop(*host), 0, 0, tunnel));
     }
-    let by_hop: BTreeMap<IpAddr, Ipv4Addr> = hosts.iter().map(|host| (six::next_hop(*host).into(), *host)).collect();
-    let deadline = Instant::now() + PATIENCE;
+    let by_hop: BTreeMap<IpAddr, Ipv4Addr> = hosts.iter().map(|host| (ipv6::next_hop(*host).into(), *host)).collect();
+    let deadline = Instant::now() + PROBE_TIMEOUT;
     let mut answered = BTreeSet::new();
     let mut buffer = [0; 64];
     while answered.len() < hosts.len() {

@@ -17,7 +17,7 @@ use rtnetlink::packet_core::DefaultNla;
 
 use super::Router;
 use crate::network::{
-    Network, NetworkError, naming,
+    Network, NetworkError, ifname,
     netfilter::{Kind, attribute, nested},
     nft::{self, NftError},
 };
@@ -43,7 +43,7 @@ impl Network {
     pub async fn count_requests(&self, tasks: &BTreeSet<TaskId>) -> Result<BTreeMap<TaskId, u64>, NetworkError> {
         let mut routing = self.routing.lock().await;
         let joined = |task: &&TaskId| routing.joined.contains_key(*task);
-        let interface = |task: &TaskId| (naming::veth(&self.config.bridge, task), task.clone());
+        let interface = |task: &TaskId| (ifname::veth(&self.config.bridge, task), task.clone());
         let by_interface: BTreeMap<String, TaskId> = tasks.iter().filter(joined).map(interface).collect();
         let Some(router) = &mut routing.router else { return Ok(BTreeMap::new()) };
         let failed = |source| NetworkError::RouterRules { source };

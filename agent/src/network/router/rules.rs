@@ -40,9 +40,9 @@ pub(in crate::network) use self::{
 };
 use super::GATEWAY;
 use crate::network::{
-    directory::{Beyond, Targets},
-    flows::Flow,
-    names, six,
+    conntrack::Flow,
+    directory::{RemoteHosts, Targets},
+    dns, ipv6,
     subnet::Subnet,
 };
 
@@ -69,7 +69,7 @@ enum Range {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Table {
-    spelling: &'static text::Spelling,
+    spelling: &'static text::IpFamily,
     host: IpAddr,
     /// The subnet between the host and the router.
     uplink: Range,
@@ -96,7 +96,7 @@ struct Target {
 impl Rules {
     /// The rules for a router without networks, which let no container traffic pass.
     pub(in crate::network) fn none(uplink: Uplink) -> Self {
-        Self { four: Table::four(uplink, &Beyond::default()), six: None }
+        Self { four: Table::four(uplink, &RemoteHosts::default()), six: None }
     }
 
     /// `targets` are the services' virtual addresses with their backends.
@@ -104,7 +104,7 @@ impl Rules {
         uplink: Uplink,
         networks: impl IntoIterator<Item = &'a NetworkSettings>,
         targets: &Targets,
-        beyond: &Beyond,
+        beyond: &RemoteHosts,
     ) -> Self {
         let (mut four, mut six) = (Table::four(uplink, beyond), Table::six(uplink, beyond));
         let target = |containers: Vec<IpAddr>| Target { containers, affinity: false };
@@ -171,7 +171,7 @@ impl Rules {
 
     /// Whether `next` may make existing flows stale: a container has left its service, or a new virtual address may
     /// have had another owner before.
-    pub(in crate::network) fn strand(&self, next: &Self) -> bool {
+    pub(in crate::network) fn makes_flows_stale(&self, next: &Self) -> bool {
         let stranded = |next: &Table, known: Option<&Table>| {
             next.targets.iter().any(|(address, target)| match known.and_then(|table| table.targets.get(address)) {
                 Some(known) => known.containers.iter().any(|container| !target.containers.contains(container)),
@@ -183,9 +183,9 @@ impl Rules {
     }
 
     /// Whether a UDP flow is stale: its packets do not go where a new flow's would.
-    pub(in crate::network) fn leads_astray(&self, flow: &Flow) -> bool {
+    pub(in crate::network) fn is_stale_flow(&self, flow: &Flow) -> bool {
         let mut tables = [Some(&self.four), self.six.as_ref()].into_iter().flatten();
-        flow.answers.0 != names::ADDRESS
+        flow.answers.0 != dns::ADDRESS
             && tables.any(|table| {
                 table.targets.get(&flow.to.0).is_some_and(|target| !target.containers.contains(&flow.answers.0))
             })
@@ -193,21 +193,21 @@ impl Rules {
 }
 
 impl Table {
-    fn four(uplink: Uplink, beyond: &Beyond) -> Self {
+    fn four(uplink: Uplink, beyond: &RemoteHosts) -> Self {
         Self::of(&text::FOUR, uplink.host.into(), Range::Four(uplink.subnet), beyond.own.map(IpAddr::from), beyond)
     }
 
-    fn six(uplink: Uplink, beyond: &Beyond) -> Self {
-        let own = beyond.own.map(|own| six::HOSTS.of(own).into());
-        Self::of(&text::SIX, six::UPLINK.of(uplink.host).into(), Range::Six(six::UPLINK), own, beyond)
+    fn six(uplink: Uplink, beyond: &RemoteHosts) -> Self {
+        let own = beyond.own.map(|own| ipv6::HOSTS.of(own).into());
+        Self::of(&text::SIX, ipv6::UPLINK.of(uplink.host).into(), Range::Six(ipv6::UPLINK), own, beyond)
     }
 
     fn of(
-        spelling: &'static text::Spelling,
+        spelling: &'static text::IpFamily,
         host: IpAddr,
         uplink: Range,
         own: Option<IpAddr>,
-        beyond: &Beyond,
+        beyond: &RemoteHosts,
     ) -> Self {
         let hosts = beyond.hosts.keys().copied().collect();
         let (together, internal, targets) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());

@@ -17,7 +17,7 @@ use super::{Router, Unrouted};
 use crate::{
     capacity,
     network::{
-        Network, NetworkError, six,
+        Network, NetworkError, ipv6,
         subnet::{self, Subnet},
     },
 };
@@ -25,7 +25,7 @@ use crate::{
 impl Network {
     /// Routes these networks to the router. Returns the subnets that conflict with an address or route of this host;
     /// the others are routed regardless.
-    pub(super) async fn lead_to(
+    pub(super) async fn route_networks(
         &self,
         router: &mut Router,
         networks: &BTreeMap<NetworkName, NetworkSettings>,
@@ -42,13 +42,13 @@ impl Network {
         for network in networks.values() {
             let Some(subnet) = network.ipv6 else { continue };
             let is_known = router.six.as_ref().is_some_and(|known| known.contains(&subnet));
-            match if is_known { None } else { self.who_has_six(subnet)? } {
+            match if is_known { None } else { self.ipv6_conflict(subnet)? } {
                 None => _ = six.insert(subnet),
                 Some(taken) => unrouted.extend(network.subnets.first().map(|own| (*own, taken))),
             }
         }
         if !six.is_empty() || router.six.is_some() {
-            self.route_six(router, &six).await?;
+            self.route_ipv6(router, &six).await?;
         }
         Ok(unrouted)
     }
@@ -77,19 +77,19 @@ impl Network {
     }
 
     /// Routes exactly these IPv6 subnets to the router.
-    pub(super) async fn route_six(&self, router: &mut Router, wanted: &BTreeSet<Subnet6>) -> Result<(), NetworkError> {
+    pub(super) async fn route_ipv6(&self, router: &mut Router, wanted: &BTreeSet<Subnet6>) -> Result<(), NetworkError> {
         let bridge = self.bridge().await?;
         let known = match router.six.take() {
             Some(known) => known,
             None => {
-                let uplinked = six::Uplinked { bridge, host: router.uplink.host, router: router.address };
-                self.connect_six(&router.netns, uplinked).await?;
+                let uplinked = ipv6::Uplinked { bridge, host: router.uplink.host, router: router.address };
+                self.connect_ipv6(&router.netns, uplinked).await?;
                 BTreeSet::new()
             }
         };
-        let way = |subnet: &Subnet6| six::destination(*subnet).gateway(six::UPLINK.of(router.address));
+        let way = |subnet: &Subnet6| ipv6::destination(*subnet).gateway(ipv6::UPLINK.of(router.address));
         let inside = &router.netns.netlink;
-        let nowhere = |subnet: &Subnet6| six::destination(*subnet).kind(RouteType::Unreachable);
+        let nowhere = |subnet: &Subnet6| ipv6::destination(*subnet).kind(RouteType::Unreachable);
         for subnet in wanted.difference(&known) {
             // Without this route, packets for unused addresses would loop between the host and the router.
             let routed = inside.set_route(nowhere(subnet)).await;
@@ -108,7 +108,7 @@ impl Network {
     }
 
     /// Returns an error value if another route of this host conflicts with the subnet.
-    fn who_has_six(&self, subnet: Subnet6) -> Result<Option<NetworkError>, NetworkError> {
+    fn ipv6_conflict(&self, subnet: Subnet6) -> Result<Option<NetworkError>, NetworkError> {
         let routes = capacity::routes6(&self.config.bridge).map_err(NetworkError::Routes)?;
         let taken = |Route6 { address, prefix, device }| {
             let (subnet, claim) = (subnet.to_string(), format!("the route {address}/{prefix}"));

@@ -25,12 +25,11 @@ use super::{
 };
 use crate::network::{
     Network, NetworkError,
-    directory::Beyond,
-    naming,
-    netlink::{self, Behind, Link, Netlink, Removals},
+    directory::RemoteHosts,
+    ifname, ipv6,
+    netlink::{self, Link, Netlink, Removals, TunnelEntries},
     netns,
-    secrecy::Key,
-    six,
+    wireguard_keys::Key,
 };
 
 pub(in crate::network) const DEVICE: &str = "rst0";
@@ -69,7 +68,7 @@ impl Network {
     pub(super) async fn reach(
         &self,
         router: &mut Router,
-        beyond: &Beyond,
+        beyond: &RemoteHosts,
         ways: &BTreeMap<IpAddr, IpAddr>,
     ) -> Result<(), NetworkError> {
         let key = self.key();
@@ -82,7 +81,7 @@ impl Network {
             Some(tunnel) if tunnel.is_for(own, beyond.port, beyond.encrypted) => tunnel,
             _ => self.open_tunnel(router, own, beyond.port, beyond.encrypted).await?,
         };
-        let known = tunnel.know_keys(key.as_ref(), beyond).await;
+        let known = tunnel.sync_keys(key.as_ref(), beyond).await;
         known.map_err(NetworkError::file("configure the peers of", wireguard::DEVICE))?;
         let updated = tunnel.follow(&router.netns.netlink, beyond, ways).await;
         updated.map_err(NetworkError::netlink("add the routes to the containers of other hosts"))?;
@@ -93,10 +92,10 @@ impl Network {
 
     /// Removes the stale routes and hosts that `reach` leaves. Call this only after the rules are updated: a freshly
     /// started agent may know fewer containers than its router, whose old rules would send packets nowhere.
-    pub(super) async fn forget_others(
+    pub(super) async fn prune_tunnel(
         &self,
         router: &mut Router,
-        beyond: &Beyond,
+        beyond: &RemoteHosts,
         ways: &BTreeMap<IpAddr, IpAddr>,
     ) -> Result<(), NetworkError> {
         let Some(mut tunnel) = router.tunnel.take() else { return Ok(()) };
@@ -139,11 +138,11 @@ impl Network {
         let removals = netns::within(&router.netns.file, || inside.removals()).and_then(|opened| opened);
         let removals = removals.map_err(NetworkError::Socket)?;
         if let Some(link) = known.filter(|link| was_encrypted == encrypted && is_of(link, own, port)) {
-            let six = six::is_there() && link.mtu.is_some_and(|mtu| mtu >= six::SMALLEST_MTU);
-            let Behind { hosts, broken, ways } = inside.behind(link.index, six).await.map_err(failed())?;
+            let six = ipv6::is_there() && link.mtu.is_some_and(|mtu| mtu >= ipv6::MIN_MTU);
+            let TunnelEntries { hosts, broken, ways } = inside.behind(link.index, six).await.map_err(failed())?;
             inside.spare_unmarked().await.map_err(failed())?;
             if six {
-                let _is_new = inside.add_address(link.index, six::next_hop(own), 64).await.map_err(failed())?;
+                let _is_new = inside.add_address(link.index, ipv6::next_hop(own), 64).await.map_err(failed())?;
             }
             return Ok(Tunnel {
                 own,
@@ -176,15 +175,15 @@ impl Network {
         let (path, value) = LOOSE;
         let loosened = netns::within(&router.netns.file, || fs::write(path, value)).and_then(|written| written);
         loosened.map_err(NetworkError::file("set", path))?;
-        let six = six::is_there() && mtu >= six::SMALLEST_MTU;
+        let six = ipv6::is_there() && mtu >= ipv6::MIN_MTU;
         if six {
-            six::enable_tunnel(&router.netns.file, DEVICE).map_err(NetworkError::file("turn on IPv6 for", DEVICE))?;
+            ipv6::enable_tunnel(&router.netns.file, DEVICE).map_err(NetworkError::file("turn on IPv6 for", DEVICE))?;
         }
         let steps = async {
             let index = inside.link(DEVICE).await?.ok_or(rtnetlink::Error::RequestFailed)?.index;
             let _is_new = inside.add_address(index, ADDRESS, 32).await?;
             if six {
-                let _is_new = inside.add_address(index, six::next_hop(own), 64).await?;
+                let _is_new = inside.add_address(index, ipv6::next_hop(own), 64).await?;
             }
             inside.forget_marks(None).await?;
             inside.spare_unmarked().await?;
@@ -199,7 +198,7 @@ impl Network {
             Some(Errno::EADDRINUSE) => NetworkError::TunnelTaken { port },
             _ => failed()(source),
         })?;
-        let Behind { hosts, broken, ways } = Behind::default();
+        let TunnelEntries { hosts, broken, ways } = TunnelEntries::default();
         Ok(Tunnel { own, port, wireguard, own_key, keys, index, six, hosts, broken, ways, removals })
     }
 }
@@ -212,7 +211,7 @@ async fn cut_off(inside: &Netlink) -> Result<(), NetworkError> {
 }
 
 fn is_of(link: &Link, own: Ipv4Addr, port: u16) -> bool {
-    link.is_up && link.mac == Some(naming::tunnel_mac(own)) && link.port == Some(port)
+    link.is_up && link.mac == Some(ifname::tunnel_mac(own)) && link.port == Some(port)
 }
 
 impl Tunnel {
@@ -235,7 +234,7 @@ impl Tunnel {
         if !self.removals.have_happened() {
             return true;
         }
-        let is_as_left = |behind: Behind| (&behind.hosts, &behind.ways) == (&self.hosts, &self.ways);
+        let is_as_left = |behind: TunnelEntries| (&behind.hosts, &behind.ways) == (&self.hosts, &self.ways);
         inside.behind(self.index, self.six).await.is_ok_and(is_as_left)
             && (self.wireguard.is_none() || wireguard::is_connected(inside, self.own).await.unwrap_or(false))
     }
@@ -250,7 +249,7 @@ impl Tunnel {
     }
 
     /// Updates the WireGuard keys and peers. A host's key changes when it reboots or rotates the key.
-    async fn know_keys(&mut self, own: Option<&Key>, beyond: &Beyond) -> std::io::Result<()> {
+    async fn sync_keys(&mut self, own: Option<&Key>, beyond: &RemoteHosts) -> std::io::Result<()> {
         let Some((wireguard, own)) = self.wireguard.as_ref().zip(own) else { return Ok(()) };
         let is_renewed = self.own_key != Some(own.public);
         if is_renewed {
@@ -271,7 +270,7 @@ impl Tunnel {
         }
         for (host, key) in &now {
             if is_renewed || self.keys.get(host).is_some_and(|former| former != key) {
-                wireguard.greet(key).await?;
+                wireguard.start_handshake(key).await?;
             }
         }
         (self.own_key, self.keys) = (Some(own.public), now);
@@ -282,7 +281,7 @@ impl Tunnel {
     async fn follow(
         &mut self,
         inside: &Netlink,
-        beyond: &Beyond,
+        beyond: &RemoteHosts,
         ways: &BTreeMap<IpAddr, IpAddr>,
     ) -> Result<(), rtnetlink::Error> {
         for host in beyond.hosts.keys() {
@@ -304,7 +303,7 @@ impl Tunnel {
     async fn forget(
         &mut self,
         inside: &Netlink,
-        beyond: &Beyond,
+        beyond: &RemoteHosts,
         ways: &BTreeMap<IpAddr, IpAddr>,
     ) -> Result<(), rtnetlink::Error> {
         for container in self.ways.keys().copied().collect::<Vec<_>>() {
@@ -337,7 +336,7 @@ fn unfit<E>(_: E) -> rtnetlink::Error {
 
 /// The next hop of each remote container. Containers on networks with IPv6 get one for each IP version.
 pub(super) fn ways<'a>(
-    beyond: &Beyond,
+    beyond: &RemoteHosts,
     networks: impl Iterator<Item = &'a NetworkSettings> + Clone,
 ) -> BTreeMap<IpAddr, IpAddr> {
     let with_six: Vec<_> = networks.filter_map(|network| Some((network, network.ipv6?))).collect();
@@ -345,7 +344,7 @@ pub(super) fn ways<'a>(
     for (container, host) in &beyond.ways {
         ways.insert((*container).into(), (*host).into());
         if let Some((_, subnet)) = with_six.iter().find(|(network, _)| network.has(*container)) {
-            ways.insert(subnet.of(*container).into(), six::next_hop(*host).into());
+            ways.insert(subnet.of(*container).into(), ipv6::next_hop(*host).into());
         }
     }
     ways

@@ -22,11 +22,10 @@ use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessag
 use tokio::runtime::Handle;
 
 use crate::network::{
-    NetworkError,
+    NetworkError, ipv6,
     netlink::Netlink,
     netns::{self, Netns},
-    secrecy::{INSIDE, Key},
-    six,
+    wireguard_keys::{INSIDE, Key},
 };
 
 pub(super) const DEVICE: &str = "rstw";
@@ -56,7 +55,7 @@ impl Wireguard {
             made.map_err(failed())?;
         }
         let configured = async {
-            six::enable_tunnel(&router.file, DEVICE)?;
+            ipv6::enable_tunnel(&router.file, DEVICE)?;
             let this = Self(open_within(&router.file)?);
             let attributes = vec![WireguardAttribute::PrivateKey(key.private), WireguardAttribute::ListenPort(port)];
             this.set(attributes).await.map(|()| this)
@@ -66,7 +65,7 @@ impl Wireguard {
             let index = inside.link(DEVICE).await?.ok_or(rtnetlink::Error::RequestFailed)?.index;
             let _is_new = inside.add_address(index, INSIDE.of(own), 128).await?;
             inside.set_up(index).await?;
-            inside.set_route(six::destination(INSIDE).output_interface(index)).await
+            inside.set_route(ipv6::destination(INSIDE).output_interface(index)).await
         };
         steps.await.map_err(failed())?;
         Ok(this)
@@ -79,7 +78,7 @@ impl Wireguard {
 
     /// Starts a handshake immediately, by enabling keepalives briefly. Otherwise packets would wait five seconds after
     /// a failed handshake.
-    pub(super) async fn greet(&self, key: &TunnelKey) -> io::Result<()> {
+    pub(super) async fn start_handshake(&self, key: &TunnelKey) -> io::Result<()> {
         for seconds in [1, 0] {
             let keepalive = WireguardPeerAttribute::PersistentKeepalive(seconds);
             self.set_peer(vec![WireguardPeerAttribute::PublicKey(key.0), keepalive]).await?;
@@ -172,7 +171,7 @@ fn open_within(netns: &File) -> io::Result<GenetlinkHandle> {
 /// The inner tunnel's MTU, which is at least the IPv6 minimum. On a path with a smaller MTU, WireGuard's packets are
 /// fragmented.
 pub(super) fn mtu_within(mtu: u32) -> u32 {
-    mtu.saturating_sub(OVERHEAD + TUNNEL).max(six::SMALLEST_MTU)
+    mtu.saturating_sub(OVERHEAD + TUNNEL).max(ipv6::MIN_MTU)
 }
 
 /// A host's tunnel endpoint inside WireGuard.

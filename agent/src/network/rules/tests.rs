@@ -56,7 +56,7 @@ add rule ip roster published tcp dport 8080 dnat to numgen inc mod 3 map { 0 : 1
 add rule ip roster published udp dport 53 dnat to 10.42.0.5:80
 "#;
     let hosts = [Ipv4Addr::new(10, 0, 0, 2), Ipv4Addr::new(10, 0, 0, 3)].into();
-    let hosts = Tunnelled { port: 7640, hosts };
+    let hosts = TunnelPeers { port: 7640, hosts };
     assert_eq!(scope().full(&ports, Some(&hosts)), expected);
 }
 

@@ -17,7 +17,7 @@ use super::{
 
 const WEB: Ipv4Addr = Ipv4Addr::new(10, 201, 1, 11);
 const SERVICE: Ipv4Addr = Ipv4Addr::new(10, 201, 1, 200);
-const PATIENCE: Duration = Duration::from_secs(20);
+const IO_TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) const ROUNDS: u64 = 500;
 
 /// Both ends of one connection.
@@ -27,14 +27,14 @@ impl Line {
     /// Connects through an address that forwards to port 90 in `to`.
     pub(super) fn open(from: &Path, to: &Path, address: (Ipv4Addr, u16)) -> Self {
         let listener = within(to, || TcpListener::bind("0.0.0.0:90").unwrap());
-        let client = within(from, move || TcpStream::connect_timeout(&address.into(), PATIENCE).unwrap());
+        let client = within(from, move || TcpStream::connect_timeout(&address.into(), IO_TIMEOUT).unwrap());
         let server = listener.accept().unwrap().0;
         // Closing would not free the port while another test's child process holds a copy of the descriptor, until it
         // execs.
         shutdown(listener.as_raw_fd(), Shutdown::Both).unwrap();
         for end in [&client, &server] {
-            end.set_read_timeout(Some(PATIENCE)).unwrap();
-            end.set_write_timeout(Some(PATIENCE)).unwrap();
+            end.set_read_timeout(Some(IO_TIMEOUT)).unwrap();
+            end.set_write_timeout(Some(IO_TIMEOUT)).unwrap();
         }
         Self(client, server)
     }
@@ -172,7 +172,7 @@ fn a_router_that_tracks_many_connections_gives_up_on_silent_ones_sooner() {
             let path = format!("/proc/sys/net/netfilter/nf_conntrack_{name}");
             within(&router, || fs::read_to_string(path).unwrap().trim().parse().unwrap())
         };
-        network.tend_fast_path().await.unwrap();
+        network.reconcile_fast_path().await.unwrap();
         assert_eq!(setting("tcp_timeout_unacknowledged"), 2 * 24 * 60 * 60);
 
         // Set a timeout longer than it takes to create the flows.
@@ -186,7 +186,7 @@ fn a_router_that_tracks_many_connections_gives_up_on_silent_ones_sooner() {
                 socket.send_to(b"", (WEB, port)).unwrap();
             }
         });
-        network.tend_fast_path().await.unwrap();
+        network.reconcile_fast_path().await.unwrap();
         assert_eq!(setting("tcp_timeout_unacknowledged"), 300, "{} of {flows}", setting("count"));
     });
 }

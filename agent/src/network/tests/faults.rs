@@ -5,7 +5,7 @@ use std::time::Duration;
 use roster_model::{fault::Slowness, id::FaultId};
 
 use super::*;
-use crate::network::Disturbance;
+use crate::network::NetworkFault;
 
 const LASTS: Duration = Duration::from_millis(700);
 
@@ -26,13 +26,13 @@ fn a_cut_expires_without_an_agent_and_spares_local_traffic() {
         assert_eq!(from_neighbour().unwrap().0, "a");
 
         for from in [vec![], vec![NEIGHBOUR.into()]] {
-            let cut = Disturbance::Cut(from);
+            let cut = NetworkFault::Cut(from);
             network.try_fault(&fault("1a"), &cut, LASTS).await.unwrap();
             assert_eq!(from_neighbour().unwrap().0, "a", "it was only tried");
             network.begin_fault(&fault("1a"), &cut, 10 * LASTS).await.unwrap();
             assert_eq!(from_neighbour().unwrap_err().kind(), io::ErrorKind::TimedOut);
             // The host and its containers still reach each other, and the repair leaves the fault alone.
-            assert_eq!(network.mend().await.unwrap(), [""; 0]);
+            assert_eq!(network.repair().await.unwrap(), [""; 0]);
             assert_eq!(ask(LOCALHOST, 8080).unwrap().0, "a");
             assert_eq!(within(&b.netns, move || ask(address, 80)).unwrap().0, "a");
             assert_eq!(network.faults().await.unwrap(), [fault("1a")]);
@@ -62,7 +62,7 @@ fn packets_are_late_for_a_while() {
             begun.elapsed()
         };
         let delay = Duration::from_millis(300);
-        let late = Disturbance::Slow(Slowness { delay, ..Slowness::default() });
+        let late = NetworkFault::Slow(Slowness { delay, ..Slowness::default() });
         if let Err(refused) = network.try_fault(&fault("1a"), &late, LASTS).await {
             assert!(refused.to_string().starts_with("this kernel has no netem (sch_netem)"), "{refused}");
             assert!(!run("tc qdisc show").contains("f10a"));
@@ -83,7 +83,7 @@ fn packets_are_late_for_a_while() {
 fn faults_end_early_and_go_with_the_network() {
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
-        let slow = |slowness| Disturbance::Slow(slowness);
+        let slow = |slowness| NetworkFault::Slow(slowness);
         let lossy = slow(Slowness { loss: 1_000_000, rate: Some(8_000), ..Slowness::default() });
         let neighbour = neighbour(&dir).await;
         serve(&neighbour, 80, "neighbour");

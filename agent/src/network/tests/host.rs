@@ -26,7 +26,7 @@ pub(super) const LOCALHOST: Ipv4Addr = Ipv4Addr::LOCALHOST;
 pub(super) const WIRE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
 pub(super) const NEIGHBOUR: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 2);
 
-const PATIENCE: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for changes that happen in the background.
 const DEADLINE: Duration = Duration::from_secs(30);
 
@@ -49,7 +49,7 @@ pub(in crate::network) fn on_a_host<F: Future<Output = ()>>(test: impl FnOnce(Pa
         drop(runtime);
         // Also stop a second host's DNS server, if the test has one.
         for run_dir in ["run", "there/run"] {
-            names::process::end(&directory.path().join(run_dir).join("router")).unwrap();
+            dns::process::end(&directory.path().join(run_dir).join("router")).unwrap();
         }
         nix::mount::umount2(directory.path(), nix::mount::MntFlags::MNT_DETACH).unwrap();
         if let Err(panic) = outcome {
@@ -73,7 +73,7 @@ pub(super) fn config(run_dir: &Path) -> NetworkConfig {
     }
 }
 
-/// The command that runs this test binary with only [`super::names::the_name_server`].
+/// The command that runs this test binary with only [`super::dns::the_name_server`].
 pub(super) fn name_server() -> Vec<OsString> {
     let arguments = ["--ignored", "--exact", "--nocapture", "network::tests::names::the_name_server"];
     std::iter::once(std::env::current_exe().unwrap().into()).chain(arguments.map(Into::into)).collect()
@@ -145,7 +145,7 @@ pub(super) fn serve(netns: &Path, port: u16, name: &'static str) {
 }
 
 /// Like `serve`, but for both IPv6 and IPv4, and only TCP.
-pub(super) fn serve_six(netns: &Path, port: u16, name: &'static str) {
+pub(super) fn serve_ipv6(netns: &Path, port: u16, name: &'static str) {
     let tcp = within(netns, move || TcpListener::bind(("::", port)).unwrap());
     thread::spawn(move || {
         for stream in tcp.incoming() {
@@ -158,8 +158,8 @@ pub(super) fn serve_six(netns: &Path, port: u16, name: &'static str) {
 
 /// Connects and reads the response: the server's name and the client address that it saw.
 pub(super) fn ask(address: impl Into<IpAddr>, port: u16) -> io::Result<(String, String)> {
-    let mut stream = TcpStream::connect_timeout(&SocketAddr::new(address.into(), port), PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    let mut stream = TcpStream::connect_timeout(&SocketAddr::new(address.into(), port), REQUEST_TIMEOUT)?;
+    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
     let (name, peer) = text.split_once(' ').ok_or_else(|| io::Error::other("no answer"))?;
@@ -168,7 +168,7 @@ pub(super) fn ask(address: impl Into<IpAddr>, port: u16) -> io::Result<(String, 
 
 pub(super) fn ask_udp(socket: &UdpSocket, address: impl Into<IpAddr>, port: u16) -> io::Result<String> {
     socket.connect((address.into(), port))?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(REQUEST_TIMEOUT))?;
     socket.send(b"?")?;
     let mut buffer = [0; 64];
     let length = socket.recv(&mut buffer)?;

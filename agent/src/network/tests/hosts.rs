@@ -28,7 +28,7 @@ pub(super) fn stage(own: Ipv4Addr, other: Ipv4Addr, ways: &[[u8; 4]]) -> Stage {
     let ways = ways.iter().map(|container| ((*container).into(), other)).collect();
     let host = Host { node: "other".parse().unwrap(), silent: false, key: None };
     let hosts = [(other, host)].into();
-    stage.0.beyond = Beyond { own: Some(own), port: TUNNEL_PORT, hosts, ways, ..Beyond::default() };
+    stage.0.beyond = RemoteHosts { own: Some(own), port: TUNNEL_PORT, hosts, ways, ..RemoteHosts::default() };
     stage
 }
 
@@ -76,7 +76,7 @@ fn containers_of_two_hosts_reach_each_other() {
             stage.0.replicas.push(Arc::new(replica("s/client", CLIENT)));
             network.arrange(&stage.0).await.unwrap();
             serve(&web, 80, "web");
-            serve_six(&web, 81, "web");
+            serve_ipv6(&web, 81, "web");
             web
         });
         let network = Network::open(config(&dir)).await.unwrap();
@@ -93,7 +93,7 @@ fn containers_of_two_hosts_reach_each_other() {
                 UdpSocket::bind("0.0.0.0:0").unwrap().send_to(word, (Ipv4Addr::from(CLIENT), 82)).unwrap()
             })
         };
-        let strangers = Beyond { hosts: BTreeMap::new(), ways: BTreeMap::new(), ..stage.0.beyond.clone() };
+        let strangers = RemoteHosts { hosts: BTreeMap::new(), ways: BTreeMap::new(), ..stage.0.beyond.clone() };
         let beyond = std::mem::replace(&mut stage.0.beyond, strangers);
         network.arrange(&stage.0).await.unwrap();
         sends(b"stranger");
@@ -192,7 +192,7 @@ add rule ip closed input udp dport 7640 drop";
             "ip link set rst0 down; ip link set rst0 up",
             "ip route delete 10.201.1.11",
             "ip -6 route delete fd12:3456:789a::ac9:10b",
-            &format!("ip route flush table {}", naming::mark(NEIGHBOUR)),
+            &format!("ip route flush table {}", ifname::mark(NEIGHBOUR)),
             "ip rule delete priority 1",
             "ip rule delete priority 2",
             "ip -6 rule delete priority 1",
@@ -200,14 +200,14 @@ add rule ip closed input udp dport 7640 drop";
             "ip neighbour delete 198.51.100.2 dev rst0",
             &format!(
                 "bridge fdb delete {} dev rst0",
-                naming::tunnel_mac(NEIGHBOUR).map(|b| format!("{b:02x}")).join(":")
+                ifname::tunnel_mac(NEIGHBOUR).map(|b| format!("{b:02x}")).join(":")
             ),
         ] {
             netns::within(&fs::File::open(&router).unwrap(), || damage.split("; ").for_each(|step| drop(run(step))))
                 .unwrap();
-            assert_eq!(second.mend_router().await.unwrap(), ["the tunnel to other hosts was missing"], "{damage}");
+            assert_eq!(second.repair_router().await.unwrap(), ["the tunnel to other hosts was missing"], "{damage}");
             assert_eq!(asks(&client, WEB, 80), seen(CLIENT), "{damage}");
-            assert_eq!(second.mend_router().await.unwrap(), [""; 0], "{damage}");
+            assert_eq!(second.repair_router().await.unwrap(), [""; 0], "{damage}");
             assert_eq!(leading(&router), leading_before, "{damage}");
         }
         assert!(run("nft list tables").contains("table ip other"));
@@ -237,7 +237,7 @@ fn a_host_that_cannot_open_its_tunnel_has_a_warning_until_it_can() {
         let warning = network.probe().await.unwrap().unwrap();
         assert!(warning.contains("cannot reach each other") && warning.contains("7640"), "{warning}");
         drop(other_program);
-        network.mend_router().await.unwrap();
+        network.repair_router().await.unwrap();
         assert_eq!(network.probe().await.unwrap(), None);
     });
 }
@@ -282,8 +282,8 @@ fn a_connection_from_a_host_that_is_only_just_known_succeeds() {
         let connect = || io::read_to_string(TcpStream::connect_timeout(&(WIRE, 8080).into(), Duration::from_secs(20))?);
         let client = std::thread::spawn(move || within(&there, connect));
         until("the first packet", || !nft("list chain ip roster way_back".into()).contains("packets 0 ")).await;
-        let mac = naming::tunnel_mac(WIRE).map(|byte| format!("{byte:02x}")).join(":");
-        nft(format!("add element ip roster host_marks {{ {mac} : {} }}", naming::mark(WIRE)));
+        let mac = ifname::tunnel_mac(WIRE).map(|byte| format!("{byte:02x}")).join(":");
+        nft(format!("add element ip roster host_marks {{ {mac} : {} }}", ifname::mark(WIRE)));
         assert_eq!(client.join().unwrap().unwrap(), format!("web {NEIGHBOUR}"));
     });
 }
@@ -325,7 +325,7 @@ fn a_smaller_path_mtu_between_hosts_loses_nothing() {
         let mut stage = stage(WIRE, FAR, &[WEB]);
         let client = stage.join(&network, "s/client.1", &[("front", CLIENT[3])]).await;
         network.arrange(&stage.0).await.unwrap();
-        network.tend_fast_path().await.unwrap();
+        network.reconcile_fast_path().await.unwrap();
 
         // Transfer in both directions at once.
         let exchange = |mut stream: TcpStream| {
@@ -350,7 +350,7 @@ fn a_smaller_path_mtu_between_hosts_loses_nothing() {
         within(&dir.join("run/router/netns"), || {
             ["add", "delete"].map(|verb| run(&format!("ip rule {verb} priority 9")))
         });
-        assert_eq!(network.mend_router().await.unwrap(), [""; 0]);
+        assert_eq!(network.repair_router().await.unwrap(), [""; 0]);
     });
 }
 
@@ -420,9 +420,9 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
             "ip address flush dev rstw",
         ] {
             within(&dir.join("run/router/netns"), || damage.split("; ").for_each(|step| drop(run(step))));
-            assert_eq!(second.mend_router().await.unwrap(), ["the tunnel to other hosts was missing"], "{damage}");
+            assert_eq!(second.repair_router().await.unwrap(), ["the tunnel to other hosts was missing"], "{damage}");
             until(damage, || within(&client, || ask(WEB, 80).is_ok())).await;
-            assert_eq!(second.mend_router().await.unwrap(), [""; 0], "{damage}");
+            assert_eq!(second.repair_router().await.unwrap(), [""; 0], "{damage}");
         }
 
         // Rotate the key during a connection.
@@ -433,7 +433,7 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
         second.arrange(&stage.0).await.unwrap();
         second.announce_next_key().await.unwrap();
         assert_eq!(*second.public_key().borrow(), Some(own_key), "who is Down is not known without a controller");
-        second.session().send_replace(Some(tokio::time::Instant::now() - secrecy::SETTLED));
+        second.session().send_replace(Some(tokio::time::Instant::now() - wireguard_keys::SETTLED));
         second.announce_next_key().await.unwrap();
         let next_key = second.public_key().borrow().unwrap();
         assert_ne!(next_key, own_key);

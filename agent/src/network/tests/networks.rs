@@ -58,9 +58,9 @@ impl Stage {
         let leg = |(on, last): &(&str, u8)| {
             let settings = self.0.networks[&name(on)].settings.clone();
             let [a, b, c, _] = settings.gateway.octets();
-            Leg { network: name(on), address: Ipv4Addr::new(a, b, c, *last), settings }
+            NetworkEndpoint { network: name(on), address: Ipv4Addr::new(a, b, c, *last), settings }
         };
-        let legs: Vec<Leg> = on.iter().map(leg).collect();
+        let legs: Vec<NetworkEndpoint> = on.iter().map(leg).collect();
         let (service, _) = replica.rsplit_once('.').unwrap();
         let service: ServiceId = service.parse().unwrap();
         let attachment =
@@ -247,9 +247,9 @@ fn another_agent_changes_nothing_and_what_is_taken_away_comes_back() {
         assert!(answers());
         drop(first);
         let second = Network::open(config(&dir)).await.unwrap();
-        second.take_back_router().await.unwrap();
+        second.adopt_router().await.unwrap();
         assert!(answers(), "before the new agent knows what is wanted");
-        assert_eq!(second.mend_router().await.unwrap(), [""; 0]);
+        assert_eq!(second.repair_router().await.unwrap(), [""; 0]);
         second.bridge().await.unwrap();
         second.arrange(&stage.0).await.unwrap();
         assert_eq!(dump(), before);
@@ -265,10 +265,10 @@ fn another_agent_changes_nothing_and_what_is_taken_away_comes_back() {
                 true => within(&router, move || run(damage)),
                 false => run(damage),
             };
-            let mended = [second.mend().await.unwrap(), second.mend_router().await.unwrap()].concat();
+            let mended = [second.repair().await.unwrap(), second.repair_router().await.unwrap()].concat();
             assert!(!mended.is_empty(), "{damage}");
             assert!(answers() && ask([10, 201, 1, 200], 80).is_ok(), "after {damage}: {mended:?}");
-            assert_eq!(second.mend_router().await.unwrap(), [""; 0], "after {damage}");
+            assert_eq!(second.repair_router().await.unwrap(), [""; 0], "after {damage}");
         }
 
         second.detach(&task("s-web-1")).await.unwrap();
@@ -290,7 +290,7 @@ fn a_hundred_join_at_once() {
         let tasks: Vec<_> = (0..100).map(|number| task(&format!("t{number:03}"))).collect();
         let legs = (100..200).map(|last| {
             let (network, settings) = (name("front"), settings.clone());
-            [Leg { network, address: [10, 201, 1, last].into(), settings }]
+            [NetworkEndpoint { network, address: [10, 201, 1, last].into(), settings }]
         });
         let legs: Vec<_> = legs.collect();
         let names = Names::default();
@@ -318,7 +318,7 @@ fn a_subnet_that_the_host_uses_is_refused_with_a_clear_error() {
         {
             let mut settings = view(number, &[]).settings;
             settings.ipv6 = ipv6.map(|subnet| subnet.parse().unwrap());
-            let leg = Leg { network: name("front"), address: [10, 201, number, 11].into(), settings };
+            let leg = NetworkEndpoint { network: name("front"), address: [10, 201, number, 11].into(), settings };
             let joined = network.join(&task("a"), "s", &[leg], &Names::default()).await;
             let error = joined.unwrap_err().to_string();
             assert!(error.contains(&format!("route {route} on uplink0")) && error.contains("`subnet`"), "{error}");

@@ -18,7 +18,7 @@ use roster_model::{
 
 use super::Partner;
 use crate::{
-    network::{Beyond, Directory, Host, Replica},
+    network::{Directory, Host, RemoteHosts, Replica},
     reconcile::{local::Local, step::Step},
     runtime::{Exposure, Phase, Publication},
 };
@@ -102,9 +102,9 @@ fn beyond(
     alone: &BTreeSet<PortKey>,
     ports: &mut Ports,
     replicas: &mut Vec<Arc<Replica>>,
-) -> Beyond {
+) -> RemoteHosts {
     let hosts = &remote.hosts;
-    let beyond = Beyond { port: hosts.port, encrypted: hosts.encrypted, ..Beyond::default() };
+    let beyond = RemoteHosts { port: hosts.port, encrypted: hosts.encrypted, ..RemoteHosts::default() };
     let (mut beyond, mut shared, mut silent) = (beyond, Ports::new(), Ports::new());
     // Without a tunnel address, this host cannot reach any other.
     let Some(own) = remote.hosts.own else { return beyond };

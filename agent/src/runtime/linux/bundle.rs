@@ -13,7 +13,7 @@
 //! Deliberately absent: a devices cgroup if the spec names no devices (every mount is `nodev` and `/dev` has only the
 //! harmless ones), and cgroup v1 mounts below `/sys/fs/cgroup` of unprivileged containers.
 
-mod described;
+mod cdi_edits;
 mod limits;
 mod profile;
 mod rights;
@@ -203,7 +203,7 @@ fn build(contents: &Contents<'_>) -> Result<Spec, BundleError> {
         .linux(linux)
         .build()?;
     spec.set_domainname(task.names.domainname.clone());
-    spec.set_hooks(described::hooks(&contents.cdi.hooks)?);
+    spec.set_hooks(cdi_edits::hooks(&contents.cdi.hooks)?);
     Ok(spec)
 }
 
@@ -337,7 +337,7 @@ fn mounts(contents: &Contents<'_>) -> Result<Vec<OciMount>, OciSpecError> {
     for mount in wanted {
         mounts.push(of_task(mount, rights, contents.volumes)?);
     }
-    mounts.extend(described::mounts(&contents.cdi.mounts)?);
+    mounts.extend(cdi_edits::mounts(&contents.cdi.mounts)?);
     // Mount secrets and configs last, because their mount points may be inside a volume.
     for (source, target) in contents.kept {
         // A bind mount inherits `noexec` from its source, and Debian and Ubuntu mount /run with it.

@@ -15,12 +15,12 @@
 //! lock per task, so that creation and removal never overlap. Operations block on the kernel only briefly, and run on
 //! tokio's blocking threads.
 
+pub(super) mod create;
 mod inside;
 pub mod kept;
-mod life;
-pub(super) mod making;
+mod lifecycle;
 mod removal;
-mod squeeze;
+mod throttle;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -42,7 +42,7 @@ use roster_runtime::{
     signal,
 };
 use roster_shim::{
-    foreign::ForeignRuntime,
+    external_runtime::ExternalRuntime,
     record::{BundleDir, Running},
     report::cause,
 };
@@ -60,14 +60,14 @@ use super::{
 use crate::{
     cdi::Cdi,
     clock::{self, BootTime},
-    files::Files,
     runtime::{Ended, Exit, Observed, Phase, RuntimeError, Started},
+    secrets::Files,
 };
 
 /// Maximum number of concurrent container starts. More would only contend for CPUs and kernel locks.
 const START_CONCURRENCY: usize = 8;
 /// Clock ticks per second if `sysconf` fails. This is the value on nearly all systems.
-const USUAL_TICKS: u64 = 100;
+const DEFAULT_CLOCK_TICKS: u64 = 100;
 
 /// Where an agent's containers are stored. Agents with different directories and cgroup parents do not interfere.
 #[derive(Clone, Debug)]
@@ -82,7 +82,7 @@ pub struct ContainersConfig {
     /// Path of the `roster-shim` executable.
     pub shim: PathBuf,
     /// External OCI runtimes that services may select, by name.
-    pub runtimes: BTreeMap<String, ForeignRuntime>,
+    pub runtimes: BTreeMap<String, ExternalRuntime>,
     /// The CDI devices that services may request by name.
     pub cdi: Arc<Cdi>,
     /// Default disk limit of a container in bytes; `None`: no limit.
@@ -152,7 +152,7 @@ impl Containers {
         for dir in data.iter().chain([&config.run_dir.join("tasks"), &disks.0]) {
             private_dir(dir).map_err(failed(format!("create the directory {}", dir.display())))?;
         }
-        if let Some(reason) = config.disk.and_then(|_| disk::unable()) {
+        if let Some(reason) = config.disk.and_then(|_| disk::unsupported_reason()) {
             return Err(OpenError::new("limit containers' files (--container-disk)".to_owned(), reason));
         }
         let base = config.data_dir.join("base");
@@ -183,7 +183,7 @@ impl Containers {
             busy: Mutex::default(),
             inspected: watch::Sender::default(),
         };
-        let readied = containers.ready_kept().and_then(|()| containers.make_room());
+        let readied = containers.recover_kept().and_then(|()| containers.evict_kept());
         readied.map_err(|error| OpenError::new("prepare the kept containers".to_owned(), error))?;
         Ok(containers)
     }
@@ -284,7 +284,7 @@ impl From<Running> for Started {
 /// A process's start time according to the kernel, accurate to a clock tick. It needs no record and cannot be changed.
 fn begun(process: Identity) -> BootTime {
     let ticks = sysconf(SysconfVar::CLK_TCK).ok().flatten().and_then(|ticks| u64::try_from(ticks).ok());
-    BootTime(Duration::from_millis(process.start.saturating_mul(1000) / ticks.unwrap_or(USUAL_TICKS).max(1)))
+    BootTime(Duration::from_millis(process.start.saturating_mul(1000) / ticks.unwrap_or(DEFAULT_CLOCK_TICKS).max(1)))
 }
 
 fn stop_signal(spec: &oci_spec::runtime::Spec) -> Result<i32, RuntimeError> {

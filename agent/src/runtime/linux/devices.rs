@@ -14,11 +14,11 @@ use roster_runtime::error::{StartError, Step};
 use crate::cdi::{DeviceNode, NodeKind};
 
 /// Maximum number of device nodes per container. A large host has a few hundred in total.
-const MOST: usize = 4096;
+const MAX_DEVICES: usize = 4096;
 /// Maximum depth of a device directory. `/dev/bus/usb/001` is one of the deepest.
-const DEEPEST: usize = 8;
+const MAX_DEPTH: usize = 8;
 /// Entries of the host's `/dev` that are not passed through, because each container has its own or must not have them.
-const NOT_HANDED_ON: [&str; 9] = ["pts", "ptmx", "shm", "fd", "mqueue", "console", ".lxc", ".lxd-mounts", ".udev"];
+const EXCLUDED_ENTRIES: [&str; 9] = ["pts", "ptmx", "shm", "fd", "mqueue", "console", ".lxc", ".lxd-mounts", ".udev"];
 const ALL_ACCESS: &str = "rwm";
 
 /// The host devices that a task needs.
@@ -49,7 +49,7 @@ impl HostDevices {
     pub fn of(task: &TaskSpec, described: &[DeviceNode]) -> Result<Self, StartError> {
         let mut devices = Self::default();
         if task.rights.privileged {
-            devices.add_below(Path::new("/dev"), Path::new("/dev"), ALL_ACCESS, DEEPEST)?;
+            devices.add_below(Path::new("/dev"), Path::new("/dev"), ALL_ACCESS, MAX_DEPTH)?;
         }
         for device in &task.rights.devices {
             devices.add(&device.source, &device.target, &device.access)?;
@@ -61,7 +61,7 @@ impl HostDevices {
         let rates = [&block.read_bps, &block.write_bps, &block.read_iops, &block.write_iops];
         for path in block.device_weights.keys().chain(rates.iter().flat_map(|map| map.keys())) {
             let what = || format!("limiting the device {}", path.display());
-            let node = look_at(path).map_err(|error| StartError::impossible(what(), error.to_string()))?;
+            let node = device_at(path).map_err(|error| StartError::impossible(what(), error.to_string()))?;
             let node = node.filter(|node| node.is_block);
             let node = node.ok_or_else(|| StartError::impossible(what(), "it is not a block device on this node"))?;
             devices.block.insert(path.clone(), (node.major, node.minor));
@@ -73,11 +73,11 @@ impl HostDevices {
     fn add(&mut self, source: &Path, target: &Path, access: &str) -> Result<(), StartError> {
         let what = || format!("giving the container the device {}", source.display());
         let unfit = |reason: String| StartError::impossible(what(), reason);
-        match look_at(source).map_err(|error| unfit(format!("this node has no such device: {error}")))? {
+        match device_at(source).map_err(|error| unfit(format!("this node has no such device: {error}")))? {
             Some(node) => self.push(HostDevice { target: target.to_owned(), access: access.to_owned(), ..node }),
             None if source.is_dir() => {
                 let before = self.nodes.len();
-                self.add_below(source, target, access, DEEPEST)?;
+                self.add_below(source, target, access, MAX_DEPTH)?;
                 if self.nodes.len() == before {
                     return Err(unfit("the directory has no devices in it".to_owned()));
                 }
@@ -94,7 +94,7 @@ impl HostDevices {
             _ => {
                 let source = host_path.as_ref().unwrap_or(path);
                 let what = || format!("giving the container the device {}", source.display());
-                let node = look_at(source).map_err(|error| StartError::impossible(what(), error.to_string()))?;
+                let node = device_at(source).map_err(|error| StartError::impossible(what(), error.to_string()))?;
                 let node = node.ok_or_else(|| StartError::impossible(what(), "it is not a device"))?;
                 (node.is_block, node.major, node.minor)
             }
@@ -124,7 +124,7 @@ impl HostDevices {
         entries.sort_unstable_by_key(fs::DirEntry::file_name);
         for entry in entries {
             let name = entry.file_name();
-            if NOT_HANDED_ON.iter().any(|not| name == *not) {
+            if EXCLUDED_ENTRIES.iter().any(|not| name == *not) {
                 continue;
             }
             let kind = entry.file_type().step(step)?;
@@ -132,7 +132,7 @@ impl HostDevices {
                 self.add_below(&entry.path(), &target.join(&name), access, levels - 1)?;
             } else if kind.is_block_device() || kind.is_char_device() {
                 // Ignore errors: the device may have been unplugged in the meantime.
-                if let Ok(Some(node)) = look_at(&entry.path()) {
+                if let Ok(Some(node)) = device_at(&entry.path()) {
                     self.push(HostDevice { target: target.join(&name), access: access.to_owned(), ..node })?;
                 }
             }
@@ -143,8 +143,11 @@ impl HostDevices {
     fn push(&mut self, device: HostDevice) -> Result<(), StartError> {
         // A later device wins, so an explicit one overrides those of a privileged container.
         self.nodes.retain(|other| other.target != device.target);
-        if self.nodes.len() >= MOST {
-            return Err(StartError::impossible("giving the container devices", format!("there are more than {MOST}")));
+        if self.nodes.len() >= MAX_DEVICES {
+            return Err(StartError::impossible(
+                "giving the container devices",
+                format!("there are more than {MAX_DEVICES}"),
+            ));
         }
         self.nodes.push(device);
         Ok(())
@@ -152,7 +155,7 @@ impl HostDevices {
 }
 
 /// Returns the device at a path, following symlinks, or `None` if it is not a device.
-fn look_at(path: &Path) -> io::Result<Option<HostDevice>> {
+fn device_at(path: &Path) -> io::Result<Option<HostDevice>> {
     let found = fs::metadata(path)?;
     let is_block = found.file_type().is_block_device();
     if !is_block && !found.file_type().is_char_device() {

@@ -30,7 +30,7 @@ use roster_model::{
     id::TaskId,
 };
 use roster_runtime::sys;
-use roster_shim::foreign::PATH;
+use roster_shim::external_runtime::PATH;
 
 use super::failure::failed;
 use crate::runtime::RuntimeError;
@@ -58,13 +58,13 @@ const MOUNT_OPTIONS: &str = "discard,noinit_itable";
 /// Retries for attaching a loop device, because other programs on the host compete for free ones.
 const ATTEMPTS: u32 = 32;
 /// Maximum number of bytes read from the error output of mkfs.
-const MOST_SAID: u64 = 1024;
+const MAX_STDERR_BYTES: u64 = 1024;
 
 #[derive(Debug)]
 pub(super) struct Disks(pub(super) PathBuf);
 
 /// Returns the reason why this host cannot apply disk limits, or `None` if it can.
-pub(super) fn unable() -> Option<String> {
+pub(super) fn unsupported_reason() -> Option<String> {
     let installed = PATH.split(':').any(|dir| Path::new(dir).join(MKFS).exists());
     if !installed {
         return Some(format!("there is no {MKFS} on this node: install e2fsprogs"));
@@ -84,7 +84,7 @@ impl Disks {
 
     /// Mounts a new, empty file system of that size at `at`, an empty directory.
     pub(super) fn make(&self, task: &TaskId, size: u64, at: &Path) -> Result<(), RuntimeError> {
-        if let Some(reason) = unable() {
+        if let Some(reason) = unsupported_reason() {
             let what = format!("limiting its files to {}", Bytes(size));
             let reason = format!("{reason}, or remove `storage_opt` (the agent's --container-disk)");
             return Err(RuntimeError { cause: Cause::Impossible { what, reason }, transient: false });
@@ -158,7 +158,7 @@ fn format(path: &Path) -> io::Result<()> {
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
     let mut said = Vec::new();
     if let Some(stderr) = child.stderr.take() {
-        stderr.take(MOST_SAID).read_to_end(&mut said)?;
+        stderr.take(MAX_STDERR_BYTES).read_to_end(&mut said)?;
     }
     let status = child.wait()?;
     if status.success() {

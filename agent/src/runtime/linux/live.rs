@@ -40,7 +40,7 @@ use crate::runtime::RuntimeError;
 const PIECE: usize = 32 * 1024;
 /// Maximum output drained after a program exits. It is more than any pipe holds, and stops a background process that
 /// keeps writing from holding the call open.
-const LEFT_BEHIND: usize = 2 << 20;
+const MAX_DRAIN_BYTES: usize = 2 << 20;
 /// The terminal's EOF character (Ctrl-D).
 const END_OF_TRANSMISSION: &[u8] = &[4];
 
@@ -129,7 +129,7 @@ pub(super) async fn run(
     }
     let ends = Ends::of(control.received(), order).map_err(cannot("use the program's streams"))?;
     let (ended, is_ended) = watch::channel(false);
-    let feeding = Feeding {
+    let feeding = InputForwarder {
         sink: ends.sink,
         terminal: ends.terminal,
         recipient: Recipient::Shim(control.signals()),
@@ -179,12 +179,12 @@ impl From<LiveError> for Left {
 
 async fn detached(output: &LiveOutput) -> Result<(), LiveError> {
     // If this fails, the client is gone.
-    let _ = output.send(said(Output::Detached(wire::LiveDetached {}))).await;
+    let _ = output.send(output_message(Output::Detached(wire::LiveDetached {}))).await;
     Ok(())
 }
 
 /// The error for detaching from a program that cannot outlive its session.
-pub(super) fn stays() -> LiveError {
+pub(super) fn cannot_detach() -> LiveError {
     LiveError::Wrong("only a program in a running container can be detached from".to_owned())
 }
 
@@ -198,11 +198,11 @@ async fn end(report: Option<LiveReport>, output: &LiveOutput) -> Result<(), Live
         Some(LiveReport::Running) | None => return Err(LiveError::ShimDied),
     };
     // If this fails, the client is gone.
-    let _ = output.send(said(Output::Exit(exit))).await;
+    let _ = output.send(output_message(Output::Exit(exit))).await;
     Ok(())
 }
 
-fn said(output: Output) -> wire::LiveOutput {
+fn output_message(output: Output) -> wire::LiveOutput {
     wire::LiveOutput { output: Some(output) }
 }
 
@@ -246,13 +246,16 @@ async fn copy(
             _ = ended.wait_for(|ended| *ended) => break,
             read = from.read(&mut buffer) => read.map_err(cannot("read from the program"))?,
         };
-        if read == 0 || output.send(said(wrap(Bytes::copy_from_slice(&buffer[..read])))).await.is_err() {
+        if read == 0 || output.send(output_message(wrap(Bytes::copy_from_slice(&buffer[..read])))).await.is_err() {
             return Ok(());
         }
     }
-    let mut left = LEFT_BEHIND;
+    let mut left = MAX_DRAIN_BYTES;
     while let Some(read) = from.read_now(&mut buffer).map_err(cannot("read from the program"))? {
-        if read == 0 || left == 0 || output.send(said(wrap(Bytes::copy_from_slice(&buffer[..read])))).await.is_err() {
+        if read == 0
+            || left == 0
+            || output.send(output_message(wrap(Bytes::copy_from_slice(&buffer[..read])))).await.is_err()
+        {
             break;
         }
         left = left.saturating_sub(read);
@@ -293,7 +296,7 @@ enum Taken {
 }
 
 /// Forwards the caller's input to the program.
-struct Feeding {
+struct InputForwarder {
     sink: Option<Arc<Stream>>,
     terminal: Option<Arc<Stream>>,
     recipient: Recipient,
@@ -309,7 +312,7 @@ struct Feeding {
     closed: bool,
 }
 
-impl Feeding {
+impl InputForwarder {
     /// Returns when the caller detaches. Fails if the caller disconnects or sends invalid input.
     async fn feed(mut self, mut input: LiveInput, output: &LiveOutput) -> Result<(), LiveError> {
         let mut ending = false;
@@ -342,7 +345,7 @@ impl Feeding {
                     // The client is gone.
                     let Ok(room) = room else { return std::future::pending().await };
                     let (bytes, closed) = (std::mem::take(&mut self.taken), std::mem::take(&mut self.closed));
-                    room.send(said(Output::Taken(wire::LiveTaken { bytes, closed })));
+                    room.send(output_message(Output::Taken(wire::LiveTaken { bytes, closed })));
                 }
             }
         }
@@ -358,7 +361,7 @@ impl Feeding {
                 return Ok(Taken::End);
             }
             Input::Detach(_) if self.may_detach => return Ok(Taken::Detach),
-            Input::Detach(_) => return Err(stays()),
+            Input::Detach(_) => return Err(cannot_detach()),
             Input::Resize(size) => {
                 let (rows, columns) = cells(&size);
                 if let Some(terminal) = &self.terminal {

@@ -31,7 +31,7 @@ use nix::{
 };
 
 /// Maximum number of nested directories held open at a time.
-const DEEPEST: u32 = 16;
+const MAX_OPEN_DEPTH: u32 = 16;
 
 #[derive(Debug)]
 pub(super) struct Trash {
@@ -154,7 +154,7 @@ fn clear(top: &OwnedFd, at: BorrowedFd<'_>, depth: u32, progress: &mut Progress)
             }
             child => child?,
         };
-        if depth == DEEPEST {
+        if depth == MAX_OPEN_DEPTH {
             move_up(top, at, name, &mut progress.moved)?;
             any_moved = true;
             continue;

@@ -122,7 +122,7 @@ pub struct Wanted {
 #[derive(Debug, Default)]
 pub(super) struct Ready {
     pub(super) sources: BTreeMap<PathBuf, PathBuf>,
-    mounted: Vec<Place>,
+    mounted: Vec<TempMount>,
 }
 
 /// The root of a volume on the host.
@@ -132,14 +132,14 @@ pub(super) struct Volume {
     /// The volume's directory on the node's own disk, if it has one. Files can be renamed from there into the volume.
     home: Option<PathBuf>,
     /// The temporary mount, if the volume is on another file system.
-    mounted: Option<Place>,
+    mounted: Option<TempMount>,
 }
 
 /// A temporary mount point, unmounted and removed on drop.
 #[derive(Debug)]
-struct Place(PathBuf);
+struct TempMount(PathBuf);
 
-impl Drop for Place {
+impl Drop for TempMount {
     fn drop(&mut self) {
         // Anything that cannot be removed now is removed at the agent's next start.
         _ = disk::unmount(&self.0);
@@ -153,7 +153,7 @@ impl Volumes {
         let places = run_dir.join("volumes");
         private_dir(&places)?;
         for place in fs::read_dir(&places)? {
-            drop(Place(place?.path()));
+            drop(TempMount(place?.path()));
         }
         let (dir, sources) = (data_dir.join("volumes"), data_dir.join("sources"));
         let (filling, marking) = Default::default();
@@ -256,15 +256,15 @@ impl Volumes {
         blocking(move || Ok(archive::read(&volume.path, from)?)).await
     }
 
-    fn place(&self, directory: bool) -> Result<Place, VolumeError> {
+    fn place(&self, directory: bool) -> Result<TempMount, VolumeError> {
         let path = self.places.join(self.next.fetch_add(1, Ordering::Relaxed).to_string());
         let made = if directory { private_dir(&path) } else { File::create_new(&path).map(drop) };
         made.map_err(failed(format!("create the mount point {}", path.display())))?;
-        Ok(Place(path))
+        Ok(TempMount(path))
     }
 
     /// Bind-mounts a subpath of the volume. Symlinks, which containers may have created, cannot lead out of the volume.
-    fn within(&self, name: &VolumeName, volume: &Volume, folder: &Path) -> Result<Place, VolumeError> {
+    fn within(&self, name: &VolumeName, volume: &Volume, folder: &Path) -> Result<TempMount, VolumeError> {
         let step = || format!("mount {} of volume {name}", folder.display());
         let found = open_within(&volume.path, folder).map_err(failed(step()))?;
         let found = found.ok_or_else(|| VolumeError::Impossible {
@@ -296,8 +296,8 @@ impl Volumes {
         fill::mount_image(layers, &place.0).map_err(failed(step()))?;
         let Some(from) = open_within(&place.0, at).map_err(failed(step()))? else { return Ok(()) };
         let filled = match &volume.home {
-            Some(home) => fill::by_steps(&from, home, &volume.path),
-            None => fill::elsewhere(&from, &volume.path),
+            Some(home) => fill::copy_staged(&from, home, &volume.path),
+            None => fill::copy_to_external(&from, &volume.path),
         };
         filled.map_err(failed(step()))
     }

@@ -14,7 +14,7 @@ use super::{ClusterApi, Reply};
 use crate::{
     api::{
         change,
-        releases::{FEATURES, all_know},
+        version_gate::{FEATURES, all_know},
     },
     forward::request_id,
     raft::RaftStatus,
@@ -28,11 +28,11 @@ use crate::{
 };
 
 /// How long a call waits for the new configuration. The change still takes effect after a timeout.
-const IN_FORCE_WITHIN: Duration = Duration::from_secs(30);
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Poll interval, in addition to the check at every state change.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A controller counts as reachable if a message from it arrived within this time: several heartbeats.
-const HEARD_WITHIN: Duration = Duration::from_secs(1);
+const REACHABLE_WITHIN: Duration = Duration::from_secs(1);
 
 impl ClusterApi {
     /// The cluster status as this controller sees it. Only the leader knows the other controllers' progress.
@@ -95,7 +95,7 @@ impl ClusterApi {
             reachable: match raft.leader {
                 // Followers rarely receive messages from each other, and a new leader was a follower until just now.
                 Some(leader) if leader != raft.id || raft.new_to_lead => known.silent_since.is_none(),
-                _ => own || heard.is_some_and(|(at, _)| at.elapsed() <= HEARD_WITHIN),
+                _ => own || heard.is_some_and(|(at, _)| at.elapsed() <= REACHABLE_WITHIN),
             },
             matched,
             last_heard: if own { now } else { last_heard.map_or(0, |at| u64::try_from(at.as_micros()).unwrap_or(0)) },
@@ -112,7 +112,7 @@ impl ClusterApi {
         let asked = request_id(&request)?;
         let target = self.find(&request.get_ref().controller)?;
         if !vote && !self.has_answered(asked.as_deref()) {
-            self.refuse_losing(&target, "demoting").await?;
+            self.refuse_quorum_loss(&target, "demoting").await?;
         }
         change(&self.cluster, asked, Command::SetSpares { spares: [(target.id, !vote)].into() }).await?;
         let name = &target.name;
@@ -133,7 +133,7 @@ impl ClusterApi {
             found => found?,
         };
         if !again {
-            self.refuse_losing(&target, "removing").await?;
+            self.refuse_quorum_loss(&target, "removing").await?;
         }
         change(&self.cluster, asked, Command::DismissController { id: target.id }).await?;
         let why = format!("controller {} is still being removed", target.name);
@@ -203,11 +203,11 @@ impl ClusterApi {
 
     /// Refuses if losing this voter would break quorum. Retries briefly, because a new leader may not have received
     /// messages from the others yet.
-    async fn refuse_losing(&self, target: &ControllerInfo, verb: &str) -> Result<(), Status> {
-        let give_up = Instant::now() + HEARD_WITHIN;
+    async fn refuse_quorum_loss(&self, target: &ControllerInfo, verb: &str) -> Result<(), Status> {
+        let give_up = Instant::now() + REACHABLE_WITHIN;
         loop {
-            match could_go_on(target, &self.cluster.raft_status(), verb) {
-                Err(_) if Instant::now() < give_up => tokio::time::sleep(LOOK_EVERY).await,
+            match check_quorum_without(target, &self.cluster.raft_status(), verb) {
+                Err(_) if Instant::now() < give_up => tokio::time::sleep(POLL_INTERVAL).await,
                 said => return said,
             }
         }
@@ -234,14 +234,14 @@ impl ClusterApi {
                     changed = states.changed() => {
                         changed.map_err(|_| Status::unavailable("the controller's store stopped: try again"))?;
                     }
-                    () = tokio::time::sleep(LOOK_EVERY) => {}
+                    () = tokio::time::sleep(POLL_INTERVAL) => {}
                     () = self.shutdown.cancelled() => {
                         return Err(retry_same_id(format!("{why}; the controller is stopping")));
                     }
                 }
             }
         };
-        match tokio::time::timeout(IN_FORCE_WITHIN, wait).await {
+        match tokio::time::timeout(MEMBERSHIP_TIMEOUT, wait).await {
             Ok(done) => done,
             Err(_) => Err(Status::deadline_exceeded(format!("{why} (`rctl cluster status` shows when)"))),
         }
@@ -249,7 +249,7 @@ impl ClusterApi {
 }
 
 /// Checks that the remaining voters would have a quorum. The leader counts itself as reachable.
-fn could_go_on(target: &ControllerInfo, raft: &RaftStatus, verb: &str) -> Result<(), Status> {
+fn check_quorum_without(target: &ControllerInfo, raft: &RaftStatus, verb: &str) -> Result<(), Status> {
     if !raft.voters.contains(&target.id) {
         return Ok(());
     }

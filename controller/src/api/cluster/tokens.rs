@@ -59,7 +59,7 @@ impl ClusterApi {
         wire::ListTokensResponse { tokens: tokens.map(|(id, record)| view(id, record)).collect() }
     }
 
-    pub(super) async fn take_back_token(
+    pub(super) async fn delete_token(
         &self,
         request: Request<wire::RevokeTokenRequest>,
     ) -> Reply<wire::RevokeTokenResponse> {

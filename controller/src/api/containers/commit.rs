@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Maximum size of the message or the author, in bytes.
-const MAX_WORDS: usize = 4096;
+const MAX_TEXT_BYTES: usize = 4096;
 const MAX_CHANGES: usize = 1_000;
 
 pub(super) async fn commit(
@@ -45,7 +45,7 @@ pub(super) async fn commit(
     let mut nodes = share::lacking(state, &kind, &[own], reach, &name);
     nodes.insert(0, node.clone());
     let load = wire::ImageLoad { base, import: None };
-    let answers = images::hand_on(broker, &nodes, &load, stream::once(ready(Ok(first))).chain(archive)).await?;
+    let answers = images::relay(broker, &nodes, &load, stream::once(ready(Ok(first))).chain(archive)).await?;
     let (there, errors) = images::told(answers);
     let Some(id) = there.first().map(|image| image.id.clone()) else { return Err(AskErrors(errors).into()) };
     Ok(Sharing { state, broker, reach, base: "", refused: Vec::new() }.one(&kind, &id, vec![name], there).await)
@@ -66,8 +66,8 @@ fn checked(commit: wire::CommitContainer) -> Result<wire::CommitContainer, Statu
     let wrong = |field: &str, problem: String| Status::invalid_argument(format!("field {field}: {problem}"));
     image_reference_allowed(&commit.image).map_err(|problem| wrong("image", problem))?;
     for (field, words) in [("message", &commit.message), ("author", &commit.author)] {
-        if words.len() > MAX_WORDS {
-            return Err(wrong(field, format!("has {} bytes, {MAX_WORDS} are allowed", words.len())));
+        if words.len() > MAX_TEXT_BYTES {
+            return Err(wrong(field, format!("has {} bytes, {MAX_TEXT_BYTES} are allowed", words.len())));
         }
     }
     if commit.changes.len() > MAX_CHANGES {

@@ -14,7 +14,7 @@ type Replies<T> = mpsc::Sender<Result<T, Status>>;
 
 pub(super) async fn diff(broker: Arc<Broker>, task: Arc<Task>, replies: Replies<wire::Changes>) -> Result<(), Status> {
     let request = Request::Diff(task.id.to_string());
-    hand_on(&broker, &task, request, replies, |answer| match answer {
+    relay(&broker, &task, request, replies, |answer| match answer {
         Answer::Changes(changes) => Some(changes),
         _ => None,
     })
@@ -27,7 +27,7 @@ pub(super) async fn export(
     replies: Replies<wire::ExportResponse>,
 ) -> Result<(), Status> {
     let request = Request::Export(task.id.to_string());
-    hand_on(&broker, &task, request, replies, |answer| match answer {
+    relay(&broker, &task, request, replies, |answer| match answer {
         Answer::Data(data) => Some(wire::ExportResponse { data }),
         _ => None,
     })
@@ -35,7 +35,7 @@ pub(super) async fn export(
 }
 
 /// Forwards the agent's response part by part, with backpressure from the caller.
-async fn hand_on<T>(
+async fn relay<T>(
     broker: &Arc<Broker>,
     task: &Task,
     request: Request,

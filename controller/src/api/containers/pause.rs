@@ -13,7 +13,7 @@ use super::targets::name_of;
 use crate::{cluster::Cluster, state::ClusterState, status::retry_safe};
 
 /// A responsive agent needs only moments. An unresponsive one is reported to the caller after this time.
-const PATIENCE: Duration = Duration::from_secs(10);
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Waits until every task that has not exited is in the requested state, or until the timeout. Reaching that state once
 /// is enough: another caller may have changed it again since.
@@ -25,9 +25,10 @@ pub(super) async fn until(
 ) -> Result<wire::SetPausedResponse, Status> {
     let mut states = cluster.watch();
     let done = |state: &ClusterState| {
-        state.version >= version && tasks.iter().all(|id| state.tasks.get(id).is_none_or(|task| is_so(task, paused)))
+        state.version >= version
+            && tasks.iter().all(|id| state.tasks.get(id).is_none_or(|task| has_state(task, paused)))
     };
-    let waited = tokio::time::timeout(PATIENCE, states.wait_for(|state| done(state))).await;
+    let waited = tokio::time::timeout(PAUSE_TIMEOUT, states.wait_for(|state| done(state))).await;
     if let Ok(Err(_)) = waited {
         return Err(retry_safe("the controller's store stopped: try again"));
     }
@@ -38,7 +39,7 @@ pub(super) async fn until(
         if task.status.state.is_terminal() {
             let words = format!("{} ({}): it has exited in the meantime", task.name(), task.id);
             response.failures.push(words);
-        } else if is_so(task, paused) {
+        } else if has_state(task, paused) {
             response.tasks.push(name_of(task));
         } else {
             let (what, node) = (if paused { "paused" } else { "resumed" }, task.node.as_ref());
@@ -50,6 +51,6 @@ pub(super) async fn until(
     Ok(response)
 }
 
-fn is_so(task: &Task, paused: bool) -> bool {
+fn has_state(task: &Task, paused: bool) -> bool {
     task.status.paused == paused || task.status.state.is_terminal()
 }

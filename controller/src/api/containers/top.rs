@@ -12,7 +12,7 @@ use super::targets::{ask, by_node, name_of};
 use crate::dispatch::broker::{AskError, Broker};
 
 /// Nodes queried concurrently. Limited because a response can be a megabyte.
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT_NODES: usize = 8;
 
 type Replies = mpsc::Sender<Result<wire::TopResponse, Status>>;
 
@@ -20,7 +20,7 @@ type Replies = mpsc::Sender<Result<wire::TopResponse, Status>>;
 pub(super) async fn send(broker: Arc<Broker>, tasks: Vec<Arc<Task>>, replies: Replies) -> Result<(), Status> {
     let nodes = by_node(&tasks).into_iter();
     let asking: Vec<_> = nodes.map(|(node, ids)| of_node(&broker, node, ids, &tasks, &replies)).collect();
-    let mut asked = futures::stream::iter(asking).buffer_unordered(AT_ONCE);
+    let mut asked = futures::stream::iter(asking).buffer_unordered(MAX_CONCURRENT_NODES);
     while asked.next().await.is_some() {}
     Ok(())
 }
@@ -29,7 +29,7 @@ async fn of_node(broker: &Arc<Broker>, node: &NodeId, ids: Vec<String>, tasks: &
     let named = |task: &&Arc<Task>| ids.iter().any(|id| *id == task.id.as_str());
     let mut open: BTreeMap<String, wire::TaskName> =
         tasks.iter().filter(named).map(|task| (task.id.to_string(), name_of(task))).collect();
-    let failed = match hear(broker, node, ids, &mut open, replies).await {
+    let failed = match forward_processes(broker, node, ids, &mut open, replies).await {
         Ok(()) => "the agent reported nothing for this task".to_owned(),
         Err(error) => error.to_string(),
     };
@@ -42,7 +42,7 @@ async fn of_node(broker: &Arc<Broker>, node: &NodeId, ids: Vec<String>, tasks: &
 }
 
 /// Forwards the node's responses and removes the answered tasks from `open`.
-async fn hear(
+async fn forward_processes(
     broker: &Arc<Broker>,
     node: &NodeId,
     tasks: Vec<String>,

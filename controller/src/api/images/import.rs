@@ -10,7 +10,7 @@ use crate::state::ClusterState;
 
 /// The nodes that create the image. The archive does not state its architecture, so the nodes must all have the same
 /// one, which is assumed.
-pub(super) fn makers(state: &ClusterState, mut nodes: Vec<NodeId>) -> Result<Vec<NodeId>, Status> {
+pub(super) fn importers(state: &ClusterState, mut nodes: Vec<NodeId>) -> Result<Vec<NodeId>, Status> {
     nodes.retain(|node| state.node_knows(node, Feature::Builds));
     if nodes.is_empty() {
         return Err(Status::failed_precondition(
@@ -43,9 +43,9 @@ mod tests {
             world.describe(node, NodeDescription { architecture: architecture.to_owned(), ..Default::default() });
         }
         let [a, b, c] = ["a", "b", "c"].map(node_id);
-        assert_eq!(makers(&world.state, vec![a.clone(), b.clone()]).expect("alike"), [a.clone(), b]);
-        let refused = makers(&world.state, vec![a, c]).expect_err("which?");
+        assert_eq!(importers(&world.state, vec![a.clone(), b.clone()]).expect("alike"), [a.clone(), b]);
+        let refused = importers(&world.state, vec![a, c]).expect_err("which?");
         assert!(refused.message().contains("(aarch64, x86_64)"), "{refused}");
-        assert!(makers(&world.state, vec![node_id("old")]).expect_err("none").message().contains("upgrade"));
+        assert!(importers(&world.state, vec![node_id("old")]).expect_err("none").message().contains("upgrade"));
     }
 }

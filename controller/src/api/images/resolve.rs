@@ -29,9 +29,9 @@ use crate::{
 };
 
 /// Timeout for the nodes to list their images, which they do from memory.
-const LOOK_WITHIN: Duration = Duration::from_secs(1);
+const NODE_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a registry lookup. The apply waits for it.
-const ANSWER_WITHIN: Duration = Duration::from_secs(4);
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The nodes' combined information about a tagged image.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub(super) struct Seen {
 
 /// The result of a registry lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Said {
+enum RegistryLookup {
     /// The registry was not queried.
     Nothing,
     Digest(String),
@@ -80,26 +80,26 @@ pub(in crate::api) async fn resolve(
         });
         let said = match may_ask && wanted {
             true => ask(state, broker, image, logins_of.get(image)).await,
-            false => Said::Nothing,
+            false => RegistryLookup::Nothing,
         };
         (image.clone(), said)
     });
-    let said: BTreeMap<String, Said> = join_all(asked).await.into_iter().collect();
+    let said: BTreeMap<String, RegistryLookup> = join_all(asked).await.into_iter().collect();
 
     let mut answer = wire::ResolveImagesResponse::default();
     for (service, (image, current)) in &services {
         let keeps = settled.contains(service) && current.is_some() && !has_digest(image);
-        let said = if keeps { &Said::Nothing } else { &said[image] };
+        let said = if keeps { &RegistryLookup::Nothing } else { &said[image] };
         let (pinned, problem) = decided(image, current.as_deref(), &seen[image], said);
         answer.images.extend(pinned.map(|pinned| (service.clone(), pinned)));
         answer.problems.extend(problem.map(|problem| format!("service {service}: {problem}")));
     }
-    let refused = said.iter().filter(|(_, said)| matches!(said, Said::Refused(_)));
+    let refused = said.iter().filter(|(_, said)| matches!(said, RegistryLookup::Refused(_)));
     answer.refused = refused.map(|(image, _)| image.clone()).collect();
     let keepers: Vec<String> = share::keepers(state).iter().map(ToString::to_string).collect();
     for (image, pinned) in absent(state, broker, &said).await {
         match (&said[image], pinned) {
-            (Said::Private(_), Some(pinned)) => {
+            (RegistryLookup::Private(_), Some(pinned)) => {
                 answer.private.push(wire::PrivateImage { image: image.clone(), pinned, nodes: keepers.clone() });
             }
             _ => answer.absent.push(image.clone()),
@@ -141,28 +141,28 @@ fn is_to_be_asked(image: &str, current: Option<&str>, seen: &Seen, settled: bool
 }
 
 /// Returns the reference that replaces `image` in the spec, and a warning for the user; both are optional.
-fn decided(image: &str, current: Option<&str>, seen: &Seen, said: &Said) -> (Option<String>, Option<String>) {
+fn decided(image: &str, current: Option<&str>, seen: &Seen, said: &RegistryLookup) -> (Option<String>, Option<String>) {
     if has_digest(image) {
-        return (None, if let Said::Refused(why) = said { Some(why.clone()) } else { None });
+        return (None, if let RegistryLookup::Refused(why) = said { Some(why.clone()) } else { None });
     }
     let current = current.filter(|current| is_pinned(image, current) || *current == image);
     match (said, current) {
         // The service was applied before tags were resolved, and already uses this digest.
-        (Said::Digest(digest) | Said::Private(digest), Some(current))
+        (RegistryLookup::Digest(digest) | RegistryLookup::Private(digest), Some(current))
             if current == image && seen.digests.contains(digest) =>
         {
             (None, None)
         }
-        (Said::Digest(digest) | Said::Private(digest), _) => (Some(pinned(image, digest)), None),
+        (RegistryLookup::Digest(digest) | RegistryLookup::Private(digest), _) => (Some(pinned(image, digest)), None),
         _ if seen.given => (None, None),
-        (Said::Nothing, current) => (current.filter(|current| *current != image).map(str::to_owned), None),
-        (Said::Refused(why) | Said::Failed(why), Some(current)) => {
+        (RegistryLookup::Nothing, current) => (current.filter(|current| *current != image).map(str::to_owned), None),
+        (RegistryLookup::Refused(why) | RegistryLookup::Failed(why), Some(current)) => {
             let kept = Some(current.to_owned()).filter(|current| current != image);
             (kept, Some(format!("it keeps the image that it has, because {image} cannot be looked up: {why}")))
         }
-        (Said::Refused(_) | Said::Failed(_), None) if seen.is_here => (None, None),
-        (Said::Refused(why), None) => (None, Some(why.clone())),
-        (Said::Failed(why), None) => {
+        (RegistryLookup::Refused(_) | RegistryLookup::Failed(_), None) if seen.is_here => (None, None),
+        (RegistryLookup::Refused(why), None) => (None, Some(why.clone())),
+        (RegistryLookup::Failed(why), None) => {
             (None, Some(format!("{why}; each node will try to pull {image} when it needs it")))
         }
     }
@@ -181,7 +181,7 @@ pub(super) async fn look(
     }
     let answers = nodes.into_iter().map(|node| {
         let look = Request::ImageLook(wire::ImageLook { references: references.clone() });
-        async move { tokio::time::timeout(LOOK_WITHIN, seen_by(broker, node, look)).await }
+        async move { tokio::time::timeout(NODE_QUERY_TIMEOUT, seen_by(broker, node, look)).await }
     });
     for image in join_all(answers).await.into_iter().filter_map(|answer| answer.ok()?.ok()).flatten() {
         if let Some(seen) = seen.get_mut(&image.reference) {
@@ -195,31 +195,36 @@ pub(super) async fn look(
 
 /// Queries the registry. The login is used only if an anonymous pull would fail. Otherwise nodes pull when they need
 /// the image, and an expired login does no harm.
-async fn ask(state: &ClusterState, broker: &Arc<Broker>, image: &str, login: Option<&wire::RegistryLogin>) -> Said {
-    let Some(node) = able(state).choose(&mut rand::rng()).copied() else { return Said::Nothing };
+async fn ask(
+    state: &ClusterState,
+    broker: &Arc<Broker>,
+    image: &str,
+    login: Option<&wire::RegistryLogin>,
+) -> RegistryLookup {
+    let Some(node) = able(state).choose(&mut rand::rng()).copied() else { return RegistryLookup::Nothing };
     let ask = |credentials, download| {
         ask_node(broker, node, wire::ImageResolve { reference: image.to_owned(), credentials, download })
     };
     let Some(login) = login else { return ask(None, false).await };
-    if let public @ Said::Digest(_) = ask(None, true).await {
+    if let public @ RegistryLookup::Digest(_) = ask(None, true).await {
         return public;
     }
     match ask(Some(login.clone()), false).await {
-        Said::Digest(digest) => Said::Private(digest),
+        RegistryLookup::Digest(digest) => RegistryLookup::Private(digest),
         failure => failure,
     }
 }
 
-async fn ask_node(broker: &Arc<Broker>, node: &NodeId, resolve: wire::ImageResolve) -> Said {
-    match tokio::time::timeout(ANSWER_WITHIN, seen_by(broker, node, Request::ImageResolve(resolve))).await {
+async fn ask_node(broker: &Arc<Broker>, node: &NodeId, resolve: wire::ImageResolve) -> RegistryLookup {
+    match tokio::time::timeout(REGISTRY_TIMEOUT, seen_by(broker, node, Request::ImageResolve(resolve))).await {
         Ok(Ok(seen)) => match seen.into_iter().next() {
-            Some(seen) => Said::Digest(seen.digest),
-            None => Said::Failed(format!("node {node} returned no digest")),
+            Some(seen) => RegistryLookup::Digest(seen.digest),
+            None => RegistryLookup::Failed(format!("node {node} returned no digest")),
         },
         // Every node would be refused, so the message names none.
-        Ok(Err(AskError::Failed { kind: Kind::Precondition, message, .. })) => Said::Refused(message),
-        Ok(Err(error)) => Said::Failed(error.to_string()),
-        Err(_) => Said::Failed(format!("node {node}: no answer within {} s", ANSWER_WITHIN.as_secs())),
+        Ok(Err(AskError::Failed { kind: Kind::Precondition, message, .. })) => RegistryLookup::Refused(message),
+        Ok(Err(error)) => RegistryLookup::Failed(error.to_string()),
+        Err(_) => RegistryLookup::Failed(format!("node {node}: no answer within {} s", REGISTRY_TIMEOUT.as_secs())),
     }
 }
 
@@ -228,11 +233,11 @@ async fn ask_node(broker: &Arc<Broker>, node: &NodeId, resolve: wire::ImageResol
 async fn absent<'a>(
     state: &ClusterState,
     broker: &Arc<Broker>,
-    said: &'a BTreeMap<String, Said>,
+    said: &'a BTreeMap<String, RegistryLookup>,
 ) -> Vec<(&'a String, Option<String>)> {
     let asked = said.iter().filter_map(|(image, said)| match said {
-        Said::Digest(digest) | Said::Private(digest) => Some((image, Some(pinned(image, digest)))),
-        Said::Failed(_) => Some((image, None)),
+        RegistryLookup::Digest(digest) | RegistryLookup::Private(digest) => Some((image, Some(pinned(image, digest)))),
+        RegistryLookup::Failed(_) => Some((image, None)),
         _ => None,
     });
     let mut asked: Vec<_> = asked.collect();
@@ -304,8 +309,8 @@ mod tests {
 
     #[test]
     fn a_service_gets_the_newest_image_or_keeps_its_own() {
-        let newest = Said::Digest("sha256:2".to_owned());
-        let failed = Said::Failed("no route".to_owned());
+        let newest = RegistryLookup::Digest("sha256:2".to_owned());
+        let failed = RegistryLookup::Failed("no route".to_owned());
         let (nothing, pin) = (Seen::default(), |digest: &str| Some(format!("web:1@sha256:{digest}")));
         assert_eq!(decided("web:1", None, &nothing, &newest), (pin("2"), None));
         assert_eq!(decided("web:1", Some("web:1@sha256:1"), &pulled("sha256:1"), &newest), (pin("2"), None));
@@ -321,13 +326,16 @@ mod tests {
         assert_eq!(kept, None);
         insta::assert_snapshot!(problem.expect("words"), @"no route; each node will try to pull web:1 when it needs it");
         assert_eq!(decided("web:1", None, &pulled("sha256:1"), &failed), (None, None));
-        let refused = Said::Refused("log in".to_owned());
+        let refused = RegistryLookup::Refused("log in".to_owned());
         for image in ["web:1", "web:1@sha256:1"] {
             assert_eq!(decided(image, None, &nothing, &refused), (None, Some("log in".to_owned())));
         }
         assert_eq!(decided("web@sha256:2", None, &nothing, &newest), (None, None), "a digest stays as it is written");
 
-        assert_eq!(decided("web:1", Some("web:1@sha256:1"), &pulled("sha256:1"), &Said::Nothing), (pin("1"), None));
-        assert_eq!(decided("web:1", Some("web:1@sha256:1"), &given(), &Said::Nothing), (None, None));
+        assert_eq!(
+            decided("web:1", Some("web:1@sha256:1"), &pulled("sha256:1"), &RegistryLookup::Nothing),
+            (pin("1"), None)
+        );
+        assert_eq!(decided("web:1", Some("web:1@sha256:1"), &given(), &RegistryLookup::Nothing), (None, None));
     }
 }

@@ -126,7 +126,7 @@ impl Problems {
         self.require(count <= most, at, || format!("{count} entries; {most} are allowed"));
     }
 
-    pub(super) fn fit(&mut self, at: &str, checked: Result<(), rules::Unfit>) {
+    pub(super) fn fit(&mut self, at: &str, checked: Result<(), rules::RuleError>) {
         self.check(at, checked.map_err(|unfit| unfit.to_string()));
     }
 }

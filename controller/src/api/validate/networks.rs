@@ -30,7 +30,7 @@ impl Problems {
         for connection in connections {
             self.most(&at, connection.aliases.len(), MAX_ITEMS);
             connection.aliases.iter().for_each(|alias| self.fit(&at, naming::host_name(alias)));
-            let alone = spec.most_replicas().is_some_and(|most| most <= 1);
+            let alone = spec.max_replicas().is_some_and(|most| most <= 1);
             self.require(connection.address.is_none() || alone, &at, || {
                 "a static address needs a service with one replica".to_owned()
             });

@@ -18,8 +18,8 @@ use super::on_nodes;
 use crate::{
     api::{
         filter::resolve_node,
-        releases::{FEATURES, all_know},
         validate::validated_volume,
+        version_gate::{FEATURES, all_know},
     },
     cluster::Cluster,
     dispatch::{

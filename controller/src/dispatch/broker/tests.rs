@@ -125,7 +125,7 @@ async fn an_agent_that_comes_back_in_a_moment_is_waited_for() {
         tokio::spawn(async move { broker.ask(&node(), list()).await })
     };
     let waiting = asked();
-    tokio::time::sleep(CALLED_FOR / 2).await;
+    tokio::time::sleep(LEADERLESS_WINDOW / 2).await;
     assert!(!waiting.is_finished());
     let (outbound, mut messages) = mpsc::channel(1);
     let session = sessions.open(node(), false, outbound);

@@ -9,7 +9,7 @@ use roster_model::{feature::Feature, id::NodeId};
 use roster_proto::wire::{self, image_answer, request::Request};
 use tokio::sync::OwnedMutexGuard;
 
-use super::{ANSWER_WITHIN, Place, Replies, Search, answer};
+use super::{RESPONSE_TIMEOUT, Replies, Search, SharedSearch, answer};
 use crate::{
     dispatch::broker::{Answer, Part},
     state::ClusterState,
@@ -20,7 +20,7 @@ const ADDRESSES: usize = 4;
 
 /// Where to search for the next source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Look {
+enum SearchScope {
     /// Nodes known to be fetching the image.
     Known,
     /// Nodes that run the image.
@@ -32,10 +32,10 @@ enum Look {
 impl Search {
     /// Returns `None` once the node was redirected to a source and has finished. Otherwise returns the search lock, so
     /// that the caller can try another way.
-    pub(super) async fn direct(&self, place: &Place, replies: &Replies) -> Option<OwnedMutexGuard<Vec<NodeId>>> {
+    pub(super) async fn direct(&self, place: &SharedSearch, replies: &Replies) -> Option<OwnedMutexGuard<Vec<NodeId>>> {
         let mut refused: BTreeSet<NodeId> = self.request.failed.iter().filter_map(|node| node.parse().ok()).collect();
         let mut changes = place.sources.watch();
-        let (mut turn, mut look) = (None, Look::Known);
+        let (mut turn, mut look) = (None, SearchScope::Known);
         loop {
             while let Some(claim) = place.sources.claim(&self.node, &refused) {
                 if let Some((source, offer)) = self.offered(&claim.from).await {
@@ -61,14 +61,14 @@ impl Search {
                 continue;
             };
             let found = match look {
-                Look::Known => self.likely(known),
-                Look::Likely => {
+                SearchScope::Known => self.likely(known),
+                SearchScope::Likely => {
                     **known = self.holders().await;
                     known.to_vec()
                 }
-                Look::All => return turn,
+                SearchScope::All => return turn,
             };
-            look = if look == Look::Known { Look::Likely } else { Look::All };
+            look = if look == SearchScope::Known { SearchScope::Likely } else { SearchScope::All };
             let state = self.dispatcher.cluster.read();
             let able = found.into_iter().filter(|node| state.node_knows(node, Feature::DirectImages));
             able.filter(|node| !refused.contains(node)).for_each(|node| place.sources.add(node));
@@ -88,7 +88,7 @@ impl Search {
             let offered = offer.next().await;
             Ok::<_, crate::dispatch::broker::AskError>((offered.transpose()?, offer))
         };
-        match tokio::time::timeout(ANSWER_WITHIN, asked).await {
+        match tokio::time::timeout(RESPONSE_TIMEOUT, asked).await {
             Ok(Ok((Some(Part::ImageOffered(offered)), offer))) => {
                 let port = u16::try_from(offered.port).ok()?;
                 let addresses = addresses(&self.dispatcher.cluster.read(), from, port);

@@ -118,12 +118,12 @@ proptest! {
         }
         let node: NodeId = name("n", 0);
         let overviews = Overviews::default();
-        let (mut told, mut known) = (Told::default(), Remote::default());
+        let (mut told, mut known) = (SentView::default(), Remote::default());
         for change in &changes {
             make(&mut state, change);
             known.apply(told.next(&node, overviews.of(&state), own(&state, &node), Version(0)));
             let mut fresh = Remote::default();
-            fresh.apply(Told::default().next(&node, Overviews::default().of(&state), own(&state, &node), Version(0)));
+            fresh.apply(SentView::default().next(&node, Overviews::default().of(&state), own(&state, &node), Version(0)));
             prop_assert_eq!(&known.hosts, &fresh.hosts);
             prop_assert_eq!(&known.replicas, &fresh.replicas);
             for (network, settings) in &fresh.networks {
@@ -144,7 +144,7 @@ fn a_node_is_notified_when_no_node_routes_to_its_replica() {
     let (node, task): (NodeId, TaskId) = (name("n", 0), name("t", 0));
     let replica = |state, stops| Change::Task { number: 0, node: 0, network: 0, state, stops };
     let overviews = Overviews::default();
-    let (mut told, mut known) = (Told::default(), Remote::default());
+    let (mut told, mut known) = (SentView::default(), Remote::default());
     let mut hear = |state: &ClusterState, everywhere| {
         known.apply(told.next(&node, overviews.of(state), own(state, &node), Version(everywhere)));
         known.forgotten.contains(&task)
@@ -183,13 +183,13 @@ fn a_host_hears_of_its_new_key_when_the_others_do() {
     let mut state = ClusterState::default();
     make(&mut state, &Change::Node { number: 1, is_ready: true, moved: false });
     let (id, other): (NodeId, NodeId) = (name("n", 1), name("n", 2));
-    let (overviews, mut to_itself, mut to_other) = (Overviews::default(), Told::default(), Told::default());
+    let (overviews, mut to_itself, mut to_other) = (Overviews::default(), SentView::default(), SentView::default());
     for key in [1, 2].map(|byte| Some(TunnelKey([byte; 32]))) {
         let mut node = Node::clone(&state.nodes[&id]);
         node.description.tunnel_key = key;
         state.nodes.insert(id.clone(), node.into());
         state.version.0 += 1;
-        let hosts = |told: &mut Told, node| {
+        let hosts = |told: &mut SentView, node| {
             told.next(node, overviews.of(&state), BTreeSet::new(), state.version).hosts.expect("they have changed")
         };
         assert_eq!([hosts(&mut to_itself, &id).own_key, hosts(&mut to_other, &other).others[&id].key], [key; 2]);

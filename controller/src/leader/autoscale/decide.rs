@@ -23,12 +23,12 @@ use std::{collections::VecDeque, time::Duration};
 
 use roster_model::spec::{Autoscale, MILLI, Measure, Thousandths};
 
-use super::super::figures::TASK_WINDOW;
+use crate::leader::usage::TASK_WINDOW;
 
 /// Interval between samples. Metrics are at most this old.
-pub(super) const EVERY: Duration = Duration::from_secs(1);
+pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum distance between two samples whose averaging windows do not overlap.
-const APART: Duration = TASK_WINDOW.saturating_add(EVERY);
+const APART: Duration = TASK_WINDOW.saturating_add(SAMPLE_INTERVAL);
 /// Samples further apart than this have a gap between them.
 const GAP: Duration = Duration::from_secs(5);
 /// How far a replica's load may exceed the target, in percent, before another replica is added.
@@ -51,10 +51,10 @@ pub(super) struct Decision {
 
 /// The recent samples of one service's load.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Looks(VecDeque<Look>);
+pub(super) struct Samples(VecDeque<Sample>);
 
 #[derive(Clone, Copy, Debug)]
-struct Look {
+struct Sample {
     at: Duration,
     total: u64,
     /// Fewer replicas than this would be overloaded.
@@ -65,7 +65,7 @@ struct Look {
     most: u32,
 }
 
-impl Looks {
+impl Samples {
     /// `replicas` is the current desired count; `now` is any monotonic time.
     pub(super) fn decide(
         &mut self,
@@ -84,7 +84,7 @@ impl Looks {
         let target = autoscale.target.max(1);
         let unknown = u64::from(replicas.saturating_sub(load.measured));
         let least = load.total.saturating_mul(100).div_ceil(target.saturating_mul(100 + BAND));
-        let look = Look {
+        let look = Sample {
             at: now,
             total: load.total,
             least: within(least),
@@ -99,7 +99,7 @@ impl Looks {
         self.up(autoscale, replicas, look).or_else(|| self.down(autoscale, replicas, now))
     }
 
-    fn up(&self, autoscale: &Autoscale, replicas: u32, look: Look) -> Option<Decision> {
+    fn up(&self, autoscale: &Autoscale, replicas: u32, look: Sample) -> Option<Decision> {
         let earlier = self.0.iter().rev().find(|earlier| earlier.at + APART <= look.at)?;
         if look.least <= replicas || earlier.least <= replicas {
             return None;

@@ -21,7 +21,7 @@ use super::notes::Notes;
 use crate::state::ClusterState;
 
 /// Maximum characters of a program's output that are stored with an incident.
-const MAX_WORDS: usize = 200;
+const MAX_OUTPUT_CHARS: usize = 200;
 
 #[derive(Debug, Default)]
 pub(super) struct Watch {
@@ -34,7 +34,7 @@ type Seen = (OrdMap<TaskId, Arc<Task>>, OrdMap<NodeId, Arc<Node>>);
 
 /// One observation: the state, the time and the nodes' liveness.
 #[derive(Clone, Copy)]
-pub(super) struct Look<'a> {
+pub(super) struct Observation<'a> {
     pub(super) state: &'a ClusterState,
     pub(super) now: Instant,
     /// Wall clock time, for display.
@@ -55,7 +55,7 @@ struct Open {
 
 impl Watch {
     /// Processes an observation and returns the incidents that closed since the previous one.
-    pub(super) fn look(&mut self, look: Look<'_>, notes: &mut Notes) -> Vec<Incident> {
+    pub(super) fn look(&mut self, look: Observation<'_>, notes: &mut Notes) -> Vec<Incident> {
         let state = look.state;
         let is_first = self.seen.is_none();
         let (tasks, nodes) = self.seen.replace((state.tasks.clone(), state.nodes.clone())).unwrap_or_default();
@@ -85,7 +85,13 @@ impl Watch {
         self.open.values().map(|open| Incident { steps: open.steps(), ..open.incident.clone() }).collect()
     }
 
-    fn turn(&mut self, slot: (ServiceId, Slot), look: Look<'_>, notes: &mut Notes, first: bool) -> Option<Incident> {
+    fn turn(
+        &mut self,
+        slot: (ServiceId, Slot),
+        look: Observation<'_>,
+        notes: &mut Notes,
+        first: bool,
+    ) -> Option<Incident> {
         let state = look.state;
         let is_kept = |service: &Arc<crate::state::Service>| !service.removing && service.one_off.is_none();
         let is_wanted = state.services.get(&slot.0).is_some_and(is_kept);
@@ -208,7 +214,7 @@ fn failure<'a>(state: &'a ClusterState, slot: &(ServiceId, Slot)) -> Option<(&'a
 
 /// Truncates program output in the cause, because many incidents are stored.
 fn brief(cause: Cause) -> Cause {
-    let short = |text: String| match text.char_indices().nth(MAX_WORDS) {
+    let short = |text: String| match text.char_indices().nth(MAX_OUTPUT_CHARS) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text,
     };

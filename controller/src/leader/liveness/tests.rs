@@ -1,3 +1,6 @@
+#[cfg(test)]
+mod singletons;
+
 use roster_model::{
     id::Version,
     node::{Availability, NodeDescription},

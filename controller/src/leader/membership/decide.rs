@@ -176,7 +176,7 @@ impl View<'_> {
 
 impl Move {
     /// Whether an operator should investigate.
-    pub(super) fn is_grave(&self) -> bool {
+    pub(super) fn needs_attention(&self) -> bool {
         match self {
             Self::Propose(Command::SetControllerSilent { silent, .. }) => *silent,
             Self::Propose(Command::SetSpares { .. }) => true,

@@ -20,7 +20,7 @@ use roster_model::{
 
 use self::{
     acts::{Act, NODES, SERVICES, act, perform, spec},
-    rules::{Onlooker, Patience, Runs, assert_sound},
+    rules::{BackoffChecker, Runs, SingletonChecker, assert_sound},
 };
 use super::world::{World, node_id, service_id, stack_of};
 use crate::state::{
@@ -44,7 +44,7 @@ fn assert_converges(world: &mut World) {
     world.put(&[("calm", spec(0, 6, 0, 1))], false);
     for _ in 0..200 {
         let changes = world.plan();
-        let moved = world.obey() | recover(world);
+        let moved = world.simulate_agents() | recover(world);
         if changes.is_empty() && !moved {
             match world.think().next_wake {
                 Some(wake) => world.advance(wake.since(world.now)),
@@ -104,7 +104,7 @@ proptest! {
         let mut world = World::default();
         world.advance(Duration::from_secs(1_000_000));
         let mut snapshot = (0, ClusterState::default().encode());
-        let (mut onlooker, mut runs, mut patience) = (Onlooker::default(), Runs::default(), Patience::default());
+        let (mut onlooker, mut runs, mut patience) = (SingletonChecker::default(), Runs::default(), BackoffChecker::default());
         for (i, act) in acts.iter().enumerate() {
             perform(&mut world, act);
             assert_sound(&world, act);
@@ -181,7 +181,7 @@ fn a_plan_fits_into_an_entry_of_the_log() {
     world.register("a", Capacity { nano_cpus: 1_000_000_000, memory: 1 << 30 });
     world.put(&[("calm", ServiceSpec::of_image("app:1", 1_500))], false);
     world.plan();
-    world.obey();
+    world.simulate_agents();
     let tasks: Vec<Task> = world.state.tasks.values().map(|task| Task::clone(task)).collect();
     for task in tasks {
         let cause = Cause::Unhealthy { failures: 3, output: "x".repeat(4_096) };
@@ -221,7 +221,7 @@ fn thousands_of_tasks_are_planned_in_one_go_each() {
     assert_eq!(world.apply(put), Outcome::Applied);
     let changes = world.plan();
     assert_eq!(changes.len(), 4_000);
-    world.obey();
+    world.simulate_agents();
     assert!(world.plan().is_empty());
     let up = world.state.tasks.values().filter(|task| world.state.is_up(task)).count();
     assert_eq!(up, 2_000);

@@ -142,7 +142,7 @@ impl Stage {
             ("plan", []) => self.plan(),
             ("run", []) => self.run(),
             ("obey", []) => {
-                self.world.obey();
+                self.world.simulate_agents();
             }
             ("volume-rm", [name, force @ ..]) => {
                 let volumes = [name.parse().expect("a name")].into();
@@ -276,7 +276,7 @@ impl Stage {
         for _ in 0..100 {
             let changes = self.world.plan();
             self.print(&changes);
-            if !self.world.obey() && changes.is_empty() {
+            if !self.world.simulate_agents() && changes.is_empty() {
                 return;
             }
         }

@@ -9,10 +9,10 @@ use roster_model::{
 };
 
 use super::world::{node_id, stack_of};
-use crate::plan::{Pretended, lose, moves, simulate, unplaced};
+use crate::plan::{SimulatedNode, lose, moves, simulate, unplaced};
 
-fn nodes(count: usize) -> Vec<Pretended> {
-    let node = |number| Pretended {
+fn nodes(count: usize) -> Vec<SimulatedNode> {
+    let node = |number| SimulatedNode {
         name: node_id(&format!("n{number}")),
         capacity: Capacity { nano_cpus: 4_000_000_000, memory: 1 << 33 },
         labels: BTreeMap::new(),

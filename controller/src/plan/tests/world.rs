@@ -14,7 +14,7 @@ use roster_model::{
 };
 
 use crate::{
-    plan::{self, Clock, Memory, Plan},
+    plan::{self, Clock, Plan, PlanCache},
     state::{
         ClusterState, OneOff,
         command::{Change, Command, Entry, Outcome},
@@ -37,7 +37,7 @@ pub(crate) struct World {
     pub(crate) log: Vec<(Version, Entry)>,
     pub(crate) events: Vec<String>,
     /// The leader's plan cache.
-    memory: Memory,
+    memory: PlanCache,
     seed: u64,
 }
 
@@ -60,20 +60,20 @@ impl World {
         let applied = self.state.apply(version, &entry);
         self.log.push((version, entry));
         self.events.extend(applied.events.into_iter().map(|event| event.message));
-        self.clock.look_at(&self.state, self.now, self.steady);
+        self.clock.observe(&self.state, self.now, self.steady);
         applied.outcome
     }
 
     pub(crate) fn advance(&mut self, by: Duration) {
         self.now = self.now.plus(by);
         self.steady = self.steady.plus(by);
-        self.clock.look_at(&self.state, self.now, self.steady);
+        self.clock.observe(&self.state, self.now, self.steady);
     }
 
     /// The controller's clock is adjusted, or a new leader has a different clock.
     pub(crate) fn set_clock(&mut self, ahead: i64) {
         self.now = Timestamp(self.now.0.saturating_add_signed(ahead));
-        self.clock.look_at(&self.state, self.now, self.steady);
+        self.clock.observe(&self.state, self.now, self.steady);
     }
 
     pub(crate) fn set_clock_of(&mut self, node: &str, ahead: i64) {
@@ -156,7 +156,7 @@ impl World {
     }
 
     /// Every Ready node's agent carries out its assignments at once; true if the state changed.
-    pub(crate) fn obey(&mut self) -> bool {
+    pub(crate) fn simulate_agents(&mut self) -> bool {
         let nodes: Vec<NodeId> =
             self.state.nodes.values().filter(|n| n.state == NodeState::Ready).map(|n| n.id.clone()).collect();
         let mut moved = false;

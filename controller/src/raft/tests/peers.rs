@@ -20,7 +20,7 @@ use super::{
 };
 
 /// More than any test needs: peers that have not settled by then never will.
-const MOST_DELIVERIES: usize = 200_000;
+const MAX_DELIVERIES: usize = 200_000;
 /// A connected quorum elects a leader within this many ticks.
 pub(super) const ELECTED_WITHIN: usize = 100;
 
@@ -165,7 +165,7 @@ impl Peers {
 
     /// Delivers packets until none is in flight.
     pub(super) fn pump(&mut self) {
-        for _ in 0..MOST_DELIVERIES {
+        for _ in 0..MAX_DELIVERIES {
             for driver in self.drivers.values_mut() {
                 driver.settle().now().unwrap();
                 if let Some(work) = driver.snapshot_due() {

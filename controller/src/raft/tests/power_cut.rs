@@ -20,7 +20,7 @@ use super::{
         driver::Driver,
         open::start_driver,
         record::{Head, Key},
-        sled_disk::{FS_SYNC_FL, Pace, SledDisk, attributes},
+        sled_disk::{FS_SYNC_FL, JournalConfig, SledDisk, attributes},
         witness::Witness,
     },
     Now, Words,
@@ -65,7 +65,8 @@ fn config(dir: &Path) -> StoreConfig {
 
 /// Small segments, and checkpoints only when the journal is full or on request, so that files do not change during a
 /// capture.
-const PACE: Pace = Pace { idle: Duration::from_secs(3600), segment_bytes: 16 << 10, hand_over_at: u64::MAX };
+const PACE: JournalConfig =
+    JournalConfig { idle: Duration::from_secs(3600), segment_bytes: 16 << 10, hand_over_at: u64::MAX };
 
 fn open(dir: &Path) -> Result<Driver<Words, SledDisk>, OpenError> {
     start_driver(&config(dir), SledDisk::open(dir, 7, PACE)?, Box::new(Alone), 7)
@@ -87,45 +88,45 @@ fn check(image: &Image, acknowledged: &[String], what: &str) -> bool {
 }
 
 /// One disk step: the files before and after it, and how many words were acknowledged when it began.
-struct Scene {
+struct DiskStep {
     before: Image,
     after: Image,
     acknowledged: usize,
 }
 
 /// A disk that captures an image of its directory after each step.
-struct Filmed {
+struct RecordingDisk {
     disk: SledDisk,
     dir: PathBuf,
     film: Arc<Mutex<Vec<Image>>>,
-    script: Script,
+    script: CheckpointMode,
 }
 
 /// When the journal is checkpointed into sled.
 #[derive(Clone, Copy)]
-enum Script {
+enum CheckpointMode {
     /// Completely after every fifth batch, with a capture before and after.
     CatchUp,
     /// As in production: the live records of one segment, once the other is in use.
     HandOver,
 }
 
-impl Script {
-    fn pace(self) -> Pace {
+impl CheckpointMode {
+    fn pace(self) -> JournalConfig {
         match self {
-            Script::CatchUp => PACE,
-            Script::HandOver => Pace { hand_over_at: 4 << 10, ..PACE },
+            CheckpointMode::CatchUp => PACE,
+            CheckpointMode::HandOver => JournalConfig { hand_over_at: 4 << 10, ..PACE },
         }
     }
 }
 
-impl Filmed {
-    fn shoot(&self) {
+impl RecordingDisk {
+    fn capture(&self) {
         self.film.lock().unwrap().push(image(&self.dir));
     }
 }
 
-impl Disk for Filmed {
+impl Disk for RecordingDisk {
     fn get(&self, key: Key) -> Result<Option<Vec<u8>>, DiskError> {
         self.disk.get(key)
     }
@@ -137,13 +138,13 @@ impl Disk for Filmed {
     async fn write(&mut self, batch: Batch, witness: Witness) -> Result<(), DiskError> {
         let sequence = witness.sequence;
         self.disk.write(batch, witness).await?;
-        if matches!(self.script, Script::HandOver) {
+        if matches!(self.script, CheckpointMode::HandOver) {
             self.disk.rest();
         }
-        self.shoot();
-        if matches!(self.script, Script::CatchUp) && sequence.is_multiple_of(5) {
+        self.capture();
+        if matches!(self.script, CheckpointMode::CatchUp) && sequence.is_multiple_of(5) {
             self.disk.catch_up()?;
-            self.shoot();
+            self.capture();
         }
         Ok(())
     }
@@ -155,14 +156,14 @@ impl Disk for Filmed {
 
 /// Proposes the words one by one, over three openings of the store, and passes every step to `show`. Returns the files
 /// after closing, because damage to the journal before its checkpoint cannot always be detected.
-fn film(script: Script, words: &[String], mut show: impl FnMut(Scene)) -> Image {
+fn film(script: CheckpointMode, words: &[String], mut show: impl FnMut(DiskStep)) -> Image {
     let dir = TempDir::new().unwrap();
     let film = Arc::new(Mutex::new(Vec::new()));
     let (mut before, mut acknowledged) = (Image::new(), 0);
     for words in words.chunks(words.len().div_ceil(3)) {
         let disk = SledDisk::open(dir.path(), 7, script.pace()).unwrap();
-        let disk = Filmed { disk, dir: dir.path().to_owned(), film: film.clone(), script };
-        disk.shoot();
+        let disk = RecordingDisk { disk, dir: dir.path().to_owned(), film: film.clone(), script };
+        disk.capture();
         let mut driver: Driver<Words, _> = start_driver(&config(dir.path()), disk, Box::new(Alone), 7).unwrap();
         for word in words {
             let (answer, mut outcome) = oneshot::channel();
@@ -173,7 +174,7 @@ fn film(script: Script, words: &[String], mut show: impl FnMut(Scene)) -> Image 
                 driver.store_snapshot(work.index, work.machine.encode());
             }
             for after in film.lock().unwrap().drain(..) {
-                show(Scene { before: std::mem::replace(&mut before, after.clone()), after, acknowledged });
+                show(DiskStep { before: std::mem::replace(&mut before, after.clone()), after, acknowledged });
             }
             acknowledged += 1;
         }
@@ -187,7 +188,9 @@ fn words(count: usize, size: usize) -> Vec<String> {
 
 #[test]
 fn a_crash_between_any_two_steps_loses_nothing() {
-    for (script, words, least) in [(Script::CatchUp, words(50, 3000), 60), (Script::HandOver, words(150, 1500), 150)] {
+    for (script, words, least) in
+        [(CheckpointMode::CatchUp, words(50, 3000), 60), (CheckpointMode::HandOver, words(150, 1500), 150)]
+    {
         let mut steps = 0;
         film(script, &words, |scene| {
             let acknowledged = &words[..scene.acknowledged];
@@ -228,7 +231,7 @@ fn a_first_start_that_was_cut_short_is_begun_again() {
 #[test]
 fn truncated_files_are_detected() {
     let words = words(60, 2000);
-    let image = film(Script::CatchUp, &words, |_| {});
+    let image = film(CheckpointMode::CatchUp, &words, |_| {});
     assert!(check(&image, &words, "whole"));
     let mut damaged = 0;
     for (path, bytes) in &image {
@@ -252,7 +255,7 @@ fn truncated_files_are_detected() {
 #[test]
 fn overwritten_files_are_detected() {
     let words = words(60, 2000);
-    let image = film(Script::CatchUp, &words, |_| {});
+    let image = film(CheckpointMode::CatchUp, &words, |_| {});
     let mut rng = rand::rngs::StdRng::seed_from_u64(12);
     let mut damaged = 0;
     for (path, bytes) in &image {
@@ -276,7 +279,7 @@ fn blocks_that_were_not_flushed_may_be_lost() {
     let mut rng = rand::rngs::StdRng::seed_from_u64(11);
     let (mut in_journal, mut in_sled) = (Cuts::default(), Cuts::default());
     let mut steps = 0;
-    film(Script::CatchUp, &words, |Scene { before, after, acknowledged }| {
+    film(CheckpointMode::CatchUp, &words, |DiskStep { before, after, acknowledged }| {
         if before.is_empty() {
             return;
         }
@@ -332,7 +335,7 @@ fn tear(before: &Image, after: &Image, rng: &mut impl Rng) -> Image {
 #[test]
 fn a_journal_segment_is_checkpointed_without_superseded_records() {
     let dir = TempDir::new().unwrap();
-    let mut disk = SledDisk::open(dir.path(), 7, Script::HandOver.pace()).unwrap();
+    let mut disk = SledDisk::open(dir.path(), 7, CheckpointMode::HandOver.pace()).unwrap();
     let key = |index| Key::Entry { index, part: 0 };
     let mut handed_over = BTreeSet::new();
     for sequence in 1..=200 {
@@ -352,7 +355,7 @@ fn a_journal_segment_is_checkpointed_without_superseded_records() {
     assert!(handed_over.len() > 5 && handed_over.last().is_some_and(|last| *last < 200), "{handed_over:?}");
     let before = disk.keys().unwrap();
     drop(disk);
-    let disk = SledDisk::open(dir.path(), 7, Script::HandOver.pace()).unwrap();
+    let disk = SledDisk::open(dir.path(), 7, CheckpointMode::HandOver.pace()).unwrap();
     assert_eq!(disk.keys().unwrap(), before);
     assert_eq!(before.len(), 1 + 19 + 3);
 }

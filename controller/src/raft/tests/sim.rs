@@ -112,11 +112,11 @@ fn assert_worth(tally: &Tally, seeds: u64) {
 }
 
 /// Regression seeds. Each exposed a bug, in the driver or in the simulation's checks.
-const ONCE_FAILED: [u64; 3] = [3_740, 15_367, 17_806];
+const REGRESSION_SEEDS: [u64; 3] = [3_740, 15_367, 17_806];
 
 #[test]
 fn regression_seeds_pass() {
-    for seed in ONCE_FAILED {
+    for seed in REGRESSION_SEEDS {
         run(seed, None).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     }
 }

@@ -26,7 +26,7 @@ impl Edit<'_> {
         let nodes: BTreeSet<NodeId> = self.state.departed.keys().cloned().collect();
         let count = nodes.len();
         self.state.brake = Some(Brake { since: at, until, nodes });
-        self.tell_cluster(|| {
+        self.emit_cluster(|| {
             let until = until.map(|until| format!(" until {until}")).unwrap_or_default();
             format!("the brake engages{until}: {count} nodes vanished within a minute, so nothing is moved off them")
         });
@@ -59,7 +59,7 @@ impl Edit<'_> {
             self.changed = true;
             // These departures are handled: one more lost node must not engage the brake again.
             self.state.departed.clear();
-            self.tell_cluster(|| format!("the brake is released: {why}"));
+            self.emit_cluster(|| format!("the brake is released: {why}"));
         }
     }
 

@@ -105,7 +105,7 @@ impl Edit<'_> {
             addresses: BTreeMap::new(),
         };
         if task.status.cause.is_some() {
-            self.tell_task(&task, || format!("{} waits", task.name()));
+            self.emit_task(&task, || format!("{} waits", task.name()));
         }
         self.put_task(task);
     }
@@ -126,19 +126,19 @@ impl Edit<'_> {
         next.node = Some(node.clone());
         next.shares_with = shares_with.cloned();
         next.status = TaskStatus::new(TaskState::Assigned, self.at);
-        self.tell_task(&next, || format!("{} is assigned to {node}", next.name()));
-        self.tell_data_left(&next, node);
+        self.emit_task(&next, || format!("{} is assigned to {node}", next.name()));
+        self.emit_data_left(&next, node);
         self.begin(&next);
         self.put_task(next);
     }
 
-    fn tell_data_left(&mut self, task: &Task, node: &NodeId) {
+    fn emit_data_left(&mut self, task: &Task, node: &NodeId) {
         let Some(service) = self.state.services.get(&task.service).filter(|_| !self.silent) else { return };
         let last = self.state.tasks_in(&task.service, &task.slot).rfind(|last| last.status.started.is_some());
         let Some(former) = last.and_then(|last| last.node.clone()).filter(|former| former != node) else { return };
         let left = self.state.local_data(service);
         if !left.is_empty() && self.state.tracks_data() {
-            self.tell_task(task, || format!("{} leaves data on {former}: {}", task.name(), left.join(", ")));
+            self.emit_task(task, || format!("{} leaves data on {former}: {}", task.name(), left.join(", ")));
         }
     }
 
@@ -162,7 +162,7 @@ impl Edit<'_> {
         }
         let mut next = Task::clone(task);
         next.status.cause = Some(cause.clone());
-        self.tell_task(&next, || format!("{} waits", next.name()));
+        self.emit_task(&next, || format!("{} waits", next.name()));
         self.put_task(next);
     }
 
@@ -179,7 +179,7 @@ impl Edit<'_> {
         if next.node.is_none() {
             self.end(&mut next, TaskState::Shutdown, Cause::Stopped { reason: reason.clone() });
         }
-        self.tell_task(&next, || format!("{} is to stop: {}", next.name(), logged(reason)));
+        self.emit_task(&next, || format!("{} is to stop: {}", next.name(), logged(reason)));
         self.put_task(next);
     }
 
@@ -193,7 +193,7 @@ impl Edit<'_> {
             next.desired = Desired::Stop(StopReason::Moved);
         }
         self.end(&mut next, TaskState::Orphaned, cause.clone());
-        self.tell_task(&next, || format!("{} is given up with its node", next.name()));
+        self.emit_task(&next, || format!("{} is given up with its node", next.name()));
         self.put_task(next);
     }
 
@@ -204,7 +204,7 @@ impl Edit<'_> {
         }
         let mut next = Task::clone(task);
         next.status.cause = Some(cause.clone());
-        self.tell_task(&next, || format!("{} is not restarted again", next.name()));
+        self.emit_task(&next, || format!("{} is not restarted again", next.name()));
         self.put_task(next);
     }
 
@@ -212,14 +212,14 @@ impl Edit<'_> {
         let removing = self.state.services.get(id).is_some_and(|service| service.removing);
         if removing && self.state.tasks_of(id).next().is_none() {
             if let Some(service) = self.state.services.remove(id) {
-                self.state.addresses.take_back(&service.addresses);
+                self.state.addresses.deallocate(&service.addresses);
                 self.renamed.extend(endpoints(&service).into_keys().cloned());
             }
             self.changed = true;
             self.drop_unused_networks();
             self.drop_unused_files();
             self.forget_history(&id.stack);
-            self.tell_service(id, || format!("{id} is removed"));
+            self.emit_service(id, || format!("{id} is removed"));
         }
     }
 

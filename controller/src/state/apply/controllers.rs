@@ -11,7 +11,7 @@ use super::Edit;
 use crate::state::{
     Holder, MAX_CONTROLLERS,
     command::Refusal,
-    controllers::{ControllerInfo, LONGEST_CERTIFICATE, SHORTEST_CERTIFICATE, SHORTEST_DELAY, Settings},
+    controllers::{ControllerInfo, MAX_CERTIFICATE_LIFETIME, MIN_CERTIFICATE_LIFETIME, MIN_DELAY, Settings},
 };
 
 impl Edit<'_> {
@@ -46,7 +46,7 @@ impl Edit<'_> {
             silent_since: None,
             joined: self.at,
         });
-        self.tell_controller(name, || format!("controller {name} joins"));
+        self.emit_controller(name, || format!("controller {name} joins"));
         Ok(())
     }
 
@@ -66,10 +66,10 @@ impl Edit<'_> {
         }
         let name = &before.name;
         if before.address != address {
-            self.tell_controller(name, || format!("controller {name} is at {address}, before at {}", before.address));
+            self.emit_controller(name, || format!("controller {name} is at {address}, before at {}", before.address));
         }
         if before.release != release {
-            self.tell_controller(name, || format!("controller {name} runs {release}, before {}", before.release));
+            self.emit_controller(name, || format!("controller {name} runs {release}, before {}", before.release));
         }
         self.set_controller(next);
         Ok(())
@@ -82,7 +82,7 @@ impl Edit<'_> {
         }
         let silent_since = silent.then_some(self.at);
         self.set_controller(ControllerInfo { silent_since, ..ControllerInfo::clone(&before) });
-        self.tell_controller(&before.name, || match silent {
+        self.emit_controller(&before.name, || match silent {
             true => format!("controller {} does not answer", before.name),
             false => format!("controller {} answers again", before.name),
         });
@@ -105,7 +105,7 @@ impl Edit<'_> {
             if after.spare != before.spare {
                 let (name, role) = (after.name.clone(), if after.spare { "a spare" } else { "a voter" });
                 self.set_controller(ControllerInfo::clone(after));
-                self.tell_controller(&name, || format!("controller {name} is to be {role}"));
+                self.emit_controller(&name, || format!("controller {name} is to be {role}"));
             }
         }
         Ok(())
@@ -121,7 +121,7 @@ impl Edit<'_> {
             return Err(Refusal::LastVoter);
         }
         self.set_controller(ControllerInfo { leaving: true, ..ControllerInfo::clone(&before) });
-        self.tell_controller(&before.name, || format!("controller {} is to leave", before.name));
+        self.emit_controller(&before.name, || format!("controller {} is to leave", before.name));
         Ok(())
     }
 
@@ -130,12 +130,12 @@ impl Edit<'_> {
         self.revoke(Holder::Controller(gone.name.to_string()))?;
         self.state.controllers.remove(&id);
         self.changed = true;
-        self.tell_controller(&gone.name, || format!("controller {} has left the cluster", gone.name));
+        self.emit_controller(&gone.name, || format!("controller {} has left the cluster", gone.name));
         Ok(())
     }
 
     pub(super) fn configure(&mut self, settings: &Settings) -> Result<(), Refusal> {
-        let or_never = |micros: u64| micros == 0 || micros >= SHORTEST_DELAY;
+        let or_never = |micros: u64| micros == 0 || micros >= MIN_DELAY;
         let bounds = [
             ("the time after which a controller is replaced", or_never(settings.replace_controller_after)),
             ("the time that the brake holds", or_never(settings.brake_for)),
@@ -146,7 +146,7 @@ impl Edit<'_> {
                 rule: "0 for never, or a second and more".to_owned(),
             });
         }
-        if !(SHORTEST_CERTIFICATE..=LONGEST_CERTIFICATE).contains(&settings.certificate_lifetime) {
+        if !(MIN_CERTIFICATE_LIFETIME..=MAX_CERTIFICATE_LIFETIME).contains(&settings.certificate_lifetime) {
             let what = "the lifetime of certificates".to_owned();
             return Err(Refusal::OutOfRange { what, rule: "at least a minute, at most ten years".to_owned() });
         }
@@ -157,7 +157,7 @@ impl Edit<'_> {
         if self.state.settings != *settings {
             self.changed = true;
             self.state.settings = settings.clone();
-            self.tell(Subject::Cluster, || "the cluster's settings were changed".to_owned(), None);
+            self.emit(Subject::Cluster, || "the cluster's settings were changed".to_owned(), None);
         }
         Ok(())
     }
@@ -167,7 +167,7 @@ impl Edit<'_> {
         self.state.controllers.insert(controller.id, Arc::new(controller));
     }
 
-    fn tell_controller(&mut self, controller: &ControllerName, message: impl FnOnce() -> String) {
-        self.tell(Subject::Controller { controller: controller.clone() }, message, None);
+    fn emit_controller(&mut self, controller: &ControllerName, message: impl FnOnce() -> String) {
+        self.emit(Subject::Controller { controller: controller.clone() }, message, None);
     }
 }

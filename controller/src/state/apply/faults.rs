@@ -26,7 +26,7 @@ impl Edit<'_> {
         self.changed = true;
         let Fault { id, what, by, until, .. } = fault;
         let until = if fault.lasts() { format!(" until {until}") } else { String::new() };
-        self.tell_fault(what, format!("fault {id} begins: {what}{until} (by {by})"));
+        self.emit_fault(what, format!("fault {id} begins: {what}{until} (by {by})"));
         self.state.faults.insert(id.clone(), Arc::new(fault.clone()));
         Ok(())
     }
@@ -44,12 +44,12 @@ impl Edit<'_> {
                 FaultEnd::Gone => format!("fault {id} has ended early: {what}; its node has it no longer"),
                 FaultEnd::Refused(why) => format!("fault {id} did not begin: {what}: {why}"),
             };
-            self.tell_fault(what, words);
+            self.emit_fault(what, words);
         }
     }
 
     /// Records the event for the affected task if it still exists, otherwise for the node.
-    fn tell_fault(&mut self, what: &What, words: String) {
+    fn emit_fault(&mut self, what: &What, words: String) {
         let task = match what {
             What::Squeeze { task, .. } => self.state.tasks.get(task),
             _ => None,
@@ -60,6 +60,6 @@ impl Edit<'_> {
             }
             None => Subject::Node { node: what.node().clone() },
         };
-        self.tell(subject, || words, None);
+        self.emit(subject, || words, None);
     }
 }

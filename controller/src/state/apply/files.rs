@@ -82,7 +82,7 @@ impl Edit<'_> {
             let stack = file.stack.clone();
             self.changed = true;
             self.state.files.remove(id);
-            self.tell_file(stack.as_ref(), || format!("{id} is removed"));
+            self.emit_file(stack.as_ref(), || format!("{id} is removed"));
         }
         Ok(())
     }
@@ -110,7 +110,7 @@ impl Edit<'_> {
             self.changed = true;
             if file.contents.is_empty() {
                 self.state.files.remove(&file.id);
-                self.tell_file(file.stack.as_ref(), || format!("{} is removed", file.id));
+                self.emit_file(file.stack.as_ref(), || format!("{} is removed", file.id));
             } else {
                 self.state.files.insert(file.id.clone(), Arc::new(file));
             }
@@ -141,7 +141,7 @@ impl Edit<'_> {
             updated: self.at,
         };
         self.state.files.insert(id.clone(), Arc::new(file));
-        self.tell_file(stack, || format!("{id} is created"));
+        self.emit_file(stack, || format!("{id} is created"));
         Ok(())
     }
 
@@ -153,7 +153,7 @@ impl Edit<'_> {
         self.changed = true;
         let mut next = StoredFile { revision: sealed.revision.clone(), updated: self.at, ..known.clone() };
         next.contents.entry(sealed.revision.clone()).or_insert_with(|| Arc::new(sealed.clone()));
-        self.tell_file(known.stack.as_ref(), || format!("{} is changed", known.id));
+        self.emit_file(known.stack.as_ref(), || format!("{} is changed", known.id));
         self.state.files.insert(known.id.clone(), Arc::new(next));
         Ok(())
     }
@@ -170,9 +170,9 @@ impl Edit<'_> {
         )))
     }
 
-    fn tell_file(&mut self, stack: Option<&StackName>, message: impl FnOnce() -> String) {
+    fn emit_file(&mut self, stack: Option<&StackName>, message: impl FnOnce() -> String) {
         let subject = stack.map_or(Subject::Cluster, |stack| Subject::Stack { stack: stack.clone() });
-        self.tell(subject, message, None);
+        self.emit(subject, message, None);
     }
 }
 

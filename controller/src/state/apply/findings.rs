@@ -47,7 +47,7 @@ impl Edit<'_> {
             None => next.per_node.extend(found.keys().cloned()),
         }
         let nodes: Vec<&str> = found.keys().map(NodeId::as_str).collect();
-        self.tell_volume(next.stack.as_ref(), || format!("volume {name} has data on {} already", nodes.join(", ")));
+        self.emit_volume(next.stack.as_ref(), || format!("volume {name} has data on {} already", nodes.join(", ")));
         self.put_volume(next);
     }
 }

@@ -192,7 +192,7 @@ impl Edit<'_> {
     }
 
     /// Records an event if overlay encryption turned on or off. One host that cannot encrypt disables it for all.
-    pub(super) fn tell_encryption(&mut self, before: bool) {
+    pub(super) fn emit_encryption_change(&mut self, before: bool) {
         let now = self.state.overlay_is_encrypted();
         let is_there = self.state.nodes.values().any(|node| node.description.tunnel.is_some());
         if before == now || !is_there {
@@ -206,11 +206,11 @@ impl Edit<'_> {
             ),
             (false, _) => "what containers on different hosts send each other is no longer encrypted".to_owned(),
         };
-        self.tell(Subject::Cluster, || message, None);
+        self.emit(Subject::Cluster, || message, None);
     }
 
     /// Raises the generation of the nodes on networks that changed, so that they receive new assignments.
-    pub(super) fn tell_networks(&mut self) {
+    pub(super) fn refresh_network_assignments(&mut self) {
         let renamed = std::mem::take(&mut self.renamed);
         if renamed.is_empty() {
             return;

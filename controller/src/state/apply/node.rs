@@ -31,9 +31,9 @@ impl Edit<'_> {
             // Controllers of earlier releases have no such event.
             let is_told = self.state.tracks_data();
             for warning in description.warnings.iter().filter(|warning| is_told && !known.contains(warning)) {
-                self.tell_node(id, || format!("node {id} has a warning: {warning}"));
+                self.emit_node(id, || format!("node {id} has a warning: {warning}"));
             }
-            self.place_anew(self.placed_on(id));
+            self.clear_placement_causes(self.placed_on(id));
         }
         Ok(())
     }
@@ -56,7 +56,7 @@ impl Edit<'_> {
             off: false,
             busy: 0,
         });
-        self.tell_node(id, || format!("node {id} has joined"));
+        self.emit_node(id, || format!("node {id} has joined"));
         Ok(())
     }
 
@@ -94,7 +94,7 @@ impl Edit<'_> {
         self.put_node(next);
         match state {
             NodeState::Ready => {
-                self.tell_node(id, || format!("node {id} is Ready"));
+                self.emit_node(id, || format!("node {id} is Ready"));
                 // The node is reachable again, so its tasks no longer wait for it.
                 self.forget_causes(id, |cause| {
                     cause.silent_node().is_some() || matches!(cause, Cause::Dependencies { .. })
@@ -103,7 +103,7 @@ impl Edit<'_> {
             }
             NodeState::Down => {
                 let expected = self.state.nodes.get(id).is_some_and(|node| node.maintenance.is_some());
-                self.tell_node(id, || {
+                self.emit_node(id, || {
                     let stay = if expected { "; under maintenance, it keeps its tasks" } else { "" };
                     format!("node {id} is Down: it no longer answers{stay}")
                 });
@@ -121,7 +121,7 @@ impl Edit<'_> {
             let mut next = Node::clone(node);
             next.fenced = true;
             self.put_node(next);
-            self.tell_node(id, || format!("every lease of node {id} has run out"));
+            self.emit_node(id, || format!("every lease of node {id} has run out"));
         }
         Ok(())
     }
@@ -134,7 +134,7 @@ impl Edit<'_> {
         if !node.off {
             let next = Node { fenced: true, off: true, ..Node::clone(node) };
             self.put_node(next);
-            self.tell_node(id, || format!("node {id} is fenced: people say that it is off"));
+            self.emit_node(id, || format!("node {id} is fenced: people say that it is off"));
         }
         Ok(())
     }
@@ -148,7 +148,7 @@ impl Edit<'_> {
             if availability != Availability::Drain {
                 self.forget_causes(id, |cause| matches!(cause, Cause::NoNode { .. }));
             }
-            self.tell_node(id, || match availability {
+            self.emit_node(id, || match availability {
                 Availability::Active => format!("node {id} takes tasks again"),
                 Availability::Pause => format!("node {id} is paused: it takes no new tasks"),
                 Availability::Drain => format!("node {id} is being drained: its tasks are moved away"),
@@ -186,8 +186,8 @@ impl Edit<'_> {
         }
         if next.labels != node.labels {
             self.put_node(next);
-            self.place_anew(self.placed_on(id));
-            self.tell_node(id, || format!("the labels of node {id} have changed"));
+            self.clear_placement_causes(self.placed_on(id));
+            self.emit_node(id, || format!("the labels of node {id} have changed"));
         }
         Ok(())
     }
@@ -213,7 +213,7 @@ impl Edit<'_> {
         }
         self.changed = true;
         self.state.nodes.remove(id);
-        self.tell_node(id, || match data.is_empty() {
+        self.emit_node(id, || match data.is_empty() {
             true => format!("node {id} is removed"),
             false => format!("node {id} is removed with the only copy of {}", some_of(&data)),
         });
@@ -232,7 +232,7 @@ impl Edit<'_> {
 
     /// Clears the `NoNode` cause of assigned tasks, whose placement may be valid again. If not, the next plan sets it
     /// again.
-    pub(super) fn place_anew(&mut self, tasks: Vec<Arc<Task>>) {
+    pub(super) fn clear_placement_causes(&mut self, tasks: Vec<Arc<Task>>) {
         let stays = |task: &Task| task.node.is_some() && matches!(task.status.cause, Some(Cause::NoNode { .. }));
         for task in tasks.into_iter().filter(|task| stays(task)) {
             let mut next = Task::clone(&task);
@@ -268,12 +268,12 @@ impl Edit<'_> {
         next.status = status;
         self.put_task(next.clone());
         if before.state != next.status.state {
-            self.tell_task(&next, || format!("{} is {} on {node}", next.name(), next.status.state));
+            self.emit_task(&next, || format!("{} is {} on {node}", next.name(), next.status.state));
         } else if before.paused != next.status.paused {
             let verb = if next.status.paused { "stands still" } else { "goes on" };
-            self.tell_task(&next, || format!("{} {verb} on {node}", next.name()));
+            self.emit_task(&next, || format!("{} {verb} on {node}", next.name()));
         } else if before.health != next.status.health && next.status.health != Health::None {
-            self.tell_task(&next, || format!("{} is {} on {node}", next.name(), next.status.health));
+            self.emit_task(&next, || format!("{} is {} on {node}", next.name(), next.status.health));
         }
     }
 }

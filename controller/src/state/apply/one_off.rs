@@ -44,7 +44,7 @@ impl Edit<'_> {
             stops_last: false,
         });
         self.refuse_beyond_limits()?;
-        self.tell_service(id, || format!("{id} is to run once, for {of}"));
+        self.emit_service(id, || format!("{id} is to run once, for {of}"));
         Ok(())
     }
 

@@ -13,7 +13,7 @@ use crate::state::command::Refusal;
 impl Edit<'_> {
     /// Restarts, transitively, the services that depend on the `updated` ones with `restart: true`. Scheduled jobs wait
     /// for their next run instead.
-    pub(super) fn restart_followers(&mut self, updated: BTreeSet<ServiceId>) {
+    pub(super) fn restart_dependents(&mut self, updated: BTreeSet<ServiceId>) {
         let mut next: Vec<ServiceId> = updated.into_iter().collect();
         while let Some(id) = next.pop() {
             let follows = |other: &ServiceId| {
@@ -24,7 +24,7 @@ impl Edit<'_> {
             };
             let followers: Vec<ServiceId> = self.services_of(&id.stack).into_iter().filter(follows).collect();
             for follower in followers {
-                self.begin_anew(&follower);
+                self.bump_spec_version(&follower);
                 next.push(follower);
             }
         }
@@ -32,11 +32,11 @@ impl Edit<'_> {
 
     /// Refuses dependency cycles. The Compose file was checked already, but services that are not in it may complete a
     /// cycle.
-    pub(super) fn refuse_circles(&self, stack: &StackName) -> Result<(), Refusal> {
+    pub(super) fn refuse_cycles(&self, stack: &StackName) -> Result<(), Refusal> {
         let services = self.services_of(stack).into_iter().filter_map(|id| self.state.services.get(&id));
         let specs: BTreeMap<&ServiceName, &ServiceSpec> =
             services.filter(|service| !service.removing).map(|service| (&service.id.name, &service.spec)).collect();
-        match order::circles(&specs).first() {
+        match order::cycles(&specs).first() {
             None => Ok(()),
             Some(circle) => Err(Refusal::Limit(format!(
                 "services of stack {stack} would wait for each other in a circle: {}; remove one of these dependencies, \

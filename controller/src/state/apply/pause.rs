@@ -21,7 +21,7 @@ impl Edit<'_> {
             return Err(Refusal::PausedSingleton(task.name()));
         }
         let next = Task { paused, ..Task::clone(&task) };
-        self.tell_task(&next, || match paused {
+        self.emit_task(&next, || match paused {
             true => format!("{} is to stand still", next.name()),
             false => format!("{} is to go on", next.name()),
         });

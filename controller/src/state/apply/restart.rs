@@ -13,7 +13,7 @@ use crate::state::{Runs, Service, command::Refusal};
 impl Edit<'_> {
     pub(super) fn restart(&mut self, services: &BTreeSet<ServiceId>, tasks: &BTreeSet<TaskId>) -> Result<(), Refusal> {
         services.iter().try_for_each(|id| self.restart_service(id))?;
-        self.restart_followers(services.clone());
+        self.restart_dependents(services.clone());
         tasks.iter().try_for_each(|id| self.restart_task(id))
     }
 
@@ -22,12 +22,12 @@ impl Edit<'_> {
         if self.service_to_restart(id)?.rollout.is_held() {
             return Err(Refusal::Held(id.clone()));
         }
-        self.begin_anew(id);
+        self.bump_spec_version(id);
         Ok(())
     }
 
     /// Stores the same task spec under a new version, so every task is outdated and the rollout replaces it.
-    pub(super) fn begin_anew(&mut self, id: &ServiceId) {
+    pub(super) fn bump_spec_version(&mut self, id: &ServiceId) {
         let Some(service) = self.state.services.get(id) else { return };
         let mut next = Service::clone(service);
         next.spec_version = self.version;
@@ -36,7 +36,7 @@ impl Edit<'_> {
         // A job runs now, regardless of its schedule.
         next.runs = next.runs.map(|runs| Runs { latest: Some(self.version), ..runs });
         self.put_service(next);
-        self.tell_service(id, || format!("{id} is being restarted"));
+        self.emit_service(id, || format!("{id} is being restarted"));
         self.drop_unused_specs(id);
     }
 
@@ -56,7 +56,7 @@ impl Edit<'_> {
         }
         if task.desired == Desired::Run {
             let next = Task { desired: Desired::Stop(StopReason::Restarted), ..Task::clone(&task) };
-            self.tell_task(&next, || format!("{} is to be restarted", next.name()));
+            self.emit_task(&next, || format!("{} is to be restarted", next.name()));
             self.put_task(next);
         }
         Ok(())

@@ -35,7 +35,7 @@ impl Edit<'_> {
                 format!("{id} cannot be rolled back: {refusal}")
             }
         };
-        self.tell_service_why(id, message, cause);
+        self.emit_service_with_cause(id, message, cause);
         self.drop_unused_specs(id);
     }
 
@@ -66,9 +66,9 @@ impl Edit<'_> {
             let Some(earlier) = &service.rollout.earlier else { continue };
             let undone = Undone { version: self.version, at: self.at, by: by.to_owned() };
             let rollout = Rollout { undone: Some(undone), ..Rollout::default() };
-            let back = self.go_back(&service, earlier, rollout).and_then(|()| self.refuse_circles(&id.stack));
+            let back = self.go_back(&service, earlier, rollout).and_then(|()| self.refuse_cycles(&id.stack));
             back.map_err(|refusal| Refusal::CannotUndo { service: id.clone(), why: refusal.to_string() })?;
-            self.tell_service(&id, || format!("{id} goes back to its earlier spec: {by} took its update back"));
+            self.emit_service(&id, || format!("{id} goes back to its earlier spec: {by} took its update back"));
             self.drop_unused_specs(&id);
         }
         self.refuse_beyond_limits()

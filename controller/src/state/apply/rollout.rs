@@ -117,7 +117,7 @@ impl Edit<'_> {
         let paused = Some(Paused { by: by.to_owned(), at: self.at });
         let rollout = Rollout { paused, ..service.rollout.clone() };
         self.put_service(Service { rollout, ..Service::clone(service) });
-        self.tell_service(id, || format!("{by} paused the rollout of {id}"));
+        self.emit_service(id, || format!("{by} paused the rollout of {id}"));
     }
 
     /// Resumes the rollout. A paused one continues only to its canary hold, and waits there again.
@@ -126,6 +126,6 @@ impl Edit<'_> {
         let canary = service.rollout.canary && service.rollout.paused.is_some();
         let rollout = Rollout { paused: None, canary, ..service.rollout.clone() };
         self.put_service(Service { rollout, ..Service::clone(service) });
-        self.tell_service(id, || format!("{by} resumed the rollout of {id}"));
+        self.emit_service(id, || format!("{by} resumed the rollout of {id}"));
     }
 }

@@ -19,7 +19,7 @@ impl Edit<'_> {
         let security = self.edit_security();
         security.cluster = Some(cluster.clone());
         security.authorities = vec![authority.clone()];
-        self.tell_cluster(|| format!("cluster {cluster} is founded"));
+        self.emit_cluster(|| format!("cluster {cluster} is founded"));
         Ok(())
     }
 
@@ -35,7 +35,7 @@ impl Edit<'_> {
         security.forget_old_revocations();
         let another = authorities.first().map(|authority| &authority.certificate) != signs.as_ref();
         let count = authorities.len();
-        self.tell_cluster(|| match (another, count) {
+        self.emit_cluster(|| match (another, count) {
             (true, _) => format!("another authority signs from now on, {count} are trusted"),
             (false, 1) => "only the authority that signs is trusted from now on".to_owned(),
             (false, _) => format!("{count} authorities are trusted from now on"),
@@ -65,7 +65,7 @@ impl Edit<'_> {
         let token = TokenRecord { role, digest: digest.clone(), created: at, expires, uses_left: uses };
         security.tokens.insert(id.to_owned(), token);
         *self.edit_security() = security;
-        self.tell_cluster(|| format!("join token {id} is made for role {role} until {expires} (uses: {uses})"));
+        self.emit_cluster(|| format!("join token {id} is made for role {role} until {expires} (uses: {uses})"));
         Ok(())
     }
 
@@ -73,7 +73,7 @@ impl Edit<'_> {
         if self.edit_known(|security| security.tokens.contains_key(id)).and_then(|s| s.tokens.remove(id)).is_none() {
             return Err(Refusal::NoSuchToken(id.to_owned()));
         }
-        self.tell_cluster(|| format!("join token {id} is revoked"));
+        self.emit_cluster(|| format!("join token {id} is revoked"));
         Ok(())
     }
 
@@ -99,7 +99,7 @@ impl Edit<'_> {
         let (role, left) = (token.role, token.uses_left);
         self.edit_security().tokens.insert(id.to_owned(), token);
         self.put_grant(&holder, grant);
-        self.tell_cluster(|| format!("{role} {name} is admitted by join token {id} (uses left: {left})"));
+        self.emit_cluster(|| format!("{role} {name} is admitted by join token {id} (uses left: {left})"));
         Ok(())
     }
 
@@ -134,7 +134,7 @@ impl Edit<'_> {
         let user = UserRecord { role, created, expires: grant.expires };
         self.put_grant(&Holder::User(name.to_owned()), grant);
         self.edit_security().users.insert(name.to_owned(), user);
-        self.tell_cluster(|| match before {
+        self.emit_cluster(|| match before {
             None => format!("user {name} is added as {role}"),
             Some(before) if before.role != role => format!("user {name} is {role} instead of {} now", before.role),
             Some(_) => format!("user {name} has a new certificate"),
@@ -148,7 +148,7 @@ impl Edit<'_> {
         }
         self.revoke(Holder::User(name.to_owned()))?;
         self.edit_security().users.remove(name);
-        self.tell_cluster(|| format!("user {name} is removed"));
+        self.emit_cluster(|| format!("user {name} is removed"));
         Ok(())
     }
 
@@ -186,8 +186,8 @@ impl Edit<'_> {
         known(&self.state.security).then(|| self.edit_security())
     }
 
-    pub(super) fn tell_cluster(&mut self, message: impl FnOnce() -> String) {
-        self.tell(Subject::Cluster, message, None);
+    pub(super) fn emit_cluster(&mut self, message: impl FnOnce() -> String) {
+        self.emit(Subject::Cluster, message, None);
     }
 }
 

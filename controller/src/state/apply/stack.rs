@@ -12,7 +12,7 @@ use roster_model::{
 };
 
 use super::Edit;
-use crate::state::{MAX_REPLICAS, MAX_SERVICES, MAX_WANTED, Rollout, Service, command::Refusal, ports::Taken};
+use crate::state::{MAX_REPLICAS, MAX_SERVICES, MAX_TOTAL_REPLICAS, Rollout, Service, command::Refusal, ports::Taken};
 
 impl Edit<'_> {
     pub(super) fn put_stack(&mut self, stack: &StackSpec, prune: bool, base: Option<Version>) -> Result<(), Refusal> {
@@ -47,7 +47,7 @@ impl Edit<'_> {
                 let before = self.state.services.get(&id).map(|before| before.spec.placement.clone());
                 self.put_service(service);
                 if before.is_some_and(|before| before != spec.placement) {
-                    self.place_anew(self.state.tasks_of(&id).cloned().collect());
+                    self.clear_placement_causes(self.state.tasks_of(&id).cloned().collect());
                 }
                 reported.push((id, message));
             }
@@ -56,9 +56,9 @@ impl Edit<'_> {
         self.decide_ports(&touched)?;
         self.connect(&touched)?;
         self.refuse_beyond_limits()?;
-        self.refuse_circles(&stack.name)?;
+        self.refuse_cycles(&stack.name)?;
         for (id, message) in reported {
-            self.tell_service(&id, || message);
+            self.emit_service(&id, || message);
             self.drop_unused_specs(&id);
         }
         self.drop_unused_files();
@@ -67,7 +67,7 @@ impl Edit<'_> {
             let version = self.state.services.get(id).map(|service| service.spec_version);
             versions.get(id).is_some_and(|before| Some(*before) != version) && self.state.tasks_of(id).next().is_some()
         });
-        self.restart_followers(touched);
+        self.restart_dependents(touched);
         Ok(())
     }
 
@@ -78,7 +78,7 @@ impl Edit<'_> {
         }
         services.iter().for_each(|id| self.begin_removal(id));
         if self.changed {
-            self.tell(Subject::Stack { stack: stack.clone() }, || format!("{stack} is being removed"), None);
+            self.emit(Subject::Stack { stack: stack.clone() }, || format!("{stack} is being removed"), None);
         }
         Ok(())
     }
@@ -117,7 +117,7 @@ impl Edit<'_> {
                 next.version = self.version;
                 next.updated_at = self.at;
                 self.put_service(next);
-                self.tell_service(id, || format!("{id} is scaled from {before} to {wanted}"));
+                self.emit_service(id, || format!("{id} is scaled from {before} to {wanted}"));
             }
         }
         self.refuse_beyond_limits()
@@ -139,7 +139,7 @@ impl Edit<'_> {
         next.version = self.version;
         next.updated_at = self.at;
         self.put_service(next);
-        self.tell_service(id, || format!("{id} is being removed"));
+        self.emit_service(id, || format!("{id} is being removed"));
     }
 
     /// The service with its new spec, and the event message; `None` if nothing changes. Its ports are not allocated
@@ -234,10 +234,10 @@ impl Edit<'_> {
         }
         // Autoscaled services count with their maximum, because a later scale-up has no user to report a refusal to.
         let staying = self.state.services.values().filter(|service| !service.removing);
-        let wanted: u64 = staying.filter_map(|service| service.spec.most_replicas()).map(u64::from).sum();
-        if wanted > MAX_WANTED {
+        let wanted: u64 = staying.filter_map(|service| service.spec.max_replicas()).map(u64::from).sum();
+        if wanted > MAX_TOTAL_REPLICAS {
             let text = format!(
-                "the cluster would have {wanted} replicas, {MAX_WANTED} are allowed: ask for fewer or scale something down"
+                "the cluster would have {wanted} replicas, {MAX_TOTAL_REPLICAS} are allowed: ask for fewer or scale something down"
             );
             return Err(Refusal::Limit(text));
         }

@@ -104,7 +104,7 @@ impl Edit<'_> {
             per_node: BTreeSet::new(),
             kept_for: BTreeSet::new(),
         });
-        self.tell_volume(stack, || format!("volume {name} is created"));
+        self.emit_volume(stack, || format!("volume {name} is created"));
         Ok(())
     }
 
@@ -151,7 +151,7 @@ impl Edit<'_> {
                 self.stop_task(&task.id, &StopReason::Restarted);
             }
         }
-        self.tell_volume(volume.stack.as_ref(), || format!("the data of volume {name} is given up with its nodes"));
+        self.emit_volume(volume.stack.as_ref(), || format!("the data of volume {name} is given up with its nodes"));
     }
 
     /// An epoch later than every on-disk mark for this name. An adopted mark may be from another cluster, whose log was
@@ -185,7 +185,7 @@ impl Edit<'_> {
             self.state.volumes.remove(name);
             // With `force`, any node may have failed to delete the data. Those that did delete it confirm that at once.
             volume.all_nodes().into_iter().for_each(|node| self.abandon(&volume, node, epoch));
-            self.tell_volume(volume.stack.as_ref(), || format!("volume {name} is removed"));
+            self.emit_volume(volume.stack.as_ref(), || format!("volume {name} is removed"));
         }
     }
 
@@ -270,8 +270,8 @@ impl Edit<'_> {
         }
     }
 
-    pub(super) fn tell_volume(&mut self, stack: Option<&StackName>, message: impl FnOnce() -> String) {
+    pub(super) fn emit_volume(&mut self, stack: Option<&StackName>, message: impl FnOnce() -> String) {
         let subject = stack.map_or(Subject::Cluster, |stack| Subject::Stack { stack: stack.clone() });
-        self.tell(subject, message, None);
+        self.emit(subject, message, None);
     }
 }

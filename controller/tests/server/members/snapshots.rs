@@ -85,7 +85,7 @@ fn large(name: &str, bytes: usize) -> StackSpec {
 }
 
 /// Retries while there is no leader: on a busy machine, a leader's heartbeats may be late.
-async fn again_while_nobody_leads<T, F: Future<Output = Result<T, Status>>>(mut call: impl FnMut() -> F) -> T {
+async fn retry_without_leader<T, F: Future<Output = Result<T, Status>>>(mut call: impl FnMut() -> F) -> T {
     let begun = Instant::now();
     loop {
         match call().await {
@@ -107,7 +107,7 @@ async fn scale(mut control: ControlClient<Channel>, request: wire::ScaleRequest)
 async fn apply_large(member: &Member, name: &str, bytes: usize) {
     let request =
         wire::ApplyRequest { stack: Some(large(name, bytes).into()), prune: false, base: None, ..Default::default() };
-    again_while_nobody_leads(|| apply(member.control(), request.clone())).await;
+    retry_without_leader(|| apply(member.control(), request.clone())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -156,7 +156,7 @@ async fn one_that_is_far_behind_catches_up_while_writes_go_on() {
         while !done.load(Ordering::SeqCst) {
             let replicas = [("large/web".to_owned(), writes % 2)].into();
             let request = wire::ScaleRequest { replicas };
-            again_while_nobody_leads(|| scale(control.clone(), request.clone())).await;
+            retry_without_leader(|| scale(control.clone(), request.clone())).await;
             writes += 1;
         }
         writes

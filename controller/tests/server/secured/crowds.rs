@@ -98,12 +98,12 @@ fn resident() -> usize {
 }
 
 /// A connection that stops reading while the rest of its program continues.
-struct Sleepy<S> {
+struct Stalling<S> {
     inner: S,
     asleep: Arc<AtomicBool>,
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Sleepy<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for Stalling<S> {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.asleep.load(Ordering::Relaxed) {
             // Polled again whenever there is something to write.
@@ -113,7 +113,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Sleepy<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Sleepy<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for Stalling<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.inner).poll_write(context, buf)
     }
@@ -137,7 +137,7 @@ async fn sleepy(cluster: &Secured, identity: &Identity, asleep: &Arc<AtomicBool>
         async move {
             let tcp = TcpStream::connect(&address).await?;
             let inner = tls.connect(SERVER_NAME.try_into().expect("a name"), tcp).await?;
-            Ok::<_, io::Error>(TokioIo::new(Sleepy { inner, asleep }))
+            Ok::<_, io::Error>(TokioIo::new(Stalling { inner, asleep }))
         }
     });
     let endpoint = Endpoint::from_static("https://controller.roster");
@@ -196,7 +196,7 @@ async fn who_stops_reading_costs_little_and_is_dropped() {
     assert!(cost < 200, "{cost} MB");
     let dropped = async {
         while connections_from(&cluster.address) >= open {
-            look_again().await;
+            poll_delay().await;
         }
     };
     tokio::time::timeout(2 * DEADLINE, dropped).await.expect("whoever does not read is dropped");

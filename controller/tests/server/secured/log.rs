@@ -7,16 +7,16 @@ use std::{
 
 use tracing::Level;
 
-use super::look_again;
+use super::poll_delay;
 use crate::harness::within;
 
-static HEARD: Mutex<String> = Mutex::new(String::new());
+static CAPTURED: Mutex<String> = Mutex::new(String::new());
 
-struct Ear;
+struct LogCapture;
 
-impl io::Write for Ear {
+impl io::Write for LogCapture {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-        HEARD.lock().unwrap_or_else(PoisonError::into_inner).push_str(&String::from_utf8_lossy(text));
+        CAPTURED.lock().unwrap_or_else(PoisonError::into_inner).push_str(&String::from_utf8_lossy(text));
         Ok(text.len())
     }
 
@@ -29,7 +29,8 @@ impl io::Write for Ear {
 pub(super) fn listen() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        let log = tracing_subscriber::fmt().with_max_level(Level::WARN).with_ansi(false).with_writer(|| Ear).finish();
+        let log =
+            tracing_subscriber::fmt().with_max_level(Level::WARN).with_ansi(false).with_writer(|| LogCapture).finish();
         tracing::subscriber::set_global_default(log).expect("nobody else listens");
     });
 }
@@ -37,12 +38,12 @@ pub(super) fn listen() {
 /// Waits for one line with all of the words.
 pub(crate) async fn logged(words: &[&str]) {
     let heard = || {
-        let heard = HEARD.lock().unwrap_or_else(PoisonError::into_inner);
+        let heard = CAPTURED.lock().unwrap_or_else(PoisonError::into_inner);
         heard.lines().any(|line| words.iter().all(|word| line.contains(word)))
     };
     let logged = async {
         while !heard() {
-            look_again().await;
+            poll_delay().await;
         }
     };
     within(&format!("a line of the log with {words:?}"), logged).await;

@@ -172,7 +172,7 @@ async fn calls_of_one_person_are_bounded() {
     drop(watches);
     let again = async {
         while list(eve.clone()).await.is_err() {
-            look_again().await;
+            poll_delay().await;
         }
     };
     within("room again", again).await;

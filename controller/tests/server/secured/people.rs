@@ -1,7 +1,8 @@
 //! Which certificates are accepted, and what they allow.
 
-use roster_tls::{Authority, Role, Subject, renew};
 use std::time::SystemTime;
+
+use roster_tls::{Authority, Role, Subject, renew};
 
 use super::*;
 
@@ -112,13 +113,13 @@ async fn a_forged_certificate_is_rejected() {
 pub(super) async fn is_shut_out(cluster: &Secured, identity: &Identity, open: Channel) {
     let shut = async {
         while admitted(open.clone()).await.is_ok() {
-            look_again().await;
+            poll_delay().await;
         }
         loop {
             match cluster.try_member(identity).await {
                 Err(_) => return,
                 Ok(channel) if admitted(channel.clone()).await.is_err() => return,
-                Ok(_) => look_again().await,
+                Ok(_) => poll_delay().await,
             }
         }
     };

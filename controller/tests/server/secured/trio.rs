@@ -40,7 +40,7 @@ impl Peer {
                     Ok(status) if wanted(&status) => return status,
                     other => last = Some(other),
                 }
-                look_again().await;
+                poll_delay().await;
             }
         };
         // Completing a rotation takes a while.
@@ -62,7 +62,7 @@ impl Peer {
         let heard = async {
             while let Err(error) = self.hears(identity).await {
                 last = Some(error);
-                look_again().await;
+                poll_delay().await;
             }
         };
         if tokio::time::timeout(DEADLINE, heard).await.is_err() {
@@ -130,7 +130,7 @@ async fn apply(peers: &[Peer], name: &str) {
             if control.apply(request.clone()).await.is_ok() {
                 return;
             }
-            look_again().await;
+            poll_delay().await;
         }
     };
     within("an apply", applied).await;
@@ -194,7 +194,7 @@ async fn a_new_authority_takes_over_and_nobody_is_left_outside() {
         peer.until_heard(&ann_anew).await;
         let gone = async {
             while peer.hears(&ann).await.is_ok() {
-                look_again().await;
+                poll_delay().await;
             }
         };
         within("the refusal of what the old authority signed", gone).await;

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use super::{
     Axis, Mark, Name, Plot, Point, STYLES, Scale,
-    label::{Room, apart, fit, width},
+    label::{LabelBox, apart, fit, width},
     shape,
 };
 use crate::html::Text;
@@ -13,7 +13,7 @@ use crate::html::Text;
 const LINE: f64 = 18.0;
 
 /// Minimum width of the y-axis tick labels, so that stacked plots align.
-const LEAST: f64 = 50.0;
+const MIN_Y_LABEL_WIDTH: f64 = 50.0;
 
 /// Draws the plot twice, for wide screens and for phones, with the same font size. The style sheet shows one of the
 /// two.
@@ -48,7 +48,7 @@ impl Canvas {
         let names = widest(&mut plot.names.iter().map(|name| &name.text));
         let beside = names <= width_all / 4.0 && plot.names.len() as f64 * LINE < height / 1.5;
         let above = if beside { 0.0 } else { plot.names.len() as f64 * LINE + 6.0 };
-        let left = widest(&mut plot.y.ticks.iter().map(|tick| &tick.1)).max(LEAST) + 10.0;
+        let left = widest(&mut plot.y.ticks.iter().map(|tick| &tick.1)).max(MIN_Y_LABEL_WIDTH) + 10.0;
         let right = if beside && names > 0.0 { names + 18.0 } else { 14.0 };
         let moments = plot.marks.iter().any(|mark| matches!(mark, Mark::Moment { text, .. } if !text.is_empty()));
         Self {
@@ -206,15 +206,15 @@ impl Canvas {
 
     fn names(&mut self, names: &[Name]) {
         if self.beside {
-            let ends: Vec<Room> = names
+            let ends: Vec<LabelBox> = names
                 .iter()
-                .map(|name| Room {
+                .map(|name| LabelBox {
                     x: self.across(name.at.0) + 12.0,
                     y: self.down(name.at.1),
                     width: width(&name.text),
                 })
                 .collect();
-            for (name, Room { x, y, .. }) in names.iter().zip(apart(ends, LINE)) {
+            for (name, LabelBox { x, y, .. }) in names.iter().zip(apart(ends, LINE)) {
                 self.name(name, x, y);
             }
             return;

@@ -4,17 +4,17 @@ use super::page::{Page, Table, number, words};
 use crate::{
     Experiment, Kind,
     answer::{between, within},
-    figures::Figures,
-    grid::{Grid, Place, Series},
+    grid::{CellRuns, Grid, Series},
     number::{percent, rate, times},
     plot::{Axis, Mark, Name, Plot, Point, Scale},
+    run_stats::RunStats,
     statistics::{Fit, Verdict},
 };
 
 /// Number of line segments in the fitted curve.
 const CURVE: u32 = 48;
 
-pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid, runs: &[Figures]) {
+pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid, runs: &[RunStats]) {
     if runs.iter().all(|run| run.kind != Kind::Capacity) {
         return;
     }
@@ -137,7 +137,7 @@ fn across(grid: &Grid) -> Axis {
     }
 }
 
-fn explanation(runs: &[Figures], fits: &[Option<Fit>]) -> String {
+fn explanation(runs: &[RunStats], fits: &[Option<Fit>]) -> String {
     let mut text =
         "Each faint mark is the highest rate at which a run met the limit, each solid one the median of its runs. \
                     The true median lies within the bar with at least 94 % confidence; because rates rise in steps, the bar \
@@ -162,7 +162,7 @@ fn named(grid: &Grid) -> Vec<super::page::Column> {
     if named.is_empty() { vec![words("Subject")] } else { named }
 }
 
-fn names(grid: &Grid, series: &Series, place: &Place) -> Vec<String> {
+fn names(grid: &Grid, series: &Series, place: &CellRuns) -> Vec<String> {
     let with = grid.series.iter().any(|series| !series.name.is_empty()).then(|| series.name.clone());
     let replicas = grid.service.map(|_| place.replicas.map(|count| count.to_string()).unwrap_or_default());
     let names: Vec<_> = with.into_iter().chain(replicas).collect();
@@ -172,7 +172,7 @@ fn names(grid: &Grid, series: &Series, place: &Place) -> Vec<String> {
 fn table(grid: &Grid) -> Table {
     let mut columns = named(grid);
     columns.extend([number("Requests per second"), number("Interval"), number("Runs"), number("Excluded")]);
-    let row = |(series, place): (&Series, &Place)| {
+    let row = |(series, place): (&Series, &CellRuns)| {
         let all = place.runs.iter().filter(|run| run.kind == Kind::Capacity).count();
         let trusted = place.capacities().len();
         let median = place.capacity();
@@ -193,7 +193,7 @@ fn per_replica(grid: &Grid) -> Table {
     columns.extend([number("Requests per second per replica"), number("Efficiency")]);
     let mut rows = Vec::new();
     for series in &grid.series {
-        let each = |place: &Place| Some(place.capacity()?.value / f64::from(place.replicas?));
+        let each = |place: &CellRuns| Some(place.capacity()?.value / f64::from(place.replicas?));
         let first = series.places.iter().find_map(each);
         for place in &series.places {
             let mut row = names(grid, series, place);

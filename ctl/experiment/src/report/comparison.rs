@@ -6,14 +6,14 @@ use super::{differences, figures, page::Page, results};
 use crate::{
     Experiment, Run, Varied,
     answer::{answer, missing, within},
-    figures::Figures,
     grid::Grid,
     number::times,
+    run_stats::RunStats,
     statistics::Verdict,
 };
 
 /// Placeholder for a parameter that an experiment did not vary.
-const NOTHING: &str = "–";
+const NOT_VARIED: &str = "–";
 
 /// Renders a page that compares the other experiments with the first. Gives no verdict where the runs are inconclusive.
 pub fn compare(experiments: &[(Experiment, Vec<Run>)]) -> String {
@@ -34,7 +34,7 @@ pub fn compare(experiments: &[(Experiment, Vec<Run>)]) -> String {
         for run in &mut runs {
             let value = |varied: &Varied| {
                 let at = experiment.vary.iter().position(|other| other.name == varied.name);
-                at.map_or(NOTHING, |at| &run.cell[at]).to_owned()
+                at.map_or(NOT_VARIED, |at| &run.cell[at]).to_owned()
             };
             let (_, shared) = joined.vary.split_last().expect("which experiment it was");
             run.cell = shared.iter().map(value).chain([name.clone()]).collect();
@@ -52,7 +52,7 @@ pub fn compare(experiments: &[(Experiment, Vec<Run>)]) -> String {
 
 /// Compares the others' capacity with the first's, at the highest replica count that both measured. `None` if nothing
 /// is comparable.
-fn verdict(joined: &Experiment, runs: &[Figures]) -> Option<String> {
+fn verdict(joined: &Experiment, runs: &[RunStats]) -> Option<String> {
     let grid = Grid::new(joined, runs);
     let last = grid.pairs().map(|(at, ..)| at).max()?;
     let sentences = grid.pairs().filter(|(at, ..)| *at == last).filter_map(|(_, other, first)| {
@@ -103,7 +103,7 @@ fn joined(experiments: &[(Experiment, Vec<Run>)], names: &[String]) -> Option<Ex
         let everywhere =
             |(experiment, _): &(Experiment, _)| experiment.vary.iter().any(|other| other.name == varied.name);
         if !experiments.iter().all(everywhere) {
-            varied.values.push(NOTHING.to_owned());
+            varied.values.push(NOT_VARIED.to_owned());
         }
         let mut seen = BTreeSet::new();
         varied.values.retain(|value| seen.insert(value.clone()));

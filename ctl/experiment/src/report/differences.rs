@@ -8,7 +8,7 @@ use super::page::{Page, Table, words};
 use crate::{Experiment, Run, answer::limit};
 
 /// Maximum number of rows: more would bury the important ones.
-const MOST: usize = 40;
+const MAX_ROWS: usize = 40;
 
 pub(super) fn write(page: &mut Page, experiments: &[(Experiment, Vec<Run>)], names: &[String]) {
     let all: Vec<&Experiment> = experiments.iter().map(|(experiment, _)| experiment).collect();
@@ -43,8 +43,8 @@ pub(super) fn write(page: &mut Page, experiments: &[(Experiment, Vec<Run>)], nam
         return;
     }
     page.heading(2, "Differences in setup");
-    let more = rows.len().saturating_sub(MOST);
-    rows.truncate(MOST);
+    let more = rows.len().saturating_sub(MAX_ROWS);
+    rows.truncate(MAX_ROWS);
     let columns = std::iter::once(words("What")).chain(names.iter().map(words)).collect();
     page.table(&Table { caption: "Differences other than the results".to_owned(), columns, rows });
     if more > 0 {

@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use super::page::{Page, Table, number, words};
 use crate::{
     Experiment, Kind,
-    figures::{StepFigures, percentiles},
-    grid::{Grid, Place},
+    grid::{CellRuns, Grid},
     number::{rate, time},
     plot::{Axis, Mark, Name, Plot, Point, Scale},
+    run_stats::{StepStats, percentiles},
     statistics::median,
 };
 
 /// One line of a plot: all runs of one cell.
 struct Curve<'a> {
     name: String,
-    place: &'a Place<'a>,
+    place: &'a CellRuns<'a>,
 }
 
 pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
@@ -39,7 +39,7 @@ pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
         if !series.name.is_empty() {
             page.heading(3, &format!("With {}", series.name));
         }
-        let count = |place: &Place| place.replicas.map(|count| format!("× {count}")).unwrap_or_default();
+        let count = |place: &CellRuns| place.replicas.map(|count| format!("× {count}")).unwrap_or_default();
         let curves: Vec<Curve> = series.places.iter().map(|place| Curve { name: count(place), place }).collect();
         page.figure(&[plot(experiment, &curves, &series.name)], &caption);
     }
@@ -60,21 +60,21 @@ pub(super) fn index(experiment: &Experiment, percentile: f64) -> usize {
 }
 
 /// The steps of the cell's valid runs, except fault runs.
-fn steps<'a>(place: &'a Place<'a>) -> impl Iterator<Item = &'a StepFigures> {
+fn steps<'a>(place: &'a CellRuns<'a>) -> impl Iterator<Item = &'a StepStats> {
     place.runs.iter().filter(|run| run.kind != Kind::Faults && run.doubts.is_empty()).flat_map(|run| &run.steps)
 }
 
 /// The steps of all runs, grouped by ascending rate.
-fn by_rate<'a>(place: &'a Place<'a>) -> Vec<(f64, Vec<&'a StepFigures>)> {
+fn by_rate<'a>(place: &'a CellRuns<'a>) -> Vec<(f64, Vec<&'a StepStats>)> {
     // Positive floats sort in the same order as their bit patterns.
-    let mut all: BTreeMap<u64, Vec<&StepFigures>> = BTreeMap::new();
+    let mut all: BTreeMap<u64, Vec<&StepStats>> = BTreeMap::new();
     for step in steps(place) {
         all.entry(step.rate.to_bits()).or_default().push(step);
     }
     all.into_iter().map(|(rate, steps)| (f64::from_bits(rate), steps)).collect()
 }
 
-fn typical(steps: &[&StepFigures], percentile: usize) -> Option<f64> {
+fn typical(steps: &[&StepStats], percentile: usize) -> Option<f64> {
     let times: Vec<f64> =
         steps.iter().filter_map(|step| step.requests.latency[percentile]).map(|at| at as f64).collect();
     Some(median(&times)?.value)
@@ -138,7 +138,7 @@ fn table(experiment: &Experiment, grid: &Grid) -> Table {
         for (at, steps) in by_rate(place) {
             let mut row = vec![grid.name(series, place), rate(at)];
             row.extend((0..percentiles.len()).map(|at| typical(&steps, at).map_or_else(|| "–".to_owned(), time)));
-            let sum = |count: fn(&StepFigures) -> u64| steps.iter().map(|step| count(step)).sum::<u64>() as f64;
+            let sum = |count: fn(&StepStats) -> u64| steps.iter().map(|step| count(step)).sum::<u64>() as f64;
             let (sent, failed) = (sum(|step| step.requests.sent), sum(|step| step.requests.failed()));
             row.push(format!("{} %", crate::number::percent(failed / sent.max(1.0))));
             row.push(steps.len().to_string());

@@ -1,10 +1,10 @@
 //! Report section with the verbatim output of custom generators.
 
 use super::page::Page;
-use crate::{figures::Figures, grid::Grid};
+use crate::{grid::Grid, run_stats::RunStats};
 
 pub(super) fn write(page: &mut Page, grid: &Grid) {
-    let mut runs: Vec<(u32, String, &Figures)> = grid
+    let mut runs: Vec<(u32, String, &RunStats)> = grid
         .places()
         .flat_map(|(series, place)| place.runs.iter().map(move |run| (run.number, grid.name(series, place), *run)))
         .filter(|(_, _, run)| run.output.is_some())

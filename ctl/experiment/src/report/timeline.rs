@@ -8,14 +8,14 @@ use super::{
 };
 use crate::{
     Experiment, Kind,
-    figures::{Figures, Requests, percentiles},
     grid::Grid,
     number::{count, rate, time},
     plot::{Axis, Mark, Name, Plot, Scale},
+    run_stats::{Requests, RunStats, percentiles},
 };
 
 /// Fraction of the seconds that may have too few requests for a percentile before a lower percentile is shown instead.
-const LACKING: f64 = 0.2;
+const MAX_MISSING_FRACTION: f64 = 0.2;
 
 pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
     let faulted = || {
@@ -35,7 +35,7 @@ pub(super) fn write(page: &mut Page, experiment: &Experiment, grid: &Grid) {
 }
 
 /// The run's seconds, each with its offset from the start of the measurement.
-fn seconds(run: &Figures) -> Vec<(f64, &Requests)> {
+fn seconds(run: &RunStats) -> Vec<(f64, &Requests)> {
     let Some(first) = run.steps.first() else { return Vec::new() };
     let of = run.steps.iter().flat_map(|step| {
         let begun = since(first.begun, step.begun);
@@ -48,7 +48,7 @@ fn since(beginning: Timestamp, at: Timestamp) -> f64 {
     at.duration_since(beginning).as_secs_f64()
 }
 
-fn one(page: &mut Page, experiment: &Experiment, run: &Figures) {
+fn one(page: &mut Page, experiment: &Experiment, run: &RunStats) {
     let seconds = seconds(run);
     let (Some(first), Some((last, _))) = (run.steps.first(), seconds.last()) else {
         page.text("Nothing was measured.");
@@ -93,7 +93,7 @@ fn one(page: &mut Page, experiment: &Experiment, run: &Figures) {
 fn percentile(experiment: &Experiment, seconds: &[(f64, &Requests)]) -> usize {
     let lacking = |at: usize| seconds.iter().filter(|(_, second)| second.latency[at].is_none()).count() as f64;
     let wanted = latency::index(experiment, latency::told(experiment));
-    (0..=wanted).rev().find(|at| lacking(*at) <= LACKING * seconds.len() as f64).unwrap_or(0)
+    (0..=wanted).rev().find(|at| lacking(*at) <= MAX_MISSING_FRACTION * seconds.len() as f64).unwrap_or(0)
 }
 
 fn requests(seconds: &[(f64, &Requests)], x: Axis, mut marks: Vec<Mark>, run: u32) -> Plot {

@@ -4,7 +4,7 @@ use super::{Interval, middle, sorted};
 
 /// Minimum confidence level: that of the range from minimum to maximum of five runs. Fewer runs give no useful
 /// interval.
-const ENOUGH: f64 = 0.9375;
+const MIN_CONFIDENCE: f64 = 0.9375;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Median {
@@ -39,7 +39,7 @@ fn ranks(count: usize) -> Option<(usize, f64)> {
     let mut found = None;
     for below in 0..count.div_ceil(2) {
         outside += 2.0 * chance;
-        if 1.0 - outside < ENOUGH {
+        if 1.0 - outside < MIN_CONFIDENCE {
             break;
         }
         found = Some((below, 1.0 - outside));

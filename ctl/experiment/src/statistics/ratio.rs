@@ -3,7 +3,7 @@
 use super::{Interval, middle, ranks, sorted};
 
 /// Significance level: the fraction of comparisons of equal systems that report a difference.
-const ERROR: f64 = 0.05;
+const SIGNIFICANCE: f64 = 0.05;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Ratio {
@@ -40,7 +40,7 @@ pub fn ratio(of: &[f64], to: &[f64]) -> Option<Ratio> {
         return None;
     }
     let value = middle(&of) / middle(&to);
-    let interval = ranks::tail(of.len(), to.len(), ERROR).map(|left_out| {
+    let interval = ranks::tail(of.len(), to.len(), SIGNIFICANCE).map(|left_out| {
         let mut pairs: Vec<f64> = of.iter().flat_map(|of| to.iter().map(|to| of_pair(*of, *to))).collect();
         pairs.sort_by(f64::total_cmp);
         // With many runs, the ratio of the medians may lie just outside the interval.

@@ -6,9 +6,9 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use super::{Interval, sorted};
 
-const RESAMPLED: usize = 500;
+const BOOTSTRAP_SAMPLES: usize = 500;
 /// Minimum runs per replica count for a confidence band. With fewer, the bootstrap samples are too similar.
-const RUNS: usize = 5;
+const MIN_RUNS: usize = 5;
 
 /// C(N) = λN / (1 + σ(N−1) + κN(N−1))
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -66,11 +66,11 @@ impl Fit {
         for point in points {
             runs.entry(point.0.to_bits()).or_default().push(*point);
         }
-        if runs.values().any(|runs| runs.len() < RUNS) {
+        if runs.values().any(|runs| runs.len() < MIN_RUNS) {
             return Some(Self { law, band: Vec::new() });
         }
         let mut random = StdRng::seed_from_u64(seed);
-        let laws: Vec<Law> = (0..RESAMPLED)
+        let laws: Vec<Law> = (0..BOOTSTRAP_SAMPLES)
             .filter_map(|_| {
                 // Draw as many runs for each replica count as were measured.
                 let again: Vec<(f64, f64)> = runs

@@ -5,8 +5,8 @@ use super::{middle, ranks, sorted};
 /// Adjacent seconds are autocorrelated, so a long series is reduced to at most this many values.
 const PARTS: usize = 20;
 /// Maximum ratio between the medians of the two halves.
-const ALIKE: f64 = 1.25;
-const ERROR: f64 = 0.01;
+const MAX_DRIFT: f64 = 1.25;
+const SIGNIFICANCE: f64 = 0.01;
 
 /// Returns the medians of both halves if they differ by more than a quarter and the difference is statistically
 /// significant.
@@ -14,12 +14,12 @@ pub fn halves(values: &[f64]) -> Option<(f64, f64)> {
     let parts: Vec<f64> =
         values.chunks(values.len().div_ceil(PARTS).max(1)).map(|part| middle(&sorted(part))).collect();
     let (first, second) = parts.split_at(parts.len() / 2);
-    let allowed = ranks::tail(first.len(), second.len(), ERROR)?;
+    let allowed = ranks::tail(first.len(), second.len(), SIGNIFICANCE)?;
     let rises = first.iter().flat_map(|first| second.iter().map(move |second| second > first));
     let falls = first.iter().flat_map(|first| second.iter().map(move |second| second < first));
     let fewer = rises.filter(|rises| *rises).count().min(falls.filter(|falls| *falls).count());
     let (before, after) = (middle(&sorted(first)), middle(&sorted(second)));
-    let differ = before.max(after) > ALIKE * before.min(after);
+    let differ = before.max(after) > MAX_DRIFT * before.min(after);
     (differ && fewer <= allowed).then_some((before, after))
 }
 

@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 use hdrhistogram::serialization::interval_log::{IntervalLogIterator, LogEntry};
-use roster_experiment::{Experiment, Folder, FolderError, Run};
+use roster_experiment::{Experiment, ResultsDir, ResultsDirError, Run};
 use serde_json::json;
 
 use crate::sample::{Sample, experiment, limit_of};
@@ -16,7 +16,7 @@ fn some() -> (Experiment, Vec<Run>) {
 
 fn filled(dir: &Path) -> (Experiment, Vec<Run>) {
     let (experiment, runs) = some();
-    let (mut folder, before) = Folder::open(dir, &experiment).unwrap();
+    let (mut folder, before) = ResultsDir::open(dir, &experiment).unwrap();
     assert!(before.is_empty());
     for run in &runs {
         folder.add(run).unwrap();
@@ -30,11 +30,11 @@ fn resumes_where_it_stopped() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("new/results");
     let (mut experiment, mut runs) = filled(&dir);
-    assert_eq!(Folder::read(&dir).unwrap(), (experiment.clone(), runs.clone()));
+    assert_eq!(ResultsDir::read(&dir).unwrap(), (experiment.clone(), runs.clone()));
 
     experiment.command.push_str(" --again");
     experiment.environment = json!({ "roster": "0.2.0" });
-    let (mut folder, before) = Folder::open(&dir, &experiment).unwrap();
+    let (mut folder, before) = ResultsDir::open(&dir, &experiment).unwrap();
     assert_eq!(before, runs);
     let mut next = runs[0].clone();
     next.number = 4;
@@ -42,7 +42,7 @@ fn resumes_where_it_stopped() {
     let report = fs::read_to_string(folder.publish().unwrap()).unwrap();
     assert!(report.contains("The environment changed after run 3"));
     runs.push(next);
-    assert_eq!(Folder::read(&dir).unwrap(), (experiment, runs), "what was given last is kept");
+    assert_eq!(ResultsDir::read(&dir).unwrap(), (experiment, runs), "what was given last is kept");
 }
 
 #[test]
@@ -56,13 +56,13 @@ fn a_crash_in_the_midst_of_a_write_loses_only_that_run() {
     for cut in ends[0]..=whole.len() {
         fs::write(&path, &whole[..cut]).unwrap();
         let kept = ends.iter().filter(|end| **end <= cut).count() - 1;
-        assert_eq!(Folder::read(dir.path()).unwrap().1, runs[..kept], "cut at {cut}");
+        assert_eq!(ResultsDir::read(dir.path()).unwrap().1, runs[..kept], "cut at {cut}");
         // Opening also writes other files, which is too slow to do at every offset.
         if cut % 97 == 0 && kept < runs.len() {
-            let (mut folder, before) = Folder::open(dir.path(), &experiment).unwrap();
+            let (mut folder, before) = ResultsDir::open(dir.path(), &experiment).unwrap();
             assert_eq!(before, runs[..kept]);
             folder.add(&runs[kept]).unwrap();
-            assert_eq!(Folder::read(dir.path()).unwrap().1, runs[..=kept], "gone on after {cut}");
+            assert_eq!(ResultsDir::read(dir.path()).unwrap().1, runs[..=kept], "gone on after {cut}");
         }
     }
 }
@@ -76,9 +76,9 @@ fn a_crash_during_creation_leaves_a_usable_directory() {
     for cut in (0..first).step_by(61).chain([first]) {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("results.jsonl"), &whole[..cut]).unwrap();
-        assert!(matches!(Folder::read(dir.path()), Err(FolderError::Missing(_))), "cut at {cut}");
-        Folder::open(dir.path(), &experiment).unwrap();
-        assert_eq!(Folder::read(dir.path()).unwrap().0, experiment, "cut at {cut}");
+        assert!(matches!(ResultsDir::read(dir.path()), Err(ResultsDirError::Missing(_))), "cut at {cut}");
+        ResultsDir::open(dir.path(), &experiment).unwrap();
+        assert_eq!(ResultsDir::read(dir.path()).unwrap().0, experiment, "cut at {cut}");
     }
 }
 
@@ -86,12 +86,12 @@ fn a_crash_during_creation_leaves_a_usable_directory() {
 fn one_process_writes_and_all_read() {
     let dir = tempfile::tempdir().unwrap();
     let (experiment, _) = some();
-    let held = Folder::open(dir.path(), &experiment).unwrap();
-    let error = Folder::open(dir.path(), &experiment).unwrap_err();
-    assert!(matches!(error, FolderError::Locked(_)), "{error}");
-    Folder::read(dir.path()).unwrap();
+    let held = ResultsDir::open(dir.path(), &experiment).unwrap();
+    let error = ResultsDir::open(dir.path(), &experiment).unwrap_err();
+    assert!(matches!(error, ResultsDirError::Locked(_)), "{error}");
+    ResultsDir::read(dir.path()).unwrap();
     drop(held);
-    Folder::open(dir.path(), &experiment).unwrap();
+    ResultsDir::open(dir.path(), &experiment).unwrap();
 }
 
 #[test]
@@ -100,9 +100,9 @@ fn another_experiment_is_refused_with_what_differs() {
     let (mut experiment, runs) = filled(dir.path());
     experiment.spec.push_str("    cpus: 2\n");
     experiment.seed += 1;
-    let error = Folder::open(dir.path(), &experiment).unwrap_err().to_string();
+    let error = ResultsDir::open(dir.path(), &experiment).unwrap_err().to_string();
     assert!(error.contains("what differs: the Compose file, the seed"), "{error}");
-    assert_eq!(Folder::read(dir.path()).unwrap().1, runs);
+    assert_eq!(ResultsDir::read(dir.path()).unwrap().1, runs);
 }
 
 #[test]
@@ -111,9 +111,9 @@ fn unrelated_files_are_left_untouched() {
     for (name, text) in [("notes.txt", "mine"), ("results.jsonl", "{\"time\":1}\n"), ("results.jsonl", "mine")] {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join(name), text).unwrap();
-        let error = Folder::open(dir.path(), &experiment).unwrap_err();
-        assert!(matches!(error, FolderError::Foreign(_)), "{error}");
-        assert!(matches!(Folder::read(dir.path()), Err(FolderError::Missing(_))));
+        let error = ResultsDir::open(dir.path(), &experiment).unwrap_err();
+        assert!(matches!(error, ResultsDirError::Foreign(_)), "{error}");
+        assert!(matches!(ResultsDir::read(dir.path()), Err(ResultsDirError::Missing(_))));
         assert_eq!(fs::read_to_string(dir.path().join(name)).unwrap(), text);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "nothing was added");
     }
@@ -128,7 +128,7 @@ fn a_damaged_line_is_named() {
     let line = text.lines().nth(2).unwrap();
     for (good, bad) in [("{", "["), (r#""cell":["1"]"#, r#""cell":[]"#)] {
         fs::write(&path, text.replace(line, &line.replacen(good, bad, 1))).unwrap();
-        let error = Folder::read(dir.path()).unwrap_err().to_string();
+        let error = ResultsDir::read(dir.path()).unwrap_err().to_string();
         assert!(error.contains("results.jsonl, line 3, is damaged"), "{error}");
     }
 }

@@ -1,6 +1,6 @@
 //! Tests of the HTML report and the terminal summary.
 
-use roster_experiment::{Experiment, Folder, Run, compare, summary};
+use roster_experiment::{Experiment, ResultsDir, Run, compare, summary};
 
 use crate::sample::{Sample, experiment, limit_of};
 
@@ -33,7 +33,7 @@ fn replicas(cell: &[String]) -> f64 {
 
 fn page(experiment: &Experiment, runs: &[Run]) -> String {
     let dir = tempfile::tempdir().unwrap();
-    let (mut folder, _) = Folder::open(dir.path(), experiment).unwrap();
+    let (mut folder, _) = ResultsDir::open(dir.path(), experiment).unwrap();
     for run in runs {
         folder.add(run).unwrap();
     }

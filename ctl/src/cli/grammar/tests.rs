@@ -45,7 +45,7 @@ fn every_argument_has_a_word_of_help() {
 #[test]
 fn aliases_and_hints_name_valid_commands() {
     let commands = Cli::command();
-    for (typed, answer) in foreign::WORDS {
+    for (typed, answer) in aliases::WORDS {
         let first: Vec<&str> = typed.split(' ').collect();
         let top = commands.find_subcommand(first[0]);
         let ours = match (top, first.get(1)) {
@@ -60,7 +60,7 @@ fn aliases_and_hints_name_valid_commands() {
                 assert!(more.iter().any(|more| is_ours(&format!("{same} {more}"))), "{typed}: {same}");
             }
             Answer::Say(text) => {
-                let said = foreign::say(text, &words(typed)[1..], first.len());
+                let said = aliases::say(text, &words(typed)[1..], first.len());
                 let quoted = text.split('`').skip(1).step_by(2).filter_map(|line| line.split("rctl ").nth(1));
                 for line in quoted {
                     let line = line.replace("{NAME}", "web").replace("=N", "=3").replace("agent, or", "agent");

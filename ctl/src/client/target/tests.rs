@@ -20,7 +20,7 @@ fn config(in_use: Option<&str>) -> Config {
 
 /// Describes the choice that results from options and variables, written as on a command line.
 fn chosen(words: &str, in_use: Option<&str>) -> String {
-    let mut wishes = Wishes::default();
+    let mut wishes = ConnectOptions::default();
     for word in words.split_whitespace() {
         let (name, value) = word.split_once('=').expect("NAME=VALUE");
         match name {
@@ -87,16 +87,19 @@ fn each_combination_leads_where_the_help_says() {
 
 #[test]
 fn local_commands_never_use_a_remote_controller() {
-    let local = |wishes: Wishes| {
+    let local = |wishes: ConnectOptions| {
         wishes.local_target().map(|target| target.endpoints[0].to_string()).map_err(|error| error.to_string())
     };
     let variables = |endpoint: &str| Variables { endpoints: vec![endpoint.to_owned()], ..Variables::default() };
-    let wishes = Wishes { variables: variables("unix:///variable.sock"), ..Wishes::default() };
-    assert_eq!(local(Wishes::default()).as_deref(), Ok(LOCAL_ENDPOINT));
+    let wishes = ConnectOptions { variables: variables("unix:///variable.sock"), ..ConnectOptions::default() };
+    assert_eq!(local(ConnectOptions::default()).as_deref(), Ok(LOCAL_ENDPOINT));
     assert_eq!(local(wishes.clone()).as_deref(), Ok("unix:///variable.sock"));
-    assert_eq!(local(Wishes { context: Some(LOCAL.to_owned()), ..wishes.clone() }).as_deref(), Ok(LOCAL_ENDPOINT));
-    let named = Wishes { endpoints: vec!["unix:///named.sock".to_owned()], ..wishes };
+    assert_eq!(
+        local(ConnectOptions { context: Some(LOCAL.to_owned()), ..wishes.clone() }).as_deref(),
+        Ok(LOCAL_ENDPOINT)
+    );
+    let named = ConnectOptions { endpoints: vec!["unix:///named.sock".to_owned()], ..wishes };
     assert_eq!(local(named).as_deref(), Ok("unix:///named.sock"));
-    let far = local(Wishes { variables: variables("vm1"), ..Wishes::default() }).unwrap_err();
+    let far = local(ConnectOptions { variables: variables("vm1"), ..ConnectOptions::default() }).unwrap_err();
     assert!(far.contains("not at vm1:7640"), "{far}");
 }

@@ -11,19 +11,19 @@ use tokio_util::io::ReaderStream;
 use super::super::{file, write_out};
 use crate::{
     cli::Restore,
-    client::{self, Transport, Wishes},
-    error::{Ending, Error},
+    client::{self, ConnectOptions, Transport},
+    error::{Error, Outcome},
     render::list::bytes,
 };
 
 /// Well below gRPC's 4 MiB message limit, and large enough that the overhead is negligible.
 const CHUNK: usize = 256 << 10;
 
-pub(super) async fn backup(file: &Path, client: &mut ClusterClient<Transport>) -> Result<Ending, Error> {
+pub(super) async fn backup(file: &Path, client: &mut ClusterClient<Transport>) -> Result<Outcome, Error> {
     if file == Path::new("-") {
         let mut out = tokio::io::stdout();
         copy(client, &mut out).await?;
-        return Ok(Ending::Done);
+        return Ok(Outcome::Done);
     }
     let file = &file::meant(file, "write - for standard output")?;
     // Write to a temporary file next to it, so that an earlier backup survives until this one is complete.
@@ -52,7 +52,7 @@ pub(super) async fn backup(file: &Path, client: &mut ClusterClient<Transport>) -
                 bytes(size),
                 file.display()
             ))?;
-            Ok(Ending::Done)
+            Ok(Outcome::Done)
         }
         Err(error) => {
             // The original error matters more than a failed cleanup.
@@ -81,7 +81,7 @@ async fn copy(
     if size == 0 { Err(Error::Refused("the controller sent an empty backup".to_owned())) } else { Ok(size) }
 }
 
-pub(super) async fn restore(args: Restore, wishes: &Wishes) -> Result<Ending, Error> {
+pub(super) async fn restore(args: Restore, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let Restore { file, force, advertise, name } = args;
     let file = file.as_path();
     let archive: Box<dyn AsyncRead + Send + Unpin> = match file == Path::new("-") {
@@ -142,7 +142,7 @@ pub(super) async fn restore(args: Restore, wishes: &Wishes) -> Result<Ending, Er
         );
     }
     write_out(&out)?;
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
 fn counted(count: u32, what: &str) -> String {

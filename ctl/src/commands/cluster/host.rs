@@ -15,16 +15,16 @@ use tonic::Code;
 
 use super::super::{confirm, write_out};
 use crate::{
-    cli::{AgentDir, Init, Join, Sure},
-    client::{self, Transport, Wishes, goes_on},
-    error::{Ending, Error},
+    cli::{AgentDir, Confirm, Init, Join},
+    client::{self, ConnectOptions, Transport, is_resumable},
+    error::{Error, Outcome},
 };
 
 /// How long to wait for the controller, which restarts after `init`.
-const BEGINS_ANEW: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(100);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) async fn init(args: Init, wishes: &Wishes) -> Result<Ending, Error> {
+pub(super) async fn init(args: Init, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let controller = wishes.local_target()?.connect().await?;
     let mut client = LocalClient::new(controller.clone());
     let request =
@@ -57,7 +57,7 @@ pub(super) async fn init(args: Init, wishes: &Wishes) -> Result<Ending, Error> {
     // The tokens are shown only once, so print them before reporting any error.
     write_out(&out)?;
     match agent {
-        Ok(_) => Ok(Ending::Done),
+        Ok(_) => Ok(Outcome::Done),
         Err(error) => Err(Error::Usage(format!(
             "the cluster has started, but this host's agent could not join it: {error}\nTry again with `rctl cluster join \
              ... --agent` as above."
@@ -93,11 +93,13 @@ fn with_address_hint(error: Error, token: &Token) -> Error {
 async fn adopt_agent(token: &str, agent: &AgentDir, controller: &Transport) -> Result<NodeId, Error> {
     let token: Token = token.parse().map_err(|error: roster_tls::InvalidToken| Error::Refused(error.to_string()))?;
     let candidate = Candidate::new(&token, agent)?;
-    let give_up = Instant::now() + BEGINS_ANEW;
+    let give_up = Instant::now() + RESTART_TIMEOUT;
     let identity = loop {
         match candidate.ask_here(candidate.key()?, controller).await {
             // The controller has not restarted or become the leader yet.
-            Err(EnrollError::Refused(status)) if goes_on(&status) && Instant::now() < give_up => sleep(PAUSE).await,
+            Err(EnrollError::Refused(status)) if is_resumable(&status) && Instant::now() < give_up => {
+                sleep(RETRY_INTERVAL).await
+            }
             ended => break ended.map_err(refused)?,
         }
     };
@@ -105,7 +107,7 @@ async fn adopt_agent(token: &str, agent: &AgentDir, controller: &Transport) -> R
     Ok(candidate.node)
 }
 
-pub(super) async fn join(args: Join, wishes: &Wishes) -> Result<Ending, Error> {
+pub(super) async fn join(args: Join, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let (wanted, flag) = if args.what.agent { (Role::Agent, "--agent") } else { (Role::Controller, "--controller") };
     if args.token.role != wanted {
         return Err(Error::Usage(format!(
@@ -118,7 +120,7 @@ pub(super) async fn join(args: Join, wishes: &Wishes) -> Result<Ending, Error> {
     if args.what.agent { join_agent(args, wishes).await } else { join_controller(args, wishes).await }
 }
 
-async fn join_agent(args: Join, wishes: &Wishes) -> Result<Ending, Error> {
+async fn join_agent(args: Join, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let candidate = Candidate::new(&args.token, &args.agent)?;
     let identity = match candidate.ask(candidate.key()?).await {
         Err(EnrollError::Refused(status)) if status.code() == Code::AlreadyExists => {
@@ -135,7 +137,7 @@ async fn join_agent(args: Join, wishes: &Wishes) -> Result<Ending, Error> {
          roster-agent` if not); `rctl node ls` on a controller shows when it is Ready.\n",
         candidate.node, args.token.cluster
     ))?;
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
 /// This host's agent, as a candidate for a certificate.
@@ -149,7 +151,7 @@ impl<'a> Candidate<'a> {
     fn new(token: &'a Token, agent: &AgentDir) -> Result<Self, Error> {
         let (node, directory) = (node_name(agent)?, IdentityDir(agent.agent_data_dir.join("identity")));
         // Check the existing identity first, because a token has a limited number of uses.
-        let present = directory.load().map_err(|error| Error::Usage(told(&error)))?;
+        let present = directory.load().map_err(|error| Error::Usage(error_chain(&error)))?;
         if let Some(present) = present.filter(|present| present.cluster != token.cluster) {
             return Err(Error::Usage(format!(
                 "the agent of this host belongs to cluster {}: remove it from that cluster first (`rctl node rm {node}`), then \
@@ -170,7 +172,7 @@ impl<'a> Candidate<'a> {
     }
 
     /// Enrolls through this host's controller. `None` if there is none, or if it also refuses.
-    async fn ask_own(&self, key: KeyAndRequest, wishes: &Wishes) -> Option<Identity> {
+    async fn ask_own(&self, key: KeyAndRequest, wishes: &ConnectOptions) -> Option<Identity> {
         let controller = wishes.local_target().ok()?.connect_at_once().await.ok()?;
         self.ask_here(key, &controller).await.ok()
     }
@@ -179,7 +181,7 @@ impl<'a> Candidate<'a> {
     /// taken.
     fn key(&self) -> Result<KeyAndRequest, Error> {
         let key = self.directory.key_to_join(&self.token.cluster, self.node.as_str());
-        key.map_err(|error| Error::Usage(told(&error)))
+        key.map_err(|error| Error::Usage(error_chain(&error)))
     }
 
     fn request(&self) -> wire::EnrollRequest {
@@ -188,18 +190,18 @@ impl<'a> Candidate<'a> {
     }
 
     fn take(&self, identity: &Identity) -> Result<(), Error> {
-        self.directory.save(identity).map_err(|error| Error::Usage(told(&error)))
+        self.directory.save(identity).map_err(|error| Error::Usage(error_chain(&error)))
     }
 }
 
 fn refused(error: EnrollError) -> Error {
     match error {
         EnrollError::Refused(status) => status.into(),
-        other => Error::Refused(told(&other)),
+        other => Error::Refused(error_chain(&other)),
     }
 }
 
-async fn join_controller(args: Join, wishes: &Wishes) -> Result<Ending, Error> {
+async fn join_controller(args: Join, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let mut client = client::local(wishes).await?;
     let request = wire::JoinRequest {
         token: args.token.to_string(),
@@ -220,10 +222,10 @@ async fn join_controller(args: Join, wishes: &Wishes) -> Result<Ending, Error> {
          progress.\n{}",
         address_line(&address)
     ))?;
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
-pub(super) async fn leave(force: bool, sure: Sure, wishes: &Wishes) -> Result<Ending, Error> {
+pub(super) async fn leave(force: bool, sure: Confirm, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let mut client: LocalClient<Transport> = client::local(wishes).await?;
     confirm(&sure, "Remove this host's controller from its cluster, and delete its data?")?;
     let wire::LeaveResponse { still_counted } = client.leave(wire::LeaveRequest { force }).await?.into_inner();
@@ -233,10 +235,10 @@ pub(super) async fn leave(force: bool, sure: Sure, wishes: &Wishes) -> Result<En
         }
         false => "This host's controller has left the cluster and is empty.\n",
     })?;
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
-pub(super) async fn recover(lost: Vec<String>, sure: Sure, wishes: &Wishes) -> Result<Ending, Error> {
+pub(super) async fn recover(lost: Vec<String>, sure: Confirm, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let mut client = client::local(wishes).await?;
     let request = wire::RecoverRequest { lost };
     let plan = match client.plan_recovery(request.clone()).await {
@@ -263,7 +265,7 @@ pub(super) async fn recover(lost: Vec<String>, sure: Sure, wishes: &Wishes) -> R
          run `rctl cluster leave` on its host, which empties it; `rctl token create --role controller` then lets it, or \
          another, join.\n"
     ))?;
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
 fn node_name(agent: &AgentDir) -> Result<NodeId, Error> {
@@ -274,9 +276,9 @@ fn node_name(agent: &AgentDir) -> Result<NodeId, Error> {
     Ok(NodeId::of_host(&host.to_string_lossy()))
 }
 
-fn told(error: &dyn std::error::Error) -> String {
+fn error_chain(error: &dyn std::error::Error) -> String {
     match error.source() {
-        Some(source) => format!("{error}: {}", told(source)),
+        Some(source) => format!("{error}: {}", error_chain(source)),
         None => error.to_string(),
     }
 }

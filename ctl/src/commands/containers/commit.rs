@@ -7,13 +7,13 @@ use roster_proto::wire::{self, image_change::Change};
 
 use crate::{
     cli::Commit,
-    client::{self, Wishes},
+    client::{self, ConnectOptions},
     commands::{all, image, write_out},
     compose::command_words,
-    error::{Ending, Error},
+    error::{Error, Outcome},
 };
 
-pub(in crate::commands) async fn run(args: Commit, wishes: &Wishes) -> Result<Ending, Error> {
+pub(in crate::commands) async fn run(args: Commit, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let commit = wire::CommitContainer {
         image: args.image,
         message: args.message.unwrap_or_default(),
@@ -33,8 +33,8 @@ pub(in crate::commands) async fn run(args: Commit, wishes: &Wishes) -> Result<En
     for (id, nodes) in nodes {
         write_out(&format!("{id} on {}\n", nodes.join(", ")))?;
     }
-    image::tell_of_others(&images, &answer.problems, &mut client::control(wishes).await?).await?;
-    Ok(Ending::Done)
+    image::report_distribution(&images, &answer.problems, &mut client::control(wishes).await?).await?;
+    Ok(Outcome::Done)
 }
 
 /// Parses each `--change` as a Dockerfile instruction.

@@ -13,9 +13,9 @@ use tonic::Streaming;
 
 use crate::{
     cli::{Diff, Export},
-    client::{self, Wishes},
+    client::{self, ConnectOptions},
     commands::{file, write_out},
-    error::{Ending, Error},
+    error::{Error, Outcome},
     render::usage::escaped,
 };
 
@@ -48,7 +48,7 @@ impl ChangeView {
 }
 
 /// Prints changes as they arrive; JSON and YAML are collected into one document.
-pub(in crate::commands) async fn diff(args: Diff, wishes: &Wishes) -> Result<Ending, Error> {
+pub(in crate::commands) async fn diff(args: Diff, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let (mut containers, _) = client::containers(wishes).await?;
     let mut stream =
         containers.diff(wire::DiffRequest { target: args.target, failed: args.failed }).await?.into_inner();
@@ -65,16 +65,16 @@ pub(in crate::commands) async fn diff(args: Diff, wishes: &Wishes) -> Result<End
     if let Some(document) = args.output.output.document(&all) {
         write_out(&document)?;
     }
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
-pub(in crate::commands) async fn export(args: Export, wishes: &Wishes) -> Result<Ending, Error> {
+pub(in crate::commands) async fn export(args: Export, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let output = output(args.output)?;
     let (mut containers, _) = client::containers(wishes).await?;
     let stream =
         containers.export(wire::ExportRequest { target: args.target, failed: args.failed }).await?.into_inner();
     save(stream, |piece| piece.data, output).await?;
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
 /// The output file for an archive; `None` means standard output.
@@ -95,7 +95,7 @@ pub(in crate::commands) async fn save<T>(
     output: Option<PathBuf>,
 ) -> Result<(), Error> {
     match output {
-        None => pour(stream, data, io::stdout().lock(), "standard output").await,
+        None => write_stream(stream, data, io::stdout().lock(), "standard output").await,
         Some(path) => into_file(stream, data, &path).await,
     }
 }
@@ -108,7 +108,7 @@ async fn into_file<T>(stream: Streaming<T>, data: fn(T) -> Bytes, path: &Path) -
     name.push(format!(".{}.part", std::process::id()));
     let part = path.with_file_name(name);
     let file = File::create_new(&part).map_err(failed)?;
-    let written = pour(stream, data, file, &shown).await;
+    let written = write_stream(stream, data, file, &shown).await;
     match written.and_then(|()| fs::rename(&part, path).map_err(failed)) {
         Ok(()) => Ok(()),
         Err(error) => {
@@ -119,7 +119,12 @@ async fn into_file<T>(stream: Streaming<T>, data: fn(T) -> Bytes, path: &Path) -
     }
 }
 
-async fn pour<T>(mut stream: Streaming<T>, data: fn(T) -> Bytes, mut out: impl Write, name: &str) -> Result<(), Error> {
+async fn write_stream<T>(
+    mut stream: Streaming<T>,
+    data: fn(T) -> Bytes,
+    mut out: impl Write,
+    name: &str,
+) -> Result<(), Error> {
     let failed = |error| Error::io(format!("cannot write {name}"), error);
     while let Some(piece) = stream.message().await? {
         out.write_all(&data(piece)).map_err(failed)?;

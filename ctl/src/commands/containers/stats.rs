@@ -11,9 +11,9 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::{
     cli::{Shape, Stats},
-    client::{self, Containers, Wishes},
+    client::{self, ConnectOptions, Containers},
     commands::{print_shaped, write_out},
-    error::{Ending, Error},
+    error::{Error, Outcome},
     render::{
         Format,
         table::cut,
@@ -21,21 +21,21 @@ use crate::{
     },
 };
 
-const EVERY: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(in crate::commands) async fn run(args: Stats, wishes: &Wishes) -> Result<Ending, Error> {
+pub(in crate::commands) async fn run(args: Stats, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let (containers, _) = client::containers(wishes).await?;
     tokio::select! {
-        ended = look_on(args, containers) => ended,
+        ended = sample_loop(args, containers) => ended,
         interrupt = tokio::signal::ctrl_c() => {
             interrupt.map_err(|error| Error::io("cannot listen for Ctrl-C", error))?;
-            Ok(Ending::Detached)
+            Ok(Outcome::Detached)
         }
     }
 }
 
-async fn look_on(args: Stats, mut containers: Containers) -> Result<Ending, Error> {
-    let mut ticks = interval(EVERY);
+async fn sample_loop(args: Stats, mut containers: Containers) -> Result<Outcome, Error> {
+    let mut ticks = interval(SAMPLE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut screen = Screen::of_stdout(args.output.output, &args.shape);
     let mut before: BTreeMap<String, wire::Usage> = BTreeMap::new();
@@ -45,7 +45,7 @@ async fn look_on(args: Stats, mut containers: Containers) -> Result<Ending, Erro
         let request = wire::StatsRequest { targets: args.targets.clone() };
         let answer = match containers.stats(request).await {
             // The target has been removed.
-            Err(status) if status.code() == tonic::Code::NotFound && !first => return Ok(Ending::Done),
+            Err(status) if status.code() == tonic::Code::NotFound && !first => return Ok(Outcome::Done),
             answer => answer?.into_inner(),
         };
         let mut views: Vec<UsageView> = answer.tasks.iter().map(|task| UsageView::new(task, &before)).collect();
@@ -58,7 +58,7 @@ async fn look_on(args: Stats, mut containers: Containers) -> Result<Ending, Erro
         }
         if args.no_stream && !first {
             return match answer.failures[..] {
-                [] => Ok(Ending::Done),
+                [] => Ok(Outcome::Done),
                 _ => Err(Error::Refused(usage::escaped_lines(&answer.failures))),
             };
         }

@@ -4,13 +4,13 @@ use roster_proto::wire;
 
 use crate::{
     cli::Top,
-    client::{self, Wishes},
+    client::{self, ConnectOptions},
     commands::print,
-    error::{Ending, Error},
+    error::{Error, Outcome},
     render::usage::{self, ProcessView},
 };
 
-pub(in crate::commands) async fn run(args: Top, wishes: &Wishes) -> Result<Ending, Error> {
+pub(in crate::commands) async fn run(args: Top, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let (mut containers, _) = client::containers(wishes).await?;
     let mut stream = containers.top(wire::TopRequest { targets: args.targets }).await?.into_inner();
     let (mut processes, mut failures, mut tasks) = (Vec::new(), Vec::new(), 0);
@@ -29,7 +29,7 @@ pub(in crate::commands) async fn run(args: Top, wishes: &Wishes) -> Result<Endin
     processes.sort_by(|a, b| (&a.name, &a.task, a.pid).cmp(&(&b.name, &b.task, b.pid)));
     print(args.output.output, || &processes, |_| usage::processes(&processes, tasks > 1))?;
     match failures[..] {
-        [] => Ok(Ending::Done),
+        [] => Ok(Outcome::Done),
         _ => Err(Error::Refused(usage::escaped_lines(&failures))),
     }
 }

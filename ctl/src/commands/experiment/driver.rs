@@ -16,13 +16,13 @@ use roster_proto::wire;
 use super::{
     cells::{GENERATORS, LABEL},
     generators::Generators,
+    imbalance,
     measuring::{Findings, Measuring},
     progress::Progress,
-    uneven,
 };
 use crate::{
     cli::Waiting,
-    client::{self, Client, Wishes},
+    client::{self, Client, ConnectOptions},
     commands::{
         all,
         apply::{self, Wanted},
@@ -34,17 +34,17 @@ use crate::{
 };
 
 /// Timeout for a stack to come up, or to be removed.
-const PATIENCE: Duration = Duration::from_secs(3 * 60);
+const STACK_TIMEOUT: Duration = Duration::from_secs(3 * 60);
 /// A replica without a healthcheck counts as up after running this long.
-const SETTLED: Duration = Duration::from_secs(1);
+const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// Poll interval while waiting for the user's generator to exit.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How many bytes are kept from the end of the generator's output.
-const MOST_OUTPUT: usize = 1 << 20;
+const MAX_OUTPUT_BYTES: usize = 1 << 20;
 
 pub(super) struct Driver<'a> {
     pub(super) client: Client,
-    pub(super) wishes: &'a Wishes,
+    pub(super) wishes: &'a ConnectOptions,
     pub(super) experiment: &'a Experiment,
     pub(super) load: &'a Load,
     pub(super) faults: &'a [PlannedFault],
@@ -65,7 +65,7 @@ impl Driver<'_> {
         progress.now("starting the stack");
         let (begun, found, output) = match self.load {
             Load::Http(http) => {
-                self.raise(stack).await?;
+                self.deploy(stack).await?;
                 let generators = Generators::find(&self.client, self.wishes, name, http).await?;
                 let begun = Timestamp::now();
                 let (experiment, pace) = (self.experiment, self.pace);
@@ -84,7 +84,7 @@ impl Driver<'_> {
                 // The generator starts only once the other services are up.
                 let mut others = stack.clone();
                 others.services.remove(&ServiceName::new(GENERATORS).expect("it is one"));
-                self.raise(&others).await?;
+                self.deploy(&others).await?;
                 let begun = Timestamp::now();
                 progress.now("running the generator");
                 (begun, Findings::default(), Some(self.run_own(stack).await?))
@@ -93,7 +93,7 @@ impl Driver<'_> {
         let remarks = match planned.kind {
             // Restarted replicas have done less work, which says nothing about load balancing.
             Kind::Faults => Vec::new(),
-            _ => uneven::remarks(self.wishes, name).await?,
+            _ => imbalance::remarks(self.wishes, name).await?,
         };
         let mut events = [found.events, self.events(name, begun).await?].concat();
         events.sort_by_key(|event| event.at);
@@ -116,12 +116,12 @@ impl Driver<'_> {
 
     async fn apply(&mut self, stack: &StackSpec) -> Result<(Version, report::StackPlan), Error> {
         let wanted = Wanted::File(stack.clone().into());
-        apply::carry_out(&mut self.client, &wanted, false, true, async |_| {}).await
+        apply::plan_and_apply(&mut self.client, &wanted, false, true, async |_| {}).await
     }
 
-    async fn raise(&mut self, stack: &StackSpec) -> Result<(), Error> {
+    async fn deploy(&mut self, stack: &StackSpec) -> Result<(), Error> {
         let carried = self.apply(stack).await?;
-        let waiting = Waiting { detach: false, timeout: PATIENCE, settle: Some(SETTLED) };
+        let waiting = Waiting { detach: false, timeout: STACK_TIMEOUT, settle: Some(SETTLE_TIME) };
         match apply::converged(&mut self.client, carried, waiting, true).await {
             Ok(_) => Ok(()),
             Err(Error::NotConverged(words)) => {
@@ -143,7 +143,7 @@ impl Driver<'_> {
             let tasks: Vec<Task> = all(client::tasks(&self.client, request).await?.tasks)?;
             match tasks.into_iter().find(|task| task.status.state.is_terminal()) {
                 Some(task) => break task,
-                None => tokio::time::sleep(LOOK).await,
+                None => tokio::time::sleep(POLL_INTERVAL).await,
             }
         };
         let request = wire::LogsRequest { filter: Some(target::by_task(ended.id.as_str())), ..Default::default() };
@@ -155,7 +155,7 @@ impl Driver<'_> {
             if !line.partial {
                 text.push(b'\n');
             }
-            text.drain(..text.len().saturating_sub(MOST_OUTPUT));
+            text.drain(..text.len().saturating_sub(MAX_OUTPUT_BYTES));
         }
         let ending = ended.status.cause.map_or_else(|| ended.status.state.to_string(), |cause| cause.to_string());
         Ok(Output { ending, text: String::from_utf8_lossy(&text).into_owned() })
@@ -186,7 +186,7 @@ impl Driver<'_> {
             services: BTreeSet::new(),
             gone: gone.clone(),
         };
-        let waiting = Waiting { detach: false, timeout: PATIENCE, settle: None };
+        let waiting = Waiting { detach: false, timeout: STACK_TIMEOUT, settle: None };
         converge::wait(&mut self.client, goal, waiting, true).await?;
         let mut volumes = client::volumes(self.wishes).await?;
         let (names, _) = volume::of_stack(&mut volumes, stack, &gone).await?;

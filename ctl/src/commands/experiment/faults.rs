@@ -7,8 +7,8 @@ use roster_proto::wire::{self, begin_fault_request::Fault as Wanted};
 use tokio::time::Instant;
 
 use crate::{
-    cli::Lasting,
-    client::{self, Wishes},
+    cli::FaultDuration,
+    client::{self, ConnectOptions},
     commands::{all, fault, target},
     compose::experiment::{Fault, PlannedFault},
     error::Error,
@@ -31,7 +31,11 @@ pub(super) fn rate(cell: &Cell, before: &[Run]) -> Option<f64> {
 }
 
 /// Injects each fault at its offset from now. An injected fault expires automatically, even if rctl exits.
-pub(super) async fn inflict(planned: &[PlannedFault], stack: &str, wishes: &Wishes) -> Result<Vec<Event>, Error> {
+pub(super) async fn inject(
+    planned: &[PlannedFault],
+    stack: &str,
+    wishes: &ConnectOptions,
+) -> Result<Vec<Event>, Error> {
     let begun = Instant::now();
     let mut planned: Vec<&PlannedFault> = planned.iter().collect();
     planned.sort_by_key(|fault| fault.at);
@@ -39,7 +43,7 @@ pub(super) async fn inflict(planned: &[PlannedFault], stack: &str, wishes: &Wish
     for fault in planned {
         tokio::time::sleep_until(begun + fault.at).await;
         let at = Timestamp::now();
-        let text = inflict_one(fault, stack, wishes).await?;
+        let text = inject_one(fault, stack, wishes).await?;
         // The stack's own events already report the throttling or freezing of a replica.
         if !matches!(fault.what, Fault::Squeeze { .. } | Fault::Freeze(_)) {
             events.push(Event { at, text });
@@ -49,7 +53,7 @@ pub(super) async fn inflict(planned: &[PlannedFault], stack: &str, wishes: &Wish
 }
 
 /// Injects one fault and returns its description.
-async fn inflict_one(fault: &PlannedFault, stack: &str, wishes: &Wishes) -> Result<String, Error> {
+async fn inject_one(fault: &PlannedFault, stack: &str, wishes: &ConnectOptions) -> Result<String, Error> {
     let replica = |name: &str| format!("{stack}/{name}");
     let wanted = match &fault.what {
         Fault::Kill(name) => {
@@ -77,13 +81,13 @@ async fn inflict_one(fault: &PlannedFault, stack: &str, wishes: &Wishes) -> Resu
             Wanted::Squeeze(wire::SqueezeFault { target: replica(name), nano_cpus: 0, freeze: true })
         }
     };
-    let lasting = Lasting { lasts: fault.lasts, long: true };
+    let lasting = FaultDuration { lasts: fault.lasts, long: true };
     let begun = fault::begin(&mut client::faults(wishes).await?, wanted, lasting).await?;
     Ok(render::fault::begun(&begun).trim_end().to_owned())
 }
 
 /// Resolves a node name (`vm3`) or `node of web.2`.
-async fn node_of(name: &str, stack: &str, wishes: &Wishes) -> Result<String, Error> {
+async fn node_of(name: &str, stack: &str, wishes: &ConnectOptions) -> Result<String, Error> {
     let Some(replica) = name.strip_prefix("node of ") else { return Ok(name.to_owned()) };
     let filter = target::by_task(&format!("{stack}/{}", replica.trim()));
     let request = wire::ListTasksRequest { filter: Some(filter), all: false };

@@ -14,7 +14,7 @@ use roster_proto::wire::{self, live_client::LiveClient};
 
 use super::cells::GENERATORS;
 use crate::{
-    client::{self, Client, Transport, Wishes},
+    client::{self, Client, ConnectOptions, Transport},
     commands::{all, live, target},
     compose::experiment::Http,
     error::Error,
@@ -43,7 +43,12 @@ pub(super) struct Measured {
 }
 
 impl Generators {
-    pub(super) async fn find(client: &Client, wishes: &Wishes, stack: &str, http: &Http) -> Result<Self, Error> {
+    pub(super) async fn find(
+        client: &Client,
+        wishes: &ConnectOptions,
+        stack: &str,
+        http: &Http,
+    ) -> Result<Self, Error> {
         let filter = target::by_service(&format!("{stack}/{GENERATORS}"));
         let request = wire::ListTasksRequest { filter: Some(filter), all: false };
         let tasks: Vec<Task> = all(client::tasks(client, request).await?.tasks)?;

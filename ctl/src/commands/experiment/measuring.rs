@@ -2,24 +2,24 @@
 
 use std::time::{Duration, Instant};
 
-use roster_experiment::{Event, Experiment, Limit, Pace, Search, Step, leaps};
+use roster_experiment::{Event, Experiment, Limit, Pace, Search, Step, ramp_rates};
 
 use super::{
     faults,
     generators::{Generators, Measured},
     progress::Progress,
 };
-use crate::{client::Wishes, compose::experiment::PlannedFault, error::Error};
+use crate::{client::ConnectOptions, compose::experiment::PlannedFault, error::Error};
 
 /// The first rate of the coarse search, and how long each of its rates is tried.
-const FIRST: f64 = 20.0;
-const LOOK: Duration = Duration::from_millis(500);
+const FIRST_RATE: f64 = 20.0;
+const PROBE_DURATION: Duration = Duration::from_millis(500);
 /// The search begins slightly below the result of the coarse search.
-const BELOW: f64 = 0.9;
+const SEARCH_START_FACTOR: f64 = 0.9;
 /// The fraction of that result used for the rest of the warm-up: busy, but not overloaded.
-const WARM: f64 = 0.7;
+const WARM_UP_FACTOR: f64 = 0.7;
 /// A step is extended by up to this factor to get enough requests for the limit's percentile.
-const MOST_STEPS: u32 = 6;
+const MAX_STEP_FACTOR: u32 = 6;
 
 pub(super) struct Measuring<'a> {
     pub(super) generators: Generators,
@@ -56,21 +56,21 @@ impl Measuring<'_> {
     pub(super) async fn capacity(&mut self) -> Result<Findings, Error> {
         let Some(limit) = &self.experiment.limit else { return Ok(Findings::default()) };
         let begun = Instant::now();
-        let mut near = FIRST;
-        for rate in leaps(FIRST) {
+        let mut near = FIRST_RATE;
+        for rate in ramp_rates(FIRST_RATE) {
             self.progress.now(&format!("warming up: {rate:.0} requests per second"));
-            let measured = self.generators.send(rate, LOOK, self.seed(0)).await?;
+            let measured = self.generators.send(rate, PROBE_DURATION, self.seed(0)).await?;
             if measured.limited.is_some() || !limit.is_kept(&measured.seconds) {
                 break;
             }
             near = rate;
         }
-        self.warm_up(near * WARM, begun).await?;
+        self.warm_up(near * WARM_UP_FACTOR, begun).await?;
         let mut found = Findings::default();
-        let mut search = Search::from(near * BELOW);
+        let mut search = Search::from(near * SEARCH_START_FACTOR);
         while let Some(rate) = search.rate().filter(|_| found.doubts.is_empty()) {
             let needed = Duration::from_secs_f64(limit.needed() as f64 / rate);
-            let length = needed.clamp(self.pace.step, self.pace.step * MOST_STEPS);
+            let length = needed.clamp(self.pace.step, self.pace.step * MAX_STEP_FACTOR);
             let measured = self.step(rate, length, found.steps.len()).await?;
             search.measured(found.add(measured, Some(limit)));
         }
@@ -81,7 +81,7 @@ impl Measuring<'_> {
     /// Measures at the rates given in the experiment file.
     pub(super) async fn rates(&mut self, rates: &[f64]) -> Result<Findings, Error> {
         let mut found = Findings::default();
-        self.warm_up(rates.first().copied().unwrap_or(FIRST), Instant::now()).await?;
+        self.warm_up(rates.first().copied().unwrap_or(FIRST_RATE), Instant::now()).await?;
         for (index, rate) in rates.iter().enumerate() {
             let measured = self.step(*rate, self.pace.step, index).await?;
             found.add(measured, self.experiment.limit.as_ref());
@@ -95,7 +95,7 @@ impl Measuring<'_> {
         rate: Option<f64>,
         planned: &[PlannedFault],
         stack: &str,
-        wishes: &Wishes,
+        wishes: &ConnectOptions,
     ) -> Result<Findings, Error> {
         let mut found = Findings::default();
         let Some(rate) = rate else {
@@ -105,7 +105,7 @@ impl Measuring<'_> {
         self.warm_up(rate, Instant::now()).await?;
         let last = planned.iter().map(|fault| fault.at + fault.lasts).max().unwrap_or_default();
         let length = last.max(self.pace.faulted) + self.pace.recovery;
-        let inflicted = faults::inflict(planned, stack, wishes);
+        let inflicted = faults::inject(planned, stack, wishes);
         let (measured, events) = tokio::try_join!(self.step(rate, length, 0), inflicted)?;
         // With faults, the limit may be missed.
         found.add(measured, None);
@@ -121,7 +121,7 @@ impl Measuring<'_> {
     /// Runs the rest of the warm-up that started at `begun`.
     async fn warm_up(&self, rate: f64, begun: Instant) -> Result<(), Error> {
         let left = self.pace.warm_up.saturating_sub(begun.elapsed());
-        if left > LOOK {
+        if left > PROBE_DURATION {
             self.progress.now(&format!("warming up: {rate:.0} requests per second"));
             self.generators.send(rate, left, self.seed(0)).await?;
         }

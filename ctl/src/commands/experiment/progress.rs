@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use roster_model::cause::Brief;
+use roster_model::cause::HumanDuration;
 
 use crate::render::style::{BUSY, FAINT};
 
@@ -42,16 +42,16 @@ impl Progress {
         self.erase();
         self.expected += took;
         self.left = self.left.saturating_sub(took);
-        anstream::eprintln!("{what}{}", self.told());
+        anstream::eprintln!("{what}{}", self.remaining_text());
         for doubt in doubts {
             anstream::eprintln!("    {BUSY}excluded:{BUSY:#} {doubt}");
         }
     }
 
-    fn told(&self) -> String {
+    fn remaining_text(&self) -> String {
         match self.left() {
             left if left.is_zero() => String::new(),
-            left => format!("  {FAINT}{} left{FAINT:#}", Brief(left)),
+            left => format!("  {FAINT}{} left{FAINT:#}", HumanDuration(left)),
         }
     }
 

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use super::{report, warn_of};
 use crate::{
     cli::Shape,
-    client::{self, Wishes},
+    client::{self, ConnectOptions},
     commands::{all, build::short, containers::files, print_shaped, write_out},
     error::Error,
     render::{
@@ -22,7 +22,7 @@ use crate::{
 /// Maximum number of characters of an instruction in the table.
 const INSTRUCTION: usize = 80;
 
-pub(super) async fn tag(reference: String, name: String, wishes: &Wishes) -> Result<(), Error> {
+pub(super) async fn tag(reference: String, name: String, wishes: &ConnectOptions) -> Result<(), Error> {
     let answer = client::library(wishes).await?.tag(wire::TagImageRequest { reference, name: name.clone() }).await?;
     let answer = answer.into_inner();
     let images: Vec<ImageInfo> = all(answer.images)?;
@@ -36,7 +36,7 @@ pub(super) async fn tag(reference: String, name: String, wishes: &Wishes) -> Res
 async fn details(
     reference: String,
     node: Option<String>,
-    wishes: &Wishes,
+    wishes: &ConnectOptions,
 ) -> Result<(ImageInfo, Value, Vec<wire::ImageLayer>), Error> {
     let request = wire::InspectImageRequest { reference, node: node.unwrap_or_default() };
     let wire::ImageDetails { image, config, layers } =
@@ -52,7 +52,7 @@ pub(super) async fn inspect(
     reference: String,
     node: Option<String>,
     shape: &Shape,
-    wishes: &Wishes,
+    wishes: &ConnectOptions,
 ) -> Result<(), Error> {
     let (image, config, layers) = details(reference, node, wishes).await?;
     let (digests, tags): (Vec<&String>, Vec<&String>) = image.names.iter().partition(|name| name.contains('@'));
@@ -77,7 +77,7 @@ pub(super) async fn inspect(
 }
 
 /// Prints the last step first, like Docker.
-pub(super) async fn history(reference: String, wishes: &Wishes) -> Result<(), Error> {
+pub(super) async fn history(reference: String, wishes: &ConnectOptions) -> Result<(), Error> {
     let (_, config, layers) = details(reference, None, wishes).await?;
     write_out(&steps(&config, &layers).render())
 }
@@ -107,7 +107,7 @@ pub(super) async fn save(
     reference: String,
     output: Option<PathBuf>,
     node: Option<String>,
-    wishes: &Wishes,
+    wishes: &ConnectOptions,
 ) -> Result<(), Error> {
     let output = files::output(output)?;
     let request = wire::SaveImageRequest { reference, node: node.unwrap_or_default() };
@@ -115,7 +115,7 @@ pub(super) async fn save(
     files::save(archive, |piece| piece.data, output).await
 }
 
-pub(super) async fn prune(all_images: bool, nodes: Vec<String>, wishes: &Wishes) -> Result<(), Error> {
+pub(super) async fn prune(all_images: bool, nodes: Vec<String>, wishes: &ConnectOptions) -> Result<(), Error> {
     let request = wire::PruneImagesRequest { nodes, all: all_images };
     let answer = client::library(wishes).await?.prune(request).await?.into_inner();
     for wire::PrunedImages { node, images, bytes: freed } in answer.nodes {

@@ -2,15 +2,15 @@
 
 use roster_proto::wire::{self, live_client::LiveClient, live_work::Work};
 
-use super::session::{Left, Session};
+use super::session::{Session, SessionResult};
 use crate::{
     cli::Attach,
     client::Transport,
-    error::{Ending, Error},
+    error::{Error, Outcome},
     terminal,
 };
 
-pub(in crate::commands) async fn run(args: Attach, client: LiveClient<Transport>) -> Result<Ending, Error> {
+pub(in crate::commands) async fn run(args: Attach, client: LiveClient<Transport>) -> Result<Outcome, Error> {
     let Attach { no_stdin, sig_proxy, leaving, target } = args;
     let input = !no_stdin;
     let work = Work::Attach(wire::Attach { input, terminal: Some(terminal::size()) });
@@ -26,10 +26,10 @@ pub(in crate::commands) async fn run(args: Attach, client: LiveClient<Transport>
         explains: true,
     };
     match session.watch(client).await? {
-        Left::Ended(ending) | Left::Insisted(ending) => Ok(ending),
-        Left::Detached(name) => {
+        SessionResult::Ended(ending) | SessionResult::Insisted(ending) => Ok(ending),
+        SessionResult::Detached(name) => {
             anstream::eprintln!("detached from {name}");
-            Ok(Ending::Done)
+            Ok(Outcome::Done)
         }
     }
 }

@@ -7,11 +7,7 @@ use std::{
 };
 
 use bytes::{Buf, Bytes};
-use roster_archive::{
-    Root, Target, TreeError,
-    pack::{self, means_contents},
-    unpack,
-};
+use roster_archive::{Root, Target, TreeError, pack, pack::means_contents, unpack};
 use roster_model::live::INPUT_WINDOW;
 use roster_proto::wire::{self, live_client::LiveClient, live_input::Input, live_output::Output, live_work::Work};
 use tokio::{
@@ -26,14 +22,14 @@ use crate::{
     cli::{Cp, Place},
     client::Transport,
     commands::file,
-    error::{Ending, Error},
+    error::{Error, Outcome},
 };
 
 /// The size of an archive chunk, and how many chunks may be queued.
-const PIECE: u32 = 64 * 1024;
-const PIECES: usize = 8;
+const CHUNK_BYTES: u32 = 64 * 1024;
+const QUEUED_CHUNKS: usize = 8;
 
-pub(in crate::commands) async fn run(args: Cp, mut client: LiveClient<Transport>) -> Result<Ending, Error> {
+pub(in crate::commands) async fn run(args: Cp, mut client: LiveClient<Transport>) -> Result<Outcome, Error> {
     let Cp { follow_link: follow, failed, source, destination } = args;
     match (source, destination) {
         (Place::Inside { target, path }, Place::Inside { .. }) => Err(Error::Usage(format!(
@@ -67,14 +63,14 @@ pub(in crate::commands) async fn run(args: Cp, mut client: LiveClient<Transport>
     }
 }
 
-fn done(exit: &wire::LiveExit) -> Ending {
+fn done(exit: &wire::LiveExit) -> Outcome {
     if !exit.message.is_empty() {
         anstream::eprintln!("{}", exit.message);
     }
-    Ending::Done
+    Outcome::Done
 }
 
-fn told(error: TreeError) -> Error {
+fn tree_error(error: TreeError) -> Error {
     let mut text = error.to_string();
     let mut next = std::error::Error::source(&error);
     while let Some(source) = next {
@@ -85,12 +81,12 @@ fn told(error: TreeError) -> Error {
     Error::Refused(text)
 }
 
-fn broke(error: tokio::task::JoinError) -> Error {
+fn join_error(error: tokio::task::JoinError) -> Error {
     Error::io("the copy failed", io::Error::other(error))
 }
 
 /// Streams the archive to standard output.
-async fn streamed(mut replies: Streaming<wire::LiveResponse>) -> Result<Ending, Error> {
+async fn streamed(mut replies: Streaming<wire::LiveResponse>) -> Result<Outcome, Error> {
     let mut stdout = tokio::io::stdout();
     loop {
         match next(&mut replies).await? {
@@ -128,9 +124,9 @@ fn place(to: &Path, contents: bool) -> Result<(Root, Target), Error> {
     Ok((Root::strict(open(parent)?), Target::Copy { path: path.into(), contents }))
 }
 
-async fn unpacked(mut replies: Streaming<wire::LiveResponse>, to: PathBuf, contents: bool) -> Result<Ending, Error> {
+async fn unpacked(mut replies: Streaming<wire::LiveResponse>, to: PathBuf, contents: bool) -> Result<Outcome, Error> {
     let (root, target) = place(&to, contents)?;
-    let (pieces, archive) = mpsc::channel(PIECES);
+    let (pieces, archive) = mpsc::channel(QUEUED_CHUNKS);
     let archive = Receiver { pieces: archive, current: Bytes::new(), ended: false };
     let mut unpacking = tokio::task::spawn_blocking(move || unpack(&root, &target, archive));
     let mut received = Box::pin(async {
@@ -147,18 +143,18 @@ async fn unpacked(mut replies: Streaming<wire::LiveResponse>, to: PathBuf, conte
         }
     });
     tokio::select! {
-        unpacked = &mut unpacking => match unpacked.map_err(broke)? {
+        unpacked = &mut unpacking => match unpacked.map_err(join_error)? {
             // The archive is incomplete: prefer the remote side's error, which says why.
             Err(error @ (TreeError::Archive(_) | TreeError::BrokenOff(_))) => {
                 received.await?;
-                Err(told(error))
+                Err(tree_error(error))
             }
-            Err(error) => Err(told(error)),
+            Err(error) => Err(tree_error(error)),
             Ok(()) => Err(Error::Refused("received unexpected data after the archive".to_owned())),
         },
         received = &mut received => {
             let exit = received?;
-            unpacking.await.map_err(broke)?.map_err(told)?;
+            unpacking.await.map_err(join_error)?.map_err(tree_error)?;
             Ok(done(&exit))
         }
     }
@@ -172,9 +168,9 @@ fn packed(from: &Path, follow: bool) -> Result<Packed, Error> {
     from.symlink_metadata().map_err(cannot)?;
     let whole = Root::whole(File::open("/").map_err(cannot)?);
     let absolute = path::absolute(from).map_err(cannot)?;
-    let (pieces, archive) = mpsc::channel(PIECES);
+    let (pieces, archive) = mpsc::channel(QUEUED_CHUNKS);
     let packing = tokio::task::spawn_blocking(move || {
-        let left_out = pack(&whole, &absolute, follow, BufWriter::with_capacity(PIECE as usize, Sender(pieces)))?;
+        let left_out = pack(&whole, &absolute, follow, BufWriter::with_capacity(CHUNK_BYTES as usize, Sender(pieces)))?;
         if let Some(words) = left_out.words() {
             anstream::eprintln!("{words}");
         }
@@ -184,12 +180,12 @@ fn packed(from: &Path, follow: bool) -> Result<Packed, Error> {
 }
 
 /// Sends the archive, or standard input, within the flow control window.
-async fn sent(mut call: Call, mut packed: Option<Packed>) -> Result<Ending, Error> {
+async fn sent(mut call: Call, mut packed: Option<Packed>) -> Result<Outcome, Error> {
     let credit = Semaphore::new(INPUT_WINDOW as usize);
     let requests = call.requests;
     let sending = async {
         let mut stdin = tokio::io::stdin();
-        let mut buffer = vec![0; PIECE as usize];
+        let mut buffer = vec![0; CHUNK_BYTES as usize];
         loop {
             let data = match &mut packed {
                 Some((archive, _)) => archive.recv().await.unwrap_or_default(),
@@ -202,7 +198,7 @@ async fn sent(mut call: Call, mut packed: Option<Packed>) -> Result<Ending, Erro
             if data.is_empty() {
                 break;
             }
-            let Ok(room) = credit.acquire_many(u32::try_from(data.len()).unwrap_or(PIECE)).await else { break };
+            let Ok(room) = credit.acquire_many(u32::try_from(data.len()).unwrap_or(CHUNK_BYTES)).await else { break };
             room.forget();
             if !say(&requests, Input::Data(data)).await {
                 break;
@@ -210,7 +206,7 @@ async fn sent(mut call: Call, mut packed: Option<Packed>) -> Result<Ending, Erro
         }
         if let Some((_, packing)) = &mut packed {
             // Do not signal the end after an error: a partial archive must not look complete.
-            packing.await.map_err(broke)?.map_err(told)?;
+            packing.await.map_err(join_error)?.map_err(tree_error)?;
         }
         say(&requests, Input::End(wire::LiveEnd {})).await;
         std::future::pending::<Result<std::convert::Infallible, Error>>().await
@@ -235,7 +231,7 @@ struct Sender(mpsc::Sender<Bytes>);
 
 impl Write for Sender {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let piece = &bytes[..bytes.len().min(PIECE as usize)];
+        let piece = &bytes[..bytes.len().min(CHUNK_BYTES as usize)];
         let sent = self.0.blocking_send(Bytes::copy_from_slice(piece));
         sent.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))?;
         Ok(piece.len())

@@ -6,18 +6,18 @@ use roster_proto::wire::{self, live_client::LiveClient, live_work::Work};
 
 use super::{
     exec,
-    session::{Left, Session},
+    session::{Session, SessionResult},
 };
 use crate::{
     cli::Debug,
     client::Transport,
-    error::{Ending, Error},
+    error::{Error, Outcome},
     terminal,
 };
 
 const SHELL: &str = "sh";
 
-pub(in crate::commands) async fn run(args: Debug, client: LiveClient<Transport>) -> Result<Ending, Error> {
+pub(in crate::commands) async fn run(args: Debug, client: LiveClient<Transport>) -> Result<Outcome, Error> {
     let Debug { mut inside, failed, target, command, .. } = args;
     let at_terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
     inside.tty |= at_terminal;
@@ -50,7 +50,9 @@ pub(in crate::commands) async fn run(args: Debug, client: LiveClient<Transport>)
         explains: false,
     };
     match session.watch(client).await? {
-        Left::Ended(ending) | Left::Insisted(ending) => Ok(ending),
-        Left::Detached(name) => Err(Error::Refused(format!("{name}'s node detached from the program unexpectedly"))),
+        SessionResult::Ended(ending) | SessionResult::Insisted(ending) => Ok(ending),
+        SessionResult::Detached(name) => {
+            Err(Error::Refused(format!("{name}'s node detached from the program unexpectedly")))
+        }
     }
 }

@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 /// Maximum length of the sequence; no user would type a longer one.
-const LONGEST: usize = 16;
+const MAX_KEYS: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DetachKeys {
@@ -29,8 +29,8 @@ impl DetachKeys {
             _ => Err(wrong(key)),
         };
         let keys = text.split(',').map(key).collect::<Result<Vec<u8>, _>>()?;
-        if keys.len() > LONGEST {
-            return Err(format!("at most {LONGEST} keys are allowed"));
+        if keys.len() > MAX_KEYS {
+            return Err(format!("at most {MAX_KEYS} keys are allowed"));
         }
         Ok(Self { keys, typed: 0 })
     }

@@ -7,15 +7,15 @@ use std::{
 
 use roster_proto::wire::{self, live_client::LiveClient, live_work::Work};
 
-use super::session::{Left, Session};
+use super::session::{Session, SessionResult};
 use crate::{
     cli::Exec,
     client::Transport,
-    error::{Ending, Error},
+    error::{Error, Outcome},
     terminal,
 };
 
-pub(in crate::commands) async fn run(args: Exec, client: LiveClient<Transport>) -> Result<Ending, Error> {
+pub(in crate::commands) async fn run(args: Exec, client: LiveClient<Transport>) -> Result<Outcome, Error> {
     let Exec { inside, detach, leaving, target, command } = args;
     // A detached program gets no input.
     let (input, terminal) = (inside.interactive && !detach, inside.tty);
@@ -43,12 +43,12 @@ pub(in crate::commands) async fn run(args: Exec, client: LiveClient<Transport>) 
         explains: false,
     };
     match session.watch(client).await? {
-        Left::Ended(ending) | Left::Insisted(ending) => Ok(ending),
-        Left::Detached(name) => {
+        SessionResult::Ended(ending) | SessionResult::Insisted(ending) => Ok(ending),
+        SessionResult::Detached(name) => {
             if !detach {
                 anstream::eprintln!("detached from {name}; the program keeps running, and `rctl top {name}` shows it");
             }
-            Ok(Ending::Done)
+            Ok(Outcome::Done)
         }
     }
 }

@@ -6,7 +6,7 @@ use super::session::{Call, next};
 use crate::{client::Transport, error::Error};
 
 /// A program's output and result.
-pub(in crate::commands) struct Said {
+pub(in crate::commands) struct ProgramOutput {
     pub(in crate::commands) stdout: Vec<u8>,
     /// Why it failed, if it did.
     pub(in crate::commands) failure: Option<String>,
@@ -17,7 +17,7 @@ pub(in crate::commands) async fn output(
     mut client: LiveClient<Transport>,
     task: String,
     args: Vec<String>,
-) -> Result<Said, Error> {
+) -> Result<ProgramOutput, Error> {
     let name = args.first().cloned().unwrap_or_default();
     let program = wire::Program { args, ..Default::default() };
     let mut call = Call::open(&mut client, task, false, Work::Program(program)).await?;
@@ -31,7 +31,7 @@ pub(in crate::commands) async fn output(
                 let (target, node) = (&call.target.name, &call.target.node);
                 let failure = (exit.code != 0)
                     .then(|| format!("{name} in {target} on {node} exited with code {}: {}", exit.code, words.trim()));
-                return Ok(Said { stdout, failure });
+                return Ok(ProgramOutput { stdout, failure });
             }
             Output::Taken(_) | Output::Detached(_) => {}
         }

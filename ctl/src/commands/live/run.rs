@@ -13,30 +13,30 @@ use roster_model::{
     task::{Task, TaskState},
 };
 use roster_proto::{
-    whole::Versions,
+    paging::Versions,
     wire::{self, live_client::LiveClient, live_work::Work},
 };
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::{
     exec,
-    session::{Left, Session},
+    session::{Session, SessionResult},
 };
 use crate::{
     cli::{Run, Waiting},
-    client::{self, Client, Transport, Wishes},
-    commands::{all, converge, follow::Patience, now, target, write_out},
+    client::{self, Client, ConnectOptions, Transport},
+    commands::{all, converge, follow::Reconnect, now, target, write_out},
     compose::command_words,
-    error::{Ending, Error},
+    error::{Error, Outcome},
     render::{list, table::clean},
     terminal,
 };
 
 /// Timeout for removing the task. It has exited or is being stopped, and its record is deleted when its node confirms
 /// that.
-const FORGOTTEN: Duration = Duration::from_secs(30);
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(in crate::commands) async fn run(args: Run, wishes: &Wishes) -> Result<Ending, Error> {
+pub(in crate::commands) async fn run(args: Run, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let request = request(&args)?;
     let (mut containers, mut control) = client::containers(wishes).await?;
     let answer = containers.run(request).await.map_err(|status| refused(&args.service, status))?.into_inner();
@@ -48,41 +48,41 @@ pub(in crate::commands) async fn run(args: Run, wishes: &Wishes) -> Result<Endin
         signal(SignalKind::terminate()).map_err(|error| Error::io("cannot listen for signals", error))?;
     let begun = tokio::select! {
         begun = begun(&mut control, &id, answer.version) => begun?,
-        () = told_to_stop(&mut terminate) => {
+        () = stop_signal(&mut terminate) => {
             forget(&mut control, &id).await?;
             anstream::eprintln!("Cancelled before it started.");
-            return Ok(Ending::Detached);
+            return Ok(Outcome::Detached);
         }
     };
     if args.detach {
         return match begun {
             Begun::Ended(task) if task.status.started.is_none() => ended(&id, &task),
-            Begun::Waits(_) | Begun::Ended(_) => write_out(&format!("{id}\n")).map(|()| Ending::Done),
+            Begun::Waits(_) | Begun::Ended(_) => write_out(&format!("{id}\n")).map(|()| Outcome::Done),
         };
     }
     let ending = match begun {
         Begun::Waits(task) => watch(&args, client::live(wishes).await?, &id, &task).await,
-        Begun::Ended(task) => ended(&id, &task).map(Left::Ended),
+        Begun::Ended(task) => ended(&id, &task).map(SessionResult::Ended),
     };
     // If rctl does not remove the task here, the controller removes it once it has exited.
-    if args.rm && matches!(ending, Ok(Left::Ended(_))) {
+    if args.rm && matches!(ending, Ok(SessionResult::Ended(_))) {
         forget(&mut control, &id).await?;
     }
     match ending? {
-        Left::Ended(ending) => Ok(ending),
-        Left::Detached(name) => {
-            anstream::eprintln!("detached from {name}; {}", ways_back(&id));
-            Ok(Ending::Done)
+        SessionResult::Ended(ending) => Ok(ending),
+        SessionResult::Detached(name) => {
+            anstream::eprintln!("detached from {name}; {}", reattach_hint(&id));
+            Ok(Outcome::Done)
         }
-        Left::Insisted(ending) => {
-            anstream::eprintln!("{id} keeps running; {}", ways_back(&id));
+        SessionResult::Insisted(ending) => {
+            anstream::eprintln!("{id} keeps running; {}", reattach_hint(&id));
             Ok(ending)
         }
     }
 }
 
 /// Waits for Ctrl-C, or for SIGTERM, such as from `timeout`.
-async fn told_to_stop(terminate: &mut Signal) {
+async fn stop_signal(terminate: &mut Signal) {
     tokio::select! {
         _ = tokio::signal::ctrl_c() => {}
         _ = terminate.recv() => {}
@@ -106,7 +106,7 @@ fn refused(service: &str, status: tonic::Status) -> Error {
     ))
 }
 
-fn ways_back(id: &ServiceId) -> String {
+fn reattach_hint(id: &ServiceId) -> String {
     format!("`rctl attach {id}` connects to it again, `rctl rm {id}` stops it")
 }
 
@@ -143,7 +143,7 @@ enum Begun {
 
 /// Waits until the container is created or the task has terminated, and prints what it is waiting for.
 async fn begun(client: &mut Client, id: &ServiceId, version: u64) -> Result<Begun, Error> {
-    let mut patience = Patience::default();
+    let mut patience = Reconnect::default();
     let (mut last, mut told) = (version.saturating_sub(1), String::new());
     let mut stream = open(client, id, last).await?;
     loop {
@@ -187,7 +187,12 @@ async fn open(client: &mut Client, id: &ServiceId, after: u64) -> Result<Version
     Ok(Versions::new(client.watch(request).await?.into_inner()))
 }
 
-async fn watch(args: &Run, client: LiveClient<Transport>, id: &ServiceId, task: &TaskId) -> Result<Left, Error> {
+async fn watch(
+    args: &Run,
+    client: LiveClient<Transport>,
+    id: &ServiceId,
+    task: &TaskId,
+) -> Result<SessionResult, Error> {
     let work = Work::Attach(wire::Attach { input: args.interactive, terminal: Some(terminal::size()) });
     let session = Session {
         target: task.to_string(),
@@ -210,13 +215,13 @@ fn lost(id: &ServiceId, why: &str) -> Error {
 }
 
 /// Reports a task that terminated before its program could start.
-fn ended(id: &ServiceId, task: &Task) -> Result<Ending, Error> {
+fn ended(id: &ServiceId, task: &Task) -> Result<Outcome, Error> {
     let cause = task.status.cause.as_ref();
     let words = cause.map_or_else(|| task.status.state.to_string(), |cause| list::cause(cause, now()));
     match cause {
         Some(Cause::NotRun { what, reason, code }) => {
             anstream::eprintln!("error: {}", clean(&format!("{what}: {reason}")));
-            Ok(Ending::Program(u8::try_from(*code).unwrap_or(u8::MAX)))
+            Ok(Outcome::Program(u8::try_from(*code).unwrap_or(u8::MAX)))
         }
         _ => Err(Error::Refused(format!("{id} did not start: {}", clean(&words)))),
     }
@@ -234,7 +239,7 @@ async fn forget(client: &mut Client, id: &ServiceId) -> Result<(), Error> {
         services: Default::default(),
         gone: [id.clone()].into_iter().collect(),
     };
-    let waiting = Waiting { detach: false, timeout: FORGOTTEN, settle: None };
+    let waiting = Waiting { detach: false, timeout: REMOVE_TIMEOUT, settle: None };
     converge::wait(client, goal, waiting, true).await.map(drop)
 }
 

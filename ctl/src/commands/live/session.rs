@@ -23,21 +23,21 @@ use tonic::Streaming;
 use super::detach::DetachKeys;
 use crate::{
     client::Transport,
-    error::{Ending, Error},
+    error::{Error, Outcome},
     render::usage::escaped,
     terminal::{self, Raw},
 };
 
 /// Maximum bytes per read from standard input.
-const PIECE: u32 = 32 * 1024;
+const CHUNK_BYTES: u32 = 32 * 1024;
 /// Capacity of the queue of outgoing messages.
 const QUEUE: usize = 4;
 /// After this many interrupts that the program ignores, rctl exits, which kills an `exec` program.
-const PATIENCE: u32 = 3;
+const MAX_INTERRUPTS: u32 = 3;
 /// Timeout for the remote side to confirm a detach, and that it received all earlier input.
-const LETTING_GO: Duration = Duration::from_secs(10);
+const DETACH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same timeout for a program that keeps running even without that confirmation.
-const LEAVING: Duration = Duration::from_secs(1);
+const SHORT_DETACH_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Session {
     pub(super) target: String,
@@ -59,17 +59,17 @@ pub(super) struct Session {
 }
 
 /// How a call finished without an error.
-pub(super) enum Left {
+pub(super) enum SessionResult {
     /// The program exited.
-    Ended(Ending),
+    Ended(Outcome),
     /// The user detached and the program keeps running; holds the container's name.
     Detached(String),
     /// A signal made rctl stop waiting for the program.
-    Insisted(Ending),
+    Insisted(Outcome),
 }
 
 impl Session {
-    pub(super) async fn watch(self, mut client: LiveClient<Transport>) -> Result<Left, Error> {
+    pub(super) async fn watch(self, mut client: LiveClient<Transport>) -> Result<SessionResult, Error> {
         // Install the handlers first, so that no signal is missed.
         let signals = Signals::listen().map_err(|error| Error::io("cannot listen for signals", error))?;
         let begun_detached = matches!(&self.work, Work::Program(program) if program.detached);
@@ -85,30 +85,36 @@ impl Session {
         };
         let detach = self.detach.filter(|_| raw.is_some());
         if self.explains && io::stderr().is_terminal() {
-            anstream::eprint!("{}{}", how_to_leave(&target.name, detach.as_ref(), self.signals), ending(raw.is_some()));
+            anstream::eprint!("{}{}", detach_hint(&target.name, detach.as_ref(), self.signals), ending(raw.is_some()));
         }
         let credit = Semaphore::new(INPUT_WINDOW as usize);
-        let feeding =
-            Feeding { requests: requests.clone(), signals, input: self.input, terminal, proxy: self.signals, detach };
+        let feeding = InputForwarder {
+            requests: requests.clone(),
+            signals,
+            input: self.input,
+            terminal,
+            proxy: self.signals,
+            detach,
+        };
         let ended = tokio::select! {
             over = show(&mut replies, &credit) => over,
-            left = feeding.feed(&credit) => left.map(|signal| signal.map_or(Over::Keys, Over::Signal)),
+            left = feeding.feed(&credit) => left.map(|signal| signal.map_or(SessionEnd::Keys, SessionEnd::Signal)),
         };
         let ended = match ended {
-            Ok(Over::Keys) => match let_go(&requests, &mut replies, &credit, self.lasting).await {
+            Ok(SessionEnd::Keys) => match request_detach(&requests, &mut replies, &credit, self.lasting).await {
                 Ok(over) => Ok(over),
-                Err(_) if self.lasting => Ok(Over::LetGo),
-                Err(error) => Err(unsure(&target.name, &error)),
+                Err(_) if self.lasting => Ok(SessionEnd::LetGo),
+                Err(error) => Err(detach_unconfirmed(&target.name, &error)),
             },
-            Err(error @ Error::BrokenOff(_)) if begun_detached => Err(unsure(&target.name, &error)),
+            Err(error @ Error::BrokenOff(_)) if begun_detached => Err(detach_unconfirmed(&target.name, &error)),
             ended => ended,
         };
         drop(raw);
         let exit = match ended {
-            Ok(Over::Exit(exit)) => exit,
-            Ok(Over::LetGo | Over::Keys) => return Ok(Left::Detached(target.name)),
-            Ok(Over::Signal(number)) => {
-                return Ok(Left::Insisted(Ending::Program(u8::try_from(128 + number).unwrap_or(u8::MAX))));
+            Ok(SessionEnd::Exit(exit)) => exit,
+            Ok(SessionEnd::LetGo | SessionEnd::Keys) => return Ok(SessionResult::Detached(target.name)),
+            Ok(SessionEnd::Signal(number)) => {
+                return Ok(SessionResult::Insisted(Outcome::Program(u8::try_from(128 + number).unwrap_or(u8::MAX))));
             }
             // A broken connection does not stop a program that outlives its session.
             Err(Error::BrokenOff(words)) if self.lasting => {
@@ -119,7 +125,7 @@ impl Session {
         if !exit.message.is_empty() {
             anstream::eprintln!("error: {}", exit.message);
         }
-        Ok(Left::Ended(Ending::Program(u8::try_from(exit.code).unwrap_or(u8::MAX))))
+        Ok(SessionResult::Ended(Outcome::Program(u8::try_from(exit.code).unwrap_or(u8::MAX))))
     }
 }
 
@@ -128,7 +134,7 @@ fn ending(raw: bool) -> &'static str {
     if raw { "\r\n" } else { "\n" }
 }
 
-fn how_to_leave(name: &str, detach: Option<&DetachKeys>, signals: bool) -> String {
+fn detach_hint(name: &str, detach: Option<&DetachKeys>, signals: bool) -> String {
     match (detach, signals) {
         (Some(keys), _) => {
             format!("attached to {name}: {keys} leaves it running; Ctrl-C goes to the program and may stop it")
@@ -141,7 +147,7 @@ fn how_to_leave(name: &str, detach: Option<&DetachKeys>, signals: bool) -> Strin
     }
 }
 
-enum Over {
+enum SessionEnd {
     Exit(wire::LiveExit),
     /// The remote side confirmed the detach; the program keeps running.
     LetGo,
@@ -212,22 +218,24 @@ pub(super) async fn say(requests: &mpsc::Sender<wire::LiveRequest>, input: Input
 
 /// Requests a detach. The response confirms that all input arrived. Unless `lasting`, the program survives only if the
 /// request arrives.
-async fn let_go(
+async fn request_detach(
     requests: &mpsc::Sender<wire::LiveRequest>,
     replies: &mut Streaming<wire::LiveResponse>,
     credit: &Semaphore,
     lasting: bool,
-) -> Result<Over, Error> {
+) -> Result<SessionEnd, Error> {
     let answered = async {
         say(requests, Input::Detach(wire::LiveDetach {})).await;
         show(replies, credit).await
     };
     let silent = |_| Err(Error::Refused("the container's node does not respond".to_owned()));
-    tokio::time::timeout(if lasting { LEAVING } else { LETTING_GO }, answered).await.unwrap_or_else(silent)
+    tokio::time::timeout(if lasting { SHORT_DETACH_TIMEOUT } else { DETACH_TIMEOUT }, answered)
+        .await
+        .unwrap_or_else(silent)
 }
 
 /// The error for a detach request whose outcome is unknown.
-fn unsure(name: &str, error: &Error) -> Error {
+fn detach_unconfirmed(name: &str, error: &Error) -> Error {
     let words = match error {
         Error::BrokenOff(words) => format!("the connection broke: {words}"),
         error => error.to_string(),
@@ -236,7 +244,7 @@ fn unsure(name: &str, error: &Error) -> Error {
 }
 
 /// Writes the remote side's output until its final message.
-async fn show(replies: &mut Streaming<wire::LiveResponse>, credit: &Semaphore) -> Result<Over, Error> {
+async fn show(replies: &mut Streaming<wire::LiveResponse>, credit: &Semaphore) -> Result<SessionEnd, Error> {
     let (mut stdout, mut stderr) = (tokio::io::stdout(), tokio::io::stderr());
     loop {
         let written = match next(replies).await? {
@@ -246,8 +254,8 @@ async fn show(replies: &mut Streaming<wire::LiveResponse>, credit: &Semaphore) -
                 grant(credit, &taken);
                 Ok(())
             }
-            Output::Exit(exit) => return Ok(Over::Exit(exit)),
-            Output::Detached(_) => return Ok(Over::LetGo),
+            Output::Exit(exit) => return Ok(SessionEnd::Exit(exit)),
+            Output::Detached(_) => return Ok(SessionEnd::LetGo),
         };
         written.map_err(|error| Error::io("cannot print", error))?;
     }
@@ -268,7 +276,7 @@ fn broken_off(status: tonic::Status) -> Error {
     }
 }
 
-struct Feeding {
+struct InputForwarder {
     requests: mpsc::Sender<wire::LiveRequest>,
     signals: Signals,
     input: bool,
@@ -277,11 +285,11 @@ struct Feeding {
     detach: Option<DetachKeys>,
 }
 
-impl Feeding {
+impl InputForwarder {
     /// Forwards input and signals. Returns only when a signal makes rctl quit (`Some`), or the user detaches (`None`).
     async fn feed(mut self, credit: &Semaphore) -> Result<Option<i32>, Error> {
         let mut stdin = tokio::io::stdin();
-        let mut buffer = vec![0; PIECE as usize];
+        let mut buffer = vec![0; CHUNK_BYTES as usize];
         let mut impatience = 0;
         loop {
             tokio::select! {
@@ -300,12 +308,12 @@ impl Feeding {
                     if matches!(number, nix::libc::SIGINT | nix::libc::SIGTERM | nix::libc::SIGQUIT) {
                         impatience += 1;
                     }
-                    if impatience >= PATIENCE {
+                    if impatience >= MAX_INTERRUPTS {
                         return Ok(Some(number));
                     }
                     self.say(Input::Signal(number.unsigned_abs())).await;
                 }
-                read = next_piece(&mut stdin, &mut buffer, credit), if self.input => match read {
+                read = read_chunk(&mut stdin, &mut buffer, credit), if self.input => match read {
                     Ok(Some(0)) => {
                         self.input = false;
                         self.say(Input::End(wire::LiveEnd {})).await;
@@ -337,8 +345,8 @@ impl Feeding {
 
 /// Reads from stdin; `None` if the remote side has stopped reading. Cancel safe: data already read stays buffered in
 /// `stdin`.
-async fn next_piece(stdin: &mut tokio::io::Stdin, buffer: &mut [u8], credit: &Semaphore) -> io::Result<Option<usize>> {
-    let Ok(mut room) = credit.acquire_many(PIECE).await else { return Ok(None) };
+async fn read_chunk(stdin: &mut tokio::io::Stdin, buffer: &mut [u8], credit: &Semaphore) -> io::Result<Option<usize>> {
+    let Ok(mut room) = credit.acquire_many(CHUNK_BYTES).await else { return Ok(None) };
     let read = stdin.read(buffer).await?;
     if let Some(used) = room.split(read) {
         used.forget();

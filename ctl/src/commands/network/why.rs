@@ -28,7 +28,7 @@ pub(super) struct Finding {
 
 /// A service that has the name on one of its networks.
 #[derive(Clone, Copy)]
-struct Bearer<'a> {
+struct NameOwner<'a> {
     service: &'a ServiceView,
     network: &'a NetworkName,
     /// Set if the name belongs to this one replica.
@@ -43,7 +43,7 @@ impl Finding {
 
 impl Known {
     pub(super) fn explain(&self, asker: &ServiceView, name: &str) -> Finding {
-        let asker = self.whose_network(asker);
+        let asker = self.network_owner(asker);
         let (id, names) = (&asker.id, &asker.spec.task.names);
         let name = name.trim_end_matches('.').to_ascii_lowercase();
         if names.extra_hosts.iter().any(|host| host.name.eq_ignore_ascii_case(&name)) {
@@ -60,7 +60,7 @@ impl Known {
         bearers.sort_by_key(|bearer| (!own.contains(bearer.network), bearer.service.id.stack != id.stack));
         match bearers.first() {
             Some(bearer) if own.contains(bearer.network) => self.found(asker, *bearer),
-            Some(Bearer { service, network, .. }) => {
+            Some(NameOwner { service, network, .. }) => {
                 let own = own.iter().map(NetworkName::as_str).collect::<Vec<_>>().join(", ");
                 Finding::missing(format!(
                     "{} has that name on {network}, but {id} resolves only names on {own}: add a shared network to their \
@@ -68,11 +68,11 @@ impl Known {
                     service.id
                 ))
             }
-            None => Finding::missing(self.why_nobody(name)),
+            None => Finding::missing(self.explain_unknown_name(name)),
         }
     }
 
-    fn whose_network<'a>(&'a self, service: &'a ServiceView) -> &'a ServiceView {
+    fn network_owner<'a>(&'a self, service: &'a ServiceView) -> &'a ServiceView {
         let NetworkMode::Service(name) = &service.spec.task.network else { return service };
         let is_it = |other: &&ServiceView| other.id.stack == service.id.stack && other.id.name == *name;
         self.services.iter().find(is_it).unwrap_or(service)
@@ -86,7 +86,7 @@ impl Known {
         self.tasks.iter().filter(|task| task.service == service.id)
     }
 
-    fn bearers(&self, name: &str) -> Vec<Bearer<'_>> {
+    fn bearers(&self, name: &str) -> Vec<NameOwner<'_>> {
         let mut bearers = Vec::new();
         for service in self.named() {
             let full_name = service.spec.task.full_host_name();
@@ -96,9 +96,9 @@ impl Known {
                 let without_stack = of_all.strip_prefix(&format!("{}_", service.id.stack)).unwrap_or(of_all);
                 let mut names = aliases.iter().chain(&full_name).map(String::as_str).chain([service.id.name.as_str()]);
                 if names.any(|own| own.eq_ignore_ascii_case(of_all) || own.eq_ignore_ascii_case(without_stack)) {
-                    bearers.push(Bearer { service, network, replica: None });
+                    bearers.push(NameOwner { service, network, replica: None });
                 } else if let Some(replica) = self.replicas(service).find(|task| is_called(task, name)) {
-                    bearers.push(Bearer { service, network, replica: Some(replica) });
+                    bearers.push(NameOwner { service, network, replica: Some(replica) });
                 }
             }
         }
@@ -106,7 +106,7 @@ impl Known {
     }
 
     /// A successful lookup, with anything that may still keep the target from responding.
-    fn found(&self, asker: &ServiceView, Bearer { service, network, replica }: Bearer<'_>) -> Finding {
+    fn found(&self, asker: &ServiceView, NameOwner { service, network, replica }: NameOwner<'_>) -> Finding {
         let (whom, behind): (_, Vec<&Task>) = match replica {
             Some(task) => (format!("{}.{}", service.id, task.slot), vec![task]),
             None => (service.id.to_string(), self.replicas(service).collect()),
@@ -121,7 +121,7 @@ impl Known {
         Finding { found: true, reasons }
     }
 
-    fn why_nobody(&self, name: &str) -> String {
+    fn explain_unknown_name(&self, name: &str) -> String {
         if let Some(service) = self.named().find(|service| service.id.name.as_str() == name) {
             return match &service.spec.task.network {
                 NetworkMode::Service(other) => format!("{} shares the network of {other}: use that name", service.id),
@@ -144,7 +144,7 @@ fn networks_of(service: &ServiceView) -> Result<Vec<NetworkName>, &'static str> 
     let spec = &service.spec.task;
     match spec.network {
         NetworkMode::Host => spec
-            .guest_of(&service.id.stack)
+            .dns_network(&service.id.stack)
             .map(|network| vec![network])
             .ok_or("`dns` together with `network_mode: host`"),
         NetworkMode::None => Err("`network_mode: none`"),

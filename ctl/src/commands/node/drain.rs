@@ -8,7 +8,7 @@ use std::{
 };
 
 use roster_model::{
-    cause::{Brief, Cause, RejectReason},
+    cause::{Cause, HumanDuration, RejectReason},
     id::{ServiceId, Slot, TaskId},
     node::Availability as Wanted,
     report::ServiceView,
@@ -23,38 +23,38 @@ use crate::{
     cli::Drain,
     client::{self, Client},
     commands::{all, now, write_out},
-    error::{Ending, Error},
+    error::{Error, Outcome},
     render::{list as lists, table::clean},
 };
 
 /// Poll interval for the remaining tasks.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of stuck tasks that are listed.
-const TASKS_TOLD: usize = 5;
+const MAX_TASKS_SHOWN: usize = 5;
 
-pub(super) async fn drain(args: Drain, client: &mut Client) -> Result<Ending, Error> {
+pub(super) async fn drain(args: Drain, client: &mut Client) -> Result<Outcome, Error> {
     let names: BTreeSet<String> = args.nodes.nodes.into_iter().collect();
     begin(client, &names).await?;
     let spoken = names.iter().cloned().collect::<Vec<_>>().join(", ");
     if args.detach {
         write_out(&format!("{spoken}: being drained; `rctl ps --node NODE` shows what is left\n"))?;
-        return Ok(Ending::Done);
+        return Ok(Outcome::Done);
     }
     let began = Instant::now();
     let services: Vec<ServiceView> =
         all(client::services(client, wire::ListServicesRequest::default()).await?.services)?;
-    let mut departure = Departure { services, ..Departure::default() };
+    let mut departure = DrainTracker { services, ..DrainTracker::default() };
     let left = tokio::select! {
         left = departure.watch(client, &names, args.timeout) => left?,
         interrupt = tokio::signal::ctrl_c() => {
             interrupt.map_err(|error| Error::io("cannot listen for Ctrl-C", error))?;
             anstream::eprintln!("Stopped waiting. Draining continues; `rctl ps --node NODE` shows what is left.");
-            return Ok(Ending::Detached);
+            return Ok(Outcome::Detached);
         }
     };
     if left.is_empty() {
-        write_out(&format!("{spoken}: drained, in {}\n", Brief(began.elapsed())))?;
-        return Ok(Ending::Done);
+        write_out(&format!("{spoken}: drained, in {}\n", HumanDuration(began.elapsed())))?;
+        return Ok(Outcome::Done);
     }
     let waited = if args.timeout.is_zero() { began.elapsed() } else { began.elapsed().min(args.timeout) };
     Err(Error::NotConverged(stays(&left, &departure.services, waited, &names)))
@@ -76,7 +76,7 @@ async fn begin(client: &mut Client, names: &BTreeSet<String>) -> Result<(), Erro
 
 /// Tracks the tasks that leave the nodes, and what was already reported.
 #[derive(Debug, Default)]
-struct Departure {
+struct DrainTracker {
     here: BTreeMap<TaskId, Task>,
     /// Tasks that have left, but whose new node is not known yet.
     away: BTreeMap<(ServiceId, Slot), Task>,
@@ -84,7 +84,7 @@ struct Departure {
     services: Vec<ServiceView>,
 }
 
-impl Departure {
+impl DrainTracker {
     /// Returns the remaining tasks at the timeout, or as soon as all of them are pinned by their volumes.
     async fn watch(
         &mut self,
@@ -115,7 +115,7 @@ impl Departure {
             {
                 return Ok(left);
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -189,14 +189,14 @@ fn counted(count: usize) -> String {
 
 fn stays(left: &[Task], services: &[ServiceView], waited: Duration, nodes: &BTreeSet<String>) -> String {
     let is = if left.len() == 1 { "is" } else { "are" };
-    let mut out = format!("{} {is} still there after {}:\n", counted(left.len()), Brief(waited));
-    for task in left.iter().take(TASKS_TOLD) {
+    let mut out = format!("{} {is} still there after {}:\n", counted(left.len()), HumanDuration(waited));
+    for task in left.iter().take(MAX_TASKS_SHOWN) {
         let node = task.node.as_ref().map(ToString::to_string).unwrap_or_default();
         let why = why(task, services);
         let _ = writeln!(out, "  {} ({}) on {node}: {}", full_name(task), task.id, clean(&why));
     }
-    if left.len() > TASKS_TOLD {
-        let _ = writeln!(out, "  and {} more: `rctl ps --node NODE` lists them", left.len() - TASKS_TOLD);
+    if left.len() > MAX_TASKS_SHOWN {
+        let _ = writeln!(out, "  and {} more: `rctl ps --node NODE` lists them", left.len() - MAX_TASKS_SHOWN);
     }
     let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
     let nodes = nodes.join(" ");

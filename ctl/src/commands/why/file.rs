@@ -9,11 +9,11 @@ use crate::{
     client::Client,
     commands::{now, warn, write_out},
     compose,
-    error::{Ending, Error},
-    render::why::file::{self, FileWhy, Foreseen},
+    error::{Error, Outcome},
+    render::why::file::{self, FileWhy, PlannedPlacement},
 };
 
-pub(super) async fn run<F>(args: Why, connect: impl FnOnce() -> F) -> Result<Ending, Error>
+pub(super) async fn run<F>(args: Why, connect: impl FnOnce() -> F) -> Result<Outcome, Error>
 where
     F: Future<Output = Result<Client, Error>>,
 {
@@ -29,10 +29,10 @@ where
         None => plan.services,
         Some(name) => vec![named(plan, name)?],
     };
-    let foreseen = Foreseen { services, choices: chosen(answer.choices)? };
+    let foreseen = PlannedPlacement { services, choices: chosen(answer.choices)? };
     let document = args.output.output.document(&FileWhy::from(&foreseen));
     write_out(&document.unwrap_or_else(|| file::why(&foreseen, now())))?;
-    Ok(Ending::Done)
+    Ok(Outcome::Done)
 }
 
 /// Finds a service by its name, with or without the stack.

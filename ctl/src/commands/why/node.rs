@@ -7,7 +7,7 @@ use super::{choices, events};
 use crate::{
     client::{self, Client},
     commands::{all, node::listed, now, write_out},
-    error::{Ending, Error},
+    error::{Error, Outcome},
     render::{
         Format,
         why::node::{self, KnownNode, NodeWhy},
@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// `None`: there is no such node.
-pub(super) async fn run(client: &mut Client, name: &str, format: Format) -> Result<Option<Ending>, Error> {
+pub(super) async fn run(client: &mut Client, name: &str, format: Format) -> Result<Option<Outcome>, Error> {
     let mut listed = listed(client).await?;
     let Some(place) = listed.nodes.iter().position(|node| node.id.as_str() == name) else { return Ok(None) };
     let node = listed.nodes.swap_remove(place);
@@ -32,5 +32,5 @@ pub(super) async fn run(client: &mut Client, name: &str, format: Format) -> Resu
         events: events(client, filter, false).await?,
     };
     write_out(&format.document(&NodeWhy::from(&known)).unwrap_or_else(|| node::why(&known, now())))?;
-    Ok(Some(Ending::Done))
+    Ok(Some(Outcome::Done))
 }

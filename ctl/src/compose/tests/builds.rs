@@ -6,12 +6,12 @@ use roster_model::spec::{ExtraHost, HostAddress, KernelSettings, NetworkMode, Ul
 
 use super::in_folder;
 use crate::{
-    build::{Dockerfile, Named, Recipe},
+    build::{BuildSpec, Dockerfile, Named},
     compose::{Options, problem::Diagnostics, read},
 };
 
 /// The service's image name and build definition.
-fn built(service: &str) -> Result<(String, Recipe), String> {
+fn built(service: &str) -> Result<(String, BuildSpec), String> {
     let options = Options { environment: [("TOKEN".to_owned(), "t".to_owned())].into(), ..Options::default() };
     let mut diagnostics = Diagnostics::default();
     let text = format!("name: shop\nservices:\n  web:\n    {service}\n");
@@ -27,13 +27,13 @@ fn pairs(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
 
 #[test]
 fn every_form_is_read() {
-    let plain = Recipe { folder: Some("/srv/shop".into()), names: vec!["shop-web".into()], ..Recipe::default() };
+    let plain = BuildSpec { folder: Some("/srv/shop".into()), names: vec!["shop-web".into()], ..BuildSpec::default() };
     assert_eq!(built("build: ."), Ok(("shop-web".to_owned(), plain.clone())));
-    let named = Recipe { folder: Some("/srv/web".into()), names: vec!["web:1".into()], ..Recipe::default() };
+    let named = BuildSpec { folder: Some("/srv/web".into()), names: vec!["web:1".into()], ..BuildSpec::default() };
     assert_eq!(built("{build: ../web, image: 'web:1'}"), Ok(("web:1".to_owned(), named)));
     let whole = "build: {context: app, dockerfile: deploy/Dockerfile, target: prod, args: [A=1, TOKEN, NONE], \
                  labels: {a: b}, tags: ['x:1'], no_cache: true, pull: true, platforms: [linux/amd64]}";
-    let expected = Recipe {
+    let expected = BuildSpec {
         folder: Some("/srv/shop/app".into()),
         dockerfile: Dockerfile::File(Some("/srv/shop/app/deploy/Dockerfile".into())),
         names: vec!["shop-web".into(), "x:1".into()],
@@ -43,16 +43,16 @@ fn every_form_is_read() {
         no_cache: true,
         pull: true,
         platform: "linux/amd64".into(),
-        ..Recipe::default()
+        ..BuildSpec::default()
     };
     assert_eq!(built(whole).map(|(_, recipe)| recipe), Ok(expected));
     let git = "build: {context: 'https://example.com/shop.git#v1', dockerfile: a, ssh: [default, deploy=../key]}";
-    let expected = Recipe {
+    let expected = BuildSpec {
         git: Some("https://example.com/shop.git#v1".into()),
         dockerfile: Dockerfile::File(Some("a".into())),
         names: vec!["shop-web".into()],
         ssh: vec!["default".into(), "deploy=/srv/key".into()],
-        ..Recipe::default()
+        ..BuildSpec::default()
     };
     assert_eq!(built(git).map(|(_, recipe)| recipe), Ok(expected));
     let inline = built("build: {dockerfile_inline: FROM a}").map(|(_, recipe)| (recipe.folder, recipe.dockerfile));

@@ -1,6 +1,6 @@
 //! Renders join tokens and users.
 
-use roster_model::{cause::Brief, time::Timestamp};
+use roster_model::{cause::HumanDuration, time::Timestamp};
 use roster_proto::wire;
 use serde::Serialize;
 
@@ -47,7 +47,7 @@ pub fn tokens(tokens: &[wire::TokenView], now: Timestamp) -> Table {
 /// The token's remaining uses and lifetime, as part of a sentence.
 pub fn token_limits(token: &wire::TokenView, now: Timestamp) -> String {
     let times = if token.uses_left == 1 { "once".to_owned() } else { format!("{} times", token.uses_left) };
-    format!(", {times}, within {}", Brief(Timestamp(token.expires).since(now)))
+    format!(", {times}, within {}", HumanDuration(Timestamp(token.expires).since(now)))
 }
 
 #[derive(Debug, Serialize)]

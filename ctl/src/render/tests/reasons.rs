@@ -138,7 +138,7 @@ fn why_a_file_would_fit_or_not() {
         ("hello/web.1".to_owned(), choice("vm1", ChoiceReason::Sole, &[])),
         ("hello/db.1".to_owned(), choice("vm2", ChoiceReason::Volume { volume: "hello_db".parse().unwrap() }, &[])),
     ];
-    let foreseen = why::file::Foreseen { services, choices: choices.into() };
+    let foreseen = why::file::PlannedPlacement { services, choices: choices.into() };
     insta::assert_snapshot!("why_file", plain(&why::file::why(&foreseen, NOW)));
     insta::assert_snapshot!("why_file_json", Format::Json.document(&why::file::FileWhy::from(&foreseen)).unwrap());
 }

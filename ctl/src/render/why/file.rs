@@ -23,7 +23,7 @@ use crate::render::{
 };
 
 #[derive(Debug)]
-pub struct Foreseen {
+pub struct PlannedPlacement {
     pub services: Vec<ServicePlan>,
     /// Placement decisions, by `STACK/SERVICE.SLOT`.
     pub choices: BTreeMap<String, Choice>,
@@ -33,11 +33,11 @@ pub struct Foreseen {
 pub struct FileWhy {
     /// Whether every replica could be placed.
     pub fits: bool,
-    pub replicas: Vec<ForeseenReplica>,
+    pub replicas: Vec<PlannedReplica>,
 }
 
 #[derive(Debug, Serialize)]
-pub struct ForeseenReplica {
+pub struct PlannedReplica {
     pub name: String,
     pub service: String,
     pub slot: String,
@@ -58,16 +58,16 @@ fn name(service: &ServicePlan, slot: &SlotPlan) -> String {
     format!("{}.{}", service.service.name, slot.slot)
 }
 
-impl Foreseen {
+impl PlannedPlacement {
     fn choice(&self, service: &ServicePlan, slot: &SlotPlan) -> Option<&Choice> {
         self.choices.get(&format!("{}.{}", service.service, slot.slot))
     }
 }
 
-impl From<&Foreseen> for FileWhy {
-    fn from(foreseen: &Foreseen) -> Self {
+impl From<&PlannedPlacement> for FileWhy {
+    fn from(foreseen: &PlannedPlacement) -> Self {
         let all = foreseen.services.iter().flat_map(|service| wanted(service).map(move |slot| (service, slot)));
-        let replica = |(service, slot): (&ServicePlan, &SlotPlan)| ForeseenReplica {
+        let replica = |(service, slot): (&ServicePlan, &SlotPlan)| PlannedReplica {
             name: name(service, slot),
             service: service.service.to_string(),
             slot: slot.slot.to_string(),
@@ -75,12 +75,12 @@ impl From<&Foreseen> for FileWhy {
             cause: slot.cause.as_ref().map(Why::from),
             choice: foreseen.choice(service, slot).map(ChoiceView::from),
         };
-        let replicas: Vec<ForeseenReplica> = all.map(replica).collect();
+        let replicas: Vec<PlannedReplica> = all.map(replica).collect();
         Self { fits: replicas.iter().all(|replica| replica.node.is_some()), replicas }
     }
 }
 
-pub fn why(foreseen: &Foreseen, now: Timestamp) -> String {
+pub fn why(foreseen: &PlannedPlacement, now: Timestamp) -> String {
     let mut out = String::new();
     for service in &foreseen.services {
         let slots: Vec<&SlotPlan> = wanted(service).collect();
@@ -118,7 +118,7 @@ fn alike<'a>(slots: &[&'a SlotPlan]) -> Vec<Vec<&'a SlotPlan>> {
     groups
 }
 
-fn replicas(out: &mut String, foreseen: &Foreseen, service: &ServicePlan, alike: &[&SlotPlan], now: Timestamp) {
+fn replicas(out: &mut String, foreseen: &PlannedPlacement, service: &ServicePlan, alike: &[&SlotPlan], now: Timestamp) {
     let Some(first) = alike.first() else { return };
     let names: Vec<String> = alike.iter().take(NAMED).map(|slot| name(service, slot)).collect();
     let more = alike.len().saturating_sub(NAMED);

@@ -2,18 +2,18 @@
 
 use std::fmt::Write;
 
-use crate::{Action, Base, Graph, Named, Options, Platform, Scene, Settings, parse};
+use crate::{Action, Base, Graph, Named, Options, Platform, Settings, StageState, parse};
 
-fn told(text: &str, options: Options) -> String {
+fn describe(text: &str, options: Options) -> String {
     let platform = Platform::parse("linux/amd64").unwrap();
     let graph = Graph::new(parse(text).unwrap(), Options { platform, ..options }).unwrap();
-    let mut scenes: Vec<Option<Scene>> = vec![None; graph.bases.len()];
+    let mut scenes: Vec<Option<StageState>> = vec![None; graph.bases.len()];
     let mut out = String::new();
     for &stage in &graph.needed {
         let scene = match &graph.bases[stage] {
             Base::Stage(base) => scenes[*base].clone().unwrap(),
-            Base::Scratch => Scene::of_nothing(),
-            Base::Image(_) => Scene::of_image(Settings {
+            Base::Scratch => StageState::of_scratch(),
+            Base::Image(_) => StageState::of_image(Settings {
                 env: vec!["PATH=/bin".into()],
                 cmd: Some(vec!["sh".into()]),
                 on_build: if graph.bases[stage] == Base::Image("onbuild".into()) {
@@ -36,7 +36,7 @@ fn told(text: &str, options: Options) -> String {
 }
 
 fn plain(text: &str) -> String {
-    told(text, Options::default())
+    describe(text, Options::default())
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn variables_have_their_values_where_they_are_known() {
                 ENV old form $A\nENV A=env\nRUN echo $A\nARG A=again TARGETARCH\nRUN [\"a\", \"$A\"]\nWORKDIR $X\n\
                 WORKDIR sub\nUSER app:app\nEXPOSE 80 53/udp 90-91\nLABEL a=\"b c\" d=$B\n";
     let args = [("B", "given"), ("http_proxy", "p:1")].map(|(name, value)| (name.to_owned(), value.to_owned()));
-    insta::assert_snapshot!(told(text, Options { args: args.into(), ..Options::default() }));
+    insta::assert_snapshot!(describe(text, Options { args: args.into(), ..Options::default() }));
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn names_given_for_one_build_go_before_stages_and_images() {
     let contexts =
         [("alpine", image("a@1")), ("tools", image("t@2")), ("files", Named::Files), ("debian:12", Named::Files)];
     let contexts = contexts.map(|(name, context)| (name.to_owned(), context)).into();
-    insta::assert_snapshot!(told(text, Options { contexts, ..Options::default() }));
+    insta::assert_snapshot!(describe(text, Options { contexts, ..Options::default() }));
 }
 
 #[test]

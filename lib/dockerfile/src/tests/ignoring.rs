@@ -32,8 +32,8 @@ const TABLE: &[(&str, &[&str], &[&str])] = &[
 fn patterns_mean_what_they_mean_to_docker() {
     for (text, out, kept) in TABLE {
         let ignore = Ignore::parse(text).unwrap_or_else(|error| panic!("{text}: {error}"));
-        out.iter().for_each(|path| assert!(ignore.leaves_out(path), "{text:?} should leave out {path}"));
-        kept.iter().for_each(|path| assert!(!ignore.leaves_out(path), "{text:?} should keep {path}"));
+        out.iter().for_each(|path| assert!(ignore.excludes_path(path), "{text:?} should leave out {path}"));
+        kept.iter().for_each(|path| assert!(!ignore.excludes_path(path), "{text:?} should keep {path}"));
     }
 }
 
@@ -49,7 +49,7 @@ fn a_directory_is_skipped_unless_an_exception_can_match_in_it() {
         ("a\n!**.go", true),
         ("a\n!a/b/**\nother", true),
     ] {
-        assert_eq!(Ignore::parse(text).unwrap().takes_back_below("a/b"), expected, "{text:?}");
+        assert_eq!(Ignore::parse(text).unwrap().has_exception_below("a/b"), expected, "{text:?}");
     }
 }
 
@@ -63,7 +63,7 @@ proptest! {
     #[test]
     fn no_pattern_makes_it_panic(pattern in "[ab*?/!\\[\\]\\\\^-]{0,24}", path in "[ab/]{0,24}") {
         if let Ok(ignore) = Ignore::parse(&pattern) {
-            ignore.leaves_out(&path);
+            ignore.excludes_path(&path);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Tests of individual properties of the steps that a Dockerfile expands to.
 
-use crate::{Action, Graph, MountKind, Options, RunStep, Scene, Sharing, Source, decode, parse};
+use crate::{Action, Graph, MountKind, Options, RunStep, Sharing, Source, StageState, decode, parse};
 
 fn graph(text: &str, args: &[(&str, &str)]) -> Graph {
     let args = args.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
@@ -10,7 +10,7 @@ fn graph(text: &str, args: &[(&str, &str)]) -> Graph {
 /// The action of the file's last instruction.
 fn last(text: &str, args: &[(&str, &str)]) -> Action {
     let graph = graph(text, args);
-    graph.steps(graph.target, Scene::of_nothing()).unwrap().steps.pop().unwrap().action
+    graph.steps(graph.target, StageState::of_scratch()).unwrap().steps.pop().unwrap().action
 }
 
 fn last_run(text: &str, args: &[(&str, &str)]) -> RunStep {

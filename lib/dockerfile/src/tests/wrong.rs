@@ -1,10 +1,11 @@
 use proptest::prelude::*;
 
-use crate::{Graph, Options, Scene, parse};
+use crate::{Graph, Options, StageState, parse};
 
 fn problem(text: &str) -> String {
-    let steps =
-        |graph: Graph| graph.needed.iter().try_for_each(|stage| graph.steps(*stage, Scene::of_nothing()).map(drop));
+    let steps = |graph: Graph| {
+        graph.needed.iter().try_for_each(|stage| graph.steps(*stage, StageState::of_scratch()).map(drop))
+    };
     let built = parse(text).and_then(|file| Graph::new(file, Options::default())).and_then(steps);
     built.expect_err(text).to_string()
 }
@@ -76,7 +77,7 @@ fn files_that_expand_too_far_are_refused() {
         assert!(said.contains(expected), "{expected}: {said}");
     }
     let graph = Graph::new(parse(&nearly_spent()).unwrap(), Options::default()).unwrap();
-    assert!(graph.steps(0, Scene::of_nothing()).is_ok(), "the common part alone is within the limit");
+    assert!(graph.steps(0, StageState::of_scratch()).is_ok(), "the common part alone is within the limit");
 }
 
 #[test]
@@ -98,7 +99,7 @@ proptest! {
     )) {
         if let Ok(graph) = parse(&lines.join("\n")).and_then(|file| Graph::new(file, Options::default())) {
             for stage in &graph.needed {
-                _ = graph.steps(*stage, Scene::of_nothing());
+                _ = graph.steps(*stage, StageState::of_scratch());
             }
         }
     }

@@ -18,7 +18,7 @@ struct Both {
     client: std::io::Result<()>,
 }
 
-async fn shake(server: Arc<ServerConfig>, client: Arc<ClientConfig>) -> Both {
+async fn run_handshake(server: Arc<ServerConfig>, client: Arc<ClientConfig>) -> Both {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let address = listener.local_addr().expect("bound");
@@ -53,7 +53,7 @@ async fn members_know_each_other() {
     let controller = identity(&authority, Role::Controller, "c1");
     for role in Role::ALL {
         let member = identity(&authority, role, "x1");
-        let both = shake(serve(&controller), ask(&member)).await;
+        let both = run_handshake(serve(&controller), ask(&member)).await;
         both.client.expect("the client is content");
         let shown = both.server.expect("the server is content").certificate.expect("one was shown");
         assert_eq!(shown, member.certificate().expect("readable"));
@@ -65,7 +65,7 @@ async fn an_anonymous_client_with_the_ca_digest_is_accepted() {
     let authority = authority();
     let controller = identity(&authority, Role::Controller, "c1");
     let stranger = anonymous_client_config(CLUSTER, authority.digest()).expect("a client");
-    let both = shake(serve(&controller), stranger).await;
+    let both = run_handshake(serve(&controller), stranger).await;
     both.client.expect("the client is content");
     assert_eq!(both.server.expect("the server is content").certificate, None);
 }
@@ -81,14 +81,14 @@ async fn an_anonymous_client_trusts_only_the_tokens_ca() {
         (&agent, CLUSTER, ours.digest()),
     ] {
         let stranger = anonymous_client_config(cluster, digest).expect("a client");
-        assert!(shake(serve(server), stranger).await.client.is_err());
+        assert!(run_handshake(serve(server), stranger).await.client.is_err());
     }
 
     // Presents the right CA, but a forged certificate.
     let mut forger = identity(&theirs, Role::Controller, "c1");
     forger.certificates.push(ours.certificate().to_vec());
     let stranger = anonymous_client_config(CLUSTER, ours.digest()).expect("a client");
-    assert!(shake(serve(&forger), stranger).await.client.is_err());
+    assert!(run_handshake(serve(&forger), stranger).await.client.is_err());
 }
 
 #[tokio::test]
@@ -99,7 +99,7 @@ async fn a_client_talks_to_controllers_of_its_cluster_only() {
     let not_a_controller = identity(&ours, Role::Admin, "eve");
     let expired = identity_from(&ours, Role::Controller, "c1", HOUR * 2);
     for server in [&other_authority, &not_a_controller, &expired] {
-        assert!(shake(serve(server), ask(&client)).await.client.is_err(), "{server:?}");
+        assert!(run_handshake(serve(server), ask(&client)).await.client.is_err(), "{server:?}");
     }
 }
 
@@ -117,7 +117,7 @@ async fn a_bad_certificate_of_a_client_is_refused_and_named() {
     for (client, named, why) in
         [(&forged, "admin/eve", "UnknownIssuer"), (&expired, "admin/old", "certificate expired")]
     {
-        let both = shake(serve(&controller), ask(client)).await;
+        let both = run_handshake(serve(&controller), ask(client)).await;
         assert!(both.client.is_err());
         let error = both.server.expect_err("refused");
         assert!(error.shown.as_ref().is_some_and(|shown| shown.starts_with(named)), "{error:?}");
@@ -134,11 +134,11 @@ async fn both_authorities_count_while_one_replaces_the_other() {
     };
     let controller = both_known(identity(&new, Role::Controller, "c1"));
     let late = both_known(identity(&old, Role::Agent, "vm1"));
-    let both = shake(serve(&controller), ask(&late)).await;
+    let both = run_handshake(serve(&controller), ask(&late)).await;
     assert!(both.client.is_ok() && both.server.is_ok());
     assert_eq!(controller.signer(), Some(new.digest()));
     let dropped = identity(&new, Role::Controller, "c1");
-    let both = shake(serve(&dropped), ask(&late)).await;
+    let both = run_handshake(serve(&dropped), ask(&late)).await;
     assert!(both.server.is_err(), "the old authority is gone");
 }
 
@@ -155,18 +155,18 @@ async fn peers_that_know_only_the_old_ca_trust_the_new_one() {
 
     // A member that does not know about the rotation, and anonymous clients with tokens from before and after it.
     let late = identity(&old, Role::Agent, "vm1");
-    let both = shake(serve(&controller), ask(&late)).await;
+    let both = run_handshake(serve(&controller), ask(&late)).await;
     assert!(both.client.is_ok() && both.server.is_ok());
     for pinned in [&old, &new] {
         let stranger = anonymous_client_config(CLUSTER, pinned.digest()).expect("a client");
-        shake(serve(&controller), stranger).await.client.expect("the token's authority vouches");
+        run_handshake(serve(&controller), stranger).await.client.expect("the token's authority vouches");
     }
     // A controller that does not know about the rotation, called by a member that has renewed.
     let late = identity(&old, Role::Controller, "c2");
     let mut renewed = crossed(identity(&new, Role::Agent, "vm1"));
     renewed.authorities.push(old.certificate().to_vec());
     assert!(renewed.signer() == Some(new.digest()) && !renewed.is_due(std::time::SystemTime::now().into()).unwrap());
-    let both = shake(serve(&late), ask(&renewed)).await;
+    let both = run_handshake(serve(&late), ask(&renewed)).await;
     assert!(both.client.is_ok() && both.server.is_ok());
     renewed.authorities.swap(0, 1);
     assert!(renewed.is_due(std::time::SystemTime::now().into()).expect("readable"), "another one signs");
@@ -232,7 +232,7 @@ async fn a_node_talks_to_the_node_that_it_means() {
     let (one, other) = (identity(&ours, Role::Agent, "vm1"), identity(&ours, Role::Agent, "vm2"));
     let serve = |identity: &Identity| node_server_config(identity).expect("a server");
     let call = |identity: &Identity, node: &str| node_client_config(identity, node).expect("a client");
-    let both = shake(serve(&one), call(&other, "vm1")).await;
+    let both = run_handshake(serve(&one), call(&other, "vm1")).await;
     both.client.expect("the client is content");
     let shown = both.server.expect("the server is content").certificate.expect("one was shown");
     assert_eq!(shown.subject, subject(Role::Agent, "vm2"));
@@ -240,12 +240,12 @@ async fn a_node_talks_to_the_node_that_it_means() {
     let forged = identity(&theirs, Role::Agent, "vm1");
     let person = identity(&ours, Role::Admin, "vm1");
     for server in [&other, &forged, &person] {
-        assert!(shake(serve(server), call(&other, "vm1")).await.client.is_err(), "{server:?}");
+        assert!(run_handshake(serve(server), call(&other, "vm1")).await.client.is_err(), "{server:?}");
     }
     // Clients without a certificate, or with one of another cluster, are rejected.
     let mut stranger = identity(&theirs, Role::Agent, "vm3");
     stranger.authorities = vec![ours.certificate().to_vec()];
-    assert!(shake(serve(&one), call(&stranger, "vm1")).await.server.is_err());
+    assert!(run_handshake(serve(&one), call(&stranger, "vm1")).await.server.is_err());
     let nobody = anonymous_client_config(CLUSTER, ours.digest()).expect("a client");
-    assert!(shake(serve(&one), nobody).await.server.is_err());
+    assert!(run_handshake(serve(&one), nobody).await.server.is_err());
 }

@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Mode, ServiceSpec, rules::Unfit};
+use super::{Mode, ServiceSpec, rules::RuleError};
 
 /// The scale of [`Autoscale::target`].
 pub const MILLI: u64 = 1_000;
@@ -53,9 +53,9 @@ impl Measure {
 impl Autoscale {
     /// Returns the conflicts with the rest of the service's spec, each with the key that it concerns. `on_networks`:
     /// the service is attached to networks, and sets no `network_mode`.
-    pub fn problems(&self, spec: &ServiceSpec, on_networks: bool) -> Vec<(&'static str, Unfit)> {
+    pub fn problems(&self, spec: &ServiceSpec, on_networks: bool) -> Vec<(&'static str, RuleError)> {
         let mut found = Vec::new();
-        let mut refuse = |key, what: &str, help: &str| found.push((key, Unfit::new(what, help)));
+        let mut refuse = |key, what: &str, help: &str| found.push((key, RuleError::new(what, help)));
         if self.min == 0 {
             refuse("min", "`min`: without a replica there is nothing to measure", "write 1 or more");
         }
@@ -106,7 +106,7 @@ impl ServiceSpec {
     }
 
     /// The maximum replica count that this spec allows. `None`: one per node.
-    pub fn most_replicas(&self) -> Option<u32> {
+    pub fn max_replicas(&self) -> Option<u32> {
         match (self.mode, &self.autoscale) {
             (Mode::Global, _) => None,
             (Mode::Replicated { .. }, Some(autoscale)) => Some(autoscale.max),

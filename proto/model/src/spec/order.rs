@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
-use super::{HealthTest, ServiceSpec, rules::Unfit};
+use super::{HealthTest, ServiceSpec, rules::RuleError};
 use crate::id::ServiceName;
 
 /// Maximum number of cycles to report, and of services to list per cycle.
@@ -65,26 +65,29 @@ impl ServiceSpec {
 
 /// An invalid dependency.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Misfit {
+pub struct DependencyError {
     pub service: ServiceName,
     pub dependency: ServiceName,
-    pub unfit: Unfit,
+    pub unfit: RuleError,
 }
 
 /// Returns all errors in the services' dependencies.
 ///
 /// `is_named`: whether a service of this name exists, even if its spec is not in `services`.
-pub fn problems(services: &BTreeMap<ServiceName, ServiceSpec>, is_named: impl Fn(&ServiceName) -> bool) -> Vec<Misfit> {
+pub fn problems(
+    services: &BTreeMap<ServiceName, ServiceSpec>,
+    is_named: impl Fn(&ServiceName) -> bool,
+) -> Vec<DependencyError> {
     let mut found = Vec::new();
     for (name, service) in services {
         for (other, dependency) in &service.depends_on {
             if let Some(unfit) = of_one(name, other, *dependency, services.get(other), is_named(other)) {
-                found.push(Misfit { service: name.clone(), dependency: other.clone(), unfit });
+                found.push(DependencyError { service: name.clone(), dependency: other.clone(), unfit });
             }
         }
     }
     let specs = services.iter().collect();
-    found.extend(circles(&specs).iter().filter_map(|circle| of_circle(services, circle)));
+    found.extend(cycles(&specs).iter().filter_map(|circle| cycle_error(services, circle)));
     found
 }
 
@@ -94,34 +97,37 @@ fn of_one(
     dependency: Dependency,
     spec: Option<&ServiceSpec>,
     is_named: bool,
-) -> Option<Unfit> {
+) -> Option<RuleError> {
     if name == other {
-        return Some(Unfit::new(format_args!("the service {name} cannot wait for itself"), "remove this dependency"));
+        return Some(RuleError::new(
+            format_args!("the service {name} cannot wait for itself"),
+            "remove this dependency",
+        ));
     }
     let Some(spec) = spec else {
         let missing = dependency.required && !is_named;
         return missing.then(|| {
             let what = format!("`depends_on`: there is no service {other} in the file");
-            Unfit::new(what, "name a service of the same file, or write `required: false`")
+            RuleError::new(what, "name a service of the same file, or write `required: false`")
         });
     };
     let check = spec.task.healthcheck.as_ref();
     let unchecked = check.is_some_and(|check| check.test == HealthTest::Disabled);
     (unchecked && dependency.condition == Condition::Healthy).then(|| {
         let what = format!("{name} waits for {other} to be healthy, whose healthcheck is disabled");
-        Unfit::new(what, format_args!("give {other} a healthcheck, or wait for `service_started`"))
+        RuleError::new(what, format_args!("give {other} a healthcheck, or wait for `service_started`"))
     })
 }
 
 /// Reports a cycle at one of its `depends_on` entries. Namespace sharing alone cannot form a cycle.
-fn of_circle(services: &BTreeMap<ServiceName, ServiceSpec>, circle: &[&ServiceName]) -> Option<Misfit> {
+fn cycle_error(services: &BTreeMap<ServiceName, ServiceSpec>, circle: &[&ServiceName]) -> Option<DependencyError> {
     let depends = |(one, next): &(&ServiceName, &ServiceName)| {
         services.get(*one).is_some_and(|service| service.depends_on.contains_key(*next))
     };
     let (service, dependency) = pairs(circle).find(depends)?;
     let what = format!("these services wait for each other in a cycle: {}", told(circle));
-    let unfit = Unfit::new(what, "remove one of these dependencies");
-    Some(Misfit { service: service.clone(), dependency: dependency.clone(), unfit })
+    let unfit = RuleError::new(what, "remove one of these dependencies");
+    Some(DependencyError { service: service.clone(), dependency: dependency.clone(), unfit })
 }
 
 /// The edges of a cycle: each service with the one that it waits for.
@@ -138,7 +144,7 @@ pub fn told(circle: &[&ServiceName]) -> String {
 }
 
 /// Finds dependency cycles of two or more services, up to a maximum number.
-pub fn circles<'a>(services: &BTreeMap<&'a ServiceName, &'a ServiceSpec>) -> Vec<Vec<&'a ServiceName>> {
+pub fn cycles<'a>(services: &BTreeMap<&'a ServiceName, &'a ServiceSpec>) -> Vec<Vec<&'a ServiceName>> {
     // Each service's index on the current search path. `None`: all its dependencies have been visited.
     let mut seen: BTreeMap<&ServiceName, Option<usize>> = BTreeMap::new();
     let mut circles = Vec::new();

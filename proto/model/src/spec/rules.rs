@@ -76,7 +76,7 @@ const IPC_SYSCTLS: [&str; 8] = ["msgmax", "msgmnb", "msgmni", "sem", "shm_rmid_f
 /// Maximum length of a sysctl name or value, a device rule, a cpuset and similar values.
 const MAX_WORD: usize = 512;
 /// Highest CPU number in a cpuset: more than any machine has.
-const MAX_PROCESSOR: u32 = 8191;
+const MAX_CPU: u32 = 8191;
 pub const WEIGHTS: std::ops::RangeInclusive<u16> = 10..=1000;
 pub const OOM_SCORES: std::ops::RangeInclusive<i32> = -1000..=1000;
 /// Microseconds. The kernel rejects other values.
@@ -92,12 +92,12 @@ const DISKS: std::ops::RangeInclusive<u64> = 8 << 20..=1 << 40;
 /// Why a value is invalid, and how to fix it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what}: {help}")]
-pub struct Unfit {
+pub struct RuleError {
     pub what: String,
     pub help: String,
 }
 
-impl Unfit {
+impl RuleError {
     pub fn new(what: impl fmt::Display, help: impl fmt::Display) -> Self {
         Self { what: what.to_string(), help: help.to_string() }
     }
@@ -109,37 +109,37 @@ fn shown(text: &str) -> String {
 }
 
 /// Normalizes a capability to its form in the spec: upper case, without `CAP_`.
-pub fn capability(text: &str) -> Result<String, Unfit> {
+pub fn capability(text: &str) -> Result<String, RuleError> {
     let upper = text.to_ascii_uppercase();
     let name = upper.strip_prefix("CAP_").unwrap_or(&upper);
     if name == ALL_CAPABILITIES || CAPABILITIES.contains(&name) {
         return Ok(name.to_owned());
     }
-    Err(Unfit::new(
+    Err(RuleError::new(
         format_args!("{} is not a capability", shown(text)),
         "write a name of capabilities(7), like NET_ADMIN, or ALL",
     ))
 }
 
 /// Validates a container's disk limit.
-pub fn disk(bytes: u64) -> Result<(), Unfit> {
+pub fn disk(bytes: u64) -> Result<(), RuleError> {
     if DISKS.contains(&bytes) {
         return Ok(());
     }
-    Err(Unfit::new(
+    Err(RuleError::new(
         format_args!("a container cannot be limited to {bytes} bytes of disk"),
         "write a size from 8m to 1t",
     ))
 }
 
 /// Validates a group name or GID.
-pub fn group(text: &str) -> Result<(), Unfit> {
+pub fn group(text: &str) -> Result<(), RuleError> {
     let bad = |c: char| c.is_whitespace() || c.is_control() || matches!(c, '/' | ':' | ',');
     let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     // The kernel interprets the highest ID as "unchanged".
     let out_of_range = is_number && text.parse::<u32>().map_or(true, |id| id == u32::MAX);
     if text.is_empty() || text.len() > MAX_WORD || text.contains(bad) || out_of_range {
-        return Err(Unfit::new(
+        return Err(RuleError::new(
             format_args!("{} is not a group", shown(text)),
             "write a name of the container's /etc/group, or a number below 4294967295",
         ));
@@ -147,23 +147,23 @@ pub fn group(text: &str) -> Result<(), Unfit> {
     Ok(())
 }
 
-pub fn ulimit(name: &str, limit: Ulimit) -> Result<(), Unfit> {
+pub fn ulimit(name: &str, limit: Ulimit) -> Result<(), RuleError> {
     if !ULIMITS.contains(&name) {
         let help = format!("write one of {}", ULIMITS.join(", "));
-        return Err(Unfit::new(format_args!("{} is not a ulimit", shown(name)), help));
+        return Err(RuleError::new(format_args!("{} is not a ulimit", shown(name)), help));
     }
     let most = |limit: Option<u64>| limit.unwrap_or(u64::MAX);
     if most(limit.soft) > most(limit.hard) {
         let what = format!("the ulimit {name} has a soft limit above its hard one");
-        return Err(Unfit::new(what, "write a soft limit of at most the hard one"));
+        return Err(RuleError::new(what, "write a soft limit of at most the hard one"));
     }
     Ok(())
 }
 
 /// Validates a sysctl. Only sysctls of the container's own namespaces are allowed.
-pub fn sysctl(name: &str, value: &str, network: &NetworkMode, ipc: &IpcMode) -> Result<(), Unfit> {
+pub fn sysctl(name: &str, value: &str, network: &NetworkMode, ipc: &IpcMode) -> Result<(), RuleError> {
     let shown_name = shown(name);
-    let refused = |why: &str, help: &str| Err(Unfit::new(format_args!("the sysctl {shown_name} {why}"), help));
+    let refused = |why: &str, help: &str| Err(RuleError::new(format_args!("the sysctl {shown_name} {why}"), help));
     // As in sysctl.d(5), the first separator in the name determines which one is used.
     let separator = name.chars().find(|c| matches!(c, '.' | '/')).unwrap_or('.');
     let parts: Vec<&str> = name.split(separator).collect();
@@ -199,13 +199,13 @@ pub fn sysctl(name: &str, value: &str, network: &NetworkMode, ipc: &IpcMode) -> 
     }
 }
 
-fn ipc_sysctl(shown_name: &str, ipc: &IpcMode) -> Result<(), Unfit> {
+fn ipc_sysctl(shown_name: &str, ipc: &IpcMode) -> Result<(), RuleError> {
     match ipc {
-        IpcMode::Host => Err(Unfit::new(
+        IpcMode::Host => Err(RuleError::new(
             format_args!("the sysctl {shown_name} belongs to the IPC namespace, which with `ipc: host` is the host's"),
             "remove it and set it on the host, or remove `ipc: host`",
         )),
-        IpcMode::Service(service) => Err(Unfit::new(
+        IpcMode::Service(service) => Err(RuleError::new(
             format_args!(
                 "the sysctl {shown_name} belongs to the IPC namespace, which with `ipc: service:{service}` is that service's"
             ),
@@ -216,19 +216,19 @@ fn ipc_sysctl(shown_name: &str, ipc: &IpcMode) -> Result<(), Unfit> {
 }
 
 /// Validates the part after the last colon of a `devices` entry.
-pub fn device_access(text: &str) -> Result<(), Unfit> {
+pub fn device_access(text: &str) -> Result<(), RuleError> {
     let once = ['r', 'w', 'm'].iter().all(|letter| text.matches(*letter).count() <= 1);
     if (1..=3).contains(&text.len()) && text.chars().all(|c| matches!(c, 'r' | 'w' | 'm')) && once {
         return Ok(());
     }
-    Err(Unfit::new(
+    Err(RuleError::new(
         format_args!("{} is not a device access mode", shown(text)),
         "write any of r (read), w (write) and m (mknod), like rwm",
     ))
 }
 
 /// Validates a CDI device name, such as `nvidia.com/gpu=0`.
-pub fn cdi_device(name: &str) -> Result<(), Unfit> {
+pub fn cdi_device(name: &str) -> Result<(), RuleError> {
     // A colon selects a partition of a device: `nvidia.com/gpu=0:1`.
     let plain = |part: &str, more: &str| {
         let ends = |c: char| c.is_ascii_alphanumeric();
@@ -240,14 +240,14 @@ pub fn cdi_device(name: &str) -> Result<(), Unfit> {
     if fits && name.len() <= MAX_WORD {
         return Ok(());
     }
-    Err(Unfit::new(
+    Err(RuleError::new(
         format_args!("{} is not the name of a device", shown(name)),
         "write VENDOR/CLASS=NAME, like nvidia.com/gpu=all",
     ))
 }
 
 /// Validates a device cgroup rule, such as `c 189:* rmw`.
-pub fn device_rule(text: &str) -> Result<(), Unfit> {
+pub fn device_rule(text: &str) -> Result<(), RuleError> {
     let number = |text: &str| text == "*" || text.parse::<u32>().is_ok();
     let fits = match text.split(' ').collect::<Vec<_>>()[..] {
         [kind, numbers, access] => {
@@ -260,15 +260,15 @@ pub fn device_rule(text: &str) -> Result<(), Unfit> {
     if fits {
         return Ok(());
     }
-    Err(Unfit::new(
+    Err(RuleError::new(
         format_args!("{} is not a device cgroup rule", shown(text)),
         "write TYPE MAJOR:MINOR ACCESS, like \"c 189:* rwm\"",
     ))
 }
 
 /// Validates a CPU list in the format of cpuset(7).
-pub fn cpuset(text: &str) -> Result<(), Unfit> {
-    let number = |text: &str| text.parse::<u32>().ok().filter(|number| *number <= MAX_PROCESSOR);
+pub fn cpuset(text: &str) -> Result<(), RuleError> {
+    let number = |text: &str| text.parse::<u32>().ok().filter(|number| *number <= MAX_CPU);
     let range = |part: &str| match part.split_once('-') {
         Some((first, last)) => number(first).zip(number(last)).is_some_and(|(first, last)| first <= last),
         None => number(part).is_some(),
@@ -276,46 +276,46 @@ pub fn cpuset(text: &str) -> Result<(), Unfit> {
     if text.len() <= MAX_WORD && text.split(',').all(range) {
         return Ok(());
     }
-    Err(Unfit::new(
+    Err(RuleError::new(
         format_args!("{} is not a list of CPUs", shown(text)),
         "write numbers and ranges from 0, like 0-2,4",
     ))
 }
 
 /// Validates the path of a device on the node.
-pub fn host_path(path: &Path) -> Result<(), Unfit> {
+pub fn host_path(path: &Path) -> Result<(), RuleError> {
     let climbs = path.components().any(|part| part == std::path::Component::ParentDir);
     let text = path.to_string_lossy();
     if path.is_absolute() && !climbs && path.file_name().is_some() && text.len() <= 4096 && !text.contains('\0') {
         return Ok(());
     }
-    Err(Unfit::new(
+    Err(RuleError::new(
         format_args!("{} is not the path of a device", shown(&text)),
         "write an absolute path, like /dev/sda",
     ))
 }
 
-pub fn apparmor(profile: &str) -> Result<(), Unfit> {
+pub fn apparmor(profile: &str) -> Result<(), RuleError> {
     if !profile.is_empty()
         && profile.len() <= MAX_WORD
         && !profile.contains(|c: char| c.is_whitespace() || c.is_control())
     {
         return Ok(());
     }
-    Err(Unfit::new(
+    Err(RuleError::new(
         format_args!("{} is not the name of an AppArmor profile", shown(profile)),
         "write the name of one that the nodes have loaded, or unconfined",
     ))
 }
 
 /// Validates the name of an OCI runtime that is configured on agents.
-pub fn runtime(name: &str) -> Result<(), Unfit> {
+pub fn runtime(name: &str) -> Result<(), RuleError> {
     let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if (1..=63).contains(&name.len()) && name.chars().all(fits) && name.starts_with(|c: char| c.is_ascii_alphanumeric())
     {
         return Ok(());
     }
-    Err(Unfit::new(
+    Err(RuleError::new(
         format_args!("{} is not the name of a runtime", shown(name)),
         "write the name that the nodes' agents were given by --runtime NAME=PROGRAM",
     ))

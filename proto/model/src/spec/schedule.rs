@@ -15,7 +15,7 @@ use jiff::tz::TimeZone;
 use serde::{Deserialize, Serialize};
 
 use self::zoned::Zoned;
-use super::{is_default, rules::Unfit};
+use super::{is_default, rules::RuleError};
 use crate::time::Timestamp;
 
 /// Maximum length of a cron expression.
@@ -68,7 +68,7 @@ impl Schedule {
         Self { cron: cron.into(), time_zone, overlap: Overlap::default(), starting_deadline: None }
     }
 
-    pub fn times(&self) -> Result<Times, Unfit> {
+    pub fn times(&self) -> Result<Times, RuleError> {
         Ok(Times { cron: cron(&self.cron)?, zone: time_zone(&self.time_zone)? })
     }
 }
@@ -87,16 +87,16 @@ impl Times {
     }
 }
 
-pub fn time_zone(name: &str) -> Result<TimeZone, Unfit> {
+pub fn time_zone(name: &str) -> Result<TimeZone, RuleError> {
     let unknown = |_| {
         let help = "write an IANA time zone name, such as Europe/Berlin, or UTC";
-        Unfit::new(format!("there is no time zone {name:?}"), help)
+        RuleError::new(format!("there is no time zone {name:?}"), help)
     };
     TimeZone::get(name).map_err(unknown)
 }
 
 /// Parses a cron expression. The error names the invalid field.
-pub fn cron(text: &str) -> Result<Cron, Unfit> {
+pub fn cron(text: &str) -> Result<Cron, RuleError> {
     let parser = CronParser::builder()
         .seconds(Seconds::Disallowed)
         .year(Year::Disallowed)
@@ -105,35 +105,35 @@ pub fn cron(text: &str) -> Result<Cron, Unfit> {
     let words = text.trim();
     let quoted = || format!("{:?}", words.chars().take(MAX_CRON).collect::<String>());
     if words.eq_ignore_ascii_case("@reboot") {
-        return Err(Unfit::new("`@reboot` is not supported: a job does not run when a host boots", NICKNAMES));
+        return Err(RuleError::new("`@reboot` is not supported: a job does not run when a host boots", NICKNAMES));
     }
     let fields: Vec<&str> = words.split_whitespace().collect();
     let parsed = if words.len() > MAX_CRON { None } else { parser.parse(words).ok() };
     let Some(cron) = parsed else {
         if words.starts_with('@') {
-            return Err(Unfit::new(format!("{} is not a cron nickname", quoted()), NICKNAMES));
+            return Err(RuleError::new(format!("{} is not a cron nickname", quoted()), NICKNAMES));
         }
         if fields.len() != FIELDS.len() {
             let what = format!("a cron expression has 5 fields, {} has {}", quoted(), fields.len());
             let seconds = if fields.len() == 6 { "; there is no field for seconds" } else { "" };
-            return Err(Unfit::new(what, format!("{ORDER}{seconds}")));
+            return Err(RuleError::new(what, format!("{ORDER}{seconds}")));
         }
         for (place, ((name, help), field)) in FIELDS.iter().zip(&fields).enumerate() {
             let mut alone = ["*"; 5];
             alone[place] = field;
             if parser.parse(&alone.join(" ")).is_err() {
-                return Err(Unfit::new(
+                return Err(RuleError::new(
                     format!("{field:?} is not a valid {name} (the {} field)", ordinal(place)),
                     help,
                 ));
             }
         }
-        return Err(Unfit::new(format!("{} is not a cron expression", quoted()), ORDER));
+        return Err(RuleError::new(format!("{} is not a cron expression", quoted()), ORDER));
     };
     // Any start time will do: a date that does not occur in the years that croner searches never occurs.
     let start = Zoned::at(Timestamp(0), &TimeZone::UTC);
     if start.is_some_and(|start| cron.find_next_occurrence(&start, false).is_err()) {
-        return Err(Unfit::new(format!("{} matches no date", quoted()), "choose a day that exists in that month"));
+        return Err(RuleError::new(format!("{} matches no date", quoted()), "choose a day that exists in that month"));
     }
     Ok(cron)
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{IpcMode, Mode, NetworkMode, PidMode, ServiceSpec, UpdateOrder, rules::Unfit};
+use super::{IpcMode, Mode, NetworkMode, PidMode, ServiceSpec, UpdateOrder, rules::RuleError};
 use crate::id::ServiceName;
 
 /// Returns all errors, each with the service at which to report it.
@@ -11,19 +11,19 @@ use crate::id::ServiceName;
 pub fn problems(
     services: &BTreeMap<ServiceName, ServiceSpec>,
     is_named: impl Fn(&ServiceName) -> bool,
-) -> Vec<(ServiceName, Unfit)> {
+) -> Vec<(ServiceName, RuleError)> {
     let mut all = Vec::new();
     for (name, service) in services {
         let Some(partner) = service.task.shares_with() else { continue };
         let mut found = of_two_names(service);
         match services.get(partner) {
-            _ if partner == name => found.push(Unfit::new(
+            _ if partner == name => found.push(RuleError::new(
                 format_args!("the service {name} cannot share its own namespaces"),
                 "name another service of this file",
             )),
             Some(other) => found.extend(of_pair(name, service, partner, other)),
             None if is_named(partner) => {}
-            None => found.push(Unfit::new(
+            None => found.push(RuleError::new(
                 format_args!("`service:{partner}`: there is no service of this name in the file"),
                 "name a service of the same file",
             )),
@@ -33,7 +33,7 @@ pub fn problems(
     all
 }
 
-fn of_two_names(service: &ServiceSpec) -> Vec<Unfit> {
+fn of_two_names(service: &ServiceSpec) -> Vec<RuleError> {
     let mut named = Vec::new();
     if let IpcMode::Service(service) = &service.task.rights.ipc {
         named.push(("ipc", service));
@@ -47,7 +47,7 @@ fn of_two_names(service: &ServiceSpec) -> Vec<Unfit> {
     match named[..] {
         [(key, one), .., (other, another)] if one != another => {
             let what = format!("`{key}` names the service {one} and `{other}` the service {another}");
-            vec![Unfit::new(
+            vec![RuleError::new(
                 what,
                 "name the same service in both: a container runs on the node of the one whose namespaces it shares",
             )]
@@ -56,41 +56,42 @@ fn of_two_names(service: &ServiceSpec) -> Vec<Unfit> {
     }
 }
 
-fn of_pair(name: &ServiceName, service: &ServiceSpec, partner: &ServiceName, other: &ServiceSpec) -> Vec<Unfit> {
+fn of_pair(name: &ServiceName, service: &ServiceSpec, partner: &ServiceName, other: &ServiceSpec) -> Vec<RuleError> {
     let mut found = Vec::new();
     if let Some(third) = other.task.shares_with() {
         let what = format!("the service {partner} itself shares the namespaces of {third}");
-        found.push(Unfit::new(what, format_args!("name the service {third}")));
+        found.push(RuleError::new(what, format_args!("name the service {third}")));
     }
     match (service.mode, other.mode) {
         (Mode::Replicated { replicas }, Mode::Replicated { replicas: most }) if replicas > most => {
             let what = format!("{replicas} replicas cannot share the namespaces of the {most} of {partner}");
-            found.push(Unfit::new(what, "replicas are paired by number: do not ask for more than that service has"));
+            found
+                .push(RuleError::new(what, "replicas are paired by number: do not ask for more than that service has"));
         }
         (Mode::Replicated { .. }, Mode::Replicated { .. }) | (Mode::Global, Mode::Global) => {}
         (Mode::Replicated { .. }, Mode::Global) | (Mode::Global, Mode::Replicated { .. }) => {
             let what = format!("only one of {name} and {partner} is in global mode");
-            found.push(Unfit::new(what, "give both the same `deploy.mode`: replicas are paired by number"));
+            found.push(RuleError::new(what, "give both the same `deploy.mode`: replicas are paired by number"));
         }
     }
     for (whose, spec) in [(name, service), (partner, other)] {
         if spec.update.order == UpdateOrder::StartFirst {
             let what =
                 format!("the service {whose} is updated `start-first`, so two of its containers would run at once");
-            found.push(Unfit::new(
+            found.push(RuleError::new(
                 what,
                 "remove `order: start-first`: containers that share namespaces must stop first",
             ));
         }
         if spec.autoscale.is_some() {
             let what = format!("the service {whose} is autoscaled (`x-autoscale`)");
-            found.push(Unfit::new(what, "remove `x-autoscale`: replicas are paired by number"));
+            found.push(RuleError::new(what, "remove `x-autoscale`: replicas are paired by number"));
         }
         if let Some(runtime) = &spec.task.runtime {
             let what = format!(
                 "the runtime {runtime} creates the containers of {whose}, so Roster cannot share their namespaces"
             );
-            found.push(Unfit::new(what, "remove `runtime`"));
+            found.push(RuleError::new(what, "remove `runtime`"));
         }
     }
     found

@@ -129,7 +129,7 @@ pub fn is_socket_name(path: &Path) -> bool {
 impl ServiceSpec {
     /// Whether the service never has more than one replica.
     pub fn is_single(&self) -> bool {
-        self.most_replicas().is_some_and(|most| most <= 1)
+        self.max_replicas().is_some_and(|most| most <= 1)
     }
 
     /// The bind mount sources that pin a replica to the node that has their data.

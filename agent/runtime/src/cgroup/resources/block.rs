@@ -8,18 +8,18 @@ use crate::{cgroup::Version, error::StartError};
 const WEIGHTS: std::ops::RangeInclusive<u16> = 10..=1000;
 
 pub(super) fn add(block: &LinuxBlockIo, table: &mut Table) -> Result<(), StartError> {
-    if let Some(weight) = said("blockIO.weight", block.weight())? {
+    if let Some(weight) = checked_weight("blockIO.weight", block.weight())? {
         add_weight(weight, table);
     }
-    if let Some(weight) = said("blockIO.leafWeight", block.leaf_weight())? {
+    if let Some(weight) = checked_weight("blockIO.leafWeight", block.leaf_weight())? {
         add_leaf_weight("blkio.leaf_weight", weight.to_string(), table)?;
     }
     for device in block.weight_device().iter().flatten() {
         let number = number(device.major(), device.minor())?;
-        if let Some(weight) = said("blockIO.weightDevice", device.weight())? {
+        if let Some(weight) = checked_weight("blockIO.weightDevice", device.weight())? {
             add_device_weight(&number, weight, table);
         }
-        if let Some(weight) = said("blockIO.weightDevice", device.leaf_weight())? {
+        if let Some(weight) = checked_weight("blockIO.weightDevice", device.leaf_weight())? {
             add_leaf_weight("blkio.leaf_weight_device", format!("{number} {weight}"), table)?;
         }
     }
@@ -93,7 +93,7 @@ fn cost_weight(weight: u16) -> u32 {
     1 + (u32::from(weight) - u32::from(*WEIGHTS.start())) * 9_999 / u32::from(WEIGHTS.end() - WEIGHTS.start())
 }
 
-fn said(field: &str, weight: Option<u16>) -> Result<Option<u16>, StartError> {
+fn checked_weight(field: &str, weight: Option<u16>) -> Result<Option<u16>, StartError> {
     match weight {
         None | Some(0) => Ok(None),
         Some(weight) if WEIGHTS.contains(&weight) => Ok(Some(weight)),

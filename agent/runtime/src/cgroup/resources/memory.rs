@@ -8,13 +8,13 @@ use crate::{cgroup::Version, error::StartError};
 /// The config value for "no limit".
 const NONE: i64 = -1;
 /// The kernel's maximum since 5.8.
-const MOST_SWAPPINESS: u64 = 200;
+const MAX_SWAPPINESS: u64 = 200;
 
 pub(super) fn add(memory: &LinuxMemory, table: &mut Table) -> Result<(), StartError> {
-    let limit = said("memory.limit", memory.limit())?;
-    let reservation = said("memory.reservation", memory.reservation())?;
+    let limit = checked_bytes("memory.limit", memory.limit())?;
+    let reservation = checked_bytes("memory.reservation", memory.reservation())?;
     // Unlimited memory implies unlimited memory plus swap.
-    let swap = said("memory.swap", memory.swap())?.or(limit.filter(|limit| *limit == NONE));
+    let swap = checked_bytes("memory.swap", memory.swap())?.or(limit.filter(|limit| *limit == NONE));
     if let (Some(limit), Some(swap)) = (limit, swap)
         && swap != NONE
         && (limit == NONE || swap < limit)
@@ -42,12 +42,12 @@ fn add_v1(
     if let Some(reservation) = reservation {
         table.set("memory", "memory.soft_limit_in_bytes", reservation);
     }
-    if let Some(bytes) = said("memory.kernelTCP", memory.kernel_tcp())? {
+    if let Some(bytes) = checked_bytes("memory.kernelTCP", memory.kernel_tcp())? {
         table.set("memory", "memory.kmem.tcp.limit_in_bytes", bytes);
     }
     if let Some(swappiness) = memory.swappiness() {
-        if swappiness > MOST_SWAPPINESS {
-            return Err(bad("memory.swappiness", format!("{swappiness} exceeds the maximum of {MOST_SWAPPINESS}")));
+        if swappiness > MAX_SWAPPINESS {
+            return Err(bad("memory.swappiness", format!("{swappiness} exceeds the maximum of {MAX_SWAPPINESS}")));
         }
         table.set("memory", "memory.swappiness", swappiness);
     }
@@ -68,7 +68,7 @@ fn add_v2(
     if memory.disable_oom_killer() == Some(true) {
         return Err(only_v1("memory.disableOOMKiller"));
     }
-    if said("memory.kernelTCP", memory.kernel_tcp())?.is_some() {
+    if checked_bytes("memory.kernelTCP", memory.kernel_tcp())?.is_some() {
         return Err(only_v1("memory.kernelTCP"));
     }
     let bytes = |limit: i64| if limit == NONE { "max".to_owned() } else { limit.to_string() };
@@ -92,7 +92,7 @@ fn add_v2(
     Ok(())
 }
 
-fn said(field: &str, bytes: Option<i64>) -> Result<Option<i64>, StartError> {
+fn checked_bytes(field: &str, bytes: Option<i64>) -> Result<Option<i64>, StartError> {
     match bytes {
         Some(bytes) if bytes < NONE => {
             Err(bad(field, format!("{bytes} is not a valid number of bytes; -1 is no limit")))

@@ -15,9 +15,9 @@ use oci_spec::runtime::Capability;
 use super::effect::{Ended, outcome, under};
 use crate::{
     seccomp::{
-        Filter, compile,
-        convention::{NATIVE, OTHER},
-        default_profile,
+        Filter,
+        abi::{NATIVE, OTHER},
+        compile, default_profile,
     },
     sys,
 };

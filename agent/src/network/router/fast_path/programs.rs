@@ -21,7 +21,7 @@ use super::{
         Width::{U8, U16, U32, U64},
     },
 };
-use crate::network::naming::HOST_MAC;
+use crate::network::ifname::HOST_MAC;
 
 /// Lifetime of a cache entry in nanoseconds: shorter than TCP's retransmission timeout.
 const LIFETIME: i32 = 100_000_000;

@@ -16,9 +16,9 @@ use roster_runtime::sys::{self, PacketHook, ProgramKind};
 
 use super::{
     FastPath, FastPathError, Linux,
-    programs::shortcut::{self as programs, MOST_SEGMENTS, Way},
+    programs::shortcut::{self as programs, MAX_SEGMENTS, Way},
 };
-use crate::network::{Network, NetworkError, naming, netlink::Link, router::tunnel::Tunnel};
+use crate::network::{Network, NetworkError, ifname, netlink::Link, router::tunnel::Tunnel};
 
 /// The minimum kernel versions for the outbound and the inbound shortcut.
 const OUT: Linux = Linux(6, 7);
@@ -41,15 +41,21 @@ impl Network {
             return Ok(());
         }
         let relay = sys::load_program(ProgramKind::Packets, &programs::relay()).map_err(FastPathError::Load)?;
-        let to_router = self.netlink.link(&naming::router(&self.config.bridge)).await?;
+        let to_router = self.netlink.link(&ifname::router(&self.config.bridge)).await?;
         let to_router = to_router.ok_or(rtnetlink::Error::RequestFailed)?.index;
         Ok(self.netlink.set_ingress_filter(to_router, relay.as_fd()).await?)
     }
 
     /// Opens, moves or closes the shortcut to match the current tunnel and uplink.
-    pub(super) async fn tend_shortcut(&self, path: &mut FastPath, tunnel: Option<&Tunnel>) -> Result<(), NetworkError> {
+    pub(super) async fn reconcile_shortcut(
+        &self,
+        path: &mut FastPath,
+        tunnel: Option<&Tunnel>,
+    ) -> Result<(), NetworkError> {
         let wanted = match tunnel.filter(|_| path.linux >= OUT) {
-            Some(tunnel) => self.way_past(tunnel).await.map_err(NetworkError::netlink("find the host's uplink"))?,
+            Some(tunnel) => {
+                self.shortcut_interfaces(tunnel).await.map_err(NetworkError::netlink("find the host's uplink"))?
+            }
             None => None,
         };
         if let Some(outdated) = path.shortcut.take_if(|shortcut| Some(shortcut.way) != wanted) {
@@ -71,16 +77,16 @@ impl Network {
 
     /// The interfaces for a shortcut. `None` if the uplink is not Ethernet, supports too few segments, or has filters
     /// that would be bypassed.
-    async fn way_past(&self, tunnel: &Tunnel) -> Result<Option<Way>, rtnetlink::Error> {
+    async fn shortcut_interfaces(&self, tunnel: &Tunnel) -> Result<Option<Way>, rtnetlink::Error> {
         let Some(end) = tunnel.plain_end() else { return Ok(None) };
         let addresses = self.netlink.addresses().await?;
         let Some(own) = addresses.iter().find(|claim| claim.address == *end.ip()) else { return Ok(None) };
         let uplink = own.interface;
-        let fits = |link: Link| link.mac.is_some() && link.segments >= Some(MOST_SEGMENTS.into());
+        let fits = |link: Link| link.mac.is_some() && link.segments >= Some(MAX_SEGMENTS.into());
         if !self.netlink.link_at(uplink).await?.is_some_and(fits) || self.netlink.allows_filters(uplink).await? {
             return Ok(None);
         }
-        let to_router = self.netlink.link(&naming::router(&self.config.bridge)).await?;
+        let to_router = self.netlink.link(&ifname::router(&self.config.bridge)).await?;
         Ok(to_router.map(|link| Way { uplink, to_router: link.index, tunnel: tunnel.index(), end }))
     }
 }

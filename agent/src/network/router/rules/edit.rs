@@ -10,20 +10,20 @@ use std::{
 
 use rtnetlink::packet_core::{DefaultNla, NLM_F_APPEND, NLM_F_CREATE};
 
-use super::text::{Spelling, TABLE};
+use super::text::{IpFamily, TABLE};
 use crate::network::{
-    naming,
+    ifname,
     netfilter::{Message, Netfilter, nest},
     nft::{self, kind},
     rules::AFFINITY_SEED,
 };
 
 /// Larger changes are left to nft: they are slow anyway and would not fit in the socket buffer.
-const MOST_ELEMENTS: usize = 500;
+const MAX_ELEMENTS: usize = 500;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::network) struct Edit {
-    pub(super) spelling: &'static Spelling,
+    pub(super) spelling: &'static IpFamily,
     pub(super) what: What,
 }
 
@@ -58,7 +58,7 @@ pub(in crate::network) fn apply(netfilter: &Netfilter, edits: &[Edit]) -> io::Re
         What::Spread { containers, .. } => containers.len(),
         What::DeleteChain(_) => 1,
     });
-    if sizes.sum::<usize>() > MOST_ELEMENTS {
+    if sizes.sum::<usize>() > MAX_ELEMENTS {
         return Ok(false);
     }
     let messages = edits.iter().zip(1..).flat_map(|(edit, number)| edit.messages(number)).collect::<Vec<_>>();
@@ -100,8 +100,8 @@ impl fmt::Display for Element {
             Self::To(address, container) => write!(f, "{address} : {container}"),
             Self::Goto(address, chain) => write!(f, "{address} : goto {chain}"),
             Self::Mark(host) => {
-                let mac = naming::tunnel_mac(*host).map(|byte| format!("{byte:02x}")).join(":");
-                write!(f, "{mac} : {:#x}", naming::mark(*host))
+                let mac = ifname::tunnel_mac(*host).map(|byte| format!("{byte:02x}")).join(":");
+                write!(f, "{mac} : {:#x}", ifname::mark(*host))
             }
         }
     }
@@ -234,7 +234,7 @@ impl Element {
                 (bytes(*address), Some(nest(2, verdict)))
             }
             Self::Mark(host) => {
-                (naming::tunnel_mac(*host).to_vec(), Some(value(naming::mark(*host).to_ne_bytes().to_vec())))
+                (ifname::tunnel_mac(*host).to_vec(), Some(value(ifname::mark(*host).to_ne_bytes().to_vec())))
             }
         };
         element(key, data.filter(|_| with_value))

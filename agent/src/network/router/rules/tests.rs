@@ -26,7 +26,7 @@ fn target(behind: &[u8], affinity: bool) -> directory::Target {
 fn rules(targets: &[(u8, &[u8])]) -> Rules {
     let networks = [settings("10.1.0.0/24", false), settings("10.2.0.0/24", true)];
     let targets = targets.iter().map(|(address, behind)| (ip(*address), target(behind, false)));
-    Rules::new(uplink(), &networks, &targets.collect(), &Beyond::default())
+    Rules::new(uplink(), &networks, &targets.collect(), &RemoteHosts::default())
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn the_kernel_takes_a_change_as_nft_would_have_made_it() {
             let host = directory::Host { node: "other".parse().unwrap(), silent: false, key: None };
             let hosts = hosts.iter().map(|last| (Ipv4Addr::new(192, 0, 2, *last), host.clone())).collect();
             let targets = targets.iter().map(|(address, behind, affinity)| (ip(*address), target(behind, *affinity)));
-            Rules::new(uplink(), [&network], &targets.collect(), &Beyond { hosts, ..Beyond::default() })
+            Rules::new(uplink(), [&network], &targets.collect(), &RemoteHosts { hosts, ..RemoteHosts::default() })
         };
         let netfilter = Netfilter::open().unwrap();
         let stages = [
@@ -99,14 +99,14 @@ fn ipv6_backends_and_client_affinity_are_rendered() {
     let mut network = settings("10.1.0.0/24", false);
     network.ipv6 = Some("fd12::/64".parse().unwrap());
     let targets = |affinity| [(ip(200), target(&[2, 3], affinity))].into();
-    let rules = |affinity| Rules::new(uplink(), [&network], &targets(affinity), &Beyond::default());
+    let rules = |affinity| Rules::new(uplink(), [&network], &targets(affinity), &RemoteHosts::default());
     let change = rules(false).to(&rules(true));
     let (four, six) = change.split_at(change.find("delete element ip6").unwrap());
     let spread = "dnat to jhash ip saddr mod 2 seed 0x726f7374 map { 0 : 10.1.0.2, 1 : 10.1.0.3 }\n";
     assert!(four.contains(&format!("add rule ip roster to_10_1_0_200 {spread}")), "{four}");
     let spread = "dnat to jhash ip6 saddr mod 2 seed 0x726f7374 map { 0 : fd12::a01:2, 1 : fd12::a01:3 }\n";
     assert!(six.contains(&format!("add rule ip6 roster to_fd12__a01_c8 {spread}")), "{six}");
-    let without = Rules::new(uplink(), [&settings("10.1.0.0/24", false)], &targets(true), &Beyond::default());
+    let without = Rules::new(uplink(), [&settings("10.1.0.0/24", false)], &targets(true), &RemoteHosts::default());
     assert!(rules(true).to(&without).ends_with("delete table ip6 roster\n"));
 }
 
@@ -119,14 +119,14 @@ fn a_flow_is_stale_once_its_container_has_left() {
         answered: (ip(9).into(), 1),
     };
     let table = rules(&[(200, &[2, 3])]);
-    assert!(table.leads_astray(&flow(200, 4)) && table.leads_astray(&flow(200, 200)));
-    assert!(!table.leads_astray(&flow(200, 3)) && !table.leads_astray(&flow(8, 8)));
+    assert!(table.is_stale_flow(&flow(200, 4)) && table.is_stale_flow(&flow(200, 200)));
+    assert!(!table.is_stale_flow(&flow(200, 3)) && !table.is_stale_flow(&flow(8, 8)));
 }
 
 #[test]
 fn conntrack_is_scanned_only_when_a_change_may_make_flows_stale() {
     let before = rules(&[(200, &[2, 3]), (201, &[])]);
-    let strands = |targets: &[(u8, &[u8])]| before.strand(&rules(targets));
+    let strands = |targets: &[(u8, &[u8])]| before.makes_flows_stale(&rules(targets));
     assert!(!strands(&[(200, &[2, 3, 4]), (201, &[5])]), "more containers take nothing from anyone");
     assert!(strands(&[(200, &[2, 4])]), "one has left");
     assert!(strands(&[(200, &[2, 3]), (202, &[])]), "the address may have been a container's");

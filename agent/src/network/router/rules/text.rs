@@ -10,8 +10,8 @@ use super::{
     edit::{Edit, Element, What},
 };
 use crate::network::{
-    names,
-    naming::CONTAINER_INTERFACE as UPLINK,
+    dns,
+    ifname::CONTAINER_INTERFACE as UPLINK,
     netfilter::{IPV4, IPV6},
     router::{
         fast_path::{BUSY, OFFERED},
@@ -22,11 +22,11 @@ use crate::network::{
 
 pub(in crate::network) const TABLE: &str = "roster";
 
-const QUESTION: &str = "meta l4proto { tcp, udp } th dport 53";
+const DNS_QUERY: &str = "meta l4proto { tcp, udp } th dport 53";
 
 /// The nftables names and numbers that differ between IPv4 and IPv6.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Spelling {
+pub(super) struct IpFamily {
     /// The name of the table's family and of the IP header.
     pub(super) ip: &'static str,
     /// The family's number.
@@ -37,12 +37,12 @@ pub(super) struct Spelling {
     icmp_protocol: u8,
 }
 
-pub(super) static FOUR: Spelling =
-    Spelling { ip: "ip", family: IPV4, address: "ipv4_addr", icmp: "icmp", icmp_protocol: 1 };
-pub(super) static SIX: Spelling =
-    Spelling { ip: "ip6", family: IPV6, address: "ipv6_addr", icmp: "icmpv6", icmp_protocol: 58 };
+pub(super) static FOUR: IpFamily =
+    IpFamily { ip: "ip", family: IPV4, address: "ipv4_addr", icmp: "icmp", icmp_protocol: 1 };
+pub(super) static SIX: IpFamily =
+    IpFamily { ip: "ip6", family: IPV6, address: "ipv6_addr", icmp: "icmpv6", icmp_protocol: 58 };
 
-impl Spelling {
+impl IpFamily {
     pub(super) fn is_four(&self) -> bool {
         self.family == IPV4
     }
@@ -51,14 +51,14 @@ impl Spelling {
 impl Table {
     /// A batch that replaces the whole table.
     pub(super) fn full(&self) -> String {
-        let Spelling { ip, address, icmp, icmp_protocol, .. } = self.spelling;
+        let IpFamily { ip, address, icmp, icmp_protocol, .. } = self.spelling;
         let (host, uplink) = (self.host, self.uplink);
         let together = elements(self.together.iter().map(|(a, b)| format!("{a} . {b}")));
         let internal = elements(self.internal.iter().map(Range::to_string));
         let own_ports = match self.uplink {
             Range::Four(_) => format!(
-                "  iifname != {UPLINK} ip daddr {0} {QUESTION} accept\n  ct status dnat ip daddr {0} accept\n",
-                names::ADDRESS
+                "  iifname != {UPLINK} ip daddr {0} {DNS_QUERY} accept\n  ct status dnat ip daddr {0} accept\n",
+                dns::ADDRESS
             ),
             // DNS queries use IPv4. Packets from WireGuard belong to the tunnel and can come only from cluster hosts.
             Range::Six(_) => format!("  iifname {WIREGUARD} accept\n"),
@@ -82,8 +82,8 @@ impl Table {
         let guests = match gateways.is_empty() {
             true => String::new(),
             false => format!(
-                "  iifname {UPLINK} ip saddr {host} ip daddr {{ {gateways} }} {QUESTION} dnat to {}\n",
-                names::ADDRESS
+                "  iifname {UPLINK} ip saddr {host} ip daddr {{ {gateways} }} {DNS_QUERY} dnat to {}\n",
+                dns::ADDRESS
             ),
         };
         let own =
@@ -204,7 +204,7 @@ table {ip} {TABLE} {{
     }
 }
 
-pub(super) fn removal(spelling: &Spelling) -> String {
+pub(super) fn removal(spelling: &IpFamily) -> String {
     format!("delete table {} {TABLE}\n", spelling.ip)
 }
 

@@ -7,7 +7,7 @@ use roster_model::{
 };
 
 use super::*;
-use crate::{network::Beyond, runtime::Started};
+use crate::{network::RemoteHosts, runtime::Started};
 
 #[test]
 fn ports_forward_only_to_serving_containers() {
@@ -85,10 +85,10 @@ fn a_container_leaves_dns_before_it_stops() {
     // An exposed container is not stopped until it is no longer exposed.
     let told = tasks.get_mut(&id("told")).unwrap();
     told.facts.exposed = true;
-    let wish = Wish::of(&set, &id("told"));
-    assert_eq!(next(&id("told"), wish, Footing::default(), told, at(NOW)).step, None);
+    let wish = DesiredTask::of(&set, &id("told"));
+    assert_eq!(next(&id("told"), wish, PlanContext::default(), told, at(NOW)).step, None);
     told.facts.exposed = false;
-    assert!(matches!(next(&id("told"), wish, Footing::default(), told, at(NOW)).step, Some(Step::Stop { .. })));
+    assert!(matches!(next(&id("told"), wish, PlanContext::default(), told, at(NOW)).step, Some(Step::Stop { .. })));
 }
 
 /// DNS includes the replicas that the controller counts on, ports include only ready ones, and all routes are kept.
@@ -162,5 +162,5 @@ fn remote_replicas_are_exposed_according_to_their_state() {
     assert_eq!(stranger.directory.beyond.networks.keys().collect::<Vec<_>>(), [&network]);
     assert!(stranger.directory.replicas.is_empty());
     let alone = Remote { hosts: Hosts::default(), ..remote(&all) };
-    assert_eq!(exposure(&joined, &alone).directory.beyond, Beyond { port: 7640, ..Beyond::default() });
+    assert_eq!(exposure(&joined, &alone).directory.beyond, RemoteHosts { port: 7640, ..RemoteHosts::default() });
 }

@@ -66,7 +66,7 @@ impl Host {
         plan(View {
             set: Some(&self.set),
             remote: &Remote::default(),
-            footing: Footing { authoritative: self.authoritative, leased: self.leased, ..Footing::default() },
+            footing: PlanContext { authoritative: self.authoritative, leased: self.leased, ..PlanContext::default() },
             tasks: &self.tasks,
             published: self.published.as_ref(),
             now: at(self.now),
@@ -163,7 +163,7 @@ impl Host {
             match phase {
                 Phase::Running(started) => {
                     self.journal.entry(task.clone()).or_default().0.get_or_insert(started.at);
-                    local.take_back(started.clone());
+                    local.adopt(started.clone());
                 }
                 other => local.observe(Some(other.clone())),
             }

@@ -224,9 +224,9 @@ fn ending() -> Vec<Scenario> {
 
 fn tell(text: &mut String, scenario: &Scenario) {
     let assignment = scenario.desired.clone().map(|desired| assignment("a", desired));
-    let footing = Footing { authoritative: scenario.authoritative, ..Footing::default() };
+    let footing = PlanContext { authoritative: scenario.authoritative, ..PlanContext::default() };
     let networks = BTreeMap::new();
-    let wish = Wish { assignment: assignment.as_ref(), kept: scenario.kept, networks: &networks };
+    let wish = DesiredTask { assignment: assignment.as_ref(), kept: scenario.kept, networks: &networks };
     let next = next(&id("a"), wish, footing, &scenario.local, at(NOW));
     writeln!(text, "{}", scenario.title).unwrap();
     match &next.step {
@@ -272,10 +272,10 @@ fn setting_the_clock_hastens_and_delays_nothing() {
     let wanted = assignment("a", RUN);
     for wall in [Timestamp(0), at(NOW).plus(Duration::from_secs(100 * 3600)).wall] {
         let next = |assignment, local, boot| {
-            let footing = Footing { authoritative: true, ..Footing::default() };
+            let footing = PlanContext { authoritative: true, ..PlanContext::default() };
             next(
                 &id("a"),
-                Wish { assignment: Some(assignment), kept: false, networks: &BTreeMap::new() },
+                DesiredTask { assignment: Some(assignment), kept: false, networks: &BTreeMap::new() },
                 footing,
                 local,
                 Moment { boot, wall },
@@ -294,8 +294,8 @@ fn a_singleton_waits_for_a_lease() {
     Arc::make_mut(&mut singleton.spec).singleton = true;
     let mut local = Local::default();
     let step = |local: &Local, leased| {
-        let footing = Footing { authoritative: true, leased, ..Footing::default() };
-        let wish = Wish { assignment: Some(&singleton), kept: false, networks: &BTreeMap::new() };
+        let footing = PlanContext { authoritative: true, leased, ..PlanContext::default() };
+        let wish = DesiredTask { assignment: Some(&singleton), kept: false, networks: &BTreeMap::new() };
         next(&id("a"), wish, footing, local, at(NOW)).step.map(|step| step.verb())
     };
     assert_eq!(step(&local, false), Some(Verb::Prepare), "its image may come before");
@@ -327,10 +327,10 @@ fn what_shares_namespaces_waits_for_their_container_and_ends_with_it() {
     assert_eq!(Partner::of(Some(&assignment("a", RUN)), &BTreeMap::new()), Partner::Runs, "with nobody");
 
     let step = |local: &Local, partner| {
-        let footing = Footing { authoritative: true, partner, ..Footing::default() };
+        let footing = PlanContext { authoritative: true, partner, ..PlanContext::default() };
         next(
             &id("a"),
-            Wish { assignment: Some(&sharer), kept: false, networks: &BTreeMap::new() },
+            DesiredTask { assignment: Some(&sharer), kept: false, networks: &BTreeMap::new() },
             footing,
             local,
             at(NOW),
@@ -362,8 +362,8 @@ fn other_hosts_are_waited_for_before_a_stop_but_not_for_ever() {
     up(&mut local);
     local.facts.hidden = Some(at(NOW).boot);
     let next = |local: &Local, now: u64| {
-        let wish = Wish { assignment: Some(&told), kept: false, networks: &BTreeMap::new() };
-        next(&id("a"), wish, Footing::default(), local, at(now))
+        let wish = DesiredTask { assignment: Some(&told), kept: false, networks: &BTreeMap::new() };
+        next(&id("a"), wish, PlanContext::default(), local, at(now))
     };
     let waits = next(&local, NOW + 10);
     assert_eq!((waits.step, waits.wake), (None, Some(at(NOW + 2_000).boot)));

@@ -17,7 +17,7 @@ use crate::runtime::linux::devices::HostDevices;
 /// The CFS period in microseconds: the kernel's and Docker's default.
 const CPU_PERIOD: u64 = 100_000;
 /// The smallest CFS quota that the kernel accepts, in microseconds.
-const SMALLEST_QUOTA: u64 = 1_000;
+const MIN_QUOTA: u64 = 1_000;
 /// Docker's defaults for a container's own network namespace: any user may bind any port, and ping.
 const NETWORK_SYSCTLS: [(&str, &str); 2] =
     [("net.ipv4.ip_unprivileged_port_start", "0"), ("net.ipv4.ping_group_range", "0 2147483647")];
@@ -77,7 +77,7 @@ fn cpu(wanted: &Resources) -> Result<LinuxCpu, OciSpecError> {
 
 /// Quota and period in microseconds.
 pub(super) fn quota(nano_cpus: u64) -> (i64, u64) {
-    let quota = (nano_cpus / (1_000_000_000 / CPU_PERIOD)).max(SMALLEST_QUOTA);
+    let quota = (nano_cpus / (1_000_000_000 / CPU_PERIOD)).max(MIN_QUOTA);
     (signed(quota), CPU_PERIOD)
 }
 

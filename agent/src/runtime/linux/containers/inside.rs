@@ -33,7 +33,7 @@ impl Containers {
         self.shim.exec(&call, timeout).await
     }
 
-    pub(in crate::runtime::linux) fn made_by_other(&self, task: &TaskId) -> Result<Option<String>, RuntimeError> {
+    pub(in crate::runtime::linux) fn external_runtime_of(&self, task: &TaskId) -> Result<Option<String>, RuntimeError> {
         let bundle = self.bundle(task);
         let foreign = bundle.foreign().map_err(|error| failed(format!("read {}", bundle.0.display()), error))?;
         Ok(foreign.map(|runtime| runtime.to_string()))

@@ -57,7 +57,7 @@ const RECORD: &str = "kept.json";
 const DISK: &str = "disk";
 pub(super) const FILES: &str = "files";
 /// How long to wait for an earlier debug session to finish.
-const PATIENCE: Duration = Duration::from_secs(1);
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The metadata stored with a kept container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -150,7 +150,7 @@ impl Containers {
         let (this, task) = (self.clone(), task.clone());
         blocking(move || {
             let kept = this.keep_now(&task)?;
-            this.make_room()?;
+            this.evict_kept()?;
             Ok(kept)
         })
         .await
@@ -164,7 +164,7 @@ impl Containers {
             if !room || !self.set_aside(task).map_err(step)? {
                 return self.tear_down(task).map(|()| false);
             }
-            self.take_disk_along(task).map_err(step)?;
+            self.move_disk_image(task).map_err(step)?;
             // The rename comes last: after it the container counts as kept, so everything else must already be gone.
             self.tear_down_all_but(task, &self.layer_dir(task))?;
             fs::rename(self.layer_dir(task), self.kept_place(task)).map_err(step)?;
@@ -173,7 +173,7 @@ impl Containers {
         Ok(true)
     }
 
-    fn take_disk_along(&self, task: &TaskId) -> io::Result<()> {
+    fn move_disk_image(&self, task: &TaskId) -> io::Result<()> {
         match fs::rename(self.disks.of(task), self.layer_dir(task).join(DISK)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -195,7 +195,7 @@ impl Containers {
         let ended = bundle.ended()?.unwrap_or_else(lost);
         let mut spec = bundle.spec().map_err(io::Error::other)?;
         let files = self.kept_place(task).join(if self.disks.of(task).exists() { FILES } else { "" });
-        move_places(&mut spec, &dir, &files);
+        rewrite_paths(&mut spec, &dir, &files);
         // The container's own disk may be full, so move its mount aside and write the metadata outside of it.
         disk::move_mount(&dir, &dir.join(FILES))?;
         fs::write(aside.config(), serde_json::to_vec(&spec)?)?;
@@ -209,7 +209,7 @@ impl Containers {
     }
 
     /// Evicts the oldest kept containers beyond the limit, and at least one per call while the disk is nearly full.
-    pub(super) fn make_room(&self) -> Result<(), RuntimeError> {
+    pub(super) fn evict_kept(&self) -> Result<(), RuntimeError> {
         let dir = self.kept_dir();
         let step = |error: io::Error| failed(format!("free space in {}", dir.display()), error);
         let mut all: Vec<(SystemTime, TaskId)> = Vec::new();
@@ -233,7 +233,7 @@ impl Containers {
     }
 
     /// Kills processes left by an earlier agent's debug sessions, and mounts the disks again after a reboot.
-    pub(super) fn ready_kept(&self) -> Result<(), RuntimeError> {
+    pub(super) fn recover_kept(&self) -> Result<(), RuntimeError> {
         let step = |error: io::Error| failed("prepare the kept containers".to_owned(), error);
         for entry in fs::read_dir(self.kept_dir()).map_err(step)? {
             let name = entry.map_err(step)?.file_name().into_string();
@@ -268,7 +268,7 @@ impl Containers {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, begun).await.ok()?;
+        tokio::time::timeout(INSPECT_TIMEOUT, begun).await.ok()?;
         Some(Inspection { containers: self.clone(), task: task.clone() })
     }
 
@@ -288,7 +288,7 @@ impl Containers {
             return Err(LiveError::OnlyKept(task.to_string()));
         }
         if program.detached {
-            return Err(live::stays());
+            return Err(live::cannot_detach());
         }
         let lock = self.lock(task);
         // Wait for any removal in progress.
@@ -415,7 +415,7 @@ pub fn layers_in_use(data_dir: &Path, run_dir: &Path) -> io::Result<Vec<PathBuf>
 }
 
 /// Rewrites the spec's paths below `from` for a rename of that directory to `to`.
-fn move_places(spec: &mut Spec, from: &Path, to: &Path) {
+fn rewrite_paths(spec: &mut Spec, from: &Path, to: &Path) {
     let moved = |path: &Path| path.strip_prefix(from).ok().map(|rest| to.join(rest));
     let mut mounts = spec.mounts().clone().unwrap_or_default();
     for mount in &mut mounts {

@@ -22,7 +22,9 @@ use roster_shim::{
     record::BundleDir,
 };
 
-use super::{Feeding, LiveError, LiveInput, LiveOutput, Recipient, cannot, cells, said, stream::Stream};
+use super::{
+    InputForwarder, LiveError, LiveInput, LiveOutput, Recipient, cannot, cells, output_message, stream::Stream,
+};
 use crate::runtime::{
     Ended, Exit, Phase,
     linux::{containers::Containers, readiness::process_end},
@@ -52,7 +54,7 @@ pub(in crate::runtime::linux) async fn attach(
         let resized = terminal.resize(rows, columns.saturating_sub(1)).and_then(|()| terminal.resize(rows, columns));
         resized.map_err(cannot("resize the terminal"))?;
     }
-    let feeding = Feeding {
+    let feeding = InputForwarder {
         sink: reads.filter(|_| wanted.input),
         terminal,
         recipient: Recipient::Container(containers.clone(), task.clone()),
@@ -83,7 +85,7 @@ pub(in crate::runtime::linux) async fn attach(
         exit.message = last.words;
     }
     // If this fails, the client is gone.
-    let _ = output.send(said(Output::Exit(exit))).await;
+    let _ = output.send(output_message(Output::Exit(exit))).await;
     Ok(())
 }
 
@@ -120,7 +122,7 @@ async fn show(shim: &Stream, ended: impl Future<Output = ()>, output: &LiveOutpu
                 let Ok(room) = room else { return std::future::pending().await };
                 if let Some((length, piece)) = waiting.pop_front() {
                     bytes -= length;
-                    room.send(said(piece));
+                    room.send(output_message(piece));
                 }
             }
             () = &mut ended, if !has_ended => has_ended = true,

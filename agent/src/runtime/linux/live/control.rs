@@ -19,7 +19,7 @@ use tokio::{io::Interest, net::UnixStream};
 /// Maximum size of a report, which holds little more than an error message.
 const REPORT_LIMIT: usize = 256 * 1024;
 /// Maximum number of file descriptors sent with a report.
-const MOST: usize = 3;
+const MAX_DESCRIPTORS: usize = 3;
 
 /// The control socket. Closing it kills the program, unless the client has detached.
 #[derive(Debug)]
@@ -98,7 +98,7 @@ async fn write(socket: &UnixStream, mut bytes: &[u8]) -> io::Result<()> {
 
 fn receive(socket: &UnixStream) -> io::Result<(Vec<u8>, Vec<OwnedFd>)> {
     let mut bytes = vec![0; 4096];
-    let mut space = cmsg_space!([RawFd; MOST]);
+    let mut space = cmsg_space!([RawFd; MAX_DESCRIPTORS]);
     let mut parts = [IoSliceMut::new(&mut bytes)];
     let message = recvmsg::<()>(socket.as_raw_fd(), &mut parts, Some(&mut space), MsgFlags::MSG_CMSG_CLOEXEC)?;
     let mut descriptors = Vec::new();

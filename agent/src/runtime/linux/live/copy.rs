@@ -15,7 +15,7 @@ use roster_model::live::INPUT_WINDOW;
 use roster_proto::wire::{self, live_input::Input, live_output::Output};
 use tokio::sync::mpsc;
 
-use super::{LiveError, LiveInput, LiveOutput, said};
+use super::{LiveError, LiveInput, LiveOutput, output_message};
 
 /// Chunk size of an outgoing archive.
 const PIECE: usize = 64 * 1024;
@@ -75,7 +75,7 @@ async fn blocking<T: Send + 'static>(
 async fn end(left_out: LeftOut, output: &LiveOutput) -> Result<(), LiveError> {
     let exit = wire::LiveExit { code: 0, message: left_out.words().unwrap_or_default() };
     // If this fails, the client is gone.
-    let _ = output.send(said(Output::Exit(exit))).await;
+    let _ = output.send(output_message(Output::Exit(exit))).await;
     Ok(())
 }
 
@@ -85,7 +85,7 @@ struct Sender(LiveOutput);
 impl Write for Sender {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let piece = &bytes[..bytes.len().min(PIECE)];
-        let sent = self.0.blocking_send(said(Output::Stdout(Bytes::copy_from_slice(piece))));
+        let sent = self.0.blocking_send(output_message(Output::Stdout(Bytes::copy_from_slice(piece))));
         sent.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))?;
         Ok(piece.len())
     }
@@ -125,7 +125,7 @@ impl Read for Receiver {
         self.taken += length as u64;
         if self.taken >= INPUT_WINDOW / 4 {
             let taken = wire::LiveTaken { bytes: std::mem::take(&mut self.taken), closed: false };
-            let sent = self.output.blocking_send(said(Output::Taken(taken)));
+            let sent = self.output.blocking_send(output_message(Output::Taken(taken)));
             sent.map_err(|_| io::Error::from(io::ErrorKind::ConnectionAborted))?;
         }
         Ok(length)

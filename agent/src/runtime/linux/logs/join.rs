@@ -5,7 +5,7 @@ use roster_model::report::LogStream;
 use super::Entry;
 
 /// Maximum length of a reassembled line. A longer one is delivered in parts, all but the last marked as partial.
-pub(super) const LONGEST_LINE: usize = 1 << 20;
+pub(super) const MAX_LINE_BYTES: usize = 1 << 20;
 
 /// The pieces of each stream's unfinished line.
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ impl Joiner {
             Some(begun) => {
                 begun.nanos = nanos;
                 begun.line.extend_from_slice(piece);
-                let whole = !partial || begun.line.len() >= LONGEST_LINE;
+                let whole = !partial || begun.line.len() >= MAX_LINE_BYTES;
                 slot.take_if(|_| whole).map(|begun| take(Entry { nanos, stream, partial, line: &begun.line }))
             }
         }

@@ -38,11 +38,11 @@ const BLOCK: usize = 32 * 1024;
 /// Maximum number of inotify instances used. The default limit is 128 per user (inotify(7)), and other root processes
 /// need some.
 const INSTANCES: usize = 32;
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a follower waits for the end of a long line before it gets the partial line.
-const LONG_LINE_PATIENCE: Duration = Duration::from_secs(1);
+const LONG_LINE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Data longer than this without a newline is discarded as not being a log entry.
-const LONGEST_ENTRY: usize = 1 << 20;
+const MAX_ENTRY_BYTES: usize = 1 << 20;
 
 /// A log to read, and the name to label its lines with.
 #[derive(Clone, Debug)]
@@ -135,7 +135,7 @@ async fn send_all(source: &LogSource, query: LogQuery, stop: CancellationToken, 
         }
         let over = stopped || reader.past_until;
         let watch = watch.as_ref().filter(|_| !over);
-        let is_late = begun.is_some_and(|begun: Instant| begun.elapsed() >= LONG_LINE_PATIENCE);
+        let is_late = begun.is_some_and(|begun: Instant| begun.elapsed() >= LONG_LINE_TIMEOUT);
         // Do not flush partial lines once past `until`: a line that ends after it counts as later.
         if watch.is_none() && !reader.past_until || is_late {
             let parts = reader.take_parts();
@@ -147,7 +147,7 @@ async fn send_all(source: &LogSource, query: LogQuery, stop: CancellationToken, 
         begun = reader.joiner.has_begun().then(|| begun.unwrap_or_else(Instant::now));
         tokio::select! {
             changed = watch.changed() => changed?,
-            () = tokio::time::sleep(LONG_LINE_PATIENCE), if begun.is_some() => {}
+            () = tokio::time::sleep(LONG_LINE_TIMEOUT), if begun.is_some() => {}
             () = stop.cancelled() => {}
             () = to.closed() => return Ok(()),
         }
@@ -175,7 +175,7 @@ impl Watch {
 
     async fn changed(&self) -> io::Result<()> {
         let Watch::Inotify(Instance(Some((events, _)))) = self else {
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             return Ok(());
         };
         // The content of the events does not matter, only that there are some.
@@ -262,7 +262,7 @@ impl Reader {
                 return Ok(Some(self.take_lines()));
             }
             if is_last && self.left.is_none() {
-                self.take_up_newer()?;
+                self.open_newer_files()?;
             }
             if self.files.len() == 1 {
                 return Ok(None);
@@ -279,7 +279,7 @@ impl Reader {
     }
 
     /// Opens the files that were created after the current one.
-    fn take_up_newer(&mut self) -> io::Result<()> {
+    fn open_newer_files(&mut self) -> io::Result<()> {
         let Some(current) = self.files.back() else { return Ok(()) };
         let current = identity(current)?;
         let mut found = open_files(&self.source)?;
@@ -294,7 +294,7 @@ impl Reader {
         let end = self.unfinished.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
         let rest = self.unfinished.split_off(end);
         let whole = std::mem::replace(&mut self.unfinished, rest);
-        if self.unfinished.len() > LONGEST_ENTRY {
+        if self.unfinished.len() > MAX_ENTRY_BYTES {
             self.unfinished.clear();
         }
         // Invalid entries are skipped silently, because only disk corruption can produce them.
@@ -372,13 +372,13 @@ fn first_after(file: &File, until: u64) -> io::Result<u64> {
     let (mut low, mut high) = (0, file.metadata()?.len());
     while low < high {
         let middle = low + (high - low) / 2;
-        let start = if middle == 0 { Some(0) } else { behind_line_end(file, middle - 1)? };
+        let start = if middle == 0 { Some(0) } else { after_newline(file, middle - 1)? };
         let Some(start) = start.filter(|start| *start < high) else {
             high = middle;
             continue;
         };
-        let end = behind_line_end(file, start)?.unwrap_or(high);
-        let mut line = vec![0; usize::try_from(end - start).unwrap_or(LONGEST_ENTRY).min(LONGEST_ENTRY)];
+        let end = after_newline(file, start)?.unwrap_or(high);
+        let mut line = vec![0; usize::try_from(end - start).unwrap_or(MAX_ENTRY_BYTES).min(MAX_ENTRY_BYTES)];
         let length = file.read_at(&mut line, start)?;
         // Skip invalid entries.
         if Entry::parse(&line[..length]).is_some_and(|entry| entry.nanos > until) {
@@ -391,7 +391,7 @@ fn first_after(file: &File, until: u64) -> io::Result<u64> {
 }
 
 /// The offset just past the first newline at or after `from`.
-fn behind_line_end(file: &File, mut from: u64) -> io::Result<Option<u64>> {
+fn after_newline(file: &File, mut from: u64) -> io::Result<Option<u64>> {
     let mut block = [0; 4096];
     loop {
         let length = file.read_at(&mut block, from)?;

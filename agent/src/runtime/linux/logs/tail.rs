@@ -5,7 +5,7 @@
 
 use std::{collections::VecDeque, fs::File, io, os::unix::fs::FileExt};
 
-use super::{Entry, join::LONGEST_LINE};
+use super::{Entry, join::MAX_LINE_BYTES};
 
 /// Bytes read at a time.
 const BLOCK: usize = 32 * 1024;
@@ -103,7 +103,7 @@ fn search_file(search: &mut Search, index: usize, file: &File, mut end: u64) -> 
         }
         search.looked_back += length;
         // Stop: no reassembled line is this long, so one stream has simply been silent.
-        if search.wanted == 0 && search.looked_back > 2 * LONGEST_LINE {
+        if search.wanted == 0 && search.looked_back > 2 * MAX_LINE_BYTES {
             return Ok(false);
         }
         block.truncate(HEAD);

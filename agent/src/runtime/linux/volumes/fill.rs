@@ -51,7 +51,7 @@ fn is_directory(from: &OwnedFd) -> io::Result<bool> {
 }
 
 /// Copies the files directly into `data`.
-pub(super) fn at_once(from: &OwnedFd, data: &Path) -> io::Result<()> {
+pub(super) fn copy_directly(from: &OwnedFd, data: &Path) -> io::Result<()> {
     if !is_directory(from)? {
         return Ok(());
     }
@@ -61,7 +61,7 @@ pub(super) fn at_once(from: &OwnedFd, data: &Path) -> io::Result<()> {
 
 /// Copies the files to another file system, whose server may restrict ownership. Tries chown first, so that the copy
 /// does not fail halfway.
-pub(super) fn elsewhere(from: &OwnedFd, data: &Path) -> io::Result<()> {
+pub(super) fn copy_to_external(from: &OwnedFd, data: &Path) -> io::Result<()> {
     if !is_directory(from)? {
         return Ok(());
     }
@@ -76,7 +76,7 @@ pub(super) fn elsewhere(from: &OwnedFd, data: &Path) -> io::Result<()> {
                           with `nocopy`";
             Err(io::Error::new(error.kind(), format!("{error}: {advice}")))
         }
-        owned => owned.and_then(|()| at_once(from, data)).map_err(|error| match take_back(from, data) {
+        owned => owned.and_then(|()| copy_directly(from, data)).map_err(|error| match roll_back(from, data) {
             Ok(()) => error,
             Err(left) => io::Error::new(error.kind(), format!("{error}; what was copied is still there: {left}")),
         }),
@@ -84,7 +84,7 @@ pub(super) fn elsewhere(from: &OwnedFd, data: &Path) -> io::Result<()> {
 }
 
 /// Rolls back a failed copy: removes the entries with the image's names from the volume, which was empty before.
-fn take_back(from: &OwnedFd, data: &Path) -> io::Result<()> {
+fn roll_back(from: &OwnedFd, data: &Path) -> io::Result<()> {
     for entry in fs::read_dir(format!("/proc/self/fd/{}", from.as_raw_fd()))? {
         let copy = data.join(entry?.file_name());
         let removed = match fs::symlink_metadata(&copy) {
@@ -100,7 +100,7 @@ fn take_back(from: &OwnedFd, data: &Path) -> io::Result<()> {
     Ok(())
 }
 
-pub(super) fn by_steps(from: &OwnedFd, home: &Path, data: &Path) -> io::Result<()> {
+pub(super) fn copy_staged(from: &OwnedFd, home: &Path, data: &Path) -> io::Result<()> {
     let (begun, whole) = (home.join(BEGUN), home.join(WHOLE));
     if !whole.exists() {
         if !is_directory(from)? {
@@ -110,7 +110,7 @@ pub(super) fn by_steps(from: &OwnedFd, home: &Path, data: &Path) -> io::Result<(
             fs::remove_dir_all(&begun)?;
         }
         private_dir(&begun)?;
-        at_once(from, &begun)?;
+        copy_directly(from, &begun)?;
         if fs::read_dir(&begun)?.next().is_some() {
             // Sync first, or the rename could reach the disk before the files' data.
             syncfs(File::open(&begun)?)?;

@@ -10,7 +10,7 @@ use roster_model::{
     id::{NodeId, VolumeName},
     spec::FileSystem,
 };
-use roster_shim::foreign::PATH;
+use roster_shim::external_runtime::PATH;
 use tokio::process::Command;
 
 use super::VolumeError;

@@ -18,7 +18,7 @@ struct Stage {
     autoscale: Autoscale,
     replicas: u32,
     starting: u32,
-    looks: Looks,
+    looks: Samples,
     now: Duration,
     output: String,
 }
@@ -26,7 +26,7 @@ struct Stage {
 fn play(text: &str) -> String {
     let autoscale =
         Autoscale { min: 1, max: 10, measure: Measure::Requests, target: 50 * MILLI, down_after: DOWN_AFTER };
-    let (looks, output) = (Looks::default(), String::new());
+    let (looks, output) = (Samples::default(), String::new());
     let mut stage = Stage { autoscale, replicas: 1, starting: 0, looks, now: Duration::ZERO, output };
     for line in text.lines() {
         writeln!(stage.output, "> {line}").expect("a string");
@@ -36,7 +36,7 @@ fn play(text: &str) -> String {
             ["load", total] => stage.bear(total, "1"),
             ["load", total, "for", seconds] => stage.bear(total, seconds),
             ["starting", count] => stage.starting = count.parse().expect("a number"),
-            ["leader"] => stage.looks = Looks::default(),
+            ["leader"] => stage.looks = Samples::default(),
             step => panic!("no such step: {step:?}"),
         }
     }
@@ -69,7 +69,7 @@ impl Stage {
     fn bear(&mut self, total: &str, seconds: &str) {
         let total: u64 = total.parse().expect("a number");
         for _ in 0..seconds.parse::<u32>().expect("a number") {
-            self.now += EVERY;
+            self.now += SAMPLE_INTERVAL;
             let measured = self.replicas.saturating_sub(self.starting);
             let seen = total * MILLI * u64::from(measured) / u64::from(self.replicas.max(1));
             let load = Load { total: seen, measured };
@@ -121,13 +121,13 @@ proptest! {
         let max = min + more;
         let (target, down_after) = (target * MILLI, Duration::from_secs(down_after));
         let autoscale = Autoscale { min, max, measure: Measure::Requests, target, down_after };
-        let (mut looks, mut replicas, mut now, mut last_up) = (Looks::default(), min, Duration::ZERO, None);
+        let (mut looks, mut replicas, mut now, mut last_up) = (Samples::default(), min, Duration::ZERO, None);
         let last = loads.last().map_or(0, |(load, _)| *load);
         let varying = loads.iter().flat_map(|(load, seconds)| (0..*seconds).map(|_| (*load, silent)));
         let constant = (0..60).map(|_| (last, 0));
         let mut settled = Vec::new();
         for (load, silent) in varying.chain(constant) {
-            now += EVERY;
+            now += SAMPLE_INTERVAL;
             let measured = replicas.saturating_sub(silent);
             let total = load * MILLI * u64::from(measured) / u64::from(replicas);
             if let Some(Decision { to, .. }) = looks.decide(&autoscale, replicas, Load { total, measured }, now) {

@@ -28,7 +28,7 @@ impl Stage {
         }
         world.put(&[("web", ServiceSpec::of_image("app:1", 1))], false);
         world.plan();
-        world.obey();
+        world.simulate_agents();
         let mut stage = Self { world, watch: Watch::default(), notes: Notes::default(), begun: Instant::now(), now: 0 };
         assert_eq!(stage.look_at(0), []);
         stage
@@ -40,7 +40,7 @@ impl Stage {
         // Every node's last message was one second ago.
         let heard = |_: &NodeId| Some(begun + Duration::from_millis(millis.saturating_sub(1_000)));
         let now = self.begun + Duration::from_millis(millis);
-        let look = Look { state: &self.world.state, now, wall: self.world.now, heard: &heard };
+        let look = Observation { state: &self.world.state, now, wall: self.world.now, heard: &heard };
         self.watch.look(look, &mut self.notes)
     }
 
@@ -133,7 +133,7 @@ fn requested_stops_are_not_failures() {
     for millis in 1..6 {
         stage.world.plan();
         assert_eq!(stage.look_at(millis * 10), []);
-        stage.world.obey();
+        stage.world.simulate_agents();
         assert_eq!(stage.look_at(millis * 10 + 5), []);
     }
     assert_eq!(stage.task().spec_version, stage.world.state.services[&service_id("web")].spec_version, "updated");
@@ -144,12 +144,12 @@ fn requested_stops_are_not_failures() {
     for millis in 6..9 {
         stage.world.plan();
         assert_eq!(stage.look_at(millis * 10), []);
-        stage.world.obey();
+        stage.world.simulate_agents();
         assert_eq!(stage.look_at(millis * 10 + 5), []);
     }
     stage.world.put(&[("web", spec)], false);
     stage.world.plan();
-    stage.world.obey();
+    stage.world.simulate_agents();
     assert_eq!(stage.look_at(200), []);
     assert!(stage.watch.open().is_empty());
 }

@@ -300,7 +300,7 @@ pub(super) fn perform(world: &mut World, act: &Act) {
         }
         Act::Report { task, state, health } => report(world, task, state, health),
         Act::Obey => {
-            world.obey();
+            world.simulate_agents();
         }
         Act::Advance { millis } => world.advance(Duration::from_millis(millis)),
         Act::SetClock { seconds } => world.set_clock(seconds * 1_000_000),

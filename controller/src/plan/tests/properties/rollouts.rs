@@ -49,7 +49,7 @@ fn act(world: &mut World, action: RolloutAction) -> Outcome {
 fn settle(world: &mut World) {
     for _ in 0..200 {
         let changes = world.plan();
-        if !world.obey() && changes.is_empty() {
+        if !world.simulate_agents() && changes.is_empty() {
             match world.think().next_wake {
                 Some(wake) => world.advance(wake.since(world.now)),
                 None => return,
@@ -109,7 +109,7 @@ proptest! {
                     world.plan();
                 }
                 Step::Obey => {
-                    world.obey();
+                    world.simulate_agents();
                 }
                 Step::Advance(millis) => world.advance(Duration::from_millis(millis)),
                 Step::Act(action) => {

@@ -43,7 +43,7 @@ pub(super) fn assert_brake_holds(before: &ClusterState, changes: &[Change], cloc
         let node = known.node.as_ref().and_then(|node| before.nodes.get(node));
         let leased = before.task_spec(known).is_some_and(|spec| spec.is_leased());
         let held = node.is_some_and(|node| {
-            let kept = clock.left_of_maintenance(node).is_some_and(|left| !left.is_zero());
+            let kept = clock.maintenance_time_left(node).is_some_and(|left| !left.is_zero());
             clock.brake_of(before, &node.id).is_some() || kept && !leased
         });
         let wanted = known.desired == Desired::Run && !stopped.contains(task);
@@ -82,11 +82,11 @@ pub(super) fn assert_order_holds(before: &ClusterState, changes: &[Change]) {
 /// Tracks where singletons may be running, with a global view of all nodes: from assignment until their exit is
 /// reported, their node is fenced, or the node has settled without them.
 #[derive(Debug, Default)]
-pub(super) struct Onlooker {
+pub(super) struct SingletonChecker {
     may_run: BTreeMap<TaskId, NodeId>,
 }
 
-impl Onlooker {
+impl SingletonChecker {
     pub(super) fn look(&mut self, state: &ClusterState) {
         for task in state.tasks_of(&service_id("only")) {
             if let Some(node) = task.node.as_ref().filter(|_| !task.status.state.is_terminal()) {
@@ -109,12 +109,12 @@ impl Onlooker {
 /// Tracks when tasks terminated, in monotonic time, to check that a repeatedly failing task is not restarted sooner
 /// than its policy allows, however clocks are adjusted.
 #[derive(Debug, Default)]
-pub(super) struct Patience {
+pub(super) struct BackoffChecker {
     ended: BTreeMap<TaskId, Timestamp>,
     begun: BTreeSet<TaskId>,
 }
 
-impl Patience {
+impl BackoffChecker {
     pub(super) fn look(&mut self, world: &World) {
         for task in world.state.tasks.values() {
             if task.status.state.is_terminal() {

@@ -38,7 +38,7 @@ fn come_to_rest(world: &mut World) -> usize {
     for _ in 0..ROUNDS {
         let changes = world.plan();
         assert_eq!(check(&world.state), []);
-        let moved = world.obey();
+        let moved = world.simulate_agents();
         let after = nodes_of(world);
         moves += before.iter().filter(|(slot, node)| after.get(slot).is_some_and(|now| now != *node)).count();
         before = after;

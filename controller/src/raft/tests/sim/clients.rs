@@ -24,7 +24,7 @@ use crate::raft::{
 const GROUP: usize = 4;
 
 /// Maximum number of voters and learners together.
-const MOST_PEERS: usize = 7;
+const MAX_PEERS: usize = 7;
 
 type Receiver<T, E> = oneshot::Receiver<Result<T, E>>;
 
@@ -37,7 +37,7 @@ pub(super) enum Ask {
 }
 
 /// The response to an [`Ask`].
-enum Heard {
+enum ClientResponse {
     Write { number: u64, known: u64, outcome: Result<(Version, usize), ProposeError> },
     Read { known: u64, outcome: Result<Arc<Ledger>, ReadError> },
     Change { added: Vec<u64>, removed: Vec<u64>, outcome: Result<(), MembersError> },
@@ -54,17 +54,17 @@ fn poll<T, E>(answer: &mut Receiver<T, E>) -> Option<Result<T, E>> {
 }
 
 impl Ask {
-    fn poll(&mut self) -> Option<Heard> {
+    fn poll(&mut self) -> Option<ClientResponse> {
         Some(match self {
             Self::Write { number, known, answer } => {
-                Heard::Write { number: *number, known: *known, outcome: poll(answer)? }
+                ClientResponse::Write { number: *number, known: *known, outcome: poll(answer)? }
             }
-            Self::Read { known, answer } => Heard::Read { known: *known, outcome: poll(answer)? },
+            Self::Read { known, answer } => ClientResponse::Read { known: *known, outcome: poll(answer)? },
             Self::Change { added, removed, answer } => {
                 let outcome = poll(answer)?;
-                Heard::Change { added: std::mem::take(added), removed: std::mem::take(removed), outcome }
+                ClientResponse::Change { added: std::mem::take(added), removed: std::mem::take(removed), outcome }
             }
-            Self::Transfer { answer } => Heard::Transfer(poll(answer)?),
+            Self::Transfer { answer } => ClientResponse::Transfer(poll(answer)?),
         })
     }
 }
@@ -132,7 +132,7 @@ impl World {
         let members = voters.len() + learners.len();
         let mut changes = Vec::new();
         let newcomers = self.rng.random_range(0..=2);
-        if members + newcomers <= MOST_PEERS && self.rng.random_bool(0.5) {
+        if members + newcomers <= MAX_PEERS && self.rng.random_bool(0.5) {
             changes.extend((0..newcomers).map(|_| MemberChange::AddLearner(PeerId(self.join()))));
         }
         for learner in learners {
@@ -187,7 +187,7 @@ impl World {
 
     /// Checks the responses that have arrived. `voters` is given when the voters that must have agreed are known for
     /// certain.
-    pub(super) fn hear_answers(&mut self, peer: u64, voters: Option<&ConfState>) {
+    pub(super) fn check_responses(&mut self, peer: u64, voters: Option<&ConfState>) {
         let asks = &mut self.peers.get_mut(&peer).expect("peers stay").asks;
         let mut heard = Vec::new();
         asks.retain_mut(|ask| {
@@ -197,13 +197,13 @@ impl World {
             is_open
         });
         for heard in heard {
-            self.hear(peer, heard, voters);
+            self.check_response(peer, heard, voters);
         }
     }
 
-    fn hear(&mut self, peer: u64, heard: Heard, voters: Option<&ConfState>) {
+    fn check_response(&mut self, peer: u64, heard: ClientResponse, voters: Option<&ConfState>) {
         match heard {
-            Heard::Write { number, known, outcome: Ok((version, position)) } => {
+            ClientResponse::Write { number, known, outcome: Ok((version, position)) } => {
                 self.note(|_| format!("peer {peer} answers that {number} is written at {version}"));
                 self.tally.writes += 1;
                 self.oracle.acknowledge(number, version.0, position, known);
@@ -211,12 +211,12 @@ impl World {
                     self.oracle.check_majority(version.0, voters, |peer| &self.peers[peer].medium);
                 }
             }
-            Heard::Read { known, outcome: Ok(ledger) } => {
+            ClientResponse::Read { known, outcome: Ok(ledger) } => {
                 self.note(|_| format!("peer {peer} answers a reader with {}", ledger.version()));
                 self.tally.reads += 1;
                 self.oracle.check_read(peer, ledger.version(), known);
             }
-            Heard::Change { removed, outcome: Ok(()), .. } => {
+            ClientResponse::Change { removed, outcome: Ok(()), .. } => {
                 self.note(|_| format!("peer {peer} answers that the members are changed, without {removed:?}"));
                 self.tally.changes += 1;
                 for peer in removed {
@@ -224,23 +224,23 @@ impl World {
                     self.schedule(delay, Event::Retire { peer });
                 }
             }
-            Heard::Transfer(Ok(())) => self.tally.transfers += 1,
-            Heard::Write { number, outcome: Err(error), .. } => {
+            ClientResponse::Transfer(Ok(())) => self.tally.transfers += 1,
+            ClientResponse::Write { number, outcome: Err(error), .. } => {
                 self.note(|_| format!("peer {peer} answers the writer of {number}: {error:?}"));
                 self.tally.failures += 1;
                 if matches!(error, ProposeError::NotLeader { .. } | ProposeError::TooLarge { .. }) {
                     self.oracle.refuse(number);
                 }
             }
-            Heard::Read { outcome: Err(_), .. } => self.tally.failures += 1,
-            Heard::Change { added, outcome: Err(error), .. } => {
+            ClientResponse::Read { outcome: Err(_), .. } => self.tally.failures += 1,
+            ClientResponse::Change { added, outcome: Err(error), .. } => {
                 self.note(|_| format!("peer {peer} answers: {error:?}"));
                 self.tally.failures += 1;
                 if !matches!(error, MembersError::Lost { .. }) {
                     added.into_iter().for_each(|peer| self.retire(peer));
                 }
             }
-            Heard::Transfer(Err(_)) => self.tally.failures += 1,
+            ClientResponse::Transfer(Err(_)) => self.tally.failures += 1,
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use rand::{Rng, seq::IndexedRandom};
 
-use super::{network::Weather, peer::Peer, plan::Fault, world::World};
+use super::{network::NetworkConditions, peer::Peer, plan::Fault, world::World};
 
 /// Maximum duration of most faults, in milliseconds.
 const SHORT: u64 = 400;
@@ -63,19 +63,19 @@ impl World {
     }
 
     /// Clears all faults.
-    pub(super) fn calm_down(&mut self) {
+    pub(super) fn clear_faults(&mut self) {
         self.note(|_| "the faults are over".to_owned());
         self.calm = true;
-        self.network.weather = Weather::FAIR;
+        self.network.weather = NetworkConditions::FAIR;
         self.network.heal();
         for peer in self.peers.values_mut() {
-            peer.calm_down();
+            peer.clear_faults();
         }
     }
 }
 
 impl Peer {
-    fn calm_down(&mut self) {
+    fn clear_faults(&mut self) {
         self.paused_until = 0;
         self.medium.content().crash = None;
     }

@@ -6,7 +6,7 @@ use rand::{Rng, rngs::StdRng};
 
 /// The network conditions of a run.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Weather {
+pub(super) struct NetworkConditions {
     pub(super) lost: f64,
     pub(super) twice: f64,
     /// The usual maximum delay, in milliseconds.
@@ -15,7 +15,7 @@ pub(super) struct Weather {
     pub(super) astray: f64,
 }
 
-impl Weather {
+impl NetworkConditions {
     pub(super) const FAIR: Self = Self { lost: 0.0, twice: 0.0, delay: 2, astray: 0.0 };
 
     pub(super) fn draw(rng: &mut StdRng) -> Self {
@@ -31,15 +31,15 @@ impl Weather {
 
 #[derive(Debug)]
 pub(super) struct Network {
-    pub(super) weather: Weather,
+    pub(super) weather: NetworkConditions,
     /// The cut links, by sender and receiver, and until when.
     cuts: BTreeMap<(u64, u64), u64>,
 }
 
-const ASTRAY: u64 = 3_000;
+const MAX_LONG_DELAY: u64 = 3_000;
 
 impl Network {
-    pub(super) fn new(weather: Weather) -> Self {
+    pub(super) fn new(weather: NetworkConditions) -> Self {
         Self { weather, cuts: BTreeMap::new() }
     }
 
@@ -58,13 +58,13 @@ impl Network {
 
     /// The arrival times of the copies of a message sent now; empty if it is lost.
     pub(super) fn arrivals(&self, rng: &mut StdRng, now: u64, from: u64, to: u64) -> Vec<u64> {
-        let Weather { lost, twice, delay, astray } = self.weather;
+        let NetworkConditions { lost, twice, delay, astray } = self.weather;
         if self.is_cut(now, from, to) || rng.random_bool(lost) {
             return Vec::new();
         }
         let copies = if rng.random_bool(twice) { 2 } else { 1 };
         let mut arrival = || {
-            let longest = if rng.random_bool(astray) { ASTRAY } else { delay };
+            let longest = if rng.random_bool(astray) { MAX_LONG_DELAY } else { delay };
             now + rng.random_range(0..=longest)
         };
         (0..copies).map(|_| arrival()).collect()

@@ -3,7 +3,7 @@
 
 use rand::{Rng, rngs::StdRng, seq::IndexedRandom};
 
-use super::network::Weather;
+use super::network::NetworkConditions;
 use crate::raft::driver::SnapshotPolicy;
 
 #[derive(Clone, Debug)]
@@ -11,7 +11,7 @@ pub(super) struct Plan {
     pub(super) voters: u64,
     /// How long faults are injected, in milliseconds; afterwards the cluster must recover.
     pub(super) duration: u64,
-    pub(super) weather: Weather,
+    pub(super) weather: NetworkConditions,
     pub(super) snapshots: SnapshotPolicy,
     /// Average time between client requests, in milliseconds.
     pub(super) request_every: u64,
@@ -69,7 +69,7 @@ impl Plan {
         Self {
             voters,
             duration,
-            weather: Weather::draw(rng),
+            weather: NetworkConditions::draw(rng),
             snapshots: SnapshotPolicy { entries, bytes: 64 << 10 },
             request_every,
             ballast,

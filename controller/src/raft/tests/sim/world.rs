@@ -13,7 +13,7 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 use super::{
     check::Oracle,
     ledger::Ledger,
-    network::{Network, Weather},
+    network::{Network, NetworkConditions},
     peer::{Peer, Sent, SimDriver},
     plan::Plan,
 };
@@ -28,7 +28,7 @@ use crate::raft::{
 const RECOVERY: u64 = 30_000;
 
 /// Milliseconds between two checks for recovery.
-const LOOK_EVERY: u64 = 100;
+const CHECK_INTERVAL: u64 = 100;
 
 /// Maximum delay, in milliseconds, before a peer handles a message, which then shares a flush with others.
 const INBOX: u64 = 3;
@@ -174,7 +174,7 @@ impl World {
             agenda: BTreeMap::new(),
             scheduled: 0,
             peers: BTreeMap::new(),
-            network: Network::new(Weather::FAIR),
+            network: Network::new(NetworkConditions::FAIR),
             plan,
             oracle: Oracle::default(),
             tally: Tally::default(),
@@ -195,7 +195,7 @@ impl World {
         self.schedule(0, Event::Fault);
         let end = self.now + self.plan.duration;
         self.run_until(end);
-        self.calm_down();
+        self.clear_faults();
         self.wait_for("recovery", Self::trouble);
         self.check_end();
     }
@@ -212,7 +212,7 @@ impl World {
         let deadline = self.now + RECOVERY;
         while let Some(trouble) = trouble(self) {
             assert!(self.now < deadline, "no {what} within {RECOVERY} ms: {trouble}");
-            self.run_until(self.now + LOOK_EVERY);
+            self.run_until(self.now + CHECK_INTERVAL);
         }
     }
 
@@ -347,7 +347,7 @@ impl World {
                 let ledger = peer.driver.as_ref().map(|driver| driver.published.borrow().clone());
                 ledger.into_iter().for_each(|ledger| self.oracle.check_applied(&mut peer.seen, id, &ledger));
                 let down_for = peer.down_for;
-                self.hear_answers(id, None);
+                self.check_responses(id, None);
                 self.crash(id, down_for);
             }
             Err(fault) => panic!("peer {id} {what}, and ends by itself: {fault:?}"),
@@ -366,7 +366,7 @@ impl World {
         let is_sure = raft.state == StateRole::Leader && driver.conf == *voters;
         let work = driver.snapshot_due();
         let is_busy = driver.has_work();
-        self.hear_answers(id, is_sure.then_some(voters));
+        self.check_responses(id, is_sure.then_some(voters));
         if let Some(work) = work {
             let delay = self.about(20);
             self.schedule(delay, Event::Encoded { peer: id, life, work });

@@ -18,7 +18,7 @@ fn stack(lines: &[&str]) -> BTreeMap<ServiceName, ServiceSpec> {
 }
 
 fn told(services: &BTreeMap<ServiceName, ServiceSpec>) -> Vec<String> {
-    let line = |misfit: Misfit| format!("{} -> {}: {}", misfit.service, misfit.dependency, misfit.unfit.what);
+    let line = |misfit: DependencyError| format!("{} -> {}: {}", misfit.service, misfit.dependency, misfit.unfit.what);
     problems(services, |_| false).into_iter().map(line).collect()
 }
 

@@ -53,7 +53,7 @@ const SEGMENTS: Place = Place(PACKET, 164);
 
 /// The number of GSO segments that an uplink must support. Before Linux 6.19, the uplink's limit is not checked for
 /// packets that a BPF program has encapsulated.
-pub(in super::super) const MOST_SEGMENTS: u16 = 64;
+pub(in super::super) const MAX_SEGMENTS: u16 = 64;
 
 /// The priorities of a packet that is handed over; its mark is the output interface. No other sender can forge them,
 /// because they are cleared when a packet is sent into a veth pair.
@@ -193,11 +193,11 @@ pub(super) fn read_entry(code: &mut Assembler, gone: &mut Label) {
 
 /// Encapsulates and redirects the packet and exits the program, unless the packet must be sent as it is.
 pub(super) fn encapsulate(code: &mut Assembler, to_host: u32) {
-    const LONGEST: i32 = u16::MAX as i32 - outer::SIZE as i32;
+    const MAX_LENGTH: i32 = u16::MAX as i32 - outer::SIZE as i32;
     let [mut lost, mut untouched] = <[Label; 2]>::default();
     code.jump_if(At(U32, UPLINK), Equal, Number(0), &mut untouched);
-    code.jump_if(At(U32, PACKET_LENGTH), Above, Number(LONGEST), &mut untouched);
-    code.jump_if(At(U32, SEGMENTS), Above, Number(MOST_SEGMENTS.into()), &mut untouched);
+    code.jump_if(At(U32, PACKET_LENGTH), Above, Number(MAX_LENGTH), &mut untouched);
+    code.jump_if(At(U32, SEGMENTS), Above, Number(MAX_SEGMENTS.into()), &mut untouched);
     // The inner and outer ECN bits must match (RFC 6040).
     code.set(RESULT, At(U8, OUTER.plus(header::SERVICE)));
     code.compute(RESULT, Xor, At(U8, HEADERS.plus(header::SERVICE)));

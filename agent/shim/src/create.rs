@@ -1,0 +1,40 @@
+//! The arguments for creating a container, and the resources that the shim holds afterwards.
+
+use std::{os::fd::OwnedFd, path::Path};
+
+use roster_model::report::LogStream;
+use roster_runtime::cgroup::CgroupDirs;
+
+use crate::{log_file::LogFile, record::BundleDir, shared_namespaces::Partner};
+
+/// The pipe ends that the shim keeps.
+pub(crate) struct Streams {
+    /// The container's output: its terminal, or one pipe each for standard output and standard error.
+    pub(crate) outputs: Vec<(LogStream, OwnedFd)>,
+    /// The write end of standard input, if that stays open. A terminal has no separate input.
+    pub(crate) input: Option<OwnedFd>,
+    /// The pipe on which the built-in init reports how the program exited.
+    pub(crate) ended: OwnedFd,
+}
+
+/// The container's init process (pid and pidfd), its streams and its log.
+pub(crate) type Begun = (u32, OwnedFd, Streams, LogFile);
+
+/// The container settings that the agent passes in addition to the bundle.
+pub(crate) struct CreateArgs<'a> {
+    pub(crate) bundle: &'a BundleDir,
+    pub(crate) logs: &'a Path,
+    pub(crate) cgroup: &'a CgroupDirs,
+    pub(crate) stdin: bool,
+    pub(crate) host_pid: bool,
+    pub(crate) partner: Option<Partner>,
+    pub(crate) foreign: bool,
+    pub(crate) attended: bool,
+}
+
+impl CreateArgs<'_> {
+    /// Whether the container has its own pid namespace, so that all its processes die with its init.
+    pub(crate) fn has_own_pids(&self) -> bool {
+        !self.host_pid && self.partner.is_none_or(|partner| !partner.pid)
+    }
+}

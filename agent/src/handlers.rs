@@ -1,0 +1,379 @@
+//! Handlers for users' requests about this host's logs, images and containers, including exec. The requests arrive
+//! through the session.
+
+mod commit;
+pub mod faults;
+mod files;
+mod kept;
+mod processes;
+mod push;
+mod save;
+mod signal;
+mod stats;
+mod top;
+mod usage;
+mod volumes;
+
+use std::{
+    collections::{BTreeSet, HashSet},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use futures::StreamExt;
+use roster_archive::TreeError;
+use roster_model::{
+    id::{NodeId, TaskId},
+    report::{ImageInfo, LogLine},
+    time::Timestamp,
+};
+use roster_proto::wire::{
+    self, container_answer::Answer, container_request, dispatch_client::DispatchClient, fault_order, live_work::Work,
+    volume_request,
+};
+use roster_runtime::error::StartError;
+use roster_util::error::Chain;
+use tokio::sync::{mpsc, oneshot};
+use tokio_util::{io::StreamReader, sync::CancellationToken};
+use tonic::transport::Channel;
+
+use self::faults::Faults;
+use crate::{
+    build::{BuildInput, Builder},
+    clock,
+    image::{ErrorKind, Found, Image, ImageError, ImageStore, PeerReachability, PeerSource, Wanted, is_same_reference},
+    membership::Membership,
+    runtime::{
+        Runtime,
+        linux::{
+            LinuxRuntime, Seen,
+            live::{LiveError, LiveInput, LiveOutput},
+            logs::{LogError, LogQuery, read_logs},
+        },
+    },
+    session::{Archive, Failure, Handlers},
+};
+
+#[derive(Debug)]
+pub struct HostHandlers {
+    pub node: NodeId,
+    pub runtime: Arc<LinuxRuntime>,
+    pub images: Arc<ImageStore>,
+    pub builder: Arc<Builder>,
+    pub faults: Faults,
+    pub membership: Arc<Membership>,
+    /// Whether this node can get images directly from other nodes.
+    pub reach: Arc<PeerReachability>,
+}
+
+impl Handlers for HostHandlers {
+    fn connected(&self, controller: Option<DispatchClient<Channel>>) {
+        let elsewhere = controller.map(|controller| PeerSource {
+            node: self.node.clone(),
+            controller,
+            membership: self.membership.clone(),
+            reach: self.reach.clone(),
+        });
+        self.images.set_peer_source(elsewhere);
+    }
+
+    async fn logs(
+        &self,
+        task: &TaskId,
+        name: String,
+        query: wire::LogQuery,
+        lines: mpsc::Sender<Vec<LogLine>>,
+    ) -> Result<(), Failure> {
+        let source = self.runtime.log_source(task, name);
+        let query = LogQuery {
+            since: query.since.map(Timestamp),
+            until: query.until.map(Timestamp),
+            tail: query.tail,
+            follow: query.follow,
+        };
+        let stop = CancellationToken::new();
+        let mut batches = std::pin::pin!(read_logs(source, query, stop.clone()));
+        let forward = async {
+            while let Some(batch) = batches.next().await {
+                if lines.send(batch?).await.is_err() {
+                    break;
+                }
+            }
+            Ok(())
+        };
+        let end = async {
+            tokio::select! {
+                // A container that the runtime no longer knows has also exited.
+                _ = self.runtime.ended(task) => {}
+                () = clock::sleep_until(query.until.map(clock::boot_time_of)) => {}
+            }
+            stop.cancel();
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            result = forward => result,
+            () = end, if query.follow => Ok(()),
+        }
+    }
+
+    async fn containers(
+        &self,
+        request: container_request::Request,
+        answers: mpsc::Sender<wire::ContainerAnswer>,
+    ) -> Result<(), Failure> {
+        match request {
+            container_request::Request::Signal(signal) => signal::send(&self.runtime, signal, answers).await,
+            container_request::Request::Processes(asked) => top::list(&self.runtime, asked.tasks, answers).await,
+            container_request::Request::Diff(task) => files::diff(&self.runtime, task, answers).await,
+            container_request::Request::Export(task) => files::export(&self.runtime, task, answers).await,
+            container_request::Request::Commit(asked) => {
+                commit::commit(&self.runtime, &self.images, asked, answers).await
+            }
+            container_request::Request::Kept(task) => kept::tell(&self.runtime, task, answers).await,
+            container_request::Request::Measure(asked) => stats::measure(&self.runtime, asked.tasks, answers).await,
+        }
+    }
+
+    async fn figures(&self, measure: &wire::Measure) -> wire::Figures {
+        usage::tell(&self.runtime, measure).await
+    }
+
+    async fn live(&self, task: &TaskId, work: Work, input: LiveInput, output: LiveOutput) -> Result<(), Failure> {
+        Ok(self.runtime.live(task, work, input, output).await?)
+    }
+
+    async fn volumes(
+        &self,
+        request: volume_request::Request,
+        archive: Archive,
+        answers: mpsc::Sender<wire::VolumeAnswer>,
+    ) -> Result<(), Failure> {
+        volumes::answer(&self.runtime, request, archive, answers).await
+    }
+
+    async fn build(
+        &self,
+        order: wire::BuildOrder,
+        input: BuildInput,
+        events: mpsc::Sender<wire::BuildEvent>,
+    ) -> Result<(), Failure> {
+        self.builder.build(order, input, events).await
+    }
+
+    async fn faults(&self, order: fault_order::Order) -> Result<wire::FaultAnswer, Failure> {
+        self.faults.carry_out(order).await
+    }
+
+    async fn verify(&self, registry: &str, credentials: wire::RegistryLogin) -> Result<(), Failure> {
+        Ok(self.images.verify(registry, credentials.into()).await?)
+    }
+
+    async fn search(&self, search: wire::SearchImagesRequest) -> Result<wire::SearchImagesResponse, Failure> {
+        let wire::SearchImagesRequest { term, limit, credentials } = search;
+        let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+        let found = self.images.search(&term, limit, credentials.map(Into::into)).await?;
+        let told = |image: Found| wire::FoundImage {
+            name: image.name,
+            description: image.description,
+            stars: image.stars,
+            official: image.official,
+        };
+        Ok(wire::SearchImagesResponse { images: found.into_iter().map(told).collect() })
+    }
+
+    async fn push(&self, push: wire::PushImageRequest, told: mpsc::Sender<wire::ImagePushed>) -> Result<(), Failure> {
+        push::send(&self.images, push, told).await
+    }
+
+    async fn tag(&self, reference: &str, name: &str) -> Result<Vec<ImageInfo>, Failure> {
+        let image = self.images.tag(reference, name).await?;
+        Ok(self.told(&[image]))
+    }
+
+    async fn settle_names(&self, image: &str, names: &[String]) -> Result<Vec<ImageInfo>, Failure> {
+        let image = self.images.settle_names(image, names).await?;
+        Ok(self.told(image.as_slice()))
+    }
+
+    fn look(&self, references: &[String]) -> Vec<wire::ImageSeen> {
+        references.iter().filter_map(|reference| self.images.origin(reference)).collect()
+    }
+
+    async fn resolve(&self, asked: wire::ImageResolve) -> Result<String, Failure> {
+        let wire::ImageResolve { reference, credentials, download } = asked;
+        Ok(self.images.remote_digest(&reference, credentials.map(Into::into), download).await?)
+    }
+
+    async fn inspect(&self, reference: &str) -> Result<wire::ImageDetails, Failure> {
+        let (image, config, layers) = self.images.details(reference).await?;
+        let layers = layers.into_iter().map(|(digest, size)| wire::ImageLayer { digest, size }).collect();
+        Ok(wire::ImageDetails { image: Some(image.info(&self.node).into()), config: config.into(), layers })
+    }
+
+    async fn prune(&self, all: bool, in_use: BTreeSet<String>) -> Result<wire::PrunedImages, Failure> {
+        let ids = self.ids(in_use).await;
+        if all {
+            let forgotten = self.builder.forget().await;
+            forgotten.map_err(|error| Failure::Unavailable(format!("cannot remove the build cache: {error}")))?;
+        }
+        let (images, bytes) = self.images.prune(all, ids).await?;
+        let images = self.told(&images).into_iter().map(Into::into).collect();
+        Ok(wire::PrunedImages { node: self.node.to_string(), images, bytes })
+    }
+
+    async fn save(&self, save: wire::ImageSave, pieces: mpsc::Sender<Bytes>) -> Result<(), Failure> {
+        save::send(&self.images, save, pieces).await
+    }
+
+    async fn care(&self, in_use: BTreeSet<String>, surplus: Vec<String>) -> Result<Vec<wire::ImageKept>, Failure> {
+        Ok(self.images.care(self.ids(in_use).await, surplus.into_iter().collect()).await?)
+    }
+
+    async fn offer(&self, offer: wire::ImageOffer, told: oneshot::Sender<wire::ImageOffered>) -> Result<(), Failure> {
+        let node = NodeId::new(offer.node).map_err(|error| Failure::Invalid(error.to_string()))?;
+        let offered = self.images.offer(&offer.reference, node, offer.ticket)?;
+        let Some(offered) = offered else {
+            return Err(Failure::NotFound(format!("{} is not available directly from this node", offer.reference)));
+        };
+        if told.send(wire::ImageOffered { port: offered.port.into() }).is_ok() {
+            std::future::pending::<()>().await;
+        }
+        Ok(())
+    }
+
+    async fn load(&self, archive: Archive) -> Result<Vec<ImageInfo>, Failure> {
+        let images = self.images.load(StreamReader::new(archive)).await?;
+        Ok(self.told(&images))
+    }
+
+    async fn import(&self, import: wire::ImportImage, archive: Archive) -> Result<Vec<ImageInfo>, Failure> {
+        let wire::ImportImage { name, message, changes, created } = import;
+        let wanted = Wanted { name, message, author: String::new(), created, changes };
+        let image = self.images.import(wanted, StreamReader::new(archive)).await?;
+        Ok(self.told(&[image]))
+    }
+
+    async fn pull(&self, pull: wire::ImagePull) -> Result<Vec<ImageInfo>, Failure> {
+        let reference = &pull.reference;
+        if !pull.image.is_empty()
+            && let Err(error) = self.images.ensure(&pull.image).await
+        {
+            tracing::info!(reference, "its layers come from the registry: {}", error.describe());
+        }
+        let image = match pull.credentials {
+            Some(credentials) => self.images.pull_as(reference, credentials.into()).await?,
+            None => self.images.pull(reference).await?,
+        };
+        Ok(self.told(&[image]))
+    }
+
+    async fn images(&self) -> Result<Vec<ImageInfo>, Failure> {
+        let images = self.images.list().await?;
+        Ok(self.told(&images))
+    }
+
+    fn lost_by_removal(&self, reference: &str, needed: BTreeSet<String>) -> Result<BTreeSet<String>, Failure> {
+        Ok(self.images.lost_by_removal(reference, needed)?)
+    }
+
+    async fn remove(&self, reference: &str, in_use: BTreeSet<String>) -> Result<Vec<ImageInfo>, Failure> {
+        // The image might remain under another tag, but a replacement task would need this reference.
+        if in_use.iter().any(|used| is_same_reference(used, reference)) {
+            return Err(ImageError::InUse { reference: reference.to_owned() }.into());
+        }
+        let ids = self.ids(in_use).await;
+        let image = self.images.resolve(reference).await?;
+        let removed = self.images.remove(reference, &ids).await?;
+        let told = image.map(|image| ImageInfo { names: removed.untagged, ..image.info(&self.node) });
+        Ok(told.into_iter().collect())
+    }
+}
+
+/// Sends one response per task, in order. `look` blocks briefly on the kernel.
+async fn of_each(
+    runtime: &LinuxRuntime,
+    tasks: Vec<String>,
+    answers: mpsc::Sender<wire::ContainerAnswer>,
+    look: fn(&Seen) -> std::io::Result<Answer>,
+) -> Result<(), Failure> {
+    for task in tasks {
+        let id = TaskId::new(task.as_str()).map_err(|error| Failure::Invalid(error.to_string()))?;
+        let seen = runtime.see(&id);
+        let looked = tokio::task::spawn_blocking(move || match seen {
+            Ok(Some(seen)) => look(&seen).map_err(|error| error.to_string()),
+            Ok(None) => Err("it is no longer running".to_owned()),
+            Err(error) => Err(error.to_string()),
+        });
+        let answer = match looked.await {
+            Ok(answer) => answer.unwrap_or_else(Answer::Refused),
+            Err(error) => return Err(Failure::Unavailable(format!("inspecting {task} failed: {error}"))),
+        };
+        if answers.send(wire::ContainerAnswer { task, answer: Some(answer) }).await.is_err() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+impl HostHandlers {
+    /// Resolves image references, as users write them, to image IDs.
+    async fn ids(&self, references: BTreeSet<String>) -> HashSet<String> {
+        let mut ids = HashSet::new();
+        for used in references {
+            // A reference that does not resolve protects no image.
+            ids.extend(self.images.resolve(&used).await.ok().flatten().map(|image| image.id));
+        }
+        ids
+    }
+
+    fn told(&self, images: &[Image]) -> Vec<ImageInfo> {
+        images.iter().map(|image| image.info(&self.node)).collect()
+    }
+}
+
+impl From<ImageError> for Failure {
+    fn from(error: ImageError) -> Self {
+        let message = error.describe();
+        match error.kind() {
+            ErrorKind::NotFound => Failure::NotFound(message),
+            ErrorKind::Invalid => Failure::Invalid(message),
+            ErrorKind::Precondition => Failure::Precondition(message),
+            ErrorKind::Unavailable => match error.busy_for() {
+                Some(rest) => Failure::Busy(message, rest),
+                None => Failure::Unavailable(message),
+            },
+        }
+    }
+}
+
+impl From<LiveError> for Failure {
+    fn from(error: LiveError) -> Self {
+        let message = Chain(&error).to_string();
+        match error {
+            LiveError::NotRunning(_) | LiveError::NotKept(_) => Failure::NotFound(message),
+            LiveError::Tree(TreeError::NotFound(_)) => Failure::NotFound(message),
+            LiveError::Tree(TreeError::BrokenOff(_)) => Failure::Unavailable(message),
+            LiveError::Start(StartError::Impossible { .. }) | LiveError::Wrong(_) => Failure::Invalid(message),
+            LiveError::Tree(_) => Failure::Precondition(message),
+            LiveError::CannotAttach | LiveError::TooSlow => Failure::Precondition(message),
+            LiveError::OnlyKept(_)
+            | LiveError::Inspected
+            | LiveError::Paused
+            | LiveError::Frozen
+            | LiveError::Foreign(_)
+            | LiveError::Start(_)
+            | LiveError::Runtime(_) => Failure::Precondition(message),
+            LiveError::BrokenOff(_) | LiveError::Io { .. } | LiveError::ShimDied => Failure::Unavailable(message),
+        }
+    }
+}
+
+impl From<LogError> for Failure {
+    fn from(error: LogError) -> Self {
+        let message = Chain(&error).to_string();
+        match error {
+            LogError::NotFound { .. } => Failure::NotFound(message),
+            LogError::Read { .. } => Failure::Unavailable(message),
+        }
+    }
+}

@@ -1,0 +1,326 @@
+//! Tar-split data (the "recipe"): reproduces a layer's archive byte for byte from the directory that it was unpacked
+//! into.
+//!
+//! It holds everything in the archive except file contents: headers, their order, and padding. Compressed, that is a
+//! few bytes per file.
+//!
+//! ```text
+//! zstd( { 0 LENGTH BYTES | 1 LENGTH PATH SIZE }* )     numbers: 8 bytes, little-endian; paths: relative to the layer
+//! ```
+//!
+//! The content of a file that a later entry replaces is stored in the recipe itself. A layer that replaces more files
+//! than can be tracked in memory gets no recipe.
+
+use std::{
+    cell::RefCell,
+    collections::HashMap,
+    ffi::OsString,
+    fmt,
+    fs::{self, File},
+    io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write},
+    os::{
+        fd::{AsRawFd, OwnedFd},
+        unix::ffi::{OsStrExt, OsStringExt},
+    },
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use super::{
+    partial_layer::UnpackProgress,
+    safe_path::{self, Root},
+};
+use crate::layers::open_plain;
+
+const LITERAL: u8 = 0;
+const CONTENT: u8 = 1;
+/// Literal bytes are buffered up to this size before they are written.
+const PIECE: usize = 64 << 10;
+/// Maximum length of a path.
+const MAX_PATH: u64 = 4096;
+/// Memory limit for tracking files that later entries replace.
+const REPLACED_BYTES: usize = 16 << 20;
+/// Bytes of the archive between progress notifications to streaming readers.
+const STEP: usize = 256 << 10;
+/// A fast compression level is enough, because headers are mostly zeros.
+const LEVEL: i32 = 1;
+
+/// Writes a recipe while its layer is unpacked.
+pub(super) struct Recorder {
+    out: Option<Encoder>,
+    path: PathBuf,
+    literal: Vec<u8>,
+    /// Remaining bytes of the current file's content.
+    content: u64,
+    /// Number of files recorded by reference to the layer's directory.
+    files: usize,
+    /// Files that were replaced, by path.
+    replaced: HashMap<PathBuf, Vec<Replaced>>,
+    replaced_bytes: usize,
+    /// A spool file with the concatenated contents of the replaced files.
+    contents: Option<File>,
+    failure: Option<io::Error>,
+    growth: Arc<UnpackProgress>,
+    /// Bytes read since the last progress notification.
+    untold: usize,
+}
+
+type Encoder = zstd::Encoder<'static, BufWriter<File>>;
+
+struct Replaced {
+    /// [`Recorder::files`] at the time of the replacement. The replaced file is the last one recorded under that path
+    /// before then.
+    files: usize,
+    /// Offset of its content in the spool file.
+    at: u64,
+}
+
+impl Recorder {
+    /// Progress is reported to `growth`.
+    pub(super) fn create(path: &Path, growth: Arc<UnpackProgress>) -> io::Result<Self> {
+        Ok(Self {
+            out: Some(encoder(path)?),
+            path: path.to_owned(),
+            literal: Vec::new(),
+            content: 0,
+            files: 0,
+            replaced: HashMap::new(),
+            replaced_bytes: 0,
+            contents: None,
+            failure: None,
+            growth,
+            untold: 0,
+        })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Declares that the next `size` bytes are the content of the file at `path`.
+    pub(super) fn file(&mut self, path: &Path, size: u64) {
+        if size == 0 {
+            return;
+        }
+        self.flush();
+        self.write(|out| write_content(out, path, size));
+        self.content = size;
+        self.files += 1;
+    }
+
+    /// Saves the content of the entry in `dir`, recursively, because it is about to be replaced.
+    pub(super) fn replace(&mut self, dir: &OwnedFd, path: &Path) -> io::Result<()> {
+        let name = path.file_name().unwrap_or_default();
+        if self.out.is_none() {
+            return Ok(());
+        }
+        if let Some(mut file) = open_plain(dir, name)? {
+            self.growth.spoil();
+            let contents = match &mut self.contents {
+                Some(contents) => contents,
+                None => {
+                    let spool = self.path.with_extension("replaced");
+                    let file = File::options().read(true).write(true).create_new(true).open(&spool)?;
+                    fs::remove_file(&spool)?;
+                    self.contents.insert(file)
+                }
+            };
+            let at = contents.stream_position()?;
+            io::copy(&mut file, contents)?;
+            self.replaced.entry(path.to_owned()).or_default().push(Replaced { files: self.files, at });
+            self.replaced_bytes += path.as_os_str().len() + size_of::<Replaced>();
+            if self.replaced_bytes > REPLACED_BYTES {
+                self.out = None;
+            }
+        } else if let Ok(dir) = safe_path::open_dir_at(dir, name) {
+            let names = fs::read_dir(Path::new("/proc/self/fd").join(dir.as_raw_fd().to_string()))?;
+            let dir = OwnedFd::from(dir);
+            for entry in names {
+                self.replace(&dir, &path.join(entry?.file_name()))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn saw(&mut self, mut data: &[u8]) {
+        let of_file = usize::try_from(self.content).unwrap_or(usize::MAX).min(data.len());
+        self.content -= of_file as u64;
+        self.untold += data.len();
+        data = &data[of_file..];
+        self.literal.extend_from_slice(data);
+        if self.literal.len() >= PIECE {
+            self.flush();
+        }
+        if self.untold >= STEP {
+            self.untold = 0;
+            self.flush();
+            self.write(Encoder::flush);
+            self.growth.grow();
+        }
+    }
+
+    fn flush(&mut self) {
+        let literal = std::mem::take(&mut self.literal);
+        if !literal.is_empty() {
+            self.write(|out| write_literal(out, &literal));
+        }
+    }
+
+    fn write(&mut self, write: impl FnOnce(&mut Encoder) -> io::Result<()>) {
+        let Some(out) = &mut self.out else { return };
+        if let Err(error) = write(out) {
+            self.failure = Some(error);
+            self.out = None;
+        }
+    }
+
+    /// Completes the recipe, or removes it if recording was abandoned.
+    pub(super) fn finish(mut self) -> io::Result<()> {
+        self.flush();
+        match (self.failure.take(), self.out.take()) {
+            (Some(error), _) => Err(error),
+            (None, Some(out)) => {
+                out.finish()?.flush()?;
+                self.contents.take().map_or(Ok(()), |contents| self.inline_replaced(&contents))
+            }
+            (None, None) => fs::remove_file(&self.path),
+        }
+    }
+
+    /// Rewrites the recipe with the contents of replaced files inlined.
+    fn inline_replaced(&self, mut contents: &File) -> io::Result<()> {
+        let whole = self.path.with_extension("whole");
+        let (mut out, mut files) = (encoder(&whole)?, 0);
+        read(File::open(&self.path)?, &mut |part| match part {
+            Part::Literal(bytes) => write_literal(&mut out, bytes),
+            Part::Content(path, size) => {
+                files += 1;
+                let replaced = self.replaced.get(&path).and_then(|all| {
+                    let next = all.partition_point(|replaced| replaced.files < files);
+                    all.get(next)
+                });
+                let Some(replaced) = replaced else { return write_content(&mut out, &path, size) };
+                contents.seek(SeekFrom::Start(replaced.at))?;
+                let (mut left, mut piece) = (size, vec![0; PIECE]);
+                while left > 0 {
+                    let length = usize::try_from(left).unwrap_or(PIECE).min(PIECE);
+                    contents.read_exact(&mut piece[..length])?;
+                    write_literal(&mut out, &piece[..length])?;
+                    left -= length as u64;
+                }
+                Ok(())
+            }
+        })?;
+        out.finish()?.flush()?;
+        fs::rename(whole, &self.path)
+    }
+}
+
+fn encoder(path: &Path) -> io::Result<Encoder> {
+    zstd::Encoder::new(BufWriter::new(File::create_new(path)?), LEVEL)
+}
+
+fn write_literal(out: &mut Encoder, bytes: &[u8]) -> io::Result<()> {
+    out.write_all(&[LITERAL])?;
+    out.write_all(&(bytes.len() as u64).to_le_bytes())?;
+    out.write_all(bytes)
+}
+
+fn write_content(out: &mut Encoder, path: &Path, size: u64) -> io::Result<()> {
+    let path = path.as_os_str().as_bytes();
+    out.write_all(&[CONTENT])?;
+    out.write_all(&(path.len() as u64).to_le_bytes())?;
+    out.write_all(path)?;
+    out.write_all(&size.to_le_bytes())
+}
+
+impl fmt::Debug for Recorder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Recorder").field("path", &self.path).finish_non_exhaustive()
+    }
+}
+
+/// A reader that also feeds its bytes to the recorder.
+pub(super) struct Recorded<'r, R> {
+    pub(super) inner: R,
+    pub(super) recorder: Option<&'r RefCell<Recorder>>,
+}
+
+impl<R: Read> Read for Recorded<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let read = self.inner.read(buffer)?;
+        if let Some(recorder) = self.recorder {
+            recorder.borrow_mut().saw(&buffer[..read]);
+        }
+        Ok(read)
+    }
+}
+
+/// Returns the size of the archive in bytes.
+pub(super) fn length(recipe: &Path) -> io::Result<u64> {
+    let mut total = 0;
+    read(File::open(recipe)?, &mut |part| {
+        total += match part {
+            Part::Literal(bytes) => bytes.len() as u64,
+            Part::Content(_, size) => size,
+        };
+        Ok(())
+    })?;
+    Ok(total)
+}
+
+/// Writes the archive.
+pub(super) fn follow(recipe: &Path, layer: &Path, out: &mut impl Write) -> io::Result<()> {
+    reassemble(File::open(recipe)?, &Root::open(layer)?, out, |file| file)
+}
+
+/// Writes the archive from an open recipe and layer directory. `reader` wraps each file to read its content.
+pub(super) fn reassemble<C: Read>(
+    recipe: impl Read,
+    layer: &Root,
+    out: &mut impl Write,
+    reader: impl Fn(File) -> C,
+) -> io::Result<()> {
+    read(recipe, &mut |part| match part {
+        Part::Literal(bytes) => out.write_all(bytes),
+        Part::Content(path, size) => {
+            let parent = layer.at(path.parent().unwrap_or(Path::new("")))?;
+            let file = open_plain(&parent, path.file_name().unwrap_or_default())?;
+            let file = file.ok_or_else(|| io::Error::other(format!("{} is not a regular file", path.display())))?;
+            let step = usize::try_from(size).map_or(STEP, |size| size.min(STEP));
+            let copied = io::copy(&mut BufReader::with_capacity(step, reader(file).take(size)), out)?;
+            if copied == size { Ok(()) } else { Err(io::Error::other(format!("{} has changed", path.display()))) }
+        }
+    })
+}
+
+enum Part<'p> {
+    Literal(&'p [u8]),
+    Content(PathBuf, u64),
+}
+
+fn read(recipe: impl Read, each: &mut dyn FnMut(Part<'_>) -> io::Result<()>) -> io::Result<()> {
+    let mut input = BufReader::new(zstd::Decoder::new(recipe)?);
+    let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the layer's tar-split data is damaged");
+    let mut kind = [0];
+    while input.read(&mut kind)? == 1 {
+        let length = number(&mut input)?;
+        let most = if kind[0] == CONTENT { MAX_PATH } else { 2 * PIECE as u64 + (1 << 20) };
+        if length > most || kind[0] > CONTENT {
+            return Err(damaged());
+        }
+        let mut bytes = vec![0; usize::try_from(length).map_err(|_| damaged())?];
+        input.read_exact(&mut bytes)?;
+        match kind[0] {
+            LITERAL => each(Part::Literal(&bytes))?,
+            _ => each(Part::Content(OsString::from_vec(bytes).into(), number(&mut input)?))?,
+        }
+    }
+    Ok(())
+}
+
+fn number(input: &mut impl Read) -> io::Result<u64> {
+    let mut bytes = [0; 8];
+    input.read_exact(&mut bytes)?;
+    Ok(u64::from_le_bytes(bytes))
+}

@@ -1,0 +1,186 @@
+//! UDP flows in the kernel's conntrack table, which records where each flow's packets go.
+//!
+//! NAT rules are evaluated only for a flow's first packet. UDP flows are never closed, so a client that keeps sending
+//! from one port would stay bound to its first destination: a removed container, or nothing. Flows are therefore
+//! deleted when their rules change, and the next packet creates a new one. TCP connections are left alone: they close
+//! with their container, and clients reconnect.
+
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+};
+
+use nix::{
+    errno::Errno,
+    libc::{IPPROTO_TCP, IPPROTO_UDP},
+};
+use roster_model::spec::Protocol;
+use rtnetlink::packet_core::{DefaultNla, NLA_F_NESTED, NLM_F_ACK};
+
+use super::{
+    netfilter::{IPV4, IPV6, Kind, Netfilter, attribute, nest, nested},
+    relay::stand_in,
+    subnet::Subnet,
+};
+
+/// Address and port of one side.
+type End = (IpAddr, u16);
+
+/// A conntrack entry: its original tuple and its reply tuple.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Flow {
+    pub(super) from: End,
+    pub(super) to: End,
+    /// The source of replies: `to`, unless the flow is DNATed.
+    pub(super) answers: End,
+    /// The destination of replies: `from`, unless the flow is SNATed.
+    pub(super) answered: End,
+}
+
+/// A published UDP port, against which flows are checked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Service {
+    /// `None`: every address of the host.
+    pub(super) address: Option<IpAddr>,
+    pub(super) port: u16,
+    pub(super) backends: Vec<(Ipv4Addr, u16)>,
+}
+
+impl Flow {
+    /// Whether any address of the flow satisfies `is_one`.
+    pub(super) fn touches(&self, is_one: impl Fn(Ipv4Addr) -> bool) -> bool {
+        [self.from, self.to, self.answers, self.answered].iter().any(|end| is_one(four(end.0)))
+    }
+
+    /// Whether the flow is stale: its packets do not go where a new flow's would. `subnets` are the container subnets,
+    /// `local` the host's own addresses, and `relay` the port of [`super::relay`].
+    pub(super) fn is_misrouted(
+        &self,
+        services: &[Service],
+        subnets: &[Subnet],
+        local: &[IpAddr],
+        relay: Option<u16>,
+    ) -> bool {
+        let to = match self.to.0 {
+            IpAddr::V4(address) => address,
+            IpAddr::V6(address) => stand_in(address),
+        };
+        let is_published =
+            |service: &&Service| service.port == self.to.1 && service.address.is_none_or(|address| address == to);
+        let answers = (four(self.answers.0), self.answers.1);
+        // As in the rules, a port bound to one address takes precedence over a wildcard.
+        let service = services.iter().filter(is_published).max_by_key(|service| service.address.is_some());
+        let is_sent_on = self.answers != self.to && subnets.iter().any(|subnet| subnet.contains(answers.0));
+        let is_relayed = self.to.0.is_ipv6() && self.answers != self.to && Some(self.answers.1) == relay;
+        match service {
+            _ if is_relayed => service.is_none_or(|service| service.backends.is_empty()),
+            Some(service) if is_sent_on => !service.backends.contains(&answers),
+            Some(service) => {
+                let to_host = self.to.0.is_loopback() || local.contains(&self.to.0);
+                to_host && self.answers == self.to && !service.backends.is_empty()
+            }
+            None => is_sent_on,
+        }
+    }
+
+    fn read(entry: &[u8]) -> Option<Self> {
+        let end = |tuple, [four, six]: [u16; 2], port| {
+            let six = || Some(Ipv6Addr::from(<[u8; 16]>::try_from(nested(entry, &[tuple, CTA_TUPLE_IP, six])?).ok()?));
+            let address = match nested(entry, &[tuple, CTA_TUPLE_IP, four]) {
+                Some(four) => Ipv4Addr::from(<[u8; 4]>::try_from(four).ok()?).into(),
+                None => six()?.into(),
+            };
+            let port: [u8; 2] = nested(entry, &[tuple, CTA_TUPLE_PROTO, port])?.try_into().ok()?;
+            Some((address, u16::from_be_bytes(port)))
+        };
+        Some(Self {
+            from: end(CTA_TUPLE_ORIG, CTA_IP_SRC, CTA_PROTO_SRC_PORT)?,
+            to: end(CTA_TUPLE_ORIG, CTA_IP_DST, CTA_PROTO_DST_PORT)?,
+            answers: end(CTA_TUPLE_REPLY, CTA_IP_SRC, CTA_PROTO_SRC_PORT)?,
+            answered: end(CTA_TUPLE_REPLY, CTA_IP_DST, CTA_PROTO_DST_PORT)?,
+        })
+    }
+}
+
+// linux/netfilter/nfnetlink.h and nfnetlink_conntrack.h.
+const NFNL_SUBSYS_CTNETLINK: u16 = 1;
+const GET: Kind = Kind { subsystem: NFNL_SUBSYS_CTNETLINK, message: 1 };
+const DELETE: Kind = Kind { subsystem: NFNL_SUBSYS_CTNETLINK, message: 2 };
+const CTA_TUPLE_ORIG: u16 = 1;
+const CTA_TUPLE_REPLY: u16 = 2;
+const CTA_ID: u16 = 12;
+const CTA_ZONE: u16 = 18;
+const CTA_FILTER: u16 = 25;
+const CTA_TUPLE_IP: u16 = 1;
+const CTA_TUPLE_PROTO: u16 = 2;
+/// The attribute types for IPv4 and IPv6.
+const CTA_IP_SRC: [u16; 2] = [1, 3];
+const CTA_IP_DST: [u16; 2] = [2, 4];
+const CTA_PROTO_NUM: u16 = 1;
+const CTA_PROTO_SRC_PORT: u16 = 2;
+const CTA_PROTO_DST_PORT: u16 = 3;
+const CTA_FILTER_ORIG_FLAGS: u16 = 1;
+/// In CTA_FILTER_ORIG_FLAGS: the protocol's number must match.
+const FILTER_PROTO_NUM: u32 = 1 << 3;
+
+/// Deletes the UDP flows that `which` selects and returns their number. Blocks for a scan of the whole conntrack table,
+/// or two scans if `with_six` is set.
+pub(super) fn end(socket: &Netfilter, with_six: bool, which: impl Fn(&Flow) -> bool) -> io::Result<usize> {
+    let mut doomed = Vec::new();
+    for family in [IPV4].into_iter().chain(with_six.then_some(IPV6)) {
+        socket.dump(GET, family, &udp_only(), |entry| {
+            let is_udp = nested(entry, &[CTA_TUPLE_ORIG, CTA_TUPLE_PROTO, CTA_PROTO_NUM]) == Some(&[IPPROTO_UDP as u8]);
+            if is_udp && Flow::read(entry).is_some_and(|flow| which(&flow)) {
+                // Include the ID, because another flow may have the same tuple by the time of deletion.
+                let names = [CTA_TUPLE_ORIG, CTA_ZONE, CTA_ID];
+                let name = |kind| Some(DefaultNla::new(nesting(kind), attribute(entry, kind)?.to_vec()));
+                doomed.push((family, names.into_iter().filter_map(name).collect::<Vec<_>>()));
+            }
+        })?;
+    }
+    let mut ended = 0;
+    for (family, name) in doomed {
+        match socket.ask(DELETE, NLM_F_ACK, family, &name) {
+            Ok(_) => ended += 1,
+            Err(error) if error.raw_os_error() == Some(Errno::ENOENT as i32) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(ended)
+}
+
+/// The client's original destination, before DNAT sent it to this server.
+pub(super) fn meant(socket: &Netfilter, protocol: Protocol, client: SocketAddr, server: SocketAddr) -> io::Result<End> {
+    let address = |[four, six]: [u16; 2], end: SocketAddr| match end.ip() {
+        IpAddr::V4(address) => DefaultNla::new(four, address.octets().to_vec()),
+        IpAddr::V6(address) => DefaultNla::new(six, address.octets().to_vec()),
+    };
+    let port = |kind, end: SocketAddr| DefaultNla::new(kind, end.port().to_be_bytes().to_vec());
+    let number = if protocol == Protocol::Udp { IPPROTO_UDP } else { IPPROTO_TCP };
+    let number = DefaultNla::new(CTA_PROTO_NUM, vec![number as u8]);
+    let reply = [
+        nest(CTA_TUPLE_IP, [address(CTA_IP_SRC, server), address(CTA_IP_DST, client)]),
+        nest(CTA_TUPLE_PROTO, [number, port(CTA_PROTO_SRC_PORT, server), port(CTA_PROTO_DST_PORT, client)]),
+    ];
+    let entry = socket.ask(GET, 0, if client.is_ipv4() { IPV4 } else { IPV6 }, &[nest(CTA_TUPLE_REPLY, reply)])?;
+    Flow::read(&entry).map(|flow| flow.to).ok_or_else(|| io::ErrorKind::InvalidData.into())
+}
+
+/// The IPv4 address embedded at the end of a container's IPv6 address. Meaningless for other IPv6 addresses.
+fn four(address: IpAddr) -> Ipv4Addr {
+    match address {
+        IpAddr::V4(address) => address,
+        IpAddr::V6(address) => Ipv4Addr::from(u128::from(address) as u32),
+    }
+}
+
+fn nesting(kind: u16) -> u16 {
+    if kind == CTA_TUPLE_ORIG { kind | NLA_F_NESTED } else { kind }
+}
+
+/// A dump filter that keeps the kernel from sending every TCP connection. Kernels before 5.8 ignore it.
+fn udp_only() -> [DefaultNla; 2] {
+    let number = DefaultNla::new(CTA_PROTO_NUM, vec![IPPROTO_UDP as u8]);
+    let flags = DefaultNla::new(CTA_FILTER_ORIG_FLAGS, FILTER_PROTO_NUM.to_ne_bytes().to_vec());
+    [nest(CTA_TUPLE_ORIG, [nest(CTA_TUPLE_PROTO, [number])]), nest(CTA_FILTER, [flags])]
+}

@@ -1,0 +1,94 @@
+//! Network state that other programs remove is restored.
+
+use std::sync::Arc;
+
+use super::{fast_path::Line, *};
+
+const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
+
+/// A host with a container that serves port 8080 to the host and its neighbour.
+async fn serving(dir: &Path) -> (Network, Attachment, PathBuf) {
+    let network = Network::open(config(dir)).await.unwrap();
+    let a = attach(&network, "a").await;
+    serve(&a.netns, 80, "a");
+    network.publish(&[tcp(8080, &[(a.address, 80)])]).await.unwrap();
+    (network, a, neighbour(dir).await)
+}
+
+#[test]
+fn whatever_is_missing_is_put_back_and_named() {
+    on_a_host(|dir| async move {
+        let (network, a, neighbour) = serving(&dir).await;
+        assert_eq!(network.repair().await.unwrap(), [""; 0]);
+        let address = a.address;
+        for (damage, missing) in [
+            ("nft flush ruleset", "there was no nftables table roster"),
+            ("nft flush chain ip roster guard", "the nftables table roster was changed"),
+            ("nft flush chain ip roster published", "the nftables table roster was changed"),
+            ("ip address del 10.42.0.1/24 dev roster0", "roster0 had no address 10.42.0.1/24"),
+            ("ip link set roster0 down", "roster0 was down"),
+            ("ip link delete roster0", "there was no bridge roster0"),
+            ("sysctl -qw net.ipv4.ip_forward=0", "net.ipv4.ip_forward was 0"),
+            ("sysctl -qw net.ipv4.conf.roster0.route_localnet=0", "net.ipv4.conf.roster0.route_localnet was 0"),
+        ] {
+            run(damage);
+            let put_back = network.repair().await.unwrap();
+            assert!(put_back.iter().any(|what| what == missing), "{damage}: {put_back:?}");
+            assert_eq!(network.repair().await.unwrap(), [""; 0], "after {damage}");
+            assert_eq!(ask(LOCALHOST, 8080).unwrap().0, "a", "after {damage}");
+            assert_eq!(within(&neighbour, || ask(WIRE, 8080)).unwrap().0, "a", "after {damage}");
+            assert_eq!(ask(address, 80).unwrap().0, "a", "after {damage}");
+            assert!(run("nft list chain ip roster guard").contains("drop"), "after {damage}");
+        }
+    });
+}
+
+#[test]
+fn connections_by_a_published_port_outlast_the_repair() {
+    on_a_host(|dir| async move {
+        let network = Network::open(config(&dir)).await.unwrap();
+        let (a, b) = (attach(&network, "a").await, attach(&network, "b").await);
+        network.publish(&[tcp(8080, &[(a.address, 90)])]).await.unwrap();
+        for damage in ["ip address del 10.42.0.1/24 dev roster0", "ip link set roster0 down"] {
+            let clients = [(Path::new("/proc/thread-self/ns/net"), LOCALHOST), (&b.netns, HOST)];
+            let lines = clients.map(|(from, address)| Line::open(from, &a.netns, (address, 8080)));
+            run(damage);
+            network.repair().await.unwrap();
+            // The server sends first, because a packet from the client would recreate the NAT entry.
+            for Line(client, server) in lines {
+                Line(server, client).converse();
+            }
+        }
+    });
+}
+
+#[test]
+fn changes_to_the_rules_of_others_leave_ours_alone() {
+    on_a_host(|dir| async move {
+        let (network, _, _) = serving(&dir).await;
+        let before = run("nft -a list table ip roster");
+        run("nft add table ip other");
+        assert_eq!(network.repair().await.unwrap(), [""; 0]);
+        assert_eq!(run("nft -a list table ip roster"), before);
+    });
+}
+
+#[test]
+fn the_network_is_repaired_automatically_after_adoption() {
+    on_a_host(|dir| async move {
+        let (network, a, neighbour) = serving(&dir).await;
+        drop(network);
+        let network = Arc::new(Network::open(config(&dir)).await.unwrap());
+        let kept = network.clone();
+        let keeping = tokio::spawn(async move { kept.keep().await });
+        run("ip address del 10.42.0.1/24 dev roster0");
+        fs::write(FORWARDING, "0").unwrap();
+        until("forwards again", || fs::read_to_string(FORWARDING).unwrap() == "1\n").await;
+        until("has its address again", || run("ip address show dev roster0").contains("10.42.0.1/24")).await;
+        network.publish(&[tcp(8080, &[(a.address, 80)])]).await.unwrap();
+        run("nft flush ruleset");
+        until("publishes again", || run("nft list tables").contains("roster")).await;
+        assert_eq!(within(&neighbour, || ask(WIRE, 8080)).unwrap().0, "a");
+        keeping.abort();
+    });
+}

@@ -1,0 +1,218 @@
+//! The veth pair that connects a namespace to its host: one end is a port of the bridge, the other is inside the
+//! namespace and has an address in the container subnet.
+
+use std::{
+    collections::BTreeSet,
+    net::Ipv4Addr,
+    os::fd::AsFd,
+    sync::{MutexGuard, PoisonError},
+};
+
+use nix::errno::Errno;
+
+use super::{
+    Network, NetworkError,
+    conntrack::{self, Flow},
+    delete_flows, ifname, ipv6,
+    netfilter::Netfilter,
+    netlink::{self, Netlink, VethPair},
+    netns::Netns,
+};
+
+/// The MTU used when there is no default route.
+const DEFAULT_MTU: u32 = 1500;
+/// The size that RFC 791 requires every host to accept.
+const MIN_MTU: u32 = 576;
+/// The maximum size of an IPv4 packet. Loopback's MTU is larger.
+const MAX_MTU: u32 = 65535;
+
+/// An address reservation that is released on drop, for example when the caller is cancelled.
+struct Reserved<'n> {
+    network: &'n Network,
+    address: Ipv4Addr,
+}
+
+impl Reserved<'_> {
+    fn keep(self) -> Ipv4Addr {
+        let address = self.address;
+        std::mem::forget(self);
+        address
+    }
+}
+
+impl Drop for Reserved<'_> {
+    fn drop(&mut self) {
+        self.network.pool().release(self.address);
+    }
+}
+
+impl Network {
+    /// Returns the address of a veth pair that an earlier call left in this namespace, and reattaches it to the bridge.
+    /// A pair whose other end is not in the namespace is deleted.
+    pub(super) async fn existing_pair(
+        &self,
+        name: &str,
+        bridge: u32,
+        netns: &Netns,
+    ) -> Result<Option<Ipv4Addr>, NetworkError> {
+        if netns.is_new {
+            return Ok(None);
+        }
+        let Some(link) = self.link(name).await? else { return Ok(None) };
+        let address = link.mac.and_then(|mac| ifname::address_of(name, mac));
+        let inside = netns.netlink.link(ifname::CONTAINER_INTERFACE).await;
+        let inside = inside.map_err(NetworkError::netlink("look up the container's interface"))?;
+        match address.filter(|address| self.config.subnet.contains(*address)) {
+            Some(address) if inside.is_some_and(|link| link.mac == Some(ifname::container_mac(address))) => {
+                if link.controller != Some(bridge) {
+                    self.connect(name, bridge).await?;
+                }
+                self.pool().settle(address);
+                Ok(Some(address))
+            }
+            _ => self.delete_pair(name).await.map(|()| None),
+        }
+    }
+
+    pub(super) async fn add_pair(&self, name: &str, bridge: u32, netns: &Netns) -> Result<Ipv4Addr, NetworkError> {
+        let address = self.take_address().await?;
+        let mtu = self.mtu().await.inspect_err(|_| self.pool().release(address))?;
+        let pair = || VethPair { name, bridge: Some(bridge), address, netns: netns.file.as_fd(), mtu };
+        let mut result = self.netlink.add_pair(pair()).await;
+        if let Err(error) = &result
+            && netlink::errno(error) == Some(Errno::EEXIST)
+        {
+            // A veth with this name exists, but its peer is in a namespace that has lost its name.
+            let deleted = self.delete_pair(name).await;
+            if deleted.is_err() {
+                self.pool().release(address);
+            }
+            deleted?;
+            result = self.netlink.add_pair(pair()).await;
+        }
+        match result {
+            Ok(()) => {
+                self.pool().settle(address);
+                Ok(address)
+            }
+            Err(error) => {
+                self.pool().release(address);
+                if netlink::errno(&error) == Some(Errno::EXFULL) {
+                    return Err(NetworkError::BridgeFull { bridge: self.config.bridge.clone() });
+                }
+                Err(NetworkError::netlink(format!("create the veth pair {name}"))(error))
+            }
+        }
+    }
+
+    /// The MTU of the host's uplink. Larger packets could be dropped silently.
+    pub(super) async fn mtu(&self) -> Result<u32, NetworkError> {
+        let failed = || NetworkError::netlink("find the default route's MTU");
+        let Some(uplink) = self.netlink.uplink().await.map_err(failed())? else { return Ok(DEFAULT_MTU) };
+        let link = self.netlink.link_at(uplink).await.map_err(failed())?;
+        Ok(link.and_then(|link| link.mtu).map_or(DEFAULT_MTU, |mtu| mtu.clamp(MIN_MTU, MAX_MTU)))
+    }
+
+    pub(super) async fn connect(&self, name: &str, bridge: u32) -> Result<(), NetworkError> {
+        let connected = self.netlink.set_controller(name, bridge).await;
+        connected.map_err(NetworkError::netlink(format!("make {name} a port of {}", self.config.bridge)))
+    }
+
+    pub(super) async fn set_port(&self, name: &str, alias: &str) -> Result<(), NetworkError> {
+        self.netlink
+            .set_port(name, alias)
+            .await
+            .map_err(NetworkError::netlink(format!("set up the bridge's port {name}")))
+    }
+
+    pub(super) async fn configure(
+        &self,
+        netlink: &Netlink,
+        address: Ipv4Addr,
+        whose: &str,
+    ) -> Result<(), NetworkError> {
+        let subnet = self.config.subnet;
+        let steps = async {
+            netlink.set_loopback_up().await?;
+            let interface = netlink.link(ifname::CONTAINER_INTERFACE).await?;
+            let interface = interface.ok_or(rtnetlink::Error::RequestFailed)?;
+            let _is_new = netlink.add_address(interface.index, address, subnet.prefix()).await?;
+            netlink.set_up(interface.index).await?;
+            netlink.add_default_route(subnet.gateway()).await
+        };
+        steps.await.map_err(NetworkError::netlink(format!("configure the network of {whose}")))
+    }
+
+    /// Deletes a veth pair. Concurrent calls are batched: the first deletes all pairs marked so far.
+    pub(super) async fn delete_pair(&self, name: &str) -> Result<(), NetworkError> {
+        let Some(link) = self.link(name).await? else { return Ok(()) };
+        let failed = || NetworkError::netlink(format!("delete the interface {name}"));
+        self.netlink.mark_for_deletion(name).await.map_err(failed())?;
+        let turn = self.deleting.lock().await;
+        self.netlink.delete_marked().await.map_err(failed())?;
+        drop(turn);
+        if let Some(address) = link.mac.and_then(|mac| ifname::address_of(name, mac)) {
+            self.returned().insert(address);
+            self.pool().release(address);
+        }
+        Ok(())
+    }
+
+    fn returned(&self) -> MutexGuard<'_, BTreeSet<Ipv4Addr>> {
+        self.returned.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Deletes the conntrack entries of a reused address, so that the new container gets no packets meant for the old
+    /// one. This scans the whole table, so it is done for all released addresses when the first is reused: once per
+    /// cycle through the subnet.
+    async fn delete_flows_of(&self, address: Ipv4Addr) {
+        let _turn = self.ending_flows.lock().await;
+        let returned = {
+            let mut returned = self.returned();
+            if !returned.contains(&address) {
+                return;
+            }
+            std::mem::take(&mut *returned)
+        };
+        let is_returned = move |flow: &Flow| flow.touches(|address| returned.contains(&address));
+        delete_flows(move || conntrack::end(&Netfilter::open()?, ipv6::is_there(), is_returned)).await;
+    }
+
+    /// Deletes the conntrack entries of all free addresses, because it is unknown which ones earlier agents released.
+    pub(super) async fn delete_flows_of_earlier_agents(&self) -> Result<(), NetworkError> {
+        if self.link(&self.config.bridge).await?.is_some() {
+            let (subnet, used) = (self.config.subnet, self.pool().in_use());
+            let is_free =
+                move |address| subnet.contains(address) && address != subnet.gateway() && !used.contains(&address);
+            delete_flows(move || conntrack::end(&Netfilter::open()?, ipv6::is_there(), |flow| flow.touches(&is_free)))
+                .await;
+        }
+        Ok(())
+    }
+
+    async fn take_address(&self) -> Result<Ipv4Addr, NetworkError> {
+        let reserved = Reserved { network: self, address: self.free_address().await? };
+        self.delete_flows_of(reserved.address).await;
+        Ok(reserved.keep())
+    }
+
+    async fn free_address(&self) -> Result<Ipv4Addr, NetworkError> {
+        let taken = self.pool().take();
+        if let Some(address) = taken {
+            return Ok(address);
+        }
+        self.read_addresses().await?;
+        let mut pool = self.pool();
+        let subnet = self.config.subnet;
+        let exhausted = NetworkError::Exhausted { subnet, used: pool.used(), capacity: subnet.capacity() };
+        pool.take().ok_or(exhausted)
+    }
+
+    pub(super) async fn read_addresses(&self) -> Result<(), NetworkError> {
+        let reading = self.pool().begin_reading();
+        let links = self.links().await?;
+        let found = links.iter().filter_map(|link| ifname::address_of(&link.name, link.mac?));
+        self.pool().observe(reading, found);
+        Ok(())
+    }
+}

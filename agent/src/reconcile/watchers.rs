@@ -1,0 +1,93 @@
+//! Background watchers for a running container: they wait for its exit, probe its health and, if a user must attach
+//! first, wait for its start.
+
+use std::sync::Arc;
+
+use roster_model::{
+    assignment::Assignment,
+    id::TaskId,
+    task::{Desired, Health},
+};
+use roster_util::error::Chain;
+use tokio::task::AbortHandle;
+use tracing::warn;
+
+use super::{Event, Reconciler, local::RETRY};
+use crate::{
+    health::{self, Subject},
+    runtime::{Phase, Runtime},
+};
+
+impl<R: Runtime> Reconciler<R> {
+    /// Ensures that running containers, and only those, are watched and probed.
+    pub(super) fn start_watchers(&mut self, assignment: &Assignment) {
+        let task = &assignment.task;
+        self.watch_end(task);
+        self.watch_begin(assignment);
+        let (Some(local), Some(upkeep)) = (self.tasks.get_mut(task), self.upkeep.get_mut(task)) else { return };
+        let facts = &mut local.facts;
+        let moves = !assignment.paused && !facts.frozen;
+        let wanted =
+            assignment.desired == Desired::Run && moves && facts.stopping.is_none() && facts.unhealthy.is_none();
+        let (Some(Phase::Running(started)), true) = (&local.phase, wanted) else {
+            upkeep.probes.take().inspect(AbortHandle::abort);
+            return;
+        };
+        let Some(prepared) = facts.prepared.as_ref().filter(|_| upkeep.probes.is_none()) else { return };
+        let spec = assignment.spec.healthcheck.as_ref();
+        let Some(check) = health::resolve(spec, prepared.healthcheck.as_ref()) else { return };
+        // Keep the health that the container had before it was paused.
+        let judged = facts.health != Health::None;
+        if !judged {
+            facts.health = Health::Starting;
+        }
+        let taken_back = facts.taken_back || judged;
+        let subject = Subject { task: task.clone(), check, started: started.since_boot, taken_back };
+        let (runtime, changes, metrics) =
+            (self.parts.runtime.clone(), self.changes.0.clone(), self.parts.metrics.clone());
+        upkeep.probes =
+            Some(tokio::spawn(health::probe_until_unhealthy(runtime, subject, changes, metrics)).abort_handle());
+    }
+
+    pub(super) fn watch_end(&mut self, task: &TaskId) {
+        let (Some(local), Some(upkeep)) = (self.tasks.get(task), self.upkeep.get_mut(task)) else { return };
+        if !matches!(local.phase, Some(Phase::Running(_))) {
+            upkeep.end_watch.take().inspect(AbortHandle::abort);
+        } else if upkeep.end_watch.is_none() {
+            let watch = await_end(self.parts.runtime.clone(), task.clone());
+            upkeep.end_watch = Some(self.work.spawn(watch));
+        }
+    }
+
+    /// Waits for the start of a container that starts only when a user attaches.
+    fn watch_begin(&mut self, assignment: &Assignment) {
+        let task = &assignment.task;
+        let (Some(local), Some(upkeep)) = (self.tasks.get(task), self.upkeep.get_mut(task)) else { return };
+        let runs = matches!(local.phase, Some(Phase::Running(_)));
+        if assignment.spec.attended && runs && !local.facts.begun && upkeep.begin_watch.is_none() {
+            let (runtime, task) = (self.parts.runtime.clone(), task.clone());
+            let watch = self.work.spawn(async move {
+                runtime.begun(&task).await;
+                Event::Begun { task }
+            });
+            upkeep.begin_watch = Some(watch);
+        }
+    }
+}
+
+/// Waits for the container to exit, without a timeout. Retries if the runtime returns an error.
+async fn await_end<R: Runtime>(runtime: Arc<R>, task: TaskId) -> Event {
+    let mut failures = 0;
+    loop {
+        match runtime.ended(&task).await {
+            Ok(ended) => return Event::Ended { task, ended },
+            Err(error) => {
+                failures += 1;
+                if failures == 1 {
+                    warn!(%task, "cannot wait for the container to exit: {}; trying again", Chain(&error));
+                }
+                tokio::time::sleep(RETRY.delay(failures, rand::random())).await;
+            }
+        }
+    }
+}

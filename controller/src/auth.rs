@@ -1,0 +1,307 @@
+//! Authentication and authorisation: a layer in front of every service.
+//!
+//! Guarantees: only calls that [`policy`] allows get through; only a controller is trusted to call on behalf of another
+//! caller; a revoked or expired certificate is rejected, also on connections that are already open; no caller has more
+//! concurrent calls than [`concurrency_limit`] allows; every refusal is logged with the caller and the method. Every admitted
+//! request has an [`Origin`].
+//!
+//! Not here: checks that depend on a call's content, such as which node an agent acts for (the dispatcher checks that).
+
+mod accept;
+mod actions;
+mod concurrency_limit;
+mod connections;
+mod policy;
+mod stream;
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    convert::Infallible,
+    fmt,
+    net::SocketAddr,
+    sync::Arc,
+    task::{Context, Poll},
+    time::SystemTime,
+};
+
+use futures::future::BoxFuture;
+use http::{HeaderMap, Request, Response};
+use roster_model::time::Timestamp;
+use roster_proto::call;
+use roster_tls::{Certificate, Role};
+use tokio::sync::watch;
+use tonic::{Status, body::Body, metadata::MetadataValue};
+use tower::{Layer, Service};
+
+pub(crate) use self::{
+    accept::{local_connections, plain_connections, reject_connections, tls_connections},
+    connections::Connections,
+};
+use self::{
+    actions::action,
+    concurrency_limit::{ConcurrencyLimit, MAX_ANONYMOUS_CALLS, MAX_USER_CALLS, Permit, until_sent},
+    policy::{Access, access, article},
+};
+use crate::{
+    forward::{Origin, ROOT},
+    identity::holder,
+    state::{ClusterState, Holder, UserRole},
+};
+
+const ANONYMOUS: &str = "stranger";
+const LOOPBACK: &str = "a caller by loopback";
+
+/// The identity and address of a connection's peer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Caller {
+    who: Principal,
+    address: Option<SocketAddr>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Principal {
+    /// Root or the controller's own user, on the unix socket.
+    Local,
+    /// Any process on this host, at a controller that has no identity yet.
+    Loopback,
+    /// Presented no certificate.
+    Stranger,
+    Member(Arc<Certificate>),
+}
+
+/// The form used in the log.
+impl fmt::Display for Caller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.who {
+            Principal::Local => f.write_str("root on this host")?,
+            Principal::Loopback => f.write_str("a local process")?,
+            Principal::Stranger => f.write_str("a client without a certificate")?,
+            Principal::Member(certificate) => write!(f, "{}", certificate.subject)?,
+        }
+        match self.address {
+            Some(address) => write!(f, " at {address}"),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The layer stack of a server with authentication.
+pub(crate) type AuthStack = tower::layer::util::Stack<AuthLayer, tower::layer::util::Identity>;
+
+/// The authentication and authorisation layer.
+#[derive(Clone, Debug)]
+pub(crate) struct AuthLayer {
+    state: watch::Receiver<Arc<ClusterState>>,
+    turns: ConcurrencyLimit,
+}
+
+impl AuthLayer {
+    pub(crate) fn new(state: watch::Receiver<Arc<ClusterState>>) -> Self {
+        Self { state, turns: ConcurrencyLimit::default() }
+    }
+
+    /// The layer for a controller that has no state yet, and therefore no members.
+    pub(crate) fn without_state() -> Self {
+        Self::new(watch::Sender::new(Arc::default()).subscribe())
+    }
+
+    fn refuse(&self, certificate: &Certificate, now: Timestamp) -> Result<(), Status> {
+        let state = self.state.borrow();
+        refuse_certificate(&state, certificate, now).map_err(|words| {
+            let mut status = Status::unauthenticated(words);
+            if is_removed(&state, certificate) {
+                status.metadata_mut().insert(call::REMOVED, MetadataValue::from_static("yes"));
+            }
+            status
+        })
+    }
+
+    /// Authorises the call and returns on whose behalf it is made.
+    fn admit(&self, caller: &Caller, path: &str, headers: &HeaderMap) -> Result<Origin, Status> {
+        let access = access(path);
+        let here = |caller: &str| Origin { caller: caller.to_owned(), forwarded: false };
+        let (role, origin) = match &caller.who {
+            Principal::Local => return Ok(here(ROOT)),
+            Principal::Loopback if access != Access::Local => return Ok(here(ROOT)),
+            Principal::Loopback => return Err(not_permitted(LOOPBACK, path, access)),
+            Principal::Stranger if access == Access::Everybody => return Ok(here(ANONYMOUS)),
+            Principal::Stranger => {
+                return Err(Status::unauthenticated(
+                    "a certificate of this cluster is needed: join with a token, or have an admin add you with `rctl \
+                     user add`",
+                ));
+            }
+            Principal::Member(certificate) => self.member(certificate, access, headers)?,
+        };
+        match access {
+            Access::Everybody => Ok(origin),
+            Access::Roles(roles) if roles.contains(&role) => Ok(origin),
+            Access::Roles(_) | Access::Local => Err(not_permitted(&origin.caller, path, access)),
+        }
+    }
+
+    /// The role and origin of a member's call: its own, or for a call that a controller forwarded, the original
+    /// caller's.
+    fn member(&self, certificate: &Certificate, access: Access, headers: &HeaderMap) -> Result<(Role, Origin), Status> {
+        self.refuse(certificate, SystemTime::now().into())?;
+        let subject = &certificate.subject;
+        let forwarded = headers.get(call::FORWARDED_FOR).filter(|_| subject.role == Role::Controller);
+        let Some(for_whom) = forwarded else {
+            return Ok((subject.role, Origin { caller: subject.to_string(), forwarded: false }));
+        };
+        let for_whom = for_whom.to_str().unwrap_or_default();
+        let origin = Origin { caller: for_whom.to_owned(), forwarded: true };
+        // An anonymous caller's enrolment is forwarded too.
+        if for_whom == ANONYMOUS && access == Access::Everybody {
+            return Ok((Role::Viewer, origin));
+        }
+        let named = for_whom.split_once('/').and_then(|(role, name)| Some((role.parse().ok()?, name)));
+        let (role, name): (Role, _) =
+            named.ok_or_else(|| Status::invalid_argument("the forwarded call does not name a valid caller"))?;
+        // The forwarding controller may not yet know of a removal that is known here.
+        if for_whom != ROOT {
+            refuse_holder(&self.state.borrow(), role, name).map_err(Status::unauthenticated)?;
+        }
+        Ok((role, origin))
+    }
+
+    /// Acquires a concurrency permit, if this caller's calls are limited.
+    fn turn(&self, caller: &Caller, origin: &Origin) -> Result<Option<Permit>, Status> {
+        let person = || origin.caller.split_once('/').is_some_and(|(role, _)| is_person(role));
+        let (who, bound) = match &caller.who {
+            Principal::Stranger => (caller.to_string(), MAX_ANONYMOUS_CALLS),
+            Principal::Member(_) if origin.caller != ROOT && person() => (origin.caller.clone(), MAX_USER_CALLS),
+            Principal::Local | Principal::Loopback | Principal::Member(_) => return Ok(None),
+        };
+        self.turns.take(who, bound).map(Some).ok_or_else(|| {
+            Status::resource_exhausted(format!(
+                "{bound} of your calls are already in progress: wait for some to finish"
+            ))
+        })
+    }
+}
+
+/// Whether the call came through this controller's own socket, and was not forwarded by another controller for root on
+/// its host.
+pub(crate) fn is_root_here(origin: &Origin) -> bool {
+    !origin.forwarded && origin.caller == ROOT
+}
+
+fn is_person(role: &str) -> bool {
+    role.parse().is_ok_and(Role::is_person)
+}
+
+fn not_permitted(caller: &str, path: &str, access: Access) -> Status {
+    let who = match caller.split_once('/') {
+        Some((role, name)) => format!("{name} is {} {role} and", article(role)),
+        None => caller.to_owned(),
+    };
+    Status::permission_denied(format!("{who} may not {}; that takes {}", action(path), access.words()))
+}
+
+/// Rejects a certificate that a cluster CA signed but that is no longer valid, with the reason.
+pub(crate) fn refuse_certificate(
+    state: &ClusterState,
+    certificate: &Certificate,
+    now: Timestamp,
+) -> Result<(), String> {
+    let subject = &certificate.subject;
+    if certificate.expires <= now {
+        return Err(format!("the certificate of {subject} expired at {}", certificate.expires));
+    }
+    if is_removed(state, certificate) {
+        return Err(removed(&holder(subject.role, &subject.name)));
+    }
+    refuse_holder(state, subject.role, &subject.name)
+}
+
+/// The checks of `refuse_certificate` that do not need the certificate itself.
+fn refuse_holder(state: &ClusterState, role: Role, name: &str) -> Result<(), String> {
+    let holder = holder(role, name);
+    if state.security.is_removed(&holder) {
+        return Err(removed(&holder));
+    }
+    match (&holder, state.security.users.get(name)) {
+        (Holder::User(name), Some(user)) if !same_role(user.role, role) => {
+            Err(format!("user {name} is {} now: the certificate is for another role", user.role))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn is_removed(state: &ClusterState, certificate: &Certificate) -> bool {
+    let holder = holder(certificate.subject.role, &certificate.subject.name);
+    state.security.refuses(&holder, certificate.issued, &certificate.serial)
+}
+
+fn removed(holder: &Holder) -> String {
+    format!("the {holder} was removed from the cluster: its certificate is no longer valid")
+}
+
+fn same_role(user: UserRole, certified: Role) -> bool {
+    match user {
+        UserRole::Viewer => certified == Role::Viewer,
+        UserRole::Operator => certified == Role::Operator,
+        UserRole::Admin => certified == Role::Admin,
+    }
+}
+
+impl<S> Layer<S> for AuthLayer {
+    type Service = AuthService<S>;
+
+    fn layer(&self, inner: S) -> AuthService<S> {
+        AuthService { doors: self.clone(), inner }
+    }
+}
+
+/// The services behind the authentication layer.
+#[derive(Clone, Debug)]
+pub(crate) struct AuthService<S> {
+    doors: AuthLayer,
+    inner: S,
+}
+
+impl<S> Service<Request<Body>> for AuthService<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
+    S::Future: Send + 'static,
+{
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        let path = request.uri().path();
+        let admitted = match request.extensions().get::<Caller>() {
+            Some(caller) => {
+                let admitted = self.doors.admit(caller, path, request.headers());
+                let admitted = admitted.and_then(|origin| Ok((self.doors.turn(caller, &origin)?, origin)));
+                admitted.inspect_err(|status| {
+                    tracing::warn!(%caller, method = path, reason = status.message(), "refused a call");
+                })
+            }
+            None => Err(Status::internal("this connection has no caller: the listener is set up incorrectly")),
+        };
+        let (turn, origin) = match admitted {
+            Ok(admitted) => admitted,
+            Err(status) => return Box::pin(async move { Ok(status.into_http()) }),
+        };
+        // Pass on only the verified origin, not the raw header.
+        request.headers_mut().remove(call::FORWARDED_FOR);
+        request.extensions_mut().insert(origin);
+        let answer = self.inner.call(request);
+        Box::pin(async move {
+            let answer = answer.await?;
+            Ok(match turn {
+                Some(turn) => answer.map(|body| until_sent(body, turn)),
+                None => answer,
+            })
+        })
+    }
+}

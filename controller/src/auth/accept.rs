@@ -1,0 +1,158 @@
+//! Accepts connections on the unix socket and on TCP.
+
+use std::{
+    io,
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use futures::{Stream, StreamExt};
+use roster_tls::{AcceptError, Accepted};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    sync::mpsc,
+    task::JoinSet,
+};
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::{Caller, Connections, Principal, connections::Place, stream::AcceptedStream};
+use crate::{
+    identity::OwnIdentity,
+    listen::{ACCEPT_PAUSE, UnixSocket},
+    status::chain,
+};
+
+/// Timeout for the TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum lifetime of a connection without a certificate, which can only enrol or run a health check.
+const ANONYMOUS_LIFETIME: Duration = Duration::from_secs(30);
+/// Connections accepted but not yet picked up by the server.
+const ACCEPTED_QUEUE: usize = 16;
+
+/// Connections from root and the controller's own user. The stream never ends.
+pub(crate) fn local_connections(socket: &UnixSocket) -> impl Stream<Item = io::Result<AcceptedStream>> {
+    let caller = Caller { who: Principal::Local, address: None };
+    socket.connections().map(move |stream| stream.map(|stream| AcceptedStream::unix(stream, caller.clone())))
+}
+
+/// Plaintext loopback connections to a controller without an identity: any process that can connect has admin
+/// privileges. The stream never ends.
+pub(crate) fn plain_connections(listener: &TcpListener) -> impl Stream<Item = io::Result<AcceptedStream>> {
+    futures::stream::unfold(listener, |listener| async move {
+        let (stream, address) = accept(listener).await;
+        let caller = Caller { who: Principal::Loopback, address: Some(address) };
+        Some((Ok(AcceptedStream::plain(stream, caller)), listener))
+    })
+}
+
+/// Closes every connection immediately, for a controller that listens for others but has no identity yet. Never
+/// returns.
+pub(crate) async fn reject_connections(listener: &TcpListener) {
+    loop {
+        let (_, address) = accept(listener).await;
+        tracing::debug!(%address, "closed a connection: this controller is not in a cluster yet");
+    }
+}
+
+/// TLS connections, each using the identity that is current when it is accepted. Stops when the receiver is dropped.
+pub(crate) fn tls_connections(
+    listener: Arc<TcpListener>,
+    own: OwnIdentity,
+    connections: Connections,
+) -> impl Stream<Item = io::Result<AcceptedStream>> {
+    let (doors, accepted) = mpsc::channel(ACCEPTED_QUEUE);
+    tokio::spawn(async move {
+        let mut shaking = JoinSet::new();
+        loop {
+            tokio::select! {
+                (stream, address) = accept(&listener) => {
+                    let (own, place, doors) = (own.clone(), connections.begin(), doors.clone());
+                    shaking.spawn(async move {
+                        if let Some(door) = handshake(stream, address, &own, place).await {
+                            // The send fails if the server is stopping.
+                            let _stopping = doors.send(Ok(door)).await;
+                        }
+                    });
+                }
+                Some(ended) = shaking.join_next() => {
+                    if let Err(error) = ended {
+                        tracing::error!(%error, "a handshake task failed");
+                    }
+                }
+                () = doors.closed() => return,
+            }
+        }
+    });
+    ReceiverStream::new(accepted)
+}
+
+async fn handshake(stream: TcpStream, address: SocketAddr, own: &OwnIdentity, place: Place) -> Option<AcceptedStream> {
+    let shaken = tokio::select! {
+        shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, roster_tls::accept(own.server(), stream)) => shaken,
+        () = place.ended.cancelled() => {
+            tracing::debug!(%address, "evicted a connection before its handshake: newer ones are waiting");
+            return None;
+        }
+    };
+    let Accepted { stream, certificate } = match shaken {
+        Ok(Ok(accepted)) => accepted,
+        Ok(Err(error)) => {
+            log_refused(address, &error);
+            return None;
+        }
+        Err(_) => {
+            tracing::debug!(%address, "the TLS handshake timed out");
+            return None;
+        }
+    };
+    let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    let signer = shown.and_then(|certificate| own.identity().signer_of(certificate));
+    let certificate = certificate.map(Arc::new);
+    if let Err(full) = place.settle(certificate.as_ref(), signer) {
+        let subject = certificate.map(|certificate| certificate.subject.to_string());
+        tracing::warn!(%address, subject, reason = %full, "refused a connection");
+        return None;
+    }
+    let (who, stays) = match certificate {
+        None => (Principal::Stranger, ANONYMOUS_LIFETIME),
+        Some(certificate) => {
+            let left = certificate.expires.since(SystemTime::now().into());
+            (Principal::Member(certificate), left)
+        }
+    };
+    let caller = Caller { who, address: Some(address) };
+    Some(AcceptedStream::tls(stream, caller, place, tokio::time::sleep(stays)))
+}
+
+/// Logs a failed handshake: as a warning if the peer presented a certificate, otherwise at debug level, because it may
+/// be a port scanner.
+fn log_refused(address: SocketAddr, error: &AcceptError) {
+    let reason = chain(error);
+    match &error.shown {
+        Some(shown) => tracing::warn!(%address, shown, reason, "refused a connection"),
+        None => tracing::debug!(%address, reason, "refused a connection"),
+    }
+}
+
+/// The next connection, with its socket options set. Never fails: accept errors are logged.
+async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
+    loop {
+        let (stream, address) = match listener.accept().await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a connection");
+                // Without free file descriptors this would be a busy loop. A client that aborts early must not delay
+                // others.
+                if error.kind() != io::ErrorKind::ConnectionAborted {
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+                continue;
+            }
+        };
+        match roster_tls::tune(&stream) {
+            Ok(()) => return (stream, address),
+            Err(error) => tracing::debug!(%error, %address, "lost a connection at once"),
+        }
+    }
+}

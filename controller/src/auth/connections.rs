@@ -1,0 +1,168 @@
+//! Limits on TCP connections, and which to evict.
+//!
+//! Guarantees: unauthenticated connections take no capacity from authenticated ones. At their limit the oldest is
+//! evicted for the newest, so a flood of idle connections blocks no client for longer than a handshake takes. Members'
+//! connections are limited per subject and in total; beyond that, new ones are refused.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use roster_tls::{Certificate, Subject};
+use tokio_util::sync::CancellationToken;
+
+/// Maximum connections that have completed the TCP handshake but not the TLS handshake.
+pub(crate) const MAX_HANDSHAKES: usize = 512;
+/// Maximum connections without a client certificate.
+pub(crate) const MAX_ANONYMOUS: usize = 256;
+/// Maximum connections with a client certificate: agents, controllers and users.
+pub(crate) const MAX_MEMBERS: usize = 8_192;
+/// Maximum connections per certificate subject.
+pub(crate) const MAX_PER_SUBJECT: usize = 1_024;
+
+/// The open connections. Clones share the same set.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Connections {
+    open: Arc<Mutex<Open>>,
+}
+
+#[derive(Debug, Default)]
+struct Open {
+    next: u64,
+    /// Ordered by age.
+    shaking: BTreeMap<u64, CancellationToken>,
+    strangers: BTreeMap<u64, CancellationToken>,
+    members: BTreeMap<u64, Member>,
+    of_subject: HashMap<Subject, usize>,
+}
+
+#[derive(Debug)]
+struct Member {
+    certificate: Arc<Certificate>,
+    /// SHA-256 of the signing CA. `None` if that CA was only cross-signed and not yet known here.
+    signer: Option<[u8; 32]>,
+    ended: CancellationToken,
+}
+
+impl Member {
+    fn end(&self, reason: &str) {
+        if !self.ended.is_cancelled() {
+            tracing::warn!(caller = %self.certificate.subject, reason, "closed a connection");
+            self.ended.cancel();
+        }
+    }
+}
+
+/// A connection's slot within the limits, released on drop.
+#[derive(Debug)]
+pub(crate) struct Place {
+    open: Arc<Mutex<Open>>,
+    number: u64,
+    /// Cancelled when the connection is evicted or its certificate is no longer accepted.
+    pub(super) ended: CancellationToken,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Full {
+    #[error("{MAX_MEMBERS} connections are open")]
+    All,
+    #[error("it has {MAX_PER_SUBJECT} connections open")]
+    Subject,
+}
+
+impl Connections {
+    fn lock(&self) -> MutexGuard<'_, Open> {
+        lock(&self.open)
+    }
+
+    /// Allocates a slot for a connection that starts its handshake.
+    pub(super) fn begin(&self) -> Place {
+        let mut open = self.lock();
+        open.next += 1;
+        let (number, ended) = (open.next, CancellationToken::new());
+        evict_oldest(&mut open.shaking, MAX_HANDSHAKES);
+        open.shaking.insert(number, ended.clone());
+        Place { open: self.open.clone(), number, ended }
+    }
+
+    /// Closes the connections whose certificate is refused.
+    pub(crate) fn end_refused(&self, refused: impl Fn(&Certificate) -> Result<(), String>) {
+        for member in self.lock().members.values() {
+            if let Err(reason) = refused(&member.certificate) {
+                member.end(&reason);
+            }
+        }
+    }
+
+    /// Closes the connections whose certificate was not signed by one of these CAs. Members of the cluster reconnect
+    /// with their current certificate.
+    pub(crate) fn end_others_than(&self, authorities: &[[u8; 32]]) {
+        for member in self.lock().members.values() {
+            if member.signer.is_none_or(|signer| !authorities.contains(&signer)) {
+                member.end("the CA that signed its certificate is no longer trusted");
+            }
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn count(&self) -> (usize, usize, usize) {
+        let open = self.lock();
+        (open.shaking.len(), open.strangers.len(), open.members.len())
+    }
+}
+
+impl Place {
+    /// Moves the slot to the anonymous or member pool once the handshake is complete.
+    pub(super) fn settle(&self, certificate: Option<&Arc<Certificate>>, signer: Option<[u8; 32]>) -> Result<(), Full> {
+        let mut open = lock(&self.open);
+        let Some(certificate) = certificate else {
+            open.shaking.remove(&self.number);
+            evict_oldest(&mut open.strangers, MAX_ANONYMOUS);
+            open.strangers.insert(self.number, self.ended.clone());
+            return Ok(());
+        };
+        if open.members.len() >= MAX_MEMBERS {
+            return Err(Full::All);
+        }
+        let held = open.of_subject.entry(certificate.subject.clone()).or_default();
+        if *held >= MAX_PER_SUBJECT {
+            return Err(Full::Subject);
+        }
+        *held += 1;
+        open.shaking.remove(&self.number);
+        let member = Member { certificate: certificate.clone(), signer, ended: self.ended.clone() };
+        open.members.insert(self.number, member);
+        Ok(())
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let mut open = lock(&self.open);
+        open.shaking.remove(&self.number);
+        open.strangers.remove(&self.number);
+        if let Some(member) = open.members.remove(&self.number)
+            && let Some(held) = open.of_subject.get_mut(&member.certificate.subject)
+        {
+            *held -= 1;
+            if *held == 0 {
+                open.of_subject.remove(&member.certificate.subject);
+            }
+        }
+    }
+}
+
+/// Evicts the oldest connections until there is room for one more.
+fn evict_oldest(places: &mut BTreeMap<u64, CancellationToken>, bound: usize) {
+    while places.len() >= bound {
+        if let Some((_, oldest)) = places.pop_first() {
+            oldest.cancel();
+        }
+    }
+}
+
+fn lock(open: &Mutex<Open>) -> MutexGuard<'_, Open> {
+    // No code that holds the lock can panic half-way through a change.
+    open.lock().unwrap_or_else(PoisonError::into_inner)
+}

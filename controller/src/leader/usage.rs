@@ -1,0 +1,189 @@
+//! Recent resource usage that agents report for their hosts and for some tasks. Kept in memory only.
+//!
+//! A new leader starts without data, and stale data is ignored: a metric is available only if fresh samples cover its
+//! whole window.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use roster_model::{
+    id::{NodeId, TaskId},
+    spec::MILLI,
+};
+use roster_proto::wire::{self, task_figure};
+use tokio::time::Instant;
+
+/// Averaging window for a task's metric.
+pub(super) const TASK_WINDOW: Duration = Duration::from_secs(2);
+pub(super) const HOST_WINDOW: Duration = Duration::from_secs(30);
+/// Tolerance for jitter: agents report every second, but not to the millisecond.
+const SLACK: Duration = Duration::from_millis(600);
+/// A node's samples are stale after this long without a report.
+const STALE: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Default)]
+pub struct UsageStore(Mutex<BTreeMap<NodeId, NodeSamples>>);
+
+/// The samples from one node.
+#[derive(Debug)]
+struct NodeSamples {
+    heard: Instant,
+    cpu: Series,
+    memory: Series,
+    tasks: BTreeMap<TaskId, Result<Series, String>>,
+}
+
+/// Time series of one metric: the time since the host's boot, with the usage up to then.
+#[derive(Clone, Debug, Default)]
+struct Series(VecDeque<(Duration, u64)>);
+
+/// What is known about one task's usage.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum UsageSample {
+    Known(Use),
+    /// No samples yet, or no fresh ones.
+    Unknown,
+    /// The metric is unavailable, for this reason.
+    Missing(String),
+}
+
+/// Usage over a window.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Use {
+    /// Increase per second, in thousandths.
+    pub(super) rate: u64,
+    /// The latest value.
+    pub(super) last: u64,
+}
+
+impl UsageStore {
+    pub fn heard(&self, node: &NodeId, figures: wire::Figures) {
+        self.heard_at(node, figures, Instant::now());
+    }
+
+    fn heard_at(&self, node: &NodeId, figures: wire::Figures, now: Instant) {
+        let mut all = self.lock();
+        all.retain(|_, told| told.heard + HOST_WINDOW > now);
+        let at = Duration::from_micros(figures.at);
+        let known = all.entry(node.clone()).or_insert_with(|| NodeSamples {
+            heard: now,
+            cpu: Series::default(),
+            memory: Series::default(),
+            tasks: BTreeMap::new(),
+        });
+        known.heard = now;
+        for (course, figure) in [(&mut known.cpu, figures.cpu), (&mut known.memory, figures.memory)] {
+            match figure {
+                Some(figure) => course.note(at, figure, HOST_WINDOW),
+                None => *course = Series::default(),
+            }
+        }
+        let mut before = std::mem::take(&mut known.tasks);
+        let next = figures.tasks.into_iter().filter_map(|told| {
+            let task = TaskId::new(told.task).ok()?;
+            let course = match told.figure? {
+                task_figure::Figure::Missing(why) => Err(why),
+                task_figure::Figure::Value(value) => {
+                    let mut course = before.remove(&task).and_then(Result::ok).unwrap_or_default();
+                    course.note(at, value, TASK_WINDOW);
+                    Ok(course)
+                }
+            };
+            Some((task, course))
+        });
+        known.tasks = next.collect();
+    }
+
+    pub(super) fn of_task(&self, node: &NodeId, task: &TaskId, now: Instant) -> UsageSample {
+        let all = self.lock();
+        match all.get(node).filter(|told| told.heard + STALE > now).and_then(|told| told.tasks.get(task)) {
+            Some(Ok(course)) => course.over(TASK_WINDOW).map_or(UsageSample::Unknown, UsageSample::Known),
+            Some(Err(why)) => UsageSample::Missing(why.clone()),
+            None => UsageSample::Unknown,
+        }
+    }
+
+    /// A host's CPU usage, in nanoseconds, and its memory usage.
+    pub(super) fn of_host(&self, node: &NodeId, now: Instant) -> Option<(Use, Use)> {
+        let all = self.lock();
+        let told = all.get(node).filter(|told| told.heard + STALE > now)?;
+        Some((told.cpu.over(HOST_WINDOW)?, told.memory.over(HOST_WINDOW)?))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, NodeSamples>> {
+        // No code that holds the lock can panic half-way through a change.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Series {
+    fn note(&mut self, at: Duration, value: u64, window: Duration) {
+        // The host has rebooted, or another host reports for the node.
+        if self.0.back().is_some_and(|(last, _)| *last >= at) {
+            self.0.clear();
+        }
+        self.0.push_back((at, value));
+        while self.0.get(1).is_some_and(|(second, _)| *second + window <= at) {
+            self.0.pop_front();
+        }
+    }
+
+    /// Usage over the last `window`; `None` if the samples do not cover it.
+    fn over(&self, window: Duration) -> Option<Use> {
+        let (end, last) = *self.0.back()?;
+        let (begin, before) = self.0.iter().rev().find(|(at, _)| *at + window <= end + SLACK).copied()?;
+        let micros = Some((end - begin).as_micros()).filter(|micros| *micros > 0)?;
+        // A counter that decreased was reset, so the earlier growth is unknown.
+        let grown = u128::from(last.saturating_sub(before));
+        Some(Use { rate: u64::try_from(grown * 1_000_000 * u128::from(MILLI) / micros).unwrap_or(u64::MAX), last })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn told(seconds: u64, value: u64) -> wire::Figures {
+        let figure = Some(task_figure::Figure::Value(value));
+        let tasks = vec![wire::TaskFigure { task: "t".to_owned(), figure }];
+        wire::Figures { at: seconds * 1_000_000, cpu: Some(seconds * 500_000_000), memory: Some(7), tasks }
+    }
+
+    #[test]
+    fn rates_use_only_fresh_samples_of_the_window() {
+        let (figures, begun) = (UsageStore::default(), Instant::now());
+        let (node, task) = ("vm1".parse().expect("a name"), "t".parse().expect("an id"));
+        let look = |seconds| figures.of_task(&node, &task, begun + Duration::from_secs(seconds));
+        for (second, value) in [(0, 0), (1, 10), (2, 20), (3, 120), (4, 220)] {
+            figures.heard_at(&node, told(100 + second, value), begun + Duration::from_secs(second));
+            let rate = match second {
+                0 | 1 => UsageSample::Unknown,
+                2 => UsageSample::Known(Use { rate: 10_000, last: 20 }),
+                3 => UsageSample::Known(Use { rate: 55_000, last: 120 }),
+                _ => UsageSample::Known(Use { rate: 100_000, last: 220 }),
+            };
+            assert_eq!(look(second), rate, "after {second} s");
+        }
+        assert_eq!(look(7), UsageSample::Unknown, "the node is silent");
+        assert_eq!(figures.of_host(&node, begun + Duration::from_secs(4)), None, "not for long enough");
+        // The host has rebooted.
+        figures.heard_at(&node, told(3, 5), begun + Duration::from_secs(8));
+        assert_eq!(look(8), UsageSample::Unknown);
+        for second in 4..40 {
+            figures.heard_at(&node, told(second, 5), begun + Duration::from_secs(5 + second));
+        }
+        let (cpu, memory) = figures.of_host(&node, begun + Duration::from_secs(44)).expect("for long enough");
+        assert_eq!((cpu.rate, memory.last), (500_000_000 * MILLI, 7));
+        figures.heard_at(&node, wire::Figures { cpu: None, ..told(41, 5) }, begun + Duration::from_secs(45));
+        assert_eq!(figures.of_host(&node, begun + Duration::from_secs(45)), None, "it cannot say");
+
+        let figure = Some(task_figure::Figure::Missing("no PSI".to_owned()));
+        let missing = wire::TaskFigure { task: "t".to_owned(), figure };
+        let missing = wire::Figures { at: 50_000_000, tasks: vec![missing], ..wire::Figures::default() };
+        figures.heard_at(&node, missing, begun + Duration::from_secs(45));
+        assert_eq!(look(45), UsageSample::Missing("no PSI".to_owned()));
+    }
+}

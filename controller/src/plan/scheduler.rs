@@ -1,0 +1,292 @@
+//! The scheduler. [`filter`] finds the nodes that can take a task, [`score`] ranks them, [`explain`] reports why none
+//! can, [`balance`] finds replicas to move for an even spread, and [`choice`] explains an existing placement.
+
+mod balance;
+mod choice;
+mod explain;
+mod filter;
+mod ranking;
+mod score;
+mod sticky_node;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    sync::Arc,
+};
+
+use roster_model::{
+    assignment::PublishedPort,
+    feature::Feature,
+    id::{NodeId, ServiceId, Slot, Version},
+    node::Node,
+    spec::{Placement, Protocol, Reservations, Resources},
+};
+
+pub(super) use self::{balance::Spread, explain::MAX_REJECTIONS};
+use self::{ranking::Ranking, score::Rank, sticky_node::home};
+use super::volumes::{self, Pin};
+use crate::state::{ClusterState, Service};
+
+/// What a task requires of a node.
+pub(super) struct Requirements<'a> {
+    service: &'a ServiceId,
+    version: Version,
+    /// The only allowed node: set in global mode, or when sharing another task's namespaces.
+    only: Option<&'a NodeId>,
+    slot: &'a Slot,
+    placement: &'a Placement,
+    resources: &'a Resources,
+    ports: &'a [PublishedPort],
+    /// An OCI runtime other than Roster's own.
+    runtime: Option<&'a str>,
+    /// CDI device names.
+    devices: &'a [String],
+    features: Vec<Feature>,
+    /// The task's data that exists only on some nodes.
+    pins: Vec<Pin<'a>>,
+    /// A move would leave this data behind, so the task is never moved for an even spread.
+    has_anonymous_volumes: bool,
+}
+
+/// The nodes, with the resources reserved on each.
+#[derive(Clone, Debug)]
+pub(super) struct Hosts {
+    /// Sorted by node name.
+    hosts: Vec<Host>,
+    ranking: Option<Ranking>,
+}
+
+#[derive(Clone, Debug)]
+struct Host {
+    node: Arc<Node>,
+    has_controller: bool,
+    nano_cpus: u64,
+    memory: u64,
+    tasks: u32,
+    ports: BTreeMap<(Protocol, u16), Vec<Binding>>,
+    /// The slots on this node, tracked only for services with `max_replicas_per_node`.
+    replicas: BTreeMap<ServiceId, BTreeSet<Slot>>,
+}
+
+/// The service that publishes a host port; its replicas share the port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Binding {
+    host_ip: Option<IpAddr>,
+    service: ServiceId,
+}
+
+impl<'a> Requirements<'a> {
+    /// `None` when the service does not know the spec version.
+    pub(super) fn of(state: &'a ClusterState, service: &'a Service, slot: &'a Slot, version: Version) -> Option<Self> {
+        let spec = service.specs.get(&version)?;
+        let mut features = spec.features();
+        if state.is_on_default_alone(&service.id, spec) {
+            features.retain(|feature| *feature != Feature::Networks);
+        }
+        let pins = volumes::pins(state, service, spec, slot);
+        let has_anonymous_volumes = service.has_image_volumes || spec.has_anonymous_volumes();
+        Some(Self { features, pins, has_anonymous_volumes, ..Self::of_placed(service, slot, version)? })
+    }
+
+    /// The resources that an assigned task occupies on its node, without the requirements that only matter for placing
+    /// it.
+    fn of_placed(service: &'a Service, slot: &'a Slot, version: Version) -> Option<Self> {
+        let spec = service.specs.get(&version)?;
+        let only = match slot {
+            Slot::Replica(_) => None,
+            Slot::Node(node) => Some(node),
+        };
+        let ports = service.published.get(&version).map_or(&[][..], Vec::as_slice);
+        Some(Self {
+            service: &service.id,
+            version,
+            only,
+            slot,
+            placement: &service.spec.placement,
+            resources: &spec.resources,
+            ports,
+            runtime: spec.runtime.as_deref(),
+            devices: &spec.rights.cdi,
+            features: Vec::new(),
+            pins: Vec::new(),
+            has_anonymous_volumes: false,
+        })
+    }
+
+    /// Restricts the task to `node`, if one is given.
+    pub(super) fn beside(self, node: Option<&'a NodeId>) -> Self {
+        Self { only: self.only.or(node), ..self }
+    }
+
+    /// The only node that the task can run on, regardless of capacity elsewhere.
+    fn goal(&self) -> Option<&'a NodeId> {
+        self.only.or_else(|| self.pins.iter().find(|pin| pin.nodes.len() == 1)?.nodes.first().copied())
+    }
+}
+
+impl Hosts {
+    pub(super) fn of(state: &ClusterState) -> Self {
+        let host = |node: &Arc<Node>| {
+            let mut host = Host::new(node, state.has_controller(node));
+            for task in state.tasks_on(&node.id) {
+                let service = state.services.get(&task.service);
+                if let Some(ask) =
+                    service.and_then(|service| Requirements::of_placed(service, &task.slot, task.spec_version))
+                {
+                    host.promise(&ask);
+                }
+            }
+            host
+        };
+        Self { hosts: state.nodes.values().map(host).collect(), ranking: None }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.hosts.len()
+    }
+
+    /// Picks the best node for the task and reserves its resources there. A replica stays on its previous node unless
+    /// that leaves its service uneven, so the result does not depend on how many replicas are replaced at once.
+    pub(super) fn take(&mut self, state: &ClusterState, ask: &Requirements<'_>) -> Option<NodeId> {
+        if let Some(only) = ask.goal() {
+            let host = self.get_mut(only).filter(|host| filter::rejection(host, ask).is_none())?;
+            host.promise(ask);
+            self.ranking = None;
+            return Some(only.clone());
+        }
+        let mut ranking = match self.ranking.take().filter(|ranking| ranking.is_of(ask)) {
+            Some(ranking) => ranking,
+            None => Ranking::new(&self.hosts, self.homes(state, ask), ask),
+        };
+        let home = home(state, ask.service, ask.slot).and_then(|node| self.place(node));
+        home.into_iter().for_each(|home| ranking.remove(home));
+        let best = ranking.best(&self.hosts);
+        let stays = |home: &usize| {
+            let able = self.hosts.get(*home).is_some_and(|host| filter::rejection(host, ask).is_none());
+            able && (ask.has_anonymous_volumes || best.is_none_or(|best| ranking.crowd(*home) <= ranking.crowd(best)))
+        };
+        let taken = home.filter(stays).or(best);
+        if let Some(host) = taken.and_then(|place| self.hosts.get_mut(place)) {
+            host.promise(ask);
+        }
+        taken.into_iter().for_each(|place| ranking.add(place, 1));
+        for place in home.into_iter().chain(taken) {
+            ranking.put(&self.hosts, place, ask);
+        }
+        self.ranking = Some(ranking);
+        taken.and_then(|place| self.hosts.get(place)).map(|host| host.node.id.clone())
+    }
+
+    /// Fallback for a task that no node takes: its predecessor's node, even if that takes no new tasks. Otherwise one
+    /// crash on a paused node would stop a database until an operator acts.
+    pub(super) fn take_previous_node(&mut self, state: &ClusterState, ask: &Requirements<'_>) -> Option<NodeId> {
+        let home = home(state, ask.service, ask.slot).filter(|home| ask.only.is_none_or(|only| only == *home))?;
+        self.get_mut(home).filter(|host| filter::can_restart(host, ask))?.promise(ask);
+        self.ranking = None;
+        Some(home.clone())
+    }
+
+    /// Picks the node for services that must run together, each given with its number of unplaced replicas. The first
+    /// is being placed now. A full or unreachable node is chosen if no other suits them all, because that is temporary,
+    /// whereas data split across two nodes is permanent.
+    pub(super) fn best_for_all(&self, asks: &[(Requirements<'_>, u64)]) -> Option<NodeId> {
+        let (first, _) = asks.first()?;
+        let total = |of: fn(&Reservations) -> Option<u64>| {
+            let each =
+                asks.iter().map(|(ask, count)| of(&ask.resources.reservations).unwrap_or(0).saturating_mul(*count));
+            each.fold(0, u64::saturating_add)
+        };
+        let (nano_cpus, memory) = (total(|it| it.nano_cpus), total(|it| it.memory));
+        let suited = self.hosts.iter().filter(|host| asks.iter().all(|(ask, _)| filter::suits(host, ask)));
+        let order = |host: &&Host| {
+            let is_full = nano_cpus > host.free_nano_cpus() || memory > host.free_memory();
+            let refuses_any = asks.iter().any(|(ask, count)| *count > 0 && filter::rejection(host, ask).is_some());
+            (filter::rejection(host, first).is_some(), is_full || refuses_any, score::rank(host, 0))
+        };
+        suited.min_by_key(order).map(|host| host.node.id.clone())
+    }
+
+    /// The node's rank for one more replica, among nodes with equal replica counts; `None` if it can take none.
+    pub(super) fn rank(&self, ask: &Requirements<'_>, node: &NodeId) -> Option<Rank> {
+        let host = self.place(node).and_then(|place| self.hosts.get(place))?;
+        (filter::rejection(host, ask).is_none() && !filter::is_full(host, ask)).then(|| score::rank(host, 0))
+    }
+
+    /// For each host, how many of the service's slots have it as their sticky node.
+    fn homes(&self, state: &ClusterState, ask: &Requirements<'_>) -> Vec<u32> {
+        let mut replicas = vec![0; self.hosts.len()];
+        for slot in state.slots_of(ask.service) {
+            let place = home(state, ask.service, slot).and_then(|node| self.place(node));
+            if let Some(count) = place.and_then(|place| replicas.get_mut(place)) {
+                *count += 1;
+            }
+        }
+        replicas
+    }
+
+    fn candidates<'a>(&'a self, ask: &'a Requirements<'_>) -> &'a [Host] {
+        match ask.only {
+            None => &self.hosts,
+            Some(only) => self.place(only).map_or(&[], |place| &self.hosts[place..=place]),
+        }
+    }
+
+    fn get_mut(&mut self, node: &NodeId) -> Option<&mut Host> {
+        self.place(node).and_then(|place| self.hosts.get_mut(place))
+    }
+
+    fn place(&self, node: &NodeId) -> Option<usize> {
+        self.hosts.binary_search_by(|host| host.node.id.cmp(node)).ok()
+    }
+}
+
+impl Host {
+    fn new(node: &Arc<Node>, has_controller: bool) -> Self {
+        Self {
+            node: Arc::clone(node),
+            has_controller,
+            nano_cpus: 0,
+            memory: 0,
+            tasks: 0,
+            ports: BTreeMap::new(),
+            replicas: BTreeMap::new(),
+        }
+    }
+
+    fn promise(&mut self, ask: &Requirements<'_>) {
+        let reserved = &ask.resources.reservations;
+        self.nano_cpus = self.nano_cpus.saturating_add(reserved.nano_cpus.unwrap_or(0));
+        self.memory = self.memory.saturating_add(reserved.memory.unwrap_or(0));
+        self.tasks += 1;
+        if ask.placement.max_replicas_per_node > 0 {
+            self.replicas.entry(ask.service.clone()).or_default().insert(ask.slot.clone());
+        }
+        for port in ask.ports {
+            let bindings = self.ports.entry((port.protocol, port.published)).or_default();
+            let binding = Binding { host_ip: port.host_ip, service: ask.service.clone() };
+            if !bindings.contains(&binding) {
+                bindings.push(binding);
+            }
+        }
+    }
+
+    /// Releases the slot's reservations. Ports stay, because they never conflict with the service that holds them.
+    fn release(&mut self, ask: &Requirements<'_>) {
+        let reserved = &ask.resources.reservations;
+        self.nano_cpus = self.nano_cpus.saturating_sub(reserved.nano_cpus.unwrap_or(0));
+        self.memory = self.memory.saturating_sub(reserved.memory.unwrap_or(0));
+        self.tasks = self.tasks.saturating_sub(1);
+        if let Some(slots) = self.replicas.get_mut(ask.service) {
+            slots.remove(ask.slot);
+        }
+    }
+
+    fn free_nano_cpus(&self) -> u64 {
+        self.node.description.capacity.nano_cpus.saturating_sub(self.nano_cpus)
+    }
+
+    fn free_memory(&self) -> u64 {
+        self.node.description.capacity.memory.saturating_sub(self.memory)
+    }
+}

@@ -1,0 +1,156 @@
+//! Ranks the nodes for tasks of one service and spec version.
+//!
+//! The full ranking is computed once; after that only nodes that gain or lose a replica are ranked again. Placing many
+//! tasks of a service on many nodes therefore costs little more than placing one.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BinaryHeap},
+};
+
+use roster_model::id::{ServiceId, Version};
+
+use super::{
+    Host, Requirements, filter,
+    score::{self, Rank},
+};
+
+/// The nodes that can take tasks of one service and spec version, best first. Valid only until another kind of task is
+/// placed.
+#[derive(Clone, Debug)]
+pub(super) struct Ranking {
+    service: ServiceId,
+    version: Version,
+    /// For each host, how many of the service's slots have it as their sticky node.
+    replicas: Vec<u32>,
+    /// The group index of each host.
+    group_of: Vec<usize>,
+    groups: Vec<Group>,
+    /// The replica count of each branch: the hosts that agree in the first N spread preferences.
+    branches: Vec<u32>,
+}
+
+/// Hosts with the same values for all spread preferences. Without preferences, all hosts form one group.
+#[derive(Clone, Debug)]
+struct Group {
+    /// The branches that contain the group, widest first.
+    branches: Vec<usize>,
+    /// May contain stale entries, which are removed lazily.
+    heap: BinaryHeap<Reverse<Ranked>>,
+}
+
+/// A host's rank and its index, which breaks ties.
+type Ranked = (Rank, usize);
+
+/// The replica counts of each branch that contains a host, and of the host itself. Lower is better for an even spread.
+pub(super) type ReplicaCounts = (Vec<u32>, u32);
+
+impl Ranking {
+    /// `replicas` holds the current replica count of each host.
+    pub(super) fn new(hosts: &[Host], replicas: Vec<u32>, ask: &Requirements<'_>) -> Self {
+        let mut ranking = Self {
+            service: ask.service.clone(),
+            version: ask.version,
+            replicas: vec![0; hosts.len()],
+            group_of: Vec::with_capacity(hosts.len()),
+            groups: Vec::new(),
+            branches: Vec::new(),
+        };
+        ranking.group(hosts, ask);
+        for (place, count) in replicas.into_iter().enumerate() {
+            ranking.add(place, count);
+        }
+        (0..hosts.len()).for_each(|place| ranking.put(hosts, place, ask));
+        ranking
+    }
+
+    fn group(&mut self, hosts: &[Host], ask: &Requirements<'_>) {
+        let mut branches: BTreeMap<Vec<&str>, usize> = BTreeMap::new();
+        let mut groups: BTreeMap<Vec<&str>, usize> = BTreeMap::new();
+        for host in hosts {
+            // Nodes without the label are grouped together, as if its value were empty.
+            let value = |attribute: &roster_model::spec::Attribute| {
+                attribute.of(&host.node, host.has_controller).unwrap_or_default()
+            };
+            let path: Vec<&str> = ask.placement.spread.iter().map(value).collect();
+            let group = *groups.entry(path).or_insert_with_key(|path| {
+                let branch = |depth| {
+                    let next = branches.len();
+                    *branches.entry(path[..depth].to_vec()).or_insert(next)
+                };
+                self.groups.push(Group { branches: (1..=path.len()).map(branch).collect(), heap: BinaryHeap::new() });
+                self.groups.len() - 1
+            });
+            self.group_of.push(group);
+        }
+        self.branches = vec![0; branches.len()];
+    }
+
+    pub(super) fn is_of(&self, ask: &Requirements<'_>) -> bool {
+        self.version == ask.version && self.service == *ask.service
+    }
+
+    /// Adds `count` replicas to the host at index `place`.
+    pub(super) fn add(&mut self, place: usize, count: u32) {
+        self.change(place, |replicas| replicas.saturating_add(count));
+    }
+
+    pub(super) fn remove(&mut self, place: usize) {
+        self.change(place, |replicas| replicas.saturating_sub(1));
+    }
+
+    fn change(&mut self, place: usize, change: impl Fn(u32) -> u32) {
+        if let Some(replicas) = self.replicas.get_mut(place) {
+            *replicas = change(*replicas);
+        }
+        let group = self.group_of.get(place).and_then(|group| self.groups.get(*group));
+        for branch in group.into_iter().flat_map(|group| &group.branches) {
+            if let Some(replicas) = self.branches.get_mut(*branch) {
+                *replicas = change(*replicas);
+            }
+        }
+    }
+
+    /// Pushes the host's current rank, if it can take another task.
+    pub(super) fn put(&mut self, hosts: &[Host], place: usize, ask: &Requirements<'_>) {
+        let (Some(host), Some(replicas)) = (hosts.get(place), self.replicas.get(place)) else { return };
+        if filter::rejection(host, ask).is_none()
+            && !filter::is_full(host, ask)
+            && let Some(group) = self.group_of.get(place).and_then(|group| self.groups.get_mut(*group))
+        {
+            group.heap.push(Reverse((score::rank(host, *replicas), place)));
+        }
+    }
+
+    pub(super) fn crowd(&self, place: usize) -> ReplicaCounts {
+        let group = self.group_of.get(place).and_then(|group| self.groups.get(*group));
+        (group.map(|group| self.in_branches(group)).unwrap_or_default(), self.replicas.get(place).copied().unwrap_or(0))
+    }
+
+    fn in_branches(&self, group: &Group) -> Vec<u32> {
+        group.branches.iter().filter_map(|branch| self.branches.get(*branch).copied()).collect()
+    }
+
+    /// The index of the best host, which stays in the ranking.
+    pub(super) fn best(&mut self, hosts: &[Host]) -> Option<usize> {
+        for group in &mut self.groups {
+            group.forget_old(hosts, &self.replicas);
+        }
+        let first = |group: &Group| Some((self.in_branches(group), group.heap.peek()?.0));
+        self.groups.iter().filter_map(first).min().map(|(_, (_, place))| place)
+    }
+}
+
+impl Group {
+    /// Pops stale entries until the top one is current. A host whose rank changed was pushed again if it is still
+    /// eligible.
+    fn forget_old(&mut self, hosts: &[Host], replicas: &[u32]) {
+        while let Some(Reverse((rank, place))) = self.heap.peek().copied() {
+            let now = hosts.get(place).zip(replicas.get(place)).map(|(host, count)| score::rank(host, *count));
+            if now == Some(rank) {
+                return;
+            }
+            self.heap.pop();
+        }
+    }
+}

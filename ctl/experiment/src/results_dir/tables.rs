@@ -1,0 +1,129 @@
+//! Exports the results as `runs.csv`, `steps.csv`, `seconds.csv` and `events.json`.
+
+use std::io::{self, Write};
+
+use jiff::{SignedDuration, Timestamp};
+use serde::Serialize;
+
+use super::csv::Row;
+use crate::{
+    Experiment, Kind,
+    run_stats::{Requests, RunStats, percentiles},
+};
+
+pub(super) fn runs(to: &mut dyn Write, experiment: &Experiment, runs: &[RunStats]) -> io::Result<()> {
+    let mut row = Row::new(to);
+    row.value("run,repetition,kind")?;
+    varied(&mut row, experiment)?;
+    row.value("begun,capacity,steps,sent,errors,doubts")?.end()?;
+    for run in runs {
+        let (sent, errors) = run.requests();
+        let mut row = Row::new(to);
+        row.value(run.number)?.value(run.repetition)?.value(kind(run.kind))?;
+        cell(&mut row, run)?;
+        row.value(run.begun)?.option(run.capacity)?.value(run.steps.len())?.value(sent)?.value(errors)?;
+        row.text(&run.doubts.join("; "))?.end()?;
+    }
+    Ok(())
+}
+
+pub(super) fn steps(to: &mut dyn Write, experiment: &Experiment, runs: &[RunStats]) -> io::Result<()> {
+    let mut row = Row::new(to);
+    row.value("run,step")?;
+    varied(&mut row, experiment)?;
+    row.value("rate,begun,seconds,limit_kept,late_ms,busy")?;
+    requests_header(&mut row, experiment)?.end()?;
+    for run in runs {
+        for (index, step) in run.steps.iter().enumerate() {
+            let mut row = Row::new(to);
+            row.value(run.number)?.value(index + 1)?;
+            cell(&mut row, run)?;
+            row.value(step.rate)?.value(step.begun)?.value(step.seconds.len())?.option(step.held)?;
+            row.value(millis(step.late))?.value(step.busy)?;
+            requests(&mut row, &step.requests)?.end()?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn seconds(to: &mut dyn Write, experiment: &Experiment, runs: &[RunStats]) -> io::Result<()> {
+    let mut row = Row::new(to);
+    row.value("run,step,second,begun,rate")?;
+    requests_header(&mut row, experiment)?.end()?;
+    for run in runs {
+        for (index, step) in run.steps.iter().enumerate() {
+            for (second, figures) in step.seconds.iter().enumerate() {
+                let mut row = Row::new(to);
+                row.value(run.number)?.value(index + 1)?.value(second + 1)?;
+                row.value(after(step.begun, second))?.value(step.rate)?;
+                requests(&mut row, figures)?.end()?;
+            }
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn events(to: &mut dyn Write, runs: &[RunStats]) -> io::Result<()> {
+    #[derive(Serialize)]
+    struct View<'a> {
+        run: u32,
+        at: Timestamp,
+        text: &'a str,
+    }
+    let of = |run: &'_ RunStats| run.number;
+    let all: Vec<View> = runs
+        .iter()
+        .flat_map(|run| run.events.iter().map(move |event| View { run: of(run), at: event.at, text: &event.text }))
+        .collect();
+    serde_json::to_writer_pretty(&mut *to, &all)?;
+    writeln!(to)
+}
+
+/// The start time of the given second of a step.
+pub(super) fn after(begun: Timestamp, seconds: usize) -> Timestamp {
+    begun.saturating_add(SignedDuration::from_secs(seconds as i64)).unwrap_or(begun)
+}
+
+fn kind(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Capacity => "capacity",
+        Kind::Rates => "rates",
+        Kind::Faults => "faults",
+        Kind::Own => "own",
+    }
+}
+
+/// Writes the headers of the varied parameters. They get a prefix because a service may be named `run`.
+fn varied(row: &mut Row, experiment: &Experiment) -> io::Result<()> {
+    for varied in &experiment.vary {
+        row.text(&format!("vary.{}", varied.name))?;
+    }
+    Ok(())
+}
+
+fn cell(row: &mut Row, run: &RunStats) -> io::Result<()> {
+    for value in &run.cell {
+        row.text(value)?;
+    }
+    Ok(())
+}
+
+fn requests_header<'a, 'b>(row: &'a mut Row<'b>, experiment: &Experiment) -> io::Result<&'a mut Row<'b>> {
+    row.value("sent,errors")?;
+    for percentile in percentiles(experiment) {
+        row.value(format_args!("p{percentile}_ms"))?;
+    }
+    row.value("slowest_ms,reasons")
+}
+
+fn requests<'a, 'b>(row: &'a mut Row<'b>, requests: &Requests) -> io::Result<&'a mut Row<'b>> {
+    row.value(requests.sent)?.value(requests.failed())?;
+    for micros in &requests.latency {
+        row.option(micros.map(millis))?;
+    }
+    row.option(requests.slowest.map(millis))?.text(&requests.reasons())
+}
+
+fn millis(micros: u64) -> f64 {
+    micros as f64 / 1000.0
+}

@@ -1,0 +1,132 @@
+//! Per-run statistics for the tables and reports. They omit the histograms, so even the longest experiment takes only a
+//! few megabytes.
+
+use std::collections::BTreeMap;
+
+use hdrhistogram::Histogram;
+use jiff::Timestamp;
+
+use crate::{Cell, Event, Experiment, Kind, Output, Run, Second, Step, doubts::unsteady, statistics::percentile};
+
+#[derive(Clone, Debug)]
+pub(crate) struct RunStats {
+    pub(crate) number: u32,
+    pub(crate) repetition: u32,
+    pub(crate) cell: Cell,
+    pub(crate) kind: Kind,
+    pub(crate) begun: Timestamp,
+    pub(crate) capacity: Option<f64>,
+    pub(crate) events: Vec<Event>,
+    pub(crate) output: Option<Output>,
+    pub(crate) doubts: Vec<String>,
+    pub(crate) remarks: Vec<String>,
+    pub(crate) steps: Vec<StepStats>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct StepStats {
+    pub(crate) rate: f64,
+    pub(crate) begun: Timestamp,
+    pub(crate) held: Option<bool>,
+    pub(crate) late: u64,
+    pub(crate) busy: f64,
+    pub(crate) requests: Requests,
+    pub(crate) seconds: Vec<Requests>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Requests {
+    pub(crate) sent: u64,
+    pub(crate) errors: BTreeMap<String, u64>,
+    /// Latency in microseconds for each of [`percentiles`]; `None` if there were too few requests to estimate it.
+    pub(crate) latency: Vec<Option<u64>>,
+    pub(crate) slowest: Option<u64>,
+}
+
+/// The percentiles to report: the standard ones plus those named in the limit.
+pub(crate) fn percentiles(experiment: &Experiment) -> Vec<f64> {
+    let limited = experiment.limit.iter().flat_map(|limit| &limit.latency).map(|bound| bound.percentile);
+    let mut all: Vec<f64> = [50.0, 90.0, 99.0, 99.9].into_iter().chain(limited).collect();
+    all.sort_by(f64::total_cmp);
+    all.dedup();
+    all
+}
+
+impl RunStats {
+    pub(crate) fn new(run: &Run, percentiles: &[f64]) -> Self {
+        let mut figures = Self {
+            number: run.number,
+            repetition: run.repetition,
+            cell: run.cell.clone(),
+            kind: run.kind,
+            begun: run.begun,
+            capacity: run.capacity,
+            events: run.events.clone(),
+            output: run.output.clone(),
+            doubts: run.doubts.clone(),
+            remarks: run.remarks.clone(),
+            steps: run.steps.iter().map(|step| StepStats::new(step, percentiles)).collect(),
+        };
+        figures.doubts.extend(unsteady(&figures, percentiles));
+        figures
+    }
+
+    pub(crate) fn requests(&self) -> (u64, u64) {
+        let of = |count: fn(&Requests) -> u64| self.steps.iter().map(|step| count(&step.requests)).sum();
+        (of(|requests| requests.sent), of(Requests::failed))
+    }
+}
+
+impl StepStats {
+    fn new(step: &Step, percentiles: &[f64]) -> Self {
+        let mut whole = Histogram::new(3).expect("three digits are few enough");
+        let mut errors = BTreeMap::new();
+        let mut seconds = Vec::with_capacity(step.seconds.len());
+        for second in &step.seconds {
+            let latency = second.latency.histogram();
+            whole.add(&latency).expect("it grows as needed");
+            for (reason, count) in &second.errors {
+                *errors.entry(reason.clone()).or_default() += count;
+            }
+            seconds.push(Requests::of_second(second, &latency, percentiles));
+        }
+        let sent = step.seconds.iter().map(|second| second.sent).sum();
+        Self {
+            rate: step.rate,
+            begun: step.begun,
+            held: step.held,
+            late: step.late,
+            busy: step.busy,
+            requests: Requests::new(sent, errors, &whole, percentiles),
+            seconds,
+        }
+    }
+}
+
+impl Requests {
+    fn of_second(second: &Second, latency: &Histogram<u64>, percentiles: &[f64]) -> Self {
+        Self::new(second.sent, second.errors.clone(), latency, percentiles)
+    }
+
+    fn new(sent: u64, errors: BTreeMap<String, u64>, latency: &Histogram<u64>, percentiles: &[f64]) -> Self {
+        let at = |&percentile: &f64| {
+            (latency.len() >= percentile::needed(percentile)).then(|| latency.value_at_percentile(percentile))
+        };
+        Self {
+            sent,
+            errors,
+            latency: percentiles.iter().map(at).collect(),
+            slowest: (!latency.is_empty()).then(|| latency.max()),
+        }
+    }
+
+    pub(crate) fn failed(&self) -> u64 {
+        self.errors.values().sum()
+    }
+
+    /// `status 503: 12, timeout: 3`
+    pub(crate) fn reasons(&self) -> String {
+        let reasons: Vec<String> = self.errors.iter().map(|(reason, count)| format!("{reason}: {count}")).collect();
+        reasons.join(", ")
+    }
+}

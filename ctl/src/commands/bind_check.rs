@@ -1,0 +1,100 @@
+//! Warns about bind mounts of files next to the Compose file that the target nodes lack: only the path is sent to a
+//! node, not the content.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
+
+use roster_model::{
+    report::{SlotAction, StackPlan},
+    spec::{Mount, StackSpec},
+};
+use roster_proto::wire;
+
+use crate::{
+    client::{self, ConnectOptions},
+    render::style::BUSY,
+};
+
+/// Service names by node and bind mount source.
+type Mounted = BTreeMap<String, BTreeMap<String, BTreeSet<String>>>;
+
+/// Warns about paths that exist on this machine but not on the node. If the check fails, there is no warning.
+pub(super) async fn warn(stack: &StackSpec, plan: &StackPlan, folder: &Path, wishes: &ConnectOptions) {
+    let mounted = mounted(stack, plan, folder);
+    if mounted.is_empty() {
+        return;
+    }
+    let paths =
+        mounted.iter().map(|(node, paths)| (node.clone(), wire::PathList { paths: paths.keys().cloned().collect() }));
+    let request = wire::MissingPathsRequest { paths: paths.collect() };
+    let Ok(mut client) = client::volumes(wishes).await else { return };
+    let Ok(answer) = client.missing(request).await else { return };
+    for text in format_warnings(&mounted, &answer.into_inner().paths) {
+        anstream::eprintln!("{BUSY}warning:{BUSY:#} {text}\n");
+    }
+}
+
+/// The bind mounts of the tasks that the plan creates.
+fn mounted(stack: &StackSpec, plan: &StackPlan, folder: &Path) -> Mounted {
+    let mut mounted = Mounted::new();
+    for service in &plan.services {
+        let Some(spec) = stack.services.get(&service.service.name) else { continue };
+        let sources: Vec<&Path> = spec.task.mounts.iter().filter_map(|mount| beside(mount, folder)).collect();
+        let begins = |action| matches!(action, SlotAction::Start | SlotAction::Replace);
+        for node in service.slots.iter().filter(|slot| begins(slot.action)).filter_map(|slot| slot.node.as_ref()) {
+            for source in &sources {
+                let paths = mounted.entry(node.to_string()).or_default();
+                let services = paths.entry(source.display().to_string()).or_default();
+                services.insert(service.service.name.to_string());
+            }
+        }
+    }
+    mounted
+}
+
+fn beside<'a>(mount: &'a Mount, folder: &Path) -> Option<&'a Path> {
+    match mount {
+        Mount::Bind { source, .. } if source.starts_with(folder) && source.exists() => Some(source),
+        _ => None,
+    }
+}
+
+fn format_warnings(mounted: &Mounted, missing: &BTreeMap<String, wire::PathList>) -> Vec<String> {
+    // One warning per path, however many nodes lack it.
+    let mut nodes: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (node, paths) in missing {
+        paths.paths.iter().for_each(|path| nodes.entry(path).or_default().push(node));
+    }
+    let told = |(path, nodes): (&str, Vec<&str>)| {
+        let services = nodes.iter().filter_map(|node| mounted.get(*node)?.get(path)).flatten();
+        let services: BTreeSet<&str> = services.map(String::as_str).collect();
+        let services: Vec<&str> = services.into_iter().collect();
+        format!(
+            "{path} is on this machine, but not on {}, where {} would not find it\n = help: make it one of the `configs`, which go with the service, or copy it there first",
+            nodes.join(", "),
+            services.join(", ")
+        )
+    };
+    nodes.into_iter().map(told).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_is_reported_once_with_all_nodes_that_lack_it() {
+        let services = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<BTreeSet<_>>();
+        let paths = |names: &[&str]| BTreeMap::from([("/home/me/shop/web.conf".to_owned(), services(names))]);
+        let mounted = Mounted::from([("vm2".to_owned(), paths(&["web"])), ("vm3".to_owned(), paths(&["api", "web"]))]);
+        let list = |paths: &[&str]| wire::PathList { paths: paths.iter().map(|path| (*path).to_owned()).collect() };
+        let missing = ["vm2", "vm3"].map(|node| (node.to_owned(), list(&["/home/me/shop/web.conf"]))).into();
+        insta::assert_snapshot!(format_warnings(&mounted, &missing).join("\n"), @"
+        /home/me/shop/web.conf is on this machine, but not on vm2, vm3, where api, web would not find it
+         = help: make it one of the `configs`, which go with the service, or copy it there first
+        ");
+        assert!(format_warnings(&mounted, &BTreeMap::from([("vm2".to_owned(), list(&[]))])).is_empty());
+    }
+}
