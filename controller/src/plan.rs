@@ -68,7 +68,7 @@ pub use self::{
     rebalance::settling,
     restart::{DEFAULT_WINDOW, MAX_CONFIGURED_DELAY, MAX_DEFAULT_DELAY},
     simulate::{Loss, SimulatedNode, lose, simulate, unplaced},
-    spec_diff::{difference, network_differences},
+    spec_diff::network_differences,
     view::{current_tasks, service_view},
 };
 use crate::state::{ClusterState, command::Change};

@@ -1,7 +1,6 @@
 //! Formats domain values as text. Pure: the current time and the terminal width are arguments.
 
 pub mod cluster;
-mod container;
 pub mod fault;
 pub mod files;
 pub mod filter;
@@ -15,7 +14,6 @@ pub mod placement;
 pub mod plan;
 pub mod progress;
 pub mod rollout;
-pub mod spec;
 pub mod style;
 pub mod table;
 pub mod template;

@@ -6,13 +6,14 @@ use roster_model::{
     id::{ServiceId, StackName, Version},
     report::{self, FilePlan, ServiceAction, ServicePlan, StackPlan},
     spec::{FileId, FileSource, StackSpec},
+    to_compose::service_changes,
 };
 use roster_proto::wire;
 use tonic::{Response, Status};
 
 use super::{Reply, version_gate::FEATURES};
 use crate::{
-    plan::{difference, network_differences},
+    plan::network_differences,
     state::{ClusterState, History, Record, Revision},
     status::invalid_id,
 };
@@ -165,9 +166,9 @@ fn changes(before: Option<&StackSpec>, after: &StackSpec) -> Vec<ServicePlan> {
     let gone = earlier.keys().filter(|name| !after.services.contains_key(*name));
     let gone = gone.map(|name| plan(name, ServiceAction::Remove, Vec::new()));
     let here = after.services.iter().filter_map(|(name, spec)| match earlier.get(name) {
-        None => Some(plan(name, ServiceAction::Create, difference(None, Some(spec)))),
+        None => Some(plan(name, ServiceAction::Create, service_changes(None, Some(spec)))),
         Some(earlier) if earlier == spec => None,
-        Some(earlier) => Some(plan(name, ServiceAction::Update, difference(Some(earlier), Some(spec)))),
+        Some(earlier) => Some(plan(name, ServiceAction::Update, service_changes(Some(earlier), Some(spec)))),
     });
     here.chain(gone).collect()
 }

@@ -13,6 +13,7 @@ use roster_model::{
     spec::StackSpec,
     task::{Desired, Health, Task, TaskReport, TaskState, TaskStatus},
     time::Timestamp,
+    to_compose,
 };
 
 use super::{MAX_CHANGES, cache::PlanCache, depends_on, desired_slots::DesiredSlots, spec_diff};
@@ -83,7 +84,7 @@ impl Comparison<'_> {
         };
         let fields = match action {
             ServiceAction::Remove => Vec::new(),
-            _ => spec_diff::difference(before.map(|s| &s.spec), asked.map(|s| &s.spec)),
+            _ => to_compose::service_changes(before.map(|s| &s.spec), asked.map(|s| &s.spec)),
         };
         let settled = asked.and_then(|_| self.after.services.get(id));
         let pins = settled.map(|service| data::pins([self.before, self.asked, self.after], service));

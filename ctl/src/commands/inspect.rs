@@ -8,6 +8,7 @@ use roster_model::{
     report::{NetworkInfo, ServiceView},
     spec::NetworkSpec,
     task::Task,
+    to_compose,
 };
 use roster_proto::wire;
 use serde::Serialize;
@@ -20,7 +21,6 @@ use crate::{
     render::{
         Format, inspect,
         list::Load,
-        spec,
         views::{NodeView, ServiceInfo, TaskView},
     },
 };
@@ -140,7 +140,7 @@ pub(super) async fn compose_file(name: &str, wishes: &ConnectOptions) -> Result<
         true => BTreeMap::new(),
         false => own_networks(&client::networks(wishes).await?.0, &stack).await?,
     };
-    let file = spec::file(&stack, kept, &volumes, &networks);
+    let file = to_compose::file(&stack, kept, &volumes, &networks);
     super::write_out(&Format::Yaml.document(&file).unwrap_or_default())?;
     Ok(Outcome::Done)
 }

@@ -2,6 +2,7 @@
 //! absolute, variables are interpolated, and env files and label files are inlined. Loading it again gives the same
 //! stack.
 
+use roster_model::to_compose;
 use serde_json::{Map, Value as Json, json};
 
 use super::{
@@ -11,7 +12,7 @@ use super::{
     problem::Span,
     yaml::{Entry, Node, Value},
 };
-use crate::{build::Named, render::spec};
+use crate::build::Named;
 
 /// Keys for which Compose requires a string, even if the text looks like a number or a boolean.
 const STRINGS: [&str; 22] = [
@@ -55,7 +56,7 @@ pub(super) fn document(context: &mut Context<'_>, name: &str, root: &Node) -> Js
         out.insert(entry.key.clone(), value);
     }
     let mut out = Json::Object(out);
-    spec::escape(&mut out);
+    to_compose::escape(&mut out);
     out
 }
 

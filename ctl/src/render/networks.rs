@@ -1,4 +1,4 @@
-//! Renders networks: as a list, in detail, and in Compose syntax.
+//! Networks, as a list and in detail.
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
@@ -12,7 +12,7 @@ use roster_model::{
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use super::{inspect::line, list::ago, spec::Object, table::Table};
+use super::{inspect::line, list::ago, table::Table};
 
 #[derive(Debug, Serialize)]
 pub struct NetworkView {
@@ -127,87 +127,4 @@ pub fn one(network: &NetworkInfo, tasks: &[Task], behind: &[String], now: Timest
     }
     out.push('\n');
     out + &table.render()
-}
-
-/// The top-level `networks` key, with cluster-wide names. Networks that the stack does not own are declared `external`.
-pub(super) fn declared<'a>(
-    own: &BTreeMap<NetworkName, NetworkSpec>,
-    services: impl Iterator<Item = &'a ServiceSpec>,
-) -> Value {
-    let mut networks = Map::new();
-    for connection in services.flat_map(|service| &service.task.networks) {
-        let name = connection.network.to_string();
-        let network = match own.get(&connection.network) {
-            None => json!({"name": name, "external": true}),
-            Some(spec) => network(&name, spec),
-        };
-        networks.insert(name, network);
-    }
-    networks.into()
-}
-
-fn network(name: &str, spec: &NetworkSpec) -> Value {
-    let reserved: Map<String, Value> = spec.reserved.iter().map(|(name, ip)| (name.clone(), json!(ip))).collect();
-    let config = Object::default()
-        .put("subnet", json!(spec.subnet))
-        .put("gateway", json!(spec.gateway))
-        .put("ip_range", json!(spec.ip_range))
-        .put("aux_addresses", reserved)
-        .done();
-    let configs = [config, Object::default().put("subnet", json!(spec.ipv6)).done()];
-    let is_filled = |config: &Value| config.as_object().is_some_and(|config| !config.is_empty());
-    let configs: Vec<Value> = configs.into_iter().filter(is_filled).collect();
-    let options = spec.mtu.map(|mtu| json!({"com.docker.network.driver.mtu": mtu.to_string()}));
-    Object::default()
-        .put("name", name)
-        .put("internal", spec.internal)
-        .put("enable_ipv6", spec.ipv6.is_some())
-        .put("ipam", if configs.is_empty() { Value::Null } else { json!({"config": configs}) })
-        .put("driver_opts", options.unwrap_or_default())
-        .put("labels", json!(spec.labels))
-        .done()
-}
-
-/// Adds a service's network and DNS keys. Services on networks get `network_mode` too, which a Compose file must omit.
-pub(super) fn put(out: &mut Object, spec: &ServiceSpec) {
-    let task = &spec.task;
-    let mode = match &task.network {
-        NetworkMode::Bridge => json!("bridge"),
-        NetworkMode::Host => json!("host"),
-        NetworkMode::None => json!("none"),
-        NetworkMode::Service(service) => json!(format!("service:{service}")),
-    };
-    let networks: Map<String, Value> =
-        task.networks.iter().map(|it| (it.network.to_string(), connection(it))).collect();
-    out.put("network_mode", mode).put("networks", networks);
-    let Names { domainname, extra_hosts, dns, dns_search, dns_options, links } = &task.names;
-    let host = |host: &ExtraHost| match host.address {
-        HostAddress::Gateway => format!("{}=host-gateway", host.name),
-        HostAddress::Ip(ip) => format!("{}={ip}", host.name),
-    };
-    out.put("domainname", json!(domainname))
-        .put("extra_hosts", extra_hosts.iter().map(host).collect::<Vec<_>>())
-        .put("dns", json!(dns))
-        .put("dns_search", json!(dns_search))
-        .put("dns_opt", json!(dns_options))
-        .put("links", links.iter().map(|(alias, service)| format!("{service}:{alias}")).collect::<Vec<_>>());
-}
-
-fn connection(connection: &Connection) -> Value {
-    let options = Object::default()
-        .put("aliases", json!(connection.aliases))
-        .put("ipv4_address", json!(connection.address))
-        .put(
-            "gw_priority",
-            if connection.gateway_priority == 0 { Value::Null } else { json!(connection.gateway_priority) },
-        )
-        .done();
-    if options.as_object().is_some_and(Map::is_empty) { Value::Null } else { options }
-}
-
-pub(super) fn endpoint_mode(mode: EndpointMode) -> Value {
-    match mode {
-        EndpointMode::Virtual => Value::Null,
-        EndpointMode::Replicas => json!("dnsrr"),
-    }
 }

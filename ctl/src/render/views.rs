@@ -12,6 +12,7 @@ use roster_model::{
     spec::{Mode, Protocol, before_port},
     task::{Desired, Task},
     time::Timestamp,
+    to_compose,
 };
 use roster_proto::wire;
 use serde::Serialize;
@@ -166,7 +167,7 @@ impl ServiceInfo {
                 why: view.scaled.as_ref().map(|scaled| scaled.why.clone()),
                 unmeasured: view.unmeasured.clone(),
             }),
-            spec: with_spec.then(|| super::spec::compose(&view.spec)),
+            spec: with_spec.then(|| to_compose::service(&view.spec)),
         }
     }
 }

@@ -30,3 +30,4 @@ pub mod subnet;
 pub mod subnet6;
 pub mod task;
 pub mod time;
+pub mod to_compose;

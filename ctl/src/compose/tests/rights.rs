@@ -1,5 +1,7 @@
 //! Privileges, kernel settings and resource limits.
 
+use roster_model::to_compose;
+
 use super::*;
 
 #[test]
@@ -148,7 +150,7 @@ fn what_is_printed_of_a_container_reads_back_as_the_same() {
          device_write_bps: [{path: /dev/a, rate: 5}]}",
     );
     let own = [("shop_default".parse().expect("a name"), NetworkSpec::default())].into();
-    let text = crate::render::spec::file("shop", [("web", &written)], &[], &own).to_string();
+    let text = to_compose::file("shop", [("web", &written)], &[], &own).to_string();
     let (stack, _) = read_with(&text, &[]).unwrap_or_else(|problems| panic!("{text}\n{problems}"));
     assert_eq!(stack.services.into_values().next(), Some(written));
 }

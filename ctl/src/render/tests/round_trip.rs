@@ -7,6 +7,7 @@ use roster_model::{
     report::VolumeView,
     seccomp::Profile,
     spec::{FileSystem, Mount, Seccomp, StackSpec, VolumeSpec},
+    to_compose,
 };
 
 use super::*;
@@ -51,7 +52,8 @@ fn a_printed_file_reads_back_as_the_same_stack() {
     }
     let volumes = volumes_of(&mut stack);
     let services = stack.services.iter().map(|(name, service)| (name.as_str(), service));
-    let text = Format::Yaml.document(&spec::file(stack.name.as_str(), services, &volumes, &stack.networks)).unwrap();
+    let text =
+        Format::Yaml.document(&to_compose::file(stack.name.as_str(), services, &volumes, &stack.networks)).unwrap();
     std::fs::write(&again, &text).unwrap();
     let read = crate::compose::load(&[&again], &options).unwrap_or_else(|problems| panic!("{problems}\n{text}"));
     assert_eq!((&read.stack, read.warnings), (&stack, vec![]), "{text}");
