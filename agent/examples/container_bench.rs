@@ -13,7 +13,7 @@ use std::{
 };
 
 use oci_spec::image::{ImageConfiguration, ImageConfigurationBuilder, RootFsBuilder};
-use roster_agent::runtime::linux::{
+use roster_agent_containers::linux::{
     bundle::Network,
     containers::{Containers, ContainersConfig, RootImage},
 };

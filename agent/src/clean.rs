@@ -11,24 +11,21 @@ use std::{
 
 use futures::{StreamExt, stream};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
-use roster_util::error::Chain;
-use tracing::info;
-
-use crate::{
-    network,
-    runtime::{
-        Runtime,
-        linux::{disk, trash},
-    },
+use roster_agent_containers::{
+    Runtime,
+    linux::{disk, trash},
     secrets,
 };
+use roster_util::error::Chain;
+use tracing::info;
 
 /// Number of containers removed concurrently.
 const MAX_CONCURRENT_REMOVALS: usize = 16;
 /// The entries that the agent owns in its data directory (`RUN`: in its run directory). Nothing else there is deleted.
 const DATA: [&str; 11] =
     ["images", "builds", "containers", "disks", "kept", "logs", "base", "trash", "ledger", "identity", "sources"];
-const RUN: [&str; 9] = ["tasks", "builds", "trash", "netns", "volumes", "files", "lease", "lock", network::KEY_FILE];
+const RUN: [&str; 9] =
+    ["tasks", "builds", "trash", "netns", "volumes", "files", "lease", "lock", roster_agent_network::KEY_FILE];
 /// Attempts per deletion, because another thread of this process may be deleting in the same directory.
 const DELETE_ATTEMPTS: u32 = 5;
 
@@ -137,7 +134,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::runtime::memory::{self, MemoryRuntime};
+    use crate::tests::memory::{self, MemoryRuntime};
 
     #[tokio::test]
     async fn everything_is_removed() {
@@ -280,7 +277,7 @@ mod tests {
         }
         fs::write(run.join("lock"), "").unwrap();
         // Only there where the kernel can encrypt.
-        fs::write(run.join(network::KEY_FILE), "").unwrap();
+        fs::write(run.join(roster_agent_network::KEY_FILE), "").unwrap();
         fs::write(data.join("precious"), "").unwrap();
         let mut left = Leftovers::default();
         directories(&run, &data, false, &mut left);

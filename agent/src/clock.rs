@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use roster_model::time::Timestamp;
-pub use roster_shim::clock::BootTime;
-pub(crate) use roster_shim::clock::now;
+use roster_shim::clock::BootTime;
+use roster_shim::clock::now;
 
 /// Timers stop while the host is suspended, so a long wait rechecks the clock at this interval.
 const MAX_SLEEP: Duration = Duration::from_secs(10);
@@ -41,9 +41,4 @@ pub(crate) async fn sleep_until(moment: Option<BootTime>) {
         }
         tokio::time::sleep(left.min(MAX_SLEEP)).await;
     }
-}
-
-/// The boot time at which the wall clock will show `moment`, unless the clock is set before then.
-pub(crate) fn boot_time_of(moment: Timestamp) -> BootTime {
-    BootTime::now().plus(moment.since(now()))
 }

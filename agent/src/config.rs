@@ -10,6 +10,9 @@ use std::{
 };
 
 use clap::{Args, Parser, Subcommand};
+use roster_agent_containers::{cdi::Cdi, linux::containers::kept::KEPT, secrets::Files};
+use roster_agent_image::{Mirror, Registry};
+use roster_agent_network::{Network, Subnet, Warnings};
 use roster_model::{
     id::{InvalidId, NodeId},
     remote::TunnelKey,
@@ -21,12 +24,7 @@ use tokio::sync::watch;
 
 use crate::{
     capacity::{self, CapacityError},
-    cdi::Cdi,
-    image::{Mirror, Registry},
     membership,
-    network::{Network, Subnet, Warnings},
-    runtime::linux::containers::kept::KEPT,
-    secrets::Files,
     telemetry::LogFormat,
 };
 

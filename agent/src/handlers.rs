@@ -21,6 +21,18 @@ use std::{
 
 use bytes::Bytes;
 use futures::StreamExt;
+use roster_agent_builder::{BuildInput, Builder, BuilderError};
+use roster_agent_containers::{
+    Runtime,
+    linux::{
+        LinuxRuntime, Seen,
+        live::{LiveError, LiveInput, LiveOutput},
+        logs::{LogError, LogQuery, read_logs},
+    },
+};
+use roster_agent_image::{
+    Archive, ErrorKind, Found, Image, ImageError, ImageStore, PeerReachability, PeerSource, Wanted, is_same_reference,
+};
 use roster_archive::TreeError;
 use roster_model::{
     id::{NodeId, TaskId},
@@ -32,6 +44,7 @@ use roster_proto::wire::{
     volume_request,
 };
 use roster_runtime::error::StartError;
+use roster_shim::clock::boot_time_of;
 use roster_util::error::Chain;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::{io::StreamReader, sync::CancellationToken};
@@ -39,19 +52,9 @@ use tonic::transport::Channel;
 
 use self::faults::Faults;
 use crate::{
-    build::{BuildInput, Builder},
     clock,
-    image::{ErrorKind, Found, Image, ImageError, ImageStore, PeerReachability, PeerSource, Wanted, is_same_reference},
     membership::Membership,
-    runtime::{
-        Runtime,
-        linux::{
-            LinuxRuntime, Seen,
-            live::{LiveError, LiveInput, LiveOutput},
-            logs::{LogError, LogQuery, read_logs},
-        },
-    },
-    session::{Archive, Failure, Handlers},
+    session::{Failure, Handlers},
 };
 
 #[derive(Debug)]
@@ -71,7 +74,7 @@ impl Handlers for HostHandlers {
         let elsewhere = controller.map(|controller| PeerSource {
             node: self.node.clone(),
             controller,
-            membership: self.membership.clone(),
+            identity: self.membership.clone(),
             reach: self.reach.clone(),
         });
         self.images.set_peer_source(elsewhere);
@@ -105,7 +108,7 @@ impl Handlers for HostHandlers {
             tokio::select! {
                 // A container that the runtime no longer knows has also exited.
                 _ = self.runtime.ended(task) => {}
-                () = clock::sleep_until(query.until.map(clock::boot_time_of)) => {}
+                () = clock::sleep_until(query.until.map(boot_time_of)) => {}
             }
             stop.cancel();
             std::future::pending::<()>().await;
@@ -157,7 +160,7 @@ impl Handlers for HostHandlers {
         input: BuildInput,
         events: mpsc::Sender<wire::BuildEvent>,
     ) -> Result<(), Failure> {
-        self.builder.build(order, input, events).await
+        Ok(self.builder.build(order, input, events).await?)
     }
 
     async fn faults(&self, order: fault_order::Order) -> Result<wire::FaultAnswer, Failure> {
@@ -328,6 +331,15 @@ impl HostHandlers {
 
     fn told(&self, images: &[Image]) -> Vec<ImageInfo> {
         images.iter().map(|image| image.info(&self.node)).collect()
+    }
+}
+
+impl From<BuilderError> for Failure {
+    fn from(error: BuilderError) -> Self {
+        match error {
+            BuilderError::Prune(_) => Self::Unavailable(error.to_string()),
+            BuilderError::Images(error) => error.into(),
+        }
     }
 }
 

@@ -7,16 +7,14 @@ pub mod verdict;
 
 use std::{sync::Arc, time::Duration};
 
+use roster_agent_containers::{Probed, Runtime};
 use roster_model::{id::TaskId, task::Health};
+use roster_shim::clock::BootTime;
 use tokio::sync::mpsc;
 
 pub use self::verdict::{Check, resolve};
 use self::verdict::{OUTPUT_LIMIT, ProbeResult, Verdict};
-use crate::{
-    clock::BootTime,
-    metrics::Metrics,
-    runtime::{Probed, Runtime},
-};
+use crate::metrics::Metrics;
 
 /// A container's health changed, or its probes began to fail or to pass again.
 #[derive(Clone, Debug, PartialEq)]

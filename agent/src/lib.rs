@@ -1,26 +1,19 @@
 //! Roster's agent: makes one host's kernel match the node's assignment set.
 //!
 //! [`session`] receives the desired assignment set, [`ledger`] persists it, and [`reconcile`] compares it with the
-//! kernel's state and applies the difference through [`runtime`]. [`health`] runs probes and [`status`] reports task
-//! status. [`membership`] tracks which cluster the node belongs to. [`image`] and [`network`] support the real runtime.
+//! kernel's state and applies the difference through [`roster_agent_containers`]. [`health`] runs probes and [`status`] reports task
+//! status. [`membership`] tracks which cluster the node belongs to. [`roster_agent_image`] and [`roster_agent_network`] support the real runtime.
 
-pub mod build;
 pub mod capacity;
-pub mod cdi;
 pub mod clean;
 pub mod clock;
 pub mod config;
 pub mod handlers;
 pub mod health;
-pub mod image;
-mod layers;
 pub mod ledger;
 pub mod membership;
 pub mod metrics;
-pub mod network;
 pub mod reconcile;
-pub mod runtime;
-pub mod secrets;
 pub mod session;
 pub mod shutdown;
 pub mod status;
@@ -32,6 +25,7 @@ use std::{
     time::Instant,
 };
 
+use roster_agent_containers::Runtime;
 use roster_model::{id::Version, remote::Remote};
 use roster_util::error::Chain;
 use tokio::sync::watch;
@@ -45,7 +39,6 @@ use crate::{
     membership::Membership,
     metrics::{Metrics, MetricsError},
     reconcile::{Parts, Reconciler, Settled, Wanted},
-    runtime::Runtime,
     session::{Handlers, Sessions},
     status::StatusQueue,
 };

@@ -18,22 +18,24 @@ use nix::{
     unistd::geteuid,
 };
 use roster_agent::{
-    build::{self, Builder},
-    cdi::Cdi,
     clean::{self, Leftovers},
     config::{Cli, Command, Flags},
     handlers::{HostHandlers, faults::Faults},
-    image::{ImageStore, PeerReachability, RegistryCaError, RegistryConfig},
     ledger,
     membership::Membership,
-    network::{Network, NetworkConfig, dns},
-    runtime::linux::{
+    shutdown, telemetry,
+};
+use roster_agent_builder::Builder;
+use roster_agent_containers::{
+    cdi::Cdi,
+    linux::{
         LinuxConfig, LinuxRuntime,
         containers::{ContainersConfig, kept::layers_in_use},
         shim_beside,
     },
-    shutdown, telemetry,
 };
+use roster_agent_image::{ImageStore, PeerReachability, RegistryCaError, RegistryConfig};
+use roster_agent_network::{Network, NetworkConfig, dns};
 use roster_runtime::cgroup::Hierarchies;
 use roster_util::error::Chain;
 use tokio::signal::unix::{SignalKind, signal};
@@ -175,7 +177,7 @@ async fn sweep(flags: &Flags, purge: bool, stop_only: bool, grace: Option<Durati
     left.note("remove the builds' containers", host.builder.clear().await.map_err(StartError::Builds));
     left.note("remove the network", host.network.remove().await);
     // Remove the parent cgroups, including any strays in them.
-    for parent in [flags.cgroup_parent.clone(), build::cgroup_parent(&flags.cgroup_parent)] {
+    for parent in [flags.cgroup_parent.clone(), roster_agent_builder::cgroup_parent(&flags.cgroup_parent)] {
         let parent = Path::new("/").join(parent.trim_matches('/'));
         left.note("remove the cgroup", Hierarchies::open()?.dirs(&parent)?.remove());
     }

@@ -12,8 +12,10 @@ use std::{
     time::Duration,
 };
 
+use roster_agent_image::IdentitySource;
 use roster_model::id::NodeId;
 use roster_proto::wire;
+use roster_shim::clock;
 use roster_tls::{Der, EnrollError, Identity, IdentityDir, IdentityError, TlsError, client_config, fingerprint, renew};
 use roster_util::error::Chain;
 use rustls::ClientConfig;
@@ -21,7 +23,7 @@ use tokio::sync::Notify;
 use tonic::transport::Channel;
 use tracing::{info, warn};
 
-use crate::{clock, reconcile::backoff::Backoff};
+use crate::reconcile::backoff::Backoff;
 
 /// Backoff between renewal attempts, for which a third of the certificate's lifetime remains.
 const RENEWAL_RETRY: Backoff = Backoff { base: Duration::from_secs(1), cap: Duration::from_secs(60) };
@@ -77,6 +79,12 @@ struct Stamp {
 /// The location of the agent's identity within its data directory.
 pub fn directory(data_dir: &Path) -> IdentityDir {
     IdentityDir(data_dir.join("identity"))
+}
+
+impl IdentitySource for Membership {
+    fn current(&self) -> io::Result<Option<Identity>> {
+        Ok(self.look().map_err(io::Error::other)?.map(|member| member.identity.clone()))
+    }
 }
 
 impl Membership {

@@ -31,6 +31,7 @@ use std::{
     time::Duration,
 };
 
+use roster_agent_containers::{Ended, Observed, Phase, Runtime, RuntimeError};
 use roster_model::{
     assignment::{Assignment, AssignmentSet},
     id::{TaskId, Version},
@@ -38,6 +39,7 @@ use roster_model::{
     task::{Health, TaskStatus},
     time::Timestamp,
 };
+use roster_shim::clock::BootTime;
 use roster_util::error::Chain;
 use tokio::{
     sync::{mpsc, watch},
@@ -58,11 +60,10 @@ use self::{
     timings::TaskTimings,
 };
 use crate::{
-    clock::{self, BootTime, Moment},
+    clock::{self, Moment},
     health::Change,
     ledger::{Journal, LedgerError, SetFile},
     metrics::Metrics,
-    runtime::{Ended, Observed, Phase, Runtime, RuntimeError},
     status::StatusQueue,
 };
 

@@ -29,6 +29,9 @@ use std::{
 };
 
 use rand::seq::SliceRandom;
+use roster_agent_containers::{cdi::Cdi, secrets::Files};
+pub use roster_agent_image::Archive;
+use roster_agent_network::{Subnet, Warnings, host};
 use roster_model::{
     assignment::DiffMismatch,
     id::{NodeId, Version},
@@ -42,6 +45,7 @@ use roster_proto::{
     convert::ConvertError,
     wire::{self, controller_message, dispatch_client::DispatchClient},
 };
+use roster_shim::clock::BootTime;
 use roster_util::error::Chain;
 use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
@@ -57,17 +61,12 @@ use self::{
 };
 pub use self::{
     duplicate::Duplicates,
-    handlers::{Archive, Failure, Handlers},
+    handlers::{Failure, Handlers},
 };
 use crate::{
-    capacity,
-    cdi::Cdi,
-    clock::BootTime,
     membership::{Member, Membership},
     metrics::Metrics,
-    network::{Subnet, Warnings},
     reconcile::{Settled, Wanted, backoff::Backoff},
-    secrets::Files,
     status::StatusQueue,
 };
 
@@ -312,7 +311,7 @@ impl<S: Handlers> Sessions<S> {
 
     fn description(&self) -> NodeDescription {
         let mut description = self.description.clone();
-        match capacity::addresses(&self.bridge) {
+        match host::addresses(&self.bridge) {
             Ok(addresses) => description.addresses = addresses,
             Err(error) => warn!("{error}; reporting the previous addresses to the controllers"),
         }
@@ -322,8 +321,8 @@ impl<S: Handlers> Sessions<S> {
 
     fn changing(&self) -> Changing {
         let unknown = |error| warn!("{error}; networks may collide with this host's");
-        let claims = capacity::claims(&self.bridge, self.subnet).map_err(unknown).unwrap_or_default();
-        let routes6 = capacity::routes6(&self.bridge).map_err(unknown).unwrap_or_default();
+        let claims = host::claims(&self.bridge, self.subnet).map_err(unknown).unwrap_or_default();
+        let routes6 = host::routes6(&self.bridge).map_err(unknown).unwrap_or_default();
         let found = self.cdi.look();
         let mut warnings = [self.obstacles.borrow().as_slice(), &found.problems].concat();
         warnings.extend(self.address_warning());

@@ -4,16 +4,14 @@
 use std::time::Duration;
 
 use futures::{StreamExt, stream::FuturesUnordered};
+use roster_agent_containers::{Phase, Runtime};
 use roster_model::{
     assignment::{Assignment, AssignmentSet},
     id::TaskId,
     spec::STOP_GRACE_PERIOD,
 };
 
-use crate::{
-    clean::Leftovers,
-    runtime::{Phase, Runtime},
-};
+use crate::clean::Leftovers;
 
 /// Stops and removes the running containers and returns their number. `grace` overrides their own grace periods.
 ///
@@ -71,7 +69,7 @@ mod tests {
     use roster_model::{id::Slot, spec::TaskSpec, task::Desired};
 
     use super::*;
-    use crate::runtime::memory::MemoryRuntime;
+    use crate::tests::memory::MemoryRuntime;
 
     /// Returns the runtime calls that stop these services, each given as name, command and dependencies.
     async fn stopped(services: &[(&str, &str, &[&str])]) -> Vec<String> {

@@ -18,9 +18,10 @@ use roster_model::{
     task::{TaskReport, TaskStatus},
 };
 use roster_proto::wire;
+use roster_shim::clock::BootTime;
 use tokio::sync::Notify;
 
-use crate::{clock::BootTime, reconcile::Times};
+use crate::reconcile::Times;
 
 /// Maximum number of unacknowledged batches. More than one, so that a status need not wait for the controller's disk.
 const UNACKNOWLEDGED_BATCHES: usize = 8;

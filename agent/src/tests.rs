@@ -6,12 +6,14 @@ mod describing;
 mod following;
 mod leases;
 mod lifecycle;
+pub(crate) mod memory;
 mod pauses;
 mod requests;
 mod restarts;
 
 use std::{path::Path, sync::Arc, time::Duration};
 
+use roster_agent_containers::secrets::Files;
 use roster_model::{
     assignment::{Assignment, AssignmentSet, PublishedPort},
     id::{NodeId, Slot, TaskId, Version},
@@ -21,13 +23,11 @@ use roster_model::{
 use tokio::{sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-use self::controller::Controller;
-use crate::{
-    config::Config,
-    run,
-    runtime::memory::{MemoryRuntime, MemoryServices},
-    secrets::Files,
+use self::{
+    controller::Controller,
+    memory::{MemoryRuntime, MemoryServices},
 };
+use crate::{config::Config, run};
 
 pub(crate) fn id(name: &str) -> TaskId {
     TaskId::new(name).unwrap()
@@ -36,12 +36,6 @@ pub(crate) fn id(name: &str) -> TaskId {
 /// The identity of a node with this name that has joined some cluster.
 pub(crate) fn certified(node: &str) -> roster_tls::Identity {
     cluster::identity(&cluster::authority(), roster_tls::Role::Agent, node, Duration::ZERO)
-}
-
-/// The identities of several nodes in one cluster.
-pub(crate) fn certified_together<const N: usize>(nodes: [&str; N]) -> [roster_tls::Identity; N] {
-    let authority = cluster::authority();
-    nodes.map(|node| cluster::identity(&authority, roster_tls::Role::Agent, node, Duration::ZERO))
 }
 
 /// A test's directory, host and controller, which outlive the agents.

@@ -11,8 +11,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use roster_controller::raft::{Alone, Machine, ProposeError, Store, StoreConfig, Undecodable};
-use roster_model::id::Version;
+use roster_controller_raft::{Alone, ProposeError, Store, StoreConfig};
+use roster_model::{
+    id::Version,
+    machine::{Machine, Undecodable},
+};
 use tokio_util::sync::CancellationToken;
 
 /// Roughly the size of a batch of status reports.

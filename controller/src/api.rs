@@ -31,6 +31,7 @@ mod watch;
 
 use std::{collections::BTreeMap, future::Future, ops::RangeInclusive, sync::Arc, time::Duration};
 
+use roster_controller_core::state::{ClusterState, MAX_NODE_LABELS, command::Command};
 use roster_model::{
     id::{NodeId, ServiceId, StackName, Version},
     spec::StackSpec,
@@ -51,8 +52,7 @@ use crate::{
     dispatch::{RouteAcks, broker::Broker},
     forward::{Origin, request_id},
     leader::incidents::Incidents,
-    state::{ClusterState, MAX_NODE_LABELS, command::Command},
-    status::{invalid_id, malformed, retry_safe},
+    status::{invalid_id, malformed, not_read, retry_safe},
     vault::Vault,
 };
 
@@ -244,7 +244,7 @@ impl Control for Api {
         let state = read(&self.cluster, &request).await?;
         let mut settling = placement::settling(&state, &self.cluster.clock(&state));
         Ok(self.stream(async move |replies| {
-            let (mut brake, mut faults) = (state.brake.as_ref().map(Into::into), faults::told(&state));
+            let (mut brake, mut faults) = (state.brake.as_ref().map(cluster::brake_to_wire), faults::told(&state));
             let nodes = state.nodes.values().map(|node| wire::Node::from(node.as_ref().clone()));
             let answers = Pages::of(nodes).map(|nodes| {
                 let loads = nodes.iter().filter_map(|node| NodeId::new(node.id.as_str()).ok());
@@ -396,7 +396,7 @@ impl Api {
 
 /// The state to serve a read from: linearizable, unless the caller accepts a stale read.
 pub(crate) async fn read<T>(cluster: &Cluster, request: &Request<T>) -> Result<Arc<ClusterState>, Status> {
-    if is_stale(request)? { Ok(cluster.read()) } else { Ok(cluster.read_linearizable().await?) }
+    if is_stale(request)? { Ok(cluster.read()) } else { cluster.read_linearizable().await.map_err(not_read) }
 }
 
 pub(crate) fn is_stale<T>(request: &Request<T>) -> Result<bool, Status> {

@@ -28,6 +28,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use http::{HeaderMap, Request, Response};
+use roster_controller_core::state::{ClusterState, Holder, UserRole};
 use roster_model::time::Timestamp;
 use roster_proto::call;
 use roster_tls::{Certificate, Role};
@@ -47,7 +48,6 @@ use self::{
 use crate::{
     forward::{Origin, ROOT},
     identity::holder,
-    state::{ClusterState, Holder, UserRole},
 };
 
 const ANONYMOUS: &str = "stranger";

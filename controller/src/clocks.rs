@@ -5,10 +5,9 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
+use roster_controller_core::{plan::Clock, state::ClusterState};
 use roster_model::time::Timestamp;
 use tokio::sync::watch;
-
-use crate::{plan::Clock, state::ClusterState};
 
 /// How far the wall clock may drift from the monotonic clock before it counts as stepped. Within this, a timestamp that
 /// is reported twice stays the same.

@@ -7,22 +7,21 @@ use std::{
     time::{Instant, SystemTime},
 };
 
+use roster_controller_core::{
+    plan::Clock,
+    state::{
+        ClusterState,
+        command::{Command, Entry, Outcome, Refusal},
+    },
+};
+use roster_controller_raft::{Leadership, MemberChange, MembersError, ProposeError, RaftStatus, ReadError, Store};
 use roster_model::{
     id::{PeerId, Version},
     time::Timestamp,
 };
 use tokio::sync::watch;
 
-use crate::{
-    clocks::Clocks,
-    metrics::Metrics,
-    plan::Clock,
-    raft::{Leadership, Machine, MemberChange, MembersError, ProposeError, RaftStatus, ReadError, Store, Undecodable},
-    state::{
-        Applied, ClusterState,
-        command::{Command, Entry, Outcome, Refusal},
-    },
-};
+use crate::{clocks::Clocks, metrics::Metrics};
 
 /// Clones share everything.
 #[derive(Clone, Debug)]
@@ -130,27 +129,5 @@ impl Cluster {
             Outcome::Applied | Outcome::Unchanged => Ok(Changed { version: applied.version }),
             Outcome::Refused(refusal) => Err(refusal.into()),
         }
-    }
-}
-
-impl Machine for ClusterState {
-    type Command = Entry;
-    type Output = Applied;
-
-    fn encode_command(command: &Entry) -> Vec<u8> {
-        command.encode()
-    }
-
-    fn apply(&mut self, version: Version, command: &[u8]) -> Result<Applied, Undecodable> {
-        let entry = Entry::decode(command).map_err(Undecodable::new)?;
-        Ok(self.apply(version, &entry))
-    }
-
-    fn encode(&self) -> Vec<u8> {
-        self.encode()
-    }
-
-    fn decode(snapshot: &[u8]) -> Result<Self, Undecodable> {
-        Self::decode(snapshot).map_err(Undecodable::new)
     }
 }

@@ -3,11 +3,9 @@
 use std::{net::SocketAddr, ops::RangeInclusive, path::PathBuf, str::FromStr, time::Duration};
 
 use clap::{Args, Parser, ValueEnum};
+use roster_controller_core::protocol::PROTOCOLS;
 
-use crate::{
-    data_dir::{DataDirectory, Step},
-    protocol::PROTOCOLS,
-};
+use crate::data_dir::{DataDirectory, Step};
 
 /// A node is Down after this many heartbeat periods without a message.
 pub const MISSED_HEARTBEATS: u32 = 3;

@@ -6,6 +6,7 @@
 
 use roster_proto::wire;
 use roster_tls::{EnrollError, SignError};
+use roster_util::error::chain;
 use tonic::{Code, Status};
 
 use crate::{
@@ -15,10 +16,8 @@ use crate::{
     identity::IssueError,
     local::{BootstrapError, LocalError},
     peers::IncomingError,
-    raft::{MembersError, ProposeError, ReadError, StepError},
     renewal::RotateError,
-    state::command::Refusal,
-    status::{chain, retry_safe, retry_same_id},
+    status::{not_proposed, not_read, refused, retry_safe},
     vault::VaultError,
 };
 
@@ -26,7 +25,7 @@ impl From<VaultError> for Status {
     fn from(error: VaultError) -> Self {
         match error {
             VaultError::Change(error) => error.into(),
-            VaultError::Read(error) => error.into(),
+            VaultError::Read(error) => not_read(error),
             VaultError::NoKey(_) | VaultError::TooFew { .. } | VaultError::Stopping => retry_safe(chain(&error)),
             VaultError::Home(_) | VaultError::Damaged(_) | VaultError::Sealed(_) => Status::data_loss(chain(&error)),
             VaultError::Cipher => Status::internal(chain(&error)),
@@ -37,117 +36,9 @@ impl From<VaultError> for Status {
 impl From<ChangeError> for Status {
     fn from(error: ChangeError) -> Self {
         match error {
-            ChangeError::Refused(refusal) => refusal.into(),
-            ChangeError::Propose(error) => error.into(),
+            ChangeError::Refused(refusal) => refused(refusal),
+            ChangeError::Propose(error) => not_proposed(error),
         }
-    }
-}
-
-impl From<Refusal> for Status {
-    fn from(refusal: Refusal) -> Self {
-        let code = match refusal {
-            Refusal::Stale { .. } => Code::Aborted,
-            Refusal::NoSuchStack(_) | Refusal::NoSuchService(_) | Refusal::NoSuchNode(_) => Code::NotFound,
-            Refusal::NoSuchLabel { .. } | Refusal::NoSuchTask(_) => Code::NotFound,
-            Refusal::NoSuchNetwork(_) | Refusal::NoSuchVolume(_) | Refusal::NoSuchFile(_) => Code::NotFound,
-            Refusal::NoSuchController(_) | Refusal::NoSuchToken(_) | Refusal::NoSuchUser(_) => Code::NotFound,
-            Refusal::GlobalService(_)
-            | Refusal::Autoscaled { .. }
-            | Refusal::OnSchedule(_)
-            | Refusal::Singleton(..)
-            | Refusal::BeingRemoved(_)
-            | Refusal::OneOff(_)
-            | Refusal::Held(_)
-            | Refusal::NothingToUndo(_)
-            | Refusal::CannotUndo { .. }
-            | Refusal::Replaced { .. }
-            | Refusal::PausedSingleton(_)
-            | Refusal::PortTaken { .. }
-            | Refusal::NodeBusy { .. }
-            | Refusal::OnlyCopy { .. }
-            | Refusal::UnknownNetwork { .. }
-            | Refusal::NetworkOfAnother { .. }
-            | Refusal::NetworkInUse { .. }
-            | Refusal::AddressTaken { .. }
-            | Refusal::SubnetTaken { .. }
-            | Refusal::NotFenced { .. }
-            | Refusal::NodeAnswers(_)
-            | Refusal::OtherVolume(_)
-            | Refusal::VolumeBeingRemoved(_)
-            | Refusal::VolumeInUse { .. }
-            | Refusal::UnknownFile { .. }
-            | Refusal::FileOfAnother { .. }
-            | Refusal::FileInUse { .. }
-            | Refusal::AlreadyInitialised(_)
-            | Refusal::NotInitialised
-            | Refusal::LastVoter => Code::FailedPrecondition,
-            Refusal::ControllerExists { .. }
-            | Refusal::VolumeExists(_)
-            | Refusal::FileExists(_)
-            | Refusal::TokenExists(_)
-            | Refusal::NameTaken(_)
-            | Refusal::NetworkExists(_)
-            | Refusal::ServiceExists(_) => Code::AlreadyExists,
-            Refusal::InvalidLabel { .. }
-            | Refusal::OutOfRange { .. }
-            | Refusal::AddressOutside { .. }
-            | Refusal::NoAuthority => Code::InvalidArgument,
-            Refusal::UnknownToken | Refusal::TokenExpired { .. } | Refusal::TokenUsedUp(_) | Refusal::Removed(_) => {
-                Code::Unauthenticated
-            }
-            Refusal::NoFreePort { .. } | Refusal::NoFreeSubnet(_) | Refusal::Limit(_) => Code::ResourceExhausted,
-        };
-        Status::new(code, refusal.to_string())
-    }
-}
-
-impl From<ProposeError> for Status {
-    fn from(error: ProposeError) -> Self {
-        let words = chain(&error);
-        match error {
-            ProposeError::TooLarge { .. } => Status::resource_exhausted(words),
-            ProposeError::NotLeader { .. } => retry_safe(words),
-            ProposeError::LeadershipLost { .. } | ProposeError::ShuttingDown | ProposeError::Failed(_) => {
-                retry_same_id(words)
-            }
-        }
-    }
-}
-
-impl From<ReadError> for Status {
-    fn from(error: ReadError) -> Self {
-        retry_safe(chain(&error))
-    }
-}
-
-impl From<MembersError> for Status {
-    fn from(error: MembersError) -> Self {
-        let words = chain(&error);
-        match error {
-            MembersError::NotLeader { .. } => retry_safe(words),
-            MembersError::Lost { .. }
-            | MembersError::NotTaken { .. }
-            | MembersError::ShuttingDown
-            | MembersError::Failed(_) => retry_same_id(words),
-            MembersError::UnderWay => Status::aborted(words),
-            MembersError::Unknown { .. } => Status::not_found(words),
-            MembersError::Twice { .. } => Status::invalid_argument(words),
-            MembersError::AlreadySo { .. }
-            | MembersError::NotCaughtUp { .. }
-            | MembersError::LosesQuorum { .. }
-            | MembersError::Unreachable { .. } => Status::failed_precondition(words),
-        }
-    }
-}
-
-impl From<StepError> for Status {
-    fn from(error: StepError) -> Self {
-        let code = match error {
-            StepError::Malformed(_) => Code::InvalidArgument,
-            StepError::NotForUs { .. } | StepError::Undecodable(_) => Code::FailedPrecondition,
-            StepError::Ended => Code::Unavailable,
-        };
-        Status::new(code, chain(&error))
     }
 }
 

@@ -27,11 +27,13 @@ use std::{
 
 use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response};
+use roster_controller_raft::{Leadership, NO_LEADER};
 use roster_model::time::Timestamp;
 use roster_proto::{
     call::{self, Kind},
     retry::{Replay, RetryPolicy},
 };
+use roster_util::error::chain;
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout_at},
@@ -40,10 +42,7 @@ use tonic::{Status, body::Body};
 use tower::{Layer, Service, ServiceExt};
 
 pub use self::peers::{Peers, Unreachable};
-use crate::{
-    raft::{Leadership, NO_LEADER},
-    status::{chain, retry_elsewhere, retry_safe, retry_same_id},
-};
+use crate::status::{retry_elsewhere, retry_safe, retry_same_id};
 
 /// How long a call waits for a leader: one or two elections.
 pub const LEADER_TIMEOUT: Duration = Duration::from_millis(2_500);

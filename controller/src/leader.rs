@@ -2,7 +2,7 @@
 //!
 //! Level-triggered: a state change, a wake-up time from the last plan, or gaining leadership only wakes the loop, which
 //! then plans against the whole state. While a plan is being persisted, changes accumulate and the next pass sees them
-//! all. Nothing runs when idle. Not here: the decisions, which are in [`crate::plan`].
+//! all. Nothing runs when idle. Not here: the decisions, which are in [`roster_controller_core::plan`].
 
 pub mod autoscale;
 pub mod data;
@@ -19,18 +19,20 @@ use std::{
     time::{Duration, Instant},
 };
 
+use roster_controller_core::{
+    plan::PlanCache,
+    state::{
+        ClusterState,
+        command::{Command, Refusal},
+    },
+};
+use roster_controller_raft::Leadership;
+use roster_util::error::chain;
 use tokio::sync::watch;
 
 use crate::{
     cluster::{ChangeError, Cluster},
     metrics::Metrics,
-    plan::PlanCache,
-    raft::Leadership,
-    state::{
-        ClusterState,
-        command::{Command, Refusal},
-    },
-    status::chain,
 };
 
 /// Backoff after a failed pass: the initial and the maximum delay.

@@ -1,7 +1,7 @@
 //! Roster's controller.
 //!
 //! Pure modules: [`state`] (desired and reported state, and how commands change it) and [`plan`] (what to do about the
-//! difference). Modules with side effects: [`raft`] (the replicated log under the state), [`cluster`] (the handle on
+//! difference). Modules with side effects: [`roster_controller_raft`] (the replicated log under the state), [`cluster`] (the handle on
 //! it), [`leader`] (the loop that plans and proposes), [`dispatch`] (agents' sessions), [`api`] (users' requests), and
 //! the listeners ([`listen`], [`serve`], `scrape`). These depend on the pure modules, never the reverse.
 //!
@@ -48,13 +48,9 @@ pub mod listen;
 mod local;
 pub mod metrics;
 pub mod peers;
-pub mod plan;
-pub mod protocol;
-pub mod raft;
 mod renewal;
 mod scrape;
 pub mod serve;
-pub mod state;
 pub mod status;
 mod survey;
 pub mod telemetry;
@@ -62,7 +58,10 @@ mod vault;
 
 use std::{os::unix::fs::DirBuilderExt, sync::Arc, time::Duration};
 
+use roster_controller_core::state::ClusterState;
+use roster_controller_raft::{Alone, Begin, Fault, OpenError, Store, StoreConfig, StoreTask};
 use roster_model::id::PeerId;
+use roster_util::error;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -83,9 +82,7 @@ use self::{
     local::{Local, LocalRole, RestartSignal},
     metrics::Metrics,
     peers::{LocalPeer, Peers},
-    raft::{Alone, Begin, Fault, OpenError, Store, StoreConfig, StoreTask},
     serve::{Middleware, ServeError, Services},
-    state::ClusterState,
     vault::{KeyFiles, Vault},
 };
 pub use self::{data_dir::Step, listen::Listeners};
@@ -269,7 +266,7 @@ async fn hand_over(cluster: &Cluster) {
     let Some(next) = status.successor().filter(|_| status.leader == Some(status.id)) else { return };
     match tokio::time::timeout(TRANSFER_TIMEOUT, cluster.transfer_leadership(next)).await {
         Ok(Ok(())) => tracing::info!(%next, "transferred leadership"),
-        Ok(Err(error)) => tracing::warn!(%next, error = status::chain(&error), "could not transfer leadership"),
+        Ok(Err(error)) => tracing::warn!(%next, error = error::chain(&error), "could not transfer leadership"),
         Err(_) => tracing::warn!(%next, "the leadership transfer timed out"),
     }
 }
@@ -449,7 +446,7 @@ async fn close(servers: &mut JoinSet<Result<(), RunError>>) {
     let closed = tokio::time::timeout(SHUTDOWN_TIMEOUT, async {
         while let Some(ended) = servers.join_next().await {
             if let Ok(Err(error)) = ended {
-                tracing::warn!(error = status::chain(&error), "a server did not shut down cleanly");
+                tracing::warn!(error = error::chain(&error), "a server did not shut down cleanly");
             }
         }
     });

@@ -17,6 +17,8 @@ mod restore;
 
 use std::{sync::Arc, time::Duration};
 
+use roster_controller_core::state::ClusterState;
+use roster_controller_raft::{Alone, Begin, Store, StoreConfig, StoreTask};
 use roster_model::id::ControllerName;
 use roster_proto::wire::{self, local_server};
 use tokio::sync::Mutex;
@@ -29,15 +31,7 @@ pub(crate) use self::{
     error::LocalError,
     restart_signal::RestartSignal,
 };
-use crate::{
-    cluster::Cluster,
-    config::Config,
-    data_dir::DataDirectory,
-    metrics::Metrics,
-    peers::Peers,
-    raft::{Alone, Begin, Store, StoreConfig, StoreTask},
-    state::ClusterState,
-};
+use crate::{cluster::Cluster, config::Config, data_dir::DataDirectory, metrics::Metrics, peers::Peers};
 
 /// The controller's role while the service is running.
 #[derive(Clone, Debug)]

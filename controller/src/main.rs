@@ -7,7 +7,8 @@ use nix::sys::{
     prctl,
     resource::{Resource, getrlimit, setrlimit},
 };
-use roster_controller::{Listeners, RunError, config::Config, run, status, telemetry};
+use roster_controller::{Listeners, RunError, config::Config, run, telemetry};
+use roster_util::error;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -36,7 +37,7 @@ fn main() -> ExitCode {
     match start(Config::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("roster-controller: {}", status::chain(&error));
+            eprintln!("roster-controller: {}", error::chain(&error));
             ExitCode::FAILURE
         }
     }

@@ -33,21 +33,18 @@ use std::{
 };
 
 use futures::future::BoxFuture;
+use roster_controller_core::state::{ClusterState, MAX_CONTROLLERS};
+use roster_controller_raft::{EncodedMachine, Message, Store, Transport};
 use roster_model::id::PeerId;
 use roster_proto::{call, wire};
+use roster_util::error::chain;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status, transport::Channel};
 
 pub(crate) use self::incoming::IncomingError;
 use self::{address_book::AddressBook, incoming::Incoming, link::Link};
 pub use self::{address_book::Announced, service::RaftService};
-use crate::{
-    forward,
-    raft::{self, EncodedMachine, Message, Store, Transport},
-    state::{ClusterState, MAX_CONTROLLERS},
-    status::chain,
-    vault::KeyFiles,
-};
+use crate::{forward, vault::KeyFiles};
 
 /// This controller, as it announces itself to its peers.
 #[derive(Clone, Debug)]
@@ -57,7 +54,7 @@ pub struct LocalPeer {
     pub cluster: String,
     /// HOST:PORT; `None` if it advertises no address.
     pub address: Option<String>,
-    /// [`crate::protocol::PROTOCOLS`], except in tests that simulate another release.
+    /// [`roster_controller_core::protocol::PROTOCOLS`], except in tests that simulate another release.
     pub protocols: RangeInclusive<u32>,
 }
 
@@ -282,7 +279,7 @@ impl Transport for Outbox {
         for message in messages {
             let peer = PeerId(message.to);
             let link = links.entry(peer).or_insert_with(|| Link::start(self.0.clone(), peer));
-            let bytes = raft::encode(&message);
+            let bytes = roster_controller_raft::encode(&message);
             link.offer(bytes.into());
         }
     }

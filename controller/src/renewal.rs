@@ -5,9 +5,11 @@ mod rotation;
 
 use std::{sync::Arc, time::Duration};
 
+use roster_controller_core::state::{ClusterState, Grant, Holder, Security, command::Command};
 use roster_model::{id::PeerId, time::Timestamp};
 use roster_proto::wire;
 use roster_tls::{Identity, KeyAndRequest, connect};
+use roster_util::error::chain;
 use tokio::{sync::watch, time::Instant};
 
 use self::rotation::end_rotation;
@@ -16,8 +18,6 @@ use crate::{
     auth::{Connections, refuse_certificate},
     cluster::{ChangeError, Cluster},
     identity::{IssueError, OwnIdentity, credentials, holder, sign},
-    state::{ClusterState, Grant, Holder, Security, command::Command},
-    status::chain,
 };
 
 /// Delay after a failed renewal.

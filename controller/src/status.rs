@@ -1,9 +1,12 @@
 //! Functions that build a `tonic::Status`: with a hint on how the call may be retried, or from an error's whole source
 //! chain. Typed errors are converted in [`crate::errors`].
 
+use roster_controller_core::state::command::Refusal;
+use roster_controller_raft::{MembersError, ProposeError, ReadError, StepError};
 use roster_model::id::InvalidId;
 use roster_proto::{call, convert::ConvertError};
-use tonic::{Status, metadata::MetadataValue};
+use roster_util::error::chain;
+use tonic::{Code, Status, metadata::MetadataValue};
 
 /// UNAVAILABLE; nothing was done.
 pub fn retry_safe(words: impl Into<String>) -> Status {
@@ -37,14 +40,100 @@ pub fn invalid_id(error: InvalidId) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-/// The error and its chain of sources, on one line.
-pub fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut next = error.source();
-    while let Some(source) = next {
-        text.push_str(": ");
-        text.push_str(&source.to_string());
-        next = source.source();
+pub fn refused(refusal: Refusal) -> Status {
+    let code = match refusal {
+        Refusal::Stale { .. } => Code::Aborted,
+        Refusal::NoSuchStack(_) | Refusal::NoSuchService(_) | Refusal::NoSuchNode(_) => Code::NotFound,
+        Refusal::NoSuchLabel { .. } | Refusal::NoSuchTask(_) => Code::NotFound,
+        Refusal::NoSuchNetwork(_) | Refusal::NoSuchVolume(_) | Refusal::NoSuchFile(_) => Code::NotFound,
+        Refusal::NoSuchController(_) | Refusal::NoSuchToken(_) | Refusal::NoSuchUser(_) => Code::NotFound,
+        Refusal::GlobalService(_)
+        | Refusal::Autoscaled { .. }
+        | Refusal::OnSchedule(_)
+        | Refusal::Singleton(..)
+        | Refusal::BeingRemoved(_)
+        | Refusal::OneOff(_)
+        | Refusal::Held(_)
+        | Refusal::NothingToUndo(_)
+        | Refusal::CannotUndo { .. }
+        | Refusal::Replaced { .. }
+        | Refusal::PausedSingleton(_)
+        | Refusal::PortTaken { .. }
+        | Refusal::NodeBusy { .. }
+        | Refusal::OnlyCopy { .. }
+        | Refusal::UnknownNetwork { .. }
+        | Refusal::NetworkOfAnother { .. }
+        | Refusal::NetworkInUse { .. }
+        | Refusal::AddressTaken { .. }
+        | Refusal::SubnetTaken { .. }
+        | Refusal::NotFenced { .. }
+        | Refusal::NodeAnswers(_)
+        | Refusal::OtherVolume(_)
+        | Refusal::VolumeBeingRemoved(_)
+        | Refusal::VolumeInUse { .. }
+        | Refusal::UnknownFile { .. }
+        | Refusal::FileOfAnother { .. }
+        | Refusal::FileInUse { .. }
+        | Refusal::AlreadyInitialised(_)
+        | Refusal::NotInitialised
+        | Refusal::LastVoter => Code::FailedPrecondition,
+        Refusal::ControllerExists { .. }
+        | Refusal::VolumeExists(_)
+        | Refusal::FileExists(_)
+        | Refusal::TokenExists(_)
+        | Refusal::NameTaken(_)
+        | Refusal::NetworkExists(_)
+        | Refusal::ServiceExists(_) => Code::AlreadyExists,
+        Refusal::InvalidLabel { .. }
+        | Refusal::OutOfRange { .. }
+        | Refusal::AddressOutside { .. }
+        | Refusal::NoAuthority => Code::InvalidArgument,
+        Refusal::UnknownToken | Refusal::TokenExpired { .. } | Refusal::TokenUsedUp(_) | Refusal::Removed(_) => {
+            Code::Unauthenticated
+        }
+        Refusal::NoFreePort { .. } | Refusal::NoFreeSubnet(_) | Refusal::Limit(_) => Code::ResourceExhausted,
+    };
+    Status::new(code, refusal.to_string())
+}
+
+pub fn not_proposed(error: ProposeError) -> Status {
+    let words = chain(&error);
+    match error {
+        ProposeError::TooLarge { .. } => Status::resource_exhausted(words),
+        ProposeError::NotLeader { .. } => retry_safe(words),
+        ProposeError::LeadershipLost { .. } | ProposeError::ShuttingDown | ProposeError::Failed(_) => {
+            retry_same_id(words)
+        }
     }
-    text
+}
+
+pub fn not_read(error: ReadError) -> Status {
+    retry_safe(chain(&error))
+}
+
+pub fn members_not_changed(error: MembersError) -> Status {
+    let words = chain(&error);
+    match error {
+        MembersError::NotLeader { .. } => retry_safe(words),
+        MembersError::Lost { .. }
+        | MembersError::NotTaken { .. }
+        | MembersError::ShuttingDown
+        | MembersError::Failed(_) => retry_same_id(words),
+        MembersError::UnderWay => Status::aborted(words),
+        MembersError::Unknown { .. } => Status::not_found(words),
+        MembersError::Twice { .. } => Status::invalid_argument(words),
+        MembersError::AlreadySo { .. }
+        | MembersError::NotCaughtUp { .. }
+        | MembersError::LosesQuorum { .. }
+        | MembersError::Unreachable { .. } => Status::failed_precondition(words),
+    }
+}
+
+pub fn not_stepped(error: StepError) -> Status {
+    let code = match error {
+        StepError::Malformed(_) => Code::InvalidArgument,
+        StepError::NotForUs { .. } | StepError::Undecodable(_) => Code::FailedPrecondition,
+        StepError::Ended => Code::Unavailable,
+    };
+    Status::new(code, chain(&error))
 }

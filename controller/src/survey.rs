@@ -8,6 +8,7 @@ use std::{
 };
 
 use futures::future::join_all;
+use roster_controller_core::state::{ClusterState, Directory, Presence, command::Findings};
 use roster_model::{
     feature::Feature,
     id::{NodeId, ServiceId, VolumeName},
@@ -16,10 +17,7 @@ use roster_model::{
 };
 use roster_proto::wire::{self, volume_answer::Answer, volume_request::Request as Asked};
 
-use crate::{
-    dispatch::broker::{AskError, Broker, Part},
-    state::{ClusterState, Directory, Presence, command::Findings},
-};
+use crate::dispatch::broker::{AskError, Broker, Part};
 
 /// A node that has just failed, or whose file server has failed, must not delay an apply for long.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);

@@ -14,10 +14,13 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use aws_lc_rs::error::Unspecified;
 use futures::future::join_all;
+use roster_controller_core::state::{ClusterState, command::Command};
+use roster_controller_raft::ReadError;
 use roster_model::{
     id::PeerId,
     spec::{Content, FileId, FileSource, Sealed, StackSpec},
 };
+use roster_util::error::chain;
 use tokio::{sync::Mutex, task::spawn_blocking};
 
 pub(crate) use self::key::Key;
@@ -25,9 +28,6 @@ use crate::{
     cluster::{ChangeError, Cluster},
     data_dir::{DataDirError, DataDirectory},
     peers::Peers,
-    raft::ReadError,
-    state::{ClusterState, command::Command},
-    status::chain,
 };
 
 /// Delay between attempts to fetch the key from another controller.

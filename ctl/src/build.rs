@@ -11,24 +11,27 @@ mod ssh;
 mod supply;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     io,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use roster_dockerfile::{GitAddress, Instruction};
+use roster_client::Transport;
+pub use roster_compose::build_spec::Named;
+use roster_compose::build_spec::{BuildSpec, Dockerfile};
+use roster_dockerfile::Instruction;
 use roster_model::{
-    id::ServiceName,
     report::ImageInfo,
-    spec::{ExtraHost, KernelSettings, Names, NetworkMode},
+    spec::{KernelSettings, Names, NetworkMode},
 };
 use roster_proto::wire::{
     self, build_event::Event, build_request, build_response::Part as Reply, builds_client::BuildsClient,
 };
 use tokio::sync::mpsc;
 
+pub use self::screen::Screen;
 use self::{
     context::{Context, Listing},
     git::Checkout,
@@ -37,8 +40,7 @@ use self::{
     ssh::Agents,
     supply::{Supply, request},
 };
-pub use self::{named::Named, screen::Screen};
-use crate::{client::Transport, error::Error, render::list};
+use crate::{error::Error, render::list};
 
 /// The build argument that keeps the `.git` directory, as in Docker.
 const KEEP_GIT_DIR: &str = "BUILDKIT_CONTEXT_KEEP_GIT_DIR";
@@ -49,47 +51,6 @@ const MAX_ATTEMPTS: u32 = 3;
 /// How often the progress lines on a terminal are redrawn.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 
-/// What to build.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BuildSpec {
-    /// The build context; `None`: there are no files to copy from.
-    pub folder: Option<PathBuf>,
-    /// URL of a git repository to use as the build context. It also contains the Dockerfile.
-    pub git: Option<String>,
-    pub dockerfile: Dockerfile,
-    pub names: Vec<String>,
-    pub target: String,
-    pub args: BTreeMap<String, String>,
-    pub labels: BTreeMap<String, String>,
-    pub no_cache: bool,
-    pub pull: bool,
-    pub platform: String,
-    pub secrets: BTreeMap<String, Vec<u8>>,
-    /// SSH agents for build steps: `default`, `ID=SOCKET` or `ID=KEY`.
-    pub ssh: Vec<String>,
-    /// Named contexts for FROM and `--from`.
-    pub contexts: BTreeMap<String, Named>,
-    /// Network mode of build steps; `None`: their own network, with the same connectivity as containers.
-    pub network: Option<NetworkMode>,
-    /// Extra `/etc/hosts` entries for build steps.
-    pub hosts: Vec<ExtraHost>,
-    /// Kernel settings of build steps.
-    pub kernel: KernelSettings,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Dockerfile {
-    /// `None`: `Dockerfile` in the build context.
-    File(Option<PathBuf>),
-    Text(String),
-}
-
-impl Default for Dockerfile {
-    fn default() -> Self {
-        Self::File(None)
-    }
-}
-
 /// The result of a build.
 #[derive(Debug)]
 pub struct Built {
@@ -99,49 +60,6 @@ pub struct Built {
     pub on: Vec<ImageInfo>,
     /// Why other nodes did not get the image.
     pub problems: Vec<String>,
-}
-
-/// Sorts services so that each follows those it is built from. On a dependency cycle, returns the cycle's services.
-pub fn in_order(builds: &BTreeMap<ServiceName, BuildSpec>) -> Result<Vec<&ServiceName>, Vec<&ServiceName>> {
-    let mut left: Vec<&ServiceName> = builds.keys().collect();
-    let mut order = Vec::new();
-    while !left.is_empty() {
-        let is_from = |service: &ServiceName, other: &ServiceName| {
-            builds[service].contexts.values().any(|named| matches!(named, Named::Service(from) if from == other))
-        };
-        let waits = |service: &ServiceName| left.iter().any(|other| is_from(service, other));
-        let (mut later, next): (Vec<&ServiceName>, Vec<_>) = left.iter().partition(|service| waits(service));
-        if next.is_empty() {
-            // Drop the services that only depend on a cycle and are not part of it.
-            while let Some(alone) = later.iter().position(|one| !later.iter().any(|other| is_from(other, one))) {
-                later.remove(alone);
-            }
-            return Err(later);
-        }
-        order.extend(next);
-        left = later;
-    }
-    Ok(order)
-}
-
-/// Returns the repository URL if the build context is a git repository.
-pub fn repository(text: &str, folder: &Path) -> Result<Option<String>, Error> {
-    // Like Docker, treat `github.com/...` as a URL, unless such a directory exists.
-    let text = match text.starts_with("github.com/") && !folder.exists() {
-        true => {
-            let (path, rest) = text.find('#').map_or((text, ""), |at| text.split_at(at));
-            format!("https://{}.git{rest}", path.trim_end_matches('/').trim_end_matches(".git"))
-        }
-        false => text.to_owned(),
-    };
-    match GitAddress::parse(&text) {
-        Some(Ok(_)) => Ok(Some(text)),
-        Some(Err(problem)) => Err(Error::Usage(problem)),
-        None if text.contains("://") => Err(Error::Usage(format!(
-            "{text} is neither a directory nor a git repository (ending in .git): extract it first"
-        ))),
-        None => Ok(None),
-    }
 }
 
 /// Reports the errors that can be found without a node.

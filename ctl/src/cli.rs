@@ -27,6 +27,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::ArgValueCompleter;
+use roster_client::{ConnectOptions, Variables};
 
 pub use self::build::{Build, StepNetwork};
 pub use self::cluster::{
@@ -52,10 +53,7 @@ pub use self::timeline::{Events, Incidents};
 pub use self::values::{Moment, Revisions, Since, Tail};
 use self::values::{duration, replicas};
 pub use self::volume::{CreateVolume, ExportVolume, ImportVolume, RemoveVolumes, Volume};
-use crate::{
-    client::{ConnectOptions, Variables},
-    complete,
-};
+use crate::complete;
 
 const EXAMPLES: &str = "\
 Cluster selection (the first of these that is set applies):
@@ -136,6 +134,7 @@ impl Connection {
             variables: Variables::read(),
             stale,
             request_timeout,
+            on_notice: Some(crate::render::notice::print),
         }
     }
 }

@@ -13,7 +13,6 @@ mod events;
 mod experiment;
 mod fault;
 mod file;
-mod follow;
 mod history;
 mod image;
 mod incidents;
@@ -31,7 +30,6 @@ mod rollout;
 mod scale;
 mod secret;
 mod tags;
-mod target;
 mod token;
 mod user;
 mod version;
@@ -40,23 +38,22 @@ mod why;
 
 use std::io::{self, IsTerminal, Write};
 
+use roster_client::now;
+use roster_compose::Problem;
 use roster_model::spec::FileKind;
-use roster_proto::convert::ConvertError;
 use serde::Serialize;
 
 pub use self::live::DetachKeys;
 use crate::{
     cli::{Cli, Command, Config, Confirm, Listing, Shape},
-    client::{self, now},
     complete,
-    compose::Problem,
     error::{Error, Outcome},
     render::{self, Format, filter, table::Table, template::get},
 };
 
 pub async fn run(cli: Cli) -> Result<Outcome, Error> {
     let wishes = cli.connection.wishes();
-    let connect = || client::control(&wishes);
+    let connect = || async { Ok::<_, Error>(roster_client::control(&wishes).await?) };
     match cli.command {
         Command::Apply(args) => apply::apply(args, connect, &wishes).await,
         Command::Plan(args) => apply::plan(args, connect, &wishes).await,
@@ -82,11 +79,11 @@ pub async fn run(cli: Cli) -> Result<Outcome, Error> {
             logs::run(args, &mut connect().await?).await
         }
         Command::Debug(args) if args.info => containers::kept::tell(args, &wishes).await,
-        Command::Debug(args) => live::debug(args, client::live(&wishes).await?).await,
-        Command::Attach(args) => live::attach(args, client::live(&wishes).await?).await,
-        Command::Cp(args) => live::copy(args, client::live(&wishes).await?).await,
+        Command::Debug(args) => live::debug(args, roster_client::live(&wishes).await?).await,
+        Command::Attach(args) => live::attach(args, roster_client::live(&wishes).await?).await,
+        Command::Cp(args) => live::copy(args, roster_client::live(&wishes).await?).await,
         Command::Run(args) => live::run(args, &wishes).await,
-        Command::Exec(args) => live::exec(args, client::live(&wishes).await?).await,
+        Command::Exec(args) => live::exec(args, roster_client::live(&wishes).await?).await,
         Command::Scale(args) => scale::run(args, &mut connect().await?).await,
         Command::Rebalance(args) => placement::rebalance(args, &wishes).await,
         Command::Simulate(args) => placement::simulate(args, &wishes).await,
@@ -154,11 +151,6 @@ fn warn(problems: &[Problem]) {
     for problem in problems {
         anstream::eprintln!("{}\n", render::problem(problem));
     }
-}
-
-/// Converts all items of a response.
-fn all<W, D: TryFrom<W, Error = ConvertError>>(parts: Vec<W>) -> Result<Vec<D>, Error> {
-    parts.into_iter().map(|part| D::try_from(part).map_err(Error::from)).collect()
 }
 
 /// All regular output goes through this function, because `print!` panics when stdout is on a full disk.

@@ -9,16 +9,15 @@ use clap_complete::{
     engine::{CompletionCandidate, PathCompleter, ValueCompleter},
     env::Shells,
 };
+use roster_client::{
+    Client, ConnectOptions, Variables,
+    context::{Config, LOCAL},
+};
 use roster_model::task::Task;
 use roster_proto::wire;
 use tonic::Status;
 
-use crate::{
-    cli,
-    client::{self, Client, ConnectOptions, Variables},
-    context::{Config, LOCAL},
-    error::Error,
-};
+use crate::{cli, error::Error};
 
 /// The environment variable that the completion script sets to the shell's name.
 const VARIABLE: &str = "ROSTER_COMPLETE";
@@ -66,11 +65,12 @@ fn wishes() -> ConnectOptions {
         variables: Variables::read(),
         stale: true,
         request_timeout: COMPLETION_TIMEOUT,
+        on_notice: None,
     }
 }
 
 /// Runs a query against the cluster. Any error gives an empty list.
-fn query_cluster<T, F>(question: impl FnOnce(client::Transport) -> F) -> Vec<T>
+fn query_cluster<T, F>(question: impl FnOnce(roster_client::Transport) -> F) -> Vec<T>
 where
     F: Future<Output = Result<Vec<T>, Status>>,
 {
@@ -89,7 +89,7 @@ where
 
 /// The full names of all services, such as `hello/web`.
 async fn whole_services(client: &Client) -> Result<Vec<String>, Status> {
-    let answer = client::services(client, wire::ListServicesRequest::default()).await?;
+    let answer = roster_client::services(client, wire::ListServicesRequest::default()).await?;
     Ok(answer.services.into_iter().map(|service| service.id).collect())
 }
 
@@ -107,7 +107,7 @@ fn stacks_of(whole: &[String]) -> impl Iterator<Item = String> {
 }
 
 fn all_services() -> Vec<String> {
-    query_cluster(async |transport| whole_services(&client::control_over(transport)).await)
+    query_cluster(async |transport| whole_services(&roster_client::control_over(transport)).await)
 }
 
 pub fn services(current: &OsStr) -> Vec<CompletionCandidate> {
@@ -129,7 +129,8 @@ pub fn revisions(current: &OsStr) -> Vec<CompletionCandidate> {
         return Vec::new();
     };
     let numbers = query_cluster(async |transport| {
-        let answer = client::control_over(transport).revisions(wire::RevisionsRequest { stack: stack.clone() }).await?;
+        let answer =
+            roster_client::control_over(transport).revisions(wire::RevisionsRequest { stack: stack.clone() }).await?;
         Ok(answer.into_inner().revisions.into_iter().map(|revision| revision.number.to_string()).collect())
     });
     matching(current, numbers)
@@ -143,11 +144,11 @@ pub fn stacks_and_services(current: &OsStr) -> Vec<CompletionCandidate> {
 /// Stacks, services and, once something is typed, replicas.
 fn all_targets(current: &OsStr) -> Vec<String> {
     query_cluster(async |transport| {
-        let client = client::control_over(transport);
+        let client = roster_client::control_over(transport);
         let whole = whole_services(&client).await?;
         let mut names: Vec<String> = stacks_of(&whole).chain(short(&whole, current)).collect();
         if !current.is_empty() {
-            let tasks = client::tasks(&client, wire::ListTasksRequest::default()).await?.tasks;
+            let tasks = roster_client::tasks(&client, wire::ListTasksRequest::default()).await?.tasks;
             let tasks = tasks.into_iter().filter_map(|task| Task::try_from(task).ok());
             let replicas: Vec<String> = tasks.map(|task| format!("{}/{}", task.service.stack, task.name())).collect();
             names.extend(short(&replicas, current));
@@ -175,7 +176,7 @@ pub fn places(current: &OsStr) -> Vec<CompletionCandidate> {
 
 fn all_nodes() -> Vec<String> {
     query_cluster(async |transport| {
-        let answer = client::nodes(&client::control_over(transport)).await?;
+        let answer = roster_client::nodes(&roster_client::control_over(transport)).await?;
         Ok(answer.nodes.into_iter().map(|node| node.id).collect())
     })
 }
@@ -186,7 +187,7 @@ pub fn nodes(current: &OsStr) -> Vec<CompletionCandidate> {
 
 pub fn faults(current: &OsStr) -> Vec<CompletionCandidate> {
     let ids = query_cluster(async |transport| {
-        let faults = client::faults_over(transport).list(wire::ListFaultsRequest {}).await?.into_inner().faults;
+        let faults = roster_client::faults_over(transport).list(wire::ListFaultsRequest {}).await?.into_inner().faults;
         Ok(faults.into_iter().map(|fault| fault.id).collect())
     });
     matching(current, ids)
@@ -194,7 +195,7 @@ pub fn faults(current: &OsStr) -> Vec<CompletionCandidate> {
 
 pub fn networks(current: &OsStr) -> Vec<CompletionCandidate> {
     let names = query_cluster(async |transport| {
-        let networks = client::all_networks(&client::networks_over(transport)).await?.networks;
+        let networks = roster_client::all_networks(&roster_client::networks_over(transport)).await?.networks;
         Ok(networks.into_iter().map(|network| network.name).collect())
     });
     matching(current, names)
@@ -203,7 +204,7 @@ pub fn networks(current: &OsStr) -> Vec<CompletionCandidate> {
 pub fn images(current: &OsStr) -> Vec<CompletionCandidate> {
     let names = query_cluster(async |transport| {
         let request = wire::ListImagesRequest { nodes: Vec::new() };
-        let images = client::control_over(transport).list_images(request).await?.into_inner().images;
+        let images = roster_client::control_over(transport).list_images(request).await?.into_inner().images;
         Ok(images.into_iter().flat_map(|image| image.names).collect())
     });
     matching(current, names)
@@ -211,7 +212,7 @@ pub fn images(current: &OsStr) -> Vec<CompletionCandidate> {
 
 pub fn volumes(current: &OsStr) -> Vec<CompletionCandidate> {
     let names = query_cluster(async |transport| {
-        let answer = client::volumes_over(transport)
+        let answer = roster_client::volumes_over(transport)
             .list(wire::ListVolumesRequest { spares_data: true, ..Default::default() })
             .await?;
         Ok(answer.into_inner().volumes.into_iter().map(|volume| volume.name).collect())
@@ -226,7 +227,7 @@ pub fn kept(current: &OsStr) -> Vec<CompletionCandidate> {
         false => wire::FileKind::Secret,
     };
     let names = query_cluster(async |transport| {
-        let answer = client::files_over(transport).list(wire::ListFilesRequest { kind: kind.into() }).await?;
+        let answer = roster_client::files_over(transport).list(wire::ListFilesRequest { kind: kind.into() }).await?;
         Ok(answer.into_inner().files.into_iter().map(|file| file.name).collect())
     });
     matching(current, names)
@@ -234,7 +235,7 @@ pub fn kept(current: &OsStr) -> Vec<CompletionCandidate> {
 
 pub fn controllers(current: &OsStr) -> Vec<CompletionCandidate> {
     let names = query_cluster(async |transport| {
-        let status = client::cluster_over(transport).status(wire::ClusterStatusRequest {}).await?.into_inner();
+        let status = roster_client::cluster_over(transport).status(wire::ClusterStatusRequest {}).await?.into_inner();
         Ok(status.controllers.into_iter().map(|controller| controller.name).collect())
     });
     matching(current, names)
@@ -242,7 +243,7 @@ pub fn controllers(current: &OsStr) -> Vec<CompletionCandidate> {
 
 pub fn tokens(current: &OsStr) -> Vec<CompletionCandidate> {
     let ids = query_cluster(async |transport| {
-        let answer = client::cluster_over(transport).list_tokens(wire::ListTokensRequest {}).await?;
+        let answer = roster_client::cluster_over(transport).list_tokens(wire::ListTokensRequest {}).await?;
         Ok(answer.into_inner().tokens.into_iter().map(|token| token.id).collect())
     });
     matching(current, ids)
@@ -250,7 +251,7 @@ pub fn tokens(current: &OsStr) -> Vec<CompletionCandidate> {
 
 pub fn users(current: &OsStr) -> Vec<CompletionCandidate> {
     let names = query_cluster(async |transport| {
-        let answer = client::cluster_over(transport).list_users(wire::ListUsersRequest {}).await?;
+        let answer = roster_client::cluster_over(transport).list_users(wire::ListUsersRequest {}).await?;
         Ok(answer.into_inner().users.into_iter().map(|user| user.name).collect())
     });
     matching(current, names)

@@ -4,23 +4,14 @@ use std::io;
 
 use roster_proto::convert::ConvertError;
 
-use crate::compose;
-
 /// A failure is printed once, by `main`.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
-    Spec(#[from] compose::Problems),
-    #[error(
-        "cannot reach a controller at {endpoint}: {reason}\n\
-         Start one (`systemctl start roster-controller`, or `deploy/quickstart` in a checkout), or select a cluster with \
-         --context or --endpoint."
-    )]
-    Unreachable { endpoint: String, reason: String },
-    #[error("cannot reach any controller:\n  {}", .0.join("\n  "))]
-    NoneReachable(Vec<String>),
-    #[error("only root may use the controller at {endpoint}: use sudo")]
-    NotRoot { endpoint: String },
+    Spec(#[from] roster_compose::Problems),
+    /// No controller could be reached, or the connection was closed.
+    #[error(transparent)]
+    Connection(roster_client::Error),
     #[error("{0}")]
     Refused(String),
     #[error("the connection broke, and the program in the container was killed: {0}")]
@@ -90,13 +81,26 @@ impl From<tonic::Status> for Error {
         match status.code() {
             tonic::Code::NotFound => Error::NotFound(message),
             tonic::Code::Aborted => Error::Stale(message),
-            tonic::Code::Unavailable => {
-                // Most messages already say what to do.
-                let advice = if message.contains("try again") || message.contains('`') { "" } else { "; try again" };
-                Error::Refused(format!("not available now: {message}{advice}"))
-            }
+            tonic::Code::Unavailable => Error::Refused(format!("temporarily unavailable: {message}")),
             _ if message.is_empty() => Error::Refused(format!("the controller refused: {}", status.code())),
             _ => Error::Refused(message),
+        }
+    }
+}
+
+impl From<roster_client::Error> for Error {
+    fn from(error: roster_client::Error) -> Self {
+        use roster_client::Error as Client;
+        match error {
+            Client::Syntax(problems) => Error::Spec(problems),
+            Client::Usage(message) => Error::Usage(message),
+            Client::NotFound(message) => Error::NotFound(message),
+            Client::Io { what, source } => Error::Io { what, source },
+            Client::Status(status) => status.into(),
+            Client::Response(error) => Error::Answer(error),
+            Client::Unreachable { .. } | Client::NoneReachable(_) | Client::NotRoot { .. } | Client::WatchClosed => {
+                Error::Connection(error)
+            }
         }
     }
 }

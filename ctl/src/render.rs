@@ -10,6 +10,7 @@ pub mod inspect;
 pub mod kept;
 pub mod list;
 pub mod networks;
+pub mod notice;
 pub mod placement;
 pub mod plan;
 pub mod progress;
@@ -18,7 +19,6 @@ pub mod style;
 pub mod table;
 pub mod template;
 pub mod usage;
-pub mod views;
 pub mod volumes;
 pub mod why;
 

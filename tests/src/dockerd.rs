@@ -14,9 +14,9 @@ use nix::{
 use tempfile::TempDir;
 
 use crate::{
-    bench::{run, wait_for},
     leftovers,
     netns::Netns,
+    processes::{run, wait_for},
 };
 
 #[derive(Debug)]

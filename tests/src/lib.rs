@@ -6,7 +6,6 @@
 //! a user would. Deliberately absent: sleeps. [`wait`] polls a predicate until a deadline and reports the last value
 //! that it saw.
 
-pub mod bench;
 pub mod clients;
 pub mod cluster;
 pub mod dockerd;
@@ -15,5 +14,6 @@ pub mod lab;
 pub mod leftovers;
 pub mod names;
 pub mod netns;
+pub mod processes;
 pub mod rng;
 pub mod wait;

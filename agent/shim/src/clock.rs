@@ -40,3 +40,8 @@ pub(crate) fn nanos() -> u64 {
     let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX)
 }
+
+/// The boot time at which the wall clock will show `moment`, unless the clock is set before then.
+pub fn boot_time_of(moment: Timestamp) -> BootTime {
+    BootTime::now().plus(moment.since(now()))
+}

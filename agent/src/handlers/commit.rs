@@ -4,19 +4,16 @@
 
 use std::{io, sync::Arc};
 
+use roster_agent_containers::{Runtime, RuntimeError, linux::LinuxRuntime};
+use roster_agent_image::{Image, ImageError, ImageStore, Staged, Wanted, layers::Layers};
 use roster_model::id::TaskId;
 use roster_proto::wire;
+use roster_shim::clock;
 use roster_util::error::Chain;
 use tokio::sync::mpsc;
 
 use super::files::{Outlet, PART, WALKS};
-use crate::{
-    clock,
-    image::{Image, ImageError, ImageStore, Staged, Wanted},
-    layers::Layers,
-    runtime::{Runtime, RuntimeError, linux::LinuxRuntime},
-    session::Failure,
-};
+use crate::session::Failure;
 
 pub(super) async fn commit(
     runtime: &Arc<LinuxRuntime>,

@@ -9,6 +9,8 @@ use std::{
 };
 
 use nix::{libc, unistd::getpid};
+use roster_agent_containers::linux::{LinuxRuntime, OrderError};
+use roster_agent_network::{DelayError, Network, NetworkError, NetworkFault};
 use roster_model::{
     fault::Daemon,
     id::{FaultId, TaskId},
@@ -21,11 +23,7 @@ use roster_runtime::{identity::Identity, sys};
 use tokio::task::AbortHandle;
 use tracing::{info, warn};
 
-use crate::{
-    network::{DelayError, Network, NetworkError, NetworkFault},
-    runtime::linux::{LinuxRuntime, OrderError},
-    session::Failure,
-};
+use crate::session::Failure;
 
 /// The process name of roster-controller, as the kernel truncates it.
 const CONTROLLER: &str = "roster-controll";

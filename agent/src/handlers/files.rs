@@ -6,15 +6,13 @@ use std::{
     path::Path,
 };
 
+use roster_agent_containers::linux::LinuxRuntime;
+use roster_agent_image::layers::{Change, Layers};
 use roster_model::id::TaskId;
 use roster_proto::wire::{self, container_answer::Answer, file_change::Kind};
 use tokio::sync::{Semaphore, mpsc};
 
-use crate::{
-    layers::{Change, Layers},
-    runtime::linux::LinuxRuntime,
-    session::Failure,
-};
+use crate::session::Failure;
 
 /// Limits concurrent walks of container file systems, each of which may hold hundreds of megabytes of directory
 /// entries.

@@ -1,10 +1,11 @@
 //! Reports the times and resource usage of a failed container that is kept for inspection.
 
+use roster_agent_containers::linux::LinuxRuntime;
 use roster_model::id::TaskId;
 use roster_proto::wire::{self, container_answer::Answer, usage::Traffic};
 use tokio::sync::mpsc;
 
-use crate::{runtime::linux::LinuxRuntime, session::Failure};
+use crate::session::Failure;
 
 pub(super) async fn tell(
     runtime: &LinuxRuntime,

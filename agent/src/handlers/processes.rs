@@ -18,8 +18,7 @@ use nix::{
     fcntl::{OFlag, OpenHow, ResolveFlag, openat2},
     sys::stat::Mode,
 };
-
-use crate::runtime::linux::Seen;
+use roster_agent_containers::linux::Seen;
 
 /// Maximum number of processes read per container.
 pub(super) const MAX_PROCESSES: usize = 2_000;

@@ -2,23 +2,14 @@
 
 use std::sync::Arc;
 
+use roster_agent_image::{Credentials, ImageStore, Pushed};
 use roster_proto::wire::{self, image_pushed};
 use tokio::sync::mpsc;
 
-use crate::{
-    image::{Credentials, ImageStore, Pushed},
-    session::Failure,
-};
+use crate::session::Failure;
 
 /// Number of layer events buffered for the caller.
 const QUEUE: usize = 4;
-
-impl From<wire::RegistryLogin> for Credentials {
-    fn from(login: wire::RegistryLogin) -> Self {
-        let wire::RegistryLogin { user, password, identity_token } = login;
-        Self { user, password, identity_token }
-    }
-}
 
 pub(super) async fn send(
     images: &Arc<ImageStore>,

@@ -3,10 +3,11 @@
 use std::{io, sync::Arc};
 
 use bytes::Bytes;
+use roster_agent_image::ImageStore;
 use roster_proto::wire;
 use tokio::sync::mpsc;
 
-use crate::{image::ImageStore, session::Failure};
+use crate::session::Failure;
 
 /// Chunk size in bytes.
 const PIECE: usize = 256 << 10;

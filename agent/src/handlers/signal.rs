@@ -1,11 +1,12 @@
 //! Sends a signal to the init processes of containers.
 
+use roster_agent_containers::linux::LinuxRuntime;
 use roster_model::id::TaskId;
 use roster_proto::wire::{self, container_answer::Answer};
 use roster_runtime::signal;
 use tokio::sync::mpsc;
 
-use crate::{runtime::linux::LinuxRuntime, session::Failure};
+use crate::session::Failure;
 
 pub(super) async fn send(
     runtime: &LinuxRuntime,

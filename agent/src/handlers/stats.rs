@@ -5,8 +5,10 @@
 
 use std::{fs, io, path::Path};
 
+use roster_agent_containers::linux::{LinuxRuntime, Seen};
 use roster_proto::wire::{self, container_answer::Answer, usage};
 use roster_runtime::cgroup::Stats;
+use roster_shim::clock::BootTime;
 use tokio::sync::mpsc;
 
 use super::{
@@ -14,11 +16,7 @@ use super::{
     processes::{Process, all},
     top::Units,
 };
-use crate::{
-    clock::BootTime,
-    runtime::linux::{LinuxRuntime, Seen},
-    session::Failure,
-};
+use crate::session::Failure;
 
 const KIB: u64 = 1024;
 

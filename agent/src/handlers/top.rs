@@ -3,18 +3,16 @@
 use std::{collections::BTreeMap, fs, io};
 
 use nix::unistd::{SysconfVar, sysconf};
+use roster_agent_containers::linux::{LinuxRuntime, Seen};
 use roster_proto::wire::{self, container_answer::Answer};
+use roster_shim::clock::BootTime;
 use tokio::sync::mpsc;
 
 use super::{
     of_each,
     processes::{Process, all, command, is_of, passwd, uid_inside, user_name},
 };
-use crate::{
-    clock::BootTime,
-    runtime::linux::{LinuxRuntime, Seen},
-    session::Failure,
-};
+use crate::session::Failure;
 
 pub(super) async fn list(
     runtime: &LinuxRuntime,

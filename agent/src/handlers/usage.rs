@@ -5,15 +5,13 @@ use std::{
     fs,
 };
 
+use roster_agent_containers::linux::{LinuxRuntime, Seen};
 use roster_model::id::TaskId;
 use roster_proto::wire::{self, autoscale::Measure, task_figure::Figure};
+use roster_shim::clock::BootTime;
 use roster_util::error::Chain;
 
 use super::{stats, top::Units};
-use crate::{
-    clock::BootTime,
-    runtime::linux::{LinuxRuntime, Seen},
-};
 
 const KIB: u64 = 1024;
 

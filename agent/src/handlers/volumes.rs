@@ -8,6 +8,8 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use futures::StreamExt;
+use roster_agent_containers::linux::{LinuxRuntime, Source, VolumeError, WantedVolume};
+use roster_agent_image::Archive;
 use roster_archive::TreeError;
 use roster_model::{id::VolumeName, spec::VolumeSpec};
 use roster_proto::wire::{self, volume_answer::Answer, volume_request::Request};
@@ -18,10 +20,7 @@ use tokio::{
 };
 
 use super::files::PART;
-use crate::{
-    runtime::linux::{LinuxRuntime, Source, VolumeError, WantedVolume},
-    session::{Archive, Failure},
-};
+use crate::session::Failure;
 
 /// Number of volumes per part of a response.
 const VOLUMES_PER_PART: usize = 1000;

@@ -2,7 +2,7 @@ use roster_model::{assignment::Assignment, id::Slot, spec::TaskSpec, task::Desir
 use tokio::time::Instant;
 
 use super::*;
-use crate::runtime::memory::MemoryRuntime;
+use crate::tests::memory::MemoryRuntime;
 
 const INTERVAL: Duration = Duration::from_millis(50);
 const DEADLINE: Duration = Duration::from_secs(10);

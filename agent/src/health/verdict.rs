@@ -10,8 +10,7 @@ use roster_model::{
     spec::{HealthTest, Healthcheck},
     task::Health,
 };
-
-use crate::clock::BootTime;
+use roster_shim::clock::BootTime;
 
 /// Maximum number of bytes kept of a probe's output.
 pub const OUTPUT_LIMIT: usize = 4096;

@@ -1,7 +1,8 @@
 //! Executes one step. Makes no decisions.
 
+use roster_agent_containers::{Runtime, RuntimeError};
+
 use super::{local::Done, step::Step};
-use crate::runtime::{Runtime, RuntimeError};
 
 pub(super) async fn execute<R: Runtime>(runtime: &R, step: &Step) -> Result<Done, RuntimeError> {
     match step {

@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
+use roster_agent_containers::Runtime;
 use roster_util::error::Chain;
 use tracing::warn;
 
 use super::{Reconciler, Settled, plan};
-use crate::runtime::Runtime;
 
 impl<R: Runtime> Reconciler<R> {
     /// Passes the lease to the runtime, which enforces it, if this node has any singletons.

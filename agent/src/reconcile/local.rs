@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use roster_agent_containers::{ATTACH_TIMEOUT, Ended, Exit, Phase, Prepared, RuntimeError, Started};
 use roster_model::{
     assignment::Assignment,
     cause::Cause,
@@ -12,15 +13,13 @@ use roster_model::{
     task::{Health, StopReason, TaskState, TaskStatus},
     time::Timestamp,
 };
+use roster_shim::clock::BootTime;
 
 use super::{
     backoff::Backoff,
     step::{Step, Verb, Why},
 };
-use crate::{
-    clock::{BootTime, Moment},
-    runtime::{ATTACH_TIMEOUT, Ended, Exit, Phase, Prepared, RuntimeError, Started},
-};
+use crate::clock::Moment;
 
 /// Backoff between attempts of a failed step.
 pub const RETRY: Backoff = Backoff { base: Duration::from_millis(100), cap: Duration::from_secs(10) };

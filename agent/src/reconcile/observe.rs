@@ -8,7 +8,9 @@ use std::{
     time::Duration,
 };
 
+use roster_agent_containers::{Ended, Observed, Phase, Runtime, RuntimeError};
 use roster_model::{assignment::AssignmentSet, id::TaskId, task::Health};
+use roster_shim::clock::{self, BootTime};
 use roster_util::error::Chain;
 use tokio::task::JoinError;
 use tracing::{debug, error, info, warn};
@@ -18,12 +20,7 @@ use super::{
     local::{Done, RETRY, Unhealthy},
     step::{Step, Verb},
 };
-use crate::{
-    clock::{self, BootTime},
-    health::Change,
-    ledger::LedgerError,
-    runtime::{Ended, Observed, Phase, Runtime, RuntimeError},
-};
+use crate::{health::Change, ledger::LedgerError};
 
 impl<R: Runtime> Reconciler<R> {
     pub(super) fn handle_event(&mut self, result: Result<Event, JoinError>) {

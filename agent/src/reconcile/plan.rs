@@ -25,6 +25,7 @@ use std::{
     time::Duration,
 };
 
+use roster_agent_containers::{Exposure, Phase};
 use roster_model::{
     assignment::{Assignment, AssignmentSet},
     cause::Cause,
@@ -34,17 +35,14 @@ use roster_model::{
     spec::HealthTest,
     task::{Desired, StopReason, TaskState, TaskStatus},
 };
+use roster_shim::clock::BootTime;
 
 pub use self::exposure::publish;
 use super::{
     local::{self, Facts, KILL_RETRY_INTERVAL, Local, Stopping},
     step::{Step, Verb, Why},
 };
-use crate::{
-    clock::{BootTime, Moment},
-    network,
-    runtime::{Exposure, Phase},
-};
+use crate::clock::Moment;
 
 /// The conditions under which a task's next step is planned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -259,7 +257,9 @@ fn make(assignment: &Assignment, networks: &Networks, footing: PlanContext, loca
         (None, Some(_)) if assignment.spec.singleton && !footing.leased => return REST,
         // So does the start of the container whose namespaces it shares.
         (None, Some(_)) if footing.partner == Partner::Waits => return REST,
-        (None, Some(_)) => Step::Start { legs: network::legs(assignment, networks), assignment: assignment.clone() },
+        (None, Some(_)) => {
+            Step::Start { legs: roster_agent_network::legs(assignment, networks), assignment: assignment.clone() }
+        }
     })
 }
 

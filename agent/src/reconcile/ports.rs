@@ -5,19 +5,17 @@ use std::{
     sync::{Arc, Weak},
 };
 
+use roster_agent_containers::{Exposure, Runtime};
 use roster_model::{
     assignment::{Assignment, AssignmentSet},
     id::Version,
     remote::Remote,
     task::Desired,
 };
+use roster_shim::clock::BootTime;
 use tokio::time::Instant;
 
 use super::{Event, Reconciler, execute::execute, plan, step::Step};
-use crate::{
-    clock::BootTime,
-    runtime::{Exposure, Runtime},
-};
 
 #[derive(Debug, Default)]
 pub(super) struct Ports {

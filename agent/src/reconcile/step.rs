@@ -2,13 +2,13 @@
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
+use roster_agent_containers::Exposure;
+use roster_agent_network::NetworkEndpoint;
 use roster_model::{
     assignment::Assignment,
     id::TaskId,
     task::{StopReason, TaskStatus},
 };
-
-use crate::{network::NetworkEndpoint, runtime::Exposure};
 
 /// One idempotent action.
 #[derive(Clone, Debug, PartialEq)]

@@ -8,8 +8,7 @@ use roster_model::{
     task::{Health, TaskStatus},
     time::Timestamp,
 };
-
-use crate::clock::BootTime;
+use roster_shim::clock::BootTime;
 
 /// The timings of one task.
 #[derive(Clone, Debug, Default)]

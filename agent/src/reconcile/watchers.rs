@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use roster_agent_containers::{Phase, Runtime};
 use roster_model::{
     assignment::Assignment,
     id::TaskId,
@@ -13,10 +14,7 @@ use tokio::task::AbortHandle;
 use tracing::warn;
 
 use super::{Event, Reconciler, local::RETRY};
-use crate::{
-    health::{self, Subject},
-    runtime::{Phase, Runtime},
-};
+use crate::health::{self, Subject};
 
 impl<R: Runtime> Reconciler<R> {
     /// Ensures that running containers, and only those, are watched and probed.

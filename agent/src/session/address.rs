@@ -6,10 +6,10 @@ use std::{
     time::Duration,
 };
 
+use roster_agent_network::host;
 use roster_model::remote::Hosts;
 
 use super::Sessions;
-use crate::capacity;
 
 /// Interval between checks whether the host has gained or lost its address.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -27,13 +27,13 @@ impl<S> Sessions<S> {
         for controller in controllers {
             let addresses = tokio::time::timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host(controller)).await;
             let addresses = addresses.into_iter().flatten().flatten();
-            found = addresses.filter_map(capacity::source_toward).find(|address| !address.is_loopback());
+            found = addresses.filter_map(host::source_toward).find(|address| !address.is_loopback());
             if found.is_some() {
                 break;
             }
         }
         // On a controller's own host, the controller's name may resolve only to loopback.
-        let uplink = || capacity::addresses(&self.bridge).ok()?.first()?.parse().ok();
+        let uplink = || host::addresses(&self.bridge).ok()?.first()?.parse().ok();
         let mut source = self.source_address.lock().unwrap_or_else(PoisonError::into_inner);
         *source = found.or(*source).or_else(uplink);
     }

@@ -2,13 +2,14 @@
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
+use roster_agent_containers::secrets::Files;
 use roster_model::{id::NodeId, spec::Content};
 use roster_proto::wire::{self, dispatch_client::DispatchClient};
 use tokio::sync::watch;
 use tonic::{Status, transport::Channel};
 use tracing::warn;
 
-use crate::{reconcile::Wanted, secrets::Files};
+use crate::reconcile::Wanted;
 
 /// Delay between attempts.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,9 +1,11 @@
 //! The interface for users' requests to a node, apart from running tasks.
 
-use std::{collections::BTreeSet, io};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use futures::stream::BoxStream;
+use roster_agent_builder::BuildInput;
+use roster_agent_containers::linux::live::{LiveInput, LiveOutput};
+use roster_agent_image::Archive;
 use roster_model::{
     id::TaskId,
     report::{ImageInfo, LogLine},
@@ -13,14 +15,6 @@ use roster_proto::wire::{
 };
 use tokio::sync::{mpsc, oneshot};
 use tonic::transport::Channel;
-
-use crate::{
-    build::BuildInput,
-    runtime::linux::live::{LiveInput, LiveOutput},
-};
-
-/// The upload stream of an image load: a docker-archive or an OCI layout.
-pub type Archive = BoxStream<'static, io::Result<Bytes>>;
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq)]

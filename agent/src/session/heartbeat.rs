@@ -7,9 +7,8 @@
 use std::{collections::VecDeque, time::Duration};
 
 use roster_proto::wire;
+use roster_shim::clock::BootTime;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
-
-use crate::clock::BootTime;
 
 /// Bounds on the heartbeat period that a controller may request, and on the lease that it may grant.
 const PERIOD_MIN: Duration = Duration::from_millis(20);

@@ -10,6 +10,7 @@ use std::{
 };
 
 use futures::StreamExt;
+use roster_agent_image::{Archive, ImageError, is_same_reference};
 use roster_model::{
     assignment::Assignment,
     id::TaskId,
@@ -27,13 +28,10 @@ use tracing::{debug, warn};
 
 use super::{
     answer::{ANSWER_PARTS, Answer, part},
-    handlers::{Archive, Failure, Handlers},
+    handlers::{Failure, Handlers},
     live,
 };
-use crate::{
-    image::{ImageError, is_same_reference},
-    reconcile::Wanted,
-};
+use crate::reconcile::Wanted;
 
 /// Maximum number of concurrent requests, such as followed logs and image transfers.
 const REQUESTS: usize = 256;

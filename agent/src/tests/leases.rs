@@ -1,10 +1,11 @@
 //! Singleton leases, and the reports that the leader waits for before it marks a node Ready or stops another node's
 //! replica.
 
+use roster_agent_containers::Runtime;
 use roster_model::task::TaskState;
+use roster_shim::clock::BootTime;
 
 use super::{controller::until, *};
-use crate::{clock::BootTime, runtime::Runtime};
 
 fn singleton() -> TaskSpec {
     TaskSpec { singleton: true, ..spec() }

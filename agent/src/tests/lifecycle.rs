@@ -1,13 +1,13 @@
 //! A task's lifecycle, from assignment to removal.
 
+use roster_agent_containers::{Exit, Phase};
 use roster_model::{
     assignment::AssignmentSet,
     cause::Cause,
     task::{Health, TaskState},
 };
 
-use super::{controller::until, *};
-use crate::runtime::{Exit, Phase, memory};
+use super::{controller::until, memory, *};
 
 #[tokio::test]
 async fn a_task_runs_fails_and_is_cleared_away() {
@@ -136,7 +136,7 @@ async fn an_unhealthy_container_is_stopped_and_says_why() {
 #[tokio::test]
 async fn an_images_own_healthcheck_counts() {
     let bench = Bench::new();
-    bench.runtime.set_image(crate::runtime::Prepared { healthcheck: with_healthcheck().healthcheck });
+    bench.runtime.set_image(roster_agent_containers::Prepared { healthcheck: with_healthcheck().healthcheck });
     let agent = bench.agent();
     bench.controller.want(set(1, [run_task("a", spec())]));
     bench.controller.until_task(&id("a"), |status| status.health == Health::Healthy).await;

@@ -1,9 +1,9 @@
 //! Restarts of agents and controllers.
 
+use roster_agent_containers::{Exit, Phase, Runtime};
 use roster_model::{assignment::AssignmentDiff, cause::Cause, task::TaskState};
 
 use super::{controller::until, *};
-use crate::runtime::{Exit, Phase, Runtime};
 
 #[tokio::test]
 async fn a_new_agent_adopts_running_containers() {

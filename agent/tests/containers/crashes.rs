@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use roster_agent::runtime::{
+use roster_agent_containers::{
     Phase,
     linux::{
         bundle::Network,

@@ -1,6 +1,6 @@
 //! How containers fail to start, and how they exit.
 
-use roster_agent::runtime::{Exit, Phase};
+use roster_agent_containers::{Exit, Phase};
 use roster_model::spec::{Limits, Mount, Propagation, TaskSpec};
 
 use crate::harness::{Host, eventually, sh, task};

@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf, time::Duration};
 
-use roster_agent::runtime::{Exit, Phase};
+use roster_agent_containers::{Exit, Phase};
 use roster_model::{
     cause::Cause,
     spec::{Limits, NetworkMode, TaskSpec},

@@ -12,7 +12,7 @@ use std::{
 };
 
 use oci_spec::image::{ConfigBuilder, ImageConfiguration, ImageConfigurationBuilder, RootFsBuilder};
-use roster_agent::runtime::{
+use roster_agent_containers::{
     Ended, Exit, Phase, RuntimeError, Started,
     linux::{
         bundle::Network,

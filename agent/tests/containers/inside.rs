@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::symlink};
 
-use roster_agent::runtime::Exit;
+use roster_agent_containers::Exit;
 use roster_model::{
     cause::Cause,
     spec::{Mount, NetworkMode, Propagation, TaskSpec, TmpfsOptions},

@@ -2,11 +2,12 @@
 
 use std::{fs, path::PathBuf};
 
+use roster_agent_containers::{Exit, Phase, linux::containers::kept::layers_in_use};
+
 use crate::{
     disks::held,
     harness::{Host, eventually, sh, task},
 };
-use roster_agent::runtime::{Exit, Phase, linux::containers::kept::layers_in_use};
 
 const NOTHING: Vec<PathBuf> = Vec::new();
 

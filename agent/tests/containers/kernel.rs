@@ -2,7 +2,7 @@
 
 use std::{fs, path::PathBuf};
 
-use roster_agent::runtime::Exit;
+use roster_agent_containers::Exit;
 use roster_model::{
     cause::Cause,
     spec::{Controls, KernelSettings, Limits, MemorySwap, Mount, Reservations, TaskSpec, TmpfsOptions, Ulimit},

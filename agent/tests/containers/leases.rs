@@ -16,17 +16,15 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use roster_agent::{
-    clock::BootTime,
-    runtime::{
-        Exit, Phase,
-        linux::{
-            bundle::Network,
-            containers::{Containers, RootImage},
-        },
+use roster_agent_containers::{
+    Exit, Phase,
+    linux::{
+        bundle::Network,
+        containers::{Containers, RootImage},
     },
 };
 use roster_model::spec::TaskSpec;
+use roster_shim::clock::BootTime;
 
 use crate::harness::{self, Host, sh, task};
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use roster_agent::runtime::{Exit, Phase};
+use roster_agent_containers::{Exit, Phase};
 use roster_model::spec::{Limits, TaskSpec};
 
 use crate::harness::{Host, eventually, sh, task};

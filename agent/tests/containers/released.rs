@@ -6,11 +6,9 @@ mod records;
 
 use std::fs;
 
-use roster_agent::{
-    image::ImageStore,
-    ledger,
-    runtime::{Exit, Phase},
-};
+use roster_agent::ledger;
+use roster_agent_containers::{Exit, Phase};
+use roster_agent_image::ImageStore;
 
 use crate::harness::{Host, task};
 

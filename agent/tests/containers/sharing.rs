@@ -2,7 +2,7 @@
 
 use std::{fs, path::PathBuf};
 
-use roster_agent::runtime::{Exit, Phase};
+use roster_agent_containers::{Exit, Phase};
 use roster_model::{
     cause::Cause,
     spec::{IpcMode, PidMode, TaskSpec},

@@ -1,6 +1,6 @@
 //! A terminal for the main process, and a standard input that stays open.
 
-use roster_agent::runtime::Exit;
+use roster_agent_containers::Exit;
 use roster_model::spec::TaskSpec;
 
 use crate::harness::{Host, eventually, sh, task};

@@ -7,7 +7,7 @@ use std::{
 };
 
 use oci_spec::image::ConfigBuilder;
-use roster_agent::runtime::{
+use roster_agent_containers::{
     Exit,
     linux::{bundle::Network, containers::RootImage},
 };

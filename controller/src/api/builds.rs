@@ -6,6 +6,7 @@
 use std::{cmp::Reverse, time::Duration};
 
 use bytes::Bytes;
+use roster_controller_core::state::ClusterState;
 use roster_model::{feature::Feature, id::NodeId};
 use roster_proto::wire::{
     self, build_event::Event, build_request, build_response::Part as Reply, builds_server::Builds,
@@ -25,7 +26,6 @@ use super::{
 use crate::{
     dispatch::broker::{Answer, AskError, AskErrors, Part, Upload},
     forward::Origin,
-    state::ClusterState,
 };
 
 /// Timeout for the caller's first message, which says what to build.
@@ -180,17 +180,20 @@ async fn feed(mut input: Streaming<wire::BuildRequest>, upload: Upload) -> Resul
 
 #[cfg(test)]
 mod tests {
+    use roster_controller_core::world::{World, node_id};
     use roster_model::node::{Capacity, NodeDescription};
 
     use super::*;
-    use crate::plan::tests::world::{World, node_id};
 
     #[test]
     fn only_agents_that_can_build_are_asked() {
         let mut world = World::default();
         world.describe("new", NodeDescription::default());
         let old = NodeDescription { hostname: "old".to_owned(), capacity: Capacity::default(), ..Default::default() };
-        world.apply(crate::state::command::Command::RegisterNode { node: node_id("old"), description: old.into() });
+        world.apply(roster_controller_core::state::command::Command::RegisterNode {
+            node: node_id("old"),
+            description: old.into(),
+        });
         world.set_node("old", roster_model::node::NodeState::Ready);
         for project in ["a", "b", "c", "d"] {
             assert_eq!(candidates(&world.state, "", project, "").expect("one"), [node_id("new")]);

@@ -7,13 +7,14 @@ mod users;
 
 use std::sync::Arc;
 
+use roster_controller_core::state::Brake;
 use roster_proto::wire::{self, cluster_server::Cluster as ClusterRpc};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response};
 
 use super::{Reply, ReplyStream, read};
-use crate::{cluster::Cluster, forward::Origin, peers::Peers, renewal::begin_rotation, state::Brake, vault::Vault};
+use crate::{cluster::Cluster, forward::Origin, peers::Peers, renewal::begin_rotation, vault::Vault};
 
 /// The gRPC service.
 #[derive(Clone, Debug)]
@@ -96,12 +97,10 @@ impl ClusterRpc for ClusterApi {
     }
 }
 
-impl From<&Brake> for wire::Brake {
-    fn from(brake: &Brake) -> Self {
-        Self {
-            since: brake.since.0,
-            until: brake.until.map(|until| until.0),
-            nodes: brake.nodes.iter().map(ToString::to_string).collect(),
-        }
+pub(super) fn brake_to_wire(brake: &Brake) -> wire::Brake {
+    wire::Brake {
+        since: brake.since.0,
+        until: brake.until.map(|until| until.0),
+        nodes: brake.nodes.iter().map(ToString::to_string).collect(),
     }
 }

@@ -13,6 +13,7 @@ mod top;
 
 use std::collections::BTreeSet;
 
+use roster_controller_core::state::command::Command;
 use roster_model::id::TaskId;
 use roster_proto::wire::{self, containers_server::Containers};
 use tonic::{Request, Response};
@@ -23,7 +24,7 @@ use super::{
     kept, read,
     version_gate::{CONTAINERS, all_know},
 };
-use crate::{forward::request_id, state::command::Command};
+use crate::forward::request_id;
 
 #[tonic::async_trait]
 impl Containers for Api {

@@ -7,6 +7,13 @@
 
 use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
+use roster_controller_core::{
+    protocol::{protocol_mismatch, speaks},
+    state::{
+        ClusterState, Grant, Holder, Secret, TokenRole,
+        command::{Command, Refusal},
+    },
+};
 use roster_model::id::{ControllerName, NodeId, PeerId};
 use roster_proto::wire::{self, enroll_server::Enroll};
 use roster_tls::{Role, Token};
@@ -19,12 +26,7 @@ use crate::{
     dispatch::Sessions,
     forward::Origin,
     identity::{credentials, holder, sign},
-    protocol::{protocol_mismatch, speaks},
-    state::{
-        ClusterState, Grant, Holder, Secret, TokenRole,
-        command::{Command, Refusal},
-    },
-    status::invalid_id,
+    status::{invalid_id, refused},
 };
 
 /// Default lifetime of a user's certificate.
@@ -65,7 +67,7 @@ impl Enroll for EnrollApi {
         if let Holder::User(name) = &holder
             && !state.security.users.contains_key(name)
         {
-            return Err(Refusal::NoSuchUser(name.clone()).into());
+            return Err(refused(Refusal::NoSuchUser(name.clone())));
         }
         let lifetime = match state.security.grants.get(&holder) {
             Some(grant) if role.is_person() => grant.expires.since(grant.issued),
@@ -95,7 +97,7 @@ impl EnrollApi {
             // The early exit for an unknown token leaks nothing through timing: token ids are not secret.
             <[u8; 32]>::try_from(known.digest.expose()).is_ok_and(|digest| token.secret.has_digest(&digest))
         });
-        let role = match known.ok_or(Refusal::UnknownToken)?.role {
+        let role = match known.ok_or_else(|| refused(Refusal::UnknownToken))?.role {
             TokenRole::Controller => Role::Controller,
             TokenRole::Agent => Role::Agent,
         };
@@ -112,7 +114,7 @@ impl EnrollApi {
             }
         };
         let signed = sign(&state, &request.signing_request, role, &name, lifetime)?;
-        self.refuse_taken(&state, &holder(role, &name), &signed.grant, by_root_here)?;
+        self.refuse_taken(&state, &holder(role, &name), &signed.grant, by_root_here).map_err(refused)?;
         let digest = Secret::new(token.secret.digest());
         self.cluster.change(Command::UseToken { id: token.id, digest, name, grant: signed.grant }).await?;
         let peer = match controller {

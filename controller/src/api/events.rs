@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use roster_controller_core::state::{ClusterState, EVENTS_KEPT};
 use roster_model::{
     id::Version,
     report::{Event, Subject},
@@ -13,10 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tonic::{Request, Status};
 
 use super::{Api, Reply, ReplyStream, filter::Selection, is_stale, read};
-use crate::{
-    state::{ClusterState, EVENTS_KEPT},
-    status::retry_safe,
-};
+use crate::status::retry_safe;
 
 /// Maps the stored wording of events to the current one. The state keeps the original wording, because it must be
 /// identical on all controllers.

@@ -8,6 +8,10 @@ use std::{
 };
 
 use futures::future::join_all;
+use roster_controller_core::state::{
+    ClusterState,
+    command::{Command, FaultEnd, Refusal},
+};
 use roster_model::{
     fault::{Fault, LIMIT, USUAL_LIMIT, What},
     feature::Feature,
@@ -32,11 +36,7 @@ use crate::{
     dispatch::broker::{AskError, Broker},
     forward::{Origin, request_id},
     leader::faults::FAULT_ORDER_TIMEOUT,
-    state::{
-        ClusterState,
-        command::{Command, FaultEnd, Refusal},
-    },
-    status::{invalid_id, malformed},
+    status::{invalid_id, malformed, refused},
 };
 
 /// Delay before a fault starts, because it may cut the path of its own response.
@@ -218,7 +218,7 @@ fn planned(
 fn meant(state: &ClusterState, wanted: Wanted) -> Result<What, Status> {
     let node = |name: String| {
         let node = NodeId::new(name).map_err(invalid_id)?;
-        if state.nodes.contains_key(&node) { Ok(node) } else { Err(Status::from(Refusal::NoSuchNode(node))) }
+        if state.nodes.contains_key(&node) { Ok(node) } else { Err(refused(Refusal::NoSuchNode(node))) }
     };
     Ok(match wanted {
         Wanted::Cut(wire::CutFault { node: one, from }) => {
@@ -235,7 +235,7 @@ fn meant(state: &ClusterState, wanted: Wanted) -> Result<What, Status> {
             let squeeze = squeeze(nano_cpus, freeze).map_err(malformed)?;
             let task = targets::one(state, &target)?;
             if freeze && state.task_spec(&task).is_some_and(|spec| spec.is_leased()) {
-                return Err(Refusal::PausedSingleton(task.name()).into());
+                return Err(refused(Refusal::PausedSingleton(task.name())));
             }
             let node = task.node.clone().ok_or_else(|| Status::failed_precondition("the task has no node"))?;
             What::Squeeze { node, task: task.id.clone(), name: task.name(), squeeze }

@@ -1,5 +1,6 @@
 //! Secrets and configs that users create manually.
 
+use roster_controller_core::state::command::Command;
 use roster_model::spec::{FileSource, MAX_FILE, StackSpec};
 use roster_proto::{
     convert::files,
@@ -13,7 +14,6 @@ use super::{
 };
 use crate::{
     forward::{Origin, request_id},
-    state::command::Command,
     status::malformed,
 };
 

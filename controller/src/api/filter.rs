@@ -7,13 +7,12 @@ mod gone;
 
 use std::collections::BTreeSet;
 
+use roster_controller_core::state::{ClusterState, Service};
 use roster_model::{
     id::{InvalidId, NodeId, ServiceId, ServiceName, Slot, StackName, TaskId},
     task::Task,
 };
 use roster_proto::wire;
-
-use crate::state::{ClusterState, Service};
 
 /// Candidates listed in an error; more are counted.
 const LISTED: usize = 8;

@@ -2,6 +2,10 @@
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
+use roster_controller_core::{
+    plan::network_differences,
+    state::{ClusterState, History, Record, Revision},
+};
 use roster_model::{
     id::{ServiceId, StackName, Version},
     report::{self, FilePlan, ServiceAction, ServicePlan, StackPlan},
@@ -12,11 +16,7 @@ use roster_proto::wire;
 use tonic::{Response, Status};
 
 use super::{Reply, version_gate::FEATURES};
-use crate::{
-    plan::network_differences,
-    state::{ClusterState, History, Record, Revision},
-    status::invalid_id,
-};
+use crate::status::invalid_id;
 
 /// The history record for an apply. `None` while any member runs an earlier release, which would not store it.
 pub(super) fn record(

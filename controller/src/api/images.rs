@@ -17,18 +17,16 @@ use futures::{
     future::{join_all, ready},
     stream,
 };
+use roster_controller_core::state::ClusterState;
 use roster_model::{id::NodeId, node::NodeState};
 use roster_proto::wire::{self, load_image_request::Part, request::Request};
 use tonic::{Status, Streaming};
 
 use self::share::{Reach, Shared, Sharing};
 use super::{filter::resolve_node, history::previous_images, validate::image_reference_allowed};
-use crate::{
-    dispatch::{
-        broker::{Answer, AskError, AskErrors, Broker, Part as Said, Upload},
-        not_cancelled,
-    },
-    state::ClusterState,
+use crate::dispatch::{
+    broker::{Answer, AskError, AskErrors, Broker, Part as Said, Upload},
+    not_cancelled,
 };
 
 /// Maximum chunk size when forwarding an archive.

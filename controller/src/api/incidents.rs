@@ -1,10 +1,10 @@
 //! Incidents: closed ones come from the state, open ones from the leader.
 
+use roster_controller_core::state::{ClusterState, INCIDENTS_KEPT};
 use roster_model::{incident::Incident, time::Timestamp};
 use roster_proto::wire;
 
 use super::filter::Selection;
-use crate::state::{ClusterState, INCIDENTS_KEPT};
 
 pub(super) fn listed(
     state: &ClusterState,

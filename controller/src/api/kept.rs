@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use roster_controller_core::state::ClusterState;
 use roster_model::task::Task;
 use roster_proto::wire::{self, container_answer::Answer, container_request::Request};
 use tonic::Status;
 
 use super::filter::Selection;
-use crate::{dispatch::broker::Broker, state::ClusterState};
+use crate::dispatch::broker::Broker;
 
 /// Maximum names listed in an error.
 const LISTED: usize = 4;

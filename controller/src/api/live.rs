@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use roster_controller_core::state::ClusterState;
 use roster_model::live::{INPUT_WINDOW, LAST_SIGNAL, MAX_PATH, MAX_WORD, MAX_WORDS};
 use roster_proto::wire::{
     self, live_input::Input, live_output::Output, live_request, live_response, live_server::Live, live_work::Work,
@@ -26,7 +27,6 @@ use super::{Api, Reply, ReplyStream, kept};
 use crate::{
     dispatch::broker::{Answer, Part, Upload},
     forward::Origin,
-    state::ClusterState,
 };
 
 /// Timeout for the caller's first message, which says what to do.

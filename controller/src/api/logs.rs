@@ -14,6 +14,7 @@ use std::{
 };
 
 use futures::future::join_all;
+use roster_controller_core::state::ClusterState;
 use roster_model::{
     id::TaskId,
     task::{Task, TaskState},
@@ -27,7 +28,6 @@ use super::filter::Selection;
 use crate::{
     cluster::Cluster,
     dispatch::broker::{Answer, AskError, AskErrors, Broker, Part},
-    state::ClusterState,
     status::{invalid_id, retry_safe},
 };
 

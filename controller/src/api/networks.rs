@@ -1,5 +1,6 @@
 //! The network API.
 
+use roster_controller_core::state::command::Command;
 use roster_model::{id::NetworkName, spec::NetworkSpec};
 use roster_proto::wire::{self, networks_server::Networks};
 use tonic::{Request, Response, Status};
@@ -12,7 +13,6 @@ use super::{
 };
 use crate::{
     forward::request_id,
-    state::command::Command,
     status::{invalid_id, malformed},
 };
 

@@ -6,6 +6,10 @@ use std::{
     time::Instant,
 };
 
+use roster_controller_core::{
+    plan::{self, Clock, Rebalancing, ReplicaMove, SimulatedNode},
+    state::{ClusterState, command::Command},
+};
 use roster_model::{
     cause::Cause,
     id::{NodeId, ServiceId},
@@ -25,9 +29,7 @@ use super::{
 };
 use crate::{
     forward::request_id,
-    plan::{self, Clock, Rebalancing, ReplicaMove, SimulatedNode},
-    state::{ClusterState, command::Command},
-    status::{invalid_id, retry_safe},
+    status::{invalid_id, refused, retry_safe},
 };
 
 /// Limits per simulation. Larger ones would keep a controller busy for too long.
@@ -42,7 +44,7 @@ impl Scheduler for Api {
     async fn plan_rebalance(&self, request: Request<wire::RebalanceRequest>) -> Reply<wire::RebalancePlan> {
         let state = read(&self.cluster, &request).await?;
         let services = services(&state, &request.into_inner().names)?;
-        Ok(Response::new(self.rebalancing(state, services).await?.into()))
+        Ok(Response::new(plan_to_wire(self.rebalancing(state, services).await?)))
     }
 
     async fn rebalance(&self, request: Request<wire::RebalanceRequest>) -> Reply<wire::RebalanceResponse> {
@@ -54,7 +56,7 @@ impl Scheduler for Api {
         // The other services are already as balanced as possible.
         let services: BTreeSet<ServiceId> = plan.moves.iter().map(|it| it.service.clone()).collect();
         let changed = change(&self.cluster, id, Command::Rebalance { services }).await?;
-        Ok(Response::new(wire::RebalanceResponse { version: changed.version.0, plan: Some(plan.into()) }))
+        Ok(Response::new(wire::RebalanceResponse { version: changed.version.0, plan: Some(plan_to_wire(plan)) }))
     }
 
     async fn simulate(&self, request: Request<wire::SimulateRequest>) -> Reply<wire::SimulateResponse> {
@@ -85,7 +87,7 @@ impl Api {
     ) -> Result<Rebalancing, Status> {
         let now = self.cluster.now();
         let planned = tokio::task::spawn_blocking(move || plan::rebalanced(&state, &services, now)).await;
-        Ok(planned.map_err(|error| Status::internal(format!("planning failed: {error}")))??)
+        planned.map_err(|error| Status::internal(format!("planning failed: {error}")))?.map_err(refused)
     }
 }
 
@@ -149,16 +151,16 @@ fn simulated(
     seed: u64,
 ) -> Result<wire::SimulateResponse, Status> {
     let begun = Instant::now();
-    let before = plan::simulate(nodes, stack)?;
+    let before = plan::simulate(nodes, stack).map_err(refused)?;
     let mut after = before.clone();
-    let loss = if lose > 0 { Some(plan::lose(&mut after, lose, seed)?) } else { None };
+    let loss = if lose > 0 { Some(plan::lose(&mut after, lose, seed).map_err(refused)?) } else { None };
     let took = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
     Ok(wire::SimulateResponse {
         nodes: before.nodes.keys().map(|node| simulated_node(&before, node)).collect(),
         unplaced: plan::unplaced(&before).into_iter().map(unplaced).collect(),
         loss: loss.map(|loss| wire::SimulatedLoss {
             nodes: loss.nodes.iter().map(ToString::to_string).collect(),
-            moves: plan::moves(&before, &after).into_iter().map(Into::into).collect(),
+            moves: plan::moves(&before, &after).into_iter().map(move_to_wire).collect(),
             unplaced: plan::unplaced(&after).into_iter().map(unplaced).collect(),
             braked: loss.braked,
         }),
@@ -189,26 +191,22 @@ fn unplaced((task, cause): (Arc<Task>, Cause)) -> wire::UnplacedReplica {
     wire::UnplacedReplica { replica: task.name(), reason }
 }
 
-impl From<ReplicaMove> for wire::ReplicaMove {
-    fn from(it: ReplicaMove) -> Self {
-        Self {
-            replica: format!("{}.{}", it.service.name, it.slot),
-            service: it.service.to_string(),
-            from: it.from.to_string(),
-            to: it.to.to_string(),
-        }
+fn move_to_wire(it: ReplicaMove) -> wire::ReplicaMove {
+    wire::ReplicaMove {
+        replica: format!("{}.{}", it.service.name, it.slot),
+        service: it.service.to_string(),
+        from: it.from.to_string(),
+        to: it.to.to_string(),
     }
 }
 
-impl From<Rebalancing> for wire::RebalancePlan {
-    fn from(plan: Rebalancing) -> Self {
-        let at_rest = |(service, reason): (ServiceId, &str)| wire::ServiceAtRest {
-            service: service.to_string(),
-            reason: reason.to_owned(),
-        };
-        Self {
-            moves: plan.moves.into_iter().map(Into::into).collect(),
-            at_rest: plan.at_rest.into_iter().map(at_rest).collect(),
-        }
+fn plan_to_wire(plan: Rebalancing) -> wire::RebalancePlan {
+    let at_rest = |(service, reason): (ServiceId, &str)| wire::ServiceAtRest {
+        service: service.to_string(),
+        reason: reason.to_owned(),
+    };
+    wire::RebalancePlan {
+        moves: plan.moves.into_iter().map(move_to_wire).collect(),
+        at_rest: plan.at_rest.into_iter().map(at_rest).collect(),
     }
 }

@@ -2,18 +2,19 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use roster_model::{choice::Choice, spec::StackSpec};
-use roster_proto::wire;
-use tonic::Status;
-
-use super::{Api, filter::Selection};
-use crate::{
+use roster_controller_core::{
     plan::{choice_of_slots, choices, dry_run},
     state::{
         ClusterState,
         command::{Findings, Refusal},
     },
 };
+use roster_model::{choice::Choice, spec::StackSpec};
+use roster_proto::wire;
+use tonic::Status;
+
+use super::{Api, filter::Selection};
+use crate::status::refused;
 
 impl Api {
     /// Runs on a blocking thread: planning a large stack takes many rounds.
@@ -32,7 +33,7 @@ impl Api {
             Ok::<_, Refusal>((plan, choices))
         });
         let planned = planned.await.map_err(|error| Status::internal(format!("planning failed: {error}")))?;
-        let (plan, choices) = planned?;
+        let (plan, choices) = planned.map_err(refused)?;
         Ok(wire::PlanResponse { plan: Some(plan.into()), choices: to_wire(choices) })
     }
 }

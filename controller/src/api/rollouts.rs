@@ -2,6 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use roster_controller_core::state::{
+    ClusterState,
+    command::{Command, RolloutAction},
+};
 use roster_model::id::ServiceId;
 use roster_proto::wire::{self, change_rollout_request::Action};
 use tonic::{Request, Response, Status};
@@ -14,10 +18,6 @@ use super::{
 use crate::{
     cluster::Cluster,
     forward::{Origin, request_id},
-    state::{
-        ClusterState,
-        command::{Command, RolloutAction},
-    },
 };
 
 pub(super) async fn change_rollout(

@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeSet, fmt, path::Path, time::Duration};
 
+use roster_controller_core::state::{MAX_REPLICAS, MAX_SERVICES};
 use roster_model::{
     id::{ServiceName, StackName},
     spec::{
@@ -12,8 +13,6 @@ use roster_model::{
         RestartPolicy, ServiceSpec, StackSpec, TaskSpec, UpdateOrder, order, sharing,
     },
 };
-
-use crate::state::{MAX_REPLICAS, MAX_SERVICES};
 
 mod container;
 mod files;

@@ -2,6 +2,11 @@
 
 use std::sync::Arc;
 
+pub(super) use roster_controller_core::protocol::FEATURES;
+use roster_controller_core::{
+    protocol::DATA,
+    state::{ClusterState, Service},
+};
 use roster_model::{
     feature::Feature,
     id::{NetworkName, ServiceId, ServiceName},
@@ -9,16 +14,10 @@ use roster_model::{
 };
 use tonic::Status;
 
-pub(super) use crate::protocol::FEATURES;
-use crate::{
-    protocol::DATA,
-    state::{ClusterState, Service},
-};
-
 /// The controller protocol version that added the container operations [`Command::Restart`] and [`Command::RunOnce`].
 ///
-/// [`Command::Restart`]: crate::state::command::Command::Restart
-/// [`Command::RunOnce`]: crate::state::command::Command::RunOnce
+/// [`Command::Restart`]: roster_controller_core::state::command::Command::Restart
+/// [`Command::RunOnce`]: roster_controller_core::state::command::Command::RunOnce
 pub(super) const CONTAINERS: u32 = 2;
 
 /// Whether every member supports the commands of [`FEATURES`].

@@ -9,6 +9,7 @@ use std::{
 };
 
 use futures::future::join_all;
+use roster_controller_core::state::{ClusterState, command::Command};
 use roster_model::{
     id::{NodeId, VolumeName},
     report::NodeVolume,
@@ -26,7 +27,6 @@ use super::{
 use crate::{
     dispatch::broker::{AskError, AskErrors, Broker},
     forward::request_id,
-    state::{ClusterState, command::Command},
     status::invalid_id,
     survey::{self, ask},
 };

@@ -2,6 +2,10 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use roster_controller_core::{
+    plan::{Clock, service_view},
+    state::{ClusterState, Service},
+};
 use roster_model::{id::Version, task::Task};
 use roster_proto::wire;
 use tokio::sync::mpsc;
@@ -11,12 +15,7 @@ use super::{
     filter::Selection,
     pages::{self, Pages},
 };
-use crate::{
-    cluster::Cluster,
-    plan::{Clock, service_view},
-    state::{ClusterState, Service},
-    status::retry_safe,
-};
+use crate::{cluster::Cluster, status::retry_safe};
 
 /// Minimum interval between messages to one caller: no user reads faster, and a busy cluster changes thousands of times
 /// per second. The first change after an idle period is sent immediately.
@@ -125,6 +124,7 @@ pub(super) fn all_tasks<'a>(state: &'a ClusterState, selection: &'a Selection) -
 
 #[cfg(test)]
 mod tests {
+    use roster_controller_core::world::World;
     use roster_model::{
         cause::Cause,
         node::Capacity,
@@ -133,7 +133,6 @@ mod tests {
     };
 
     use super::*;
-    use crate::plan::tests::world::World;
 
     #[test]
     fn what_still_runs_in_a_held_rollout_is_listed() {

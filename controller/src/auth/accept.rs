@@ -9,6 +9,7 @@ use std::{
 
 use futures::{Stream, StreamExt};
 use roster_tls::{AcceptError, Accepted};
+use roster_util::error::chain;
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::mpsc,
@@ -20,7 +21,6 @@ use super::{Caller, Connections, Principal, connections::Place, stream::Accepted
 use crate::{
     identity::OwnIdentity,
     listen::{ACCEPT_PAUSE, UnixSocket},
-    status::chain,
 };
 
 /// Timeout for the TLS handshake.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use roster_controller_core::state::command::{Command, Entry};
 use roster_model::id::Version;
 use roster_tls::Subject;
 
@@ -9,7 +10,6 @@ use super::{
     connections::{Full, MAX_ANONYMOUS, MAX_HANDSHAKES, MAX_PER_SUBJECT},
     *,
 };
-use crate::state::command::{Command, Entry};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -28,16 +28,16 @@ fn member(role: Role, name: &str) -> Caller {
 
 fn doors(commands: Vec<Command>) -> AuthLayer {
     let mut state = ClusterState::default();
-    let authority = crate::state::AuthorityRecord {
+    let authority = roster_controller_core::state::AuthorityRecord {
         certificate: vec![1],
-        key: Some(crate::state::Secret::new("x")),
+        key: Some(roster_controller_core::state::Secret::new("x")),
         since: Timestamp(0),
         cross: None,
     };
     let init = Command::InitCluster { cluster: "abcdefghij234567".parse().expect("an id"), authority };
     for (version, command) in std::iter::once(init).chain(commands).enumerate() {
         let applied = state.apply(Version(version as u64 + 1), &Entry::new(Timestamp(10), command));
-        assert!(matches!(applied.outcome, crate::state::command::Outcome::Applied), "{applied:?}");
+        assert!(matches!(applied.outcome, roster_controller_core::state::command::Outcome::Applied), "{applied:?}");
     }
     AuthLayer::new(watch::Sender::new(Arc::new(state)).subscribe())
 }
@@ -106,7 +106,7 @@ fn only_controllers_speak_for_others() {
 
 #[test]
 fn revoked_or_expired_certificates_are_rejected() {
-    let grant = |serial: &str| crate::state::Grant {
+    let grant = |serial: &str| roster_controller_core::state::Grant {
         serial: serial.to_owned(),
         request: [0; 32],
         authority: [0; 32],
@@ -196,7 +196,7 @@ fn a_loopback_caller_is_an_admin_and_not_root() {
 
 #[test]
 fn a_removal_that_the_other_controller_has_not_heard_of_counts() {
-    let grant = crate::state::Grant {
+    let grant = roster_controller_core::state::Grant {
         serial: "01".to_owned(),
         request: [0; 32],
         authority: [0; 32],

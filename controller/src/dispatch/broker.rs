@@ -14,12 +14,13 @@ use std::{
 };
 
 use bytes::Bytes;
+use roster_controller_core::state::ClusterState;
+use roster_controller_raft::Leadership;
 use roster_model::id::NodeId;
 use roster_proto::wire;
 use tokio::sync::{mpsc, watch};
 
 use super::sessions::{LEADERLESS_WINDOW, Session, Sessions};
-use crate::{raft::Leadership, state::ClusterState};
 
 /// Response parts buffered between the agent's stream and the caller's.
 const ANSWER_QUEUE: usize = 4;

@@ -17,6 +17,7 @@ use std::{
 use bytes::Bytes;
 use futures::future::join_all;
 use rand::seq::SliceRandom;
+use roster_controller_core::state::ClusterState;
 use roster_model::{feature::Feature, id::NodeId, task::TaskState};
 use roster_proto::wire::{self, image_answer, request::Request};
 use tokio::sync::{Semaphore, mpsc};
@@ -29,7 +30,7 @@ use super::{
     broker::{Answer, Part},
     session::check_origin,
 };
-use crate::{forward::Origin, state::ClusterState, status::invalid_id};
+use crate::{forward::Origin, status::invalid_id};
 
 /// Chunks buffered between the sending and the receiving node.
 const PIECES: usize = 4;

@@ -10,13 +10,14 @@
 
 use std::time::Duration;
 
+use roster_controller_raft::Leadership;
 use roster_model::{id::NodeId, node::NodeState};
 use roster_proto::call;
 use tokio::time::Instant;
 use tonic::{Status, metadata::AsciiMetadataValue};
 
 use super::Dispatcher;
-use crate::{raft::Leadership, status::retry_safe};
+use crate::status::retry_safe;
 
 /// How long an agent's session waits for a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,11 +1,11 @@
 //! Tells a node's agent what to measure: its tasks of autoscaled services.
 
+use roster_controller_core::state::ClusterState;
 use roster_model::id::NodeId;
 use roster_proto::wire;
 use tonic::Status;
 
 use super::{Dispatcher, session::send, sessions::Session};
-use crate::state::ClusterState;
 
 /// Sends the list immediately, and again whenever it changes.
 pub(super) async fn tell(dispatcher: &Dispatcher, session: &Session) -> Result<(), Status> {

@@ -12,6 +12,7 @@ use std::{
 };
 
 use imbl::{OrdMap, ordmap::DiffItem};
+use roster_controller_core::state::{ClusterState, Network};
 use roster_model::{
     feature::Feature,
     id::{NetworkName, NodeId, ServiceId, TaskId, Version},
@@ -25,7 +26,6 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use super::{Dispatcher, session::send, sessions::Session};
-use crate::state::{ClusterState, Network};
 
 /// Changes within this time after an update are batched into the next one.
 const BATCH_DELAY: Duration = Duration::from_millis(50);

@@ -8,6 +8,7 @@
 use std::{sync::Arc, time::Duration};
 
 use imbl::OrdMap;
+use roster_controller_core::state::{ClusterState, Security, command::Command, controllers::ControllerInfo};
 use roster_model::{
     assignment::AssignmentSet,
     feature::Feature,
@@ -23,12 +24,7 @@ use super::{
     Dispatcher, FIRST_MESSAGE_TIMEOUT, duplicate, measure, remote,
     sessions::{Outbound, Session},
 };
-use crate::{
-    auth::is_root_here,
-    forward::Origin,
-    state::{ClusterState, Security, command::Command, controllers::ControllerInfo},
-    status::malformed,
-};
+use crate::{auth::is_root_here, forward::Origin, status::malformed};
 
 /// Status batches that were read but not yet proposed. An agent that sends more is blocked.
 const BATCH_QUEUE: usize = 64;

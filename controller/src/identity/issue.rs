@@ -2,11 +2,10 @@
 
 use std::time::{Duration, SystemTime};
 
+use roster_controller_core::state::{AuthorityRecord, ClusterState, Grant, Holder, Secret};
 use roster_model::time::Timestamp;
 use roster_proto::wire;
 use roster_tls::{Authority, Certificate, CertificateError, Role, SignError, Subject, fingerprint};
-
-use crate::state::{AuthorityRecord, ClusterState, Grant, Holder, Secret};
 
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {

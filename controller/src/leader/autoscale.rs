@@ -8,12 +8,17 @@ mod decide;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use roster_controller_core::{
+    plan::Clock,
+    state::{ClusterState, Service, command::Command},
+};
 use roster_model::{
     feature::Feature,
     id::ServiceId,
     spec::{Autoscale, MILLI, Measure},
     task::{Desired, Task},
 };
+use roster_util::error::chain;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use self::decide::{Decision, Load, SAMPLE_INTERVAL, Samples};
@@ -22,12 +27,7 @@ use super::{
     usage::{UsageSample, UsageStore, Use},
     whenever_leading,
 };
-use crate::{
-    cluster::Cluster,
-    plan::Clock,
-    state::{ClusterState, Service, command::Command},
-    status::chain,
-};
+use crate::cluster::Cluster;
 
 /// Consecutive samples that must agree before users are told that a load cannot be measured, or can be again.
 const STABLE_SAMPLES: u32 = 5;

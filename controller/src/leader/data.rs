@@ -11,6 +11,10 @@ use std::{
 };
 
 use futures::future::join_all;
+use roster_controller_core::state::{
+    ClusterState, Service,
+    command::{Command, Findings},
+};
 use roster_model::{
     assignment::VolumeIdentity,
     feature::Feature,
@@ -18,17 +22,13 @@ use roster_model::{
     node::Availability,
 };
 use roster_proto::wire::{self, volume_request::Request as Asked};
+use roster_util::error::chain;
 use tokio::time::Instant;
 
 use super::{Stopped, whenever_leading};
 use crate::{
     cluster::Cluster,
     dispatch::broker::Broker,
-    state::{
-        ClusterState, Service,
-        command::{Command, Findings},
-    },
-    status::chain,
     survey::{self, Sources},
 };
 

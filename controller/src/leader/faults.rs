@@ -6,23 +6,20 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::future::join_all;
+use roster_controller_core::state::{
+    ClusterState,
+    command::{Command, FaultEnd},
+};
 use roster_model::{
     fault::Fault,
     id::{FaultId, NodeId},
     time::Timestamp,
 };
 use roster_proto::wire::{self, fault_order::Order, request::Request};
+use roster_util::error::chain;
 
 use super::{Stopped, whenever_leading};
-use crate::{
-    cluster::Cluster,
-    dispatch::broker::Broker,
-    state::{
-        ClusterState,
-        command::{Command, FaultEnd},
-    },
-    status::chain,
-};
+use crate::{cluster::Cluster, dispatch::broker::Broker};
 
 /// Timeout for a node to start or stop a fault.
 pub(crate) const FAULT_ORDER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -12,6 +12,7 @@ use std::{
 };
 
 use futures::future::join_all;
+use roster_controller_core::state::ClusterState;
 use roster_model::{feature::Feature, id::NodeId};
 use roster_proto::wire::{self, request::Request};
 
@@ -20,7 +21,6 @@ use crate::{
     api::images::{self, share},
     cluster::Cluster,
     dispatch::broker::{AskError, Broker, Part},
-    state::ClusterState,
 };
 
 /// Timeout for a node to list its images and remove old ones.
@@ -174,10 +174,10 @@ impl Copies {
 
 #[cfg(test)]
 mod tests {
+    use roster_controller_core::world::{World, node_id};
     use roster_model::node::NodeState;
 
     use super::*;
-    use crate::plan::tests::world::{World, node_id};
 
     fn kept(id: &str, names: &[&str]) -> wire::ImageKept {
         wire::ImageKept { id: id.to_owned(), names: names.iter().map(|name| (*name).to_owned()).collect() }

@@ -14,8 +14,13 @@ use std::{
     time::Duration,
 };
 
+use roster_controller_core::{
+    protocol::FEATURES,
+    state::{ClusterState, command::Command},
+};
 use roster_model::{id::NodeId, incident::Incident, task::TaskReport};
 use roster_proto::wire;
+use roster_util::error::chain;
 use tokio::time::Instant;
 
 use self::{
@@ -23,12 +28,7 @@ use self::{
     watch::{Observation, Watch},
 };
 use super::{Stopped, liveness::Liveness, one_term};
-use crate::{
-    cluster::Cluster,
-    protocol::FEATURES,
-    state::{ClusterState, command::Command},
-    status::chain,
-};
+use crate::cluster::Cluster;
 
 /// Delay before retrying a failed write.
 const RETRY: Duration = Duration::from_millis(500);

@@ -14,22 +14,22 @@ use std::{
 };
 
 use imbl::OrdMap;
+use roster_controller_core::state::{
+    ClusterState,
+    command::{Command, Refusal},
+    too_many,
+};
 use roster_model::{
     id::NodeId,
     node::{Node, NodeState},
 };
+use roster_util::error::chain;
 use tokio::{sync::watch, time::Instant};
 
 use super::{Stopped, whenever_leading};
 use crate::{
     cluster::{ChangeError, Cluster},
     config::MISSED_HEARTBEATS,
-    state::{
-        ClusterState,
-        command::{Command, Refusal},
-        too_many,
-    },
-    status::chain,
 };
 
 /// Delay before retrying a failed write.

@@ -15,7 +15,9 @@ use std::{
     time::Duration,
 };
 
+use roster_controller_raft::RaftStatus;
 use roster_model::id::PeerId;
+use roster_util::error::chain;
 use tokio::time::Instant;
 
 use self::decide::{Move, SILENT, View, next};
@@ -23,8 +25,6 @@ use super::{Stopped, whenever_leading};
 use crate::{
     cluster::Cluster,
     peers::{Announced, Peers},
-    raft::RaftStatus,
-    status::chain,
 };
 
 /// Poll interval if there are other controllers, which appear and disappear without notification.

@@ -5,11 +5,13 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use roster_controller_core::state::command::Command;
 use roster_model::{id::NodeId, node::Node, spec::MILLI};
+use roster_util::error::chain;
 use tokio::time::Instant;
 
 use super::{Stopped, usage::UsageStore, whenever_leading};
-use crate::{api::version_gate, cluster::Cluster, state::command::Command, status::chain};
+use crate::{api::version_gate, cluster::Cluster};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Hysteresis, in percent: how far past a quarter's boundary the load must be to change the level.

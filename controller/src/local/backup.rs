@@ -7,16 +7,14 @@
 //! Numbers are big-endian. The whole file is validated before it is used.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use roster_controller_core::state::{ClusterState, CodecError};
 use roster_model::{
     id::{ClusterId, Version},
     time::Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    state::{ClusterState, CodecError},
-    vault::Key,
-};
+use crate::vault::Key;
 
 const MAGIC: &[u8] = b"roster-backup\n";
 const FORMAT: u8 = 1;

@@ -2,6 +2,9 @@
 
 use std::time::{Duration, SystemTime};
 
+use roster_controller_core::state::{
+    AuthorityRecord, ClusterState, Secret, TokenRole, command::Command, controllers::ControllerInfo,
+};
 use roster_model::id::{ClusterId, ControllerName, PeerId};
 use roster_tls::{Authority, Identity, IdentityError, KeyAndRequest, Role, SignError, Subject, Token, fingerprint};
 
@@ -9,7 +12,6 @@ use super::LocalError;
 use crate::{
     cluster::{ChangeError, Cluster},
     data_dir::{DataDirectory, Step},
-    state::{AuthorityRecord, ClusterState, Secret, TokenRole, command::Command, controllers::ControllerInfo},
 };
 
 /// Lifetime of the tokens that `init` issues.

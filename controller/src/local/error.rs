@@ -2,14 +2,11 @@
 
 use std::sync::Arc;
 
+use roster_controller_raft::{Fault, OpenError};
 use roster_model::id::{ClusterId, InvalidId};
 
 use super::{backup::BackupError, bootstrap::BootstrapError};
-use crate::{
-    cluster::ChangeError,
-    data_dir::DataDirError,
-    raft::{Fault, OpenError},
-};
+use crate::{cluster::ChangeError, data_dir::DataDirError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum LocalError {

@@ -7,10 +7,11 @@ use roster_proto::{
     call,
     wire::{self, cluster_client::ClusterClient},
 };
+use roster_util::error::chain;
 use tonic::{Code, metadata::MetadataValue};
 
 use super::{CALL_TIMEOUT, Local, LocalError, LocalRole};
-use crate::{cluster::Cluster, data_dir::Step, forward::ROOT, peers::Peers, status::chain};
+use crate::{cluster::Cluster, data_dir::Step, forward::ROOT, peers::Peers};
 
 /// Attempts, to ride out leader changes.
 const TRIES: usize = 20;

@@ -12,17 +12,13 @@ use std::{
 };
 
 use futures::future::join_all;
+use roster_controller_core::state::{ClusterState, Holder, controllers::ControllerInfo};
+use roster_controller_raft::OpenError;
 use roster_model::id::{PeerId, Version};
 use roster_proto::wire;
 
 use super::{Local, LocalError, LocalRole};
-use crate::{
-    cluster::Cluster,
-    data_dir::Step,
-    peers::Peers,
-    raft::{self, OpenError},
-    state::{ClusterState, Holder, controllers::ControllerInfo},
-};
+use crate::{cluster::Cluster, data_dir::Step, peers::Peers};
 
 /// Which of the other controllers are given up and which are kept, by id and name.
 struct Plan {
@@ -117,5 +113,5 @@ fn recover_store(dir: &Path, lost: BTreeSet<PeerId>) -> Result<Version, OpenErro
         *state = state.recovered(me, &lost, SystemTime::now().into())?;
         Ok(state.version)
     };
-    raft::recover(dir, Box::new(edit)).map(|(_, version)| version)
+    roster_controller_raft::recover(dir, Box::new(edit)).map(|(_, version)| version)
 }

@@ -4,6 +4,7 @@
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use roster_controller_core::state::{ClusterState, controllers::ControllerInfo};
 use roster_model::id::PeerId;
 use roster_proto::wire;
 use tonic::Streaming;
@@ -12,11 +13,7 @@ use super::{
     Local, LocalError, LocalRole,
     backup::{self, BackupError, MAX_BACKUP},
 };
-use crate::{
-    data_dir::Step,
-    raft,
-    state::{ClusterState, controllers::ControllerInfo},
-};
+use crate::data_dir::Step;
 
 impl Local {
     pub(super) async fn restore_cluster(
@@ -62,7 +59,7 @@ impl Local {
             if let Some(key) = &key {
                 home.write_key(&key.id(), key.bytes())?;
             }
-            raft::restore::<ClusterState>(home.dir(), Some(id), version, &state.encode())?;
+            roster_controller_raft::restore::<ClusterState>(home.dir(), Some(id), version, &state.encode())?;
             Ok::<_, LocalError>(home.pass(Step::RestoreWritten)?)
         });
         let made = made.await.map_err(LocalError::from).and_then(|made| made);

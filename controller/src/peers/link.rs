@@ -16,6 +16,7 @@ use std::{
 use bytes::Bytes;
 use roster_model::id::PeerId;
 use roster_proto::wire::{self, raft_client::RaftClient};
+use roster_util::error::chain;
 use tokio::{
     sync::{Notify, mpsc},
     task::JoinSet,
@@ -24,7 +25,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, transport::Channel};
 
 use super::Shared;
-use crate::status::chain;
 
 /// Maximum messages queued for the stream.
 const QUEUED_MESSAGES: usize = 4096;

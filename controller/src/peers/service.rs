@@ -3,6 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use roster_controller_core::{
+    protocol::{protocol_mismatch, speaks},
+    state::ClusterState,
+};
+use roster_controller_raft::Store;
 use roster_model::id::PeerId;
 use roster_proto::wire::{self, raft_server::Raft};
 use tonic::{Request, Response, Status, Streaming};
@@ -11,12 +16,7 @@ use super::{
     Announced, Peers, RESPONSE_TIMEOUT, Shared,
     incoming::{IncomingError, Partial},
 };
-use crate::{
-    protocol::{protocol_mismatch, speaks},
-    raft::Store,
-    state::ClusterState,
-    vault::KeyFiles,
-};
+use crate::{status::not_stepped, vault::KeyFiles};
 
 /// The gRPC service.
 #[derive(Clone, Debug)]
@@ -93,7 +93,7 @@ impl Raft for RaftService {
                     self.shared().hear(peer, frame.whereabouts);
                 }
                 for message in frame.messages {
-                    store.step(&message).await?;
+                    store.step(&message).await.map_err(not_stepped)?;
                 }
             }
             Ok(Response::new(wire::RaftMessagesAck {}))
@@ -134,7 +134,7 @@ impl Raft for RaftService {
             return Err(Status::aborted("the snapshot is incomplete: resume where it was interrupted"));
         }
         let data = blocking(move || partial.finish()).await?;
-        self.store()?.receive_snapshot(&message, data).await?;
+        self.store()?.receive_snapshot(&message, data).await.map_err(not_stepped)?;
         tracing::info!(index = id.index, bytes = id.length, "received a snapshot");
         Ok(Response::new(wire::SnapshotAck {}))
     }

@@ -3,17 +3,15 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use roster_controller_raft::{EncodedMachine, Message};
 use roster_model::id::PeerId;
 use roster_proto::wire::{self, raft_client::RaftClient};
+use roster_util::error::chain;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::{RESPONSE_TIMEOUT, Shared, Unreachable};
-use crate::{
-    raft::{self, EncodedMachine, Message},
-    status::chain,
-};
 
 const PIECE_BYTES: usize = 256 << 10;
 /// Chunks buffered for the network.
@@ -93,7 +91,7 @@ async fn attempt(
         tracing::info!(%peer, index = id.index, from, of = id.length, "resuming an interrupted snapshot transfer");
     }
     let (pieces, body) = mpsc::channel(PIECES_AHEAD);
-    let message = raft::encode(message);
+    let message = roster_controller_raft::encode(message);
     let feed = async {
         let mut piece = wire::SnapshotPart { id: Some(*id), message: message.into(), offset: from, data: Bytes::new() };
         loop {

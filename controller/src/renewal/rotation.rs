@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
+use roster_controller_core::state::{ClusterState, Holder, command::Command};
 use roster_model::{cause::HumanDuration, time::Timestamp};
+use roster_util::error::chain;
 
 use crate::{
     cluster::{ChangeError, Cluster},
     identity::{IssueError, new_authority},
-    state::{ClusterState, Holder, command::Command},
-    status::chain,
 };
 
 /// Grace period after the last renewal: its response may have been lost, and the holder then retries with its old

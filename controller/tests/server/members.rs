@@ -300,7 +300,7 @@ async fn three_controllers_become_one_cluster() {
     assert_eq!(leader(&status), Some("c1"));
     for controller in &status.controllers {
         assert!(controller.reachable && controller.last_heard > 0, "{controller:?}");
-        let ours = (env!("CARGO_PKG_VERSION"), *roster_controller::protocol::PROTOCOLS.end());
+        let ours = (env!("CARGO_PKG_VERSION"), *roster_controller_core::protocol::PROTOCOLS.end());
         assert_eq!((controller.release.as_str(), controller.protocol), ours);
     }
     c1.apply("hello").await.expect("applied");

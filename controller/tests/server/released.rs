@@ -5,10 +5,8 @@ mod records;
 
 use std::{collections::BTreeSet, fmt};
 
-use roster_controller::{
-    raft::{Alone, Store, StoreConfig},
-    state::ClusterState,
-};
+use roster_controller_core::state::ClusterState;
+use roster_controller_raft::{Alone, Store, StoreConfig};
 use roster_proto::wire::{self, cluster_client::ClusterClient};
 use serde::{
     Deserialize, Deserializer,

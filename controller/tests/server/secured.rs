@@ -15,12 +15,9 @@ use std::{
     time::Duration,
 };
 
-use roster_controller::{
-    Listeners,
-    raft::{Alone, Store, StoreConfig},
-    run,
-    state::ClusterState,
-};
+use roster_controller::{Listeners, run};
+use roster_controller_core::state::ClusterState;
+use roster_controller_raft::{Alone, Store, StoreConfig};
 use roster_proto::wire::{
     self, cluster_client::ClusterClient, control_client::ControlClient, dispatch_client::DispatchClient,
     enroll_client::EnrollClient, local_client::LocalClient,
@@ -163,7 +160,7 @@ pub(crate) async fn poll_delay() {
 }
 
 pub(crate) fn enrolment(name: &str) -> wire::EnrollRequest {
-    let protocol = *roster_controller::protocol::PROTOCOLS.end();
+    let protocol = *roster_controller_core::protocol::PROTOCOLS.end();
     wire::EnrollRequest { name: name.to_owned(), release: "0.0.0".to_owned(), protocol, ..Default::default() }
 }
 

@@ -1,41 +1,16 @@
 //! Named build contexts for FROM and `--from`: directories, git repositories and images.
 
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-};
+use std::collections::BTreeMap;
 
-use roster_model::id::ServiceName;
+use roster_compose::build_spec::Named;
 use roster_proto::wire::{self, build_context::From};
 
 use super::{
     blocking,
     context::{Context, Listing},
     git::{self, Checkout},
-    repository,
 };
 use crate::error::Error;
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Named {
-    Folder(PathBuf),
-    /// The URL of a git repository.
-    Git(String),
-    Image(String),
-    /// The image built for another service of the same Compose file.
-    Service(ServiceName),
-}
-
-impl Named {
-    /// Parses a value as `docker build --build-context` does. Paths are not resolved.
-    pub fn read(text: &str) -> Result<Self, Error> {
-        if let Some(image) = text.strip_prefix("docker-image://") {
-            return Ok(Self::Image(image.to_owned()));
-        }
-        let path = Path::new(text);
-        Ok(repository(text, path)?.map_or_else(|| Self::Folder(path.to_owned()), Self::Git))
-    }
-}
 
 /// Named contexts that are ready to be sent.
 #[derive(Default)]

@@ -5,9 +5,10 @@
 
 use std::collections::BTreeSet;
 
+use roster_compose::build_spec::{BuildSpec, Named};
 use roster_dockerfile::{Dockerfile, GitAddress, Graph, Options, Platform};
 
-use super::{BuildSpec, Named, git};
+use super::git;
 use crate::{error::Error, registry};
 
 /// `TARGETARCH` can select stages, and the node's architecture is not known here.

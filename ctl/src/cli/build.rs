@@ -4,8 +4,9 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use clap_complete::ArgValueCompleter;
+use roster_compose::bytes;
 
-use crate::{complete, compose::bytes};
+use crate::complete;
 
 pub(super) const HELP: &str = "\
 The same directory or name is always built on the same node, to reuse its build cache. A second node stores the image, \

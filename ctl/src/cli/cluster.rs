@@ -4,10 +4,11 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand, ValueEnum, ValueHint};
 use clap_complete::ArgValueCompleter;
+use roster_client::context;
 use roster_tls::Token as JoinToken;
 
 use super::{Listing, Output, duration};
-use crate::{complete, context};
+use crate::complete;
 
 /// The data directory of the packaged agent.
 const AGENT_DATA: &str = "/var/lib/roster/agent";

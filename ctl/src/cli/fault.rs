@@ -4,13 +4,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::ArgValueCompleter;
-use roster_model::fault::MILLION;
+use roster_model::fault::{cpus, loss, rate};
 
 use super::{Listing, duration};
 use crate::complete;
-
-/// The smallest CPU quota that the kernel can enforce, in cores.
-const MIN_CPUS: f64 = 0.01;
 
 #[derive(Debug, Subcommand)]
 pub enum Fault {
@@ -153,35 +150,6 @@ pub struct EndFaults {
     /// End all active faults
     #[arg(long)]
     pub all: bool,
-}
-
-/// Parses a percentage into lost packets per [`MILLION`].
-pub(crate) fn loss(text: &str) -> Result<u32, String> {
-    let percent = text.trim_end_matches('%').trim_end().parse::<f64>().ok();
-    let parts = percent.filter(|percent| (0.0..=100.0).contains(percent)).map(|percent| percent / 100.0);
-    match parts.map(|parts| (parts * f64::from(MILLION)).round() as u32) {
-        Some(loss) if loss > 0 => Ok(loss),
-        _ => Err("write a percentage above 0 and up to 100, such as 5%".to_owned()),
-    }
-}
-
-/// Parses a rate into bits per second.
-pub(crate) fn rate(text: &str) -> Result<u64, String> {
-    const UNITS: [(&str, f64); 4] = [("kbit", 1e3), ("mbit", 1e6), ("gbit", 1e9), ("bit", 1.0)];
-    let text = text.to_ascii_lowercase();
-    let bits = UNITS.iter().find_map(|(unit, size)| Some(text.strip_suffix(unit)?.trim().parse::<f64>().ok()? * size));
-    match bits {
-        Some(bits) if (1e3..=1e12).contains(&bits) => Ok(bits.round() as u64),
-        _ => Err("write a rate such as 500kbit, 1mbit or 1gbit".to_owned()),
-    }
-}
-
-/// Parses a number of CPUs into nano-CPUs.
-pub(crate) fn cpus(text: &str) -> Result<u64, String> {
-    match text.parse::<f64>() {
-        Ok(cpus) if (MIN_CPUS..=4096.0).contains(&cpus) => Ok((cpus * 1e9).round() as u64),
-        _ => Err(format!("write a number of CPUs, such as 0.2; the minimum is {MIN_CPUS}")),
-    }
 }
 
 #[cfg(test)]

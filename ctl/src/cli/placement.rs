@@ -2,12 +2,10 @@
 
 use clap::Args;
 use clap_complete::ArgValueCompleter;
+use roster_compose::{bytes, cpus};
 
 use super::{Files, Output, Waiting};
-use crate::{
-    complete,
-    compose::{bytes, cpus},
-};
+use crate::complete;
 
 pub(super) const REBALANCE: &str = "\
 The cluster rebalances automatically after a node joins, returns or is activated, unless disabled with `rctl cluster \

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
+use roster_compose::Options;
 
 use super::Kept;
-use crate::compose::Options;
 
 #[derive(Debug, Args)]
 pub struct Files {

@@ -2,11 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use roster_client::{
+    Client, ConnectOptions,
+    apply::{Wanted, apply_plan, request_plan},
+    converge::Goal,
+};
 use roster_model::{
-    id::{ServiceId, Version},
+    id::Version,
     report::{ServiceAction, StackPlan},
 };
-use roster_proto::wire;
+use roster_views::plan::PlanView;
 
 use super::{
     bind_check,
@@ -15,42 +20,17 @@ use super::{
 };
 use crate::{
     cli::{Apply, Files, Plan, Waiting},
-    client::{Client, ConnectOptions},
-    compose,
     error::{Error, Outcome},
-    render::{self, views::PlanView},
+    render,
 };
 
 /// Maximum number of plans before rctl reports that the cluster keeps changing.
 const MAX_PLANS: usize = 5;
 
-fn load(args: &Files) -> Result<compose::Loaded, Error> {
-    let loaded = compose::load(&args.paths(), &args.options())?;
+fn load(args: &Files) -> Result<roster_compose::Loaded, Error> {
+    let loaded = roster_compose::load(&args.paths(), &args.options())?;
     super::warn(&loaded.warnings);
     Ok(loaded)
-}
-
-/// What is to be applied.
-pub(super) enum Wanted {
-    File(wire::StackSpec),
-    /// An earlier revision of the stack.
-    Earlier(wire::EarlierStack),
-}
-
-impl Wanted {
-    fn parts(&self) -> (Option<wire::StackSpec>, Option<wire::EarlierStack>) {
-        match self {
-            Self::File(stack) => (Some(stack.clone()), None),
-            Self::Earlier(earlier) => (None, Some(earlier.clone())),
-        }
-    }
-}
-
-async fn request_plan(client: &mut Client, wanted: &Wanted, prune: bool) -> Result<StackPlan, Error> {
-    let (stack, earlier) = wanted.parts();
-    let request = wire::PlanRequest { stack, prune, earlier, choices: false };
-    let plan = client.plan(request).await?.into_inner().plan.unwrap_or_default();
-    Ok(plan.try_into()?)
 }
 
 pub(super) async fn plan<F>(args: Plan, connect: impl FnOnce() -> F, wishes: &ConnectOptions) -> Result<Outcome, Error>
@@ -126,10 +106,8 @@ pub(super) async fn plan_and_apply(
         if !quiet {
             write_out(&render::plan::plan(&plan, now()))?;
         }
-        let (stack, earlier) = wanted.parts();
-        let request = wire::ApplyRequest { stack, prune, base: Some(plan.base.into()), earlier };
-        match client.apply(request).await.map_err(Error::from) {
-            Ok(answer) => return Ok((Version(answer.into_inner().version), plan)),
+        match apply_plan(client, wanted, prune, &plan).await.map_err(Error::from) {
+            Ok(version) => return Ok((version, plan)),
             Err(Error::Stale(_)) if tries < MAX_PLANS => {
                 anstream::eprintln!("The cluster changed meanwhile; planning again.");
             }
@@ -151,16 +129,8 @@ pub(super) async fn converged(
         }
         return Ok(Outcome::Done);
     }
-    let those = |wanted: &[ServiceAction]| -> BTreeSet<ServiceId> {
-        let concerned = plan.services.iter().filter(|service| wanted.contains(&service.action));
-        concerned.map(|service| service.service.clone()).collect()
-    };
-    let goal = converge::Goal {
-        version,
-        services: those(&[ServiceAction::Create, ServiceAction::Update, ServiceAction::Unchanged]),
-        gone: those(&[ServiceAction::Remove]),
-    };
-    let replaces = !those(&[ServiceAction::Update]).is_empty();
+    let goal = Goal::of_plan(version, &plan);
+    let replaces = plan.services.iter().any(|service| service.action == ServiceAction::Update);
     match converge::wait(client, goal, waiting, quiet).await {
         Err(Error::NotConverged(why)) if replaces => {
             Err(Error::NotConverged(format!("{why}\nTo roll back: rctl rollback {}", plan.stack)))

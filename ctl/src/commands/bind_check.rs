@@ -6,16 +6,14 @@ use std::{
     path::Path,
 };
 
+use roster_client::ConnectOptions;
 use roster_model::{
     report::{SlotAction, StackPlan},
     spec::{Mount, StackSpec},
 };
 use roster_proto::wire;
 
-use crate::{
-    client::{self, ConnectOptions},
-    render::style::BUSY,
-};
+use crate::render::style::BUSY;
 
 /// Service names by node and bind mount source.
 type Mounted = BTreeMap<String, BTreeMap<String, BTreeSet<String>>>;
@@ -29,7 +27,7 @@ pub(super) async fn warn(stack: &StackSpec, plan: &StackPlan, folder: &Path, wis
     let paths =
         mounted.iter().map(|(node, paths)| (node.clone(), wire::PathList { paths: paths.keys().cloned().collect() }));
     let request = wire::MissingPathsRequest { paths: paths.collect() };
-    let Ok(mut client) = client::volumes(wishes).await else { return };
+    let Ok(mut client) = roster_client::volumes(wishes).await else { return };
     let Ok(answer) = client.missing(request).await else { return };
     for text in format_warnings(&mounted, &answer.into_inner().paths) {
         anstream::eprintln!("{BUSY}warning:{BUSY:#} {text}\n");

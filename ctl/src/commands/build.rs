@@ -2,6 +2,11 @@
 
 use std::{collections::BTreeMap, env, fs, path::Path};
 
+use roster_client::ConnectOptions;
+use roster_compose::{
+    Builds, Options,
+    build_spec::{self, BuildSpec, Dockerfile, Named},
+};
 use roster_model::{
     id::ServiceName,
     spec::{ExtraHost, KernelSettings, NetworkMode, StackSpec, Ulimit, naming, rules},
@@ -12,10 +17,8 @@ use super::{
     registry, write_out,
 };
 use crate::{
-    build::{self, BuildSpec, Dockerfile, Named, Screen, input},
+    build::{self, Screen, input},
     cli::{Build, StepNetwork},
-    client::{self, ConnectOptions},
-    compose::{self, Builds, Options},
     error::{Error, Outcome},
 };
 
@@ -45,10 +48,10 @@ pub(super) async fn services(
     if builds.is_empty() {
         return Ok(());
     }
-    let mut client = client::builds(wishes).await?;
+    let mut client = roster_client::builds(wishes).await?;
     let refused = |_| Error::Refused("the builds of the services depend on each other in a cycle".to_owned());
     let mut images: BTreeMap<&ServiceName, String> = BTreeMap::new();
-    for service in build::in_order(builds).map_err(refused)? {
+    for service in build_spec::in_order(builds).map_err(refused)? {
         let mut recipe = builds[service].clone();
         for named in recipe.contexts.values_mut() {
             if let Named::Service(from) = named
@@ -96,11 +99,11 @@ async fn of_file(args: &Build, wishes: &ConnectOptions) -> Result<Outcome, Error
     {
         return Err(Error::Usage("specify the build context directory, such as . for the current one".to_owned()));
     }
-    if Path::new("Dockerfile").is_file() && !compose::is_here() {
+    if Path::new("Dockerfile").is_file() && !roster_compose::is_here() {
         return Err(Error::Usage("there is no Compose file here: `rctl build .` builds the Dockerfile".to_owned()));
     }
     let options = Options { environment: env::vars().collect(), ..Options::default() };
-    let mut loaded = compose::load(&[] as &[&Path], &options)?;
+    let mut loaded = roster_compose::load(&[] as &[&Path], &options)?;
     super::warn(&loaded.warnings);
     if loaded.builds.is_empty() {
         return Err(Error::Refused(
@@ -141,7 +144,7 @@ pub(super) async fn run(args: Build, wishes: &ConnectOptions) -> Result<Outcome,
         (None, Some(folder)) => folder.display().to_string(),
         (None, None) => recipe.git.clone().unwrap_or_default(),
     };
-    let mut builds = client::builds(wishes).await?;
+    let mut builds = roster_client::builds(wishes).await?;
     let node = args.node.as_deref().unwrap_or_default();
     let built = build::build(&mut builds, &recipe, node, &project, &mut Screen::new(args.quiet)).await?;
     if let Some(file) = &args.iidfile {
@@ -156,7 +159,7 @@ pub(super) async fn run(args: Build, wishes: &ConnectOptions) -> Result<Outcome,
     }
     match args.quiet || recipe.names.is_empty() {
         true => warn_of(&built.problems),
-        false => report_distribution(&built.on, &built.problems, &mut client::control(wishes).await?).await?,
+        false => report_distribution(&built.on, &built.problems, &mut roster_client::control(wishes).await?).await?,
     }
     for name in recipe.names.iter().filter(|_| args.push) {
         let pushed = registry::send(name.clone(), args.node.clone(), wishes).await?;
@@ -183,7 +186,7 @@ fn untagged(name: &str) -> &str {
 
 fn recipe(args: &Build, folder: &Path) -> Result<BuildSpec, Error> {
     let address = folder.to_string_lossy();
-    let git = build::repository(&address, folder)?;
+    let git = build_spec::repository(&address, folder).map_err(Error::Usage)?;
     let (folder, dockerfile) = match (folder == Path::new("-"), &args.file) {
         (_, file) if git.is_some() => (None, Dockerfile::File(file.clone())),
         (true, _) => (None, given_dockerfile()?),
@@ -239,7 +242,7 @@ fn context(text: &str) -> Result<(String, Named), Error> {
         .split_once('=')
         .filter(|(name, place)| !name.is_empty() && !place.is_empty())
         .ok_or_else(|| Error::Usage(format!("--build-context {text:?}: write NAME=DIR")))?;
-    match Named::read(place)? {
+    match Named::read(place).map_err(Error::Usage)? {
         Named::Folder(folder) => {
             let found = fs::canonicalize(folder);
             let found = found.map_err(|error| Error::io(format!("cannot build from {place}"), error))?;
@@ -253,7 +256,7 @@ fn extra_host(text: &str) -> Result<ExtraHost, Error> {
     let usage = || Error::Usage(format!("--add-host {text:?}: write NAME:ADDRESS, such as db:10.0.0.5"));
     let (name, address) = text.split_once('=').or_else(|| text.split_once(':')).ok_or_else(usage)?;
     naming::host_name(name).map_err(|_| usage())?;
-    let address = compose::host_address(address).ok_or_else(usage)?;
+    let address = roster_compose::host_address(address).ok_or_else(usage)?;
     Ok(ExtraHost { name: name.to_owned(), address })
 }
 

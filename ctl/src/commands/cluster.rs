@@ -5,17 +5,15 @@ mod host;
 
 use std::time::Duration;
 
+use roster_client::{ConnectOptions, Transport};
 use roster_proto::wire::{self, cluster_client::ClusterClient};
+use roster_views::cluster::{ClusterView, peer};
 
 use super::{confirm, now, write_out};
 use crate::{
     cli::{Cluster, Setting},
-    client::{self, ConnectOptions, Transport},
     error::{Error, Outcome},
-    render::{
-        Format,
-        cluster::{self, ClusterView},
-    },
+    render::{Format, cluster},
 };
 
 pub(super) async fn run(args: Cluster, wishes: &ConnectOptions) -> Result<Outcome, Error> {
@@ -26,39 +24,42 @@ pub(super) async fn run(args: Cluster, wishes: &ConnectOptions) -> Result<Outcom
         Cluster::Leave { force, sure } => host::leave(force, sure, wishes).await,
         Cluster::Restore(args) => backup::restore(args, wishes).await,
         Cluster::Recover { lost, sure } => host::recover(lost, sure, wishes).await,
-        Cluster::Backup { file } => backup::backup(&file, &mut client::cluster(wishes).await?).await,
+        Cluster::Backup { file } => backup::backup(&file, &mut roster_client::cluster(wishes).await?).await,
         Cluster::Promote(args) => {
-            let status = client::cluster(wishes).await?.promote(request(args.controller.clone())).await?.into_inner();
+            let status =
+                roster_client::cluster(wishes).await?.promote(request(args.controller.clone())).await?.into_inner();
             done(&status, &format!("{} is now a voter.", args.controller))
         }
         Cluster::Demote(args) => {
-            let status = client::cluster(wishes).await?.demote(request(args.controller.clone())).await?.into_inner();
+            let status =
+                roster_client::cluster(wishes).await?.demote(request(args.controller.clone())).await?.into_inner();
             done(&status, &format!("{} is now a spare.", args.controller))
         }
         Cluster::Transfer(args) => {
-            let answer = client::cluster(wishes).await?.transfer_leadership(request(args.controller.clone())).await?;
+            let answer =
+                roster_client::cluster(wishes).await?.transfer_leadership(request(args.controller.clone())).await?;
             done(&answer.into_inner(), &format!("{} is now the leader.", args.controller))
         }
         Cluster::Remove { controller, sure } => {
             let name = controller.controller;
             // Do not ask for confirmation if the controller does not exist.
-            let known = status(&mut client::cluster(wishes).await?).await?.controllers;
-            if !known.iter().any(|known| known.name == name || cluster::peer(known.id) == name) {
+            let known = status(&mut roster_client::cluster(wishes).await?).await?.controllers;
+            if !known.iter().any(|known| known.name == name || peer(known.id) == name) {
                 return Err(Error::NotFound(format!(
                     "there is no controller {name:?}: `rctl cluster status` lists them"
                 )));
             }
             confirm(&sure, &format!("Permanently remove controller {name} from the cluster?"))?;
-            let answer = client::cluster(wishes).await?.remove_controller(request(name.clone())).await?;
+            let answer = roster_client::cluster(wishes).await?.remove_controller(request(name.clone())).await?;
             done(&answer.into_inner(), &format!("{name} was removed from the cluster."))
         }
         Cluster::Status(output) => {
-            let status = status(&mut client::cluster(wishes).await?).await?;
+            let status = status(&mut roster_client::cluster(wishes).await?).await?;
             show(&status, output.output)
         }
-        Cluster::Set { settings } => set(settings, &mut client::cluster(wishes).await?).await,
+        Cluster::Set { settings } => set(settings, &mut roster_client::cluster(wishes).await?).await,
         Cluster::Release => {
-            let mut client = client::cluster(wishes).await?;
+            let mut client = roster_client::cluster(wishes).await?;
             let held = status(&mut client).await?.brake.is_some();
             // Release even if the brake (rescheduling pause) was off a moment ago, because it may be on by now.
             client.release_brake(wire::ReleaseBrakeRequest {}).await?;
@@ -69,7 +70,7 @@ pub(super) async fn run(args: Cluster, wishes: &ConnectOptions) -> Result<Outcom
             Ok(Outcome::Done)
         }
         Cluster::RotateCa => {
-            let mut client = client::cluster(wishes).await?;
+            let mut client = roster_client::cluster(wishes).await?;
             let status = client.rotate_authority(wire::RotateAuthorityRequest {}).await?.into_inner();
             done(
                 &status,

@@ -5,13 +5,12 @@ use std::collections::BTreeSet;
 use super::write_out;
 use crate::{
     cli::{Config, Document},
-    compose,
     error::{Error, Outcome},
     render::Format,
 };
 
 pub(super) fn run(args: &Config) -> Result<Outcome, Error> {
-    let resolved = compose::resolve(&args.files.paths(), &args.files.options())?;
+    let resolved = roster_compose::resolve(&args.files.paths(), &args.files.options())?;
     super::warn(&resolved.warnings);
     let services = &resolved.stack.services;
     let text = if args.quiet {

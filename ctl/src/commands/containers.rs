@@ -8,20 +8,20 @@ pub(super) mod top;
 
 use std::collections::BTreeSet;
 
+use roster_client::{ConnectOptions, converge::Goal};
 use roster_model::id::{ServiceId, Version};
 use roster_proto::wire;
 
 use super::{converge, write_out};
 use crate::{
     cli::{Kill, Restart},
-    client::{self, ConnectOptions},
     error::{Error, Outcome},
     render::usage::escaped_lines,
 };
 
 /// Prints the tasks that got the signal, then the failures.
 pub(super) async fn kill(args: Kill, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let (mut containers, _) = client::containers(wishes).await?;
+    let (mut containers, _) = roster_client::containers(wishes).await?;
     let request = wire::KillRequest { targets: args.targets, signal: args.signal };
     let answer = containers.kill(request).await?.into_inner();
     print_results(&answer.tasks, &answer.failures)
@@ -29,7 +29,7 @@ pub(super) async fn kill(args: Kill, wishes: &ConnectOptions) -> Result<Outcome,
 
 /// Prints the tasks that are now in the requested state, then the failures.
 pub(super) async fn set_paused(targets: Vec<String>, paused: bool, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let (mut containers, _) = client::containers(wishes).await?;
+    let (mut containers, _) = roster_client::containers(wishes).await?;
     let answer = containers.set_paused(wire::SetPausedRequest { targets, paused }).await?.into_inner();
     print_results(&answer.tasks, &answer.failures)
 }
@@ -45,7 +45,7 @@ fn print_results(tasks: &[wire::TaskName], failures: &[String]) -> Result<Outcom
 }
 
 pub(super) async fn restart(args: Restart, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let (mut containers, mut control) = client::containers(wishes).await?;
+    let (mut containers, mut control) = roster_client::containers(wishes).await?;
     let answer = containers.restart(wire::RestartRequest { targets: args.targets }).await?.into_inner();
     let version = Version(answer.version);
     if args.waiting.detach {
@@ -57,6 +57,6 @@ pub(super) async fn restart(args: Restart, wishes: &ConnectOptions) -> Result<Ou
             .map_err(|error| Error::Refused(format!("invalid response from the controller: {error}")))
     };
     let services = answer.services.iter().map(service).collect::<Result<_, _>>()?;
-    let goal = converge::Goal { version, services, gone: BTreeSet::new() };
+    let goal = Goal { version, services, gone: BTreeSet::new() };
     converge::wait(&mut control, goal, args.waiting, false).await
 }

@@ -2,18 +2,19 @@
 
 use std::path::PathBuf;
 
+use roster_client::{
+    ConnectOptions, Endpoint, Variables,
+    context::{Config, Context, LOCAL},
+};
 use roster_tls::Identity;
-use serde::Serialize;
+use roster_views::{access::ContextView, time::ago_or_ahead};
 
 use super::{cluster, now, print, print_listing, write_out};
 use crate::{
     cli::{Context as Command, Listing, Output},
-    client::{self, ConnectOptions, Endpoint, Variables},
-    context::{Config, Context, LOCAL},
     error::{Error, Outcome},
     render::{
         self,
-        list::ago_or_ahead,
         table::{Cell, Table},
     },
 };
@@ -43,63 +44,39 @@ pub(super) async fn run(args: Command, wishes: ConnectOptions) -> Result<Outcome
     Ok(Outcome::Done)
 }
 
-#[derive(Clone, Serialize)]
-struct ContextView {
-    name: String,
-    current: bool,
-    endpoints: Vec<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    credentials: Option<PathBuf>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    cluster: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    user: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    role: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    expires: Option<String>,
-    /// Why the credentials are unusable.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    problem: Option<String>,
-    #[serde(skip)]
-    expires_in: String,
-}
-
-impl ContextView {
-    fn of(name: &str, context: &Context, config: &Config) -> Result<Self, Error> {
-        let mut view = Self {
-            name: name.to_owned(),
-            current: config.current.as_deref() == Some(name),
-            endpoints: context.endpoints.clone(),
-            credentials: match &context.credentials {
-                Some(file) => Some(Config::folder()?.join(file)),
-                None => None,
-            },
-            cluster: None,
-            user: None,
-            role: None,
-            expires: None,
-            problem: None,
-            expires_in: String::new(),
-        };
-        let Some(path) = &view.credentials else { return Ok(view) };
-        match Identity::read(path).map(|found| found.map(|identity| (identity.certificate(), identity))) {
-            Ok(Some((Ok(certificate), identity))) => {
-                view.cluster = Some(identity.cluster.clone());
-                view.user = Some(certificate.subject.name.clone());
-                view.role = Some(certificate.subject.role.to_string());
-                view.expires = Some(certificate.expires.to_string());
-                view.expires_in = ago_or_ahead(now(), certificate.expires);
-                if view.endpoints.is_empty() {
-                    view.endpoints = identity.controllers;
-                }
+fn view(name: &str, context: &Context, config: &Config) -> Result<ContextView, Error> {
+    let mut view = ContextView {
+        name: name.to_owned(),
+        current: config.current.as_deref() == Some(name),
+        endpoints: context.endpoints.clone(),
+        credentials: match &context.credentials {
+            Some(file) => Some(Config::folder()?.join(file)),
+            None => None,
+        },
+        cluster: None,
+        user: None,
+        role: None,
+        expires: None,
+        problem: None,
+        expires_in: String::new(),
+    };
+    let Some(path) = &view.credentials else { return Ok(view) };
+    match Identity::read(path).map(|found| found.map(|identity| (identity.certificate(), identity))) {
+        Ok(Some((Ok(certificate), identity))) => {
+            view.cluster = Some(identity.cluster.clone());
+            view.user = Some(certificate.subject.name.clone());
+            view.role = Some(certificate.subject.role.to_string());
+            view.expires = Some(certificate.expires.to_string());
+            view.expires_in = ago_or_ahead(now(), certificate.expires);
+            if view.endpoints.is_empty() {
+                view.endpoints = identity.controllers;
             }
-            Ok(Some((Err(error), _))) => view.problem = Some(error.to_string()),
-            Ok(None) => view.problem = Some(format!("{} does not exist", path.display())),
-            Err(error) => view.problem = Some(error.to_string()),
         }
-        Ok(view)
+        Ok(Some((Err(error), _))) => view.problem = Some(error.to_string()),
+        Ok(None) => view.problem = Some(format!("{} does not exist", path.display())),
+        Err(error) => view.problem = Some(error.to_string()),
     }
+    Ok(view)
 }
 
 /// Warns if an environment variable overrides the current context.
@@ -111,7 +88,7 @@ fn warn(variables: &Variables, in_use: &str) {
 
 fn list(listing: &Listing) -> Result<(), Error> {
     let config = Config::load()?;
-    let views = config.contexts.iter().map(|(name, context)| ContextView::of(name, context, &config));
+    let views = config.contexts.iter().map(|(name, context)| view(name, context, &config));
     let views = views.collect::<Result<Vec<_>, _>>()?;
     super::list::note_if_empty(listing, &views, "no contexts; `rctl context set` adds one");
     print_listing(listing, views, |view| view.clone(), |views, _| table(views))?;
@@ -146,9 +123,9 @@ fn table(views: &[ContextView]) -> Table {
 fn show(name: Option<String>, output: &Output) -> Result<(), Error> {
     let config = Config::load()?;
     let Some(name) = name.or_else(|| config.current.clone()).filter(|name| name != LOCAL) else {
-        return write_out(&format!("{LOCAL}: this host's controller, at {}\n", client::LOCAL_ENDPOINT));
+        return write_out(&format!("{LOCAL}: this host's controller, at {}\n", roster_client::LOCAL_ENDPOINT));
     };
-    let view = ContextView::of(&name, config.get(&name)?, &config)?;
+    let view = view(&name, config.get(&name)?, &config)?;
     print(output.output, || &view, |_| table(std::slice::from_ref(&view)))
 }
 
@@ -187,14 +164,14 @@ async fn set(
         self::refresh(&name, wishes).await?;
     }
     let config = Config::load()?;
-    let view = ContextView::of(&name, config.get(&name)?, &config)?;
+    let view = view(&name, config.get(&name)?, &config)?;
     write_out(&table(&[view]).render())
 }
 
 /// Fetches the controllers' current addresses and renews the certificate.
 async fn refresh(name: &str, wishes: ConnectOptions) -> Result<(), Error> {
     let wishes = ConnectOptions { context: Some(name.to_owned()), endpoints: Vec::new(), credentials: None, ..wishes };
-    let status = cluster::status(&mut client::cluster(&wishes).await?).await?;
+    let status = cluster::status(&mut roster_client::cluster(&wishes).await?).await?;
     let addresses: Vec<String> = status.controllers.into_iter().map(|controller| controller.address).collect();
     let mut config = Config::load()?;
     if let Some(mut identity) = wishes.identity()? {
@@ -207,5 +184,5 @@ async fn refresh(name: &str, wishes: ConnectOptions) -> Result<(), Error> {
         let context = config.contexts.entry(name.to_owned()).or_default();
         context.endpoints = addresses;
     }
-    config.store()
+    Ok(config.store()?)
 }

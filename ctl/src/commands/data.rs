@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use futures::future::join_all;
+use roster_client::ConnectOptions;
 use roster_model::{
     id::Slot,
     report::{ServiceAction, ServicePlan, StackPlan},
@@ -11,10 +12,7 @@ use roster_model::{
 use roster_proto::wire;
 use serde_json::Value;
 
-use crate::{
-    client::{self, ConnectOptions},
-    render::{style::BUSY, table::clean},
-};
+use crate::render::{style::BUSY, table::clean};
 
 /// A node that has just failed must not delay an apply just for a warning.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -50,7 +48,7 @@ pub(super) async fn warn_of_images<'a>(
         return Vec::new();
     }
     // A warning that cannot be checked does not stop the command.
-    let Ok(client) = client::library(wishes).await else { return Vec::new() };
+    let Ok(client) = roster_client::library(wishes).await else { return Vec::new() };
     let declared = images.into_iter().map(async |image| {
         let request = wire::InspectImageRequest { reference: image.to_owned(), node: String::new() };
         let config = tokio::time::timeout(INSPECT_TIMEOUT, client.clone().inspect(request))

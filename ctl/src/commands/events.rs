@@ -5,17 +5,18 @@ use std::{
     time::Duration,
 };
 
+use roster_client::{Client, lookup, reconnect::Reconnect};
 use roster_model::{report::Event, time::Timestamp};
 use roster_proto::{call, wire};
+use roster_views::event::{Placed, PlacedView};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{follow::Reconnect, now, target};
+use super::now;
 use crate::{
     cli::{Events, Since},
-    client::Client,
     error::{Error, Outcome},
-    render::{Format, filter, list, views::EventView},
+    render::{Format, filter, list},
 };
 
 /// Number of past events shown before following, as in `journalctl -f`.
@@ -39,12 +40,12 @@ pub(super) async fn run(mut args: Events, client: &mut Client) -> Result<Outcome
     let for_people = matches!(args.output.output, Format::Table | Format::Wide);
     let earlier = (args.follow && args.since.is_none() && for_people).then(VecDeque::new);
     let follow_at_once = args.follow && earlier.is_none();
-    let readings = args.target.as_deref().map_or_else(|| vec![wire::Filter::default()], target::readings_and_nodes);
+    let readings = args.target.as_deref().map_or_else(|| vec![wire::Filter::default()], lookup::readings_and_nodes);
     let mut told = EventCursor::new(args.since);
     // Version 0 is the start of the cluster, so no earlier event can be missed.
     let everything = args.since == Some(Since::Place { version: 0, number: 0 });
     let (after, since) = if everything { (None, Some(0)) } else { (told.resume(), span.since) };
-    let (filter, answer) = target::first_that_exists(readings, |filter| {
+    let (filter, answer) = lookup::first_that_exists(readings, |filter| {
         let mut client = client.clone();
         let request = wire::EventsRequest { follow: follow_at_once, filter: Some(filter), after, since };
         async move { client.events(request).await }
@@ -116,28 +117,6 @@ impl EventCursor {
             self.last = place;
             place
         })
-    }
-}
-
-/// An event with its position, for resuming after it.
-#[derive(Debug)]
-struct Placed {
-    event: Event,
-    place: (u64, u32),
-}
-
-#[derive(Debug, Serialize)]
-struct PlacedView {
-    #[serde(flatten)]
-    event: EventView,
-    /// Pass this to `--since` to get the events after this one.
-    cursor: String,
-}
-
-impl From<&Placed> for PlacedView {
-    fn from(placed: &Placed) -> Self {
-        let (version, number) = placed.place;
-        Self { event: EventView::from(&placed.event), cursor: format!("{version}.{number}") }
     }
 }
 

@@ -20,6 +20,8 @@ use std::{
     time::Duration,
 };
 
+use roster_client::{Client, ConnectOptions};
+use roster_compose::experiment::{self, Definition, Http, Load};
 use roster_experiment::{Cell, Experiment, Kind, Pace, Planned, ResultsDir, ResultsDirError, Run};
 use roster_model::{cause::HumanDuration, id::StackName};
 
@@ -27,11 +29,6 @@ use self::{cells::Cells, driver::Driver, nodes::Nodes, progress::Progress};
 use super::{build, warn};
 use crate::{
     cli::{self, RunExperiment},
-    client::{self, Client, ConnectOptions},
-    compose::{
-        self,
-        experiment::{self, Definition, Http, Load},
-    },
     error::{Error, Outcome},
 };
 
@@ -154,13 +151,13 @@ fn pace(definition: &Definition, quick: bool) -> Pace {
 /// The command that repeats the experiment, given a fresh results directory of the same name.
 fn command(args: &RunExperiment, folder: &Path) -> String {
     let quick = if args.quick { " --quick" } else { "" };
-    let [file, folder] = [&args.file, folder].map(|path| compose::quoted_word(&path.to_string_lossy()));
+    let [file, folder] = [&args.file, folder].map(|path| roster_compose::quoted_word(&path.to_string_lossy()));
     format!("rctl experiment run{quick} {file} -o {folder}")
 }
 
 async fn measure(args: &RunExperiment, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let mut plan = Plan::read(args)?;
-    let mut client = client::control(wishes).await?;
+    let mut client = roster_client::control(wishes).await?;
     let nodes = Nodes::choose(&mut client, plan.definition.from.as_ref()).await?;
     let experiment = plan.experiment(args, &nodes)?;
     let (mut folder, mut runs) = ResultsDir::open(&plan.folder, &experiment).map_err(refused)?;

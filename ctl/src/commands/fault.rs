@@ -2,18 +2,16 @@
 
 use std::time::Duration;
 
+use roster_client::{ConnectOptions, Faults, all};
 use roster_model::fault::{Fault, Slowness};
 use roster_proto::wire::{self, begin_fault_request::Fault as Wanted};
+use roster_views::fault::FaultView;
 
-use super::{all, containers, list::note_if_empty, now, print_listing, write_out};
+use super::{containers, list::note_if_empty, now, print_listing, write_out};
 use crate::{
     cli::{self, Cut, Daemon, EndFaults, FaultDuration, KillFault, Listing, Slow, Squeeze},
-    client::{self, ConnectOptions, Faults},
     error::{Error, Outcome},
-    render::{
-        fault::{self, FaultView},
-        usage::escaped_lines,
-    },
+    render::{fault, usage::escaped_lines},
 };
 
 pub(super) async fn run(args: cli::Fault, wishes: &ConnectOptions) -> Result<Outcome, Error> {
@@ -38,10 +36,10 @@ pub(super) async fn run(args: cli::Fault, wishes: &ConnectOptions) -> Result<Out
         cli::Fault::Squeeze(Squeeze { target, cpus, freeze, lasting }) => {
             (Wanted::Squeeze(wire::SqueezeFault { target, nano_cpus: cpus.unwrap_or_default(), freeze }), lasting)
         }
-        cli::Fault::Ls(listing) => return ls(&listing, &mut client::faults(wishes).await?).await,
-        cli::Fault::End(args) => return end(args, &mut client::faults(wishes).await?).await,
+        cli::Fault::Ls(listing) => return ls(&listing, &mut roster_client::faults(wishes).await?).await,
+        cli::Fault::End(args) => return end(args, &mut roster_client::faults(wishes).await?).await,
     };
-    let fault = begin(&mut client::faults(wishes).await?, wanted, lasting).await?;
+    let fault = begin(&mut roster_client::faults(wishes).await?, wanted, lasting).await?;
     write_out(&fault::begun(&fault))?;
     Ok(Outcome::Done)
 }

@@ -2,20 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use roster_client::{Client, all, apply::Wanted};
 use roster_model::report::{Revision, ServiceView, StackPlan};
 use roster_proto::wire;
+use roster_views::history::{DifferenceInfo, RevisionInfo};
 use tonic::{Code, Status};
 
-use super::{
-    all,
-    apply::{self, Wanted},
-    now, print, unknown, write_out,
-};
+use super::{apply, now, print, unknown, write_out};
 use crate::{
     cli::{Diff, History, Revisions, Rollback},
-    client::{self, Client},
     error::{Error, Outcome},
-    render::history::{self, DifferenceInfo, RevisionInfo},
+    render::history,
 };
 
 pub(super) async fn list(args: History, client: &mut Client) -> Result<Outcome, Error> {
@@ -63,7 +60,7 @@ pub(super) async fn diff(args: Diff, client: &mut Client) -> Result<Outcome, Err
 
 /// The name of the only stack; an error unless there is exactly one.
 async fn only_stack(client: &mut Client, typed: &str) -> Result<String, Error> {
-    let services: Vec<ServiceView> = all(client::services(client, Default::default()).await?.services)?;
+    let services: Vec<ServiceView> = all(roster_client::services(client, Default::default()).await?.services)?;
     let mut stacks: BTreeSet<String> = services.iter().map(|view| view.id.stack.to_string()).collect();
     match (stacks.pop_first(), stacks.is_empty()) {
         (Some(stack), true) => Ok(stack),

@@ -6,22 +6,23 @@ use std::{collections::BTreeSet, path::Path};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
+use roster_client::{Client, ConnectOptions, all, now};
 use roster_model::{
     id::NodeId,
     node::{Node, NodeState},
     report::ImageInfo,
 };
 use roster_proto::wire::{self, load_image_request::Part};
+use roster_views::image::ImageView;
 use tokio::io::AsyncRead;
 use tokio_util::io::ReaderStream;
 
-use super::{all, build::short, containers::commit::changes, node, print_listing, unknown, write_out};
+use super::{build::short, containers::commit::changes, node, print_listing, unknown, write_out};
 use crate::{
     cli::{Image, Shape},
-    client::{Client, ConnectOptions, now},
     error::{Error, Outcome},
     registry::for_image,
-    render::{self, list, style::BUSY, views::ImageView},
+    render::{self, list, style::BUSY},
 };
 
 /// Well below gRPC's 4 MiB message limit, and large enough that the overhead is negligible.

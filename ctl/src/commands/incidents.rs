@@ -1,21 +1,22 @@
 //! `incidents`.
 
+use roster_client::{Client, all, lookup};
 use roster_model::incident::Incident;
 use roster_proto::wire;
+use roster_views::incident::IncidentsView;
 
-use super::{all, now, target, write_out};
+use super::{now, write_out};
 use crate::{
     cli::Incidents,
-    client::Client,
     error::{Error, Outcome},
-    render::incidents::{self, IncidentsView},
+    render::incidents,
 };
 
 pub(super) async fn run(args: Incidents, client: &mut Client) -> Result<Outcome, Error> {
     let now = now();
     let since = args.since.map_or(0, |moment| moment.micros(now));
-    let readings = args.target.as_deref().map_or_else(|| vec![wire::Filter::default()], target::readings_and_nodes);
-    let (_, answer) = target::first_that_exists(readings, |filter| {
+    let readings = args.target.as_deref().map_or_else(|| vec![wire::Filter::default()], lookup::readings_and_nodes);
+    let (_, answer) = lookup::first_that_exists(readings, |filter| {
         let mut client = client.clone();
         async move { client.incidents(wire::IncidentsRequest { filter: Some(filter), since }).await }
     })

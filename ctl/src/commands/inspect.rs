@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use roster_client::{Client, ConnectOptions, Networks, all, lookup};
 use roster_model::{
     id::NetworkName,
     node::Node,
@@ -11,40 +12,19 @@ use roster_model::{
     to_compose,
 };
 use roster_proto::wire;
+use roster_views::{
+    node::{Load, NodeDocument, NodeView},
+    service::{ServiceDocument, ServiceInfo},
+    task::{TaskDocument, TaskView},
+};
 use serde::Serialize;
 
-use super::{all, node::listed, now, target, volume};
+use super::{node::listed, now, volume};
 use crate::{
     cli::{Inspect, Kind, Shape},
-    client::{self, Client, ConnectOptions, Networks},
     error::{Error, Outcome},
-    render::{
-        Format, inspect,
-        list::Load,
-        views::{NodeView, ServiceInfo, TaskView},
-    },
+    render::{Format, inspect},
 };
-
-#[derive(Serialize)]
-struct ServiceDocument {
-    #[serde(flatten)]
-    service: ServiceInfo,
-    tasks: Vec<TaskView>,
-}
-
-#[derive(Serialize)]
-struct TaskDocument {
-    #[serde(flatten)]
-    task: TaskView,
-    history: Vec<TaskView>,
-}
-
-#[derive(Serialize)]
-struct NodeDocument {
-    #[serde(flatten)]
-    node: NodeView,
-    tasks: Vec<TaskView>,
-}
 
 /// The output options.
 #[derive(Clone, Copy)]
@@ -69,10 +49,10 @@ pub(super) async fn run(args: Inspect, client: &mut Client) -> Result<Outcome, E
         )));
     }
     let mut found = Vec::new();
-    if matches!(args.kind, None | Some(Kind::Service)) && !target::is_replica(&args.target) {
+    if matches!(args.kind, None | Some(Kind::Service)) && !lookup::is_replica(&args.target) {
         found.extend(service(client, &args.target).await?);
     }
-    if matches!(args.kind, None | Some(Kind::Task)) && (found.is_empty() || target::is_replica(&args.target)) {
+    if matches!(args.kind, None | Some(Kind::Task)) && (found.is_empty() || lookup::is_replica(&args.target)) {
         found.extend(tasks(client, &args.target).await?);
     }
     if matches!(args.kind, None | Some(Kind::Node)) {
@@ -115,7 +95,7 @@ pub(super) async fn run(args: Inspect, client: &mut Client) -> Result<Outcome, E
 
 /// Always prints the whole stack, because `apply --prune` removes the services that a file omits.
 pub(super) async fn compose_file(name: &str, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let client = &mut client::control(wishes).await?;
+    let client = &mut roster_client::control(wishes).await?;
     let mut stack = name.to_owned();
     // A stack's name has no slash.
     let mut found = if name.contains('/') { None } else { services_of(client, &stack).await? };
@@ -134,11 +114,11 @@ pub(super) async fn compose_file(name: &str, wishes: &ConnectOptions) -> Result<
     // Ask for volumes and networks only if they are used, because older controllers support neither.
     let volumes = match used.is_empty() {
         true => Vec::new(),
-        false => volume::listed(&mut client::volumes(wishes).await?, used, false).await?,
+        false => volume::listed(&mut roster_client::volumes(wishes).await?, used, false).await?,
     };
     let networks = match kept.iter().all(|(_, spec)| spec.task.networks.is_empty()) {
         true => BTreeMap::new(),
-        false => own_networks(&client::networks(wishes).await?.0, &stack).await?,
+        false => own_networks(&roster_client::networks(wishes).await?.0, &stack).await?,
     };
     let file = to_compose::file(&stack, kept, &volumes, &networks);
     super::write_out(&Format::Yaml.document(&file).unwrap_or_default())?;
@@ -146,7 +126,7 @@ pub(super) async fn compose_file(name: &str, wishes: &ConnectOptions) -> Result<
 }
 
 async fn own_networks(client: &Networks, stack: &str) -> Result<BTreeMap<NetworkName, NetworkSpec>, Error> {
-    let networks: Vec<NetworkInfo> = all(client::all_networks(client).await?.networks)?;
+    let networks: Vec<NetworkInfo> = all(roster_client::all_networks(client).await?.networks)?;
     let own = networks.into_iter().filter(|network| network.stack.as_ref().is_some_and(|it| it.as_str() == stack));
     Ok(own.map(|network| (network.name, network.spec)).collect())
 }
@@ -161,24 +141,25 @@ fn if_found<T>(answer: Result<T, tonic::Status>) -> Result<Option<T>, Error> {
 }
 
 async fn service(client: &mut Client, name: &str) -> Result<Option<Found>, Error> {
-    let request = wire::ListServicesRequest { filter: Some(target::by_service(name)) };
-    let services: Vec<ServiceView> =
-        all(if_found(client::services(client, request).await)?.map(|answer| answer.services).unwrap_or_default())?;
+    let request = wire::ListServicesRequest { filter: Some(lookup::by_service(name)) };
+    let services: Vec<ServiceView> = all(if_found(roster_client::services(client, request).await)?
+        .map(|answer| answer.services)
+        .unwrap_or_default())?;
     Ok(services.into_iter().next().map(|view| Found::Service(Box::new(view))))
 }
 
 async fn services_of(client: &mut Client, stack: &str) -> Result<Option<Vec<ServiceView>>, Error> {
-    let request = wire::ListServicesRequest { filter: Some(target::by_stack(Some(stack.to_owned()))) };
-    if_found(client::services(client, request).await)?.map(|answer| all(answer.services)).transpose()
+    let request = wire::ListServicesRequest { filter: Some(lookup::by_stack(Some(stack.to_owned()))) };
+    Ok(if_found(roster_client::services(client, request).await)?.map(|answer| all(answer.services)).transpose()?)
 }
 
 async fn list_tasks(client: &mut Client, filter: wire::Filter, whole: bool) -> Result<Vec<Task>, Error> {
     let request = wire::ListTasksRequest { filter: Some(filter), all: whole };
-    all(if_found(client::tasks(client, request).await)?.map(|answer| answer.tasks).unwrap_or_default())
+    Ok(all(if_found(roster_client::tasks(client, request).await)?.map(|answer| answer.tasks).unwrap_or_default())?)
 }
 
 async fn tasks(client: &mut Client, name: &str) -> Result<Option<Found>, Error> {
-    let tasks = list_tasks(client, target::by_task(name), true).await?;
+    let tasks = list_tasks(client, lookup::by_task(name), true).await?;
     Ok((!tasks.is_empty()).then_some(Found::Tasks(tasks)))
 }
 
@@ -200,7 +181,7 @@ pub(super) async fn one_node(client: &mut Client, name: &str, how: OutputOptions
 }
 
 async fn show_service(client: &mut Client, view: ServiceView, how: OutputOptions<'_>) -> Result<Outcome, Error> {
-    let tasks = list_tasks(client, target::by_service(&view.id.to_string()), how.format != Format::Table).await?;
+    let tasks = list_tasks(client, lookup::by_service(&view.id.to_string()), how.format != Format::Table).await?;
     let document =
         ServiceDocument { service: ServiceInfo::new(&view, true), tasks: tasks.iter().map(TaskView::from).collect() };
     show(how, &document, || inspect::service(&view, &tasks, now()))
@@ -211,7 +192,7 @@ async fn show_task(client: &mut Client, tasks: Vec<Task>, how: OutputOptions<'_>
     let Some(newest) = tasks.into_iter().max_by_key(|task| task.created) else {
         return Err(Error::NotFound("the task no longer exists".to_owned()));
     };
-    let filter = target::by_service(&newest.service.to_string());
+    let filter = lookup::by_service(&newest.service.to_string());
     let mut history: Vec<Task> = list_tasks(client, filter, true)
         .await?
         .into_iter()

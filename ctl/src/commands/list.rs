@@ -1,33 +1,34 @@
 //! `ps`, `services`.
 
+use roster_client::{Client, all, lookup};
 use roster_model::{
     report::{RolloutHold, ServiceView},
     task::Task,
     time::Timestamp,
 };
 use roster_proto::wire;
+use roster_views::{service::ServiceInfo, task::TaskView};
 
-use super::{all, fault, now, print_listing, target};
+use super::{fault, now, print_listing};
 use crate::{
     cli::{Listing, Ps, Services},
-    client::{self, Client},
     error::{Error, Outcome},
-    render::{
-        list, rollout,
-        views::{ServiceInfo, TaskView},
-    },
+    render::{list, rollout},
 };
 
 pub(super) async fn tasks(mut args: Ps, client: &mut Client) -> Result<Outcome, Error> {
     let filters: Result<Vec<_>, _> = args.listing.filter.iter().map(|filter| filter.for_tasks()).collect();
     args.listing.filter = filters.map_err(Error::Usage)?.concat();
-    let readings = args.target.as_deref().map_or_else(|| vec![wire::Filter::default()], target::readings);
-    let (_, answer) = target::first_that_exists(readings, |filter| {
-        let client = client.clone();
-        let filter = wire::Filter { node: args.node.clone(), ..filter };
-        async move { client::tasks(&client, wire::ListTasksRequest { filter: Some(filter), all: args.all }).await }
-    })
-    .await?;
+    let readings = args.target.as_deref().map_or_else(|| vec![wire::Filter::default()], lookup::readings);
+    let (_, answer) =
+        lookup::first_that_exists(readings, |filter| {
+            let client = client.clone();
+            let filter = wire::Filter { node: args.node.clone(), ..filter };
+            async move {
+                roster_client::tasks(&client, wire::ListTasksRequest { filter: Some(filter), all: args.all }).await
+            }
+        })
+        .await?;
     let tasks: Vec<Task> = all(answer.tasks)?;
     note_if_empty(&args.listing, &tasks, "no tasks; `rctl services` shows how many are wanted");
     print_listing(&args.listing, tasks, |task| TaskView::from(task), |tasks, wide| list::tasks(tasks, wide, now()))?;
@@ -50,8 +51,8 @@ pub(super) async fn tasks(mut args: Ps, client: &mut Client) -> Result<Outcome, 
 }
 
 pub(super) async fn services(args: Services, client: &mut Client) -> Result<Outcome, Error> {
-    let request = wire::ListServicesRequest { filter: Some(target::by_stack(args.stack)) };
-    let services: Vec<ServiceView> = all(client::services(client, request).await?.services)?;
+    let request = wire::ListServicesRequest { filter: Some(lookup::by_stack(args.stack)) };
+    let services: Vec<ServiceView> = all(roster_client::services(client, request).await?.services)?;
     note_if_empty(&args.listing, &services, "no services; `rctl apply` creates some");
     print_listing(
         &args.listing,

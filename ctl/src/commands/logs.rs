@@ -10,6 +10,7 @@ use std::{
 
 use anstream::{AutoStream, ColorChoice};
 use anstyle::Style;
+use roster_client::{Client, all, lookup, reconnect::Reconnect};
 use roster_model::{
     report::{LogLine, LogStream, ServiceView},
     time::Timestamp,
@@ -17,10 +18,9 @@ use roster_model::{
 use roster_proto::wire;
 
 use self::unfinished::{Place, Unfinished};
-use super::{all, follow::Reconnect, now, target};
+use super::now;
 use crate::{
     cli::{Logs, Moment},
-    client::{self, Client},
     error::{Error, Outcome},
     render::style,
 };
@@ -28,7 +28,7 @@ use crate::{
 /// Explains empty output: a service without replicas has no logs, and those of earlier replicas are not kept.
 async fn note_if_no_replicas(client: &Client, target: &str, filter: &wire::Filter) -> Result<(), Error> {
     let request = wire::ListServicesRequest { filter: Some(filter.clone()) };
-    let services: Vec<ServiceView> = all(client::services(client, request).await?.services)?;
+    let services: Vec<ServiceView> = all(roster_client::services(client, request).await?.services)?;
     if services.iter().all(|view| view.wanted == 0 && view.up == 0) {
         anstream::eprintln!("{target} has no replicas, so there is no output; `rctl scale` starts some");
     }
@@ -45,7 +45,7 @@ pub(super) async fn run(args: Logs, client: &mut Client) -> Result<Outcome, Erro
     }
     let mut logs = Vec::new();
     for target in &args.targets {
-        let (filter, answer) = target::first_that_exists(target::readings(target), |filter| {
+        let (filter, answer) = lookup::first_that_exists(lookup::readings(target), |filter| {
             let mut client = client.clone();
             async move {
                 client.logs(wire::LogsRequest { filter: Some(filter), query: Some(query), ..Default::default() }).await

@@ -4,6 +4,7 @@ mod why;
 
 use std::collections::BTreeMap;
 
+use roster_client::{Client, ConnectOptions, Networks, all, lookup};
 use roster_model::{
     node::Node,
     report::{NetworkInfo, ServiceView},
@@ -11,21 +12,20 @@ use roster_model::{
     task::Task,
 };
 use roster_proto::wire;
+use roster_views::network::{NetworkDocument, NetworkView};
 
 use super::{
-    all,
     inspect::{OutputOptions, show},
-    now, print_listing, target, write_out,
+    now, print_listing, write_out,
 };
 use crate::{
     cli::{CreateNetwork, Network},
-    client::{self, Client, ConnectOptions, Networks},
     error::{Error, Outcome},
-    render::networks::{self, NetworkDocument, NetworkView},
+    render::networks,
 };
 
 pub(super) async fn run(args: Network, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let (mut client, control) = client::networks(wishes).await?;
+    let (mut client, control) = roster_client::networks(wishes).await?;
     match args {
         Network::Ls(listing) => {
             let networks = listed(&client).await?;
@@ -39,17 +39,17 @@ pub(super) async fn run(args: Network, wishes: &ConnectOptions) -> Result<Outcom
         }
         Network::Inspect { network, output, shape } => {
             let network = find(&client, &network).await?;
-            let answer = client::tasks(&control, wire::ListTasksRequest::default()).await?;
+            let answer = roster_client::tasks(&control, wire::ListTasksRequest::default()).await?;
             let mut tasks: Vec<Task> = all(answer.tasks)?;
             tasks.retain(|task| task.addresses.contains_key(&network.name) && !task.status.state.is_terminal());
-            let behind = client::all_networks(&client).await?.behind;
+            let behind = roster_client::all_networks(&client).await?.behind;
             let document = NetworkDocument::new(&network, &tasks, &behind);
             let how = OutputOptions { format: output.output, shape: &shape };
             return show(how, &document, || networks::one(&network, &tasks, &behind, now()));
         }
         Network::Why { service, name, output } => {
-            let request = wire::ListServicesRequest { filter: Some(target::by_service(&service)) };
-            let asker: Option<ServiceView> = all(client::services(&control, request).await?.services)?.pop();
+            let request = wire::ListServicesRequest { filter: Some(lookup::by_service(&service)) };
+            let asker: Option<ServiceView> = all(roster_client::services(&control, request).await?.services)?.pop();
             let asker =
                 asker.ok_or_else(|| Error::NotFound(format!("there is no service {service}: see `rctl services`")))?;
             let finding = known(&client, &control).await?.explain(&asker, &name);
@@ -76,11 +76,11 @@ pub(super) async fn run(args: Network, wishes: &ConnectOptions) -> Result<Outcom
 }
 
 async fn known(client: &Networks, control: &Client) -> Result<why::Known, Error> {
-    let services = all(client::services(control, wire::ListServicesRequest::default()).await?.services)?;
-    let mut tasks: Vec<Task> = all(client::tasks(control, wire::ListTasksRequest::default()).await?.tasks)?;
+    let services = all(roster_client::services(control, wire::ListServicesRequest::default()).await?.services)?;
+    let mut tasks: Vec<Task> = all(roster_client::tasks(control, wire::ListTasksRequest::default()).await?.tasks)?;
     tasks.retain(|task| !task.status.state.is_terminal());
-    let behind = client::all_networks(client).await?.behind;
-    let nodes: Vec<Node> = all(client::nodes(control).await?.nodes)?;
+    let behind = roster_client::all_networks(client).await?.behind;
+    let nodes: Vec<Node> = all(roster_client::nodes(control).await?.nodes)?;
     let mut warnings = Vec::new();
     for node in nodes {
         let is_behind = behind.iter().any(|name| name == node.id.as_str());
@@ -91,7 +91,7 @@ async fn known(client: &Networks, control: &Client) -> Result<why::Known, Error>
 }
 
 async fn listed(client: &Networks) -> Result<Vec<NetworkInfo>, Error> {
-    all(client::all_networks(client).await?.networks)
+    Ok(all(roster_client::all_networks(client).await?.networks)?)
 }
 
 async fn find(client: &Networks, name: &str) -> Result<NetworkInfo, Error> {

@@ -4,21 +4,19 @@ mod drain;
 
 use std::collections::BTreeMap;
 
+use roster_client::{Client, all};
 use roster_model::{cause::HumanDuration, id::NodeId, node::Node, time::Timestamp};
 use roster_proto::wire::{self, node::Availability};
+use roster_views::{
+    cluster::brake_warning,
+    node::{Load, NodeView},
+};
 
-use super::{all, fault, inspect::OutputOptions, list, now, print_listing, write_out};
+use super::{fault, inspect::OutputOptions, list, now, print_listing, write_out};
 use crate::{
     cli::{self, Label, LabelChange, Listing, Maintain, RemoveNodes},
-    client::{self, Client},
     error::{Error, Outcome},
-    render::{
-        Format, cluster,
-        list::{self as lists, Load},
-        style::BUSY,
-        table::clean,
-        views::NodeView,
-    },
+    render::{Format, cluster, list as lists, style::BUSY, table::clean},
 };
 
 /// The nodes with their reservations.
@@ -62,7 +60,7 @@ pub(super) async fn run(args: cli::Node, client: &mut Client) -> Result<Outcome,
 }
 
 pub(super) async fn listed(client: &mut Client) -> Result<Listed, Error> {
-    let answer = client::nodes(client).await?;
+    let answer = roster_client::nodes(client).await?;
     let nodes: Vec<Node> = all(answer.nodes)?;
     let load = nodes.iter().filter_map(|node| {
         let load = answer.load.get(node.id.as_str())?;
@@ -91,7 +89,7 @@ async fn ls(listing: &Listing, client: &mut Client) -> Result<Outcome, Error> {
     }
     if let (Some(brake), Format::Table | Format::Wide) = (brake, listing.output.output) {
         // On stderr, so that stdout contains only the table.
-        anstream::eprintln!("\n{BUSY}warning:{BUSY:#} {}", clean(&cluster::brake_warning(&brake, now())));
+        anstream::eprintln!("\n{BUSY}warning:{BUSY:#} {}", clean(&brake_warning(&brake, now())));
     }
     Ok(Outcome::Done)
 }

@@ -2,20 +2,20 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use roster_client::{ConnectOptions, converge::Goal};
 use roster_model::id::{ServiceId, Version};
 use roster_proto::wire;
+use roster_views::placement::{RebalancingView, SimulationView};
 
 use super::{converge, write_out};
 use crate::{
     cli::{Rebalance, Simulate},
-    client::{self, ConnectOptions},
-    compose,
     error::{Error, Outcome},
-    render::placement::{self, RebalancingView, SimulationView},
+    render::placement,
 };
 
 pub(super) async fn rebalance(args: Rebalance, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let (mut scheduler, mut control) = client::scheduler(wishes).await?;
+    let (mut scheduler, mut control) = roster_client::scheduler(wishes).await?;
     let request = wire::RebalanceRequest { names: args.services };
     let (version, plan) = if args.dry_run {
         (None, scheduler.plan_rebalance(request).await.map_err(explained)?.into_inner())
@@ -29,7 +29,7 @@ pub(super) async fn rebalance(args: Rebalance, wishes: &ConnectOptions) -> Resul
     match version {
         Some(version) if !services.is_empty() && args.waiting.detach => converge::print_detached(version),
         Some(version) if !services.is_empty() => {
-            let goal = converge::Goal { version, services, gone: BTreeSet::new() };
+            let goal = Goal { version, services, gone: BTreeSet::new() };
             let quiet = args.output.output.document(&()).is_some();
             return converge::wait(&mut control, goal, args.waiting, quiet).await;
         }
@@ -40,10 +40,10 @@ pub(super) async fn rebalance(args: Rebalance, wishes: &ConnectOptions) -> Resul
 
 pub(super) async fn simulate(args: Simulate, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     // Load the file first, so that its errors are reported without a controller.
-    let loaded = compose::load(&args.files.paths(), &args.files.options())?;
+    let loaded = roster_compose::load(&args.files.paths(), &args.files.options())?;
     super::warn(&loaded.warnings);
     let nodes = simulated_nodes(&args);
-    let (mut scheduler, _) = client::scheduler(wishes).await?;
+    let (mut scheduler, _) = roster_client::scheduler(wishes).await?;
     let stack = Some(loaded.stack.into());
     let request = wire::SimulateRequest { stack, nodes: nodes.clone(), lose: args.lose, seed: args.seed };
     let answer = scheduler.simulate(request).await.map_err(explained)?.into_inner();

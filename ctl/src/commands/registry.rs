@@ -6,22 +6,22 @@ use std::{
 };
 
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
+use roster_client::{Client, ConnectOptions};
 use roster_proto::{
     call,
     wire::{self, RegistryLogin, image_pushed::Pushed},
 };
+use roster_views::image::FoundView;
 use tonic::Status;
 
 use super::{print_listing, unknown, write_out};
 use crate::{
     cli::{Login, Logout, Push, Search},
-    client::{self, Client, ConnectOptions},
     error::{Error, Outcome},
     registry::{Logins, for_image},
     render::{
         list::{self, bytes},
         table::clean,
-        views::FoundView,
     },
 };
 
@@ -49,7 +49,7 @@ pub(super) async fn login(args: Login, wishes: &ConnectOptions) -> Result<Outcom
     let logins = Logins::read()?;
     let credentials = RegistryLogin { user, password, identity_token: String::new() };
     let request = wire::VerifyRequest { registry: registry.clone(), credentials: Some(credentials.clone()) };
-    client::library(wishes).await?.verify(request).await?;
+    roster_client::library(wishes).await?.verify(request).await?;
     let place = logins.keep(&registry, &credentials)?;
     write_out(&format!("logged in to {registry} as {}; credentials stored in {place}\n", clean(&credentials.user)))?;
     Ok(Outcome::Done)
@@ -73,7 +73,7 @@ pub(super) async fn push(args: Push, wishes: &ConnectOptions) -> Result<Outcome,
 pub(super) async fn send(reference: String, node: Option<String>, wishes: &ConnectOptions) -> Result<String, Error> {
     let credentials = for_image(&reference)?;
     let request = wire::PushImageRequest { reference: reference.clone(), node: node.unwrap_or_default(), credentials };
-    let library = client::library(wishes).await?;
+    let library = roster_client::library(wishes).await?;
     retry_while_busy(|| async {
         let mut pushed = library.clone().push(request.clone()).await?.into_inner();
         while let Some(wire::ImagePushed { pushed: Some(event) }) = pushed.message().await? {
@@ -115,7 +115,7 @@ async fn retry_while_busy<T, F: Future<Output = Result<T, Status>>>(attempt: imp
 pub(super) async fn search(args: Search, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let Search { term, limit, listing } = args;
     let request = wire::SearchImagesRequest { credentials: for_image(&term)?, term, limit };
-    let found = client::library(wishes).await?.search(request).await;
+    let found = roster_client::library(wishes).await?.search(request).await;
     let found = found.map_err(|status| unknown(status, "search registries"))?.into_inner().images;
     print_listing(&listing, found, |image| FoundView::from(image), list::found)?;
     Ok(Outcome::Done)

@@ -2,13 +2,13 @@
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
+use roster_client::{ConnectOptions, all, converge::Goal};
 use roster_model::{id::Version, report::ServiceView};
 use roster_proto::wire;
 
-use super::{all, converge, volume, write_out};
+use super::{converge, volume, write_out};
 use crate::{
     cli::Rm,
-    client::{self, ConnectOptions},
     error::{Error, Outcome},
 };
 
@@ -18,9 +18,9 @@ enum ToRemove {
 }
 
 pub(super) async fn run(args: Rm, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let client = &mut client::control(wishes).await?;
+    let client = &mut roster_client::control(wishes).await?;
     let services: Vec<ServiceView> =
-        all(client::services(client, wire::ListServicesRequest::default()).await?.services)?;
+        all(roster_client::services(client, wire::ListServicesRequest::default()).await?.services)?;
     // Resolve all names before anything is removed.
     let mut doomed =
         args.targets.iter().map(|target| resolve_target(target, &services)).collect::<Result<Vec<_>, _>>()?;
@@ -53,10 +53,10 @@ pub(super) async fn run(args: Rm, wishes: &ConnectOptions) -> Result<Outcome, Er
         converge::print_detached(version);
         return Ok(Outcome::Done);
     }
-    let goal = converge::Goal { version, services: BTreeSet::new(), gone: gone.clone() };
+    let goal = Goal { version, services: BTreeSet::new(), gone: gone.clone() };
     let ending = converge::wait(client, goal, args.waiting, false).await?;
     if args.volumes && matches!(ending, Outcome::Done) {
-        let client = &mut client::volumes(wishes).await?;
+        let client = &mut roster_client::volumes(wishes).await?;
         for stack in stacks {
             let (names, kept) = volume::of_stack(client, &stack, &gone).await?;
             write_out(&kept)?;

@@ -2,22 +2,19 @@
 
 use std::collections::BTreeSet;
 
+use roster_client::{Client, all, converge::Goal, lookup};
 use roster_model::{
     id::{ServiceId, Version},
     report::{RolloutHold, ServiceView},
 };
 use roster_proto::wire::{self, change_rollout_request::Action};
+use roster_views::rollout::{RolloutInfo, RolloutState};
 
-use super::{
-    all,
-    converge::{self, Goal},
-    now, target, unknown, write_out,
-};
+use super::{converge, now, unknown, write_out};
 use crate::{
     cli::{ChangeRollout, Rollout, RolloutStatus, Waiting},
-    client::{self, Client},
     error::{Error, Outcome},
-    render::rollout::{self, RolloutInfo, RolloutState},
+    render::rollout,
 };
 
 pub(super) async fn run(args: Rollout, client: &mut Client) -> Result<Outcome, Error> {
@@ -91,16 +88,16 @@ async fn status(args: RolloutStatus, client: &mut Client) -> Result<Outcome, Err
 
 /// The updatable services that `name` refers to: one service, or those of a stack.
 async fn target_services(client: &mut Client, name: &str) -> Result<(Version, Vec<ServiceView>), Error> {
-    if target::is_replica(name) {
+    if lookup::is_replica(name) {
         return Err(Error::Usage(format!("{name} is a single replica: specify its service, or its stack")));
     }
     let readings = match name.contains('/') {
-        true => vec![target::by_service(name)],
-        false => vec![target::by_service(name), target::by_stack(Some(name.to_owned()))],
+        true => vec![lookup::by_service(name)],
+        false => vec![lookup::by_service(name), lookup::by_stack(Some(name.to_owned()))],
     };
-    let (_, answer) = target::first_that_exists(readings, |filter| {
+    let (_, answer) = lookup::first_that_exists(readings, |filter| {
         let client = client.clone();
-        async move { client::services(&client, wire::ListServicesRequest { filter: Some(filter) }).await }
+        async move { roster_client::services(&client, wire::ListServicesRequest { filter: Some(filter) }).await }
     })
     .await?;
     let mut views: Vec<ServiceView> = all(answer.services)?;
@@ -112,7 +109,7 @@ async fn target_services(client: &mut Client, name: &str) -> Result<(Version, Ve
 
 /// Whether the update is still progressing: neither finished nor waiting for a user.
 fn is_under_way(view: &ServiceView) -> bool {
-    match (rollout::state(view), &view.hold) {
+    match (roster_views::rollout::state(view), &view.hold) {
         (RolloutState::Done | RolloutState::Undone, _) => false,
         (RolloutState::Canary, Some(RolloutHold::Canary { replicas })) => {
             view.up < view.wanted || view.updated < *replicas

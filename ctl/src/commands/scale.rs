@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use roster_client::{Client, all, converge::Goal, lookup};
 use roster_model::{
     id::{ServiceId, Version},
     report::ServiceView,
 };
 use roster_proto::wire;
 
-use super::{all, converge, target};
+use super::converge;
 use crate::{
     cli::Scale,
-    client::{self, Client},
     error::{Error, Outcome},
 };
 
@@ -32,14 +32,14 @@ pub(super) async fn run(args: Scale, client: &mut Client) -> Result<Outcome, Err
         }
         return Ok(Outcome::Done);
     }
-    let goal = converge::Goal { version, services, gone: BTreeSet::new() };
+    let goal = Goal { version, services, gone: BTreeSet::new() };
     converge::wait(client, goal, args.waiting, args.quiet).await
 }
 
 /// Resolves a service name, which may lack its stack, to the full name.
 pub(super) async fn resolve(client: &mut Client, name: &str) -> Result<ServiceId, Error> {
-    let request = wire::ListServicesRequest { filter: Some(target::by_service(name)) };
-    let services: Vec<ServiceView> = all(client::services(client, request).await?.services)?;
+    let request = wire::ListServicesRequest { filter: Some(lookup::by_service(name)) };
+    let services: Vec<ServiceView> = all(roster_client::services(client, request).await?.services)?;
     match services.into_iter().next() {
         Some(view) => Ok(view.id),
         None => Err(Error::NotFound(format!("there is no service {name}: `rctl services` lists them"))),

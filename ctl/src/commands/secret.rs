@@ -5,18 +5,19 @@ use std::{
     path::Path,
 };
 
+use roster_client::{ConnectOptions, all};
 use roster_model::{
     report::FileView,
     spec::{FileKind, MAX_FILE},
 };
 use roster_proto::wire;
+use roster_views::file::FileDocument;
 
-use super::{all, now, print_listing, write_out};
+use super::{now, print_listing, write_out};
 use crate::{
     cli::{CreateKept, Kept},
-    client::{self, ConnectOptions},
     error::{Error, Outcome},
-    render::files::{self, FileDocument},
+    render::files,
 };
 
 pub(super) async fn run(kind: FileKind, args: Kept, wishes: &ConnectOptions) -> Result<Outcome, Error> {
@@ -24,18 +25,19 @@ pub(super) async fn run(kind: FileKind, args: Kept, wishes: &ConnectOptions) -> 
     match args {
         Kept::Ls(listing) => {
             let request = wire::ListFilesRequest { kind: wire_kind };
-            let found: Vec<FileView> = all(client::files(wishes).await?.list(request).await?.into_inner().files)?;
+            let found: Vec<FileView> =
+                all(roster_client::files(wishes).await?.list(request).await?.into_inner().files)?;
             print_listing(&listing, found, |file| FileDocument::from(file), |all, _| files::table(all, now()))?;
         }
         Kept::Create(CreateKept { name, file, replace }) => {
             let content = content(kind, &file)?.into();
             let request = wire::CreateFileRequest { kind: wire_kind, name: name.clone(), content, replace };
-            client::files(wishes).await?.create(request).await?;
+            roster_client::files(wishes).await?.create(request).await?;
             write_out(&format!("{name}\n"))?;
         }
         Kept::Rm { names } => {
             let request = wire::RemoveFilesRequest { kind: wire_kind, names: names.clone() };
-            client::files(wishes).await?.remove(request).await?;
+            roster_client::files(wishes).await?.remove(request).await?;
             write_out(&names.iter().map(|name| format!("removed {name}\n")).collect::<String>())?;
         }
     }

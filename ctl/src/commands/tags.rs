@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use roster_client::Client;
+use roster_compose::Loaded;
 use roster_proto::wire;
 use tonic::Code;
 
 use super::image::warn_of;
-use crate::{client::Client, compose::Loaded, error::Error, registry::for_image};
+use crate::{error::Error, registry::for_image};
 
 /// Pins the spec to the images that its tags refer to now, so that a service is replaced if its tag has moved. With
 /// `pull`, also pulls the images that need this user's credentials into the cluster.

@@ -1,17 +1,17 @@
 //! `token create|ls|revoke`.
 
+use roster_client::ConnectOptions;
 use roster_proto::wire;
 
 use super::{now, print_listing, write_out};
 use crate::{
     cli::{MachineRole, Token},
-    client::{self, ConnectOptions},
     error::{Error, Outcome},
     render::cluster::{self, TokenInfo},
 };
 
 pub(super) async fn run(args: Token, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let mut client = client::cluster(wishes).await?;
+    let mut client = roster_client::cluster(wishes).await?;
     match args {
         Token::Create { role, ttl, uses, quiet } => {
             let (role, flag) = match role {

@@ -2,20 +2,19 @@
 
 use std::path::{Path, PathBuf};
 
+use roster_client::{ConnectOptions, context::Config};
 use roster_proto::wire;
 use roster_tls::{Identity, KeyAndRequest};
 
 use super::{now, print_listing, write_out};
 use crate::{
     cli::{User, UserRole},
-    client::{self, ConnectOptions},
-    context::Config,
     error::{Error, Outcome},
     render::cluster::{self, UserInfo},
 };
 
 pub(super) async fn run(args: User, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let mut client = client::cluster(wishes).await?;
+    let mut client = roster_client::cluster(wishes).await?;
     match args {
         User::Add { name, role, out, save_as, ttl } => {
             // Check the output file first, so that no certificate is issued that cannot be saved.

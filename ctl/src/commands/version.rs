@@ -1,42 +1,18 @@
 //! `version`.
 
+use roster_client::ConnectOptions;
 use roster_proto::wire;
-use serde::Serialize;
+use roster_views::version::{Controller, Leader, Versions};
 
 use crate::{
     cli::Version,
-    client::{self, ConnectOptions},
     error::{Error, Outcome},
 };
-
-#[derive(Serialize)]
-struct Versions {
-    rctl: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    controller: Option<Controller>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    leader: Option<Leader>,
-}
-
-/// The controller that responded.
-#[derive(Serialize)]
-struct Controller {
-    version: String,
-    state_version: u64,
-    leader: u64,
-    term: u64,
-}
-
-#[derive(Serialize)]
-struct Leader {
-    name: String,
-    version: String,
-}
 
 pub(super) async fn run(args: Version, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let mut versions = Versions { rctl: env!("CARGO_PKG_VERSION"), controller: None, leader: None };
     if !args.client {
-        let answer = client::control(wishes).await?.version(wire::VersionRequest {}).await?.into_inner();
+        let answer = roster_client::control(wishes).await?.version(wire::VersionRequest {}).await?.into_inner();
         let wire::VersionResponse { version, state_version, leader, term } = answer;
         versions.leader = find_leader(wishes, leader).await?;
         versions.controller = Some(Controller { version, state_version, leader, term });
@@ -53,7 +29,7 @@ pub(super) async fn run(args: Version, wishes: &ConnectOptions) -> Result<Outcom
 /// Uses a stale read, so that the command also works in a cluster without a leader.
 async fn find_leader(wishes: &ConnectOptions, leader: u64) -> Result<Option<Leader>, Error> {
     let wishes = ConnectOptions { stale: true, ..wishes.clone() };
-    let status = match client::cluster(&wishes).await?.status(wire::ClusterStatusRequest {}).await {
+    let status = match roster_client::cluster(&wishes).await?.status(wire::ClusterStatusRequest {}).await {
         Ok(status) => status.into_inner(),
         // The controller's release predates cluster support.
         Err(status) if status.code() == tonic::Code::Unimplemented => return Ok(None),

@@ -2,31 +2,29 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use roster_client::{ConnectOptions, Volumes, all};
 use roster_model::{
     id::{ServiceId, VolumeName},
     report::VolumeView,
     spec::FileSystem,
 };
 use roster_proto::wire;
+use roster_views::volume::VolumeDocument;
 
 use super::{
-    all, confirm,
+    confirm,
     containers::files,
     image::{open, pieces},
     now, print_listing, print_shaped, write_out,
 };
 use crate::{
     cli::{CreateVolume, ExportVolume, ImportVolume, RemoveVolumes, Volume},
-    client::{self, ConnectOptions, Volumes},
     error::{Error, Outcome},
-    render::{
-        style::BUSY,
-        volumes::{self, VolumeDocument},
-    },
+    render::{style::BUSY, volumes},
 };
 
 pub(super) async fn run(args: Volume, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let mut client = client::volumes(wishes).await?;
+    let mut client = roster_client::volumes(wishes).await?;
     match args {
         Volume::Ls(listing) => {
             let found = listed(&mut client, Vec::new(), false).await?;
@@ -80,7 +78,7 @@ pub(super) async fn run(args: Volume, wishes: &ConnectOptions) -> Result<Outcome
 }
 
 pub(super) async fn listed(client: &mut Volumes, names: Vec<String>, measure: bool) -> Result<Vec<VolumeView>, Error> {
-    all(client.list(wire::ListVolumesRequest { names, measure, spares_data: true }).await?.into_inner().volumes)
+    Ok(all(client.list(wire::ListVolumesRequest { names, measure, spares_data: true }).await?.into_inner().volumes)?)
 }
 
 /// Returns the volumes to remove with a stack: those that its file declares, and the anonymous volumes of its

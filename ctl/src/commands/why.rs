@@ -5,6 +5,7 @@ mod node;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use roster_client::{Client, all, lookup};
 use roster_model::{
     choice::Choice,
     id::ServiceId,
@@ -12,13 +13,13 @@ use roster_model::{
     task::Task,
 };
 use roster_proto::wire;
+use roster_views::why::{Known, WhyView};
 
-use super::{all, now, target, write_out};
+use super::{now, write_out};
 use crate::{
     cli::{Kind, Why},
-    client::{self, Client},
     error::{Error, Outcome},
-    render::why::{self, Known, WhyView},
+    render::why,
 };
 
 /// The number of recent events shown.
@@ -35,28 +36,28 @@ where
     let (name, format) = (args.target.unwrap_or_default(), args.output.output);
     let client = &mut connect().await?;
     let mut readings = match args.kind {
-        None => target::readings(&name),
-        Some(Kind::Service) => vec![target::by_service(&name)],
-        Some(Kind::Task) => vec![target::by_task(&name)],
+        None => lookup::readings(&name),
+        Some(Kind::Service) => vec![lookup::by_service(&name)],
+        Some(Kind::Task) => vec![lookup::by_task(&name)],
         Some(Kind::Node) => return node::run(client, &name, format).await?.ok_or_else(|| super::node::no_such(&name)),
     };
     // A task id prefix is the last interpretation to try.
     let by_id = if readings.len() > 1 { readings.pop() } else { None };
     let asker = client.clone();
     let ask = |readings| {
-        target::first_that_exists(readings, |filter| {
+        lookup::first_that_exists(readings, |filter| {
             let client = asker.clone();
-            async move { client::tasks(&client, wire::ListTasksRequest { filter: Some(filter), all: false }).await }
+            async move { roster_client::tasks(&client, wire::ListTasksRequest { filter: Some(filter), all: false }).await }
         })
     };
     let (filter, listed) = match ask(readings).await {
-        Err(Error::NotFound(unknown)) if args.kind.is_none() => {
+        Err(roster_client::Error::NotFound(unknown)) if args.kind.is_none() => {
             if let Some(ending) = node::run(client, &name, format).await? {
                 return Ok(ending);
             }
             let Some(by_id) = by_id else { return Err(Error::NotFound(unknown)) };
             match ask(vec![by_id]).await {
-                Err(Error::NotFound(_)) => return Err(Error::NotFound(unknown)),
+                Err(roster_client::Error::NotFound(_)) => return Err(Error::NotFound(unknown)),
                 asked => asked?,
             }
         }
@@ -66,7 +67,7 @@ where
     // For a single replica, leave out its service.
     if filter.task.is_none() {
         let request = wire::ListServicesRequest { filter: Some(filter.clone()) };
-        known.services = all(client::services(client, request).await?.services)?;
+        known.services = all(roster_client::services(client, request).await?.services)?;
     } else if let [task] = known.tasks.as_slice() {
         known.earlier = earlier(client, task).await?;
     }
@@ -83,9 +84,9 @@ where
 /// The task that this one replaced, if it is still retained.
 async fn earlier(client: &mut Client, task: &Task) -> Result<Vec<Task>, Error> {
     let Some(replaced) = &task.replaces else { return Ok(Vec::new()) };
-    let filter = target::by_task(&format!("{}.{}", task.service, task.slot));
-    let kept = client::tasks(client, wire::ListTasksRequest { filter: Some(filter), all: true }).await?.tasks;
-    all(kept.into_iter().filter(|task| task.id == replaced.as_str()).collect())
+    let filter = lookup::by_task(&format!("{}.{}", task.service, task.slot));
+    let kept = roster_client::tasks(client, wire::ListTasksRequest { filter: Some(filter), all: true }).await?.tasks;
+    Ok(all(kept.into_iter().filter(|task| task.id == replaced.as_str()).collect())?)
 }
 
 /// The scheduler's placement decisions, by task id.

@@ -5,56 +5,12 @@ use roster_model::{
     fault::{Fault, What},
     time::Timestamp,
 };
-use serde::Serialize;
+use roster_views::time::{ago, ago_or_ahead};
 
 use super::{
-    list::{ago, ago_or_ahead},
     style::BUSY,
     table::{Table, clean},
 };
-
-#[derive(Debug, Serialize)]
-pub struct FaultView {
-    pub id: String,
-    /// `cut`, `slow`, `squeeze` (throttle or freeze) or `kill`.
-    pub kind: &'static str,
-    /// A description for humans.
-    pub what: String,
-    /// The affected node.
-    pub node: String,
-    /// The affected task; only for `squeeze`.
-    pub task: Option<String>,
-    pub replica: Option<String>,
-    pub by: String,
-    pub since: String,
-    pub until: String,
-    /// Whether the node responds; a partitioned node does not.
-    pub answers: bool,
-}
-
-impl FaultView {
-    pub fn new(fault: &Fault, is_silent: bool) -> Self {
-        let (kind, squeezed) = match &fault.what {
-            What::Cut { .. } => ("cut", None),
-            What::Slow { .. } => ("slow", None),
-            What::Squeeze { task, name, .. } => ("squeeze", Some((task.to_string(), name.clone()))),
-            What::Kill { .. } => ("kill", None),
-        };
-        let (task, replica) = squeezed.unzip();
-        Self {
-            id: fault.id.to_string(),
-            kind,
-            what: fault.what.to_string(),
-            node: fault.what.node().to_string(),
-            task,
-            replica,
-            by: fault.by.clone(),
-            since: fault.since.to_string(),
-            until: fault.until.to_string(),
-            answers: !is_silent,
-        }
-    }
-}
 
 pub fn list(faults: &[Fault], is_silent: impl Fn(&Fault) -> bool, now: Timestamp) -> Table {
     let mut table = Table::new(["ID", "WHAT", "ENDS", "AGE", "BY", "NOTE"]);
@@ -96,6 +52,7 @@ pub fn warnings(faults: &[Fault], now: Timestamp) -> String {
 #[cfg(test)]
 mod tests {
     use roster_model::fault::{Slowness, Squeeze};
+    use roster_views::fault::FaultView;
 
     use super::*;
 

@@ -3,85 +3,19 @@
 use std::fmt::Write;
 
 use roster_model::{
-    report::{FilePlan, NetworkPlan, Revision, ServiceAction, ServicePlan, StackPlan},
+    report::{Revision, ServiceAction, ServicePlan, StackPlan},
     time::Timestamp,
 };
-use serde::Serialize;
+use roster_views::time::ago;
 
 use super::{
     inspect::line,
-    list::ago,
     plan::{beside, fields, mark},
     table::{Table, clean},
 };
 
 /// Maximum number of a service's changed fields that a line names.
 const NAMED: usize = 3;
-
-#[derive(Debug, Serialize)]
-pub struct RevisionInfo {
-    pub stack: String,
-    pub revision: u32,
-    pub at: String,
-    pub by: String,
-    /// The number of the earlier revision that was applied again.
-    pub again: Option<u32>,
-    pub changes: Vec<Change>,
-    /// The update to this revision was rolled back automatically, or undone by a user.
-    pub rolled_back: bool,
-}
-
-/// The differences between two revisions.
-#[derive(Debug, Serialize)]
-pub struct DifferenceInfo {
-    pub stack: String,
-    pub before: u32,
-    pub after: u32,
-    pub services: Vec<Change>,
-    pub networks: Vec<NetworkPlan>,
-    /// Secrets and configs, without their content.
-    pub files: Vec<FilePlan>,
-}
-
-impl DifferenceInfo {
-    pub fn new(before: u32, after: u32, changes: &StackPlan) -> Self {
-        Self {
-            stack: changes.stack.to_string(),
-            before,
-            after,
-            services: changes.services.iter().map(Change::from).collect(),
-            networks: changes.networks.clone(),
-            files: changes.files.clone(),
-        }
-    }
-}
-
-#[derive(Debug, Serialize)]
-pub struct Change {
-    pub service: String,
-    pub action: ServiceAction,
-    pub fields: Vec<roster_model::report::FieldChange>,
-}
-
-impl From<&ServicePlan> for Change {
-    fn from(plan: &ServicePlan) -> Self {
-        Self { service: plan.service.to_string(), action: plan.action, fields: plan.fields.clone() }
-    }
-}
-
-impl From<&Revision> for RevisionInfo {
-    fn from(revision: &Revision) -> Self {
-        Self {
-            stack: revision.stack.to_string(),
-            revision: revision.number,
-            at: revision.at.to_string(),
-            by: revision.by.clone(),
-            again: revision.again,
-            changes: revision.changes.iter().map(Change::from).collect(),
-            rolled_back: revision.rolled_back,
-        }
-    }
-}
 
 /// Newest first, because that is the one users usually look for.
 pub fn table(revisions: &[Revision], wide: bool, now: Timestamp) -> Table {

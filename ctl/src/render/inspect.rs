@@ -10,8 +10,9 @@ use roster_model::{
     task::{Desired, Task, TaskState},
     time::Timestamp,
 };
+use roster_views::{node, service, time};
 
-use super::{list, table::clean, views, why};
+use super::{list, table::clean, why};
 
 pub(super) fn line(out: &mut String, key: &str, value: impl std::fmt::Display) {
     let _ = writeln!(out, "{:<14}{}", format!("{key}:"), clean(&value.to_string()));
@@ -31,12 +32,12 @@ pub fn service(view: &ServiceView, tasks: &[Task], now: Timestamp) -> String {
     optional(&mut out, "To undo", view.waits.as_ref().map(|_| format!("rctl rollout undo {}", view.id)));
     if let Some(back) = &view.rolled_back {
         let why = list::cause(&back.cause, now);
-        line(&mut out, "Rolled back", format!("{} ago, because {} failed: {why}", list::ago(now, back.at), back.name));
+        line(&mut out, "Rolled back", format!("{} ago, because {} failed: {why}", time::ago(now, back.at), back.name));
     }
     optional(
         &mut out,
         "Rolled back",
-        view.undone.as_ref().map(|it| format!("{} ago by {}", list::ago(now, it.at), it.by)),
+        view.undone.as_ref().map(|it| format!("{} ago by {}", time::ago(now, it.at), it.by)),
     );
     line(
         &mut out,
@@ -47,9 +48,9 @@ pub fn service(view: &ServiceView, tasks: &[Task], now: Timestamp) -> String {
     for (key, text) in why::scaling(view, now) {
         line(&mut out, key, text);
     }
-    line(&mut out, "Ports", if view.ports.is_empty() { "none".to_owned() } else { views::ports(view).join(", ") });
-    line(&mut out, "Created", format!("{} ({} ago)", view.created, list::ago(now, view.created)));
-    line(&mut out, "Updated", format!("{} ({} ago)", view.updated_at, list::ago(now, view.updated_at)));
+    line(&mut out, "Ports", if view.ports.is_empty() { "none".to_owned() } else { service::ports(view).join(", ") });
+    line(&mut out, "Created", format!("{} ({} ago)", view.created, time::ago(now, view.created)));
+    line(&mut out, "Updated", format!("{} ({} ago)", view.updated_at, time::ago(now, view.updated_at)));
     line(&mut out, "Version", format!("{} (tasks run spec {})", view.version, view.spec_version));
     task_spec(&mut out, &view.spec.task);
     out.push('\n');
@@ -91,7 +92,7 @@ pub fn task(task: &Task, history: &[Task], now: Timestamp) -> String {
             Desired::Stop(reason) => format!("stopped: {reason}"),
         },
     );
-    line(&mut out, "State", format!("{} for {}", list::state(task), list::ago(now, status.since)));
+    line(&mut out, "State", format!("{} for {}", list::state(task), time::ago(now, status.since)));
     optional(&mut out, "Reason", status.cause.as_ref().map(|known| list::cause(known, now)));
     optional(&mut out, "Process", status.pid);
     optional(&mut out, "Address", status.address);
@@ -113,11 +114,11 @@ pub fn task(task: &Task, history: &[Task], now: Timestamp) -> String {
     out
 }
 
-pub fn node(node: &Node, load: list::Load, tasks: &[Task], now: Timestamp) -> String {
+pub fn node(node: &Node, load: node::Load, tasks: &[Task], now: Timestamp) -> String {
     let mut out = String::new();
     let description = &node.description;
     line(&mut out, "Node", &node.id);
-    line(&mut out, "State", format!("{} for {}", node.state, list::ago(now, node.since)));
+    line(&mut out, "State", format!("{} for {}", node.state, time::ago(now, node.since)));
     let maintenance = node.maintenance.map(|it| format!("Maintenance until {}, then {}", it.until, node.availability));
     line(&mut out, "Availability", maintenance.unwrap_or_else(|| node.availability.to_string()));
     line(&mut out, "Joined", list::since(now, node.joined));

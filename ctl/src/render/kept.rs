@@ -3,56 +3,9 @@
 use std::time::Duration;
 
 use roster_model::{cause::HumanDuration, time::Timestamp};
-use roster_proto::wire;
-use serde::Serialize;
+use roster_views::{container::KeptView, time};
 
 use super::{inspect::line, list};
-
-#[derive(Debug, Serialize)]
-pub struct KeptView {
-    pub name: String,
-    pub task: String,
-    pub node: String,
-    pub failure: String,
-    #[serde(serialize_with = "moment")]
-    pub started: Timestamp,
-    #[serde(serialize_with = "moment")]
-    pub ended: Timestamp,
-    pub cpu_seconds: Option<f64>,
-    pub memory_peak: Option<u64>,
-    pub memory_limit: Option<u64>,
-    pub oom_kills: u64,
-    pub pids_peak: Option<u64>,
-    pub block_read: Option<u64>,
-    pub block_written: Option<u64>,
-}
-
-/// Serializes a timestamp in the same format as the other views.
-fn moment<S: serde::Serializer>(at: &Timestamp, to: S) -> Result<S::Ok, S::Error> {
-    to.collect_str(at)
-}
-
-impl KeptView {
-    pub fn new(kept: wire::KeptResponse) -> Self {
-        let task = kept.task.unwrap_or_default();
-        let figures = kept.figures.unwrap_or_default();
-        Self {
-            name: task.name,
-            task: task.task,
-            node: kept.node,
-            failure: kept.failure,
-            started: Timestamp(figures.started),
-            ended: Timestamp(figures.ended),
-            cpu_seconds: figures.cpu.map(|nanos| Duration::from_nanos(nanos).as_secs_f64()),
-            memory_peak: figures.memory_peak,
-            memory_limit: figures.memory_limit,
-            oom_kills: figures.oom_kills,
-            pids_peak: figures.pids_peak,
-            block_read: figures.block.map(|block| block.r#in),
-            block_written: figures.block.map(|block| block.out),
-        }
-    }
-}
 
 /// The text view, in the layout of `inspect`.
 pub fn words(view: &KeptView, now: Timestamp) -> String {
@@ -62,7 +15,7 @@ pub fn words(view: &KeptView, now: Timestamp) -> String {
         ("Failure", view.failure.clone()),
         (
             "Exited",
-            format!("{} ago, after {}", list::ago(now, view.ended), HumanDuration(view.ended.since(view.started))),
+            format!("{} ago, after {}", time::ago(now, view.ended), HumanDuration(view.ended.since(view.started))),
         ),
     ];
     let seconds = |seconds: f64| HumanDuration(Duration::try_from_secs_f64(seconds).unwrap_or_default()).to_string();

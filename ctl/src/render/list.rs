@@ -12,25 +12,19 @@ use roster_model::{
     time::Timestamp,
 };
 use roster_proto::wire;
+use roster_views::{
+    node::Load,
+    service,
+    time::{ago, ago_or_ahead},
+};
 
 use super::{
     style::{BAD, BUSY, FAINT, GOOD},
     table::{Cell, Table, cut},
-    views,
 };
 
 /// Maximum number of characters shown of a description.
 const DESCRIPTION: usize = 60;
-
-/// The text of an age column.
-pub fn ago(now: Timestamp, then: Timestamp) -> String {
-    HumanDuration(now.since(then)).to_string()
-}
-
-/// Formats a time that may be in the past or in the future.
-pub fn ago_or_ahead(now: Timestamp, then: Timestamp) -> String {
-    if then > now { format!("in {}", HumanDuration(then.since(now))) } else { format!("{} ago", ago(now, then)) }
-}
 
 pub fn bytes(count: u64) -> String {
     Bytes(count).to_string()
@@ -68,7 +62,7 @@ pub fn cause(cause: &Cause, now: Timestamp) -> String {
 
 pub fn state_style(task: &Task) -> Style {
     match (task.status.state, task.status.health) {
-        _ if is_unknown(task) => BAD,
+        _ if task.is_unknown() => BAD,
         (TaskState::Running, Health::Unhealthy) => BAD,
         (TaskState::Running, _) if task.status.paused => BUSY,
         (TaskState::Running, Health::Starting) => BUSY,
@@ -79,15 +73,10 @@ pub fn state_style(task: &Task) -> Style {
     }
 }
 
-/// Whether the task's node is unresponsive, so that its last report may be out of date.
-pub fn is_unknown(task: &Task) -> bool {
-    !task.status.state.is_terminal() && task.status.cause.as_ref().and_then(Cause::silent_node).is_some()
-}
-
 /// `Running (healthy)`.
 pub fn state(task: &Task) -> String {
     match (task.status.state, task.status.health) {
-        _ if is_unknown(task) => "Unknown".to_owned(),
+        _ if task.is_unknown() => "Unknown".to_owned(),
         (TaskState::Running, Health::None) if task.status.paused => "Running (paused)".to_owned(),
         (TaskState::Running, health) if task.status.paused => format!("Running (paused, {health})"),
         (TaskState::Running, health) if health != Health::None => format!("Running ({health})"),
@@ -155,7 +144,7 @@ pub fn service_state(view: &ServiceView) -> (String, Style) {
                 (format!("ok, more replicas get the earlier version until `rctl rollout resume {}`", view.id), BUSY)
             }
         },
-        None if has_failed_permanently(view) => ("failed".to_owned(), BAD),
+        None if view.has_failed_permanently() => ("failed".to_owned(), BAD),
         None if view.up < view.wanted => ("starting".to_owned(), BUSY),
         None => ("updating".to_owned(), BUSY),
     }
@@ -186,11 +175,6 @@ pub fn service_state_at(view: &ServiceView, now: Timestamp) -> (String, Style) {
 /// `in 3h20m`, or `now` for a time that is not in the future.
 pub fn ahead(now: Timestamp, then: Timestamp) -> String {
     if then > now { format!("in {}", HumanDuration(then.since(now))) } else { "now".to_owned() }
-}
-
-/// Whether a replica failed and will not be restarted: every slot is up or finished, but the service has not converged.
-pub fn has_failed_permanently(view: &ServiceView) -> bool {
-    !view.converged && !view.removing && view.finished > 0 && view.up + view.finished >= view.wanted
 }
 
 /// A one-line summary of a service's progress, including any dependencies that its tasks are waiting for.
@@ -233,7 +217,7 @@ pub fn services(services: &[ServiceView], wide: bool, now: Timestamp) -> Table {
             Cell::styled(state, style),
             format!("{} ago", ago(now, view.updated_at)).into(),
             (if wide { &view.spec.task.image } else { image_name(&view.spec.task.image) }).into(),
-            views::ports(view).join(", ").into(),
+            service::ports(view).join(", ").into(),
         ];
         if wide {
             cells.push(view.spec_version.to_string().into());
@@ -242,14 +226,6 @@ pub fn services(services: &[ServiceView], wide: bool, now: Timestamp) -> Table {
         table.row(cells);
     }
     table
-}
-
-/// The tasks and reserved resources on a node.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Load {
-    pub tasks: u32,
-    pub nano_cpus: u64,
-    pub memory: u64,
 }
 
 /// A time with its age, or `-` if it is 0, which means that the object predates the recording of this time.

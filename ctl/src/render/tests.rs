@@ -13,6 +13,7 @@ use roster_model::{
     time::Timestamp,
 };
 use roster_proto::wire;
+use roster_views::{event, task};
 
 use super::*;
 
@@ -194,12 +195,15 @@ fn services_nodes_images_events() {
     let maintenance = Some(Maintenance { since: before(60), until: Timestamp(NOW.0 + 1_740_000_000) });
     let kept = Node { id: "vm3".parse().unwrap(), state: NodeState::Down, maintenance, ..node.clone() };
     let nodes = [node.clone(), down.clone(), kept.clone()];
-    let load = list::Load { tasks: 3, nano_cpus: 500_000_000, memory: 64 << 20 };
-    let of = |node: &Node| if node.id.as_str() == "vm1" { load } else { list::Load::default() };
+    let load = roster_views::node::Load { tasks: 3, nano_cpus: 500_000_000, memory: 64 << 20 };
+    let of = |node: &Node| if node.id.as_str() == "vm1" { load } else { roster_views::node::Load::default() };
     insta::assert_snapshot!("nodes", plain(&list::nodes(&nodes, of, false, NOW).render()));
     insta::assert_snapshot!("nodes_wide", plain(&list::nodes(&nodes, of, true, NOW).render()));
     insta::assert_snapshot!("inspect_node", plain(&inspect::node(&node, load, &trouble()[..1], NOW)));
-    insta::assert_snapshot!("node_json", Format::Json.document(&views::NodeView::new(&down, load)).unwrap());
+    insta::assert_snapshot!(
+        "node_json",
+        Format::Json.document(&roster_views::node::NodeView::new(&down, load)).unwrap()
+    );
     let image = ImageInfo {
         node: "vm1".parse().unwrap(),
         id: "sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef".into(),
@@ -223,7 +227,7 @@ fn services_nodes_images_events() {
         cause: Some(Cause::Signaled { signal: 9 }),
     };
     insta::assert_snapshot!("event", plain(&list::event(&event, false)));
-    insta::assert_snapshot!("event_json", Format::Json.document(&views::EventView::from(&event)).unwrap());
+    insta::assert_snapshot!("event_json", Format::Json.document(&event::EventView::from(&event)).unwrap());
 }
 
 #[test]
@@ -231,7 +235,7 @@ fn one_thing_in_full() {
     insta::assert_snapshot!("inspect_service", plain(&inspect::service(&service(), &trouble()[..2], NOW)));
     let tasks = trouble();
     insta::assert_snapshot!("inspect_task", plain(&inspect::task(&tasks[1], &tasks[3..5], NOW)));
-    let view = views::TaskView::from(&tasks[1]);
+    let view = task::TaskView::from(&tasks[1]);
     insta::assert_snapshot!("task_json", Format::Json.document(&view).unwrap());
     insta::assert_snapshot!("task_yaml", Format::Yaml.document(&view).unwrap());
 }
@@ -424,11 +428,12 @@ fn cluster_of_four() -> wire::ClusterStatus {
 #[test]
 fn the_cluster() {
     let whole = cluster_of_four();
-    let show =
-        |status: &wire::ClusterStatus, wide| plain(&cluster::status(&cluster::ClusterView::new(status, NOW), wide));
+    let show = |status: &wire::ClusterStatus, wide| {
+        plain(&cluster::status(&roster_views::cluster::ClusterView::new(status, NOW), wide))
+    };
     insta::assert_snapshot!("cluster", show(&whole, false));
     insta::assert_snapshot!("cluster_wide", show(&whole, true));
-    let json = Format::Json.document(&cluster::ClusterView::new(&whole, NOW)).unwrap();
+    let json = Format::Json.document(&roster_views::cluster::ClusterView::new(&whole, NOW)).unwrap();
     insta::assert_snapshot!("cluster_json", json);
 
     // A follower that has lost contact with the others shows their state as unknown.

@@ -10,76 +10,24 @@ use std::{collections::BTreeMap, fmt::Write};
 use roster_model::{
     cause::{Cause, Rejection},
     choice::Choice,
-    report::{Event, Revision, ServiceView},
+    report::{Event, ServiceView},
     task::Task,
     time::Timestamp,
 };
-use serde::Serialize;
+use roster_views::{time::ago, why::Known};
 
-use self::place::{ChoiceView, places};
+use self::place::places;
 use super::{
-    history::{RevisionInfo, summary},
-    list::{self, ago},
+    history::summary,
+    list,
     style::{BAD, BUSY, FAINT, GOOD, STRONG},
     table::clean,
-    views::{EventView, ServiceInfo, TaskView},
 };
 
 /// Maximum number of replicas named in a group with the same state.
 const NAMED: usize = 5;
 /// Maximum number of changed fields named in a revision's line.
 const FIELDS: usize = 3;
-
-/// The data collected about the target.
-#[derive(Debug, Default)]
-pub struct Known {
-    pub services: Vec<ServiceView>,
-    pub tasks: Vec<Task>,
-    /// Why each task is on its node, by task id.
-    pub choices: BTreeMap<String, Choice>,
-    /// The tasks that these replaced, if they are retained and were requested.
-    pub earlier: Vec<Task>,
-    /// The last revision that changed the services.
-    pub revision: Option<Revision>,
-    /// The most recent events, oldest first.
-    pub events: Vec<Event>,
-}
-
-#[derive(Debug, Serialize)]
-pub struct WhyView {
-    pub services: Vec<ServiceInfo>,
-    pub tasks: Vec<PlacedTask>,
-    /// The tasks that these replaced.
-    pub earlier: Vec<TaskView>,
-    pub revision: Option<RevisionInfo>,
-    pub events: Vec<EventView>,
-}
-
-#[derive(Debug, Serialize)]
-pub struct PlacedTask {
-    #[serde(flatten)]
-    pub task: TaskView,
-    /// Why the task is on its node.
-    pub choice: Option<ChoiceView>,
-}
-
-impl PlacedTask {
-    fn new(task: &Task, choices: &BTreeMap<String, Choice>) -> Self {
-        Self { task: TaskView::from(task), choice: choices.get(task.id.as_str()).map(ChoiceView::from) }
-    }
-}
-
-impl From<&Known> for WhyView {
-    fn from(known: &Known) -> Self {
-        Self {
-            services: known.services.iter().map(|view| ServiceInfo::new(view, false)).collect(),
-            tasks: known.tasks.iter().map(|task| PlacedTask::new(task, &known.choices)).collect(),
-            earlier: known.earlier.iter().map(TaskView::from).collect(),
-            revision: known.revision.as_ref().map(RevisionInfo::from),
-            events: known.events.iter().map(EventView::from).collect(),
-        }
-    }
-}
 
 pub fn why(known: &Known, now: Timestamp) -> String {
     let mut out = String::new();

@@ -29,6 +29,11 @@ impl fmt::Debug for Chain<'_> {
     }
 }
 
+/// [`Chain`] as a string.
+pub fn chain(error: &(dyn Error + 'static)) -> String {
+    Chain(error).to_string()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

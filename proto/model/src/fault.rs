@@ -144,6 +144,38 @@ impl fmt::Display for Daemon {
     }
 }
 
+/// The smallest CPU quota that the kernel can enforce, in cores.
+const MIN_CPUS: f64 = 0.01;
+
+/// Parses a percentage into lost packets per [`MILLION`].
+pub fn loss(text: &str) -> Result<u32, String> {
+    let percent = text.trim_end_matches('%').trim_end().parse::<f64>().ok();
+    let parts = percent.filter(|percent| (0.0..=100.0).contains(percent)).map(|percent| percent / 100.0);
+    match parts.map(|parts| (parts * f64::from(MILLION)).round() as u32) {
+        Some(loss) if loss > 0 => Ok(loss),
+        _ => Err("write a percentage above 0 and up to 100, such as 5%".to_owned()),
+    }
+}
+
+/// Parses a rate into bits per second.
+pub fn rate(text: &str) -> Result<u64, String> {
+    const UNITS: [(&str, f64); 4] = [("kbit", 1e3), ("mbit", 1e6), ("gbit", 1e9), ("bit", 1.0)];
+    let text = text.to_ascii_lowercase();
+    let bits = UNITS.iter().find_map(|(unit, size)| Some(text.strip_suffix(unit)?.trim().parse::<f64>().ok()? * size));
+    match bits {
+        Some(bits) if (1e3..=1e12).contains(&bits) => Ok(bits.round() as u64),
+        _ => Err("write a rate such as 500kbit, 1mbit or 1gbit".to_owned()),
+    }
+}
+
+/// Parses a number of CPUs into nano-CPUs.
+pub fn cpus(text: &str) -> Result<u64, String> {
+    match text.parse::<f64>() {
+        Ok(cpus) if (MIN_CPUS..=4096.0).contains(&cpus) => Ok((cpus * 1e9).round() as u64),
+        _ => Err(format!("write a number of CPUs, such as 0.2; the minimum is {MIN_CPUS}")),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -20,6 +20,7 @@ pub mod feature;
 pub mod id;
 pub mod incident;
 pub mod live;
+pub mod machine;
 pub mod network;
 pub mod node;
 pub mod remote;

@@ -68,6 +68,13 @@ pub struct ServiceView {
     pub waits_for_node: Option<NodeId>,
 }
 
+impl ServiceView {
+    /// Whether a replica failed and will not be restarted: every slot is up or finished, but the service has not converged.
+    pub fn has_failed_permanently(&self) -> bool {
+        !self.converged && !self.removing && self.finished > 0 && self.up + self.finished >= self.wanted
+    }
+}
+
 /// Why no further replica is updated until a user resumes the rollout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]

@@ -128,6 +128,11 @@ impl TaskState {
 }
 
 impl Task {
+    /// Whether the task's node is unresponsive, so that its last report may be out of date.
+    pub fn is_unknown(&self) -> bool {
+        !self.status.state.is_terminal() && self.status.cause.as_ref().and_then(Cause::silent_node).is_some()
+    }
+
     /// `web.2`: the replica's name within its stack.
     pub fn name(&self) -> String {
         format!("{}.{}", self.service.name, self.slot)

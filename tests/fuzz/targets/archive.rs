@@ -5,11 +5,8 @@
 use std::{collections::HashSet, sync::LazyLock};
 
 use futures::executor::block_on;
-use libfuzzer_sys::{
-    arbitrary::{self, Arbitrary},
-    fuzz_target,
-};
-use roster_agent::image::ImageStore;
+use libfuzzer_sys::{arbitrary::{self, Arbitrary}, fuzz_target};
+use roster_agent_image::ImageStore;
 use roster_fuzz::{Place, archive::Archive};
 use sha2::{Digest, Sha256};
 use tokio::runtime::{Builder, Runtime};
@@ -142,7 +139,7 @@ fuzz_target!(|input: Input| {
     let listed = block_on(store.list()).expect("listed");
     match loaded {
         Ok(images) => {
-            let ids = |images: &[roster_agent::image::Image]| {
+            let ids = |images: &[roster_agent_image::Image]| {
                 images.iter().map(|image| image.id.clone()).collect::<HashSet<_>>()
             };
             assert!(!images.is_empty());

@@ -6,11 +6,10 @@
 use std::{fs, sync::LazyLock};
 
 use libfuzzer_sys::fuzz_target;
-use rctl::{
-    compose::{self, Options},
-    render::{Format, spec},
-};
+use roster_compose::Options;
+use rctl::render::Format;
 use roster_fuzz::Place;
+use roster_model::to_compose;
 
 static PLACE: LazyLock<Place> = LazyLock::new(Place::new);
 
@@ -18,7 +17,7 @@ fuzz_target!(|text: &[u8]| {
     let path = PLACE.empty().join("compose.yaml");
     let options = Options::default();
     fs::write(&path, text).expect("written");
-    let resolved = match compose::resolve(&[&path], &options) {
+    let resolved = match roster_compose::resolve(&[&path], &options) {
         Ok(resolved) => resolved,
         Err(problems) => return assert!(!problems.to_string().is_empty()),
     };
@@ -26,12 +25,12 @@ fuzz_target!(|text: &[u8]| {
     // For volumes, `inspect` prints the cluster's state, which is not available here.
     if resolved.stack.volumes.is_empty() {
         let services = resolved.stack.services.iter().map(|(name, spec)| (name.as_str(), spec));
-        documents.push(spec::file(resolved.stack.name.as_str(), services, &[], &resolved.stack.networks));
+        documents.push(to_compose::file(resolved.stack.name.as_str(), services, &[], &resolved.stack.networks));
     }
     for document in documents {
         let printed = Format::Yaml.document(&document).expect("a document");
         fs::write(&path, &printed).expect("written");
-        let again = compose::load(&[&path], &options).unwrap_or_else(|problems| panic!("{problems}\n{printed}"));
+        let again = roster_compose::load(&[&path], &options).unwrap_or_else(|problems| panic!("{problems}\n{printed}"));
         assert_eq!(again.stack, resolved.stack, "{printed}");
     }
 });

@@ -5,7 +5,7 @@
 use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
-use roster_agent::image::unpack_layer;
+use roster_agent_image::unpack_layer;
 use roster_fuzz::{Place, archive::Archive};
 
 static PLACE: LazyLock<Place> = LazyLock::new(Place::new);

@@ -7,7 +7,7 @@ use std::{fs, path::Path, sync::LazyLock};
 
 use futures::TryStreamExt;
 use libfuzzer_sys::{arbitrary::{self, Arbitrary}, fuzz_target};
-use roster_agent::runtime::linux::logs::{LogQuery, LogSource, read_logs};
+use roster_agent_containers::linux::logs::{LogQuery, LogSource, read_logs};
 use roster_fuzz::Place;
 use roster_model::{id::TaskId, report::{LogLine, LogStream}, time::Timestamp};
 use roster_shim::LogFile;

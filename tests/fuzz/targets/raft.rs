@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use roster_controller::raft::{Message, decode, encode};
+use roster_controller_raft::{Message, decode, encode};
 
 fuzz_target!(|bytes: &[u8]| {
     if let Ok(message) = decode::<Message>(bytes) {

@@ -13,9 +13,9 @@ use std::{
 
 use nix::sys::signal::Signal;
 use roster_tests::{
-    bench::sleepers as processes_of,
     drive::Rctl,
     lab::{Cut, Daemon, Slowness, is_alive, trial::TestCluster},
+    processes::sleepers as processes_of,
     rng::Rng,
     wait,
 };

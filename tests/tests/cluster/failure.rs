@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use roster_tests::{
-    bench::sleepers as processes_of,
     cluster::IMAGE,
     drive::Rctl,
     lab::{Daemon, trial::TestCluster},
+    processes::sleepers as processes_of,
     wait,
 };
 

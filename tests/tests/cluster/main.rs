@@ -1,11 +1,28 @@
 //! Whole clusters of several controllers and many hosts, with the real binaries, in a lab.
 
+mod autoscale;
 mod chaos;
 mod failure;
+mod faults;
+mod guestbook;
+mod hosts;
+mod images_direct;
+mod images_shared;
 mod jobs;
+mod linearizable;
 mod membership;
 mod operations;
+mod order;
+mod overlay;
+mod rebalance;
+#[path = "../../released/records.rs"]
+mod records;
+mod released_data;
+mod rollouts;
+mod secrets;
+mod troubleshooting;
 mod upkeep;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -7,6 +7,8 @@ use std::{
     sync::Arc,
 };
 
+use roster_agent_containers::{Exposure, Phase};
+use roster_agent_network::{Directory, Host, Publication, RemoteHosts, Replica};
 use roster_model::{
     assignment::{Assignment, AssignmentSet, PublishedPort},
     id::{Slot, TaskId},
@@ -17,11 +19,7 @@ use roster_model::{
 };
 
 use super::Partner;
-use crate::{
-    network::{Directory, Host, RemoteHosts, Replica},
-    reconcile::{local::Local, step::Step},
-    runtime::{Exposure, Phase, Publication},
-};
+use crate::reconcile::{local::Local, step::Step};
 
 type PortKey = (Option<IpAddr>, u16, Protocol);
 type Ports = BTreeMap<PortKey, BTreeSet<(Ipv4Addr, u16)>>;

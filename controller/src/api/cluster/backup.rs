@@ -2,6 +2,7 @@
 //! state, which is all that can be saved once quorum is lost.
 
 use roster_proto::wire;
+use roster_util::error::chain;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -10,7 +11,6 @@ use super::{ClusterApi, Reply, ReplyStream};
 use crate::{
     api::{is_stale, read},
     local::write_backup,
-    status::chain,
 };
 
 const PIECE_BYTES: usize = 256 << 10;

@@ -6,6 +6,12 @@ use std::{
     time::{Duration, Instant, UNIX_EPOCH},
 };
 
+use roster_controller_core::state::{
+    ClusterState,
+    command::Command,
+    controllers::{ControllerInfo, Settings},
+};
+use roster_controller_raft::RaftStatus;
 use roster_model::id::PeerId;
 use roster_proto::wire;
 use tonic::{Request, Response, Status};
@@ -17,14 +23,8 @@ use crate::{
         version_gate::{FEATURES, all_know},
     },
     forward::request_id,
-    raft::RaftStatus,
     renewal::yet_to_renew,
-    state::{
-        ClusterState,
-        command::Command,
-        controllers::{ControllerInfo, Settings},
-    },
-    status::retry_same_id,
+    status::{members_not_changed, retry_same_id},
 };
 
 /// How long a call waits for the new configuration. The change still takes effect after a timeout.
@@ -50,7 +50,7 @@ impl ClusterApi {
             version: state.version.0,
             controllers,
             settings: Some(settings_view(&state.settings)),
-            brake: state.brake.as_ref().map(Into::into),
+            brake: state.brake.as_ref().map(super::brake_to_wire),
             authorities: authorities.iter().map(|known| hex(&roster_tls::fingerprint(&known.certificate))).collect(),
             answered_by: raft.id.0,
             leaderless_since: self.cluster.leaderless_since().map_or(0, |since| since.0),
@@ -148,7 +148,7 @@ impl ClusterApi {
                 let words = format!("controller {} has no vote and cannot lead: promote it first", target.name);
                 return Err(Status::failed_precondition(words));
             }
-            self.cluster.transfer_leadership(target.id).await?;
+            self.cluster.transfer_leadership(target.id).await.map_err(members_not_changed)?;
         }
         Ok(Response::new(self.overview()))
     }

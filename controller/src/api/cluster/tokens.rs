@@ -2,19 +2,16 @@
 
 use std::time::Duration;
 
+use roster_controller_core::state::{
+    ClusterState, Secret, TokenRecord, TokenRole,
+    command::{Command, Refusal},
+};
 use roster_proto::wire;
 use roster_tls::{Role, Token, fingerprint};
 use tonic::{Request, Response, Status};
 
 use super::{ClusterApi, Reply};
-use crate::{
-    api::change,
-    forward::request_id,
-    state::{
-        ClusterState, Secret, TokenRecord, TokenRole,
-        command::{Command, Refusal},
-    },
-};
+use crate::{api::change, forward::request_id, status::refused};
 
 const LIFETIME: Duration = Duration::from_secs(24 * 3600);
 const MAX_LIFETIME: Duration = Duration::from_secs(366 * 24 * 3600);
@@ -71,8 +68,8 @@ impl ClusterApi {
 }
 
 fn mint(state: &ClusterState, role: TokenRole) -> Result<Token, Status> {
-    let cluster = state.security.cluster.as_ref().ok_or(Refusal::NotInitialised)?;
-    let authority = state.security.signing().ok_or(Refusal::NotInitialised)?;
+    let cluster = state.security.cluster.as_ref().ok_or_else(|| refused(Refusal::NotInitialised))?;
+    let authority = state.security.signing().ok_or_else(|| refused(Refusal::NotInitialised))?;
     let addresses = state.controllers.values().map(|controller| controller.address.clone());
     let addresses: Vec<String> = addresses.filter(|address| !address.is_empty()).collect();
     if addresses.is_empty() {

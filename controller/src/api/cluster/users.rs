@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use roster_controller_core::state::{ClusterState, UserRole, command::Command};
 use roster_model::id::NodeId;
 use roster_proto::wire;
 use roster_tls::Role;
@@ -12,7 +13,6 @@ use crate::{
     api::{change, enroll::USER_LIFETIME},
     forward::request_id,
     identity::{credentials, sign},
-    state::{ClusterState, UserRole, command::Command},
 };
 
 /// Reserved: the controllers use this name for the local root user.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, future::ready, stream};
+use roster_controller_core::state::ClusterState;
 use roster_proto::wire::{self, container_answer::Answer as Said, container_request};
 use tonic::Status;
 
@@ -18,7 +19,6 @@ use crate::{
         validate::image_reference_allowed,
     },
     dispatch::broker::{Answer, AskErrors, Broker},
-    state::ClusterState,
 };
 
 /// Maximum size of the message or the author, in bytes.

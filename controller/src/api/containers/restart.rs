@@ -2,14 +2,14 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use roster_controller_core::{
+    plan::current_tasks,
+    state::{ClusterState, Service, command::Command},
+};
 use roster_model::id::{ServiceId, TaskId};
 use tonic::Status;
 
 use super::targets;
-use crate::{
-    plan::current_tasks,
-    state::{ClusterState, Service, command::Command},
-};
 
 /// Returns the command and the services whose tasks it replaces.
 pub(super) fn command(state: &ClusterState, names: &[String]) -> Result<(Command, Vec<String>), Status> {

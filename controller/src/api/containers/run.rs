@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use roster_controller_core::state::{ClusterState, OneOff, command::Command};
 use roster_model::{
     id::{ServiceId, ServiceName},
     spec::{
@@ -18,7 +19,6 @@ use crate::{
         filter::{FilterError, Selection},
         validate::validated,
     },
-    state::{ClusterState, OneOff, command::Command},
     status::invalid_id,
 };
 

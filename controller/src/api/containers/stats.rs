@@ -2,12 +2,13 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use roster_controller_core::state::ClusterState;
 use roster_model::{id::TaskId, task::Task};
 use roster_proto::wire::{self, container_answer::Answer, container_request::Request};
 use tonic::Status;
 
 use super::targets::{ask_all, name_of, runs, selections};
-use crate::{dispatch::broker::Broker, state::ClusterState};
+use crate::dispatch::broker::Broker;
 
 /// Maximum tasks per response, which is then about two megabytes.
 const MAX_TASKS: usize = 10_000;

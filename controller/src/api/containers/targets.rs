@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use roster_controller_core::state::ClusterState;
 use roster_model::{
     id::{NodeId, TaskId},
     task::{Task, TaskState},
@@ -12,7 +13,6 @@ use tonic::Status;
 use crate::{
     api::{filter::Selection, kept},
     dispatch::broker::{Answer, AskError, Broker},
-    state::ClusterState,
 };
 
 /// Maximum names per request.

@@ -1,9 +1,9 @@
 use std::time::Duration;
 
+use roster_controller_core::world::{World, node_id};
 use roster_model::node::{Capacity, NodeDescription};
 
 use super::*;
-use crate::plan::tests::world::{World, node_id};
 
 fn world() -> World {
     let mut world = World::default();

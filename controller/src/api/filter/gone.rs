@@ -1,5 +1,6 @@
 //! Resolves the names of removed objects from the stored events, because users often read events after a removal.
 
+use roster_controller_core::state::ClusterState;
 use roster_model::{
     id::ServiceId,
     incident::Incident,
@@ -8,7 +9,6 @@ use roster_model::{
 use roster_proto::wire;
 
 use super::{FilterError, Selection, TaskSelection};
-use crate::state::ClusterState;
 
 impl Selection {
     /// Like [`Self::resolve`], but a name that no longer exists refers to the last object that had it.

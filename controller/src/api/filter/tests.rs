@@ -1,12 +1,12 @@
 use std::fmt::Write;
 
+use roster_controller_core::state::command::{Change, Command, Entry, Outcome};
 use roster_model::{
     spec::{ServiceSpec, StackSpec},
     time::Timestamp,
 };
 
 use super::*;
-use crate::state::command::{Change, Command, Entry, Outcome};
 
 /// Two stacks that share a service name, two nodes, and tasks whose ids share prefixes.
 fn cluster() -> ClusterState {

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use roster_controller_core::state::ClusterState;
 use roster_model::{feature::Feature, id::NodeId};
 use tonic::Status;
 
 use super::share::kind;
-use crate::state::ClusterState;
 
 /// The nodes that create the image. The archive does not state its architecture, so the nodes must all have the same
 /// one, which is assumed.
@@ -31,10 +31,10 @@ pub(super) fn importers(state: &ClusterState, mut nodes: Vec<NodeId>) -> Result<
 
 #[cfg(test)]
 mod tests {
+    use roster_controller_core::world::{World, node_id};
     use roster_model::node::NodeDescription;
 
     use super::*;
-    use crate::plan::tests::world::{World, node_id};
 
     #[test]
     fn import_needs_nodes_of_one_architecture() {

@@ -6,15 +6,13 @@ use std::{
 };
 
 use futures::future::join_all;
+use roster_controller_core::state::ClusterState;
 use roster_model::id::NodeId;
 use roster_proto::wire::{self, failure::Kind, request::Request};
 use tonic::Status;
 
 use super::{ask, checked, partial_failure, resolve};
-use crate::{
-    dispatch::broker::{AskError, AskErrors, Broker},
-    state::ClusterState,
-};
+use crate::dispatch::broker::{AskError, AskErrors, Broker};
 
 /// Maps each image to the services whose specs name it, whether or not a replica is running.
 type Users = BTreeMap<String, BTreeSet<String>>;

@@ -13,6 +13,7 @@ use std::{
 
 use futures::future::join_all;
 use rand::seq::IndexedRandom;
+use roster_controller_core::state::ClusterState;
 use roster_model::{
     feature::Feature,
     id::{NodeId, ServiceId, ServiceName, StackName},
@@ -24,7 +25,6 @@ use tonic::Status;
 use super::share;
 use crate::{
     dispatch::broker::{AskError, Broker, Part},
-    state::ClusterState,
     status::invalid_id,
 };
 

@@ -13,6 +13,7 @@ use std::{
 };
 
 use futures::future::join_all;
+use roster_controller_core::state::ClusterState;
 use roster_model::{
     feature::Feature,
     id::NodeId,
@@ -21,10 +22,7 @@ use roster_model::{
 use roster_proto::wire::{self, request::Request};
 
 use super::{Images, ask, copy};
-use crate::{
-    dispatch::broker::{AskError, Broker},
-    state::ClusterState,
-};
+use crate::dispatch::broker::{AskError, Broker};
 
 /// Number of nodes that store an image which may not be in any registry.
 pub(crate) const COPIES: usize = 2;
@@ -213,13 +211,13 @@ fn is_called(image: &wire::ImageInfo, names: &[String]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use roster_controller_core::{
+        state::command::Command,
+        world::{World, node_id},
+    };
     use roster_model::node::NodeDescription;
 
     use super::*;
-    use crate::{
-        plan::tests::world::{World, node_id},
-        state::command::Command,
-    };
 
     fn on(nodes: &[&str]) -> Images {
         nodes.iter().map(|node| wire::ImageInfo { node: (*node).to_owned(), ..Default::default() }).collect()

@@ -2,16 +2,14 @@
 
 use std::sync::Arc;
 
+use roster_controller_core::state::ClusterState;
 use roster_model::{
     id::{ServiceId, TaskId},
     task::{Desired, Task, TaskState},
 };
 use roster_proto::wire;
 
-use crate::{
-    api::filter::{FilterError, Selection},
-    state::ClusterState,
-};
+use crate::api::filter::{FilterError, Selection};
 
 /// Replicas listed in the error when none is running; more are counted.
 const LISTED: usize = 4;

@@ -1,5 +1,9 @@
 use std::collections::BTreeSet;
 
+use roster_controller_core::state::{
+    Record,
+    command::{Command, Entry, Outcome},
+};
 use roster_model::{
     id::{ControllerName, PeerId, ServiceName, StackName, Version},
     spec::{Connection, EndpointMode, ServiceSpec},
@@ -7,10 +11,6 @@ use roster_model::{
 };
 
 use super::*;
-use crate::state::{
-    Record,
-    command::{Command, Entry, Outcome},
-};
 
 fn cluster(protocol: u32) -> ClusterState {
     let mut state = ClusterState::default();

@@ -3,6 +3,10 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
+use roster_controller_core::state::{
+    ClusterState,
+    command::{Command, Refusal},
+};
 use roster_model::{
     id::{NodeId, VolumeName},
     node::Availability,
@@ -26,11 +30,7 @@ use crate::{
         broker::{Broker, Part},
         not_cancelled,
     },
-    state::{
-        ClusterState,
-        command::{Command, Refusal},
-    },
-    status::invalid_id,
+    status::{invalid_id, refused},
     survey::{self, request},
 };
 
@@ -62,7 +62,7 @@ pub(super) async fn source(
         recorded => {
             let here = on_nodes(broker, state, std::slice::from_ref(name), false).await;
             if here.is_empty() && recorded.is_none() && !name.is_of_replica() {
-                return Err(Refusal::NoSuchVolume(name.clone()).into());
+                return Err(refused(Refusal::NoSuchVolume(name.clone())));
             }
             let per_node = recorded.into_iter().flat_map(|volume| volume.per_node.iter().cloned());
             here.into_iter().map(|here| here.node).chain(per_node).collect::<BTreeSet<_>>().into_iter().collect()

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use roster_controller_core::state::{ClusterState, Volume};
 use roster_model::{
     id::{ServiceId, VolumeName},
     report::{NodeVolume, VolumeView},
@@ -9,8 +10,6 @@ use roster_model::{
     time::Timestamp,
 };
 use tonic::Status;
-
-use crate::state::{ClusterState, Volume};
 
 /// The named volumes, or all if `names` is empty, sorted by name.
 pub(super) fn all(state: &ClusterState, names: &[VolumeName], here: Vec<NodeVolume>) -> Vec<VolumeView> {

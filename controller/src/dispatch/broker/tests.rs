@@ -1,3 +1,4 @@
+use roster_controller_core::state::command::{Command, Entry};
 use roster_model::{
     id::{PeerId, Version},
     node::NodeDescription,
@@ -5,7 +6,6 @@ use roster_model::{
 };
 
 use super::*;
-use crate::state::command::{Command, Entry};
 
 fn broker() -> (Arc<Broker>, Arc<Sessions>) {
     let sessions = Arc::new(Sessions::default());

@@ -5,15 +5,13 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
+use roster_controller_core::state::ClusterState;
 use roster_model::{feature::Feature, id::NodeId};
 use roster_proto::wire::{self, image_answer, request::Request};
 use tokio::sync::OwnedMutexGuard;
 
 use super::{RESPONSE_TIMEOUT, Replies, Search, SharedSearch, answer};
-use crate::{
-    dispatch::broker::{Answer, Part},
-    state::ClusterState,
-};
+use crate::dispatch::broker::{Answer, Part};
 
 /// Maximum addresses per node; they are tried concurrently.
 const ADDRESSES: usize = 4;

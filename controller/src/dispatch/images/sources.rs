@@ -95,8 +95,9 @@ impl Drop for Claim {
 
 #[cfg(test)]
 mod tests {
+    use roster_controller_core::world::node_id;
+
     use super::*;
-    use crate::plan::tests::world::node_id;
 
     #[test]
     fn each_node_gets_it_from_the_one_before() {

@@ -7,6 +7,7 @@ use std::{
 };
 
 use imbl::{OrdMap, ordmap::DiffItem};
+use roster_controller_core::state::ClusterState;
 use roster_model::{
     cause::Cause,
     id::{NodeId, ServiceId, Slot, TaskId},
@@ -18,7 +19,6 @@ use roster_model::{
 use tokio::time::Instant;
 
 use super::notes::Notes;
-use crate::state::ClusterState;
 
 /// Maximum characters of a program's output that are stored with an incident.
 const MAX_OUTPUT_CHARS: usize = 200;
@@ -93,7 +93,8 @@ impl Watch {
         first: bool,
     ) -> Option<Incident> {
         let state = look.state;
-        let is_kept = |service: &Arc<crate::state::Service>| !service.removing && service.one_off.is_none();
+        let is_kept =
+            |service: &Arc<roster_controller_core::state::Service>| !service.removing && service.one_off.is_none();
         let is_wanted = state.services.get(&slot.0).is_some_and(is_kept);
         if !is_wanted || state.tasks_in(&slot.0, &slot.1).next().is_none() {
             // The replica is no longer wanted.

@@ -3,13 +3,11 @@
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 use imbl::OrdMap;
+use roster_controller_core::state::{command::Command, controllers::ControllerInfo};
+use roster_controller_raft::{MemberChange, RaftStatus};
 use roster_model::id::PeerId;
 
-use crate::{
-    peers::Announced,
-    raft::{MemberChange, RaftStatus},
-    state::{command::Command, controllers::ControllerInfo},
-};
+use crate::peers::Announced;
 
 /// A controller that has been silent for this long is reported.
 pub(super) const SILENT: Duration = Duration::from_secs(3);

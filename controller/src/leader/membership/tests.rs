@@ -3,14 +3,12 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use imbl::OrdMap;
+use roster_controller_core::state::{command::Command, controllers::ControllerInfo};
+use roster_controller_raft::{MemberChange, PeerProgress, RaftStatus};
 use roster_model::{id::PeerId, time::Timestamp};
 
 use super::decide::{Move, View, next};
-use crate::{
-    peers::Announced,
-    raft::{MemberChange, PeerProgress, RaftStatus},
-    state::{command::Command, controllers::ControllerInfo},
-};
+use crate::peers::Announced;
 
 /// Three healthy voters, 1 to 3, with 1 as the leader.
 struct Cluster {

@@ -1,6 +1,7 @@
 //! Controllers of different releases.
 
-use roster_controller::{config::Config, protocol::PROTOCOLS};
+use roster_controller::config::Config;
+use roster_controller_core::protocol::PROTOCOLS;
 use roster_model::spec::RestartCondition;
 use roster_proto::wire::{self, controller::Role};
 use tonic::Code;

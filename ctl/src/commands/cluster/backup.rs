@@ -3,6 +3,7 @@
 use std::{fmt::Write, path::Path};
 
 use futures::StreamExt;
+use roster_client::{ConnectOptions, Transport};
 use roster_model::time::Timestamp;
 use roster_proto::wire::{self, cluster_client::ClusterClient};
 use tokio::io::{AsyncRead, AsyncWriteExt};
@@ -11,7 +12,6 @@ use tokio_util::io::ReaderStream;
 use super::super::{file, write_out};
 use crate::{
     cli::Restore,
-    client::{self, ConnectOptions, Transport},
     error::{Error, Outcome},
     render::list::bytes,
 };
@@ -113,7 +113,7 @@ pub(super) async fn restore(args: Restore, wishes: &ConnectOptions) -> Result<Ou
         ..Default::default()
     };
     let parts = futures::stream::once(std::future::ready(first)).chain(pieces);
-    let answer = client::local(wishes).await?.restore(parts).await;
+    let answer = roster_client::local(wishes).await?.restore(parts).await;
     // A read error matters more than the controller's complaint about the truncated file.
     if let Ok(error) = failure.await {
         return Err(Error::io(format!("cannot read {}", file.display()), error));

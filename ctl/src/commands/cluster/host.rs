@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use roster_client::{ConnectOptions, Transport, is_resumable};
 use roster_model::id::NodeId;
 use roster_proto::wire::{self, local_client::LocalClient};
 use roster_tls::{EnrollError, Identity, IdentityDir, KeyAndRequest, Role, Token, enroll_over, enroll_with};
@@ -16,7 +17,6 @@ use tonic::Code;
 use super::super::{confirm, write_out};
 use crate::{
     cli::{AgentDir, Confirm, Init, Join},
-    client::{self, ConnectOptions, Transport, is_resumable},
     error::{Error, Outcome},
 };
 
@@ -202,7 +202,7 @@ fn refused(error: EnrollError) -> Error {
 }
 
 async fn join_controller(args: Join, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let mut client = client::local(wishes).await?;
+    let mut client = roster_client::local(wishes).await?;
     let request = wire::JoinRequest {
         token: args.token.to_string(),
         name: args.name.unwrap_or_default(),
@@ -226,7 +226,7 @@ async fn join_controller(args: Join, wishes: &ConnectOptions) -> Result<Outcome,
 }
 
 pub(super) async fn leave(force: bool, sure: Confirm, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let mut client: LocalClient<Transport> = client::local(wishes).await?;
+    let mut client: LocalClient<Transport> = roster_client::local(wishes).await?;
     confirm(&sure, "Remove this host's controller from its cluster, and delete its data?")?;
     let wire::LeaveResponse { still_counted } = client.leave(wire::LeaveRequest { force }).await?.into_inner();
     write_out(match still_counted {
@@ -239,7 +239,7 @@ pub(super) async fn leave(force: bool, sure: Confirm, wishes: &ConnectOptions) -
 }
 
 pub(super) async fn recover(lost: Vec<String>, sure: Confirm, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let mut client = client::local(wishes).await?;
+    let mut client = roster_client::local(wishes).await?;
     let request = wire::RecoverRequest { lost };
     let plan = match client.plan_recovery(request.clone()).await {
         // A controller of the previous release cannot plan a recovery in advance.

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use roster_client::{ConnectOptions, all};
+use roster_compose::command_words;
 use roster_model::report::ImageInfo;
 use roster_proto::wire::{self, image_change::Change};
 
 use crate::{
     cli::Commit,
-    client::{self, ConnectOptions},
-    commands::{all, image, write_out},
-    compose::command_words,
+    commands::{image, write_out},
     error::{Error, Outcome},
 };
 
@@ -22,7 +22,7 @@ pub(in crate::commands) async fn run(args: Commit, wishes: &ConnectOptions) -> R
         running: args.no_pause,
         ..Default::default()
     };
-    let (mut containers, _) = client::containers(wishes).await?;
+    let (mut containers, _) = roster_client::containers(wishes).await?;
     let request = wire::CommitRequest { target: args.target, commit: Some(commit), on_demand: true };
     let answer = containers.commit(request).await?.into_inner();
     let images: Vec<ImageInfo> = all(answer.images)?;
@@ -33,7 +33,7 @@ pub(in crate::commands) async fn run(args: Commit, wishes: &ConnectOptions) -> R
     for (id, nodes) in nodes {
         write_out(&format!("{id} on {}\n", nodes.join(", ")))?;
     }
-    image::report_distribution(&images, &answer.problems, &mut client::control(wishes).await?).await?;
+    image::report_distribution(&images, &answer.problems, &mut roster_client::control(wishes).await?).await?;
     Ok(Outcome::Done)
 }
 

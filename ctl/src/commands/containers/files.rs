@@ -7,49 +7,20 @@ use std::{
 };
 
 use bytes::Bytes;
-use roster_proto::wire::{self, file_change::Kind};
-use serde::Serialize;
+use roster_client::ConnectOptions;
+use roster_proto::wire;
+use roster_views::container::ChangeView;
 use tonic::Streaming;
 
 use crate::{
     cli::{Diff, Export},
-    client::{self, ConnectOptions},
     commands::{file, write_out},
     error::{Error, Outcome},
-    render::usage::escaped,
 };
-
-#[derive(Debug, Serialize)]
-struct ChangeView {
-    kind: &'static str,
-    path: String,
-}
-
-impl ChangeView {
-    fn new(change: &wire::FileChange) -> Self {
-        let kind = match change.kind() {
-            Kind::Added => "added",
-            Kind::Changed => "changed",
-            Kind::Deleted => "deleted",
-            Kind::Unspecified => "unknown",
-        };
-        Self { kind, path: format!("/{}", escaped(&change.path)) }
-    }
-
-    fn line(&self) -> String {
-        let letter = match self.kind {
-            "added" => 'A',
-            "changed" => 'C',
-            "deleted" => 'D',
-            _ => '?',
-        };
-        format!("{letter} {}\n", self.path)
-    }
-}
 
 /// Prints changes as they arrive; JSON and YAML are collected into one document.
 pub(in crate::commands) async fn diff(args: Diff, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let (mut containers, _) = client::containers(wishes).await?;
+    let (mut containers, _) = roster_client::containers(wishes).await?;
     let mut stream =
         containers.diff(wire::DiffRequest { target: args.target, failed: args.failed }).await?.into_inner();
     let is_document = args.output.output.document(&()).is_some();
@@ -70,7 +41,7 @@ pub(in crate::commands) async fn diff(args: Diff, wishes: &ConnectOptions) -> Re
 
 pub(in crate::commands) async fn export(args: Export, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let output = output(args.output)?;
-    let (mut containers, _) = client::containers(wishes).await?;
+    let (mut containers, _) = roster_client::containers(wishes).await?;
     let stream =
         containers.export(wire::ExportRequest { target: args.target, failed: args.failed }).await?.into_inner();
     save(stream, |piece| piece.data, output).await?;

@@ -1,17 +1,18 @@
 //! `debug --info`: details of a replica's last failed container, which the node retains ("kept").
 
+use roster_client::ConnectOptions;
 use roster_proto::wire;
+use roster_views::container::KeptView;
 
 use crate::{
     cli::Debug,
-    client::{self, ConnectOptions},
     commands::{now, write_out},
     error::{Error, Outcome},
-    render::kept::{self, KeptView},
+    render::kept,
 };
 
 pub(in crate::commands) async fn tell(args: Debug, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let (mut containers, _) = client::containers(wishes).await?;
+    let (mut containers, _) = roster_client::containers(wishes).await?;
     let answer = containers.kept(wire::KeptRequest { target: args.target }).await?.into_inner();
     let view = KeptView::new(answer);
     write_out(&args.output.output.document(&view).unwrap_or_else(|| kept::words(&view, now())))?;
@@ -20,7 +21,7 @@ pub(in crate::commands) async fn tell(args: Debug, wishes: &ConnectOptions) -> R
 
 /// The task id of the target's last failed container.
 pub(in crate::commands) async fn task(target: String, wishes: &ConnectOptions) -> Result<String, Error> {
-    let (mut containers, _) = client::containers(wishes).await?;
+    let (mut containers, _) = roster_client::containers(wishes).await?;
     let answer = containers.kept(wire::KeptRequest { target }).await?.into_inner();
     Ok(answer.task.unwrap_or_default().task)
 }

@@ -6,25 +6,22 @@ use std::{
     time::Duration,
 };
 
+use roster_client::{ConnectOptions, Containers};
 use roster_proto::wire;
+use roster_views::container::{self, UsageView};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::{
     cli::{Shape, Stats},
-    client::{self, ConnectOptions, Containers},
     commands::{print_shaped, write_out},
     error::{Error, Outcome},
-    render::{
-        Format,
-        table::cut,
-        usage::{self, UsageView},
-    },
+    render::{Format, table::cut, usage},
 };
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(in crate::commands) async fn run(args: Stats, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let (containers, _) = client::containers(wishes).await?;
+    let (containers, _) = roster_client::containers(wishes).await?;
     tokio::select! {
         ended = sample_loop(args, containers) => ended,
         interrupt = tokio::signal::ctrl_c() => {
@@ -93,7 +90,7 @@ impl<'a> Screen<'a> {
         if !self.in_place {
             return write_out(&table);
         }
-        let failures = failures.iter().map(|failure| usage::escaped(failure.as_bytes()) + "\n");
+        let failures = failures.iter().map(|failure| container::escaped(failure.as_bytes()) + "\n");
         let text = table + &failures.collect::<String>();
         let (width, height) = terminal_size::terminal_size_of(io::stdout())
             .map_or((80, 24), |(width, height)| (usize::from(width.0), usize::from(height.0)));

@@ -1,17 +1,18 @@
 //! `top`.
 
+use roster_client::ConnectOptions;
 use roster_proto::wire;
+use roster_views::container::ProcessView;
 
 use crate::{
     cli::Top,
-    client::{self, ConnectOptions},
     commands::print,
     error::{Error, Outcome},
-    render::usage::{self, ProcessView},
+    render::usage,
 };
 
 pub(in crate::commands) async fn run(args: Top, wishes: &ConnectOptions) -> Result<Outcome, Error> {
-    let (mut containers, _) = client::containers(wishes).await?;
+    let (mut containers, _) = roster_client::containers(wishes).await?;
     let mut stream = containers.top(wire::TopRequest { targets: args.targets }).await?.into_inner();
     let (mut processes, mut failures, mut tasks) = (Vec::new(), Vec::new(), 0);
     while let Some(answer) = stream.message().await? {

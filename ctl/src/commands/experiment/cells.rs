@@ -2,16 +2,14 @@
 
 use std::{collections::BTreeMap, path::Path};
 
+use roster_compose::{Builds, Options, experiment::Definition};
 use roster_experiment::{Cell, Varied, cells};
 use roster_model::{
     id::{ServiceName, StackName},
     spec::{Attribute, Connection, Constraint, Mode, NetworkMode, RestartCondition, ServiceSpec, StackSpec},
 };
 
-use crate::{
-    compose::{self, Builds, Options, experiment::Definition},
-    error::Error,
-};
+use crate::error::Error;
 
 /// More combinations would take unreasonably long.
 const MAX_CELLS: usize = 500;
@@ -38,7 +36,7 @@ impl Cells {
                 environment: environment.clone().into_iter().chain(variables).collect(),
                 ..Options::default()
             };
-            compose::load(&[&definition.spec], &options)
+            roster_compose::load(&[&definition.spec], &options)
         };
         let firsts = definition.vary.iter().map(|(name, values)| (name.clone(), values[0].clone())).collect();
         let first = read(firsts)?;
@@ -110,7 +108,7 @@ impl Cells {
 }
 
 fn scale(stack: &mut StackSpec, service: &str, count: &str) -> Result<(), Error> {
-    let replicas = count.parse().ok().filter(|count| (1..=compose::MAX_REPLICAS).contains(count));
+    let replicas = count.parse().ok().filter(|count| (1..=roster_compose::MAX_REPLICAS).contains(count));
     let Some(replicas) = replicas else {
         let text =
             format!("`vary`: {service} is a service, and {count:?} is not a valid number of replicas: write 1 or more");

@@ -3,6 +3,8 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use jiff::Timestamp;
+use roster_client::{Client, ConnectOptions, all, apply::Wanted, converge::Goal, lookup};
+use roster_compose::experiment::{Load, PlannedFault};
 use roster_experiment::{Event, Experiment, Kind, Output, Pace, Planned, Run};
 use roster_model::{
     id::{ServiceName, Version},
@@ -22,13 +24,7 @@ use super::{
 };
 use crate::{
     cli::Waiting,
-    client::{self, Client, ConnectOptions},
-    commands::{
-        all,
-        apply::{self, Wanted},
-        converge, target, volume,
-    },
-    compose::experiment::{Load, PlannedFault},
+    commands::{apply, converge, volume},
     error::Error,
     render::table::clean,
 };
@@ -137,16 +133,16 @@ impl Driver<'_> {
     /// Runs the user's own generator until it exits, successfully or not.
     async fn run_own(&mut self, stack: &StackSpec) -> Result<Output, Error> {
         self.apply(stack).await?;
-        let filter = target::by_service(&format!("{}/{GENERATORS}", stack.name));
+        let filter = lookup::by_service(&format!("{}/{GENERATORS}", stack.name));
         let ended = loop {
             let request = wire::ListTasksRequest { filter: Some(filter.clone()), all: false };
-            let tasks: Vec<Task> = all(client::tasks(&self.client, request).await?.tasks)?;
+            let tasks: Vec<Task> = all(roster_client::tasks(&self.client, request).await?.tasks)?;
             match tasks.into_iter().find(|task| task.status.state.is_terminal()) {
                 Some(task) => break task,
                 None => tokio::time::sleep(POLL_INTERVAL).await,
             }
         };
-        let request = wire::LogsRequest { filter: Some(target::by_task(ended.id.as_str())), ..Default::default() };
+        let request = wire::LogsRequest { filter: Some(lookup::by_task(ended.id.as_str())), ..Default::default() };
         let mut lines = self.client.logs(request).await?.into_inner();
         let mut text = Vec::new();
         while let Some(line) = lines.message().await? {
@@ -163,12 +159,13 @@ impl Driver<'_> {
 
     /// Removes the stack and its volumes, if it exists.
     pub(super) async fn clear(&mut self, stack: &str) -> Result<(), Error> {
-        let filter = target::by_stack(Some(stack.to_owned()));
-        let services = match client::services(&self.client, wire::ListServicesRequest { filter: Some(filter) }).await {
-            Ok(answer) => all::<_, ServiceView>(answer.services)?,
-            Err(status) if status.code() == tonic::Code::NotFound => return Ok(()),
-            Err(status) => return Err(status.into()),
-        };
+        let filter = lookup::by_stack(Some(stack.to_owned()));
+        let services =
+            match roster_client::services(&self.client, wire::ListServicesRequest { filter: Some(filter) }).await {
+                Ok(answer) => all::<_, ServiceView>(answer.services)?,
+                Err(status) if status.code() == tonic::Code::NotFound => return Ok(()),
+                Err(status) => return Err(status.into()),
+            };
         if let Some(foreign) = services.iter().find(|view| !view.spec.labels.contains_key(LABEL)) {
             return Err(Error::Refused(format!(
                 "there is a stack {stack} already, with a service {} that no experiment created: rename the experiment file, \
@@ -181,14 +178,11 @@ impl Driver<'_> {
             return Ok(());
         }
         let answer = self.client.remove_stack(wire::RemoveStackRequest { stack: stack.to_owned() }).await?;
-        let goal = converge::Goal {
-            version: Version(answer.into_inner().version),
-            services: BTreeSet::new(),
-            gone: gone.clone(),
-        };
+        let goal =
+            Goal { version: Version(answer.into_inner().version), services: BTreeSet::new(), gone: gone.clone() };
         let waiting = Waiting { detach: false, timeout: STACK_TIMEOUT, settle: None };
         converge::wait(&mut self.client, goal, waiting, true).await?;
-        let mut volumes = client::volumes(self.wishes).await?;
+        let mut volumes = roster_client::volumes(self.wishes).await?;
         let (names, _) = volume::of_stack(&mut volumes, stack, &gone).await?;
         if !names.is_empty() {
             volumes.remove(wire::RemoveVolumesRequest { names, force: false }).await?;
@@ -197,7 +191,7 @@ impl Driver<'_> {
     }
 
     async fn events(&mut self, stack: &str, since: Timestamp) -> Result<Vec<Event>, Error> {
-        let filter = Some(target::by_stack(Some(stack.to_owned())));
+        let filter = Some(lookup::by_stack(Some(stack.to_owned())));
         let request = wire::EventsRequest { follow: false, filter, after: None, since: None };
         let mut stream = self.client.events(request).await?.into_inner();
         let since = time::Timestamp(u64::try_from(since.as_microsecond()).unwrap_or_default());

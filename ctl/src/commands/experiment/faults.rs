@@ -1,6 +1,8 @@
 //! Injects the scheduled faults while the load is running.
 
 use jiff::Timestamp;
+use roster_client::{ConnectOptions, all, lookup};
+use roster_compose::experiment::{Fault, PlannedFault};
 use roster_experiment::{Cell, Event, Kind, Run};
 use roster_model::task::Task;
 use roster_proto::wire::{self, begin_fault_request::Fault as Wanted};
@@ -8,9 +10,7 @@ use tokio::time::Instant;
 
 use crate::{
     cli::FaultDuration,
-    client::{self, ConnectOptions},
-    commands::{all, fault, target},
-    compose::experiment::{Fault, PlannedFault},
+    commands::fault,
     error::Error,
     render::{self, usage::escaped_lines},
 };
@@ -58,7 +58,7 @@ async fn inject_one(fault: &PlannedFault, stack: &str, wishes: &ConnectOptions) 
     let wanted = match &fault.what {
         Fault::Kill(name) => {
             let request = wire::KillRequest { targets: vec![replica(name)], signal: String::new() };
-            let answer = client::containers(wishes).await?.0.kill(request).await?.into_inner();
+            let answer = roster_client::containers(wishes).await?.0.kill(request).await?.into_inner();
             return match &answer.failures[..] {
                 [] => Ok(format!("killed {name}")),
                 failures => Err(Error::Refused(escaped_lines(failures))),
@@ -82,16 +82,16 @@ async fn inject_one(fault: &PlannedFault, stack: &str, wishes: &ConnectOptions) 
         }
     };
     let lasting = FaultDuration { lasts: fault.lasts, long: true };
-    let begun = fault::begin(&mut client::faults(wishes).await?, wanted, lasting).await?;
+    let begun = fault::begin(&mut roster_client::faults(wishes).await?, wanted, lasting).await?;
     Ok(render::fault::begun(&begun).trim_end().to_owned())
 }
 
 /// Resolves a node name (`vm3`) or `node of web.2`.
 async fn node_of(name: &str, stack: &str, wishes: &ConnectOptions) -> Result<String, Error> {
     let Some(replica) = name.strip_prefix("node of ") else { return Ok(name.to_owned()) };
-    let filter = target::by_task(&format!("{stack}/{}", replica.trim()));
+    let filter = lookup::by_task(&format!("{stack}/{}", replica.trim()));
     let request = wire::ListTasksRequest { filter: Some(filter), all: false };
-    let tasks: Vec<Task> = all(client::tasks(&client::control(wishes).await?, request).await?.tasks)?;
+    let tasks: Vec<Task> = all(roster_client::tasks(&roster_client::control(wishes).await?, request).await?.tasks)?;
     let node = tasks.into_iter().find_map(|task| task.node);
     node.map(|node| node.to_string())
         .ok_or_else(|| Error::Refused(format!("{replica} is not on any node at the moment")))

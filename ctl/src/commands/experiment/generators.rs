@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use jiff::Timestamp;
+use roster_client::{Client, ConnectOptions, Transport, all, lookup};
+use roster_compose::experiment::Http;
 use roster_experiment::{
     Second,
     line::{End, Line},
@@ -13,12 +15,7 @@ use roster_model::task::Task;
 use roster_proto::wire::{self, live_client::LiveClient};
 
 use super::cells::GENERATORS;
-use crate::{
-    client::{self, Client, ConnectOptions, Transport},
-    commands::{all, live, target},
-    compose::experiment::Http,
-    error::Error,
-};
+use crate::{commands::live, error::Error};
 
 /// The program's path in the image that rctl builds.
 pub(super) const PROGRAM: &str = "/roster-load";
@@ -49,16 +46,16 @@ impl Generators {
         stack: &str,
         http: &Http,
     ) -> Result<Self, Error> {
-        let filter = target::by_service(&format!("{stack}/{GENERATORS}"));
+        let filter = lookup::by_service(&format!("{stack}/{GENERATORS}"));
         let request = wire::ListTasksRequest { filter: Some(filter), all: false };
-        let tasks: Vec<Task> = all(client::tasks(client, request).await?.tasks)?;
+        let tasks: Vec<Task> = all(roster_client::tasks(client, request).await?.tasks)?;
         let tasks: Vec<Task> = tasks.into_iter().filter(Task::is_up).collect();
         if tasks.is_empty() {
             return Err(Error::Refused(
                 "no generator is running: `rctl node ls` shows whether its nodes are Ready".to_owned(),
             ));
         }
-        Ok(Self { client: client::live(wishes).await?, tasks, arguments: arguments(http) })
+        Ok(Self { client: roster_client::live(wishes).await?, tasks, arguments: arguments(http) })
     }
 
     /// Runs all generators concurrently, each with an equal share of the rate.

@@ -3,13 +3,14 @@
 use std::{env, fs, path::PathBuf};
 
 use bytes::Bytes;
+use roster_client::{Client, all};
 use roster_model::report::ImageInfo;
 use roster_proto::wire::{self, load_image_request::Part};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::generators::PROGRAM;
-use crate::{client::Client, commands::all, error::Error};
+use crate::error::Error;
 
 /// Well below gRPC's 4 MiB message limit.
 const CHUNK: usize = 256 << 10;

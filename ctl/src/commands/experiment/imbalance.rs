@@ -3,13 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use roster_client::ConnectOptions;
 use roster_proto::wire;
 
 use super::cells::GENERATORS;
-use crate::{
-    client::{self, ConnectOptions},
-    error::Error,
-};
+use crate::error::Error;
 
 /// The ratio of CPU time between two replicas from which an imbalance is reported.
 const IMBALANCE_RATIO: f64 = 1.5;
@@ -18,7 +16,7 @@ const MIN_CPU_NANOS: u64 = 1_000_000_000;
 
 /// Describes imbalances in CPU time since the stack started.
 pub(super) async fn remarks(wishes: &ConnectOptions, stack: &str) -> Result<Vec<String>, Error> {
-    let (mut containers, _) = client::containers(wishes).await?;
+    let (mut containers, _) = roster_client::containers(wishes).await?;
     let used = containers.stats(wire::StatsRequest { targets: vec![stack.to_owned()] }).await?.into_inner();
     Ok(uneven(&used.tasks))
 }

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use roster_client::ConnectOptions;
+use roster_compose::experiment::PlannedFault;
 use roster_experiment::{Event, Experiment, Limit, Pace, Search, Step, ramp_rates};
 
 use super::{
@@ -9,7 +11,7 @@ use super::{
     generators::{Generators, Measured},
     progress::Progress,
 };
-use crate::{client::ConnectOptions, compose::experiment::PlannedFault, error::Error};
+use crate::error::Error;
 
 /// The first rate of the coarse search, and how long each of its rates is tried.
 const FIRST_RATE: f64 = 20.0;

@@ -1,9 +1,10 @@
 //! The nodes of an experiment: which ones generate the load, and their description for the report.
 
+use roster_client::Client;
 use roster_model::node::{Availability, Node, NodeState};
 use serde_json::{Value, json};
 
-use crate::{client::Client, commands::node, error::Error};
+use crate::{commands::node, error::Error};
 
 pub(super) struct Nodes {
     all: Vec<Node>,

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use roster_client::{ConnectOptions, all};
 use roster_model::report::ImageInfo;
 use roster_proto::wire;
 use serde_json::{Map, Value, json};
@@ -9,8 +10,7 @@ use serde_json::{Map, Value, json};
 use super::{report, warn_of};
 use crate::{
     cli::Shape,
-    client::{self, ConnectOptions},
-    commands::{all, build::short, containers::files, print_shaped, write_out},
+    commands::{build::short, containers::files, print_shaped, write_out},
     error::Error,
     render::{
         Format,
@@ -23,7 +23,8 @@ use crate::{
 const INSTRUCTION: usize = 80;
 
 pub(super) async fn tag(reference: String, name: String, wishes: &ConnectOptions) -> Result<(), Error> {
-    let answer = client::library(wishes).await?.tag(wire::TagImageRequest { reference, name: name.clone() }).await?;
+    let answer =
+        roster_client::library(wishes).await?.tag(wire::TagImageRequest { reference, name: name.clone() }).await?;
     let answer = answer.into_inner();
     let images: Vec<ImageInfo> = all(answer.images)?;
     for image in images {
@@ -40,7 +41,7 @@ async fn details(
 ) -> Result<(ImageInfo, Value, Vec<wire::ImageLayer>), Error> {
     let request = wire::InspectImageRequest { reference, node: node.unwrap_or_default() };
     let wire::ImageDetails { image, config, layers } =
-        client::library(wishes).await?.inspect(request).await?.into_inner();
+        roster_client::library(wishes).await?.inspect(request).await?.into_inner();
     let unreadable = |what: String| Error::Refused(format!("the image's configuration cannot be read: {what}"));
     let image = image.ok_or_else(|| unreadable("it is missing".to_owned()))?;
     let config = serde_json::from_slice(&config).map_err(|error| unreadable(error.to_string()))?;
@@ -111,13 +112,13 @@ pub(super) async fn save(
 ) -> Result<(), Error> {
     let output = files::output(output)?;
     let request = wire::SaveImageRequest { reference, node: node.unwrap_or_default() };
-    let archive = client::library(wishes).await?.save(request).await?.into_inner();
+    let archive = roster_client::library(wishes).await?.save(request).await?.into_inner();
     files::save(archive, |piece| piece.data, output).await
 }
 
 pub(super) async fn prune(all_images: bool, nodes: Vec<String>, wishes: &ConnectOptions) -> Result<(), Error> {
     let request = wire::PruneImagesRequest { nodes, all: all_images };
-    let answer = client::library(wishes).await?.prune(request).await?.into_inner();
+    let answer = roster_client::library(wishes).await?.prune(request).await?.into_inner();
     for wire::PrunedImages { node, images, bytes: freed } in answer.nodes {
         report("removed", &all::<_, ImageInfo>(images)?)?;
         write_out(&format!("freed {} on {node}\n", bytes(freed)))?;

@@ -1,11 +1,11 @@
 //! `attach`: connects to the container's main process.
 
+use roster_client::Transport;
 use roster_proto::wire::{self, live_client::LiveClient, live_work::Work};
 
 use super::session::{Session, SessionResult};
 use crate::{
     cli::Attach,
-    client::Transport,
     error::{Error, Outcome},
     terminal,
 };

@@ -8,6 +8,7 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use roster_archive::{Root, Target, TreeError, pack, pack::means_contents, unpack};
+use roster_client::Transport;
 use roster_model::live::INPUT_WINDOW;
 use roster_proto::wire::{self, live_client::LiveClient, live_input::Input, live_output::Output, live_work::Work};
 use tokio::{
@@ -20,7 +21,6 @@ use tonic::Streaming;
 use super::session::{Call, grant, next, say};
 use crate::{
     cli::{Cp, Place},
-    client::Transport,
     commands::file,
     error::{Error, Outcome},
 };

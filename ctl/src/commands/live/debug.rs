@@ -2,6 +2,7 @@
 
 use std::io::{self, IsTerminal};
 
+use roster_client::Transport;
 use roster_proto::wire::{self, live_client::LiveClient, live_work::Work};
 
 use super::{
@@ -10,7 +11,6 @@ use super::{
 };
 use crate::{
     cli::Debug,
-    client::Transport,
     error::{Error, Outcome},
     terminal,
 };

@@ -5,12 +5,12 @@ use std::{
     io::{self, IsTerminal},
 };
 
+use roster_client::Transport;
 use roster_proto::wire::{self, live_client::LiveClient, live_work::Work};
 
 use super::session::{Session, SessionResult};
 use crate::{
     cli::Exec,
-    client::Transport,
     error::{Error, Outcome},
     terminal,
 };

@@ -1,9 +1,10 @@
 //! Runs a program in a container and captures its output for rctl's own use.
 
+use roster_client::Transport;
 use roster_proto::wire::{self, live_client::LiveClient, live_output::Output, live_work::Work};
 
 use super::session::{Call, next};
-use crate::{client::Transport, error::Error};
+use crate::error::Error;
 
 /// A program's output and result.
 pub(in crate::commands) struct ProgramOutput {

@@ -6,6 +6,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use roster_client::{Client, ConnectOptions, Transport, all, converge::Goal, lookup, reconnect::Reconnect};
+use roster_compose::command_words;
 use roster_model::{
     cause::Cause,
     id::{ServiceId, ServiceName, TaskId, Version},
@@ -24,9 +26,7 @@ use super::{
 };
 use crate::{
     cli::{Run, Waiting},
-    client::{self, Client, ConnectOptions, Transport},
-    commands::{all, converge, follow::Reconnect, now, target, write_out},
-    compose::command_words,
+    commands::{converge, now, write_out},
     error::{Error, Outcome},
     render::{list, table::clean},
     terminal,
@@ -38,7 +38,7 @@ const REMOVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(in crate::commands) async fn run(args: Run, wishes: &ConnectOptions) -> Result<Outcome, Error> {
     let request = request(&args)?;
-    let (mut containers, mut control) = client::containers(wishes).await?;
+    let (mut containers, mut control) = roster_client::containers(wishes).await?;
     let answer = containers.run(request).await.map_err(|status| refused(&args.service, status))?.into_inner();
     let id: ServiceId = answer
         .service
@@ -61,7 +61,7 @@ pub(in crate::commands) async fn run(args: Run, wishes: &ConnectOptions) -> Resu
         };
     }
     let ending = match begun {
-        Begun::Waits(task) => watch(&args, client::live(wishes).await?, &id, &task).await,
+        Begun::Waits(task) => watch(&args, roster_client::live(wishes).await?, &id, &task).await,
         Begun::Ended(task) => ended(&id, &task).map(SessionResult::Ended),
     };
     // If rctl does not remove the task here, the controller removes it once it has exited.
@@ -183,7 +183,7 @@ async fn begun(client: &mut Client, id: &ServiceId, version: u64) -> Result<Begu
 }
 
 async fn open(client: &mut Client, id: &ServiceId, after: u64) -> Result<Versions, Error> {
-    let request = wire::WatchRequest { filter: Some(target::by_service(&id.to_string())), after };
+    let request = wire::WatchRequest { filter: Some(lookup::by_service(&id.to_string())), after };
     Ok(Versions::new(client.watch(request).await?.into_inner()))
 }
 
@@ -234,11 +234,8 @@ async fn forget(client: &mut Client, id: &ServiceId) -> Result<(), Error> {
         Err(status) if status.code() == tonic::Code::NotFound => return Ok(()),
         Err(status) => return Err(status.into()),
     };
-    let goal = converge::Goal {
-        version: Version(version),
-        services: Default::default(),
-        gone: [id.clone()].into_iter().collect(),
-    };
+    let goal =
+        Goal { version: Version(version), services: Default::default(), gone: [id.clone()].into_iter().collect() };
     let waiting = Waiting { detach: false, timeout: REMOVE_TIMEOUT, settle: None };
     converge::wait(client, goal, waiting, true).await.map(drop)
 }

@@ -9,10 +9,12 @@ use std::{
 };
 
 use bytes::Bytes;
+use roster_client::Transport;
 use roster_model::live::INPUT_WINDOW;
 use roster_proto::wire::{
     self, live_client::LiveClient, live_input::Input, live_output::Output, live_request, live_response, live_work::Work,
 };
+use roster_views::container::escaped;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     signal::unix::{Signal, SignalKind, signal},
@@ -22,9 +24,7 @@ use tonic::Streaming;
 
 use super::detach::DetachKeys;
 use crate::{
-    client::Transport,
     error::{Error, Outcome},
-    render::usage::escaped,
     terminal::{self, Raw},
 };
 

@@ -8,7 +8,7 @@ use roster_model::{
     spec::{Connection, NetworkMode},
     task::Task,
 };
-use serde::Serialize;
+use roster_views::network::Finding;
 
 /// The cluster's services, and its tasks that have not terminated.
 #[derive(Debug)]
@@ -19,13 +19,6 @@ pub(super) struct Known {
     pub(super) warnings: Vec<(NodeId, String)>,
 }
 
-#[derive(Debug, Serialize)]
-pub(super) struct Finding {
-    /// The name resolves to something in the cluster.
-    pub(super) found: bool,
-    pub(super) reasons: Vec<String>,
-}
-
 /// A service that has the name on one of its networks.
 #[derive(Clone, Copy)]
 struct NameOwner<'a> {
@@ -33,12 +26,6 @@ struct NameOwner<'a> {
     network: &'a NetworkName,
     /// Set if the name belongs to this one replica.
     replica: Option<&'a Task>,
-}
-
-impl Finding {
-    fn missing(reason: String) -> Self {
-        Self { found: false, reasons: vec![reason] }
-    }
 }
 
 impl Known {

@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use roster_client::{Client, all};
 use roster_model::{
     cause::{Cause, HumanDuration, RejectReason},
     id::{ServiceId, Slot, TaskId},
@@ -21,8 +22,7 @@ use tokio::time::{Instant, sleep};
 use super::{listed, no_such, set};
 use crate::{
     cli::Drain,
-    client::{self, Client},
-    commands::{all, now, write_out},
+    commands::{now, write_out},
     error::{Error, Outcome},
     render::{list as lists, table::clean},
 };
@@ -42,7 +42,7 @@ pub(super) async fn drain(args: Drain, client: &mut Client) -> Result<Outcome, E
     }
     let began = Instant::now();
     let services: Vec<ServiceView> =
-        all(client::services(client, wire::ListServicesRequest::default()).await?.services)?;
+        all(roster_client::services(client, wire::ListServicesRequest::default()).await?.services)?;
     let mut departure = DrainTracker { services, ..DrainTracker::default() };
     let left = tokio::select! {
         left = departure.watch(client, &names, args.timeout) => left?,
@@ -125,7 +125,7 @@ impl DrainTracker {
         for service in services {
             let filter = wire::Filter { service: Some(service.to_string()), ..Default::default() };
             let request = wire::ListTasksRequest { filter: Some(filter), all: false };
-            let current: Vec<Task> = match client::tasks(client, request).await {
+            let current: Vec<Task> = match roster_client::tasks(client, request).await {
                 Ok(answer) => all(answer.tasks)?,
                 // It was removed meanwhile.
                 Err(status) if status.code() == tonic::Code::NotFound => Vec::new(),
@@ -159,7 +159,7 @@ async fn left_on(client: &Client, nodes: &BTreeSet<String>) -> Result<Vec<Task>,
         let filter = wire::Filter { node: Some(node.clone()), ..Default::default() };
         // A task that already has a replacement no longer holds its slot, but may still run here.
         let request = wire::ListTasksRequest { filter: Some(filter), all: true };
-        let tasks: Vec<Task> = all(client::tasks(client, request).await?.tasks)?;
+        let tasks: Vec<Task> = all(roster_client::tasks(client, request).await?.tasks)?;
         left.extend(tasks.into_iter().filter(|task| !task.status.state.is_terminal()));
     }
     Ok(left)

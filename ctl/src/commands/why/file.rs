@@ -1,16 +1,16 @@
 //! `why --file`: explains the placement of Compose files that are not applied yet.
 
+use roster_client::Client;
 use roster_model::report::{ServicePlan, StackPlan};
 use roster_proto::wire;
+use roster_views::why::{FileWhy, PlannedPlacement};
 
 use super::chosen;
 use crate::{
     cli::Why,
-    client::Client,
     commands::{now, warn, write_out},
-    compose,
     error::{Error, Outcome},
-    render::why::file::{self, FileWhy, PlannedPlacement},
+    render::why::file,
 };
 
 pub(super) async fn run<F>(args: Why, connect: impl FnOnce() -> F) -> Result<Outcome, Error>
@@ -18,7 +18,7 @@ where
     F: Future<Output = Result<Client, Error>>,
 {
     // Load the file first, so that its errors are reported without a controller.
-    let loaded = compose::load(&args.files, &args.reading.options())?;
+    let loaded = roster_compose::load(&args.files, &args.reading.options())?;
     warn(&loaded.warnings);
     // Where a replica can run does not depend on its image, so none is built.
     let stack = Some(loaded.stack.into());

@@ -1,17 +1,15 @@
 //! `why` for a node.
 
+use roster_client::{Client, all};
 use roster_model::{id::NodeId, task::Task};
 use roster_proto::wire;
+use roster_views::why::{KnownNode, NodeWhy};
 
 use super::{choices, events};
 use crate::{
-    client::{self, Client},
-    commands::{all, node::listed, now, write_out},
+    commands::{node::listed, now, write_out},
     error::{Error, Outcome},
-    render::{
-        Format,
-        why::node::{self, KnownNode, NodeWhy},
-    },
+    render::{Format, why::node},
 };
 
 /// `None`: there is no such node.
@@ -21,7 +19,7 @@ pub(super) async fn run(client: &mut Client, name: &str, format: Format) -> Resu
     let node = listed.nodes.swap_remove(place);
     let filter = wire::Filter { node: Some(name.to_owned()), ..Default::default() };
     // All tasks, because those on other nodes explain why they are not on this one.
-    let tasks: Vec<Task> = all(client::tasks(client, wire::ListTasksRequest::default()).await?.tasks)?;
+    let tasks: Vec<Task> = all(roster_client::tasks(client, wire::ListTasksRequest::default()).await?.tasks)?;
     let is_braked = listed.brake.is_some_and(|brake| brake.nodes.iter().any(|braked| braked == name));
     let known = KnownNode {
         load: listed.load.get::<NodeId>(&node.id).copied().unwrap_or_default(),

@@ -2,33 +2,9 @@
 
 use roster_model::{cause::HumanDuration, time::Timestamp};
 use roster_proto::wire;
-use serde::Serialize;
+use roster_views::time::{ago, ago_or_ahead};
 
-use crate::render::{
-    list::{ago, ago_or_ahead},
-    table::Table,
-};
-
-#[derive(Debug, Serialize)]
-pub struct TokenInfo {
-    pub id: String,
-    pub role: String,
-    pub created: String,
-    pub expires: String,
-    pub uses_left: u32,
-}
-
-impl From<&wire::TokenView> for TokenInfo {
-    fn from(view: &wire::TokenView) -> Self {
-        Self {
-            id: view.id.clone(),
-            role: view.role.clone(),
-            created: Timestamp(view.created).to_string(),
-            expires: Timestamp(view.expires).to_string(),
-            uses_left: view.uses_left,
-        }
-    }
-}
+use crate::render::table::Table;
 
 pub fn tokens(tokens: &[wire::TokenView], now: Timestamp) -> Table {
     let mut table = Table::new(["TOKEN", "ROLE", "USES LEFT", "EXPIRES", "CREATED"]);
@@ -48,25 +24,6 @@ pub fn tokens(tokens: &[wire::TokenView], now: Timestamp) -> Table {
 pub fn token_limits(token: &wire::TokenView, now: Timestamp) -> String {
     let times = if token.uses_left == 1 { "once".to_owned() } else { format!("{} times", token.uses_left) };
     format!(", {times}, within {}", HumanDuration(Timestamp(token.expires).since(now)))
-}
-
-#[derive(Debug, Serialize)]
-pub struct UserInfo {
-    pub name: String,
-    pub role: String,
-    pub created: String,
-    pub expires: String,
-}
-
-impl From<&wire::UserView> for UserInfo {
-    fn from(view: &wire::UserView) -> Self {
-        Self {
-            name: view.name.clone(),
-            role: view.role.clone(),
-            created: Timestamp(view.created).to_string(),
-            expires: Timestamp(view.expires).to_string(),
-        }
-    }
 }
 
 pub fn users(users: &[wire::UserView], now: Timestamp) -> Table {

@@ -1,6 +1,7 @@
 //! Rendering of incidents, with complete and partial timings.
 
 use roster_model::incident::{Incident, Steps, Successor};
+use roster_views::incident;
 
 use super::*;
 
@@ -31,6 +32,6 @@ fn failures_with_their_steps_and_percentiles() {
     ];
     insta::assert_snapshot!("incidents", plain(&incidents::table(&incidents, NOW).render()));
     assert_eq!(incidents::table(&incidents[..1], NOW).render().lines().count(), 2, "no percentiles of one");
-    let view = incidents::IncidentsView::from(&incidents[1..3]);
+    let view = incident::IncidentsView::from(&incidents[1..3]);
     insta::assert_snapshot!("incidents_json", Format::Json.document(&view).unwrap());
 }

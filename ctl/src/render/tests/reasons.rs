@@ -6,6 +6,7 @@ use roster_model::{
     choice::{Choice, ChoiceReason, Measure},
     node::Capacity,
 };
+use roster_views::why::{FileWhy, NodeWhy};
 
 use super::*;
 
@@ -36,12 +37,24 @@ fn placed() -> (Vec<Task>, BTreeMap<String, Choice>) {
 #[test]
 fn why_replicas_are_on_their_nodes() {
     let (tasks, choices) = placed();
-    let known = why::Known { tasks: tasks.clone(), choices: choices.clone(), ..why::Known::default() };
+    let known = roster_views::why::Known {
+        tasks: tasks.clone(),
+        choices: choices.clone(),
+        ..roster_views::why::Known::default()
+    };
     insta::assert_snapshot!("why_there", plain(&why::why(&known, NOW)));
     let earlier = vec![task(2, "dddd", TaskState::Failed, Some(Cause::Signaled { signal: 9 }))];
-    let known = why::Known { tasks: tasks[1..].to_vec(), choices, earlier, ..why::Known::default() };
+    let known = roster_views::why::Known {
+        tasks: tasks[1..].to_vec(),
+        choices,
+        earlier,
+        ..roster_views::why::Known::default()
+    };
     insta::assert_snapshot!("why_one_there", plain(&why::why(&known, NOW)));
-    insta::assert_snapshot!("why_one_there_json", Format::Json.document(&why::WhyView::from(&known)).unwrap());
+    insta::assert_snapshot!(
+        "why_one_there_json",
+        Format::Json.document(&roster_views::why::WhyView::from(&known)).unwrap()
+    );
 }
 
 #[test]
@@ -79,16 +92,16 @@ fn why_a_node_has_what_it_has() {
         message: "node vm1 is Ready".into(),
         cause: None,
     };
-    let mut known = why::node::KnownNode {
+    let mut known = roster_views::why::KnownNode {
         node: vm1,
-        load: list::Load { tasks: 1, nano_cpus: 1_500_000_000, memory: 3 << 30 },
+        load: roster_views::node::Load { tasks: 1, nano_cpus: 1_500_000_000, memory: 3 << 30 },
         is_braked: false,
         tasks,
         choices,
         events: vec![event],
     };
     insta::assert_snapshot!("why_node", plain(&why::node::why(&known, NOW)));
-    insta::assert_snapshot!("why_node_json", Format::Json.document(&why::node::NodeWhy::from(&known)).unwrap());
+    insta::assert_snapshot!("why_node_json", Format::Json.document(&NodeWhy::from(&known)).unwrap());
     known.tasks.clear();
     let mut states = String::new();
     for (state, availability, is_braked) in [
@@ -138,7 +151,7 @@ fn why_a_file_would_fit_or_not() {
         ("hello/web.1".to_owned(), choice("vm1", ChoiceReason::Sole, &[])),
         ("hello/db.1".to_owned(), choice("vm2", ChoiceReason::Volume { volume: "hello_db".parse().unwrap() }, &[])),
     ];
-    let foreseen = why::file::PlannedPlacement { services, choices: choices.into() };
+    let foreseen = roster_views::why::PlannedPlacement { services, choices: choices.into() };
     insta::assert_snapshot!("why_file", plain(&why::file::why(&foreseen, NOW)));
-    insta::assert_snapshot!("why_file_json", Format::Json.document(&why::file::FileWhy::from(&foreseen)).unwrap());
+    insta::assert_snapshot!("why_file_json", Format::Json.document(&FileWhy::from(&foreseen)).unwrap());
 }

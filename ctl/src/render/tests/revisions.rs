@@ -61,12 +61,12 @@ fn what_was_applied_and_what_came_of_it() {
         name: "web.4".into(),
         cause: Cause::Exited { code: 3 },
     });
-    let known = why::Known {
+    let known = roster_views::why::Known {
         services: vec![view],
         tasks,
         revision: Some(revisions[1].clone()),
         events: vec![event("hello/web is updated", None), event("web.4 failed", Some(Cause::Exited { code: 3 }))],
-        ..why::Known::default()
+        ..roster_views::why::Known::default()
     };
     insta::assert_snapshot!("why", plain(&why::why(&known, NOW)));
 }

@@ -16,12 +16,17 @@ fn every_hold_says_who_and_what_to_type() {
         let view = ServiceView { up: 3, converged, waits, hold: Some(hold.clone()), ..service() };
         let _ = write!(out, "{}", rollout::line(&view, NOW));
         let _ = writeln!(out, "  {}", rollout::hold("hello/web", &hold, NOW));
-        let _ = writeln!(out, "  {:?}: {}\n", rollout::state(&view), rollout::next(&view, NOW).unwrap_or_default());
+        let _ = writeln!(
+            out,
+            "  {:?}: {}\n",
+            roster_views::rollout::state(&view),
+            rollout::next(&view, NOW).unwrap_or_default()
+        );
     }
     insta::assert_snapshot!("holds", plain(&out));
     let undone = Some(Undone { version: Version(9), at: before(4), by: "operator/ann".into() });
     let view = ServiceView { converged: true, waits: None, undone, ..service() };
-    assert_eq!(rollout::state(&view), rollout::RolloutState::Undone);
+    assert_eq!(roster_views::rollout::state(&view), roster_views::rollout::RolloutState::Undone);
     assert!(inspect::service(&view, &[], NOW).contains("4.0s ago by operator/ann"), "who did it");
 }
 

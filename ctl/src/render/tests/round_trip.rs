@@ -16,11 +16,11 @@ use super::*;
 #[test]
 fn a_printed_file_reads_back_as_the_same_stack() {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/good/shop.yaml");
-    let options = crate::compose::Options {
+    let options = roster_compose::Options {
         environment: [("HOME".to_owned(), "/root".to_owned()), ("TAG".to_owned(), "1.4".to_owned())].into(),
         ..Default::default()
     };
-    let mut stack = crate::compose::load(&[file], &options).unwrap().stack;
+    let mut stack = roster_compose::load(&[file], &options).unwrap().stack;
     let folder = tempfile::tempdir().unwrap();
     let again = folder.path().join("again.yaml");
     let long = "long words ".repeat(40);
@@ -55,7 +55,7 @@ fn a_printed_file_reads_back_as_the_same_stack() {
     let text =
         Format::Yaml.document(&to_compose::file(stack.name.as_str(), services, &volumes, &stack.networks)).unwrap();
     std::fs::write(&again, &text).unwrap();
-    let read = crate::compose::load(&[&again], &options).unwrap_or_else(|problems| panic!("{problems}\n{text}"));
+    let read = roster_compose::load(&[&again], &options).unwrap_or_else(|problems| panic!("{problems}\n{text}"));
     assert_eq!((&read.stack, read.warnings), (&stack, vec![]), "{text}");
 }
 

@@ -1,84 +1,20 @@
 //! Renders `why --file`: which nodes would take the replicas of files that are not applied yet.
 
-use std::{collections::BTreeMap, fmt::Write};
+use std::fmt::Write;
 
 use roster_model::{
     cause::Cause,
-    choice::Choice,
-    report::{ServiceAction, ServicePlan, SlotAction, SlotPlan},
+    report::{ServiceAction, ServicePlan, SlotPlan},
     time::Timestamp,
 };
-use serde::Serialize;
+use roster_views::why::{PlannedPlacement, name, wanted};
 
-use super::{
-    NAMED,
-    place::{ChoiceView, places},
-    refusals,
-};
+use super::{NAMED, place::places, refusals};
 use crate::render::{
     list,
     style::{BAD, GOOD, STRONG},
     table::clean,
-    views::Why,
 };
-
-#[derive(Debug)]
-pub struct PlannedPlacement {
-    pub services: Vec<ServicePlan>,
-    /// Placement decisions, by `STACK/SERVICE.SLOT`.
-    pub choices: BTreeMap<String, Choice>,
-}
-
-#[derive(Debug, Serialize)]
-pub struct FileWhy {
-    /// Whether every replica could be placed.
-    pub fits: bool,
-    pub replicas: Vec<PlannedReplica>,
-}
-
-#[derive(Debug, Serialize)]
-pub struct PlannedReplica {
-    pub name: String,
-    pub service: String,
-    pub slot: String,
-    pub node: Option<String>,
-    /// Why the replica could not be placed, or what it would wait for.
-    pub cause: Option<Why>,
-    /// Why the replica would be placed on that node.
-    pub choice: Option<ChoiceView>,
-}
-
-/// The replicas that would exist after the apply, without those of services that are not in the file.
-fn wanted(service: &ServicePlan) -> impl Iterator<Item = &SlotPlan> {
-    let in_file = !matches!(service.action, ServiceAction::Remove | ServiceAction::NotInFile);
-    service.slots.iter().filter(move |slot| in_file && slot.action != SlotAction::Stop)
-}
-
-fn name(service: &ServicePlan, slot: &SlotPlan) -> String {
-    format!("{}.{}", service.service.name, slot.slot)
-}
-
-impl PlannedPlacement {
-    fn choice(&self, service: &ServicePlan, slot: &SlotPlan) -> Option<&Choice> {
-        self.choices.get(&format!("{}.{}", service.service, slot.slot))
-    }
-}
-
-impl From<&PlannedPlacement> for FileWhy {
-    fn from(foreseen: &PlannedPlacement) -> Self {
-        let all = foreseen.services.iter().flat_map(|service| wanted(service).map(move |slot| (service, slot)));
-        let replica = |(service, slot): (&ServicePlan, &SlotPlan)| PlannedReplica {
-            name: name(service, slot),
-            service: service.service.to_string(),
-            slot: slot.slot.to_string(),
-            node: slot.node.as_ref().map(ToString::to_string),
-            cause: slot.cause.as_ref().map(Why::from),
-            choice: foreseen.choice(service, slot).map(ChoiceView::from),
-        };
-        let replicas: Vec<PlannedReplica> = all.map(replica).collect();
-        Self { fits: replicas.iter().all(|replica| replica.node.is_some()), replicas }
-    }
-}
 
 pub fn why(foreseen: &PlannedPlacement, now: Timestamp) -> String {
     let mut out = String::new();

@@ -3,26 +3,11 @@
 use std::{collections::BTreeMap, fmt::Write};
 
 use roster_model::choice::{Choice, ChoiceReason};
-use serde::Serialize;
 
 use crate::render::table::clean;
 
 /// Maximum number of nodes named as able to take a replica, and as unable to.
 const NAMED: usize = 3;
-
-/// A placement decision for JSON and YAML, with its human-readable message.
-#[derive(Debug, Serialize)]
-pub struct ChoiceView {
-    pub message: String,
-    #[serde(flatten)]
-    pub choice: Choice,
-}
-
-impl From<&Choice> for ChoiceView {
-    fn from(choice: &Choice) -> Self {
-        Self { message: choice.to_string(), choice: choice.clone() }
-    }
-}
 
 /// For a group of replicas, prints their nodes with the deciding reason, and whether other nodes could take them.
 pub(super) fn places<'a>(out: &mut String, replicas: impl Iterator<Item = (&'a str, Option<&'a Choice>)>) {

@@ -1,5 +1,7 @@
 //! The backends of published ports and DNS names.
 
+use roster_agent_containers::Started;
+use roster_agent_network::RemoteHosts;
 use roster_model::{
     network::{Endpoint, NetworkSettings},
     remote::{Host, Hosts, RemoteReplica, Standing},
@@ -7,7 +9,6 @@ use roster_model::{
 };
 
 use super::*;
-use crate::{network::RemoteHosts, runtime::Started};
 
 #[test]
 fn ports_forward_only_to_serving_containers() {

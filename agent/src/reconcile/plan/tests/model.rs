@@ -2,12 +2,10 @@
 //! events stop, the plan must converge, and no invariant may have been violated on the way.
 
 use proptest::prelude::*;
+use roster_agent_containers::{Ended, Exit, Prepared, RuntimeError, Started};
 
 use super::*;
-use crate::{
-    reconcile::local::Done,
-    runtime::{Ended, Exit, Prepared, RuntimeError, Started},
-};
+use crate::reconcile::local::Done;
 
 const TASKS: [&str; 3] = ["a", "b", "c"];
 

@@ -2,11 +2,10 @@
 
 use std::fmt::Write;
 
+use roster_agent_containers::{Ended, Exit, Prepared, RuntimeError, Started};
+
 use super::*;
-use crate::{
-    reconcile::local::{Done, START_TRIES, Unhealthy, status},
-    runtime::{Ended, Exit, Prepared, RuntimeError, Started},
-};
+use crate::reconcile::local::{Done, START_TRIES, Unhealthy, status};
 
 struct Scenario {
     title: &'static str,

@@ -1,3 +1,4 @@
+use roster_controller_core::state::command::{Entry, Outcome};
 use roster_model::{
     id::Version,
     spec::{Port, Protocol},
@@ -5,7 +6,6 @@ use roster_model::{
 };
 
 use super::*;
-use crate::state::command::{Entry, Outcome};
 
 fn state() -> ClusterState {
     let mut web = ServiceSpec::of_image("app:1", 3);

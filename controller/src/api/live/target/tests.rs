@@ -1,3 +1,4 @@
+use roster_controller_core::state::command::{Change, Command, Entry, Outcome};
 use roster_model::{
     cause::Cause,
     id::{NodeId, Slot, Version},
@@ -7,7 +8,6 @@ use roster_model::{
 };
 
 use super::*;
-use crate::state::command::{Change, Command, Entry, Outcome};
 
 struct Bench(ClusterState);
 

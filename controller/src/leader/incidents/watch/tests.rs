@@ -1,5 +1,6 @@
 //! Tests with a cluster without agents, whose failures are timed by a test clock.
 
+use roster_controller_core::world::{World, node_id, service_id};
 use roster_model::{
     node::{Capacity, NodeState},
     spec::ServiceSpec,
@@ -8,7 +9,6 @@ use roster_model::{
 use roster_proto::wire;
 
 use super::*;
-use crate::plan::tests::world::{World, node_id, service_id};
 
 /// Two nodes and a service with one running replica.
 struct Stage {
@@ -174,7 +174,7 @@ fn a_removed_replica_is_reported_without_a_successor() {
     let mut stage = Stage::new();
     stage.fail(100);
     assert_eq!(stage.look_at(101), []);
-    stage.world.apply(crate::state::command::Command::RemoveService { service: service_id("web") });
+    stage.world.apply(roster_controller_core::state::command::Command::RemoveService { service: service_id("web") });
     stage.world.plan();
     let over = stage.look_at(102);
     assert_eq!((over.len(), &over[0].successor, over[0].sum), (1, &None, None));

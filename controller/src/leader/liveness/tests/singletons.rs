@@ -15,6 +15,10 @@ use std::{
 };
 
 use rand::{Rng, SeedableRng, rngs::StdRng};
+use roster_controller_core::{
+    state::command::Command,
+    world::{World, node_id},
+};
 use roster_model::{
     assignment::AssignmentSet,
     cause::Cause,
@@ -26,11 +30,7 @@ use roster_model::{
 };
 use tokio::time::Instant;
 
-use crate::{
-    leader::liveness::{Liveness, Watched},
-    plan::tests::world::{World, node_id},
-    state::command::Command,
-};
+use crate::leader::liveness::{Liveness, Watched};
 
 const SEEDS: std::ops::Range<u64> = 0..48;
 const PERIOD: Duration = Duration::from_secs(1);

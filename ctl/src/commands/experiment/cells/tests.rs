@@ -1,7 +1,8 @@
 use std::{fs, path::PathBuf};
 
+use roster_compose::experiment::read;
+
 use super::*;
-use crate::compose::experiment::read;
 
 const SHOP: &str = "\
 services:

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use rand::Rng;
+use roster_controller_core::{state::command::Command, world::node_id};
 use roster_model::{node::Availability, task::TaskState};
 use tokio::time::Instant;
 
 use super::{HOSTS, Simulation};
-use crate::{plan::tests::world::node_id, state::command::Command};
 
 impl Simulation {
     pub(super) fn trouble(&mut self) {

@@ -1,0 +1,196 @@
+//! The client that requested a build. It provides what the node lacks: the build context, an SSH agent and git
+//! credentials.
+//!
+//! Guarantees: a truncated archive is never treated as complete; unsolicited input is ignored.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    io,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use bytes::Bytes;
+use futures::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
+use roster_agent_image::Archive;
+use roster_proto::wire::{self, build_event::Event, build_question::Question, build_request::Part};
+use tokio::sync::{mpsc, oneshot};
+
+use super::event;
+
+/// The stream of messages from the caller.
+pub type BuildInput = BoxStream<'static, Result<Part, String>>;
+
+/// Number of archive chunks buffered for their reader.
+const BUFFERED_CHUNKS: usize = 4;
+const GONE: &str = "the client that requested the build has disconnected";
+
+pub(super) struct Caller {
+    events: mpsc::Sender<wire::BuildEvent>,
+    /// Held while an archive is requested, because archives arrive in request order.
+    asking: tokio::sync::Mutex<()>,
+    open: Mutex<Open>,
+}
+
+/// Requests that the caller has not answered yet.
+#[derive(Default)]
+struct Open {
+    archives: VecDeque<mpsc::Sender<Piece>>,
+    answers: HashMap<u32, oneshot::Sender<wire::BuildAnswer>>,
+    questions: u32,
+    /// Why the input stream ended, once it has.
+    end: Option<String>,
+}
+
+enum Piece {
+    Data(Bytes),
+    End,
+}
+
+impl Caller {
+    pub(super) fn new(events: mpsc::Sender<wire::BuildEvent>) -> Self {
+        Self { events, asking: tokio::sync::Mutex::default(), open: Mutex::default() }
+    }
+
+    /// Dispatches the caller's input to the pending requests. Never returns.
+    pub(super) async fn listen(&self, mut input: BuildInput) -> std::convert::Infallible {
+        let end = loop {
+            match input.next().await {
+                Some(Ok(Part::Context(data))) => {
+                    let reader = self.open().archives.front().cloned();
+                    if let Some(reader) = reader {
+                        // A reader that has stopped reading reports its own error.
+                        _ = reader.send(Piece::Data(data)).await;
+                    }
+                }
+                Some(Ok(Part::End(_))) => {
+                    let reader = self.open().archives.pop_front();
+                    if let Some(reader) = reader {
+                        _ = reader.send(Piece::End).await;
+                    }
+                }
+                Some(Ok(Part::Answer(answer))) => {
+                    let asked = self.open().answers.remove(&answer.id);
+                    if let Some(asked) = asked {
+                        // The requesting step may have finished.
+                        _ = asked.send(answer);
+                    }
+                }
+                Some(Ok(Part::Begin(_))) => {}
+                Some(Err(problem)) => break problem,
+                None => break GONE.to_owned(),
+            }
+        };
+        {
+            let mut open = self.open();
+            open.archives.clear();
+            open.answers.clear();
+            open.end = Some(end);
+        }
+        std::future::pending().await
+    }
+
+    /// Requests files from the caller and returns them as a stream.
+    pub(super) async fn archive(&self, wants: wire::BuildWantsContext) -> Result<Archive, String> {
+        let (sender, pieces) = mpsc::channel(BUFFERED_CHUNKS);
+        let _asking = self.asking.lock().await;
+        {
+            let mut open = self.open();
+            if let Some(end) = &open.end {
+                return Err(end.clone());
+            }
+            open.archives.push_back(sender);
+        }
+        self.send_event(Event::WantsContext(wants)).await?;
+        let archive = stream::unfold(Some(pieces), |pieces| async {
+            let mut pieces = pieces?;
+            match pieces.recv().await {
+                Some(Piece::Data(data)) => Some((Ok(data), Some(pieces))),
+                Some(Piece::End) => None,
+                None => Some((Err(io::Error::other(GONE)), None)),
+            }
+        });
+        Ok(archive.boxed())
+    }
+
+    pub(super) async fn ask(&self, question: Question) -> Result<wire::BuildAnswer, String> {
+        let (id, answer) = {
+            let mut open = self.open();
+            if let Some(end) = &open.end {
+                return Err(end.clone());
+            }
+            open.questions += 1;
+            let (asked, answer) = oneshot::channel();
+            let id = open.questions;
+            open.answers.insert(id, asked);
+            (id, answer)
+        };
+        self.send_event(Event::Question(wire::BuildQuestion { id, question: Some(question) })).await?;
+        let answer = answer.await.map_err(|_| GONE.to_owned())?;
+        if answer.problem.is_empty() { Ok(answer) } else { Err(answer.problem) }
+    }
+
+    async fn send_event(&self, what: Event) -> Result<(), String> {
+        self.events.send(event(what)).await.map_err(|_| GONE.to_owned())
+    }
+
+    fn open(&self) -> MutexGuard<'_, Open> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::TryStreamExt;
+
+    use super::*;
+
+    fn question(text: &str) -> Question {
+        Question::Commit(text.to_owned())
+    }
+
+    #[tokio::test]
+    async fn answers_and_archives_reach_those_who_asked() {
+        let (events, mut told) = mpsc::channel(16);
+        let (parts, mut input) = mpsc::channel(16);
+        let caller = Caller::new(events);
+        let input = stream::poll_fn(move |context| input.poll_recv(context)).boxed();
+        let answer = |id, commit: &str| {
+            Ok(Part::Answer(wire::BuildAnswer { id, commit: commit.to_owned(), ..Default::default() }))
+        };
+        let data = |text: &'static str| Ok(Part::Context(Bytes::from_static(text.as_bytes())));
+        let end = || Ok(Part::End(wire::BuildContextEnd {}));
+        let answers = async {
+            for _ in 0..4 {
+                told.recv().await.expect("a question");
+            }
+            // Includes an unsolicited response.
+            let all = [answer(9, "x"), answer(2, "two"), data("a"), answer(1, "one"), data("b"), end(), data("c")];
+            for part in all.into_iter().chain([Err("it broke off".to_owned())]) {
+                parts.send(part).await.expect("it listens");
+            }
+        };
+        let whole = async |archive: Result<Archive, String>| {
+            let pieces: Result<Vec<Bytes>, _> = archive.expect("asked for").try_collect().await;
+            pieces.map(|pieces| pieces.concat()).map_err(|error| error.to_string())
+        };
+        let asked = async {
+            let wants = wire::BuildWantsContext::default;
+            let (one, two, first, second) = tokio::join!(
+                caller.ask(question("one")),
+                caller.ask(question("two")),
+                async { whole(caller.archive(wants()).await).await },
+                async { whole(caller.archive(wants()).await).await },
+            );
+            assert_eq!((one.expect("told").commit, two.expect("told").commit), ("one".to_owned(), "two".to_owned()));
+            assert_eq!((first, second), (Ok(b"ab".to_vec()), Err(GONE.to_owned())));
+            assert_eq!(caller.ask(question("three")).await, Err("it broke off".to_owned()));
+        };
+        tokio::select! {
+            ((), ()) = async { tokio::join!(asked, answers) } => {}
+            never = caller.listen(input) => match never {},
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Build contexts: uploaded once, and cached for the next build of the same files.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read},
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use futures::StreamExt;
+use roster_agent_image::{Archive, Digest};
+use roster_archive::{Root, Target, unpack};
+use roster_proto::wire;
+use roster_util::error::Chain;
+use tokio_util::io::{StreamReader, SyncIoBridge};
+
+use super::{
+    caller::Caller,
+    delivery::{Delivery, FILES},
+};
+
+/// A directory used within this period may still be needed by a running build.
+const RECENT: Duration = Duration::from_secs(60 * 60);
+const GONE: &str = "gone";
+/// Maximum number of files requested in one message.
+const MAX_FILES_PER_REQUEST: usize = 100_000;
+
+/// Returns the directory of the context, if it is cached.
+pub(super) fn known(contexts: &Path, digest: Digest) -> Option<PathBuf> {
+    let dir = contexts.join(digest.hex());
+    mark_used(&dir).is_ok().then(|| dir.join(FILES))
+}
+
+/// Marks the directory as just used by updating its mtime.
+pub(super) fn mark_used(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.set_modified(SystemTime::now())
+}
+
+/// Requests the context's file list from the caller, then the files that no earlier context has.
+pub(super) async fn receive(contexts: PathBuf, digest: Digest, name: &str, caller: &Caller) -> Result<PathBuf, String> {
+    let aside = contexts.join(format!(".{:016x}", rand::random::<u64>()));
+    let wants = |files: &[u32]| wire::BuildWantsContext { git: None, name: name.to_owned(), files: files.to_vec() };
+    let list = caller.archive(wants(&[])).await?;
+    let begun = {
+        let contexts = contexts.clone();
+        taking(list, move |list| Delivery::begin(&contexts, digest, &aside, list)).await?
+    };
+    let delivery = Arc::new(begun);
+    for numbers in delivery.missing.chunks(MAX_FILES_PER_REQUEST) {
+        let bytes = caller.archive(wants(numbers)).await?;
+        let (delivery, numbers) = (delivery.clone(), numbers.to_vec());
+        taking(bytes, move |bytes| delivery.fill(&numbers, bytes)).await?;
+    }
+    let finished = tokio::task::spawn_blocking(move || delivery.finish(&contexts, digest));
+    let finished = finished.await.map_err(|error| format!("the task that receives files failed: {error}"))?;
+    finished.map_err(|error| format!("cannot store the build context: {error}"))
+}
+
+/// Unpacks files that only this build uses into a new directory.
+pub(super) async fn receive_into(dir: PathBuf, archive: Archive) -> Result<(), String> {
+    taking(archive, move |reader| unpack_into(&dir, reader)).await
+}
+
+async fn taking<T: Send + 'static>(
+    archive: Archive,
+    take: impl FnOnce(&mut dyn Read) -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    let mut reader = SyncIoBridge::new(StreamReader::new(archive.map(|piece| piece.map_err(io::Error::other))));
+    let taken = tokio::task::spawn_blocking(move || take(&mut reader));
+    taken.await.map_err(|error| format!("the task that receives files failed: {error}"))?
+}
+
+fn unpack_into(dir: &Path, archive: impl Read) -> Result<(), String> {
+    let cannot = |error: io::Error| format!("cannot store files: {error}");
+    fs::create_dir_all(dir).map_err(cannot)?;
+    let root = Root::strict(File::open(dir).map_err(cannot)?);
+    let unpacked = unpack(&root, &Target::Within(PathBuf::from(".")), archive);
+    unpacked.map_err(|error| format!("cannot receive files: {}", Chain(&error)))
+}
+
+/// Removes directories unused for longer than `longest`, and all but the newest `most`, but none used in the last hour.
+/// Each is renamed first, so that a partly removed one is never found. Several builds may call this concurrently.
+pub(super) fn tidy(kept: &Path, longest: Duration, most: usize) -> io::Result<()> {
+    let mut all = Vec::new();
+    for entry in fs::read_dir(kept)? {
+        let path = entry?.path();
+        match path.metadata().and_then(|metadata| metadata.modified()) {
+            Ok(modified) => all.push((modified.elapsed().unwrap_or_default(), path)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    all.sort_unstable();
+    for (index, (age, path)) in all.iter().enumerate() {
+        let gone = path.with_extension(GONE);
+        if *path != gone {
+            if *age <= RECENT || (*age <= longest && index < most) {
+                continue;
+            }
+            if let Err(error) = fs::rename(path, &gone)
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                return Err(error);
+            }
+        }
+        remove(&gone)?;
+    }
+    Ok(())
+}
+
+/// Removes the directory, tolerating concurrent removal.
+pub(super) fn remove(dir: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(dir) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}

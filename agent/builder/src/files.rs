@@ -1,0 +1,376 @@
+//! Steps that change files without running anything: COPY, ADD, WORKDIR.
+
+use std::{
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+    time::SystemTime,
+};
+
+use roster_agent_containers::linux::containers::kept::merged;
+use roster_agent_image::{BuiltLayer, Digest};
+use roster_dockerfile::{CopyStep, Ignore, Source};
+use serde_json::json;
+
+use super::{
+    archive,
+    chmod::Chmod,
+    content,
+    copy::{Copying, clamp_times},
+    fetch::{self, Fetched, Place, Repository},
+    stages::Build,
+    tree::{Owner, Tree},
+};
+
+/// Mode of files created from heredocs.
+const HEREDOC_MODE: u32 = 0o644;
+/// Mode of downloaded files.
+const FETCHED_MODE: u32 = 0o600;
+/// Maximum number of files and directories that the sources of one step may match.
+const MAX_SOURCES: usize = 1_000_000;
+
+/// A read-only set of source files, and a digest that identifies their content.
+#[derive(Clone)]
+pub(super) struct Files {
+    /// Topmost layer first.
+    pub(super) layers: Vec<PathBuf>,
+    pub(super) digest: Digest,
+}
+
+impl Files {
+    /// `place` is an empty directory to use as a temporary mount point.
+    pub(super) fn open(&self, place: &Path) -> io::Result<Tree> {
+        match &self.layers[..] {
+            [only] => Tree::open(only),
+            layers => Ok(Tree::of(merged(layers, None, place)?)),
+        }
+    }
+}
+
+impl Build {
+    pub(super) async fn files(&self, source: &Source) -> Result<Files, String> {
+        let stage = match source {
+            Source::Context => return self.context("").await,
+            Source::Named(name) => return self.context(name).await,
+            Source::Stage(stage) => self.stage(*stage).await.map_err(|trouble| trouble.message)?,
+            Source::Image(name) => self.image(name).await?,
+        };
+        let layers = stage.layers.iter().rev().map(|layer| self.building.path(layer)).collect();
+        let digest = stage.layers.last().map_or_else(|| Digest::of(b""), |layer| layer.chain);
+        Ok(Files { layers, digest })
+    }
+
+    pub(super) fn work_dir(&self) -> Result<PathBuf, String> {
+        let dir = self.building.dir().join(format!("{:016x}", rand::random::<u64>()));
+        fs::create_dir(&dir).map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
+        Ok(dir)
+    }
+
+    pub(super) async fn copy(
+        &self,
+        step: &CopyStep,
+        below: &[BuiltLayer],
+    ) -> Result<(Option<BuiltLayer>, bool), String> {
+        let (mut addresses, mut paths, mut repositories) = (Vec::new(), Vec::new(), Vec::new());
+        let checksum = step.checksum.as_deref();
+        for source in &step.sources {
+            match if step.adds { Place::of(source)? } else { Place::Path(source.clone()) } {
+                Place::Path(path) => paths.push(path),
+                Place::Web(address) => addresses.push(address),
+                Place::Git(git) => {
+                    repositories.push(Repository::find(&git, checksum, step.keep_git_dir, &self.caller).await?);
+                }
+            }
+        }
+        let work = self.work_dir()?;
+        let fetched = fetch::all(&addresses, checksum, &work).await?;
+        let files = if paths.is_empty() { None } else { Some(self.files(&step.from).await?) };
+        let exclude = Ignore::of(&step.exclude)?;
+        let has_only_paths = paths.len() == step.sources.len();
+        let mut step = CopyStep { sources: paths, ..step.clone() };
+        if step.target_may_be_file && has_only_paths && !self.has_directory(below, &step.target, &work)? {
+            let is_file = |tree: &Tree, path: &Path| {
+                let directory =
+                    tree.existing_directory(path).map_err(|error| format!("cannot read the sources: {error}"))?;
+                Ok(directory.is_none() && archive_at(tree, path, &step)?.is_none())
+            };
+            if test_sources(files.as_ref(), &step, &work, is_file)? == [true] {
+                step.target.pop();
+            }
+        }
+        let content = self.content(&step, files.as_ref(), &exclude, &work)?;
+        let said = CopyStep { from: Source::Context, sources: Vec::new(), exclude: Vec::new(), ..step.clone() };
+        let arrived: Vec<_> = fetched.iter().map(|file| (&file.name, file.digest.to_string())).collect();
+        let commits: Vec<_> = repositories.iter().map(|repository| json!([repository.key(), step.exclude])).collect();
+        let mut key = json!(["copy", said, content.map(|digest| digest.to_string()), arrived, commits]);
+        // Older agents ignored these options, so their layers must not be reused. Other steps keep their keys.
+        let is_archive = |tree: &Tree, path: &Path| Ok(archive_at(tree, path, &step)?.is_some());
+        if (step.unpack == Some(true) && !fetched.is_empty())
+            || (step.adds
+                && step.chown.is_some()
+                && test_sources(files.as_ref(), &step, &work, is_archive)?.contains(&true))
+        {
+            key = json!(["archive", key]);
+        }
+        let key = self.key(key, below);
+        if let Some(known) = self.known(key) {
+            return Ok((Some(known), true));
+        }
+        let mut trees = Vec::new();
+        for (number, repository) in repositories.iter().enumerate() {
+            trees.push(repository.fetch(work.join(format!("git-{number}")), &self.caller).await?);
+        }
+        let sources = Sources { files, fetched, trees };
+        self.write(key, below, work, move |to, place| copy(&step, &sources, &exclude, to, place)).await
+    }
+
+    /// Returns the content digest of the sources. It is cached, so the same files are hashed only once.
+    fn content(
+        &self,
+        step: &CopyStep,
+        files: Option<&Files>,
+        exclude: &Ignore,
+        work: &Path,
+    ) -> Result<Option<Digest>, String> {
+        let Some(files) = files else { return Ok(None) };
+        let key = json!(["sources", files.digest.to_string(), step.sources, step.exclude, step.parents]);
+        let key = Digest::of(key.to_string().as_bytes());
+        if let Some(known) = self.building.known_content(key) {
+            return Ok(Some(known));
+        }
+        let found = tokio::task::block_in_place(|| {
+            let tree = files.open(work).map_err(|error| format!("cannot open the sources: {error}"))?;
+            let paths: Vec<PathBuf> = sources(&tree, step)?.into_iter().map(|(path, _)| path).collect();
+            content::digest(&tree, &paths, exclude, step.parents)
+                .map_err(|error| format!("cannot read the sources: {error}"))
+        })?;
+        self.building.remember_content(key, found);
+        Ok(Some(found))
+    }
+
+    fn has_directory(&self, below: &[BuiltLayer], path: &str, work: &Path) -> Result<bool, String> {
+        let layers: Vec<PathBuf> = below.iter().rev().map(|layer| self.building.path(layer)).collect();
+        let found = tokio::task::block_in_place(|| {
+            Tree::of(merged(&with_empty(&layers, work)?, None, work)?).existing_directory(Path::new(path))
+        });
+        found.map(|found| found.is_some()).map_err(|error| format!("cannot look up {path}: {error}"))
+    }
+
+    pub(super) async fn make_directory(
+        &self,
+        path: &str,
+        user: &str,
+        below: &[BuiltLayer],
+    ) -> Result<(Option<BuiltLayer>, bool), String> {
+        if path == "/" {
+            return Ok((None, true));
+        }
+        let work = self.work_dir()?;
+        if self.has_directory(below, path, &work)? {
+            return Ok((None, true));
+        }
+        let (path, user) = (PathBuf::from(path), user.to_owned());
+        let key = json!(["directory", path, user]);
+        self.layer(key, below, work, move |to, _| {
+            let owner = if user.is_empty() { Owner { uid: 0, gid: 0 } } else { to.owner(&user)? };
+            to.directory(&path, owner).map(drop).map_err(|error| format!("cannot create {}: {error}", path.display()))
+        })
+        .await
+    }
+
+    /// Returns the cached layer for `key`, or creates it by applying `change`.
+    async fn layer(
+        &self,
+        key: serde_json::Value,
+        below: &[BuiltLayer],
+        work: PathBuf,
+        change: impl FnOnce(&Tree, &Path) -> Result<(), String> + Send + 'static,
+    ) -> Result<(Option<BuiltLayer>, bool), String> {
+        let key = self.key(key, below);
+        match self.known(key) {
+            Some(known) => Ok((Some(known), true)),
+            None => self.write(key, below, work, change).await,
+        }
+    }
+
+    async fn write(
+        &self,
+        key: Digest,
+        below: &[BuiltLayer],
+        work: PathBuf,
+        change: impl FnOnce(&Tree, &Path) -> Result<(), String> + Send + 'static,
+    ) -> Result<(Option<BuiltLayer>, bool), String> {
+        let _turn = self.builder.turns.acquire().await.expect("the semaphore is never closed");
+        let layers: Vec<PathBuf> = below.iter().rev().map(|layer| self.building.path(layer)).collect();
+        let (upper, place) = (work.join("upper"), work.join("place"));
+        let changed = {
+            let upper = upper.clone();
+            tokio::task::spawn_blocking(move || {
+                let cannot = |error: io::Error| format!("cannot write a layer: {error}");
+                for dir in [&upper, &work.join("work"), &place] {
+                    fs::create_dir(dir).map_err(cannot)?;
+                }
+                let lower = with_empty(&layers, &work).map_err(cannot)?;
+                let root = merged(&lower, Some((&upper, &work.join("work"))), &place).map_err(cannot)?;
+                change(&Tree::of(root), &place)
+            })
+        };
+        changed.await.map_err(|error| format!("the task that writes a layer failed: {error}"))??;
+        self.adopt(key, below, upper).await.map(|layer| (Some(layer), false))
+    }
+
+    /// The cache key: a digest of everything that a step depends on.
+    pub(super) fn key(&self, step: serde_json::Value, below: &[BuiltLayer]) -> Digest {
+        let below = below.last().map(|layer| layer.chain.to_string());
+        Digest::of(json!([step, below, self.epoch]).to_string().as_bytes())
+    }
+
+    pub(super) fn known(&self, key: Digest) -> Option<BuiltLayer> {
+        if self.order.no_cache { None } else { self.building.known_layer(key) }
+    }
+
+    pub(super) async fn adopt(&self, key: Digest, below: &[BuiltLayer], upper: PathBuf) -> Result<BuiltLayer, String> {
+        let (building, below, epoch) = (self.building.clone(), below.to_vec(), self.epoch);
+        let adopted = tokio::task::spawn_blocking(move || {
+            if let Some(epoch) = epoch {
+                let clamped = File::open(&upper).and_then(|dir| clamp_times(&dir.into(), epoch, 0));
+                clamped.map_err(|error| format!("cannot set the files' times: {error}"))?;
+            }
+            let layer = building.adopt(&below, &upper).map_err(|error| error.describe())?;
+            building.remember_layer(key, layer);
+            Ok(layer)
+        });
+        adopted.await.map_err(|error| format!("the task that stores a layer failed: {error}"))?
+    }
+}
+
+/// Appends empty directories, because overlayfs requires lower layers even if the image has none.
+fn with_empty(layers: &[PathBuf], work: &Path) -> io::Result<Vec<PathBuf>> {
+    let nothing = [work.join("nothing"), work.join("nothing2")];
+    nothing.iter().try_for_each(fs::create_dir_all)?;
+    Ok(layers.iter().cloned().chain(nothing).collect())
+}
+
+/// Returns each matching path with the number of leading directories that `--parents` strips: those before `/./`.
+fn sources(tree: &Tree, step: &CopyStep) -> Result<Vec<(PathBuf, usize)>, String> {
+    let (mut all, exclude) = (Vec::new(), Ignore::of(&step.exclude)?);
+    for source in &step.sources {
+        let cannot = |error: io::Error| format!("cannot look up {source}: {error}");
+        let found = tree.matching(source, step.parents).map_err(cannot)?;
+        let is_pattern = source.contains(['*', '?', '[']);
+        // A wildcard pattern may match nothing.
+        if found.is_empty() && !is_pattern {
+            let place = match &step.from {
+                Source::Context if source.split('/').any(|part| part == "..") => {
+                    "the context, and nothing outside of it can be copied: use --build-context to add another directory"
+                        .to_owned()
+                }
+                Source::Context => "the context; perhaps .dockerignore excludes it".to_owned(),
+                Source::Named(name) => format!("{name}; perhaps .dockerignore excludes it"),
+                Source::Stage(_) => "that stage".to_owned(),
+                Source::Image(name) => format!("image {name}"),
+            };
+            return Err(format!("there is no {source} in {place}"));
+        }
+        let left_out = source.split_once("/./").map_or("", |(before, _)| before);
+        let left_out = left_out.split('/').filter(|name| !matches!(*name, "" | ".")).count();
+        for path in found {
+            // Exclude patterns match the path that the file will have below the target.
+            let skipped = if step.parents { 1 + left_out } else { path.iter().count() - 1 };
+            let copied: PathBuf = path.iter().skip(skipped).collect();
+            let is_excluded = is_pattern
+                && exclude.excludes_path(&copied.to_string_lossy())
+                && (step.parents || tree.existing_directory(&path).map_err(cannot)?.is_none());
+            all.extend((!is_excluded).then_some((path, left_out)));
+        }
+        if all.len() > MAX_SOURCES {
+            return Err(format!("the sources match more than {MAX_SOURCES} names: copy their directories instead"));
+        }
+    }
+    Ok(all)
+}
+
+/// Opens the source as an archive, if the step unpacks it.
+fn archive_at(tree: &Tree, path: &Path, step: &CopyStep) -> Result<Option<File>, String> {
+    if !step.adds || step.unpack == Some(false) {
+        return Ok(None);
+    }
+    archive::open(tree, path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+}
+
+/// Returns the result of `test` for each matching source.
+fn test_sources(
+    files: Option<&Files>,
+    step: &CopyStep,
+    work: &Path,
+    test: impl Fn(&Tree, &Path) -> Result<bool, String>,
+) -> Result<Vec<bool>, String> {
+    let Some(files) = files else { return Ok(Vec::new()) };
+    tokio::task::block_in_place(|| {
+        let tree = files.open(work).map_err(|error| format!("cannot open the sources: {error}"))?;
+        sources(&tree, step)?.iter().map(|(path, _)| test(&tree, path)).collect()
+    })
+}
+
+/// The sources of a copy, all available locally by now.
+struct Sources {
+    files: Option<Files>,
+    fetched: Vec<Fetched>,
+    /// Checkouts of git repositories.
+    trees: Vec<Tree>,
+}
+
+fn copy(step: &CopyStep, from: &Sources, exclude: &Ignore, to: &Tree, place: &Path) -> Result<(), String> {
+    let owner = step.chown.as_ref().map(|owner| to.owner(owner)).transpose()?;
+    let mode = step.chmod.as_deref().map(Chmod::parse).transpose()?;
+    let copying = Copying { to, owner, mode, exclude };
+    let cannot = |what: &str| {
+        let what = format!("cannot copy {what} to {}", step.target);
+        move |error: io::Error| format!("{what}: {error}")
+    };
+    if let Some(files) = &from.files {
+        let tree = files.open(place).map_err(cannot("files"))?;
+        let paths = sources(&tree, step)?;
+        let mut target = step.target.clone();
+        if paths.len() > 1 && !target.ends_with('/') {
+            target.push('/');
+        }
+        for (path, left_out) in paths {
+            let shown = path.display().to_string();
+            let target = match step.parents {
+                true => {
+                    let kept: PathBuf = path.iter().skip(1 + left_out).collect();
+                    let found = tree.find(&path, true).map_err(|errno| cannot(&shown)(errno.into()))?;
+                    // For a directory, only its contents are copied.
+                    let is_directory = super::tree::is_dir(&found).map_err(cannot(&shown))?;
+                    let above = if is_directory { &kept } else { kept.parent().unwrap_or(Path::new("")) };
+                    format!("{target}/{}/", above.display())
+                }
+                false => target.clone(),
+            };
+            match archive_at(&tree, &path, step)? {
+                Some(file) => archive::unpack(&file, to, &target, owner).map_err(cannot(&shown))?,
+                None => copying.copy(&tree, &path, &target).map_err(cannot(&shown))?,
+            }
+        }
+    }
+    for (name, content) in &step.files {
+        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let looks = (HEREDOC_MODE, i64::try_from(now.as_secs()).unwrap_or(0));
+        copying.write(content.as_bytes(), name, &step.target, looks).map_err(cannot(name))?;
+    }
+    for Fetched { name, path, modified, .. } in &from.fetched {
+        if step.unpack == Some(true)
+            && let Some(file) = File::open(path).and_then(archive::only_archive).map_err(cannot(name))?
+        {
+            archive::unpack(&file, to, &step.target, owner).map_err(cannot(name))?;
+            continue;
+        }
+        let file = File::open(path).map_err(cannot(name))?;
+        copying.write(file, name, &step.target, (FETCHED_MODE, *modified)).map_err(cannot(name))?;
+    }
+    for tree in &from.trees {
+        copying.copy(tree, Path::new("/"), &step.target).map_err(cannot("the repository"))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,196 @@
+//! Builds images from Dockerfiles.
+//!
+//! `roster_dockerfile` plans the build and this module executes it: stages in parallel, the steps of each stage in
+//! sequence. Each step is first looked up in the image store's build cache, by a key that covers everything it depends
+//! on: the layers below it, its instruction with all values, and the content of the files it uses.
+//!
+//! ```text
+//! DATA/builds/contexts/BOOT/HEX   uploaded build contexts, by the digest of the file list; kept until reboot
+//! DATA/builds/caches/HEX          `RUN --mount=type=cache` directories, by the digest of their identity
+//! DATA/builds/…, RUN/builds       step containers, laid out as for services (`runtime::linux::containers`)
+//! ```
+//!
+//! Not supported: steps for another architecture, and the per-step entitlements `--security=insecure` and
+//! `--network=host`.
+
+mod archive;
+mod caches;
+mod caller;
+mod chmod;
+mod content;
+mod context;
+mod copy;
+mod delivery;
+mod fetch;
+mod files;
+mod mounts;
+mod run;
+mod run_options;
+mod ssh;
+mod stages;
+mod tree;
+
+use std::{fs, io, path::PathBuf, sync::Arc, time::Duration};
+
+use nix::sys::sysinfo::sysinfo;
+use roster_agent_containers::{
+    build_steps::is_step,
+    linux::containers::{Containers, ContainersConfig, OpenError},
+};
+use roster_agent_image::{ImageError, ImageStore};
+use roster_agent_network::Network;
+use roster_model::id::TaskId;
+use roster_proto::wire;
+use roster_util::disk_space;
+use tokio::sync::{Semaphore, mpsc};
+
+use self::caches::PerCache;
+pub use self::caller::BuildInput;
+
+/// Subdirectory of the run directory for the secrets and SSH sockets of running steps.
+const STEP_MOUNTS_DIR: &str = "given";
+/// Retention of unused contexts and caches: maximum age in days, and maximum count.
+const CONTEXT_DAYS: u64 = 2;
+const MAX_CONTEXTS: usize = 16;
+const CACHE_DAYS: u64 = 30;
+const MAX_CACHES: usize = 1000;
+/// Fraction of the host's memory that one step may use.
+const MEMORY_SHARE: (u64, u64) = (3, 4);
+
+/// Cheap to share. Each build holds its own handle on the image store.
+#[derive(Debug)]
+pub struct Builder {
+    images: Arc<ImageStore>,
+    containers: Arc<Containers>,
+    network: Arc<Network>,
+    data_dir: PathBuf,
+    run_dir: PathBuf,
+    /// Limits the number of concurrent steps across all builds.
+    turns: Semaphore,
+    at_once: u32,
+    /// Held by the step that uses an exclusive (not `sharing=shared`) cache.
+    cache_locks: PerCache<tokio::sync::Mutex<()>>,
+    /// Held by every step that has a cache mounted.
+    cache_users: PerCache<()>,
+    memory: Option<u64>,
+}
+
+/// A failure of the node, as opposed to an error in the Dockerfile or in a step.
+#[derive(Debug, thiserror::Error)]
+pub enum BuilderError {
+    #[error("cannot prune build contexts and caches: {0}")]
+    Prune(io::Error),
+    #[error(transparent)]
+    Images(#[from] ImageError),
+}
+
+impl Builder {
+    /// `config` is the configuration used for service containers. Blocks on disk I/O.
+    pub fn open(config: ContainersConfig, images: Arc<ImageStore>, network: Arc<Network>) -> Result<Self, OpenError> {
+        let (data_dir, run_dir) = (config.data_dir.join("builds"), config.run_dir.join("builds"));
+        let containers = Containers::open(ContainersConfig {
+            data_dir: data_dir.clone(),
+            run_dir: run_dir.clone(),
+            cgroup_parent: cgroup_parent(&config.cgroup_parent),
+            disk: None,
+            keep_failed: 0,
+            ..config
+        })?;
+        let processors = std::thread::available_parallelism().map_or(1, usize::from);
+        Ok(Self {
+            images,
+            containers: Arc::new(containers),
+            network,
+            data_dir,
+            run_dir,
+            turns: Semaphore::new(processors),
+            at_once: u32::try_from(processors).unwrap_or(1),
+            cache_locks: PerCache::default(),
+            cache_users: PerCache::default(),
+            memory: sysinfo().ok().map(|host| host.ram_total() / MEMORY_SHARE.1 * MEMORY_SHARE.0),
+        })
+    }
+
+    /// Removes the containers of builds that an earlier agent did not finish.
+    pub async fn clear(&self) -> Result<(), String> {
+        match fs::remove_dir_all(self.run_dir.join(STEP_MOUNTS_DIR)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.to_string()),
+            _ => {}
+        }
+        let left = self.containers.list().map_err(|error| error.to_string())?;
+        let attached = self.network.attached().await.map_err(|error| error.to_string())?;
+        let mut steps: Vec<TaskId> = left.into_iter().map(|observed| observed.task).collect();
+        steps.extend(attached.into_iter().filter(is_step));
+        steps.sort_unstable();
+        steps.dedup();
+        for step in steps {
+            run::clear(&self.containers, &self.network, &step).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs a build and reports progress to `events`. An error in the Dockerfile or in a step is reported as an event,
+    /// not as a [`BuilderError`]. Dropping the future cancels the build.
+    pub async fn build(
+        self: &Arc<Self>,
+        order: wire::BuildOrder,
+        input: BuildInput,
+        events: mpsc::Sender<wire::BuildEvent>,
+    ) -> Result<(), BuilderError> {
+        self.tidy().map_err(BuilderError::Prune)?;
+        Ok(stages::build(self.clone(), order, input, events).await?)
+    }
+
+    /// Removes expired contexts and caches. If the disk is nearly full, also removes more recently used ones.
+    fn tidy(&self) -> io::Result<()> {
+        let contexts = self.contexts()?;
+        for entry in fs::read_dir(self.kept("contexts")?)? {
+            let path = entry?.path();
+            if path != contexts {
+                context::remove(&path)?;
+            }
+        }
+        for (kept, days, most) in [(contexts, CONTEXT_DAYS, MAX_CONTEXTS), (self.caches()?, CACHE_DAYS, MAX_CACHES)] {
+            context::tidy(&kept, Duration::from_secs(days * 24 * 60 * 60), most)?;
+            // A step may run for longer than an hour.
+            let is_idle = self.turns.available_permits() == self.at_once as usize;
+            if is_idle && !disk_space::has_room(&kept)? {
+                context::tidy(&kept, Duration::ZERO, 0)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes uploaded build contexts and `--mount=type=cache` directories. Waits for running steps, and keeps the
+    /// contexts of builds that may still be in progress.
+    pub async fn forget(&self) -> io::Result<()> {
+        let _all = self.turns.acquire_many(self.at_once).await.expect("the semaphore is never closed");
+        context::tidy(&self.contexts()?, Duration::ZERO, 0)?;
+        fs::remove_dir_all(self.caches()?)
+    }
+
+    /// The context directory for the current boot. Contexts from earlier boots may not have been fully written to disk.
+    fn contexts(&self) -> io::Result<PathBuf> {
+        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
+        self.kept(&format!("contexts/{}", boot.trim()))
+    }
+
+    fn caches(&self) -> io::Result<PathBuf> {
+        self.kept("caches")
+    }
+
+    fn kept(&self, what: &str) -> io::Result<PathBuf> {
+        let dir = self.data_dir.join(what);
+        fs::create_dir_all(&dir)?;
+        Ok(dir)
+    }
+}
+
+/// The parent cgroup of builds: a sibling of the services' parent cgroup.
+pub fn cgroup_parent(of_services: &str) -> String {
+    format!("{}-builds", of_services.trim_end_matches('/'))
+}
+
+fn event(event: wire::build_event::Event) -> wire::BuildEvent {
+    wire::BuildEvent { event: Some(event) }
+}

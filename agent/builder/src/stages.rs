@@ -1,0 +1,405 @@
+//! Runs one build: its stages in parallel, then the resulting image.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Instant,
+};
+
+use futures::{
+    FutureExt,
+    future::{BoxFuture, try_join_all},
+};
+use roster_agent_image::{Building, BuiltLayer, Digest, ImageError, host_platform};
+use roster_dockerfile::{Action, Base, Graph, Named, Options, Platform, Problem, Settings, StageState, Step};
+use roster_proto::wire::{self, build_context::From as Origin, build_event::Event, build_question::Question};
+use serde_json::{Map, Value, json};
+use tokio::{
+    sync::{Mutex, OnceCell, mpsc},
+    task::block_in_place,
+};
+
+use super::{
+    Builder,
+    caller::{BuildInput, Caller},
+    context, event,
+    files::Files,
+    run::Clearing,
+    run_options::RunOptions,
+};
+
+/// The error that stopped a build.
+#[derive(Clone, Debug, Default)]
+pub(super) struct BuildError {
+    line: u32,
+    last_line: u32,
+    /// The step's id, or 0 if no step had started.
+    id: u32,
+    pub(super) message: String,
+}
+
+impl BuildError {
+    fn at(step: &Step, id: u32, message: String) -> Self {
+        Self { line: step.line, last_line: step.end, id, message }
+    }
+}
+
+impl From<Problem> for BuildError {
+    fn from(problem: Problem) -> Self {
+        Self { line: problem.line, last_line: problem.line, id: 0, message: problem.text }
+    }
+}
+
+/// A finished stage or an image, as a base or copy source for other stages.
+#[derive(Debug)]
+pub(super) struct Stage {
+    /// Lowest first.
+    pub(super) layers: Vec<BuiltLayer>,
+    /// The configuration of the base image.
+    config: Arc<Map<String, Value>>,
+    scene: StageState,
+    /// One part for the base image and for each stage on it, shared so that many stages do not multiply it.
+    history: Vec<Arc<Vec<Value>>>,
+    /// The name of the base image.
+    base: String,
+}
+
+impl Stage {
+    fn history(&self) -> impl Iterator<Item = &Value> {
+        self.history.iter().flat_map(|part| part.iter())
+    }
+}
+
+pub(super) struct Build {
+    pub(super) builder: Arc<Builder>,
+    pub(super) building: Arc<Building>,
+    pub(super) graph: Graph,
+    pub(super) order: wire::BuildOrder,
+    pub(super) events: mpsc::Sender<wire::BuildEvent>,
+    pub(super) caller: Arc<Caller>,
+    pub(super) surroundings: RunOptions,
+    /// Build contexts by their names in the request. The main context has the empty name.
+    contexts: BTreeMap<String, OnceCell<Files>>,
+    stages: Vec<OnceCell<Arc<Stage>>>,
+    images: Mutex<BTreeMap<String, Arc<OnceCell<Arc<Stage>>>>>,
+    steps: AtomicU32,
+    /// The caches that `--no-cache` has emptied, which it does once for each build.
+    pub(super) emptied_caches: Mutex<BTreeSet<PathBuf>>,
+    pub(super) clearing: Clearing,
+    /// The value of `SOURCE_DATE_EPOCH`.
+    pub(super) epoch: Option<i64>,
+}
+
+pub(super) async fn build(
+    builder: Arc<Builder>,
+    order: wire::BuildOrder,
+    input: BuildInput,
+    events: mpsc::Sender<wire::BuildEvent>,
+) -> Result<(), ImageError> {
+    let building = Arc::new(builder.images.building()?);
+    let said = match block_in_place(|| prepared(builder, building.clone(), order, events.clone())) {
+        Ok(build) => {
+            let said = tokio::select! {
+                said = build.whole() => said,
+                never = build.caller.listen(input) => match never {},
+            };
+            build.clearing.finish().await;
+            said
+        }
+        Err(trouble) => Err(trouble),
+    };
+    let last = match said {
+        Ok(result) => Event::Result(result),
+        Err(BuildError { line, last_line, id, message }) => {
+            // Save the cache so that the next build reuses the steps that succeeded.
+            building.save_cache().await?;
+            Event::Failed(wire::BuildFailure { line, last_line, message, id })
+        }
+    };
+    // The client may have disconnected.
+    _ = events.send(event(last)).await;
+    Ok(())
+}
+
+fn prepared(
+    builder: Arc<Builder>,
+    building: Arc<Building>,
+    order: wire::BuildOrder,
+    events: mpsc::Sender<wire::BuildEvent>,
+) -> Result<Build, BuildError> {
+    let platform = host_platform();
+    if !order.platform.is_empty() {
+        let wanted = Platform::parse(&order.platform);
+        let wanted = wanted
+            .ok_or_else(|| plain(format!("{:?} is not a valid platform, such as linux/amd64", order.platform)))?;
+        runs_here(&wanted, &platform).map_err(plain)?;
+    }
+    Building::check_names(&order.names).map_err(|error| plain(error.describe()))?;
+    let file = roster_dockerfile::parse(&order.dockerfile)?;
+    if let Some(syntax) = file.directives.syntax.as_ref().filter(|syntax| !is_usual(syntax)) {
+        return Err(plain(format!("`# syntax={syntax}` is not supported: only the standard Dockerfile syntax is")));
+    }
+    let target = Some(order.target.clone()).filter(|target| !target.is_empty());
+    let epoch = order.args.get("SOURCE_DATE_EPOCH").map(|epoch| epoch.parse()).transpose();
+    let epoch = epoch.map_err(|_| plain("SOURCE_DATE_EPOCH must be a number of seconds since 1970".to_owned()))?;
+    let contexts = order.contexts.iter().map(|(name, context)| {
+        let led = match &context.from {
+            Some(Origin::Image(image)) => Named::Image(image.clone()),
+            Some(Origin::Files(_)) => Named::Files,
+            None => {
+                return Err(plain(format!(
+                    "build context {name} has a type that this node does not support: upgrade the node"
+                )));
+            }
+        };
+        Ok((name.clone(), led))
+    });
+    let contexts = contexts.collect::<Result<_, _>>()?;
+    let surroundings = RunOptions::read(order.surroundings.clone().unwrap_or_default()).map_err(plain)?;
+    let graph = Graph::new(file, Options { target, args: order.args.clone(), platform, contexts })?;
+    Ok(Build {
+        stages: graph.bases.iter().map(|_| OnceCell::new()).collect(),
+        contexts: order.contexts.keys().cloned().chain([String::new()]).map(|name| (name, OnceCell::new())).collect(),
+        surroundings,
+        builder,
+        building,
+        graph,
+        order,
+        caller: Arc::new(Caller::new(events.clone())),
+        events,
+        images: Mutex::default(),
+        steps: AtomicU32::new(1),
+        emptied_caches: Mutex::default(),
+        clearing: Clearing::default(),
+        epoch,
+    })
+}
+
+fn plain(message: String) -> BuildError {
+    BuildError { message, ..BuildError::default() }
+}
+
+fn is_usual(syntax: &str) -> bool {
+    let name = syntax.trim_start_matches("docker.io/");
+    name.starts_with("docker/dockerfile") || name.starts_with("docker/dockerfile-upstream")
+}
+
+fn runs_here(wanted: &Platform, host: &Platform) -> Result<(), String> {
+    if (&wanted.os, &wanted.architecture) == (&host.os, &host.architecture) {
+        return Ok(());
+    }
+    let (os, architecture) = (&wanted.os, &wanted.architecture);
+    Err(format!("{os}/{architecture} cannot be built on this node, which is {}/{}", host.os, host.architecture))
+}
+
+impl Build {
+    async fn whole(&self) -> Result<wire::BuildResult, BuildError> {
+        try_join_all(self.graph.needed.iter().map(|stage| self.stage(*stage))).await?;
+        let stage = self.stage(self.graph.target).await?;
+        let mut settings = stage.scene.settings.clone();
+        settings.labels.extend(self.order.labels.clone());
+        let names = self.order.names.clone();
+        let chains: Vec<String> = stage.layers.iter().map(|layer| layer.chain.to_string()).collect();
+        let written: Vec<&Value> = stage.history().filter_map(|entry| entry.get("created_by")).collect();
+        let key = Digest::of(json!(["image", chains, settings, written, self.epoch]).to_string().as_bytes());
+        let failed = |error: roster_agent_image::ImageError| plain(error.describe());
+        // Reuse the earlier image rather than create one that differs only in its creation date.
+        if !self.order.no_cache
+            && let Some(id) = self.building.known_content(key)
+            && self.building.name_again(id, names.clone()).await.map_err(failed)?
+        {
+            return Ok(wire::BuildResult { image: id.to_string(), base: stage.base.clone() });
+        }
+        let config = block_in_place(|| self.config(&stage, &settings)).map_err(plain)?;
+        self.building.remember_content(key, Digest::of(&config));
+        self.building.save_cache().await.map_err(failed)?;
+        let id = self.building.finish(config, stage.layers.clone(), names).await.map_err(failed)?;
+        Ok(wire::BuildResult { image: id, base: stage.base.clone() })
+    }
+
+    fn config(&self, stage: &Stage, settings: &Settings) -> Result<Vec<u8>, String> {
+        let mut config = (*stage.config).clone();
+        let mut settings = serde_json::to_value(settings).map_err(|error| error.to_string())?;
+        // The author is a top-level field of the image configuration, not part of `config`.
+        let author = settings.as_object_mut().and_then(|settings| settings.remove("Author"));
+        config.extend(author.map(|author| ("author".to_owned(), author)));
+        let platform = host_platform();
+        config.entry("architecture").or_insert_with(|| json!(platform.architecture));
+        config.entry("os").or_insert_with(|| json!(platform.os));
+        for old in ["container", "container_config", "docker_version", "id", "parent"] {
+            config.remove(old);
+        }
+        let diffs: Vec<String> = stage.layers.iter().map(|layer| layer.diff.to_string()).collect();
+        config.insert("created".to_owned(), json!(self.date()));
+        config.insert("config".to_owned(), settings);
+        config.insert("rootfs".to_owned(), json!({ "type": "layers", "diff_ids": diffs }));
+        config.insert("history".to_owned(), stage.history().cloned().collect());
+        serde_json::to_vec(&config).map_err(|error| error.to_string())
+    }
+
+    /// The creation date in RFC 3339 format.
+    fn date(&self) -> String {
+        let now = || jiff::Timestamp::now();
+        self.epoch.and_then(|epoch| jiff::Timestamp::from_second(epoch).ok()).unwrap_or_else(now).to_string()
+    }
+
+    /// Returns the stage. The first caller builds it, and the others wait.
+    pub(super) fn stage(&self, index: usize) -> BoxFuture<'_, Result<Arc<Stage>, BuildError>> {
+        async move { self.stages[index].get_or_try_init(|| self.make(index)).await.cloned() }.boxed()
+    }
+
+    async fn make(&self, index: usize) -> Result<Arc<Stage>, BuildError> {
+        let line = self.graph.file.stages[index].line;
+        let at = |message: String| BuildError { line, last_line: line, id: 0, message };
+        if let Some(platform) = self.graph.platform(index)? {
+            runs_here(&platform, &host_platform()).map_err(at)?;
+        }
+        let base = match &self.graph.bases[index] {
+            Base::Stage(base) => self.stage(*base).await?,
+            Base::Image(name) => self.image(name).await.map_err(at)?,
+            Base::Scratch => Arc::new(Stage {
+                layers: Vec::new(),
+                config: Arc::default(),
+                scene: StageState::of_scratch(),
+                history: Vec::new(),
+                base: String::new(),
+            }),
+        };
+        let plan = block_in_place(|| self.graph.steps(index, base.scene.clone()))?;
+        let (mut layers, mut history) = (base.layers.clone(), Vec::new());
+        let count = plan.steps.iter().filter(|step| step.action != Action::None).count();
+        let (count, mut number) = (u32::try_from(count).unwrap_or(u32::MAX), 0);
+        for step in &plan.steps {
+            let mut made = None;
+            if step.action != Action::None {
+                number += 1;
+                let id = self.steps.fetch_add(1, Ordering::Relaxed);
+                let stage = self.graph.name(index);
+                let begun = wire::BuildStep { id, stage, number, count, text: step.text.clone() };
+                self.send_event(Event::Begun(begun)).await;
+                let since = Instant::now();
+                let (layer, cached) =
+                    self.step(step, &layers, id).await.map_err(|message| BuildError::at(step, id, message))?;
+                made = layer;
+                let millis = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
+                self.send_event(Event::Ended(wire::BuildStepEnd { id, cached, millis })).await;
+            }
+            history.push(json!({ "created": self.date(), "created_by": step.text, "empty_layer": made.is_none() }));
+            layers.extend(made);
+        }
+        let history = base.history.iter().cloned().chain([Arc::new(history)]).collect();
+        Ok(Arc::new(Stage { layers, config: base.config.clone(), scene: plan.scene, history, base: base.base.clone() }))
+    }
+
+    /// Runs a step. Returns its layer, if it creates one, and whether it was cached.
+    async fn step(&self, step: &Step, below: &[BuiltLayer], id: u32) -> Result<(Option<BuiltLayer>, bool), String> {
+        match &step.action {
+            Action::None => Ok((None, true)),
+            Action::Run(run) => self.run(run, below, id).await,
+            Action::Copy(copy) => self.copy(copy, below).await,
+            Action::Workdir { path, user } => self.make_directory(path, user, below).await,
+        }
+    }
+
+    pub(super) async fn send_event(&self, what: Event) {
+        // If the receiver is gone, the build is about to be dropped.
+        _ = self.events.send(event(what)).await;
+    }
+
+    /// Returns an image, pulling it if it is not present.
+    pub(super) async fn image(&self, name: &str) -> Result<Arc<Stage>, String> {
+        let cell = self.images.lock().await.entry(name.to_owned()).or_default().clone();
+        cell.get_or_try_init(|| self.find_image(name)).await.cloned()
+    }
+
+    async fn find_image(&self, name: &str) -> Result<Arc<Stage>, String> {
+        let images = &self.builder.images;
+        // A reference by digest is immutable, so it need not be pulled again.
+        let pulls = self.order.pull && !name.contains("sha256:");
+        let is_here = !pulls && matches!(images.resolve(name).await, Ok(Some(_)));
+        let (id, since) = (self.steps.fetch_add(1, Ordering::Relaxed), Instant::now());
+        if !is_here {
+            let text = format!("pulling {name}");
+            self.send_event(Event::Begun(wire::BuildStep { id, text, ..Default::default() })).await;
+        }
+        let mut times = 0;
+        let found = loop {
+            let mut found = if pulls { images.pull(name).await } else { images.ensure(name).await };
+            // The image may be private, or the registry may limit anonymous pulls.
+            let is_busy = |found: &Result<_, ImageError>| found.as_ref().is_err_and(|error| error.busy_for().is_some());
+            let is_refused =
+                matches!(found, Err(ImageError::Registry { transient: false, .. } | ImageError::Nowhere { .. }));
+            if (is_refused || is_busy(&found))
+                && let Some(login) = self.caller.ask(Question::Login(name.to_owned())).await?.login
+            {
+                let logged_in = images.pull_as(name, login.into()).await;
+                // Expired credentials must not stop the retries against a busy registry.
+                if logged_in.is_ok() || is_busy(&logged_in) || !is_busy(&found) {
+                    found = logged_in;
+                }
+            }
+            match &found {
+                Err(error) if self.waited_out(error, times).await => times += 1,
+                _ => break found,
+            }
+        };
+        let hint = "`rctl image load` loads an image that is not in a registry";
+        let image = found.map_err(|error| format!("cannot get image {name}: {} ({hint})", error.describe()))?;
+        if !is_here {
+            let millis = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
+            self.send_event(Event::Ended(wire::BuildStepEnd { id, cached: false, millis })).await;
+        }
+        let (config, layers) = self.building.base(&image).map_err(|error| error.describe())?;
+        let settings = config.get("config").filter(|settings| !settings.is_null()).cloned();
+        let settings: Option<Settings> = settings
+            .map(serde_json::from_value)
+            .transpose()
+            .map_err(|error| format!("the settings of image {name} are malformed: {error}"))?;
+        let history = config.get("history").and_then(Value::as_array).cloned().unwrap_or_default();
+        let scene = StageState::of_image(settings.unwrap_or_default());
+        Ok(Arc::new(Stage {
+            layers,
+            config: Arc::new(config),
+            scene,
+            history: vec![Arc::new(history)],
+            base: name.to_owned(),
+        }))
+    }
+
+    /// Waits for a busy registry, shown to the user as a step. Returns false if waiting would not help.
+    async fn waited_out(&self, error: &ImageError, times: u32) -> bool {
+        let wait = error.busy_for().and_then(|rest| roster_proto::call::registry_wait(times, rest.as_secs()));
+        let Some(seconds) = wait else { return false };
+        let id = self.steps.fetch_add(1, Ordering::Relaxed);
+        let text = format!("{}; trying again in {seconds} s", error.describe());
+        self.send_event(Event::Begun(wire::BuildStep { id, text, ..Default::default() })).await;
+        tokio::time::sleep(std::time::Duration::from_secs(seconds)).await;
+        self.send_event(Event::Ended(wire::BuildStepEnd { id, cached: false, millis: seconds * 1000 })).await;
+        true
+    }
+
+    /// Returns the named build context, uploading it if necessary. The empty name is the main context.
+    pub(super) async fn context(&self, name: &str) -> Result<Files, String> {
+        let context = self.contexts.get(name).ok_or_else(|| format!("there is no build context called {name}"))?;
+        context.get_or_try_init(|| self.find_context(name)).await.cloned()
+    }
+
+    async fn find_context(&self, name: &str) -> Result<Files, String> {
+        let nothing = "this build has no context to copy from: specify its directory";
+        let announced = match self.order.contexts.get(name).and_then(|context| context.from.as_ref()) {
+            Some(Origin::Files(digest)) => digest,
+            _ => &self.order.context,
+        };
+        let digest: Digest = announced.parse().map_err(|_| nothing.to_owned())?;
+        let contexts = self.builder.contexts().map_err(|error| error.to_string())?;
+        let dir = match context::known(&contexts, digest) {
+            Some(dir) => dir,
+            None => context::receive(contexts, digest, name, &self.caller).await?,
+        };
+        Ok(Files { layers: vec![dir], digest })
+    }
+}

@@ -1,0 +1,215 @@
+//! A directory treated as `/`: the source or destination of a copy.
+//!
+//! Guarantees: no symlink can lead outside, because each path is resolved within the root by openat2(2).
+
+use std::{
+    collections::BTreeSet,
+    ffi::{OsStr, OsString},
+    fs::{self, File},
+    io,
+    os::fd::{AsRawFd, OwnedFd},
+    path::{Component, Path, PathBuf},
+};
+
+use nix::{
+    errno::Errno,
+    fcntl::OFlag,
+    sys::stat::{Mode, fchmod, fstat, mkdirat},
+    unistd::{Gid, Uid, fchown},
+};
+use roster_archive::links;
+use roster_dockerfile::Ignore;
+
+/// Maximum number of paths that one pattern may match.
+const MAX_MATCHES: usize = 100_000;
+const MAX_ACCOUNTS_BYTES: u64 = 16 << 20;
+
+#[derive(Debug)]
+pub(super) struct Tree(OwnedFd);
+
+/// A user and a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Owner {
+    pub(super) uid: u32,
+    pub(super) gid: u32,
+}
+
+impl Tree {
+    pub(super) fn open(path: &Path) -> io::Result<Self> {
+        Ok(Self(File::open(path)?.into()))
+    }
+
+    pub(super) fn of(root: File) -> Self {
+        Self(root.into())
+    }
+
+    /// Opens a path with `O_PATH`. `follow` decides whether a symlink in the last component is followed.
+    pub(super) fn find(&self, path: &Path, follow: bool) -> nix::Result<OwnedFd> {
+        links::open(&self.0, path, if follow { OFlag::O_PATH } else { OFlag::O_PATH | OFlag::O_NOFOLLOW })
+    }
+
+    /// The content of `/etc/passwd` or `/etc/group`, which an earlier step may have made huge, or a named pipe.
+    fn read_accounts(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let found = match self.find(path, true) {
+            Err(Errno::ENOENT) => return Ok(Vec::new()),
+            found => found?,
+        };
+        let metadata = fs::metadata(fd_path(&found))?;
+        if !metadata.is_file() || metadata.len() > MAX_ACCOUNTS_BYTES {
+            return Err(io::Error::other(format!("it is not a regular file of at most {MAX_ACCOUNTS_BYTES} bytes")));
+        }
+        fs::read(fd_path(&found))
+    }
+
+    /// Opens the directory, creating it and its parents if they are missing. For a dangling symlink, creates its
+    /// target.
+    pub(super) fn directory(&self, path: &Path, owner: Owner) -> io::Result<OwnedFd> {
+        match self.find(path, true) {
+            Ok(found) if is_dir(&found)? => return Ok(found),
+            Ok(_) => return Err(not_a_directory(path)),
+            Err(Errno::ENOENT) => {}
+            Err(errno) => return Err(errno.into()),
+        }
+        let mut dir = self.0.try_clone()?;
+        for name in links::resolve(&self.0, path, true)?.iter().skip(1) {
+            let is_new = match mkdirat(&dir, name, Mode::from_bits_truncate(0o755)) {
+                Ok(()) => true,
+                Err(Errno::EEXIST) => false,
+                Err(errno) => return Err(errno.into()),
+            };
+            dir = open_dir(&dir, name)?.into();
+            if is_new {
+                fchown(&dir, Some(Uid::from_raw(owner.uid)), Some(Gid::from_raw(owner.gid)))?;
+                fchmod(&dir, Mode::from_bits_truncate(0o755))?;
+            }
+        }
+        Ok(dir)
+    }
+
+    /// Returns the existing paths that match a pattern, sorted. A pattern without `*`, `?` and `[` is a literal path.
+    /// With `is_recursive`, `**` matches any number of directories.
+    pub(super) fn matching(&self, pattern: &str, is_recursive: bool) -> io::Result<Vec<PathBuf>> {
+        let mut found = vec![PathBuf::from("/")];
+        let mut parts = Path::new(pattern).components().peekable();
+        while let Some(part) = parts.next() {
+            let Component::Normal(part) = part else { continue };
+            let Some(wild) = part.to_str().filter(|part| part.contains(['*', '?', '['])) else {
+                found.iter_mut().for_each(|path| path.push(part));
+                continue;
+            };
+            // A final `**` needs no search, because directories are copied with their content.
+            if is_recursive && wild.starts_with("**") && (wild != "**" || parts.peek().is_some()) {
+                found = self.with_subdirectories(found)?;
+                if wild == "**" {
+                    continue;
+                }
+            }
+            let fits = Ignore::of(&[wild.to_owned()]).map_err(io::Error::other)?;
+            let mut next = Vec::new();
+            for dir in &found {
+                let Some(dir_fd) = self.existing_directory(dir)? else { continue };
+                let names = names(&dir_fd)?;
+                next.extend(
+                    names.iter().filter(|name| fits.excludes_path(&name.to_string_lossy())).map(|name| dir.join(name)),
+                );
+                if next.len() > MAX_MATCHES {
+                    return Err(io::Error::other(format!("{pattern} matches more than {MAX_MATCHES} names")));
+                }
+            }
+            found = next;
+        }
+        found.sort_unstable();
+        let mut there = Vec::new();
+        for path in found {
+            match self.find(&path, true) {
+                Ok(_) => there.push(path),
+                Err(Errno::ENOENT | Errno::ENOTDIR) => {}
+                Err(errno) => return Err(errno.into()),
+            }
+        }
+        Ok(there)
+    }
+
+    /// Returns these directories and all their subdirectories. Symlinks below them are not followed.
+    fn with_subdirectories(&self, mut pending: Vec<PathBuf>) -> io::Result<Vec<PathBuf>> {
+        let mut all = BTreeSet::new();
+        while let Some(dir) = pending.pop() {
+            let Some(dir_fd) = self.existing_directory(&dir)? else { continue };
+            if !all.insert(dir.clone()) {
+                continue;
+            }
+            for entry in fs::read_dir(fd_path(&dir_fd))? {
+                let entry = entry?;
+                pending.extend(entry.file_type()?.is_dir().then(|| dir.join(entry.file_name())));
+            }
+            if all.len() + pending.len() > MAX_MATCHES {
+                return Err(io::Error::other(format!("** matches more than {MAX_MATCHES} directories")));
+            }
+        }
+        Ok(all.into_iter().collect())
+    }
+
+    pub(super) fn existing_directory(&self, path: &Path) -> io::Result<Option<OwnedFd>> {
+        match self.find(path, true) {
+            Ok(found) => Ok(is_dir(&found)?.then_some(found)),
+            Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP) => Ok(None),
+            Err(errno) => Err(errno.into()),
+        }
+    }
+
+    /// Resolves `USER[:GROUP]`, given as numbers or as names from the tree's passwd and group files. Without a group, a
+    /// named user gets its primary group and a numeric user gets gid = uid.
+    pub(super) fn owner(&self, text: &str) -> Result<Owner, String> {
+        let (user, group) = text.split_once(':').map_or((text, None), |(user, group)| (user, Some(group)));
+        let of_file = |file: &str, name: &str| -> Result<(u32, Option<u32>), String> {
+            let content = self
+                .read_accounts(Path::new(file))
+                .map_err(|error| format!("cannot read the image's {file}: {error}"))?;
+            let content = String::from_utf8_lossy(&content);
+            let mut lines = content.lines().map(|line| line.split(':').collect::<Vec<_>>());
+            let found = lines.find(|fields| fields.first() == Some(&name));
+            let number = |at: usize| found.as_ref().and_then(|fields| fields.get(at)?.parse().ok());
+            number(2).map(|id| (id, number(3))).ok_or_else(|| format!("the image's {file} has no {name:?}"))
+        };
+        let numbered = |text: &str| text.parse::<u32>().ok();
+        let (uid, own) = match (user, numbered(user)) {
+            ("", _) => (0, None),
+            (_, Some(uid)) => (uid, None),
+            (name, None) => of_file("/etc/passwd", name)?,
+        };
+        let gid = match group {
+            None | Some("") => own.unwrap_or(uid),
+            Some(group) => match numbered(group) {
+                Some(gid) => gid,
+                None => of_file("/etc/group", group)?.0,
+            },
+        };
+        Ok(Owner { uid, gid })
+    }
+}
+
+/// Returns a `/proc/self/fd` path that reopens the file descriptor without resolving the original path again.
+pub(super) fn fd_path(fd: &impl AsRawFd) -> PathBuf {
+    PathBuf::from(format!("/proc/self/fd/{}", fd.as_raw_fd()))
+}
+
+pub(super) fn open_dir(parent: &OwnedFd, name: &OsStr) -> io::Result<File> {
+    Ok(roster_agent_image::safe_path::open_dir_at(parent, name)?)
+}
+
+pub(super) fn is_dir(fd: &OwnedFd) -> io::Result<bool> {
+    Ok(roster_agent_image::safe_path::is_dir(&fstat(fd)?))
+}
+
+/// Returns the entry names sorted, so that traversal order is deterministic.
+pub(super) fn names(dir: &impl AsRawFd) -> io::Result<Vec<OsString>> {
+    let mut names = fs::read_dir(fd_path(dir))?
+        .map(|entry| entry.map(|entry| entry.file_name()))
+        .collect::<io::Result<Vec<_>>>()?;
+    names.sort_unstable();
+    Ok(names)
+}
+
+fn not_a_directory(path: &Path) -> io::Error {
+    io::Error::new(io::ErrorKind::NotADirectory, format!("{} is not a directory", path.display()))
+}

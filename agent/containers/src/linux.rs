@@ -1,0 +1,428 @@
+//! The production runtime: implements the container operations with the image store, the network and [`containers`].
+//!
+//! A container needs only its unpacked layers from the image store and, in bridge mode, a namespace from the network.
+//! So each of the three can be used and tested without the others.
+
+pub mod bundle;
+pub mod containers;
+pub mod devices;
+pub mod disk;
+mod etc;
+mod failure;
+pub mod live;
+pub mod logs;
+mod ports;
+mod readiness;
+mod shim_binary;
+pub mod trash;
+mod volumes;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::{self, Read, Write},
+    net::Ipv4Addr,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use roster_agent_image::{Image, ImageError, ImageStore};
+use roster_agent_network::{Attachment, Network, NetworkEndpoint, NetworkError};
+use roster_model::{
+    assignment::{Assignment, VolumeIdentity},
+    cause::Cause,
+    fault::Squeeze,
+    id::{NodeId, TaskId, VolumeName},
+    report::NodeVolume,
+    spec::{NetworkMode, Protocol, TaskSpec},
+};
+use roster_proto::wire::live_work::Work;
+pub use roster_shim::throttle::OrderError;
+use roster_shim::{clock::BootTime, external_runtime::ExternalRuntime};
+use roster_util::error::Chain;
+use tokio::sync::Mutex;
+
+pub use self::{
+    containers::Seen,
+    volumes::{Source, VolumeError, Wanted as WantedVolume},
+};
+use self::{
+    containers::{
+        Containers, ContainersConfig, OpenError, RootImage,
+        create::{not_ready, severed},
+        kept::KeptRecord,
+    },
+    failure::{blocking, failed},
+    live::{LiveError, LiveInput, LiveOutput},
+    logs::LogSource,
+};
+use super::{Ended, Exposure, Observed, Phase, Prepared, Probed, Runtime, RuntimeError, Started};
+use crate::{cdi::Cdi, secrets::Files};
+
+/// How long to wait for secrets and configs, which arrive separately from the assignment set that names them.
+const SECRETS_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Debug)]
+pub struct LinuxConfig {
+    /// Writable layers, logs: `/var/lib/roster`.
+    pub data_dir: PathBuf,
+    /// Bundles and records, on tmpfs: `/run/roster`.
+    pub run_dir: PathBuf,
+    /// `roster`: containers' cgroups are `/roster/TASK` in each hierarchy.
+    pub cgroup_parent: String,
+    pub node: NodeId,
+    /// See [`shim_beside`].
+    pub shim: PathBuf,
+    /// External OCI runtimes that services may select, by name.
+    pub runtimes: BTreeMap<String, ExternalRuntime>,
+    /// The CDI devices that services may request by name.
+    pub cdi: Arc<Cdi>,
+    /// Default disk limit of a container in bytes; `None`: no limit.
+    pub disk: Option<u64>,
+    /// Maximum number of failed containers kept for inspection; 0: none.
+    pub keep_failed: usize,
+}
+
+/// Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct LinuxRuntime {
+    containers: Arc<Containers>,
+    images: Arc<ImageStore>,
+    network: Arc<Network>,
+    /// Published ports that this host does not forward, because something else on it uses them.
+    withheld: Arc<Mutex<BTreeSet<(u16, Protocol)>>>,
+}
+
+/// The path of `roster-shim`, which is installed next to the running executable.
+pub fn shim_beside() -> io::Result<PathBuf> {
+    let own = std::env::current_exe()?;
+    Ok(own.parent().unwrap_or(Path::new("/")).join("roster-shim"))
+}
+
+impl LinuxRuntime {
+    /// Adopts the containers of an earlier agent with the same configuration. Blocks on disk I/O.
+    pub fn open(config: LinuxConfig, images: Arc<ImageStore>, network: Arc<Network>) -> Result<Self, OpenError> {
+        let LinuxConfig { data_dir, run_dir, cgroup_parent, node, shim, runtimes, cdi, disk, keep_failed } = config;
+        let config =
+            ContainersConfig { data_dir, run_dir, cgroup_parent, node, shim, runtimes, cdi, disk, keep_failed };
+        let containers = Containers::open(config)?;
+        Ok(Self { containers: Arc::new(containers), images, network, withheld: Arc::default() })
+    }
+
+    /// The task's log, which outlives its container. `name` labels its lines (`web.2`).
+    pub fn log_source(&self, task: &TaskId, name: String) -> LogSource {
+        LogSource { dir: self.containers.log_dir(task), task: task.clone(), name }
+    }
+
+    /// The store of secrets and configs for its containers.
+    pub fn files(&self) -> Arc<Files> {
+        self.containers.files.clone()
+    }
+
+    /// The CDI devices available to its containers.
+    pub fn cdi(&self) -> Arc<Cdi> {
+        self.containers.config.cdi.clone()
+    }
+
+    /// The init process, cgroup and disk of a container, if it is running.
+    pub fn see(&self, task: &TaskId) -> Result<Option<Seen>, RuntimeError> {
+        self.containers.see(task)
+    }
+
+    /// See [`Network::count_requests`].
+    pub async fn count_requests(&self, tasks: &BTreeSet<TaskId>) -> Result<BTreeMap<TaskId, u64>, NetworkError> {
+        self.network.count_requests(tasks).await
+    }
+
+    /// The metadata of a failed container, if it is kept for inspection.
+    pub fn kept(&self, task: &TaskId) -> io::Result<Option<KeptRecord>> {
+        self.containers.kept_record(task)
+    }
+
+    /// The layers of a container's root file system, the writable one first.
+    pub fn layers(&self, task: &TaskId) -> Result<Vec<PathBuf>, RuntimeError> {
+        self.containers.layers(task)
+    }
+
+    /// Whether the container's cgroup is frozen.
+    pub fn is_frozen(&self, task: &TaskId) -> bool {
+        self.containers.is_frozen(task)
+    }
+
+    /// The external runtime that created the container, if any.
+    pub fn foreign(&self, task: &TaskId) -> Result<Option<String>, RuntimeError> {
+        self.containers.external_runtime_of(task)
+    }
+
+    /// Signals the container's init process. Returns false if it has exited.
+    pub async fn signal(&self, task: &TaskId, signal: i32) -> Result<bool, RuntimeError> {
+        let (containers, task) = (self.containers.clone(), task.clone());
+        blocking(move || containers.signal(&task, signal)).await
+    }
+
+    /// Throttles or freezes the container for `lasts`. The fault expires even if this agent exits.
+    pub async fn squeeze(&self, task: &TaskId, fault: &str, how: Squeeze, lasts: Duration) -> Result<(), OrderError> {
+        let (containers, task, fault) = (self.containers.clone(), task.clone(), fault.to_owned());
+        aside(move || containers.squeeze(&task, &fault, how, lasts)).await
+    }
+
+    /// Removes the fault. Does nothing if there is no such fault.
+    pub async fn end_squeeze(&self, fault: &str) -> Result<(), OrderError> {
+        let (containers, fault) = (self.containers.clone(), fault.to_owned());
+        aside(move || containers.end_squeeze(&fault)).await
+    }
+
+    /// The ids of the throttle and freeze faults currently applied to containers.
+    pub async fn squeezed(&self) -> Result<Vec<String>, OrderError> {
+        let containers = self.containers.clone();
+        aside(move || Ok(containers.squeezed().into_iter().map(|(_, squeezed)| squeezed.id).collect())).await
+    }
+
+    /// Runs an exec, attach or copy session in a container until it finishes.
+    pub async fn live(&self, task: &TaskId, work: Work, input: LiveInput, output: LiveOutput) -> Result<(), LiveError> {
+        match work {
+            Work::Program(program) => self.containers.run_program(task, &program, input, output).await,
+            Work::Attach(wanted) => {
+                let bundle = self.containers.running_bundle(task)?;
+                self.containers.refuse_frozen(task)?;
+                live::attach(self.containers.clone(), task, &bundle.0, wanted, input, output).await
+            }
+            Work::CopyOut(wanted) => live::copy_out(self.containers.root(task)?, wanted, output).await,
+            Work::CopyIn(_) if self.containers.is_kept(task) => Err(LiveError::OnlyKept(task.to_string())),
+            Work::CopyIn(wanted) => live::copy_in(self.containers.root(task)?, wanted, input, output).await,
+        }
+    }
+
+    /// Lists the named volumes on this node, or all if `names` is empty. `measure` adds their sizes.
+    pub async fn volumes(&self, names: Vec<VolumeName>, measure: bool) -> Result<Vec<NodeVolume>, VolumeError> {
+        let containers = self.containers.clone();
+        volumes::blocking(move || containers.volumes().list(&names, measure)).await
+    }
+
+    /// Removes a volume and its files. Does nothing if it does not exist.
+    pub async fn remove_volume(&self, name: VolumeName) -> Result<(), VolumeError> {
+        let containers = self.containers.clone();
+        volumes::blocking(move || containers.remove_volume(&name)).await
+    }
+
+    /// Marks the volume if it has no mark, and renames abandoned data of the same name.
+    pub async fn identify_volume(&self, name: VolumeName, identity: VolumeIdentity) -> Result<(), VolumeError> {
+        let containers = self.containers.clone();
+        volumes::blocking(move || containers.volumes().identify(&name, identity)).await
+    }
+
+    /// Inspects the source of a bind mount. Blocks for as long as its file server is unresponsive.
+    pub fn inspect_source(&self, source: &Path) -> Option<Source> {
+        self.containers.volumes().inspect(source)
+    }
+
+    /// Writes a volume's files as a tar archive.
+    pub async fn export_volume(
+        &self,
+        volume: &WantedVolume,
+        to: impl Write + Send + 'static,
+    ) -> Result<(), VolumeError> {
+        self.containers.volumes().export(volume, to).await
+    }
+
+    /// Adds the files of a tar archive, and replaces those of the same names.
+    pub async fn import_volume(
+        &self,
+        volume: &WantedVolume,
+        from: impl Read + Send + 'static,
+    ) -> Result<(), VolumeError> {
+        self.containers.volumes().import(volume, from).await
+    }
+
+    async fn image(&self, spec: &TaskSpec) -> Result<Image, RuntimeError> {
+        self.images.ensure(&spec.image).await.map_err(|error| no_image(&spec.image, &error))
+    }
+
+    /// Detaches the network after the processes are gone, because a namespace exists as long as a process is in it.
+    async fn detach_after<T>(&self, task: &TaskId, ended: Result<T, RuntimeError>) -> Result<T, RuntimeError> {
+        let detached = self.network.detach(task).await.map_err(|error| no_network("remove its network", &error));
+        match (ended, detached) {
+            (Err(ended), Err(detached)) => {
+                Err(failed(format!("remove task {task}"), format_args!("{ended}; {detached}")))
+            }
+            (ended, detached) => ended.and_then(|ended| detached.map(|()| ended)),
+        }
+    }
+
+    /// Sets up stack DNS for a host-network task, and returns the DNS server's address. A failure is only logged,
+    /// because the task can run without it.
+    async fn welcome(&self, assignment: &Assignment, legs: &[NetworkEndpoint]) -> Option<Ipv4Addr> {
+        let (task, leg) = (&assignment.task, legs.first()?);
+        if let Err(error) = self.network.welcome(task, assignment.service.stack.as_str(), leg).await {
+            tracing::warn!(%task, "it will not be able to resolve the service names of its stack: {}", Chain(&error));
+            return None;
+        }
+        Some(leg.address)
+    }
+
+    async fn attach(
+        &self,
+        assignment: &Assignment,
+        legs: &[NetworkEndpoint],
+    ) -> Result<Option<Attachment>, RuntimeError> {
+        let (task, spec) = (&assignment.task, &assignment.spec);
+        let attached = match spec.network {
+            NetworkMode::Host | NetworkMode::None | NetworkMode::Service(_) => return Ok(None),
+            NetworkMode::Bridge if assignment.addresses.is_empty() => self.network.attach(task).await,
+            NetworkMode::Bridge if legs.len() < assignment.addresses.len() => {
+                Err(NetworkError::UnknownNetwork { task: task.clone() })
+            }
+            NetworkMode::Bridge => self.network.join(task, assignment.service.stack.as_str(), legs, &spec.names).await,
+        };
+        attached.map(Some).map_err(|error| no_network("connect it to the network", &error))
+    }
+}
+
+impl Runtime for LinuxRuntime {
+    async fn list(&self) -> Result<Vec<Observed>, RuntimeError> {
+        let containers = self.containers.clone();
+        let mut all = blocking(move || containers.list()).await?;
+        let attached = self.network.attached().await.map_err(|error| no_network("list networks", &error))?;
+        let known: BTreeSet<TaskId> = all.iter().map(|observed| observed.task.clone()).collect();
+        // Skip the networks of build steps, which the builder removes itself.
+        let alone = attached.into_iter().filter(|task| !known.contains(task) && !super::build_steps::is_step(task));
+        all.extend(alone.map(|task| Observed { task, phase: Phase::Broken, frozen: false }));
+        Ok(all)
+    }
+
+    async fn prepare(&self, spec: &TaskSpec) -> Result<Prepared, RuntimeError> {
+        let prepared = Prepared { healthcheck: self.image(spec).await?.healthcheck };
+        let files = &self.containers.files;
+        // Files that arrive after the timeout are found on the next retry.
+        _ = tokio::time::timeout(SECRETS_TIMEOUT, files.arrived(&spec.files)).await;
+        files.ready(&spec.files).map_err(not_ready)?;
+        Ok(prepared)
+    }
+
+    async fn start(&self, assignment: &Assignment, legs: &[NetworkEndpoint]) -> Result<Started, RuntimeError> {
+        let image = self.image(&assignment.spec).await?;
+        self.ports_are_free(assignment).await?;
+        let attachment = self.attach(assignment, legs).await?;
+        let servers = self.network.resolv_conf().map_err(|error| no_network("find DNS servers", &error))?;
+        let resolv_conf =
+            servers.text(&assignment.spec.names, (!legs.is_empty()).then_some(roster_agent_network::dns::ADDRESS));
+        let addresses: Vec<Ipv4Addr> = match (&attachment, legs) {
+            (Some(attachment), []) => vec![attachment.address],
+            _ => legs.iter().map(|leg| leg.address).collect(),
+        };
+        let partner = self.containers.generated_files(assignment)?;
+        let network = match (&attachment, &assignment.spec.network) {
+            (Some(attachment), _) => bundle::Network::Path {
+                netns: &attachment.netns,
+                addresses: &addresses,
+                host: attachment.host,
+                resolv_conf: &resolv_conf,
+            },
+            (None, NetworkMode::Host) => bundle::Network::Host { name_server: self.welcome(assignment, legs).await },
+            (None, NetworkMode::None | NetworkMode::Bridge) => bundle::Network::None,
+            (None, NetworkMode::Service(_)) => {
+                let (files, hostname) = partner.as_ref().ok_or_else(severed)?;
+                bundle::Network::Shared { hostname, files }
+            }
+        };
+        let image = RootImage { config: &image.config, layers: &image.layers };
+        self.containers.start(assignment, image, network).await
+    }
+
+    async fn begun(&self, task: &TaskId) {
+        self.containers.begun(task).await;
+    }
+
+    async fn ended(&self, task: &TaskId) -> Result<Ended, RuntimeError> {
+        self.containers.ended(task).await
+    }
+
+    async fn freeze(&self, task: &TaskId) -> Result<(), RuntimeError> {
+        let (containers, task) = (self.containers.clone(), task.clone());
+        blocking(move || containers.freeze(&task)).await
+    }
+
+    async fn thaw(&self, task: &TaskId) -> Result<(), RuntimeError> {
+        self.containers.thaw(task)
+    }
+
+    async fn stop(&self, task: &TaskId) -> Result<(), RuntimeError> {
+        self.containers.stop(task).await
+    }
+
+    async fn kill(&self, task: &TaskId) -> Result<(), RuntimeError> {
+        self.containers.kill(task).await
+    }
+
+    async fn probe(&self, task: &TaskId, command: &[String], timeout: Duration) -> Result<Probed, RuntimeError> {
+        self.containers.probe(task, command, timeout).await
+    }
+
+    async fn keep(&self, task: &TaskId) -> Result<bool, RuntimeError> {
+        let kept = self.containers.keep(task).await;
+        self.detach_after(task, kept).await
+    }
+
+    async fn remove(&self, task: &TaskId) -> Result<(), RuntimeError> {
+        let removed = self.containers.remove(task).await;
+        self.detach_after(task, removed).await
+    }
+
+    fn extend_lease(&self, until: BootTime) -> Result<(), RuntimeError> {
+        self.containers.extend_lease(until)
+    }
+
+    /// Updates the networks first, so that published ports have routes to their backends. A failure of one step does
+    /// not skip the other.
+    async fn publish(&self, exposure: &Exposure) -> Result<(), RuntimeError> {
+        let arranged = self.network.arrange(&exposure.directory).await;
+        let published = self.network.publish(&self.forwardable_ports(exposure).await).await;
+        published.map_err(|error| no_network("publish ports", &error))?;
+        arranged.map_err(|error| no_network("bring the networks up to date", &error))
+    }
+}
+
+/// Runs `work` on a blocking thread.
+async fn aside<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, OrderError> + Send + 'static,
+) -> Result<T, OrderError> {
+    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+}
+
+fn no_image(image: &str, error: &ImageError) -> RuntimeError {
+    let mut reason = error.describe();
+    match error {
+        // Another node may have the image but have failed to send it.
+        ImageError::Registry { .. } => {
+            reason = format!("no other node has sent it (`rctl image load FILE` loads it), and {reason}");
+        }
+        ImageError::Nowhere { .. } => reason.push_str("; `rctl image load FILE` loads it"),
+        _ => {}
+    }
+    let cause = Cause::ImageUnavailable { image: image.to_owned(), reason };
+    RuntimeError { cause, transient: error.is_transient() }
+}
+
+fn no_network(step: &str, error: &NetworkError) -> RuntimeError {
+    failed(step.to_owned(), Chain(error).to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unavailable_image_error_suggests_image_load() {
+        let error = ImageError::Registry {
+            registry: "r.example".into(),
+            what: "no such image".into(),
+            transient: false,
+            busy_for: None,
+        };
+        assert_eq!(
+            no_image("shop:1", &error).cause.to_string(),
+            "cannot get image shop:1: no other node has sent it (`rctl image load FILE` loads it), and registry \
+             r.example: no such image"
+        );
+    }
+}

@@ -1,0 +1,216 @@
+//! Creates and starts a container from an assignment and an unpacked image.
+
+use std::{fs, io, os::unix::fs::PermissionsExt, path::PathBuf, sync::Arc};
+
+use roster_model::{
+    assignment::Assignment,
+    cause::Cause,
+    spec::{IpcMode, NetworkMode, PidMode},
+    task::StopReason,
+};
+use roster_shim::{Call, LeaseTerms, Partner, external_runtime::ExternalRuntime, lease::LeaseFile, report::cause};
+
+use super::{Containers, RootImage, stop_signal};
+use crate::{
+    Phase, RuntimeError, Started,
+    linux::{
+        bundle::{self, Contents, Network, Platform},
+        devices::HostDevices,
+        disk::private_dir,
+        etc,
+        failure::{blocking, failed},
+        volumes::{Ready, with_declared, without_absent_sockets},
+    },
+    secrets::FilesError,
+};
+
+impl Containers {
+    /// Creates and starts the container. Leftovers of an earlier attempt are removed first; a running container is left
+    /// alone.
+    pub async fn start(
+        self: &Arc<Self>,
+        assignment: &Assignment,
+        image: RootImage<'_>,
+        network: Network<'_>,
+    ) -> Result<Started, RuntimeError> {
+        let assignment = &*without_absent_sockets(assignment);
+        let assignment = &*with_declared(assignment, image.config);
+        let lock = self.lock(&assignment.task);
+        let _guard = lock.lock().await;
+        // Temporary volume mounts must stay until the container has its own. Mount before taking a permit, so that an
+        // unresponsive file server does not delay other starts.
+        let volumes = self.volumes.ready(assignment, self.layers_of(&image)).await?;
+        let _permit = self.starts.acquire().await.expect("the semaphore is never closed");
+        let kept = self.files.ready(&assignment.spec.files).map_err(not_ready)?;
+        let spec = self.spec(assignment, image, &network, &volumes, &kept)?;
+        let files = etc::Files::of_host(assignment, &network).map_err(|error| failed("read /etc".to_owned(), error))?;
+        let (this, assignment, address) = (self.clone(), assignment.clone(), network.address());
+        let started = blocking(move || {
+            if let Phase::Running(started) = this.phase(&assignment.task)? {
+                return Ok(started);
+            }
+            if this.has_traces(&assignment.task) {
+                this.tear_down(&assignment.task)?;
+            }
+            let result = this.make(&assignment, &spec, &files, address);
+            if result.is_err() {
+                // Report the original error. Whatever cleanup fails to remove is listed as broken and removed later.
+                let _ = this.tear_down(&assignment.task);
+            }
+            result
+        });
+        let started = started.await;
+        drop(volumes);
+        started
+    }
+
+    /// The image's layers and the base layer, topmost first.
+    fn layers_of(&self, image: &RootImage<'_>) -> Vec<PathBuf> {
+        image.layers.iter().rev().chain([&self.base]).cloned().collect()
+    }
+
+    fn spec(
+        &self,
+        assignment: &Assignment,
+        image: RootImage<'_>,
+        network: &Network<'_>,
+        volumes: &Ready,
+        kept: &[(PathBuf, PathBuf)],
+    ) -> Result<oci_spec::runtime::Spec, RuntimeError> {
+        let dir = self.layer_dir(&assignment.task);
+        let impossible = |error| RuntimeError { cause: cause(error), transient: false };
+        let cdi = self.config.cdi.look().edits(&assignment.spec.rights.cdi).map_err(impossible)?;
+        let devices = HostDevices::of(&assignment.spec, &cdi.device_nodes).map_err(impossible)?;
+        let spec = bundle::spec(&Contents {
+            assignment,
+            node: &self.config.node,
+            image: image.config,
+            lower: self.layers_of(&image),
+            upper: dir.join("upper"),
+            work: dir.join("work"),
+            files: &dir,
+            network: *network,
+            cgroup: self.group(&assignment.task),
+            cgroup2: self.hierarchies.is_v2(),
+            platform: Platform::of_host(),
+            devices: &devices,
+            cdi: &cdi,
+            volumes: &volumes.sources,
+            kept,
+        });
+        let spec = spec.map_err(impossible)?;
+        stop_signal(&spec)?;
+        Ok(spec)
+    }
+
+    fn make(
+        &self,
+        assignment: &Assignment,
+        spec: &oci_spec::runtime::Spec,
+        files: &etc::Files,
+        address: Option<std::net::Ipv4Addr>,
+    ) -> Result<Started, RuntimeError> {
+        let task = &assignment.task;
+        let (bundle, dir) = (self.bundle(task), self.layer_dir(task));
+        let foreign = self.foreign(assignment)?;
+        private_dir(&dir).map_err(|error| failed(format!("create the directory {}", dir.display()), error))?;
+        if let Some(size) = assignment.spec.resources.limits.disk.or(self.config.disk) {
+            self.disks.make(task, size, &dir)?;
+        }
+        let made = || -> io::Result<()> {
+            // The upper directory's mode becomes that of `/` in the container.
+            fs::create_dir(dir.join("upper"))?;
+            fs::set_permissions(dir.join("upper"), fs::Permissions::from_mode(etc::ENTERABLE))?;
+            fs::create_dir(dir.join("work"))?;
+            private_dir(&bundle.rootfs())?;
+            files.write(&dir)?;
+            fs::write(bundle.config(), serde_json::to_vec(spec)?)?;
+            if assignment.spec.attended {
+                fs::write(bundle.held(), [])?;
+            }
+            foreign.map_or(Ok(()), |runtime| bundle.write_foreign(runtime))
+        };
+        made().map_err(|error| failed("write the bundle".to_owned(), error))?;
+        let resources = spec.linux().as_ref().and_then(|linux| linux.resources().clone()).unwrap_or_default();
+        let cgroup = self.hierarchies.create(&self.group(task), &resources, true).map_err(|error| {
+            let what = format!("limiting {}", assignment.name());
+            RuntimeError { cause: Cause::Impossible { what, reason: error.to_string() }, transient: false }
+        })?;
+        let lease = match assignment.spec.is_leased() {
+            true => Some(LeaseTerms {
+                file: LeaseFile::within(&self.config.run_dir),
+                signal: stop_signal(spec)?,
+                grace: assignment.spec.stop_grace_period,
+            }),
+            false => None,
+        };
+        let (logs, foreign) = (self.log_dir(task), foreign.is_some());
+        let (stdin, host_pid) = (assignment.spec.stdin_open, assignment.spec.rights.pid == PidMode::Host);
+        let partner = self.partner(assignment)?;
+        let attended = assignment.spec.attended;
+        let (bundle, cgroup) = (bundle.0, cgroup.0);
+        let call = Call::Run { bundle, logs, cgroup, address, stdin, host_pid, partner, foreign, attended, lease };
+        let begun = self.shim.run(&call).map(Started::from);
+        match partner {
+            Some(partner) if begun.is_err() && partner.is_gone() => Err(severed()),
+            _ => begun,
+        }
+    }
+
+    /// For a container that shares another's network: the directory of the other's generated files, and its host name.
+    pub fn generated_files(&self, assignment: &Assignment) -> Result<Option<(PathBuf, String)>, RuntimeError> {
+        let NetworkMode::Service(_) = assignment.spec.network else { return Ok(None) };
+        let dir = self.layer_dir(assignment.shares_with.as_ref().ok_or_else(severed)?);
+        match fs::read_to_string(dir.join("hostname")) {
+            Ok(hostname) => Ok(Some((dir, hostname.trim_end().to_owned()))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(severed()),
+            Err(error) => Err(failed("read the other container's host name".to_owned(), error)),
+        }
+    }
+
+    /// The container whose namespaces this one shares. It must be running.
+    fn partner(&self, assignment: &Assignment) -> Result<Option<Partner>, RuntimeError> {
+        let rights = &assignment.spec.rights;
+        let (ipc, pid) = (matches!(rights.ipc, IpcMode::Service(_)), matches!(rights.pid, PidMode::Service(_)));
+        let network = matches!(assignment.spec.network, NetworkMode::Service(_));
+        if !ipc && !pid && !network {
+            return Ok(None);
+        }
+        let Some(task) = &assignment.shares_with else { return Err(severed()) };
+        if let Some(runtime) = self.external_runtime_of(task)? {
+            let reason =
+                format!("that container was created by the runtime {runtime}, so its namespaces are not accessible");
+            let cause = Cause::Impossible { what: "sharing the namespaces of another container".to_owned(), reason };
+            return Err(RuntimeError { cause, transient: false });
+        }
+        let seen = self.see(task)?.ok_or_else(severed)?;
+        Ok(Some(Partner { init: seen.init, ipc, pid, network }))
+    }
+
+    /// The external runtime that the spec selects, if any.
+    fn foreign(&self, assignment: &Assignment) -> Result<Option<&ExternalRuntime>, RuntimeError> {
+        let Some(name) = &assignment.spec.runtime else { return Ok(None) };
+        let known = self.config.runtimes.get(name).map(Some);
+        known.ok_or_else(|| {
+            let names: Vec<&str> = self.config.runtimes.keys().map(String::as_str).collect();
+            let knows = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+            let reason = format!(
+                "this node's agent does not know that runtime (it knows: {knows}): start it with --runtime \
+                 {name}=PROGRAM, or remove `runtime`"
+            );
+            let cause = Cause::Impossible { what: format!("running it with the runtime {name}"), reason };
+            RuntimeError { cause, transient: false }
+        })
+    }
+}
+
+/// The error for a missing secret or config. It is transient, because they arrive on the same session as the assignment
+/// set.
+pub(in crate::linux) fn not_ready(error: FilesError) -> RuntimeError {
+    failed("prepare its secrets and configs".to_owned(), error)
+}
+
+/// The error for shared namespaces that no longer exist. It does not count as a failure of this container.
+pub(in crate::linux) fn severed() -> RuntimeError {
+    RuntimeError { cause: Cause::Stopped { reason: StopReason::Severed }, transient: false }
+}

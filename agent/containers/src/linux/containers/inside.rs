@@ -1,0 +1,114 @@
+//! Running additional processes in a container, and accessing its files.
+
+use std::{fs, path::PathBuf, sync::Arc, time::Duration};
+
+use roster_archive::Root;
+use roster_model::id::TaskId;
+use roster_proto::wire;
+use roster_runtime::{cgroup::CgroupDirs, sys};
+use roster_shim::{Call, record::BundleDir, report::cause};
+
+use super::{Containers, kept, unknown};
+use crate::{
+    Phase, Probed, RuntimeError,
+    linux::{
+        failure::{blocking, failed},
+        live::{self, LiveError, LiveInput, LiveOutput},
+    },
+};
+
+impl Containers {
+    pub async fn probe(&self, task: &TaskId, command: &[String], timeout: Duration) -> Result<Probed, RuntimeError> {
+        if self.is_frozen_by_fault(task) {
+            // A frozen container cannot run the probe, so behave like a timeout.
+            tokio::time::sleep(timeout).await;
+            return Ok(Probed { code: None, output: String::new() });
+        }
+        let call = Call::Exec {
+            bundle: self.bundle(task).0,
+            cgroup: self.cgroup(task)?.0,
+            timeout,
+            command: command.iter().map(Into::into).collect(),
+        };
+        self.shim.exec(&call, timeout).await
+    }
+
+    pub(in crate::linux) fn external_runtime_of(&self, task: &TaskId) -> Result<Option<String>, RuntimeError> {
+        let bundle = self.bundle(task);
+        let foreign = bundle.foreign().map_err(|error| failed(format!("read {}", bundle.0.display()), error))?;
+        Ok(foreign.map(|runtime| runtime.to_string()))
+    }
+
+    /// The container's layers, topmost first, from its `config.json`.
+    pub fn layers(&self, task: &TaskId) -> Result<Vec<PathBuf>, RuntimeError> {
+        let bundle = self.kept_bundle(task).unwrap_or_else(|| self.bundle(task));
+        if !bundle.config().exists() {
+            return Err(unknown(task));
+        }
+        let spec = bundle.spec().map_err(|error| RuntimeError { cause: cause(error), transient: true })?;
+        Ok(kept::layers_of(&spec))
+    }
+
+    pub(in crate::linux) fn running_bundle(&self, task: &TaskId) -> Result<BundleDir, LiveError> {
+        match self.phase(task) {
+            Ok(Phase::Running(_)) => Ok(self.bundle(task)),
+            _ => Err(LiveError::NotRunning(task.to_string())),
+        }
+    }
+
+    /// Opens the container's root directory, including its mounts.
+    pub(in crate::linux) fn root(&self, task: &TaskId) -> Result<Root, LiveError> {
+        if let Some(kept) = self.kept_bundle(task) {
+            return self.kept_root(&kept);
+        }
+        let not_running = || LiveError::NotRunning(task.to_string());
+        let cannot = |source| LiveError::Io { doing: "open the container's root", source };
+        let bundle = self.bundle(task);
+        let running = bundle.running().map_err(cannot)?.ok_or_else(not_running)?;
+        is_ours(&bundle)?;
+        let init = running.init.pidfd().map_err(cannot)?.ok_or_else(not_running)?;
+        let root = fs::File::open(format!("/proc/{}/root", running.init.pid)).map_err(cannot)?;
+        // If init is still running, the pid was not reused and this is its root.
+        match sys::wait_readable(&init, Duration::ZERO).map_err(cannot)? {
+            true => Err(not_running()),
+            false => Ok(Root::whole(root)),
+        }
+    }
+
+    /// Runs an additional program in the container, until it exits or its caller detaches.
+    pub(in crate::linux) async fn run_program(
+        self: &Arc<Self>,
+        task: &TaskId,
+        program: &wire::Program,
+        input: LiveInput,
+        output: LiveOutput,
+    ) -> Result<(), LiveError> {
+        if self.kept_bundle(task).is_some() {
+            return self.run_in_kept(task, program, input, output).await;
+        }
+        let running = self.running_bundle(task);
+        is_ours(&running.map_err(|error| if program.tools { LiveError::NotKept(task.to_string()) } else { error })?)?;
+        self.refuse_frozen(task)?;
+        let cgroup = self.cgroup(task)?;
+        let group = format!("live-{:016x}", rand::random::<u64>());
+        let own = CgroupDirs(vec![cgroup.0[0].join(&group)]);
+        let shim = self.shim.live(&Call::Live { bundle: self.bundle(task).0, cgroup: cgroup.0, group })?;
+        let result = live::run(shim, &live::order(program), true, input, output).await;
+        if let Err(LiveError::ShimDied) = result {
+            // Remove the program's cgroup, which the shim would normally do.
+            blocking(move || own.remove().map_err(|error| failed("clear the program's cgroup".to_owned(), error)))
+                .await?;
+        }
+        result
+    }
+}
+
+/// Fails for a container of an external runtime. Only that runtime can enter it, because its init process may be a
+/// whole VM kernel.
+fn is_ours(bundle: &BundleDir) -> Result<(), LiveError> {
+    let foreign = bundle.foreign();
+    match foreign.map_err(|source| LiveError::Io { doing: "read which runtime created the container", source })? {
+        Some(runtime) => Err(LiveError::Foreign(runtime.to_string())),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,74 @@
+//! Detects conflicts between published ports and other users of those ports on this host.
+
+use std::collections::BTreeSet;
+
+use roster_agent_network::Publication;
+use roster_model::{assignment::Assignment, cause::Cause, spec::Protocol};
+use tracing::warn;
+
+use super::{LinuxRuntime, failed, no_network};
+use crate::{Exposure, RuntimeError};
+
+impl LinuxRuntime {
+    /// Fails if a port to publish is in use. Publishing it would silently take the traffic from a host process that
+    /// listens on it, and if two programs publish it with NAT rules, one gets no traffic.
+    pub(super) async fn ports_are_free(&self, assignment: &Assignment) -> Result<(), RuntimeError> {
+        for port in &assignment.ports {
+            let protocol = match port.protocol {
+                Protocol::Tcp => "tcp",
+                Protocol::Udp => "udp",
+            };
+            let listens = roster_agent_network::listening(port.published, port.protocol);
+            let publisher = self.network.publisher(port.published, port.protocol, port.host_ip).await;
+            let owner = match publisher.map_err(|error| no_network("read the host's NAT rules", &error))? {
+                Some(publisher) => format!("{publisher} already publishes it: stop that"),
+                None if listens.map_err(|error| failed("list the host's ports".to_owned(), error))? => {
+                    let listener = roster_agent_network::listener(port.published, port.protocol).ok().flatten();
+                    let listener = listener.unwrap_or_else(|| "a process".to_owned());
+                    format!("{listener} of this host listens on it: stop that one")
+                }
+                None => continue,
+            };
+            let cause = Cause::Impossible {
+                what: format!("publishing port {}/{protocol}", port.published),
+                reason: format!("{owner}, or publish another port"),
+            };
+            // Transient, because a UDP port may be a client's ephemeral port.
+            return Err(RuntimeError { cause, transient: true });
+        }
+        Ok(())
+    }
+
+    /// Returns the ports to forward. A port whose backends are all on other hosts is left out if something on this host
+    /// uses it, so that, for example, port 22 still reaches this host's own server whatever the cluster publishes.
+    pub(super) async fn forwardable_ports(&self, exposure: &Exposure) -> Vec<Publication> {
+        let ways = &exposure.directory.beyond.ways;
+        let is_beyond = |port: &Publication| port.backends.iter().all(|(address, _)| ways.contains_key(address));
+        if !exposure.ports.iter().any(is_beyond) {
+            return exposure.ports.clone();
+        }
+        // Ignore errors here. They are reported where they matter, at the next container start.
+        let listening = |protocol| roster_agent_network::listening_ports(protocol).unwrap_or_default();
+        let (tcp, udp) = (listening(Protocol::Tcp), listening(Protocol::Udp));
+        let mut withheld = BTreeSet::new();
+        let mut ports = Vec::with_capacity(exposure.ports.len());
+        for port in &exposure.ports {
+            let sockets = if port.protocol == Protocol::Tcp { &tcp } else { &udp };
+            match is_beyond(port) && (sockets.contains(&port.port) || self.has_publisher(port).await) {
+                true => _ = withheld.insert((port.port, port.protocol)),
+                false => ports.push(port.clone()),
+            }
+        }
+        let mut known = self.withheld.lock().await;
+        for (port, _) in withheld.difference(&known) {
+            warn!("port {port}, which the cluster publishes, is not forwarded on this host: it is already in use");
+        }
+        *known = withheld;
+        ports
+    }
+
+    async fn has_publisher(&self, port: &Publication) -> bool {
+        let publisher = self.network.publisher(port.port, port.protocol, port.host_ip).await;
+        publisher.is_ok_and(|publisher| publisher.is_some())
+    }
+}

@@ -1,0 +1,323 @@
+//! Volumes: directories on this node that outlive containers, and other file systems on which containers store data.
+//!
+//! ```text
+//! DATA/volumes/NAME/data     its files
+//! DATA/volumes/NAME/mark     its identity: see [`mark`]
+//! DATA/volumes/NAME/...      staging for the copy of the image's files: see [`fill`]
+//! RUN/volumes/N              temporary mounts, while a container is created or a volume's files are read
+//! ```
+//!
+//! Another file system (NFS, CIFS, a host directory, ...) is mounted with mount(8) only while a container is being
+//! created. The container then has its own mount, so nothing is left on the host when the last one exits. The exception
+//! is tmpfs, which would lose its files: it stays mounted on `data` until the volume is removed or the host reboots.
+
+mod archive;
+mod declared;
+mod fill;
+mod kept;
+mod mark;
+mod mounting;
+mod sources;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    ffi::OsStr,
+    fs::{self, File},
+    io::{self, Read, Write},
+    os::fd::{AsRawFd, OwnedFd},
+    path::{Path, PathBuf},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use nix::{
+    errno::Errno,
+    fcntl::{OFlag, OpenHow, ResolveFlag, openat2},
+    mount::{MsFlags, mount},
+    sys::stat::fstat,
+};
+use roster_archive::TreeError;
+use roster_model::{
+    assignment::{Assignment, VolumeIdentity},
+    cause::Cause,
+    id::{NodeId, VolumeName},
+    spec::{FileSystem, Mount},
+};
+
+pub use self::sources::Source;
+pub(super) use self::{declared::with_declared, sources::without_absent_sockets};
+use super::disk::{self, private_dir};
+use crate::RuntimeError;
+
+/// The file system type, in mount(8) and Compose, whose files exist only while it is mounted.
+const TMPFS: &str = "tmpfs";
+
+#[derive(Debug, thiserror::Error)]
+pub enum VolumeError {
+    /// A permanent error, until the user intervenes.
+    #[error("{what} is impossible here: {reason}")]
+    Impossible { what: String, reason: String },
+    #[error("the data of volume {volume} is missing: {found}")]
+    Missing { volume: VolumeName, found: String },
+    #[error("cannot {step}: {source}")]
+    Failed { step: String, source: io::Error },
+    #[error(transparent)]
+    Tree(#[from] TreeError),
+}
+
+impl From<VolumeError> for RuntimeError {
+    fn from(error: VolumeError) -> Self {
+        match error {
+            VolumeError::Impossible { what, reason } => {
+                RuntimeError { cause: Cause::Impossible { what, reason }, transient: false }
+            }
+            VolumeError::Missing { volume, found } => {
+                RuntimeError { cause: Cause::VolumeMissing { volume, found }, transient: true }
+            }
+            VolumeError::Failed { step, source } => super::failure::failed(step, source),
+            VolumeError::Tree(error) => super::failure::failed("copy a volume's files".to_owned(), error),
+        }
+    }
+}
+
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, VolumeError> + Send + 'static,
+) -> Result<T, VolumeError> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|error| failed("run on a blocking thread".to_owned())(error.into()))?
+}
+
+fn failed(step: String) -> impl FnOnce(io::Error) -> VolumeError {
+    move |source| VolumeError::Failed { step, source }
+}
+
+#[derive(Debug)]
+pub(super) struct Volumes {
+    dir: PathBuf,
+    /// See [`sources`].
+    sources: PathBuf,
+    /// The directory for temporary mount points.
+    places: PathBuf,
+    node: NodeId,
+    next: AtomicU64,
+    /// Per-volume locks, held while the image's files are copied into a volume.
+    filling: Mutex<HashMap<VolumeName, Arc<Mutex<()>>>>,
+    /// Held while a mark is compared or written.
+    marking: Mutex<()>,
+}
+
+/// A volume as the controller specifies it.
+#[derive(Clone, Debug)]
+pub struct Wanted {
+    pub name: VolumeName,
+    pub file_system: Option<FileSystem>,
+    pub identity: Option<VolumeIdentity>,
+}
+
+/// The host paths of a task's volumes, by mount point in the container. Temporary mounts last until this is dropped.
+#[derive(Debug, Default)]
+pub(super) struct Ready {
+    pub(super) sources: BTreeMap<PathBuf, PathBuf>,
+    mounted: Vec<TempMount>,
+}
+
+/// The root of a volume on the host.
+#[derive(Debug)]
+pub(super) struct Volume {
+    pub(super) path: PathBuf,
+    /// The volume's directory on the node's own disk, if it has one. Files can be renamed from there into the volume.
+    home: Option<PathBuf>,
+    /// The temporary mount, if the volume is on another file system.
+    mounted: Option<TempMount>,
+}
+
+/// A temporary mount point, unmounted and removed on drop.
+#[derive(Debug)]
+struct TempMount(PathBuf);
+
+impl Drop for TempMount {
+    fn drop(&mut self) {
+        // Anything that cannot be removed now is removed at the agent's next start.
+        _ = disk::unmount(&self.0);
+        _ = if self.0.is_dir() { fs::remove_dir(&self.0) } else { fs::remove_file(&self.0) };
+    }
+}
+
+impl Volumes {
+    /// Removes what an earlier agent left mounted.
+    pub(super) fn open(data_dir: &Path, run_dir: &Path, node: NodeId) -> io::Result<Self> {
+        let places = run_dir.join("volumes");
+        private_dir(&places)?;
+        for place in fs::read_dir(&places)? {
+            drop(TempMount(place?.path()));
+        }
+        let (dir, sources) = (data_dir.join("volumes"), data_dir.join("sources"));
+        let (filling, marking) = Default::default();
+        Ok(Self { dir, sources, places, node, next: AtomicU64::new(0), filling, marking })
+    }
+
+    /// Prepares the task's volumes and bind mount sources on this node. `layers` are the image's, topmost first.
+    pub(super) async fn ready(
+        self: &Arc<Self>,
+        assignment: &Assignment,
+        layers: Vec<PathBuf>,
+    ) -> Result<Ready, VolumeError> {
+        let mut ready = Ready::default();
+        for mount in &assignment.spec.mounts {
+            if let Mount::Bind { source, target, create_source, .. } = mount.clone() {
+                let this = Arc::clone(self);
+                blocking(move || this.provide(&source, &target, create_source)).await?;
+            }
+            let Mount::Volume { name, target, no_copy, subpath, .. } = mount else { continue };
+            let own = || VolumeName::of_replica(&assignment.service, &assignment.slot, target);
+            let name = name.clone().unwrap_or_else(own);
+            let (file_system, identity) =
+                (assignment.volumes.get(&name).cloned(), assignment.identities.get(&name).copied());
+            let volume = self.mount(&Wanted { name: name.clone(), file_system, identity }).await?;
+            let (this, target) = (Arc::clone(self), target.clone());
+            let (no_copy, subpath, layers) = (*no_copy, subpath.clone(), layers.clone());
+            let work = move || {
+                let place = match subpath {
+                    Some(folder) => Some(this.within(&name, &volume, &folder)?),
+                    None if no_copy => None,
+                    None => this.fill(&name, &volume, &layers, &target).map(|()| None)?,
+                };
+                Ok((target, volume, place))
+            };
+            let (target, volume, place) = blocking(work).await?;
+            let source = place.as_ref().map_or(&volume.path, |place| &place.0).clone();
+            ready.sources.insert(target, source);
+            // Drop order: the subpath mount must be removed before the volume's own mount.
+            ready.mounted.extend(place.into_iter().chain(volume.mounted));
+        }
+        Ok(ready)
+    }
+
+    fn home(&self, name: &VolumeName) -> PathBuf {
+        self.dir.join(name.as_str())
+    }
+
+    /// Returns the volume's root, mounting it if necessary.
+    async fn mount(self: &Arc<Self>, wanted: &Wanted) -> Result<Volume, VolumeError> {
+        let Wanted { name, file_system, identity } = wanted;
+        let data = self.home(name).join("data");
+        let claim = || {
+            let (this, name, identity) = (Arc::clone(self), name.clone(), *identity);
+            blocking(move || this.claim(&name, identity))
+        };
+        match file_system {
+            None => {
+                claim().await?;
+                Ok(Volume { path: data, home: Some(self.home(name)), mounted: None })
+            }
+            Some(memory) if memory.kind == TMPFS => {
+                claim().await?;
+                let is_mounted = disk::is_mounted(&data).map_err(failed(format!("inspect {}", data.display())))?;
+                if !is_mounted {
+                    mounting::mount(name, memory, &data, &self.node).await?;
+                }
+                Ok(Volume { path: data, home: None, mounted: None })
+            }
+            Some(other) => {
+                let place = self.place(true)?;
+                mounting::mount(name, other, &place.0, &self.node).await?;
+                Ok(Volume { path: place.0.clone(), home: None, mounted: Some(place) })
+            }
+        }
+    }
+
+    /// Writes the volume's files as a tar archive.
+    pub(super) async fn export(
+        self: &Arc<Self>,
+        wanted: &Wanted,
+        to: impl Write + Send + 'static,
+    ) -> Result<(), VolumeError> {
+        let volume = self.mount(wanted).await?;
+        blocking(move || Ok(archive::write(&volume.path, to)?)).await
+    }
+
+    /// Imports a tar archive. A new volume appears only once it is complete, because replicas may be waiting for it.
+    pub(super) async fn import(
+        self: &Arc<Self>,
+        wanted: &Wanted,
+        from: impl Read + Send + 'static,
+    ) -> Result<(), VolumeError> {
+        let (this, name, home) = (Arc::clone(self), wanted.name.clone(), self.home(&wanted.name));
+        if let Some(identity) = wanted.identity
+            && blocking(move || this.reserve(&name, identity)).await?
+        {
+            return blocking(move || archive::create(&home, from)).await;
+        }
+        let volume = self.mount(wanted).await?;
+        blocking(move || Ok(archive::read(&volume.path, from)?)).await
+    }
+
+    fn place(&self, directory: bool) -> Result<TempMount, VolumeError> {
+        let path = self.places.join(self.next.fetch_add(1, Ordering::Relaxed).to_string());
+        let made = if directory { private_dir(&path) } else { File::create_new(&path).map(drop) };
+        made.map_err(failed(format!("create the mount point {}", path.display())))?;
+        Ok(TempMount(path))
+    }
+
+    /// Bind-mounts a subpath of the volume. Symlinks, which containers may have created, cannot lead out of the volume.
+    fn within(&self, name: &VolumeName, volume: &Volume, folder: &Path) -> Result<TempMount, VolumeError> {
+        let step = || format!("mount {} of volume {name}", folder.display());
+        let found = open_within(&volume.path, folder).map_err(failed(step()))?;
+        let found = found.ok_or_else(|| VolumeError::Impossible {
+            what: format!("mounting {} of volume {name}", folder.display()),
+            reason: format!("there is no such directory in it on node {}", self.node),
+        })?;
+        let stat = fstat(&found).map_err(|errno| failed(step())(errno.into()))?;
+        let place = self.place(nix::libc::S_IFMT & stat.st_mode == nix::libc::S_IFDIR)?;
+        let source = format!("/proc/self/fd/{}", found.as_raw_fd());
+        mount(Some(source.as_str()), &place.0, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)
+            .map_err(|errno| failed(step())(errno.into()))?;
+        Ok(place)
+    }
+
+    /// Populates an empty volume with the image's files at the mount point.
+    fn fill(&self, name: &VolumeName, volume: &Volume, layers: &[PathBuf], at: &Path) -> Result<(), VolumeError> {
+        let lock = {
+            let mut filling = self.filling.lock().unwrap_or_else(PoisonError::into_inner);
+            filling.retain(|_, lock| Arc::strong_count(lock) > 1);
+            filling.entry(name.clone()).or_default().clone()
+        };
+        let _guard = lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let wanted = fill::is_wanted(volume.home.as_deref(), &volume.path);
+        if !wanted.map_err(failed(format!("read volume {name}")))? {
+            return Ok(());
+        }
+        let place = self.place(true)?;
+        let step = || format!("copy the image's files in {} to volume {name}", at.display());
+        fill::mount_image(layers, &place.0).map_err(failed(step()))?;
+        let Some(from) = open_within(&place.0, at).map_err(failed(step()))? else { return Ok(()) };
+        let filled = match &volume.home {
+            Some(home) => fill::copy_staged(&from, home, &volume.path),
+            None => fill::copy_to_external(&from, &volume.path),
+        };
+        filled.map_err(failed(step()))
+    }
+}
+
+/// Opens `path` with `top` as the root directory. Returns `None` if it does not exist.
+fn open_within(top: &Path, path: &Path) -> io::Result<Option<OwnedFd>> {
+    let inner = path.strip_prefix("/").unwrap_or(path);
+    let inner = if inner.as_os_str().is_empty() { OsStr::new(".") } else { inner.as_os_str() };
+    let how = OpenHow::new()
+        .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
+        .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
+    let top = File::open(top)?;
+    loop {
+        return match openat2(&top, inner, how) {
+            Ok(found) => Ok(Some(found)),
+            Err(Errno::ENOENT | Errno::ENOTDIR) => Ok(None),
+            // openat2(2) returns EAGAIN after a concurrent rename on the host.
+            Err(Errno::EAGAIN | Errno::EINTR) => continue,
+            Err(errno) => Err(errno.into()),
+        };
+    }
+}

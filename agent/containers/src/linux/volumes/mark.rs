@@ -1,0 +1,138 @@
+//! The mark file next to a volume's data distinguishes it from another directory of the same name: one on a new disk,
+//! one from before a restore, or one whose data was abandoned.
+
+use std::{
+    fs::{self, File},
+    io::{self, Write},
+    os::unix::fs::MetadataExt,
+    path::Path,
+    sync::PoisonError,
+};
+
+use roster_model::{
+    assignment::VolumeIdentity,
+    id::{Version, VolumeName},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{VolumeError, Volumes, failed};
+use crate::linux::disk::private_dir;
+
+const MARK: &str = "mark";
+/// Characters of a volume's name that are kept in the name of its abandoned data, which must be a valid name too.
+const MAX_KEPT_NAME: usize = 64;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Mark {
+    pub(super) epoch: Version,
+    /// A user has mounted another file system on `data`. If that is absent, `data` is only the empty mount point.
+    #[serde(default)]
+    mounted: bool,
+}
+
+impl Mark {
+    /// Returns `None` if there is no mark, as for volumes of earlier releases and those restored by hand.
+    pub(super) fn read(home: &Path) -> io::Result<Option<Self>> {
+        match fs::read(home.join(MARK)) {
+            Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes)?)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Writes the mark. On return it is durable, as are `home` and its entries.
+    fn write(epoch: Version, home: &Path) -> io::Result<()> {
+        let mark = Self { epoch, mounted: is_mounted(home) };
+        let mut file = File::create(home.join("mark.new"))?;
+        file.write_all(&serde_json::to_vec(&mark)?)?;
+        file.sync_all()?;
+        fs::rename(home.join("mark.new"), home.join(MARK))?;
+        home.ancestors().take(2).try_for_each(|directory| File::open(directory)?.sync_all())
+    }
+}
+
+/// Whether `data` is on another file system, mounted directly or reached through a symlink.
+fn is_mounted(home: &Path) -> bool {
+    let device = |path: &Path| fs::metadata(path).ok().map(|stat| stat.dev());
+    device(&home.join("data")).is_some_and(|data| Some(data) != device(home))
+}
+
+impl Volumes {
+    /// Verifies that `data` belongs to this volume. It is only created on a node that has never had it.
+    pub(super) fn claim(&self, name: &VolumeName, identity: Option<VolumeIdentity>) -> Result<(), VolumeError> {
+        let _guard = self.marking.lock().unwrap_or_else(PoisonError::into_inner);
+        let (home, data) = (self.home(name), self.home(name).join("data"));
+        let mark = identity.map(|identity| self.current_mark(name, identity)).transpose()?.flatten();
+        if let Some(identity) = identity.filter(|identity| identity.filled)
+            && let Some(found) = self.describe_mismatch(name, identity, mark)
+        {
+            return Err(VolumeError::Missing { volume: name.clone(), found });
+        }
+        let create = || {
+            private_dir(&home)?;
+            match fs::create_dir(&data) {
+                Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+                _ => {}
+            }
+            let is_stale = |it: &VolumeIdentity| mark != Some(Mark { epoch: it.epoch, mounted: is_mounted(&home) });
+            identity.filter(is_stale).map_or(Ok(()), |identity| Mark::write(identity.epoch, &home))
+        };
+        create().map_err(failed(format!("create the directory {}", data.display())))
+    }
+
+    /// Describes what the node has instead of the volume's data, or returns `None` if it has the right data.
+    fn describe_mismatch(&self, name: &VolumeName, identity: VolumeIdentity, mark: Option<Mark>) -> Option<String> {
+        let (home, node) = (self.home(name), &self.node);
+        let (data, file) = (home.join("data"), home.join(MARK));
+        let (path, file) = (data.display(), file.display());
+        match mark {
+            _ if !data.is_dir() => Some(format!("{path} does not exist on node {node}")),
+            Some(Mark { epoch, .. }) if epoch != identity.epoch => {
+                Some(format!("{path} on node {node} is another volume of that name (delete {file} to use it anyway)"))
+            }
+            Some(Mark { mounted: true, .. }) if !is_mounted(&home) => Some(format!(
+                "nothing is mounted on {path} of node {node} any more (delete {file} if that is intended)"
+            )),
+            _ => None,
+        }
+    }
+
+    /// Marks the volume if it is there without a mark, and creates nothing.
+    pub(in crate::linux) fn identify(&self, name: &VolumeName, identity: VolumeIdentity) -> Result<(), VolumeError> {
+        let _guard = self.marking.lock().unwrap_or_else(PoisonError::into_inner);
+        let home = self.home(name);
+        if self.current_mark(name, identity)?.is_none() && home.join("data").is_dir() {
+            Mark::write(identity.epoch, &home).map_err(failed(format!("mark volume {name}")))?;
+        }
+        Ok(())
+    }
+
+    /// Writes the mark for a volume that is about to be imported. Returns false if it already has data.
+    pub(super) fn reserve(&self, name: &VolumeName, identity: VolumeIdentity) -> Result<bool, VolumeError> {
+        let _guard = self.marking.lock().unwrap_or_else(PoisonError::into_inner);
+        let home = self.home(name);
+        self.current_mark(name, identity)?;
+        if home.join("data").exists() {
+            return Ok(false);
+        }
+        let marked = private_dir(&home).and_then(|()| Mark::write(identity.epoch, &home));
+        marked.map(|()| true).map_err(failed(format!("mark volume {name}")))
+    }
+
+    /// Reads the mark, after renaming any abandoned data. That is listed under its new name, so users can export or
+    /// remove it.
+    fn current_mark(&self, name: &VolumeName, identity: VolumeIdentity) -> Result<Option<Mark>, VolumeError> {
+        let home = self.home(name);
+        let step = format!("read {} (delete it to use the data beside it anyway)", home.join(MARK).display());
+        let mark = Mark::read(&home).map_err(failed(step))?;
+        let is_older = |version: &Version| mark.is_none_or(|mark| mark.epoch < *version);
+        let Some(version) = identity.abandoned_before.filter(is_older).filter(|_| home.exists()) else {
+            return Ok(mark);
+        };
+        let aside = self.dir.join(format!("{:.MAX_KEPT_NAME$}-abandoned-{version}", name.as_str()));
+        let renamed = fs::rename(&home, &aside).and_then(|()| File::open(&self.dir)?.sync_all());
+        renamed.map_err(failed(format!("rename the abandoned data of volume {name}")))?;
+        tracing::warn!(volume = %name, path = %aside.display(), "renamed abandoned volume data");
+        Ok(None)
+    }
+}

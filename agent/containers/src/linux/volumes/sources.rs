@@ -1,0 +1,104 @@
+//! The sources of bind mounts. The agent records which ones it has created, because no other node has the data written
+//! there.
+//!
+//! ```text
+//! DATA/sources/HASH     empty; named after the SHA-256 of a directory's path
+//! ```
+
+use std::{
+    borrow::Cow,
+    fs::{self, File},
+    io,
+    os::unix::ffi::OsStrExt,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use nix::sys::statfs::statfs;
+use roster_model::{
+    assignment::Assignment,
+    spec::{Mount, is_socket_name},
+};
+use sha2::{Digest, Sha256};
+
+use super::{VolumeError, Volumes, failed};
+use crate::linux::disk::private_dir;
+
+/// The statfs(2) magic numbers of NFS, SMB, CIFS, SMB2, Ceph, 9P, OCFS2, GFS2, Lustre and AFS. FUSE is left out because
+/// it may be local.
+const NETWORK_FILE_SYSTEMS: [u32; 10] = [
+    0x6969,
+    0x517b,
+    0xff53_4d42,
+    0xfe53_4d42,
+    0x00c3_6400,
+    0x0102_1997,
+    0x7461_636f,
+    0x0116_1970,
+    0x0bd0_0bd0,
+    0x5346_414f,
+];
+
+/// The state of a bind mount's source on this node. Both fields are false on a network file system, which other nodes
+/// may mount too.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Source {
+    pub is_empty: bool,
+    pub is_created: bool,
+}
+
+impl Volumes {
+    /// Checks that the source exists, or creates it if `create` is set.
+    pub(super) fn provide(&self, source: &Path, target: &Path, create: bool) -> Result<(), VolumeError> {
+        let is_absent =
+            |error: &io::Error| matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory);
+        // Any other error is reported when the source is mounted.
+        if !fs::symlink_metadata(source).is_err_and(|error| is_absent(&error)) {
+            return Ok(());
+        }
+        if !create {
+            return Err(VolumeError::Impossible {
+                what: format!("the bind mount on {}", target.display()),
+                reason: format!(
+                    "its source {} does not exist on node {}; restore it, or create it to start empty",
+                    source.display(),
+                    self.node
+                ),
+            });
+        }
+        let created = || {
+            private_dir(&self.sources)?;
+            File::create(self.record_of(source))?;
+            File::open(&self.sources)?.sync_all()?;
+            fs::create_dir_all(source)
+        };
+        created().map_err(failed(format!("create the bind mount's source {}", source.display())))
+    }
+
+    /// Returns `None` if the path does not exist.
+    pub(in crate::linux) fn inspect(&self, source: &Path) -> Option<Source> {
+        let file_system = statfs(source).ok()?.filesystem_type().0;
+        // The field's type differs between architectures; the magic numbers have 32 bits.
+        if NETWORK_FILE_SYSTEMS.contains(&(file_system as u32)) {
+            return Some(Source::default());
+        }
+        let is_empty = fs::read_dir(source).is_ok_and(|mut entries| entries.next().is_none());
+        Some(Source { is_empty, is_created: self.record_of(source).exists() })
+    }
+
+    fn record_of(&self, source: &Path) -> PathBuf {
+        let hash = Sha256::digest(source.as_os_str().as_bytes());
+        self.sources.join(hash.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+    }
+}
+
+/// Drops bind mounts of sockets that do not exist. A directory created in a socket's place would be useless to the
+/// container, and would keep the socket's owner from starting later.
+pub(in crate::linux) fn without_absent_sockets(assignment: &Assignment) -> Cow<'_, Assignment> {
+    let is_absent = |mount: &Mount| matches!(mount, Mount::Bind { source, create_source: true, .. } if is_socket_name(source) && !source.exists());
+    let mut assignment = Cow::Borrowed(assignment);
+    if assignment.spec.mounts.iter().any(is_absent) {
+        Arc::make_mut(&mut assignment.to_mut().spec).mounts.retain(|mount| !is_absent(mount));
+    }
+    assignment
+}

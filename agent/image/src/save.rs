@@ -1,0 +1,155 @@
+//! Writes images as `docker save` archives.
+//!
+//! A layer's archive is recreated from its directory: from the tar-split data recorded when it was unpacked or, for a
+//! layer built on this node, by [`Layers::upper`]. Guarantees: writing fails if an archive does not match the digest in
+//! the image's configuration. Not supported: layers for which neither works, such as those unpacked by agents that
+//! recorded no tar-split data. They can only be omitted for a receiver that already has them.
+
+use std::{
+    io::{self, Write},
+    path::PathBuf,
+};
+
+use serde_json::json;
+
+use super::{
+    ImageStore, blocking,
+    built::{Building, Measured},
+    digest::{Digest, HashingWriter},
+    error::ImageError,
+    store::not_here,
+    tar_split,
+};
+use crate::layers::Layers;
+
+/// Placeholder directory in the manifest for omitted layers.
+const LEFT_OUT: &str = "of-the-base";
+
+/// An image that is ready to be written as an archive.
+#[derive(Debug)]
+pub struct Saving {
+    pub(super) names: Vec<String>,
+    /// The configuration's file name in the archive, and its content.
+    pub(super) config: (String, Vec<u8>),
+    /// Each layer's file name in the archive, and its content unless it is omitted.
+    pub(super) layers: Vec<(String, Option<Content>)>,
+    _held: Building,
+}
+
+/// What is needed to recreate a layer's archive.
+#[derive(Clone, Debug)]
+pub(super) struct Content {
+    dir: PathBuf,
+    recipe: Option<PathBuf>,
+    /// Size of its archive in bytes.
+    size: u64,
+    pub(super) diff: Digest,
+}
+
+impl Content {
+    /// Leaves `size` at 0: the archive's size is only known once it is written.
+    pub(super) fn of(dir: PathBuf, recipe: PathBuf, diff: Digest) -> Self {
+        Self { dir, recipe: Some(recipe).filter(|recipe| recipe.is_file()), size: 0, diff }
+    }
+
+    /// Writes the layer's archive. Fails at the end if it does not match the layer's digest.
+    pub(super) fn write(&self, out: impl Write) -> io::Result<()> {
+        let mut out = HashingWriter::new(out);
+        match &self.recipe {
+            Some(recipe) => tar_split::follow(recipe, &self.dir, &mut out)?,
+            None => _ = Layers::open(std::slice::from_ref(&self.dir))?.upper(&mut out)?,
+        }
+        let (_, found) = out.finish();
+        if found == self.diff {
+            return Ok(());
+        }
+        Err(io::Error::other(format!("the layer {} has changed on the disk", self.dir.display())))
+    }
+}
+
+impl ImageStore {
+    /// Prepares an image for saving. Omits the layers of the image `base`, unless that is empty, and those whose
+    /// ChainIDs are in `present`. `all_names` includes names by digest.
+    pub async fn saving(
+        &self,
+        reference: &str,
+        base: &str,
+        present: &[String],
+        all_names: bool,
+    ) -> Result<Saving, ImageError> {
+        let image = self.resolve(reference).await?.ok_or_else(|| not_here(reference))?;
+        let mut left_out: Vec<PathBuf> = match base {
+            "" => Vec::new(),
+            base => self.resolve(base).await?.ok_or_else(|| not_here(base))?.layers.to_vec(),
+        };
+        left_out.extend(present.iter().filter_map(|chain| Some(self.store.layer_path(chain.parse().ok()?))));
+        let held = self.building()?;
+        blocking(move || {
+            let (config, layers) = held.read(&image)?;
+            let mut written = Vec::new();
+            for layer in &layers {
+                let path = held.path(layer);
+                if left_out.contains(&path) {
+                    written.push((format!("{LEFT_OUT}/{}", layer.diff.hex()), None));
+                    continue;
+                }
+                let recipe = held.recipe(layer);
+                let size = match &recipe {
+                    Some(recipe) => tar_split::length(recipe).map_err(|error| ImageError::io("read", recipe, error))?,
+                    None => {
+                        let Measured { diff, archive, .. } = Measured::of(&path)?;
+                        if diff != layer.diff {
+                            let what = "the original archive of one of its layers cannot be reproduced: load or pull the image again";
+                            return Err(ImageError::bad(image.names.join(", "), what));
+                        }
+                        archive
+                    }
+                };
+                let content = Content { dir: path, recipe, size, diff: layer.diff };
+                written.push((format!("{}/layer.tar", layer.diff.hex()), Some(content)));
+            }
+            let mut names = held.names(&image);
+            names.retain(|name| all_names || !name.contains('@'));
+            let id = image.id.trim_start_matches("sha256:");
+            Ok(Saving { names, config: (format!("{id}.json"), config), layers: written, _held: held })
+        })
+        .await
+    }
+}
+
+impl Saving {
+    /// Writes the archive. Blocks.
+    pub fn write(&self, out: impl Write) -> io::Result<()> {
+        let layers: Vec<&String> = self.layers.iter().map(|(name, _)| name).collect();
+        let manifest = json!([{ "Config": self.config.0, "RepoTags": self.names, "Layers": layers }]).to_string();
+        let mut archive = tar::Builder::new(out);
+        let header = |size: u64| {
+            let mut header = tar::Header::new_gnu();
+            header.set_mode(0o644);
+            header.set_uid(0);
+            header.set_gid(0);
+            header.set_mtime(0);
+            header.set_size(size);
+            header
+        };
+        archive.append_data(&mut header(manifest.len() as u64), "manifest.json", manifest.as_bytes())?;
+        archive.append_data(&mut header(self.config.1.len() as u64), &self.config.0, &self.config.1[..])?;
+        let mut done: Vec<&String> = Vec::new();
+        for (name, content) in &self.layers {
+            // An image may contain the same layer twice.
+            let Some(content) = content.as_ref().filter(|_| !done.contains(&name)) else {
+                continue;
+            };
+            done.push(name);
+            let mut header = header(content.size);
+            header.set_path(name)?;
+            header.set_cksum();
+            let out = archive.get_mut();
+            out.write_all(header.as_bytes())?;
+            content.write(&mut *out)?;
+            let over = usize::try_from(content.size % 512).unwrap_or(0);
+            out.write_all(&[0; 512][..if over == 0 { 0 } else { 512 - over }])?;
+        }
+        archive.into_inner()?.flush()
+    }
+}

@@ -1,0 +1,151 @@
+//! Reads the kernel's routes, neighbours and FDB entries for the hosts and containers behind the tunnel.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+};
+
+use futures::TryStreamExt;
+use netlink_packet_route::{
+    AddressFamily,
+    neighbour::{NeighbourAddress, NeighbourAttribute},
+    route::{RouteAddress, RouteAttribute, RouteFlags, RouteMessage},
+    rule::RuleAttribute,
+};
+use rtnetlink::{Error, IpVersion, RouteMessageBuilder};
+
+use super::{
+    Netlink,
+    tunnel::{MARKED, UNMARKED, versions},
+};
+use crate::{ifname, ipv6, wireguard_keys::INSIDE};
+
+#[derive(Debug, Default)]
+pub(crate) struct TunnelEntries {
+    /// Hosts that have every entry that [`Netlink::add_host`] creates.
+    pub hosts: BTreeSet<Ipv4Addr>,
+    /// Hosts that have only some of those entries.
+    pub broken: BTreeSet<Ipv4Addr>,
+    /// Maps a container's address to its next hop.
+    pub ways: BTreeMap<IpAddr, IpAddr>,
+}
+
+impl Netlink {
+    pub(crate) async fn behind(&self, tunnel: u32, has_six: bool) -> Result<TunnelEntries, Error> {
+        let _turn = self.1.lock().await;
+        let (ways, ways_back) = self.routes_by(tunnel).await?;
+        let (neighbours, forwarded) = self.neighbours_on(tunnel).await?;
+        let marks = self.marks().await?;
+        let is_next_hop = |address: IpAddr| neighbours.contains(&address) && ways_back.contains(&address);
+        let is_whole = |host: &Ipv4Addr| {
+            is_next_hop((*host).into())
+                && (!has_six || is_next_hop(ipv6::next_hop(*host).into()))
+                && forwarded.contains(&ifname::tunnel_mac(*host)[..])
+                && marks.iter().all(|marks| marks.contains(&ifname::mark(*host)) && marks.contains(&0))
+        };
+        let hosts = neighbours.union(&ways_back).filter_map(|address| match address {
+            IpAddr::V4(host) => Some(*host),
+            IpAddr::V6(_) => None,
+        });
+        let (hosts, broken) = hosts.partition(is_whole);
+        Ok(TunnelEntries { hosts, broken, ways })
+    }
+
+    /// The destinations of the IPv6 routes through a device, including the device's own addresses.
+    pub(crate) async fn destinations_by(&self, device: u32) -> Result<BTreeSet<Ipv6Addr>, Error> {
+        let _turn = self.1.lock().await;
+        let mut destinations = BTreeSet::new();
+        let mut routes = self.0.route().get(RouteMessageBuilder::<Ipv6Addr>::new().build()).execute();
+        while let Some(route) = routes.try_next().await? {
+            let own = route.attributes.iter().filter(|_| is_by(&route, device));
+            destinations.extend(own.filter_map(|attribute| match attribute {
+                RouteAttribute::Destination(RouteAddress::Inet6(address)) => Some(*address),
+                _ => None,
+            }));
+        }
+        Ok(destinations)
+    }
+
+    /// The routes to containers through the tunnel, and the next hops of the default routes through it.
+    async fn routes_by(&self, tunnel: u32) -> Result<(BTreeMap<IpAddr, IpAddr>, BTreeSet<IpAddr>), Error> {
+        let address = |address: &RouteAddress| match address {
+            RouteAddress::Inet(address) => Some(IpAddr::from(*address)),
+            RouteAddress::Inet6(address) => Some(IpAddr::from(*address)),
+            _ => None,
+        };
+        let (mut ways, mut ways_back) = (BTreeMap::new(), BTreeSet::new());
+        for every in [RouteMessageBuilder::<Ipv4Addr>::new().build(), RouteMessageBuilder::<Ipv6Addr>::new().build()] {
+            let mut routes = self.0.route().get(every).execute();
+            while let Some(route) = routes.try_next().await? {
+                if !is_by(&route, tunnel) {
+                    continue;
+                }
+                let (mut container, mut next) = (None, None);
+                for attribute in &route.attributes {
+                    match attribute {
+                        RouteAttribute::Destination(to) => container = address(to),
+                        RouteAttribute::Gateway(by) => next = address(by),
+                        _ => {}
+                    }
+                }
+                match container {
+                    Some(_) => ways.extend(container.zip(next)),
+                    None => ways_back.extend(next),
+                }
+            }
+        }
+        Ok((ways, ways_back))
+    }
+
+    /// The IP addresses of the tunnel's neighbours, and the MAC addresses in its FDB.
+    async fn neighbours_on(&self, tunnel: u32) -> Result<(BTreeSet<IpAddr>, BTreeSet<Vec<u8>>), Error> {
+        let (mut neighbours, mut forwarded) = (BTreeSet::new(), BTreeSet::new());
+        for family in [AddressFamily::Unspec, AddressFamily::Bridge] {
+            let all: Vec<_> = self.0.neighbours().get().set_address_family(family).execute().try_collect().await?;
+            let own = all.into_iter().filter(|neighbour| neighbour.header.ifindex == tunnel);
+            for attribute in own.flat_map(|neighbour| neighbour.attributes) {
+                match (family == AddressFamily::Bridge, attribute) {
+                    (true, NeighbourAttribute::LinkLayerAddress(mac)) => forwarded.insert(mac),
+                    (false, NeighbourAttribute::Destination(NeighbourAddress::Inet(ip))) => {
+                        neighbours.insert(ip.into())
+                    }
+                    (false, NeighbourAttribute::Destination(NeighbourAddress::Inet6(ip))) => {
+                        neighbours.insert(ip.into())
+                    }
+                    _ => continue,
+                };
+            }
+        }
+        Ok((neighbours, forwarded))
+    }
+
+    /// For each IP version, the marks that have a routing rule. 0 stands for all rules that [`Netlink::spare_unmarked`]
+    /// creates.
+    async fn marks(&self) -> Result<Vec<BTreeSet<u32>>, Error> {
+        let mut all = Vec::new();
+        for version in versions() {
+            let mut marks = BTreeSet::new();
+            let mut spares_encrypted = version == IpVersion::V4;
+            let mut rules = self.0.rule().get(version).execute();
+            while let Some(rule) = rules.try_next().await? {
+                let is_at = |priority| rule.attributes.contains(&RuleAttribute::Priority(priority));
+                spares_encrypted |= is_at(UNMARKED) && rule.header.dst_len == INSIDE.prefix();
+                marks.extend(rule.attributes.iter().filter_map(|attribute| match attribute {
+                    RuleAttribute::FwMark(mark) if is_at(MARKED) => Some(*mark),
+                    RuleAttribute::Goto(_) if is_at(UNMARKED) => Some(0),
+                    _ => None,
+                }));
+            }
+            if !spares_encrypted {
+                marks.remove(&0);
+            }
+            all.push(marks);
+        }
+        Ok(all)
+    }
+}
+
+/// Whether the route uses the device. Skips cached per-destination entries, such as a path MTU, which dumps include.
+fn is_by(route: &RouteMessage, device: u32) -> bool {
+    route.attributes.contains(&RouteAttribute::Oif(device)) && !route.header.flags.contains(RouteFlags::Cloned)
+}

@@ -1,0 +1,263 @@
+//! Attaches a container to the router: a veth pair, and routes on both sides.
+
+use std::{
+    fs::File,
+    net::{Ipv4Addr, Ipv6Addr},
+    os::fd::AsFd,
+};
+
+use netlink_packet_route::route::RouteScope;
+use nix::errno::Errno;
+use roster_model::{
+    id::{NetworkName, ServiceName, TaskId},
+    network::NetworkSettings,
+    spec::Names,
+    subnet6::Subnet6,
+};
+use rtnetlink::RouteMessageBuilder;
+
+use super::{GATEWAY, Routing, host, subnets::destination};
+use crate::{
+    Attachment, Network, NetworkError, blocking,
+    dns::{self, DnsClient, process},
+    endpoints::NetworkEndpoint,
+    ifname::{self, CONTAINER_INTERFACE},
+    ipv6,
+    netlink::{self, Netlink, VethPair},
+    netns,
+    subnet::Subnet,
+};
+
+/// The routing table that the kernel consults first (RT_TABLE_LOCAL of linux/rtnetlink.h).
+const LOCAL_TABLE: u32 = 255;
+
+impl Network {
+    /// Gives the task its own namespace with `lo` and `eth0`, which has an address on each of its networks. Leftovers
+    /// of an earlier call are removed first.
+    pub async fn join(
+        &self,
+        task: &TaskId,
+        stack: &str,
+        legs: &[NetworkEndpoint],
+        names: &Names,
+    ) -> Result<Attachment, NetworkError> {
+        let _turn = self.turn(task).await;
+        let _permit = self.attaching.acquire().await.expect("the semaphore is never closed");
+        let Some(first) = legs.first() else { return Err(NetworkError::UnknownNetwork { task: task.clone() }) };
+        self.take_away(task).await?;
+        let asker = self.asker(stack, legs, names);
+        let router = self.admit(task, &asker.networks).await?;
+        let written = self.names().write_client(task, &asker);
+        written.map_err(NetworkError::file("write DNS settings to", self.router_directory()))?;
+        let path = self.netns_path(task);
+        let made = netns::open_or_create(path.clone(), netns::ON_NETWORKS).await;
+        let netns = made.map_err(NetworkError::file("create the network namespace", &path))?;
+        let uplink = self.mtu().await?;
+        let mtu = legs.iter().filter_map(|leg| leg.settings.mtu).min().map_or(uplink, |mtu| mtu.min(uplink));
+        let name = ifname::veth(&self.config.bridge, task);
+        let pair = || VethPair { name: &name, bridge: None, address: first.address, netns: netns.file.as_fd(), mtu };
+        let failed = || NetworkError::netlink(format!("connect task {task} to its networks"));
+        connect(&router, pair, &netns.netlink, legs).await.map_err(failed())?;
+        let twins = if ipv6::is_there() && mtu >= ipv6::MIN_MTU { twins(legs) } else { Vec::new() };
+        if !twins.is_empty() {
+            let enabled =
+                ipv6::enable(&router.file, &[&name]).and_then(|()| ipv6::enable(&netns.file, &["all", "default"]));
+            enabled.map_err(NetworkError::file("turn on IPv6 in", &path))?;
+            let router_mac = ifname::host_mac(first.address);
+            connect_ipv6(&router.netlink, &name, &netns.netlink, &twins, router_mac).await.map_err(failed())?;
+        }
+        // An internal network has no route to the host either, so its gateway is unreachable.
+        Ok(Attachment { netns: path, address: first.address, host: first.settings.gateway })
+    }
+
+    /// Lets a host-network task use this network's gateway as its DNS server.
+    pub async fn welcome(&self, task: &TaskId, stack: &str, leg: &NetworkEndpoint) -> Result<(), NetworkError> {
+        let _turn = self.turn(task).await;
+        let asker = DnsClient { internal: false, ..self.asker(stack, std::slice::from_ref(leg), &Names::default()) };
+        self.admit(task, &asker.networks).await?;
+        // All host-network containers that use a network write the same file.
+        let _routing = self.routing.lock().await;
+        let written = self.names().write_host_network_client(leg.address, &asker);
+        written.map_err(NetworkError::file("write DNS settings to", self.router_directory()))
+    }
+
+    fn asker(&self, stack: &str, legs: &[NetworkEndpoint], names: &Names) -> DnsClient {
+        let link = |(alias, service): (&String, &ServiceName)| (alias.to_ascii_lowercase(), service.to_string());
+        let settings = |leg: &NetworkEndpoint| NetworkSettings {
+            ipv6: leg.settings.ipv6.filter(|_| ipv6::is_there()),
+            ..leg.settings.clone()
+        };
+        DnsClient {
+            stack: stack.to_owned(),
+            addresses: legs.iter().map(|leg| leg.address).collect(),
+            networks: legs.iter().map(|leg| (leg.network.clone(), settings(leg))).collect(),
+            internal: legs.iter().all(|leg| leg.settings.internal),
+            links: names.links.iter().map(link).collect(),
+            servers: match names.dns.is_empty() {
+                true => self.config.dns.iter().copied().map(Into::into).collect(),
+                false => names.dns.clone(),
+            },
+        }
+    }
+
+    /// Ensures that the task's networks are set up.
+    async fn admit(&self, task: &TaskId, networks: &[(NetworkName, NetworkSettings)]) -> Result<Inside, NetworkError> {
+        if self.router_directory().join(process::NETNS).exists() {
+            // Wait for the directory: loading only this container's rules would disconnect those that an earlier agent
+            // attached.
+            let mut arranged = self.routing.lock().await.arranged.subscribe();
+            arranged.wait_for(|is_arranged| *is_arranged).await.expect("it lives as long as the network");
+        }
+        let mut routing = self.routing.lock().await;
+        routing.joined.insert(task.clone(), networks.to_vec());
+        if !routing.has(networks) {
+            let unrouted = self.bring_up_to_date(&mut routing).await?;
+            let own: Vec<&Subnet> = networks.iter().flat_map(|(_, settings)| &settings.subnets).collect();
+            if let Some((_, error)) = unrouted.into_iter().find(|(subnet, _)| own.contains(&subnet)) {
+                return Err(error);
+            }
+        }
+        let router = routing.router.as_ref().expect("it was opened, or it has the networks");
+        let failed = NetworkError::file("use the network namespace of", self.router_directory());
+        let file = router.netns.file.try_clone().map_err(failed)?;
+        Ok(Inside { netlink: router.netns.netlink.clone(), file, has_fast_path: router.fast_path.is_some() })
+    }
+
+    /// Removes whatever exists of a task's attachment to its networks.
+    pub(crate) async fn leave(&self, task: &TaskId) -> Result<(), NetworkError> {
+        self.take_away(task).await?;
+        let mut routing = self.routing.lock().await;
+        routing.joined.remove(task);
+        self.close_unused(&mut routing).await
+    }
+
+    async fn take_away(&self, task: &TaskId) -> Result<(), NetworkError> {
+        let files = self.names();
+        let told = files
+            .remove_client(task)
+            .map_err(NetworkError::file("remove DNS settings from", self.router_directory()))?;
+        let Some(asker) = told else { return Ok(()) };
+        self.remove_routes(task, &asker).await?;
+        // The veth pair is deleted with the namespace.
+        let path = self.netns_path(task);
+        blocking(move || netns::remove(&path).map_err(NetworkError::file("remove the network namespace", path))).await
+    }
+
+    /// Removes the routes to a task. Its addresses may be reused soon, but its namespace lives as long as any process
+    /// has it open.
+    async fn remove_routes(&self, task: &TaskId, asker: &DnsClient) -> Result<(), NetworkError> {
+        let router = self.routing.lock().await.router.as_ref().map(|router| router.netns.netlink.clone());
+        let Some(router) = router else { return Ok(()) };
+        let steps = async {
+            let Some(port) = router.link(&ifname::veth(&self.config.bridge, task)).await? else { return Ok(()) };
+            for address in &asker.addresses {
+                let way = host(*address).output_interface(port.index).scope(RouteScope::Link);
+                router.delete_route(way).await?;
+                let mut networks = asker.networks.iter().filter(|(_, network)| network.has(*address));
+                if let Some(subnet) = networks.find_map(|(_, network)| network.ipv6) {
+                    router.delete_route(ipv6::host(subnet.of(*address)).output_interface(port.index)).await?;
+                }
+            }
+            Ok(())
+        };
+        steps.await.map_err(NetworkError::netlink(format!("remove the routes to task {task}")))
+    }
+}
+
+impl Routing {
+    fn has(&self, networks: &[(NetworkName, NetworkSettings)]) -> bool {
+        let subnets = self.router.as_ref().map(|router| &router.subnets);
+        let has = |subnet: &Subnet| subnets.is_some_and(|subnets| subnets.contains(subnet));
+        networks.iter().flat_map(|(_, settings)| &settings.subnets).all(has)
+    }
+}
+
+/// The router's namespace.
+struct Inside {
+    netlink: Netlink,
+    file: File,
+    has_fast_path: bool,
+}
+
+/// The endpoints' IPv6 addresses, each with its subnet. That of the default route comes last.
+fn twins(legs: &[NetworkEndpoint]) -> Vec<(Subnet6, Ipv6Addr)> {
+    legs.iter().rev().filter_map(|leg| Some((leg.settings.ipv6?, leg.settings.ipv6?.of(leg.address)))).collect()
+}
+
+/// Sets up the IPv6 addresses and routes between a container and the router.
+async fn connect_ipv6(
+    router: &Netlink,
+    port: &str,
+    container: &Netlink,
+    twins: &[(Subnet6, Ipv6Addr)],
+    router_mac: [u8; 6],
+) -> Result<(), rtnetlink::Error> {
+    let port = router.link(port).await?.ok_or(rtnetlink::Error::RequestFailed)?.index;
+    let own = container.link(CONTAINER_INTERFACE).await?.ok_or(rtnetlink::Error::RequestFailed)?;
+    let mac = own.mac.ok_or(rtnetlink::Error::RequestFailed)?;
+    container.add_neighbour(own.index, ipv6::GATEWAY, router_mac).await?;
+    let by_router = |route: RouteMessageBuilder<Ipv6Addr>, address| {
+        route.gateway(ipv6::GATEWAY).output_interface(own.index).pref_source(address)
+    };
+    for (subnet, address) in twins.iter().copied() {
+        router.add_neighbour(port, address, mac).await?;
+        router.set_route(ipv6::host(address).output_interface(port)).await?;
+        let _is_new = container.add_address(own.index, address, 128).await?;
+        container.set_route(by_router(ipv6::destination(subnet), address)).await?;
+    }
+    let Some((_, address)) = twins.last() else { return Ok(()) };
+    container.set_route(by_router(RouteMessageBuilder::<Ipv6Addr>::new(), *address)).await
+}
+
+async fn connect<'a>(
+    Inside { netlink: router, has_fast_path, .. }: &Inside,
+    pair: impl Fn() -> VethPair<'a>,
+    container: &Netlink,
+    legs: &[NetworkEndpoint],
+) -> Result<(), rtnetlink::Error> {
+    let VethPair { name, address, .. } = pair();
+    match router.add_pair(pair()).await {
+        // The existing veth's peer is in a namespace that has lost its name or is being destroyed.
+        Err(error) if netlink::errno(&error) == Some(Errno::EEXIST) => {
+            router.delete_link(name).await?;
+            router.add_pair(pair()).await?;
+        }
+        result => result?,
+    }
+    let outside = async {
+        let port = router.link(name).await?.ok_or(rtnetlink::Error::RequestFailed)?.index;
+        if *has_fast_path {
+            router.share_filters(port).await?;
+        }
+        for leg in legs {
+            router.set_route(host(leg.address).output_interface(port).scope(RouteScope::Link)).await?;
+            router.add_neighbour(port, leg.address, ifname::container_mac(address)).await?;
+        }
+        Ok(())
+    };
+    tokio::try_join!(outside, configure(container, legs, ifname::host_mac(address))).map(drop)
+}
+
+/// Configures the container's side. Traffic to a network uses the container's address on that network as its source;
+/// all other traffic uses the first address.
+async fn configure(netlink: &Netlink, legs: &[NetworkEndpoint], router: [u8; 6]) -> Result<(), rtnetlink::Error> {
+    netlink.set_loopback_up().await?;
+    let interface = netlink.link(CONTAINER_INTERFACE).await?.ok_or(rtnetlink::Error::RequestFailed)?.index;
+    for leg in legs {
+        let _is_new = netlink.add_address(interface, leg.address, 32).await?;
+    }
+    netlink.set_up(interface).await?;
+    netlink.add_neighbour(interface, GATEWAY, router).await?;
+    netlink.set_route(host(GATEWAY).output_interface(interface).scope(RouteScope::Link)).await?;
+    let by_router = |route: RouteMessageBuilder<Ipv4Addr>, address| route.gateway(GATEWAY).pref_source(address);
+    for leg in legs {
+        for subnet in &leg.settings.subnets {
+            netlink.set_route(by_router(destination(*subnet), leg.address)).await?;
+        }
+    }
+    let Some(first) = legs.first() else { return Ok(()) };
+    netlink.set_route(by_router(RouteMessageBuilder::<Ipv4Addr>::new(), first.address)).await?;
+    // In the local table, so that it overrides the container's own route for 127.0.0.0/8.
+    let names = by_router(host(dns::ADDRESS).output_interface(interface), first.address);
+    netlink.set_route(names.table_id(LOCAL_TABLE)).await
+}

@@ -1,0 +1,113 @@
+//! Probes whether other hosts respond through the tunnel, because a firewall that blocks its port does so silently.
+//!
+//! Each host gets an ICMPv6 echo request at a link-local address derived from its tunnel address. Its kernel replies,
+//! whether or not an agent runs there.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::File,
+    io,
+    net::{IpAddr, Ipv4Addr, SocketAddrV6, UdpSocket},
+    time::{Duration, Instant},
+};
+
+use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
+use roster_model::id::NodeId;
+
+use super::Trouble;
+use crate::{Network, NetworkError, blocking, ipv6, netns};
+
+/// Total timeout for all replies.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Consecutive missed replies before a warning. A single lost or late reply means nothing.
+const MAX_MISSED: u32 = 3;
+/// Maximum number of hosts named in one warning.
+const NAMED: usize = 3;
+
+/// An ICMPv6 echo request (RFC 4443): type, code, checksum (computed by the kernel), identifier and sequence number.
+const ECHO: [u8; 8] = [128, 0, 0, 0, 0x72, 0x6f, 0, 1];
+const ECHO_REPLY: u8 = 129;
+
+/// The number of consecutive missed replies per host.
+pub(super) type Missed = BTreeMap<Ipv4Addr, u32>;
+
+impl Network {
+    /// Probes every host that is expected to respond. Returns a warning if one does not, or if this host has no tunnel.
+    pub async fn probe(&self) -> Result<Option<String>, NetworkError> {
+        let (hosts, port, netns, tunnel) = {
+            let routing = self.routing.lock().await;
+            if let Some(Trouble { why, .. }) = &routing.trouble {
+                return Ok(Some(format!("containers on this host and on other hosts cannot reach each other: {why}")));
+            }
+            let beyond = &routing.directory.beyond;
+            let Some((router, tunnel)) = routing.router.as_ref().and_then(|it| Some((it, it.tunnel.as_ref()?))) else {
+                return Ok(None);
+            };
+            // Hosts without containers have no tunnel yet.
+            let with_containers: BTreeSet<&Ipv4Addr> = beyond.ways.values().collect();
+            let expected = beyond.hosts.iter().filter(|(ip, host)| !host.silent && with_containers.contains(ip));
+            let hosts: BTreeMap<Ipv4Addr, NodeId> = expected.map(|(ip, host)| (*ip, host.node.clone())).collect();
+            let failed = NetworkError::file("use the network namespace of", self.router_directory());
+            (hosts, beyond.port, router.netns.file.try_clone().map_err(failed)?, tunnel.index())
+        };
+        if hosts.is_empty() || !ipv6::is_there() {
+            return Ok(None);
+        }
+        let asked: BTreeSet<Ipv4Addr> = hosts.keys().copied().collect();
+        let answered = blocking(move || echo(&netns, tunnel, &asked)).await;
+        let answered = answered.map_err(NetworkError::file("probe other hosts through", super::tunnel::DEVICE))?;
+        let mut routing = self.routing.lock().await;
+        let missed = hosts.keys().filter(|host| !answered.contains(host));
+        routing.missed = missed.map(|host| (*host, routing.missed.get(host).map_or(1, |count| count + 1))).collect();
+        let silent = routing.missed.iter().filter(|(_, count)| **count >= MAX_MISSED);
+        Ok(warning(silent.filter_map(|(host, _)| Some((host, hosts.get(host)?))), port))
+    }
+}
+
+fn warning<'a>(silent: impl Iterator<Item = (&'a Ipv4Addr, &'a NodeId)>, port: u16) -> Option<String> {
+    let all: Vec<String> = silent.map(|(address, node)| format!("{node} ({address})")).collect();
+    let named = all.iter().take(NAMED).cloned().collect::<Vec<_>>().join(", ");
+    let others = match all.len().saturating_sub(NAMED) {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    (!all.is_empty()).then(|| {
+        format!(
+            "containers on this host cannot reach those on {named}{others}: no response on UDP port {port}. Allow it in the firewalls \
+             of both hosts, without a condition on the connection's state, or choose another with `rctl cluster set \
+             overlay-port=N`. Hosts behind NAT need ROSTER_ADVERTISE"
+        )
+    })
+}
+
+/// Pings the hosts and returns those that reply in time.
+fn echo(netns: &File, tunnel: u32, hosts: &BTreeSet<Ipv4Addr>) -> io::Result<BTreeSet<Ipv4Addr>> {
+    let socket = netns::within(netns, || {
+        socket(AddressFamily::Inet6, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::IcmpV6)
+    })?;
+    let socket = UdpSocket::from(socket?);
+    for host in hosts {
+        // A failed send counts as a missed reply.
+        let _ = socket.send_to(&ECHO, SocketAddrV6::new(ipv6::next_hop(*host), 0, 0, tunnel));
+    }
+    let by_hop: BTreeMap<IpAddr, Ipv4Addr> = hosts.iter().map(|host| (ipv6::next_hop(*host).into(), *host)).collect();
+    let deadline = Instant::now() + PROBE_TIMEOUT;
+    let mut answered = BTreeSet::new();
+    let mut buffer = [0; 64];
+    while answered.len() < hosts.len() {
+        let left = deadline.saturating_duration_since(Instant::now());
+        if left.is_zero() {
+            break;
+        }
+        socket.set_read_timeout(Some(left))?;
+        match socket.recv_from(&mut buffer) {
+            Ok((length, from)) if length >= ECHO.len() && buffer[0] == ECHO_REPLY => {
+                answered.extend(by_hop.get(&from.ip()));
+            }
+            Ok(_) => {}
+            Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) => break,
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(answered)
+}

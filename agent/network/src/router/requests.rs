@@ -1,0 +1,135 @@
+//! Counts the requests to containers on networks, in the router.
+//!
+//! The payload is not inspected, because it may be encrypted. A request is the first packet with the PSH flag (which
+//! ends each write) that a client sends on a new connection, or after the container has pushed a response. So a request
+//! counts once, however many packets it takes and however many requests share the connection. Concurrent requests on
+//! one connection (HTTP/2, pipelining) count as one. UDP works the same way, with every packet treated as a push.
+//!
+//! The connections of counted containers are kept off the [fast path](super::fast_path), where no rule would see them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write,
+};
+
+use roster_model::id::TaskId;
+use rtnetlink::packet_core::DefaultNla;
+
+use super::Router;
+use crate::{
+    Network, NetworkError, ifname,
+    netfilter::{Kind, attribute, nested},
+    nft::{self, NftError},
+};
+
+/// A separate table, so that the counters survive the more frequent reloads of the router's own rules.
+const TABLE: &str = "roster_requests";
+
+/// linux/netfilter.h
+const NFPROTO_INET: u8 = 1;
+// linux/netfilter/nfnetlink.h and nf_tables.h.
+const GET_OBJECTS: Kind = Kind { subsystem: 10, message: 19 };
+const NFTA_OBJ_TABLE: u16 = 1;
+const NFTA_OBJ_NAME: u16 = 2;
+const NFTA_OBJ_DATA: u16 = 4;
+const NFTA_COUNTER_PACKETS: u16 = 2;
+
+/// The interfaces on which requests are counted.
+pub(super) type Counted = BTreeSet<String>;
+
+impl Network {
+    /// The number of requests that each task has received since it was first passed here. Tasks on no network are
+    /// omitted. Counting stops for all other tasks.
+    pub async fn count_requests(&self, tasks: &BTreeSet<TaskId>) -> Result<BTreeMap<TaskId, u64>, NetworkError> {
+        let mut routing = self.routing.lock().await;
+        let joined = |task: &&TaskId| routing.joined.contains_key(*task);
+        let interface = |task: &TaskId| (ifname::veth(&self.config.bridge, task), task.clone());
+        let by_interface: BTreeMap<String, TaskId> = tasks.iter().filter(joined).map(interface).collect();
+        let Some(router) = &mut routing.router else { return Ok(BTreeMap::new()) };
+        let failed = |source| NetworkError::RouterRules { source };
+        let wanted: Counted = by_interface.keys().cloned().collect();
+        router.count_at(wanted).await.map_err(failed)?;
+        if by_interface.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let mut counts = BTreeMap::new();
+        let table = DefaultNla::new(NFTA_OBJ_TABLE, [TABLE.as_bytes(), &[0]].concat());
+        let read = router.netfilter.dump(GET_OBJECTS, NFPROTO_INET, &[table], |counter| {
+            let name = attribute(counter, NFTA_OBJ_NAME).and_then(|name| std::str::from_utf8(name).ok());
+            let task = name.and_then(|name| by_interface.get(name.trim_end_matches('\0')));
+            let packets = nested(counter, &[NFTA_OBJ_DATA, NFTA_COUNTER_PACKETS]).and_then(|it| it.try_into().ok());
+            counts.extend(task.cloned().zip(packets.map(u64::from_be_bytes)));
+        });
+        read.map_err(|error| failed(NftError::Kernel(error)))?;
+        Ok(counts)
+    }
+}
+
+impl Router {
+    async fn count_at(&mut self, wanted: Counted) -> Result<(), NftError> {
+        let text = match &self.counted {
+            Some(counted) if *counted == wanted => return Ok(()),
+            Some(counted) if !counted.is_empty() && !wanted.is_empty() => change(counted, &wanted),
+            // An earlier agent's counters may still exist.
+            _ if wanted.is_empty() => match nft::has_table(&self.netfilter, NFPROTO_INET, TABLE) {
+                Ok(true) => format!("delete table inet {TABLE}\n"),
+                Ok(false) => String::new(),
+                Err(error) => return Err(NftError::Kernel(error)),
+            },
+            _ => whole(&wanted),
+        };
+        self.counted = None;
+        if !text.is_empty() {
+            let before = nft::generation(&self.netfilter).map_err(NftError::Kernel)?;
+            nft::load_within(&self.netns.file, &text).await?;
+            let after = nft::generation(&self.netfilter).map_err(NftError::Kernel)?;
+            // The router's own rules are unchanged, so only update their generation.
+            if let Some((generation, _)) = self.loaded.as_mut().filter(|(generation, _)| *generation == before) {
+                *generation = after;
+            }
+        }
+        self.counted = Some(wanted);
+        Ok(())
+    }
+}
+
+fn whole(wanted: &Counted) -> String {
+    let mut text = format!(
+        "\
+add table inet {TABLE}
+delete table inet {TABLE}
+table inet {TABLE} {{
+ set asked {{ typeof ct id; size 65536; flags dynamic,timeout; timeout 1m; }}
+ map request_counters {{ type ifname : counter; }}
+ set counted {{ type ifname; }}
+ chain count {{ type filter hook forward priority 10;
+  iifname != @counted oifname != @counted return
+  meta priority set none
+  meta l4proto != {{ tcp, udp }} return
+  tcp flags & psh == 0 return
+  ct direction reply delete @asked {{ ct id }}
+  ct direction original ct id != @asked counter name oifname map @request_counters add @asked {{ ct id }}
+ }}
+}}
+"
+    );
+    text.push_str(&change(&Counted::new(), wanted));
+    text
+}
+
+fn change(counted: &Counted, wanted: &Counted) -> String {
+    let mut text = String::new();
+    for name in counted.difference(wanted) {
+        let gone =
+            format!("delete element inet {TABLE} request_counters {{ {name:?} }}\ndelete counter inet {TABLE} {name}");
+        writeln!(text, "{gone}\ndelete element inet {TABLE} counted {{ {name:?} }}")
+            .expect("a String takes every write");
+    }
+    for name in wanted.difference(counted) {
+        let come = format!(
+            "add counter inet {TABLE} {name}\nadd element inet {TABLE} request_counters {{ {name:?} : {name:?} }}"
+        );
+        writeln!(text, "{come}\nadd element inet {TABLE} counted {{ {name:?} }}").expect("a String takes every write");
+    }
+    text
+}

@@ -1,0 +1,228 @@
+//! Generates the router's nftables rules, as text for `nft -f -`. Pure.
+//!
+//! There is one table per IP version in the router's namespace, where no other program has rules:
+//!
+//! - `guard`: drops packets with a spoofed source address. For IPv4 the kernel does that itself (`rp_filter`).
+//! - `choose`: load-balances a service's virtual address across its containers, round robin or by client affinity, for
+//!   all ports and protocols. A network's gateway is DNATed to the host; for the host itself it is the DNS server. As
+//!   in Docker, the containers' default gateway is DNATed to the host too.
+//! - `refuse`: immediately rejects traffic to a virtual address that has no backends.
+//! - `zones`: a client may connect to two hosts from the same port, and both may forward to the same container.
+//!   Conntrack zones distinguish these connections by the host that they came through, and the second gets another
+//!   port.
+//! - `way_back`: replies on a connection that came through the tunnel return through the same host, because only that
+//!   host knows the original destination. The mark comes from a map of the hosts' MAC addresses. It cannot be copied
+//!   from the packet, because nft 1.0.8 changed the byte order of such a copy. A connection from a host that is not in
+//!   the map yet is dropped, so that its client retransmits: without a mark it would hang.
+//! - `forward`: containers reach each other if they share a network, and the outside unless all their networks are
+//!   internal. From outside, only replies, published ports and the host itself are allowed. Traffic from the tunnel has
+//!   passed these rules on the sending host. Busy connections are offered to the [fast path](super::fast_path).
+//! - `input`: on the router itself, containers can reach the DNS server.
+//! - `postrouting`: outbound traffic is masqueraded to the router's address on the host's bridge, so that the host's
+//!   firewall needs to know only that address. Hairpin traffic from a container to itself through a virtual address is
+//!   masqueraded too, because the reply would otherwise bypass the router. All hosts have the same bridge address, so a
+//!   host's own traffic into the tunnel is SNATed to its tunnel address.
+
+mod edit;
+mod text;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    net::{IpAddr, Ipv4Addr},
+};
+
+use roster_model::{network::NetworkSettings, subnet6::Subnet6};
+
+pub(crate) use self::{
+    edit::{Edit, apply},
+    text::TABLE,
+};
+use super::GATEWAY;
+use crate::{
+    conntrack::Flow,
+    directory::{RemoteHosts, Targets},
+    dns, ipv6,
+    subnet::Subnet,
+};
+
+/// The host's address and subnet on the bridge that the router is attached to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Uplink {
+    pub host: Ipv4Addr,
+    pub subnet: Subnet,
+}
+
+/// The rules of both IP versions, as data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Rules {
+    four: Table,
+    /// `None`: no network has IPv6.
+    six: Option<Table>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Range {
+    Four(Subnet),
+    Six(Subnet6),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Table {
+    spelling: &'static text::IpFamily,
+    host: IpAddr,
+    /// The subnet between the host and the router.
+    uplink: Range,
+    /// Pairs of subnets that may communicate.
+    together: BTreeSet<(Range, Range)>,
+    internal: BTreeSet<Range>,
+    /// The gateway addresses to which the host sends DNS queries. Empty for IPv6.
+    gateways: BTreeSet<Ipv4Addr>,
+    /// The backends of each virtual address.
+    targets: BTreeMap<IpAddr, Target>,
+    /// This host's tunnel address.
+    own: Option<IpAddr>,
+    /// The other hosts.
+    hosts: BTreeSet<Ipv4Addr>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Target {
+    containers: Vec<IpAddr>,
+    /// Session affinity: a client always reaches the same container.
+    affinity: bool,
+}
+
+impl Rules {
+    /// The rules for a router without networks, which let no container traffic pass.
+    pub(crate) fn none(uplink: Uplink) -> Self {
+        Self { four: Table::four(uplink, &RemoteHosts::default()), six: None }
+    }
+
+    /// `targets` are the services' virtual addresses with their backends.
+    pub(crate) fn new<'a>(
+        uplink: Uplink,
+        networks: impl IntoIterator<Item = &'a NetworkSettings>,
+        targets: &Targets,
+        beyond: &RemoteHosts,
+    ) -> Self {
+        let (mut four, mut six) = (Table::four(uplink, beyond), Table::six(uplink, beyond));
+        let target = |containers: Vec<IpAddr>| Target { containers, affinity: false };
+        for (address, behind) in targets {
+            let containers = behind.containers.iter().copied().map(IpAddr::from).collect();
+            four.targets.insert((*address).into(), Target { containers, affinity: behind.affinity });
+        }
+        for network in networks {
+            four.gateways.insert(network.gateway);
+            for subnet in &network.subnets {
+                four.together.extend(network.subnets.iter().map(|other| (Range::Four(*subnet), Range::Four(*other))));
+            }
+            match network.internal {
+                true => four.internal.extend(network.subnets.iter().copied().map(Range::Four)),
+                false => four.targets.extend([network.gateway, GATEWAY].map(|to| (to.into(), target(vec![four.host])))),
+            }
+            let Some(range) = network.ipv6 else { continue };
+            six.together.insert((Range::Six(range), Range::Six(range)));
+            match network.internal {
+                true => _ = six.internal.insert(Range::Six(range)),
+                false => _ = six.targets.insert(range.of(network.gateway).into(), target(vec![six.host])),
+            }
+            for (address, behind) in targets.iter().filter(|(address, _)| network.has(**address)) {
+                let containers = behind.containers.iter().map(|container| range.of(*container).into()).collect();
+                six.targets.insert(range.of(*address).into(), Target { containers, affinity: behind.affinity });
+            }
+        }
+        let has_six = !six.together.is_empty();
+        Self { four, six: has_six.then_some(six) }
+    }
+
+    /// A batch that replaces all existing rules. `has_six`: an IPv6 table exists and must be replaced or deleted.
+    pub(crate) fn full(&self, has_six: bool) -> String {
+        let six = match &self.six {
+            Some(six) => six.full(),
+            None if has_six => text::removal(&text::SIX),
+            None => String::new(),
+        };
+        self.four.full() + &six
+    }
+
+    /// A batch that turns these rules into `next`: incremental if only containers and hosts differ, otherwise a full
+    /// reload.
+    pub(crate) fn to(&self, next: &Self) -> String {
+        let six = match (&self.six, &next.six) {
+            (Some(table), Some(next)) => table.to(next),
+            (None, Some(next)) => next.full(),
+            (Some(_), None) => text::removal(&text::SIX),
+            (None, None) => String::new(),
+        };
+        self.four.to(&next.four) + &six
+    }
+
+    /// The incremental change to `next`, as data. `None`: a full reload is needed.
+    pub(crate) fn edits(&self, next: &Self) -> Option<Vec<Edit>> {
+        let edits = |table: &Table, next: &Table| table.differs_by_elements(next).then(|| table.edits(next));
+        let six = match (&self.six, &next.six) {
+            (Some(table), Some(next)) => edits(table, next)?,
+            (None, None) => Vec::new(),
+            _ => return None,
+        };
+        Some(edits(&self.four, &next.four)?.into_iter().chain(six).collect())
+    }
+
+    /// Whether `next` may make existing flows stale: a container has left its service, or a new virtual address may
+    /// have had another owner before.
+    pub(crate) fn makes_flows_stale(&self, next: &Self) -> bool {
+        let stranded = |next: &Table, known: Option<&Table>| {
+            next.targets.iter().any(|(address, target)| match known.and_then(|table| table.targets.get(address)) {
+                Some(known) => known.containers.iter().any(|container| !target.containers.contains(container)),
+                None => true,
+            })
+        };
+        stranded(&next.four, Some(&self.four))
+            || next.six.as_ref().is_some_and(|next| stranded(next, self.six.as_ref()))
+    }
+
+    /// Whether a UDP flow is stale: its packets do not go where a new flow's would.
+    pub(crate) fn is_stale_flow(&self, flow: &Flow) -> bool {
+        let mut tables = [Some(&self.four), self.six.as_ref()].into_iter().flatten();
+        flow.answers.0 != dns::ADDRESS
+            && tables.any(|table| {
+                table.targets.get(&flow.to.0).is_some_and(|target| !target.containers.contains(&flow.answers.0))
+            })
+    }
+}
+
+impl Table {
+    fn four(uplink: Uplink, beyond: &RemoteHosts) -> Self {
+        Self::of(&text::FOUR, uplink.host.into(), Range::Four(uplink.subnet), beyond.own.map(IpAddr::from), beyond)
+    }
+
+    fn six(uplink: Uplink, beyond: &RemoteHosts) -> Self {
+        let own = beyond.own.map(|own| ipv6::HOSTS.of(own).into());
+        Self::of(&text::SIX, ipv6::UPLINK.of(uplink.host).into(), Range::Six(ipv6::UPLINK), own, beyond)
+    }
+
+    fn of(
+        spelling: &'static text::IpFamily,
+        host: IpAddr,
+        uplink: Range,
+        own: Option<IpAddr>,
+        beyond: &RemoteHosts,
+    ) -> Self {
+        let hosts = beyond.hosts.keys().copied().collect();
+        let (together, internal, targets) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
+        Self { spelling, host, uplink, together, internal, gateways: BTreeSet::new(), targets, own, hosts }
+    }
+}
+
+impl fmt::Display for Range {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Four(subnet) => subnet.fmt(f),
+            Self::Six(subnet) => subnet.fmt(f),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

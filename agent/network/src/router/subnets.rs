@@ -1,0 +1,127 @@
+//! The host's routes to the router, one per network subnet.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+};
+
+use netlink_packet_route::route::RouteType;
+use roster_model::{
+    id::NetworkName,
+    network::NetworkSettings,
+    subnet6::{Route6, Subnet6},
+};
+use rtnetlink::RouteMessageBuilder;
+
+use super::{Router, Unrouted};
+use crate::{
+    Network, NetworkError, host, ipv6,
+    subnet::{self, Subnet},
+};
+
+impl Network {
+    /// Routes these networks to the router. Returns the subnets that conflict with an address or route of this host;
+    /// the others are routed regardless.
+    pub(super) async fn route_networks(
+        &self,
+        router: &mut Router,
+        networks: &BTreeMap<NetworkName, NetworkSettings>,
+    ) -> Result<Unrouted, NetworkError> {
+        let mut unrouted = Unrouted::new();
+        let subnets: BTreeSet<Subnet> = networks.values().flat_map(|settings| &settings.subnets).copied().collect();
+        for subnet in subnets.difference(&router.subnets.clone()) {
+            match self.route(router, *subnet).await {
+                Ok(()) => _ = router.subnets.insert(*subnet),
+                Err(error) => unrouted.push((*subnet, error)),
+            }
+        }
+        let mut six = BTreeSet::new();
+        for network in networks.values() {
+            let Some(subnet) = network.ipv6 else { continue };
+            let is_known = router.six.as_ref().is_some_and(|known| known.contains(&subnet));
+            match if is_known { None } else { self.ipv6_conflict(subnet)? } {
+                None => _ = six.insert(subnet),
+                Some(taken) => unrouted.extend(network.subnets.first().map(|own| (*own, taken))),
+            }
+        }
+        if !six.is_empty() || router.six.is_some() {
+            self.route_ipv6(router, &six).await?;
+        }
+        Ok(unrouted)
+    }
+
+    /// The destinations of the host's routes through the bridge, except the bridge's own subnet.
+    pub(super) async fn routed_by(&self, bridge: u32) -> Result<BTreeSet<Subnet>, NetworkError> {
+        let routes = self.netlink.routes().await.map_err(NetworkError::netlink("list the host's routes"))?;
+        let routes = routes.iter().filter(|route| route.interface == bridge);
+        let subnets = routes.filter_map(|route| Subnet::new(route.address, route.prefix).ok());
+        Ok(subnets.filter(|subnet| *subnet != self.config.subnet).collect())
+    }
+
+    /// Routes this subnet to the router, where addresses without a container are unreachable.
+    async fn route(&self, router: &Router, subnet: Subnet) -> Result<(), NetworkError> {
+        let bridge = self.bridge().await?;
+        let claims = self.claims().await?;
+        if let Some(claim) = subnet::collision(subnet, Some(bridge), &claims) {
+            let interface = self.interface(claim).await?;
+            return Err(NetworkError::NetworkTaken { subnet: subnet.to_string(), claim: claim.to_string(), interface });
+        }
+        let failed = || NetworkError::netlink(format!("route {subnet} to the containers"));
+        let nowhere = destination(subnet).kind(RouteType::Unreachable);
+        router.netns.netlink.set_route(nowhere).await.map_err(failed())?;
+        let way = destination(subnet).gateway(router.address).output_interface(bridge);
+        self.netlink.set_route(way).await.map_err(failed())
+    }
+
+    /// Routes exactly these IPv6 subnets to the router.
+    pub(super) async fn route_ipv6(&self, router: &mut Router, wanted: &BTreeSet<Subnet6>) -> Result<(), NetworkError> {
+        let bridge = self.bridge().await?;
+        let known = match router.six.take() {
+            Some(known) => known,
+            None => {
+                let uplinked = ipv6::Uplinked { bridge, host: router.uplink.host, router: router.address };
+                self.connect_ipv6(&router.netns, uplinked).await?;
+                BTreeSet::new()
+            }
+        };
+        let way = |subnet: &Subnet6| ipv6::destination(*subnet).gateway(ipv6::UPLINK.of(router.address));
+        let inside = &router.netns.netlink;
+        let nowhere = |subnet: &Subnet6| ipv6::destination(*subnet).kind(RouteType::Unreachable);
+        for subnet in wanted.difference(&known) {
+            // Without this route, packets for unused addresses would loop between the host and the router.
+            let routed = inside.set_route(nowhere(subnet)).await;
+            routed.map_err(NetworkError::netlink(format!("route {subnet} to the containers")))?;
+            let routed = self.netlink.set_route(way(subnet).output_interface(bridge)).await;
+            routed.map_err(NetworkError::netlink(format!("route {subnet} to the containers")))?;
+        }
+        for subnet in known.difference(wanted) {
+            let ended = self.netlink.delete_route(way(subnet)).await;
+            ended.map_err(NetworkError::netlink(format!("remove the route to {subnet}")))?;
+            let ended = inside.delete_route(nowhere(subnet)).await;
+            ended.map_err(NetworkError::netlink(format!("remove the route to {subnet}")))?;
+        }
+        router.six = Some(wanted.clone());
+        Ok(())
+    }
+
+    /// Returns an error value if another route of this host conflicts with the subnet.
+    fn ipv6_conflict(&self, subnet: Subnet6) -> Result<Option<NetworkError>, NetworkError> {
+        let routes = host::routes6(&self.config.bridge).map_err(NetworkError::Routes)?;
+        let taken = |Route6 { address, prefix, device }| {
+            let (subnet, claim) = (subnet.to_string(), format!("the route {address}/{prefix}"));
+            NetworkError::NetworkTaken { subnet, claim, interface: device }
+        };
+        Ok(routes.into_iter().find(|route| route.takes_from(&subnet)).map(taken))
+    }
+
+    pub(super) async fn unroute(&self, router: &Router, subnet: Subnet) -> Result<(), NetworkError> {
+        let failed = || NetworkError::netlink(format!("remove the route to {subnet}"));
+        self.netlink.delete_route(destination(subnet).gateway(router.address)).await.map_err(failed())?;
+        let nowhere = destination(subnet).kind(RouteType::Unreachable);
+        router.netns.netlink.delete_route(nowhere).await.map_err(failed())
+    }
+}
+
+pub(super) fn destination(subnet: Subnet) -> RouteMessageBuilder<Ipv4Addr> {
+    RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(subnet.network(), subnet.prefix())
+}

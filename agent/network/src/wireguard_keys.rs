@@ -1,0 +1,235 @@
+//! This host's WireGuard key for encryption between hosts. The private key never leaves the host.
+//!
+//! Traffic is encrypted with session keys, which WireGuard rotates every two minutes. The host key is generated at boot
+//! and rotated in two steps: the next key is announced, and used only once the controller confirms that it has
+//! distributed it. So a rotation that reaches no controller changes nothing.
+
+use std::{
+    fs::{self, File, OpenOptions},
+    io::{self, Read},
+    net::Ipv6Addr,
+    os::unix::fs::{FileExt, OpenOptionsExt},
+    path::Path,
+    sync::{MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use nix::sched::{CloneFlags, unshare};
+use roster_model::{remote::TunnelKey, subnet6::Subnet6};
+use rtnetlink::LinkWireguard;
+use tokio::{sync::watch, time::Instant};
+use tracing::info;
+use x25519_dalek::{PublicKey, StaticSecret};
+
+use super::{Network, NetworkError, RemoteHosts, ipv6};
+
+/// The key file in the agent's run directory.
+pub const FILE: &str = "tunnel-key";
+const KEY_BYTES: u64 = 32;
+/// The lifetime of a host key.
+const KEY_LIFETIME: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+/// How long the controller session must have lasted before its view of other hosts is trusted: a new leader does not
+/// know yet which nodes are down.
+pub(super) const SETTLED: Duration = Duration::from_secs(60);
+/// Delay before using a new key, so that the other hosts, which learn of it at the same time, go first. Both sides
+/// start a handshake, and two handshakes that cross both fail: WireGuard would retry only after five seconds.
+const HEAD_START: Duration = Duration::from_millis(100);
+
+/// The subnet of the hosts' addresses inside WireGuard.
+pub(super) const INSIDE: Subnet6 =
+    Subnet6::new_unchecked(Ipv6Addr::new(0xfd52, 0x6f73, 0x7465, 0x7202, 0, 0, 0, 0), 96);
+
+#[derive(Clone)]
+pub(super) struct Key {
+    pub(super) private: [u8; 32],
+    pub(super) public: TunnelKey,
+}
+
+impl std::fmt::Debug for Key {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Key").field(&self.public).finish_non_exhaustive()
+    }
+}
+
+impl From<[u8; 32]> for Key {
+    fn from(private: [u8; 32]) -> Self {
+        Self { private, public: TunnelKey(PublicKey::from(&StaticSecret::from(private)).to_bytes()) }
+    }
+}
+
+/// The current key and, during a rotation, the next one. They are stored consecutively in [`FILE`].
+#[derive(Debug)]
+pub(super) struct Keys {
+    file: File,
+    pub(super) current: Key,
+    next: Option<Key>,
+}
+
+impl Keys {
+    /// `None` if the kernel lacks WireGuard or IPv6.
+    pub(super) fn of_host(run_dir: &Path) -> io::Result<Option<Self>> {
+        if !ipv6::is_there() || !is_possible()? {
+            return Ok(None);
+        }
+        Self::open(run_dir).map(Some)
+    }
+
+    /// Loads the keys, generating one if there is none yet.
+    fn open(run_dir: &Path) -> io::Result<Self> {
+        fs::create_dir_all(run_dir)?;
+        let mut options = OpenOptions::new();
+        let mut file = options.read(true).write(true).create(true).mode(0o600).open(run_dir.join(FILE))?;
+        let mut kept = Vec::new();
+        file.read_to_end(&mut kept)?;
+        let mut kept = kept.as_chunks().0.iter().copied().map(Key::from);
+        let current = kept.next().map_or_else(|| make(&file, 0), Ok)?;
+        // The file has the same key twice if an agent died during `advance`.
+        let next = kept.next().filter(|next| next.public != current.public);
+        Ok(Self { file, current, next })
+    }
+
+    /// The public key to announce to the other hosts.
+    pub(super) fn announced(&self) -> TunnelKey {
+        self.next.as_ref().unwrap_or(&self.current).public
+    }
+
+    /// Generates the next key if a rotation is due and all hosts would receive it. A host that missed it would lose its
+    /// connection to this one.
+    fn prepare(&mut self, beyond: &RemoteHosts) -> io::Result<()> {
+        let is_heard = beyond.own_key == Some(self.current.public) && beyond.hosts.values().all(|host| !host.silent);
+        if self.next.is_none()
+            && is_heard
+            && self.file.metadata()?.modified()?.elapsed().is_ok_and(|age| age > KEY_LIFETIME)
+        {
+            self.next = Some(make(&self.file, 1)?);
+        }
+        Ok(())
+    }
+
+    /// Whether the other hosts have received the next key, or may have: a controller of an earlier release does not
+    /// report that.
+    fn is_next_known(&self, beyond: &RemoteHosts) -> bool {
+        self.next.is_some() && beyond.own.is_some() && beyond.own_key != Some(self.current.public)
+    }
+
+    fn advance(&mut self) -> io::Result<()> {
+        let Some(next) = &self.next else { return Ok(()) };
+        self.file.write_all_at(&next.private, 0)?;
+        self.file.set_len(KEY_BYTES)?;
+        (self.current, self.next) = (next.clone(), None);
+        Ok(())
+    }
+}
+
+/// Generates a key and stores it at index `number` in the file.
+fn make(file: &File, number: u64) -> io::Result<Key> {
+    let key = Key::from(StaticSecret::from(rand::random::<[u8; 32]>()).to_bytes());
+    file.write_all_at(&key.private, number * KEY_BYTES)?;
+    Ok(key)
+}
+
+impl Network {
+    /// `None`: this host cannot encrypt.
+    pub(super) fn key(&self) -> Option<Key> {
+        self.keys().as_ref().map(|keys| keys.current.clone())
+    }
+
+    /// The public key to announce to other hosts, if this host can encrypt.
+    pub fn public_key(&self) -> watch::Receiver<Option<TunnelKey>> {
+        self.announced.subscribe()
+    }
+
+    /// The channel on which the controller session reports its start time.
+    pub fn session(&self) -> watch::Sender<Option<Instant>> {
+        self.session.clone()
+    }
+
+    /// The first step of a key rotation, if one is due.
+    pub(super) async fn announce_next_key(&self) -> Result<(), NetworkError> {
+        if self.session.borrow().is_none_or(|since| since.elapsed() < SETTLED) {
+            return Ok(());
+        }
+        let routing = self.routing.lock().await;
+        let mut keys = self.keys();
+        let Some(keys) = keys.as_mut() else { return Ok(()) };
+        keys.prepare(routing.beyond()).map_err(NetworkError::file("renew", self.config.run_dir.join(FILE)))?;
+        self.announced.send_replace(Some(keys.announced()));
+        Ok(())
+    }
+
+    /// The second step of a key rotation, once the controller has distributed the next key.
+    pub(super) async fn use_next_key(&self, beyond: &RemoteHosts) -> Result<(), NetworkError> {
+        if !self.keys().as_ref().is_some_and(|keys| keys.is_next_known(beyond)) {
+            return Ok(());
+        }
+        tokio::time::sleep(HEAD_START).await;
+        let advanced = self.keys().as_mut().map_or(Ok(()), Keys::advance);
+        advanced.map_err(NetworkError::file("renew", self.config.run_dir.join(FILE)))?;
+        info!("rotated this host's WireGuard key");
+        Ok(())
+    }
+
+    fn keys(&self) -> MutexGuard<'_, Option<Keys>> {
+        // Poisoning is harmless: the keys change only after their file has.
+        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Tests whether a WireGuard device can be created, in a temporary network namespace.
+fn is_possible() -> io::Result<bool> {
+    let trial = std::thread::spawn(|| -> io::Result<bool> {
+        unshare(CloneFlags::CLONE_NEWNET)?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+        runtime.block_on(async {
+            let (connection, handle, _) = rtnetlink::new_connection()?;
+            tokio::spawn(connection);
+            Ok(handle.link().add(LinkWireguard::new("trial").build()).execute().await.is_ok())
+        })
+    });
+    trial.join().map_err(|_| io::Error::other("the thread that tests for WireGuard panicked"))?
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{net::Ipv4Addr, time::SystemTime};
+
+    use super::*;
+    use crate::Host;
+
+    fn told(own_key: Option<TunnelKey>, silent: bool) -> RemoteHosts {
+        let other = Host { node: "other".parse().unwrap(), silent, key: None };
+        let hosts = [(Ipv4Addr::new(192, 0, 2, 2), other)].into();
+        RemoteHosts { own: Some(Ipv4Addr::new(192, 0, 2, 1)), own_key, hosts, ..RemoteHosts::default() }
+    }
+
+    #[test]
+    fn an_old_key_is_rotated_once_all_hosts_can_receive_the_next() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || Keys::open(dir.path()).unwrap();
+        let mut keys = open();
+        let first = keys.announced();
+        keys.prepare(&told(Some(first), false)).unwrap();
+        assert_eq!([keys.announced(), open().announced()], [first; 2], "it is young");
+
+        keys.file.set_modified(SystemTime::now() - KEY_LIFETIME * 2).unwrap();
+        for beyond in [told(Some(first), true), told(None, false)] {
+            keys.prepare(&beyond).unwrap();
+            assert_eq!(keys.announced(), first, "{beyond:?}");
+        }
+        keys.prepare(&told(Some(first), false)).unwrap();
+        let second = keys.announced();
+        assert_ne!(second, first);
+
+        let mut keys = open();
+        assert_eq!([keys.current.public, keys.announced()], [first, second], "the next agent goes on from there");
+        assert!(!keys.is_next_known(&told(Some(first), false)) && !keys.is_next_known(&RemoteHosts::default()));
+        assert!(keys.is_next_known(&told(Some(second), false)) && keys.is_next_known(&told(None, false)));
+        keys.advance().unwrap();
+        keys.file.write_all_at(&keys.current.private, KEY_BYTES).unwrap();
+        assert!(open().next.is_none(), "as after a death in the middle of it");
+        keys.prepare(&told(Some(second), false)).unwrap();
+        for keys in [keys, open()] {
+            assert_eq!([keys.current.public, keys.announced()], [second; 2]);
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! The planner: computes the changes that take the reported state to the desired state.
+//!
+//! [`plan`] is pure and level-triggered: it works from the whole state each time, and planning again right after its
+//! changes were applied yields nothing (unless [`MAX_CHANGES`] truncated the plan; then it asks to be called again at
+//! once). The clock and the random seed are arguments. A [`PlanCache`] of earlier passes speeds it up without changing the
+//! result.
+//!
+//! A pass visits every service that is not steady ([`cache`]), in dependency order ([`depends_on`]). [`cron`] starts jobs
+//! that are due. [`slot`] stops surplus tasks, refills empty slots and assigns pending tasks ([`restart`] decides when,
+//! [`scheduler`] decides where). [`rollout`] replaces outdated tasks, unless the update waits for the user ([`hold`]) or
+//! has failed and is rolled back ([`rollback`]). Then tasks leave nodes that are drained or no longer allowed
+//! ([`drain`]), replicas move for a more even spread ([`rebalance`]), tasks without a node get a cause, and [`reap`]
+//! removes records that are no longer needed.
+//!
+//! Guarantees, asserted on every plan in debug builds by [`check`]: a slot has at most one task that is meant to run,
+//! or two during a start-first handover; reservations never exceed capacity and host ports are never assigned twice; no
+//! task is Pending or failed without a cause. Absent: side effects.
+
+mod cache;
+mod check;
+mod choices;
+mod clock;
+mod colocation;
+mod cron;
+mod depends_on;
+mod desired_slots;
+mod directories;
+mod draft;
+mod drain;
+mod hold;
+mod lost;
+mod moves;
+mod placement;
+mod preview;
+mod reap;
+mod rebalance;
+mod removal;
+mod restart;
+mod rollback;
+mod rollout;
+mod scheduler;
+mod sharing;
+mod simulate;
+mod slot;
+mod spec_diff;
+#[cfg(test)]
+mod tests;
+mod view;
+mod volumes;
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use roster_model::{
+    id::{ServiceId, Version},
+    node::Node,
+    time::Timestamp,
+};
+
+use self::draft::Draft;
+pub use self::{
+    cache::PlanCache,
+    check::{Violation, check, check_plan},
+    choices::{choice_of_slots, choices},
+    clock::Clock,
+    moves::{Rebalancing, ReplicaMove, moves, rebalanced},
+    preview::{dry_run, preview},
+    reap::{HISTORY, LINGER},
+    rebalance::settling,
+    restart::{DEFAULT_WINDOW, MAX_CONFIGURED_DELAY, MAX_DEFAULT_DELAY},
+    simulate::{Loss, SimulatedNode, lose, simulate, unplaced},
+    spec_diff::network_differences,
+    view::{current_tasks, service_view},
+};
+use crate::state::{ClusterState, command::Change};
+
+/// A plan is truncated at this weight. A change weighs one, or more if it carries a long cause. This many changes take
+/// well under 2 MiB in the log.
+pub const MAX_CHANGES: usize = 4_000;
+
+/// The changes that bring the state closer to the desired state, in the order to apply them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Plan {
+    /// For `Command::ApplyPlan`: the state's `plan_base` the plan was made for.
+    pub base: Version,
+    /// The timestamp for the plan's log entry, which dates all of its changes.
+    pub at: Timestamp,
+    pub changes: Vec<Change>,
+    /// Plan again at this time even if nothing is reported until then.
+    pub next_wake: Option<Timestamp>,
+}
+
+fn reconcile_brake(draft: &mut Draft) {
+    let Some(brake) = draft.state.brake.as_ref() else { return };
+    match draft.clock.brake_time_left(brake) {
+        Some(Duration::ZERO) => draft.push(Change::EndBrake),
+        Some(left) => draft.wake_in(left),
+        None => {}
+    }
+}
+
+fn await_maintenance(draft: &mut Draft) {
+    let left = |node: &Arc<Node>| draft.clock.maintenance_time_left(node);
+    let soonest = draft.state.nodes.values().filter_map(left).min();
+    soonest.into_iter().for_each(|left| draft.wake_in(left));
+}
+
+/// Ends expired maintenance periods. This is a separate plan because it changes which nodes can take tasks.
+fn end_of_maintenance(state: &ClusterState, clock: &Clock) -> Option<Plan> {
+    let over = |node: &&Arc<Node>| clock.maintenance_time_left(node) == Some(Duration::ZERO);
+    let over = state.nodes.values().filter(over).map(|node| Change::EndMaintenance { node: node.id.clone() });
+    let changes: Vec<Change> = over.collect();
+    let plan = Plan { base: state.plan_base, at: clock.now, changes, next_wake: Some(clock.now) };
+    (!plan.changes.is_empty()).then_some(plan)
+}
+
+/// Ends a brake that has expired although the wall clock was set back. This is a separate plan, logged with the brake's
+/// deadline as its timestamp, so that no other change gets that future timestamp.
+fn end_of_brake(state: &ClusterState, clock: &Clock) -> Option<Plan> {
+    let brake = state.brake.as_ref().filter(|brake| clock.brake_time_left(brake) == Some(Duration::ZERO))?;
+    let at = brake.until.filter(|until| *until > clock.now)?;
+    Some(Plan { base: state.plan_base, at, changes: vec![Change::EndBrake], next_wake: Some(clock.now) })
+}
+
+/// Decides everything that must be done now. `seed` generates the new tasks' ids: use a fresh one for each plan.
+pub fn plan(state: &ClusterState, clock: &Clock, seed: u64) -> Plan {
+    PlanCache::default().plan(state, clock, seed)
+}
+
+impl PlanCache {
+    /// Gives the same result as [`plan`], but faster, because it skips services that have not changed.
+    pub fn plan(&mut self, state: &ClusterState, clock: &Clock, seed: u64) -> Plan {
+        self.observe(state);
+        let (plan, helpless) = pass(state, clock, seed, self);
+        self.remember_unbalanceable(helpless);
+        #[cfg(debug_assertions)]
+        {
+            let violations = check_plan(state, &plan, clock);
+            debug_assert!(violations.is_empty(), "the planner broke its own rules: {violations:?}");
+        }
+        plan
+    }
+}
+
+/// Runs one pass, skipping the services cached as steady. Also returns the services that could not be rebalanced.
+fn pass(state: &ClusterState, clock: &Clock, seed: u64, memory: &PlanCache) -> (Plan, BTreeSet<ServiceId>) {
+    if let Some(plan) = end_of_brake(state, clock).or_else(|| end_of_maintenance(state, clock)) {
+        return (plan, BTreeSet::new());
+    }
+    let mut draft = Draft::new(state, clock, seed, memory.clone());
+    reconcile_brake(&mut draft);
+    await_maintenance(&mut draft);
+    if state.services.keys().any(|service| !draft.is_steady(service)) {
+        for service in depends_on::sorted(state) {
+            if !draft.is_steady(&service.id) {
+                slot::reconcile_service(&mut draft, &service);
+            }
+        }
+    }
+    let stuck = drain::reconcile(&mut draft);
+    let helpless = rebalance::reconcile(&mut draft);
+    drain::explain(&mut draft, &stuck);
+    draft.create_unplaced();
+    sharing::reconcile(&mut draft);
+    reap::reconcile(&mut draft);
+    (draft.finish(), helpless)
+}
+
+/// Plans without the cache, visiting every service.
+#[cfg(any(test, feature = "test-support"))]
+pub(crate) fn whole(state: &ClusterState, clock: &Clock, seed: u64) -> Plan {
+    let mut memory = PlanCache::default();
+    memory.observe(state);
+    memory.is_thorough = true;
+    pass(state, clock, seed, &memory).0
+}

@@ -1,0 +1,233 @@
+//! The current time, and how long ago a task last changed state.
+//!
+//! Timestamps in the state come from many clocks: a task's status is dated by its host, everything else by the leader
+//! at the time. These clocks differ, and users and NTP adjust them, so no delay is measured with them. Instead each
+//! controller records on a monotonic clock when it saw a task change, and delays count from there. Stored timestamps
+//! are for display, and a fallback for changes that the controller did not observe.
+
+use std::{sync::Arc, time::Duration};
+
+use imbl::{OrdMap, ordmap::DiffItem};
+use roster_model::{
+    id::{NodeId, TaskId, Version},
+    node::{Maintenance, Node},
+    task::{Task, TaskState},
+    time::Timestamp,
+};
+
+use super::cache::is_schedulable;
+use crate::state::{Brake, ClusterState};
+
+/// A point in time, as one controller sees it. Clones are cheap.
+#[derive(Clone, Debug, Default)]
+pub struct Clock {
+    /// Wall-clock time, used for what is stored and displayed.
+    pub now: Timestamp,
+    /// Monotonic time: the wall clock at controller start plus the time elapsed since.
+    steady: Timestamp,
+    seen: Observations,
+}
+
+/// When this controller observed each change, in monotonic time.
+#[derive(Clone, Debug, Default)]
+struct Observations {
+    version: Version,
+    /// The tasks at the last observation.
+    tasks: OrdMap<TaskId, Arc<Task>>,
+    turns: OrdMap<TaskId, Transition>,
+    /// The brake's `since` timestamp, and when this controller saw it engage.
+    brake: Option<(Timestamp, Timestamp)>,
+    /// The nodes at the last observation.
+    nodes: OrdMap<NodeId, Arc<Node>>,
+    /// Since when each node has been schedulable.
+    open: OrdMap<NodeId, Timestamp>,
+    maintenance: OrdMap<NodeId, MaintenanceDeadline>,
+}
+
+/// When a node's maintenance ends: in wall-clock time as reported to the user, and in monotonic time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct MaintenanceDeadline {
+    until: Timestamp,
+    ends: Timestamp,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Transition {
+    state: TaskState,
+    up: bool,
+    at: Timestamp,
+    /// When the task was seen to be assigned to its node.
+    bound: Option<Timestamp>,
+}
+
+/// A clock without observations, which trusts every stored timestamp.
+impl From<Timestamp> for Clock {
+    fn from(now: Timestamp) -> Self {
+        Self { now, steady: now, seen: Observations::default() }
+    }
+}
+
+impl Clock {
+    /// Advances the time and records what changed in the state. A state that is not newer than the last one is ignored.
+    pub fn observe(&mut self, state: &ClusterState, now: Timestamp, steady: Timestamp) {
+        (self.now, self.steady) = (now, steady);
+        self.seen.observe(state, now, steady);
+    }
+
+    /// How long ago the task last changed its state or whether it is up.
+    pub fn since_transition(&self, task: &Task) -> Duration {
+        match self.seen.turn(task) {
+            Some(turn) => self.steady.since(turn.at),
+            None => self.now.since(task.status.since),
+        }
+    }
+
+    /// How long the node has been schedulable: since it joined, came back or was activated.
+    pub(super) fn schedulable_for(&self, node: &Node) -> Duration {
+        match self.seen.open.get(&node.id) {
+            Some(since) => self.steady.since(*since),
+            None => self.now.since(node.since),
+        }
+    }
+
+    /// How long a terminated task ran. Allows for its host's clock having been adjusted meanwhile.
+    pub(super) fn ran_for(&self, task: &Task) -> Option<Duration> {
+        let (started, finished) = (task.status.started?, task.status.finished?);
+        let told = finished.since(started);
+        let seen = self.seen.turn(task).and_then(|turn| Some(turn.at.since(turn.bound?)));
+        Some(match seen {
+            Some(seen) if finished < started => seen,
+            Some(seen) => told.min(seen),
+            None => told,
+        })
+    }
+
+    /// Time until the brake is released automatically; `None` if it never is.
+    pub(super) fn brake_time_left(&self, brake: &Brake) -> Option<Duration> {
+        let until = brake.until?;
+        Some(match self.seen.brake {
+            Some((since, seen)) if since == brake.since => until.since(since).saturating_sub(self.steady.since(seen)),
+            _ => until.since(self.now),
+        })
+    }
+
+    /// Time until the node's maintenance ends; `None` if it is not under maintenance.
+    pub(super) fn maintenance_time_left(&self, node: &Node) -> Option<Duration> {
+        let Maintenance { until, .. } = node.maintenance?;
+        Some(match self.seen.maintenance.get(&node.id) {
+            Some(seen) if seen.until == until => seen.ends.since(self.steady),
+            _ => until.since(self.now),
+        })
+    }
+
+    /// Returns the brake if it currently prevents moving tasks off the node.
+    pub(super) fn brake_of<'a>(&self, state: &'a ClusterState, node: &NodeId) -> Option<&'a Brake> {
+        let holds = |brake: &&Brake| brake.nodes.contains(node) && self.brake_time_left(brake) != Some(Duration::ZERO);
+        state.brake.as_ref().filter(holds)
+    }
+}
+
+impl Observations {
+    fn turn(&self, task: &Task) -> Option<&Transition> {
+        self.turns.get(&task.id).filter(|turn| turn.is_of(task))
+    }
+
+    /// `told` is the wall-clock time, `now` the monotonic time.
+    fn observe(&mut self, state: &ClusterState, told: Timestamp, now: Timestamp) {
+        if state.version <= self.version {
+            return;
+        }
+        let first = self.version == Version(0);
+        self.version = state.version;
+        let before = std::mem::replace(&mut self.tasks, state.tasks.clone());
+        for change in before.diff(&state.tasks) {
+            match change {
+                DiffItem::Remove(id, _) => _ = self.turns.remove(id),
+                DiffItem::Add(id, task) | DiffItem::Update { new: (id, task), .. } => {
+                    let before = self.turns.get(id).copied();
+                    if !before.is_some_and(|turn| turn.is_of(task)) {
+                        let turn =
+                            if first { Transition::before(task, now) } else { Transition::seen(task, before, now) };
+                        self.turns.insert(id.clone(), turn);
+                    }
+                }
+            }
+        }
+        let since = state.brake.as_ref().map(|brake| brake.since);
+        if self.brake.map(|(since, _)| since) != since {
+            self.brake = since.map(|since| (since, now));
+        }
+        self.observe_nodes(state, first, told, now);
+    }
+
+    fn observe_nodes(&mut self, state: &ClusterState, first: bool, told: Timestamp, now: Timestamp) {
+        let before = std::mem::replace(&mut self.nodes, state.nodes.clone());
+        for change in before.diff(&state.nodes) {
+            let (id, node) = match change {
+                DiffItem::Remove(id, _) => (id, None),
+                DiffItem::Add(id, node) | DiffItem::Update { new: (id, node), .. } => (id, Some(node)),
+            };
+            match node.filter(|node| is_schedulable(node)) {
+                None => _ = self.open.remove(id),
+                Some(_) if self.open.contains_key(id) => {}
+                Some(node) => _ = self.open.insert(id.clone(), if first { node.since.min(now) } else { now }),
+            }
+            match node.and_then(|node| node.maintenance).map(|maintenance| maintenance.until) {
+                None => _ = self.maintenance.remove(id),
+                Some(until) if self.maintenance.get(id).is_some_and(|seen| seen.until == until) => {}
+                Some(until) => {
+                    let ends = now.plus(until.since(told));
+                    self.maintenance.insert(id.clone(), MaintenanceDeadline { until, ends });
+                }
+            }
+        }
+    }
+}
+
+impl Transition {
+    /// For a change from before this controller started: uses the stored timestamp, unless that is in the future.
+    fn before(task: &Task, now: Timestamp) -> Self {
+        Self { state: task.status.state, up: task.is_up(), at: task.status.since.min(now), bound: None }
+    }
+
+    fn seen(task: &Task, before: Option<Self>, now: Timestamp) -> Self {
+        let waited = before.is_none_or(|turn| turn.state <= TaskState::Pending);
+        let bound = before.and_then(|turn| turn.bound).or((waited && task.node.is_some()).then_some(now));
+        Self { state: task.status.state, up: task.is_up(), at: now, bound }
+    }
+
+    fn is_of(&self, task: &Task) -> bool {
+        self.state == task.status.state && self.up == task.is_up()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use roster_model::{node::Capacity, spec::ServiceSpec};
+
+    use super::*;
+    use crate::world::World;
+
+    /// How long the only task has been running, as seen by a controller that starts ten seconds later.
+    fn age_to_a_newcomer(host_ahead: i64) -> Duration {
+        let mut world = World::default();
+        world.advance(Duration::from_secs(7_200));
+        world.register("a", Capacity { nano_cpus: 4_000_000_000, memory: 1 << 30 });
+        world.set_clock_of("a", host_ahead * 1_000_000);
+        world.put(&[("web", ServiceSpec::of_image("app:1", 1))], false);
+        world.plan();
+        world.simulate_agents();
+        world.advance(Duration::from_secs(10));
+        let mut clock = Clock::default();
+        clock.observe(&world.state, world.now, world.now);
+        let task = world.state.tasks.values().next().expect("it was made");
+        assert_eq!(world.clock.since_transition(task), Duration::from_secs(10), "to one that saw it");
+        clock.since_transition(task)
+    }
+
+    #[test]
+    fn unobserved_changes_use_the_stored_timestamp() {
+        assert_eq!(age_to_a_newcomer(0), Duration::from_secs(10));
+        assert_eq!(age_to_a_newcomer(3_600), Duration::ZERO);
+    }
+}

@@ -1,0 +1,42 @@
+//! The controller protocol versions that this release supports, and the error for an incompatible peer.
+
+use std::ops::RangeInclusive;
+
+/// The controller protocol versions that this release supports.
+///
+/// Raise the upper bound when a message or command that older controllers do not know, or interpret differently, would
+/// break a guarantee. Keep the previous version for one release, to allow rolling upgrades; until every controller in
+/// the state supports the new version, propose nothing that needs it.
+pub const PROTOCOLS: RangeInclusive<u32> = 1..=4;
+
+/// The version that added every [`roster_proto::feature::Feature`] that specs use, `environment_unset`, and the stored
+/// history of updates.
+pub const FEATURES: u32 = 3;
+
+/// The version that added volume identities, pinned bind mounts, jobs, and the order in which services stop.
+pub const DATA: u32 = 4;
+
+/// Whether both sides support a common version. The peer's `oldest` is 0 if it supports only `newest`.
+pub fn speaks(own: &RangeInclusive<u32>, newest: u32, oldest: u32) -> bool {
+    let oldest = if oldest == 0 { newest } else { oldest };
+    oldest <= *own.end() && newest >= *own.start()
+}
+
+/// The message for a protocol mismatch. It says which side to upgrade.
+pub fn protocol_mismatch(own: &RangeInclusive<u32>, who: &str, release: &str, newest: u32, oldest: u32) -> String {
+    let versions = |oldest, newest| match oldest {
+        oldest if oldest == 0 || oldest == newest => format!("version {newest}"),
+        oldest => format!("versions {oldest} to {newest}"),
+    };
+    let what = if newest > *own.end() {
+        "upgrade the older controllers first, one release at a time"
+    } else {
+        "upgrade that one first"
+    };
+    format!(
+        "{who} (release {release:?}) speaks {} of the controllers' protocol, this controller (release {}) {}: {what}",
+        versions(oldest, newest),
+        env!("CARGO_PKG_VERSION"),
+        versions(*own.start(), *own.end()),
+    )
+}

@@ -1,0 +1,346 @@
+//! The replicated state and the commands that change it. Pure and deterministic: every peer that applies the same
+//! log holds the same state, and a command that was logged never panics here.
+//!
+//! Owns: the desired state (services), the observed state (tasks, nodes), the cluster itself (controllers, settings,
+//! trust), recent events and requests, and the indexes over them. Guarantees: a refused command leaves no trace except
+//! [`ClusterState::version`] and its request's id; a repeated request has no effect and gets the original outcome; task
+//! states only move forward; a node's generation increases exactly when its assignment set changes; equal states encode
+//! to equal bytes. Absent: clocks, randomness, files, and any decision about what to do next, which belongs to
+//! [`crate::plan`].
+
+mod apply;
+mod assignments;
+mod brake;
+mod codec;
+pub mod command;
+mod compatibility;
+pub mod controllers;
+mod directories;
+mod files;
+mod history;
+mod index;
+mod limits;
+mod machine;
+mod networks;
+mod ports;
+mod requests;
+mod rollout;
+mod security;
+#[cfg(test)]
+mod tests;
+mod timeline;
+mod volumes;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+    path::PathBuf,
+    sync::Arc,
+};
+
+use imbl::{OrdMap, Vector};
+use roster_model::{
+    assignment::PublishedPort,
+    fault::Fault,
+    feature::Feature,
+    id::{FaultId, NetworkName, NodeId, PeerId, ServiceId, ServiceName, Slot, StackName, TaskId, Version, VolumeName},
+    incident::Incident,
+    node::{Node, NodeState},
+    report::Scaled,
+    spec::{Autoscale, FileId, Mode, ServiceSpec, TaskSpec, UpdatePolicy},
+    task::Task,
+    time::Timestamp,
+};
+use serde::{Deserialize, Serialize};
+
+pub use self::{
+    apply::Applied,
+    brake::{Brake, WINDOW as BRAKE_WINDOW},
+    codec::CodecError,
+    directories::{Directory, Presence},
+    files::StoredFile,
+    history::{History, Record, Revision},
+    index::Tasks,
+    limits::{
+        EVENT_PACKS_KEPT, EVENTS_KEPT, INCIDENTS_KEPT, MAX_AUTHORITIES, MAX_CONTROLLERS, MAX_FAULTS, MAX_FILES,
+        MAX_FILES_BYTES, MAX_LABEL_NAME, MAX_LABEL_VALUE, MAX_MISSED, MAX_NODE_LABELS, MAX_NODES, MAX_REPLICAS,
+        MAX_REVISIONS, MAX_REVISIONS_BYTES, MAX_REVOKED, MAX_SERVICES, MAX_TOKENS, MAX_TOTAL_REPLICAS, MAX_USERS,
+        MAX_VOLUMES,
+    },
+    networks::Network,
+    ports::AUTOMATIC_PORTS,
+    requests::{MAX_REQUEST_ID, REQUESTS_KEPT},
+    rollout::{Earlier, Rollout},
+    security::{AuthorityRecord, Grant, Holder, Secret, Security, TokenRecord, TokenRole, UserRecord, UserRole},
+    timeline::{Forgotten, Pack},
+    volumes::{Abandoned, Hold, Volume},
+};
+use self::{
+    brake::Departed,
+    controllers::{ControllerInfo, Settings},
+    index::Index,
+    networks::Addresses,
+    requests::Requests,
+    timeline::Timeline,
+};
+pub use self::{brake::too_many, ports::overlap};
+use crate::protocol::DATA;
+
+/// The cluster state. Clones are cheap, so a reader can keep a consistent version while the log advances.
+///
+/// The maps are public for reading only; only [`ClusterState::apply`] keeps the indexes consistent with them.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ClusterState {
+    /// The log position of the last command, whatever its outcome was.
+    pub version: Version,
+    /// The version of the last command that can invalidate a plan. Agents' reports do not.
+    pub plan_base: Version,
+    pub services: OrdMap<ServiceId, Arc<Service>>,
+    pub tasks: OrdMap<TaskId, Arc<Task>>,
+    pub nodes: OrdMap<NodeId, Arc<Node>>,
+    pub volumes: OrdMap<VolumeName, Arc<Volume>>,
+    pub abandoned: Abandoned,
+    /// Secrets and configs.
+    pub files: OrdMap<FileId, Arc<StoredFile>>,
+    /// The applied revisions of each stack.
+    pub history: OrdMap<StackName, Arc<History>>,
+    /// The desired members and their roles.
+    pub controllers: OrdMap<PeerId, Arc<ControllerInfo>>,
+    pub settings: Settings,
+    pub security: Arc<Security>,
+    pub brake: Option<Brake>,
+    pub networks: OrdMap<NetworkName, Arc<Network>>,
+    /// Injected faults, until their end is known. Stored here because a partitioned node cannot be queried, and because
+    /// the next leader must report their end.
+    pub faults: OrdMap<FaultId, Arc<Fault>>,
+    /// Resolved failures, oldest first: the last [`INCIDENTS_KEPT`].
+    pub incidents: Vector<Arc<Incident>>,
+    addresses: Addresses,
+    departed: Departed,
+    requests: Requests,
+    /// The version of the last change to specs or nodes, which a user's plan depends on.
+    intent_base: Version,
+    timeline: Timeline,
+    index: Index,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Service {
+    pub id: ServiceId,
+    pub spec: ServiceSpec,
+    /// The version of the last change to the spec.
+    pub version: Version,
+    /// The version of the last change to the task spec. A task with another spec version is outdated.
+    pub spec_version: Version,
+    /// Every task spec that some task still runs, and the latest.
+    pub specs: BTreeMap<Version, Arc<TaskSpec>>,
+    /// The latest spec's ports, with every host port allocated.
+    pub ports: Vec<PublishedPort>,
+    /// The allocated ports of every spec in `specs`, which outdated tasks continue to publish.
+    pub published: BTreeMap<Version, Vec<PublishedPort>>,
+    /// The service is being removed; its record is deleted after its last task.
+    pub removing: bool,
+    pub created: Timestamp,
+    pub updated_at: Timestamp,
+    /// Set for a one-off (`rctl run`), which has one slot whose task is never replaced.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub one_off: Option<OneOff>,
+    /// The service's virtual IP address on each of its networks. Empty if its name resolves to the replicas (`dnsrr`).
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub addresses: BTreeMap<NetworkName, Ipv4Addr>,
+    /// For a service with dependencies: the latest spec version for which a task was assigned to a node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub begun: Option<Version>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub rollout: Rollout,
+    /// When the user requested rebalancing. Cleared once the spread is as even as possible.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rebalance: Option<Timestamp>,
+    /// The autoscaler's last decision, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scaled: Option<Scaled>,
+    /// Why the autoscaler cannot measure the service's load.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unmeasured: Option<String>,
+    /// Set for a scheduled job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub runs: Option<Runs>,
+    /// What the nodes have reported so far about the bind mount sources that the service is pinned to.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub directories: BTreeMap<PathBuf, Directory>,
+    /// A replica was seen with an anonymous volume, which an image's `VOLUME` creates without the spec declaring it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_image_volumes: bool,
+    /// The service is being removed, but stays reachable by name until the services that depend on it have stopped.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub stops_last: bool,
+}
+
+/// A job's position in its schedule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Runs {
+    /// Every run that was due up to this time has been started or skipped.
+    pub reckoned: Timestamp,
+    /// The spec version of the most recent run. A later spec version takes effect with the next run.
+    pub latest: Option<Version>,
+}
+
+/// A task that runs once with a service's spec, separately from that service's replicas.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OneOff {
+    /// The service, in the same stack, whose spec it runs.
+    pub of: ServiceName,
+    /// Remove it automatically once its task has terminated.
+    pub remove_when_ended: bool,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+impl Service {
+    /// The task spec that new tasks run.
+    pub fn task_spec(&self) -> &TaskSpec {
+        &self.spec.task
+    }
+
+    /// Whether this is a job whose current spec has not run yet and waits for the next run.
+    pub fn awaits_run(&self) -> bool {
+        self.runs.is_some_and(|runs| runs.latest != Some(self.spec_version))
+    }
+
+    /// Sets the spec, and clears the autoscaling and directory records that no longer apply to it.
+    fn put_spec(&mut self, spec: ServiceSpec) {
+        let is_same = |it: &Autoscale| self.spec.autoscale.as_ref().is_some_and(|before| before.measure == it.measure);
+        if !spec.autoscale.as_ref().is_some_and(is_same) {
+            self.unmeasured = None;
+        }
+        if spec.autoscale.is_none() {
+            self.scaled = None;
+        }
+        self.directories.retain(|source, _| spec.pinned_sources().any(|pinned| pinned == source));
+        self.spec = spec;
+    }
+
+    /// The desired replica count; `None` in global mode.
+    pub fn replicas(&self) -> Option<u32> {
+        self.replicas_by(&self.spec)
+    }
+
+    /// The desired replica count if the service had this spec.
+    fn replicas_by(&self, spec: &ServiceSpec) -> Option<u32> {
+        match (spec.mode, &spec.autoscale) {
+            (Mode::Global, _) => None,
+            (Mode::Replicated { replicas }, None) => Some(replicas),
+            (Mode::Replicated { replicas }, Some(autoscale)) => {
+                let wanted = self.scaled.as_ref().map_or(replicas, |scaled| scaled.replicas);
+                Some(wanted.min(autoscale.max).max(autoscale.min))
+            }
+        }
+    }
+
+    /// The policy for replacing tasks: `rollback_config` during a rollback if there is one, else `update_config`.
+    pub fn update_policy(&self) -> &UpdatePolicy {
+        let back = self.spec.rollback.as_ref().filter(|_| self.rollout.goes_back());
+        back.unwrap_or(&self.spec.update)
+    }
+}
+
+impl ClusterState {
+    /// Every stored task of the service, slot by slot, oldest first in each.
+    pub fn tasks_of<'a>(&'a self, service: &ServiceId) -> impl Iterator<Item = &'a Arc<Task>> + use<'a> {
+        self.index.slots(service).flat_map(|(_, tasks)| tasks)
+    }
+
+    /// A snapshot of the service's tasks, for comparison with a later one.
+    pub fn tasks_now(&self, service: &ServiceId) -> Tasks {
+        self.index.service(service)
+    }
+
+    /// The slots of the service that have tasks, in order.
+    pub fn slots_of<'a>(&'a self, service: &ServiceId) -> impl Iterator<Item = &'a Slot> + use<'a> {
+        self.index.slots(service).map(|(slot, _)| slot)
+    }
+
+    /// The tasks of one slot, oldest first.
+    pub fn tasks_in<'a>(
+        &'a self,
+        service: &ServiceId,
+        slot: &Slot,
+    ) -> impl DoubleEndedIterator<Item = &'a Arc<Task>> + use<'a> {
+        self.index.slot(service, slot).iter()
+    }
+
+    /// A slot's current task: the newest that has not terminated, else the newest.
+    pub fn current_task(&self, service: &ServiceId, slot: &Slot) -> Option<&Arc<Task>> {
+        let live = self.tasks_in(service, slot).rfind(|task| !task.status.state.is_terminal());
+        live.or_else(|| self.newest_task(service, slot))
+    }
+
+    /// The slot's most recently created task.
+    pub fn newest_task(&self, service: &ServiceId, slot: &Slot) -> Option<&Arc<Task>> {
+        self.tasks_in(service, slot).next_back()
+    }
+
+    /// The tasks assigned to the node that have not terminated.
+    pub fn tasks_on<'a>(&'a self, node: &NodeId) -> impl Iterator<Item = &'a Arc<Task>> + use<'a> {
+        self.index.node(node)
+    }
+
+    /// The last task of the slot that ran and failed: its container is kept for inspection.
+    pub fn kept_task(&self, service: &ServiceId, slot: &Slot) -> Option<&Arc<Task>> {
+        self.index.kept(service, slot)
+    }
+
+    /// The task's spec; `None` only for a task that does not belong to this state.
+    pub fn task_spec(&self, task: &Task) -> Option<&Arc<TaskSpec>> {
+        self.services.get(&task.service)?.specs.get(&task.spec_version)
+    }
+
+    /// The host ports the task publishes.
+    pub fn task_ports(&self, task: &Task) -> &[PublishedPort] {
+        self.services.get(&task.service).and_then(|s| s.published.get(&task.spec_version)).map_or(&[], Vec::as_slice)
+    }
+
+    /// The task's ports as sent to its node, with the session affinity of the service's latest spec.
+    pub fn ports_of(&self, task: &Task) -> Vec<PublishedPort> {
+        let affinity = self.services.get(&task.service).is_some_and(|service| service.spec.affinity);
+        self.task_ports(task).iter().map(|port| PublishedPort { affinity, ..port.clone() }).collect()
+    }
+
+    /// The specs still in use: the latest, a pending rollback target, and those of live tasks. Terminated tasks do not
+    /// count.
+    pub(crate) fn specs_in_force<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a Arc<TaskSpec>> {
+        let latest = (!service.removing).then_some(service.spec_version);
+        let running = self.tasks_of(&service.id).filter(|task| !task.status.state.is_terminal());
+        let earlier = service.rollout.needed();
+        let running = running.map(|task| task.spec_version);
+        let versions: BTreeSet<Version> = latest.into_iter().chain(earlier).chain(running).collect();
+        versions.into_iter().filter_map(|version| service.specs.get(&version))
+    }
+
+    /// Whether a request with this id was already applied.
+    pub fn has_answered(&self, request: &str) -> bool {
+        self.requests.get(request).is_some()
+    }
+
+    /// Whether all controllers support [`DATA`]. Until then, each must compute the same state from the log as earlier
+    /// releases.
+    pub fn tracks_data(&self) -> bool {
+        self.controllers.values().all(|controller| controller.protocol >= DATA)
+    }
+
+    /// Whether the node's agent supports the feature.
+    pub fn node_knows(&self, node: &NodeId, feature: Feature) -> bool {
+        self.nodes.get(node).is_some_and(|node| node.description.features.iter().any(|known| known == feature.name()))
+    }
+
+    pub fn node_is_ready(&self, node: &NodeId) -> bool {
+        self.nodes.get(node).is_some_and(|node| node.state == NodeState::Ready)
+    }
+
+    /// Whether the task is running, is healthy as far as is known, and its node is Ready.
+    pub fn is_up(&self, task: &Task) -> bool {
+        task.is_up() && task.node.as_ref().is_some_and(|node| self.node_is_ready(node))
+    }
+}

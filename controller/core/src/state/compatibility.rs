@@ -1,0 +1,34 @@
+//! The oldest controller protocol that can hold this state without dropping a part of it.
+
+use std::{ops::RangeInclusive, sync::Arc};
+
+use roster_model::spec::ServiceSpec;
+
+use super::{ClusterState, Rollout, Service};
+use crate::protocol::{DATA, FEATURES};
+
+impl ClusterState {
+    /// The protocol versions in `own` that a new controller may join with.
+    pub fn joinable_protocols(&self, own: &RangeInclusive<u32>) -> RangeInclusive<u32> {
+        let is_new = |spec: &ServiceSpec| !spec.features().is_empty() || !spec.task.environment_unset.is_empty();
+        let needs_features = !self.volumes.is_empty()
+            || !self.networks.is_empty()
+            || !self.faults.is_empty()
+            || self.nodes.values().any(|node| node.maintenance.is_some() || node.off)
+            || !self.settings.rebalance
+            || self.security.files_key.is_some()
+            || self.services.values().any(|service| is_new(&service.spec) || service.rollout != Rollout::default());
+        let has_data =
+            |it: &Arc<Service>| it.spec.job || it.has_image_volumes || it.spec.task.sources().next().is_some();
+        let needs_data = self.tracks_data() && (!self.volumes.is_empty() || self.services.values().any(has_data));
+        let needed = [(needs_features, FEATURES), (needs_data, DATA)];
+        let oldest = needed.into_iter().filter_map(|(is_needed, protocol)| is_needed.then_some(protocol));
+        oldest.fold(*own.start(), u32::max)..=*own.end()
+    }
+
+    /// The protocol versions in `own` that an existing member may use; a member downgraded below them is refused.
+    pub fn member_protocols(&self, own: &RangeInclusive<u32>) -> RangeInclusive<u32> {
+        let oldest_member = self.controllers.values().map(|controller| controller.protocol).min().unwrap_or_default();
+        oldest_member.min(*self.joinable_protocols(own).start()).max(*own.start())..=*own.end()
+    }
+}

@@ -1,0 +1,178 @@
+//! The cluster's controllers, and the cluster-wide settings.
+//!
+//! This is the desired membership: which controllers belong, and which should vote. The actual voters are in Raft's
+//! configuration, which the leader reconciles with this ([`roster_controller::leader::membership`]). So the next leader continues
+//! any membership change that was started.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use roster_model::{
+    id::{ControllerName, NodeId, PeerId, Version},
+    node::Node,
+    remote::TUNNEL_PORT,
+    time::Timestamp,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    ClusterState, Holder,
+    command::{Command, Entry, Outcome, Refusal},
+};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ControllerInfo {
+    /// Generated when the controller joined; never reused.
+    pub id: PeerId,
+    pub name: ControllerName,
+    /// The `HOST:PORT` at which the other controllers reach it; empty while a single controller has no TCP listener.
+    pub address: String,
+    /// The Roster release that it runs.
+    pub release: String,
+    /// The newest controller protocol version that it supports.
+    #[serde(default)]
+    pub protocol: u32,
+    /// A standby: replicates the log without a vote, and replaces a voter that dies.
+    pub spare: bool,
+    /// Marked for removal from Raft's configuration, after which this record is deleted.
+    pub leaving: bool,
+    /// When the leader recorded that the controller is unreachable.
+    #[serde(default)]
+    pub silent_since: Option<Timestamp>,
+    pub joined: Timestamp,
+}
+
+impl ControllerInfo {
+    /// Whether the controller should be a voter.
+    pub fn votes(&self) -> bool {
+        !self.spare && !self.leaving
+    }
+}
+
+/// Cluster-wide settings. Durations are in microseconds, so that the log needs no separate type for them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Settings {
+    /// A voter that was unreachable this long is replaced by a spare; 0: never.
+    pub replace_controller_after: u64,
+    /// How long the brake (the rescheduling pause) lasts; 0: until it is released manually.
+    pub brake_for: u64,
+    /// The lifetime of new certificates.
+    pub certificate_lifetime: u64,
+    /// The port on which hosts receive overlay network traffic.
+    pub overlay_port: u16,
+    /// Encrypt overlay traffic, if all nodes support it.
+    pub overlay_encryption: bool,
+    /// Move replicas automatically when that spreads their service more evenly.
+    #[serde(skip_serializing_if = "is_on")]
+    pub rebalance: bool,
+}
+
+fn is_on(setting: &bool) -> bool {
+    *setting
+}
+
+const SECOND: u64 = 1_000_000;
+const DAY: u64 = 24 * 60 * 60 * SECOND;
+
+/// The minimum nonzero value of the durations that may be 0.
+pub const MIN_DELAY: u64 = SECOND;
+
+/// The minimum certificate lifetime, which leaves time for renewal.
+pub const MIN_CERTIFICATE_LIFETIME: u64 = 60 * SECOND;
+
+/// The maximum certificate lifetime; a longer one is most likely a mistake.
+pub const MAX_CERTIFICATE_LIFETIME: u64 = 3_650 * DAY;
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            replace_controller_after: 120 * SECOND,
+            brake_for: 600 * SECOND,
+            certificate_lifetime: 90 * DAY,
+            overlay_port: TUNNEL_PORT,
+            overlay_encryption: true,
+            rebalance: true,
+        }
+    }
+}
+
+impl ClusterState {
+    /// Nodes that take part in the overlay network and cannot encrypt.
+    pub fn without_encryption(&self) -> impl Iterator<Item = &NodeId> {
+        let lacks = |node: &&Arc<Node>| node.description.tunnel.is_some() && node.description.tunnel_key.is_none();
+        self.nodes.values().filter(lacks).map(|node| &node.id)
+    }
+
+    /// Whether overlay traffic is encrypted. Either all hosts encrypt or none does.
+    pub fn overlay_is_encrypted(&self) -> bool {
+        let takes_part = |node: &Arc<Node>| node.description.tunnel.is_some();
+        self.settings.overlay_encryption
+            && self.nodes.values().any(takes_part)
+            && self.without_encryption().next().is_none()
+    }
+
+    /// Whether a controller runs on the node's host: it has the node's name, or one of its addresses.
+    pub fn has_controller(&self, node: &Node) -> bool {
+        let is_of = |host: &str| {
+            node.description.hostname == host || node.description.addresses.iter().any(|address| address == host)
+        };
+        self.controllers.values().any(|controller| {
+            let address = controller.address.rsplit_once(':');
+            controller.name.as_str() == node.id.as_str() || address.is_some_and(|(host, _)| is_of(host))
+        })
+    }
+
+    pub fn controller_named(&self, name: &ControllerName) -> Option<&ControllerInfo> {
+        self.controllers.values().map(AsRef::as_ref).find(|controller| controller.name == *name)
+    }
+
+    /// The state after restoring a backup: `me` is the only controller, and the certificates of the others are revoked.
+    pub fn restored(mut self, me: ControllerInfo, at: Timestamp) -> Self {
+        self.advance_version(at);
+        let security = Arc::make_mut(&mut self.security);
+        for gone in self.controllers.values().filter(|gone| gone.name != me.name) {
+            let holder = Holder::Controller(gone.name.to_string());
+            // Free the name for a controller that joins again.
+            security.grants.remove(&holder);
+            security.revoked.insert(holder, at);
+        }
+        self.controllers = [(me.id, Arc::new(me))].into_iter().collect();
+        self.migrate(at);
+        self
+    }
+
+    /// The state after recovering from quorum loss with one controller's data: `me` is a voter, and the `lost`
+    /// controllers are removed and their certificates revoked. `Err` says what must be done first.
+    pub fn recovered(&self, me: PeerId, lost: &BTreeSet<PeerId>, at: Timestamp) -> Result<Self, Refusal> {
+        let mut next = self.clone();
+        next.advance_version(at);
+        if let Some(own) = next.controllers.get_mut(&me) {
+            let own = Arc::make_mut(own);
+            (own.spare, own.leaving, own.silent_since) = (false, false, None);
+        }
+        for id in lost.iter().copied().filter(|id| *id != me && self.controllers.contains_key(id)) {
+            let version = Version(next.version.0 + 1);
+            if let Outcome::Refused(refusal) =
+                next.apply(version, &Entry::new(at, Command::RemoveController { id })).outcome
+            {
+                return Err(refusal);
+            }
+        }
+        Ok(next)
+    }
+
+    /// Advances the version past any that was issued but is unknown to this state, so that agents accept new
+    /// assignments.
+    fn advance_version(&mut self, at: Timestamp) {
+        // Higher than a million commands per second could have reached by now.
+        let by_the_clock = (at.0 / SECOND) << 20;
+        let version = Version(by_the_clock.max(self.version.0 + 1));
+        (self.version, self.plan_base, self.intent_base) = (version, version, version);
+        let ids: Vec<_> = self.nodes.keys().cloned().collect();
+        for id in ids {
+            if let Some(node) = self.nodes.get_mut(&id) {
+                Arc::make_mut(node).generation = version;
+            }
+        }
+    }
+}

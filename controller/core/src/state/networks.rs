@@ -1,0 +1,332 @@
+//! Networks and IP address management (IPAM).
+//!
+//! An address belongs to one replica or one service of the cluster: to a replica from its assignment to a node until it
+//! terminates, and to a service as long as it is on the network. The search for a free address starts at a hash of the
+//! holder's name, so that a service gets the same address after being removed and created again, and a replica rarely
+//! gets one that other containers still have cached for a previous holder.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+    sync::Arc,
+};
+
+use imbl::{OrdMap, OrdSet};
+use roster_model::{
+    cause::Cause,
+    id::{NetworkName, NodeId, ServiceId, StackName, TaskId},
+    network::{Endpoint, NetworkSettings, NetworkView},
+    report::NetworkInfo,
+    spec::{Connection, EndpointMode, Names, NetworkSpec, TaskSpec},
+    subnet::Subnet,
+    task::Task,
+    time::Timestamp,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{ClusterState, Service};
+
+/// The pool from which the controller allocates subnets: 1,024 subnets of 4,094 addresses each.
+const POOL: (Ipv4Addr, u8) = (Ipv4Addr::new(10, 192, 0, 0), 10);
+const SUBNET_PREFIX: u8 = 20;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Network {
+    pub name: NetworkName,
+    pub spec: NetworkSpec,
+    /// The owning stack; the network is then removed once nothing uses it. `None`: created and removed manually.
+    pub stack: Option<StackName>,
+    /// The subnet from the spec, or the one that was allocated.
+    pub subnet: Subnet,
+    pub created: Timestamp,
+}
+
+/// The addresses that are allocated or reserved. Derived from the tasks and services alone: never stored, rebuilt on
+/// load.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Addresses {
+    given: OrdMap<NetworkName, OrdSet<Ipv4Addr>>,
+    /// Static addresses that specs request.
+    fixed: OrdMap<(NetworkName, Ipv4Addr), ServiceId>,
+}
+
+impl Network {
+    pub fn gateway(&self) -> Ipv4Addr {
+        self.spec.gateway.unwrap_or_else(|| self.subnet.gateway())
+    }
+
+    /// The network's settings as sent to nodes.
+    pub fn settings(&self) -> NetworkSettings {
+        NetworkSettings {
+            subnets: vec![self.subnet],
+            gateway: self.gateway(),
+            internal: self.spec.internal,
+            mtu: self.spec.mtu,
+            ipv6: self.spec.ipv6,
+        }
+    }
+
+    /// The first and last allocatable address, as integers.
+    fn range(&self) -> (u32, u32) {
+        let whole = (u32::from(self.subnet.network()) + 1, u32::from(self.subnet.last()));
+        let Some(range) = self.spec.ip_range else { return whole };
+        let last = u32::from(range.last()) + 1;
+        (whole.0.max(u32::from(range.network())), whole.1.min(last))
+    }
+
+    pub(super) fn is_kept_free(&self, address: Ipv4Addr) -> bool {
+        address == self.gateway() || self.spec.reserved.values().any(|reserved| *reserved == address)
+    }
+
+    /// The number of allocatable addresses.
+    fn capacity(&self) -> u32 {
+        let (first, last) = self.range();
+        let within = |address: &Ipv4Addr| (first..=last).contains(&u32::from(*address));
+        let kept: BTreeSet<Ipv4Addr> = self.spec.reserved.values().copied().chain([self.gateway()]).collect();
+        let kept = u32::try_from(kept.iter().filter(|address| within(address)).count()).unwrap_or(u32::MAX);
+        (last + 1).saturating_sub(first).saturating_sub(kept)
+    }
+
+    /// The first free address, searching from a position derived from the hash of `holder`.
+    fn pick(&self, holder: &str, is_taken: impl Fn(Ipv4Addr) -> bool) -> Option<Ipv4Addr> {
+        let (first, last) = self.range();
+        let size = (last + 1).checked_sub(first).filter(|size| *size > 0)?;
+        let start = hash(holder) % size;
+        let nth = |i: u32| Ipv4Addr::from(first + (start + i) % size);
+        (0..size).map(nth).find(|address| !self.is_kept_free(*address) && !is_taken(*address))
+    }
+}
+
+/// FNV-1a, whose results are stable across releases.
+fn hash(text: &str) -> u32 {
+    text.bytes().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
+}
+
+impl Addresses {
+    pub(super) fn of<'a>(
+        tasks: impl Iterator<Item = &'a Arc<Task>>,
+        services: impl Iterator<Item = &'a Arc<Service>>,
+    ) -> Self {
+        let mut all = Self::default();
+        tasks.filter(|task| !task.status.state.is_terminal()).for_each(|task| all.give(&task.addresses));
+        for service in services {
+            all.give(&service.addresses);
+            if !service.removing {
+                all.fix(service);
+            }
+        }
+        all
+    }
+
+    pub(super) fn give(&mut self, addresses: &BTreeMap<NetworkName, Ipv4Addr>) {
+        for (network, address) in addresses {
+            self.given.entry(network.clone()).or_default().insert(*address);
+        }
+    }
+
+    pub(super) fn deallocate(&mut self, addresses: &BTreeMap<NetworkName, Ipv4Addr>) {
+        for (network, address) in addresses {
+            let Some(given) = self.given.get_mut(network) else { continue };
+            given.remove(address);
+            if given.is_empty() {
+                self.given.remove(network);
+            }
+        }
+    }
+
+    /// Reserves the static addresses in the service's spec. On a conflict, returns the address and the service that
+    /// holds it.
+    pub(super) fn fix(&mut self, service: &Service) -> Option<(Ipv4Addr, ServiceId)> {
+        for connection in &service.task_spec().networks {
+            let Some(address) = connection.address else { continue };
+            let holder = self.fixed.entry((connection.network.clone(), address)).or_insert_with(|| service.id.clone());
+            if *holder != service.id {
+                return Some((address, holder.clone()));
+            }
+        }
+        None
+    }
+
+    pub(super) fn unfix(&mut self, service: &ServiceId) {
+        if self.fixed.values().any(|holder| holder == service) {
+            self.fixed =
+                self.fixed.iter().filter(|(_, id)| *id != service).map(|(key, id)| (key.clone(), id.clone())).collect();
+        }
+    }
+
+    pub(super) fn is_given(&self, network: &NetworkName, address: Ipv4Addr) -> bool {
+        self.given.get(network).is_some_and(|given| given.contains(&address))
+    }
+
+    /// Whether the address is allocated or statically reserved.
+    fn is_allocated_or_reserved(&self, network: &NetworkName, address: Ipv4Addr) -> bool {
+        self.is_given(network, address) || self.fixed.contains_key(&(network.clone(), address))
+    }
+
+    fn count(&self, network: &NetworkName) -> u32 {
+        self.given.get(network).map_or(0, |given| u32::try_from(given.len()).unwrap_or(u32::MAX))
+    }
+}
+
+/// A subnet that neither another network nor a host uses. One that shadows part of a wider host route is chosen only as
+/// a last resort.
+pub(super) fn free_subnet(state: &ClusterState) -> Option<Subnet> {
+    let piece =
+        |n: u32| Subnet::new(Ipv4Addr::from(u32::from(POOL.0) + (n << (32 - SUBNET_PREFIX))), SUBNET_PREFIX).ok();
+    let claims = || state.nodes.values().flat_map(|node| &node.description.claims);
+    let others = |subnet: &Subnet| {
+        state.networks.values().all(|other| !subnet.overlaps(other.subnet.network(), other.subnet.prefix()))
+    };
+    let untouched = |subnet: &Subnet| !claims().any(|claim| subnet.overlaps(claim.address, claim.prefix));
+    let usable = |subnet: &Subnet| !claims().any(|claim| claim.takes_from(*subnet));
+    let pieces = || (0..1 << (SUBNET_PREFIX - POOL.1)).filter_map(piece).filter(others);
+    pieces().find(untouched).or_else(|| pieces().find(usable))
+}
+
+/// The service's endpoint on each network of its latest spec, as announced to the network's other members.
+pub(super) fn endpoints(service: &Service) -> BTreeMap<&NetworkName, Endpoint> {
+    if service.removing && !service.stops_last || service.one_off.is_some() {
+        return BTreeMap::new();
+    }
+    let endpoint = |connection: &Connection| Endpoint {
+        address: service.addresses.get(&connection.network).copied(),
+        aliases: connection.aliases.clone(),
+        affinity: service.spec.affinity,
+    };
+    service.task_spec().networks.iter().map(|connection| (&connection.network, endpoint(connection))).collect()
+}
+
+impl ClusterState {
+    /// The addresses that a task of the service would get, or why it cannot get them. Those of the task `instead_of`,
+    /// which it replaces, count as free.
+    pub(crate) fn addresses_for(
+        &self,
+        service: &ServiceId,
+        spec: &TaskSpec,
+        task: &TaskId,
+        instead_of: Option<&Task>,
+    ) -> Result<BTreeMap<NetworkName, Ipv4Addr>, Cause> {
+        let is_left = |network: &Network, address| {
+            instead_of.is_some_and(|former| former.addresses.get(&network.name) == Some(&address))
+        };
+        let address = |connection: &Connection| {
+            let Some(network) = self.networks.get(&connection.network) else {
+                return Err(Cause::Impossible {
+                    what: format!("network {}", connection.network),
+                    reason: "it was removed".to_owned(),
+                });
+            };
+            match connection.address {
+                Some(address) if self.addresses.is_given(&network.name, address) && !is_left(network, address) => {
+                    Err(self.taken(service, network, address))
+                }
+                Some(address) => Ok(address),
+                None => self.pick(network, task.as_str()),
+            }
+        };
+        spec.networks.iter().map(|connection| Ok((connection.network.clone(), address(connection)?))).collect()
+    }
+
+    /// Picks a free address of the network for the holder with this name.
+    pub(super) fn pick(&self, network: &Network, holder: &str) -> Result<Ipv4Addr, Cause> {
+        let is_taken = |address| self.addresses.is_allocated_or_reserved(&network.name, address);
+        network.pick(holder, is_taken).ok_or_else(|| self.full(network))
+    }
+
+    fn full(&self, network: &Network) -> Cause {
+        let on_it = |service: &&Arc<Service>| {
+            !service.removing && service.task_spec().networks.iter().any(|it| it.network == network.name)
+        };
+        let wanted = |service: &Arc<Service>| {
+            let all = || u32::try_from(self.nodes.len()).unwrap_or(u32::MAX);
+            let replicas = service.replicas().unwrap_or_else(all);
+            let own = u32::from(service.one_off.is_none() && service.spec.endpoint_mode == EndpointMode::Virtual);
+            replicas.saturating_add(own)
+        };
+        Cause::NetworkFull {
+            network: network.name.clone(),
+            subnet: network.subnet,
+            addresses: network.capacity(),
+            wanted: self.services.values().filter(on_it).map(wanted).fold(0, u32::saturating_add),
+        }
+    }
+
+    fn taken(&self, service: &ServiceId, network: &Network, address: Ipv4Addr) -> Cause {
+        let has = |addresses: &BTreeMap<_, _>| addresses.get(&network.name) == Some(&address);
+        let task = self.tasks.values().find(|task| !task.status.state.is_terminal() && has(&task.addresses));
+        let holder = match task {
+            Some(task) if task.service.stack == service.stack => task.name(),
+            Some(task) => format!("{}.{}", task.service, task.slot),
+            None => "another service".to_owned(),
+        };
+        Cause::AddressTaken { network: network.name.clone(), address, holder }
+    }
+
+    /// Whether the spec uses only its stack's unmodified `default` network and sets no name options. An agent of an
+    /// earlier release may then run it: the container gets no name resolution, as users of that release expect.
+    pub fn is_on_default_alone(&self, service: &ServiceId, spec: &TaskSpec) -> bool {
+        let is_plain = |it: &Connection| {
+            self.networks.get(&it.network).is_some_and(|network| network.spec == NetworkSpec::default())
+        };
+        spec.is_on_default_alone(&service.stack) && spec.names == Names::default() && spec.networks.iter().all(is_plain)
+    }
+
+    /// The networks that the node's tasks are attached to, or that its host-network tasks use for DNS.
+    pub fn networks_on(&self, node: &NodeId) -> BTreeSet<&NetworkName> {
+        let as_guest = |task: &Task| {
+            let name = self.task_spec(task)?.dns_network(&task.service.stack)?;
+            self.networks.get(&name).map(|network| &network.name)
+        };
+        self.tasks_on(node).flat_map(|task| task.addresses.keys().chain(as_guest(task))).collect()
+    }
+
+    /// The networks that the node needs, each with all services on it.
+    pub(super) fn views_of(&self, node: &NodeId) -> BTreeMap<NetworkName, Arc<NetworkView>> {
+        let mut views: BTreeMap<NetworkName, NetworkView> = self
+            .networks_on(node)
+            .into_iter()
+            .filter_map(|name| self.networks.get(name))
+            .map(|network| {
+                (network.name.clone(), NetworkView { settings: network.settings(), services: BTreeMap::new() })
+            })
+            .collect();
+        if !views.is_empty() {
+            for service in self.services.values() {
+                for (network, mut endpoint) in endpoints(service) {
+                    endpoint.aliases.extend(service.task_spec().full_host_name());
+                    if let Some(view) = views.get_mut(network) {
+                        view.services.insert(service.id.clone(), endpoint);
+                    }
+                }
+            }
+        }
+        views.into_iter().map(|(name, view)| (name, Arc::new(view))).collect()
+    }
+
+    /// Every service that is on the network, or has tasks that are. Host-network services count, because its gateway is
+    /// their DNS server.
+    pub(crate) fn services_on<'a>(&'a self, network: &'a NetworkName) -> impl Iterator<Item = &'a Arc<Service>> {
+        self.services.values().filter(move |service| {
+            self.specs_in_force(service).any(|spec| {
+                spec.networks.iter().any(|connection| connection.network == *network)
+                    || spec.dns_network(&service.id.stack).as_ref() == Some(network)
+            })
+        })
+    }
+
+    pub fn network_info(&self, network: &Network) -> NetworkInfo {
+        let is_member = |service: &&Arc<Service>| self.specs_in_force(service).any(|spec| !spec.networks.is_empty());
+        let users = self.services_on(&network.name).filter(is_member);
+        NetworkInfo {
+            name: network.name.clone(),
+            spec: network.spec.clone(),
+            stack: network.stack.clone(),
+            subnet: network.subnet,
+            gateway: network.gateway(),
+            created: network.created,
+            addresses: network.capacity(),
+            taken: self.addresses.count(&network.name),
+            services: users.map(|it| (it.id.clone(), it.addresses.get(&network.name).copied())).collect(),
+        }
+    }
+}

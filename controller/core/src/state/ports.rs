@@ -1,0 +1,105 @@
+//! Host port allocation: the ports that a spec names explicitly, and automatic ones where it names none.
+//!
+//! A host port belongs to one service of the cluster; its replicas on a node share it. Services with host networking or
+//! no network publish nothing, and the ports they listen on are not tracked.
+
+use std::{collections::BTreeMap, net::IpAddr, ops::RangeInclusive};
+
+use roster_model::{
+    assignment::PublishedPort,
+    id::ServiceId,
+    spec::{NetworkMode, Port, Protocol, TaskSpec},
+};
+
+use super::command::Refusal;
+
+/// The range from which automatic host ports are allocated.
+pub const AUTOMATIC_PORTS: RangeInclusive<u16> = 30_000..=32_767;
+
+/// The allocated host ports, each with its holders (several if they bind different addresses).
+#[derive(Debug, Default)]
+pub(super) struct Taken(BTreeMap<(Protocol, u16), Vec<Holder>>);
+
+type Holder = (Option<IpAddr>, ServiceId);
+
+/// Whether two bindings of one port conflict: they do unless they name different specific addresses.
+pub fn overlap(a: Option<IpAddr>, b: Option<IpAddr>) -> bool {
+    let all = |ip: Option<IpAddr>| ip.is_none_or(|ip| ip.is_unspecified());
+    all(a) || all(b) || a == b
+}
+
+/// The ports that a spec publishes on the host.
+pub(super) fn published(spec: &TaskSpec) -> &[Port] {
+    match spec.network {
+        NetworkMode::Bridge => &spec.ports,
+        NetworkMode::Host | NetworkMode::None | NetworkMode::Service(_) => &[],
+    }
+}
+
+impl Taken {
+    fn holder(&self, protocol: Protocol, port: u16, host_ip: Option<IpAddr>) -> Option<&ServiceId> {
+        let holders = self.0.get(&(protocol, port))?;
+        holders.iter().find(|(ip, _)| overlap(*ip, host_ip)).map(|(_, service)| service)
+    }
+
+    pub(super) fn hold(&mut self, service: &ServiceId, port: &PublishedPort) -> Result<(), Refusal> {
+        if let Some(holder) = self.holder(port.protocol, port.published, port.host_ip) {
+            let protocol = if port.protocol == Protocol::Tcp { "tcp" } else { "udp" };
+            return Err(Refusal::PortTaken {
+                service: service.clone(),
+                port: format!("{}/{protocol}", port.published),
+                holder: holder.clone(),
+            });
+        }
+        self.0.entry((port.protocol, port.published)).or_default().push((port.host_ip, service.clone()));
+        Ok(())
+    }
+
+    /// Reserves the host ports that the spec names explicitly.
+    pub(super) fn hold_named(&mut self, service: &ServiceId, spec: &TaskSpec) -> Result<(), Refusal> {
+        let mut named = published(spec).iter().filter_map(|port| Some(decided(port, port.published?)));
+        named.try_for_each(|port| self.hold(service, &port))
+    }
+
+    /// Allocates every port of the spec, whose explicit ports must already be reserved. An automatic port keeps its
+    /// number from `before` if that is free, and otherwise takes the lowest free one.
+    pub(super) fn decide(
+        &mut self,
+        service: &ServiceId,
+        spec: &TaskSpec,
+        before: &[PublishedPort],
+    ) -> Result<Vec<PublishedPort>, Refusal> {
+        let mut ports = Vec::new();
+        for port in published(spec) {
+            let number = match port.published {
+                Some(number) => number,
+                None => {
+                    let number = self.pick(service, port, before)?;
+                    self.0.entry((port.protocol, number)).or_default().push((port.host_ip, service.clone()));
+                    number
+                }
+            };
+            ports.push(decided(port, number));
+        }
+        Ok(ports)
+    }
+
+    fn pick(&self, service: &ServiceId, port: &Port, before: &[PublishedPort]) -> Result<u16, Refusal> {
+        let free = |number: &u16| self.holder(port.protocol, *number, port.host_ip).is_none();
+        let same = |b: &&PublishedPort| {
+            (b.target, b.protocol, b.host_ip) == (port.target, port.protocol, port.host_ip)
+                && AUTOMATIC_PORTS.contains(&b.published)
+        };
+        let kept = before.iter().find(same).map(|b| b.published).filter(|number| free(number));
+        kept.or_else(|| AUTOMATIC_PORTS.into_iter().find(free)).ok_or_else(|| Refusal::NoFreePort {
+            service: service.clone(),
+            first: *AUTOMATIC_PORTS.start(),
+            last: *AUTOMATIC_PORTS.end(),
+        })
+    }
+}
+
+fn decided(port: &Port, published: u16) -> PublishedPort {
+    let Port { target, protocol, host_ip, host_mode, .. } = *port;
+    PublishedPort { published, target, protocol, host_ip, host_mode, affinity: false }
+}

@@ -1,0 +1,208 @@
+//! A model cluster for tests: the log, the clock, and agents that carry out their assignments.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use roster_model::{
+    cause::Cause,
+    feature::Feature,
+    id::{NodeId, ServiceId, Version, VolumeName},
+    node::{Availability, Capacity, NodeDescription, NodeState},
+    report::ServiceView,
+    spec::{FileSystem, RestartCondition, ServiceSpec, StackSpec, VolumeSpec},
+    task::{Desired, Health, Task, TaskReport, TaskState, TaskStatus},
+    time::Timestamp,
+};
+
+use crate::{
+    plan::{self, Clock, Plan, PlanCache},
+    state::{
+        ClusterState, OneOff,
+        command::{Change, Command, Entry, Outcome},
+    },
+};
+
+/// The command of a task that completes as soon as it is started.
+pub const ENDS: &str = "ends";
+
+#[derive(Debug, Default)]
+pub struct World {
+    pub state: ClusterState,
+    /// The controller's wall clock.
+    pub now: Timestamp,
+    /// Monotonic time, unaffected by clock adjustments.
+    pub steady: Timestamp,
+    pub clock: Clock,
+    /// How far the hosts' clocks are ahead, in microseconds.
+    ahead: BTreeMap<NodeId, i64>,
+    pub log: Vec<(Version, Entry)>,
+    pub events: Vec<String>,
+    /// The leader's plan cache.
+    memory: PlanCache,
+    seed: u64,
+}
+
+pub fn node_id(name: &str) -> NodeId {
+    name.parse().expect("a node name")
+}
+
+pub fn service_id(name: &str) -> ServiceId {
+    ServiceId::new("s".parse().expect("a stack name"), name.parse().expect("a service name"))
+}
+
+impl World {
+    pub fn apply(&mut self, command: Command) -> Outcome {
+        self.apply_at(self.now, command)
+    }
+
+    pub fn apply_at(&mut self, at: Timestamp, command: Command) -> Outcome {
+        let version = Version(self.state.version.0 + 1);
+        let entry = Entry::new(at, command);
+        let applied = self.state.apply(version, &entry);
+        self.log.push((version, entry));
+        self.events.extend(applied.events.into_iter().map(|event| event.message));
+        self.clock.observe(&self.state, self.now, self.steady);
+        applied.outcome
+    }
+
+    pub fn advance(&mut self, by: Duration) {
+        self.now = self.now.plus(by);
+        self.steady = self.steady.plus(by);
+        self.clock.observe(&self.state, self.now, self.steady);
+    }
+
+    /// The controller's clock is adjusted, or a new leader has a different clock.
+    pub fn set_clock(&mut self, ahead: i64) {
+        self.now = Timestamp(self.now.0.saturating_add_signed(ahead));
+        self.clock.observe(&self.state, self.now, self.steady);
+    }
+
+    pub fn set_clock_of(&mut self, node: &str, ahead: i64) {
+        self.ahead.insert(node_id(node), ahead);
+    }
+
+    /// The current time on the node's clock.
+    fn now_at(&self, node: Option<&NodeId>) -> Timestamp {
+        let ahead = node.and_then(|node| self.ahead.get(node)).copied().unwrap_or_default();
+        Timestamp(self.now.0.saturating_add_signed(ahead))
+    }
+
+    pub fn view(&self, service: &str) -> Option<ServiceView> {
+        plan::service_view(&self.state, &service_id(service), &self.clock)
+    }
+
+    pub fn register(&mut self, node: &str, capacity: Capacity) -> Outcome {
+        self.describe(node, NodeDescription { capacity, ..NodeDescription::default() })
+    }
+
+    pub fn describe(&mut self, node: &str, description: NodeDescription) -> Outcome {
+        let features = Feature::ALL.map(|feature| feature.name().to_owned()).to_vec();
+        let description = NodeDescription { hostname: node.to_owned(), features, ..description };
+        let registered = self.apply(Command::RegisterNode { node: node_id(node), description: description.into() });
+        let settled = self.set_node(node, NodeState::Ready);
+        if settled == Outcome::Unchanged { registered } else { settled }
+    }
+
+    pub fn set_node(&mut self, node: &str, state: NodeState) -> Outcome {
+        let id = node_id(node);
+        match state {
+            NodeState::Down => self.apply(Command::SetNodesDown { nodes: vec![id] }),
+            NodeState::Ready => {
+                let generation = self.state.nodes.get(&id).map_or(Version(0), |node| node.generation);
+                self.apply(Command::SettleNode { node: id, generation })
+            }
+        }
+    }
+
+    pub fn set_availability(&mut self, node: &str, availability: Availability) -> Outcome {
+        self.apply(Command::SetAvailability { node: node_id(node), availability })
+    }
+
+    pub fn put(&mut self, services: &[(&str, ServiceSpec)], prune: bool) -> Outcome {
+        let stack = stack_of(services);
+        self.apply(Command::PutStack { stack, prune, base: None, record: None, found: Default::default() })
+    }
+
+    /// Runs one task of a service's spec, as `rctl run` does.
+    pub fn once(&mut self, name: &str, of: &str, remove_when_ended: bool) -> Outcome {
+        let Some(service) = self.state.services.get(&service_id(of)) else { return Outcome::Unchanged };
+        let mut spec = ServiceSpec::of_image(service.spec.task.image.clone(), 1);
+        spec.task.resources = service.spec.task.resources.clone();
+        spec.restart.condition = RestartCondition::Never;
+        let one_off = OneOff { of: service_id(of).name, remove_when_ended };
+        self.apply(Command::RunOnce { service: service_id(name), one_off, spec: Box::new(spec) })
+    }
+
+    /// Computes one plan without applying it, and asserts that it equals the uncached plan.
+    pub fn think(&mut self) -> Plan {
+        self.seed += 1;
+        let plan = self.memory.plan(&self.state, &self.clock, self.seed);
+        let whole = plan::whole(&self.state, &self.clock, self.seed);
+        assert_eq!(plan, whole, "what is remembered changes the plan");
+        plan
+    }
+
+    /// Computes and applies one plan, and asserts that planning again yields nothing.
+    pub fn plan(&mut self) -> Vec<Change> {
+        let plan = self.think();
+        if plan.changes.is_empty() {
+            return plan.changes;
+        }
+        let outcome = self.apply_at(plan.at, Command::ApplyPlan { base: plan.base, changes: plan.changes.clone() });
+        assert_eq!(outcome, Outcome::Applied);
+        let again = self.think();
+        let cut_short = plan.next_wake == Some(self.now);
+        assert!(cut_short || again.changes.is_empty(), "planned again right after {:#?}: {again:#?}", plan.changes);
+        plan.changes
+    }
+
+    /// Every Ready node's agent carries out its assignments at once; true if the state changed.
+    pub fn simulate_agents(&mut self) -> bool {
+        let nodes: Vec<NodeId> =
+            self.state.nodes.values().filter(|n| n.state == NodeState::Ready).map(|n| n.id.clone()).collect();
+        let mut moved = false;
+        for node in nodes {
+            let now = self.now_at(Some(&node));
+            let told = |task: &Arc<Task>| {
+                let spec = self.state.task_spec(task);
+                let ends = spec.and_then(|spec| spec.command.as_ref()).is_some_and(|command| command == &[ENDS]);
+                let state = match task.desired {
+                    Desired::Stop(_) => TaskState::Shutdown,
+                    Desired::Run if ends => TaskState::Complete,
+                    Desired::Run if task.status.state < TaskState::Running => TaskState::Running,
+                    Desired::Run => return None,
+                };
+                let checked = spec.is_some_and(|spec| spec.healthcheck.is_some());
+                let health = if checked { Health::Healthy } else { Health::None };
+                Some(TaskReport { task: task.id.clone(), status: TaskStatus { health, ..TaskStatus::new(state, now) } })
+            };
+            let reports: Vec<TaskReport> = self.state.tasks_on(&node).filter_map(told).collect();
+            moved |= self.apply(Command::Report { node, reports }) == Outcome::Applied;
+        }
+        moved
+    }
+
+    /// Reports this state for the task, as its node's agent would.
+    pub fn report(&mut self, task: &Task, state: TaskState, cause: Option<Cause>) -> Outcome {
+        let mut status = TaskStatus::new(state, self.now_at(task.node.as_ref()));
+        status.cause = cause;
+        self.report_status(task, status)
+    }
+
+    pub fn report_status(&mut self, task: &Task, status: TaskStatus) -> Outcome {
+        let Some(node) = task.node.clone() else { return Outcome::Unchanged };
+        self.apply(Command::Report { node, reports: vec![TaskReport { task: task.id.clone(), status }] })
+    }
+}
+
+pub fn stack_of(services: &[(&str, ServiceSpec)]) -> StackSpec {
+    let services: BTreeMap<_, _> = services.iter().map(|(name, spec)| (service_id(name).name, spec.clone())).collect();
+    let specs = services.values().map(|service: &ServiceSpec| &service.task);
+    let volumes = specs.flat_map(|task| task.volumes()).map(|name| (name.clone(), volume(name))).collect();
+    StackSpec { volumes, ..StackSpec::of_services(service_id("x").stack, services) }
+}
+
+/// A volume whose name begins with `nfs` is remote, and so not tied to a node.
+fn volume(name: &VolumeName) -> VolumeSpec {
+    let remote = || FileSystem { kind: "nfs".to_owned(), options: String::new(), device: "files:/".to_owned() };
+    VolumeSpec { file_system: name.as_str().starts_with("nfs").then(remote), ..VolumeSpec::default() }
+}

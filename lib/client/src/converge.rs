@@ -1,0 +1,247 @@
+//! Decides whether the cluster has reached what was applied, and waits for that.
+
+pub mod blocked;
+pub mod held;
+pub mod settling;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
+
+use roster_model::{
+    id::{ServiceId, Version},
+    report::{RolledBack, ServiceAction, ServicePlan, ServiceView, StackPlan, Undone},
+    spec::Condition,
+    task::Task,
+};
+use roster_proto::{paging::Versions, wire};
+
+use self::{blocked::is_blocked, settling::Settling};
+use super::{Client, all, lookup, reconnect::Reconnect};
+use crate::{Error, now};
+
+/// The state to wait for.
+#[derive(Debug)]
+pub struct Goal {
+    /// The version of the change. Older views are ignored.
+    pub version: Version,
+    pub services: BTreeSet<ServiceId>,
+    pub gone: BTreeSet<ServiceId>,
+}
+
+#[derive(Debug, Default)]
+pub struct Seen {
+    pub services: Vec<ServiceView>,
+    pub tasks: Vec<Task>,
+}
+
+impl Seen {
+    /// Whether a job, or a service that others wait on to complete, is still running, so that its result is not known
+    /// yet.
+    pub fn is_still_running(&self, view: &ServiceView) -> bool {
+        let awaits_it = |other: &ServiceView| {
+            let dependency = other.spec.depends_on.get(&view.id.name).filter(|_| other.id.stack == view.id.stack);
+            dependency.is_some_and(|dependency| dependency.condition == Condition::Completed)
+        };
+        view.up > 0 && (view.spec.is_job() || self.services.iter().any(awaits_it))
+    }
+}
+
+#[derive(Debug)]
+pub enum Verdict {
+    Reached,
+    /// The goal cannot be reached without intervention.
+    Stuck,
+    /// An update failed and was rolled back automatically.
+    RolledBack,
+    /// A user undid the update.
+    Undone,
+    /// A user paused the update.
+    Paused,
+    NotYet,
+}
+
+impl Goal {
+    /// The goal of a plan that was applied as `version`.
+    pub fn of_plan(version: Version, plan: &StackPlan) -> Self {
+        let (gone, services): (Vec<_>, Vec<_>) =
+            plan.services.iter().partition(|service| service.action == ServiceAction::Remove);
+        let ids = |plans: Vec<&ServicePlan>| plans.into_iter().map(|plan| plan.service.clone()).collect();
+        Self { version, services: ids(services), gone: ids(gone) }
+    }
+
+    fn judge(&self, version: Version, seen: &Seen) -> Verdict {
+        if version < self.version {
+            return Verdict::NotYet;
+        }
+        let present = |id: &ServiceId| seen.services.iter().find(|view| view.id == *id);
+        // The result of a job's earlier run is irrelevant to this change.
+        let ran_before = |view: &ServiceView| view.runs.is_some() && view.spec_version < self.version;
+        let rests = |view: &ServiceView| {
+            let is_done = view.converged && !seen.is_still_running(view);
+            !view.removing && (is_done || ran_before(view) || held::rests(view, &seen.tasks))
+        };
+        let reached = self.services.iter().all(|id| present(id).is_some_and(rests))
+            && self.gone.iter().all(|id| present(id).is_none());
+        if reached && self.rolled_back(seen).next().is_some() {
+            Verdict::RolledBack
+        } else if reached && self.undone(seen).next().is_some() {
+            Verdict::Undone
+        } else if reached && seen.services.iter().any(held::is_paused) {
+            Verdict::Paused
+        } else if reached {
+            Verdict::Reached
+        } else if seen
+            .services
+            .iter()
+            .any(|view| self.services.contains(&view.id) && !ran_before(view) && view.has_failed_permanently())
+        {
+            // An earlier failure does not matter in a service that is being removed.
+            Verdict::Stuck
+        } else if seen
+            .tasks
+            .iter()
+            .filter(|task| self.services.contains(&task.service) && !present(&task.service).is_some_and(ran_before))
+            .any(|task| is_blocked(&seen.services, task))
+        {
+            Verdict::Stuck
+        } else {
+            Verdict::NotYet
+        }
+    }
+
+    /// The services that were rolled back since the change.
+    pub fn rolled_back<'s>(&'s self, seen: &'s Seen) -> impl Iterator<Item = (&'s ServiceView, &'s RolledBack)> {
+        let back = |view: &'s ServiceView| Some((view, view.rolled_back.as_ref()?));
+        let ours = |(view, back): &(&ServiceView, &RolledBack)| {
+            self.services.contains(&view.id) && back.version > self.version
+        };
+        seen.services.iter().filter_map(back).filter(ours)
+    }
+
+    /// The services whose update was undone after the change. The change itself may be an undo, which does not count.
+    pub fn undone<'s>(&'s self, seen: &'s Seen) -> impl Iterator<Item = (&'s ServiceView, &'s Undone)> {
+        let back = |view: &'s ServiceView| Some((view, view.undone.as_ref()?));
+        let ours =
+            |(view, back): &(&ServiceView, &Undone)| self.services.contains(&view.id) && back.version > self.version;
+        seen.services.iter().filter_map(back).filter(ours)
+    }
+
+    fn concerns(&self, id: &ServiceId) -> bool {
+        self.services.contains(id) || self.gone.contains(id)
+    }
+
+    /// The narrowest filter that covers all of the goal's services.
+    fn filter(&self) -> wire::Filter {
+        let stacks: BTreeSet<_> = self.services.iter().chain(&self.gone).map(|id| &id.stack).collect();
+        match stacks.into_iter().collect::<Vec<_>>()[..] {
+            [stack] => lookup::by_stack(Some(stack.to_string())),
+            _ => wire::Filter::default(),
+        }
+    }
+}
+
+/// Watches the cluster until there is a verdict or the deadline passes. All replicas must be up by the deadline; the
+/// settle time that follows may extend past it.
+///
+/// `on_progress` is called after each change and every second, with the remaining settle time.
+pub async fn watch(
+    mut client: Client,
+    goal: &Goal,
+    settle: Option<Duration>,
+    deadline: Option<Instant>,
+    seen: &mut Seen,
+    mut on_progress: impl FnMut(&Seen, Option<Duration>) -> Result<(), Error>,
+) -> Result<Verdict, Error> {
+    let mut stream = tokio::select! {
+        stream = begin(&mut client, goal, 0) => match stream? {
+            Some(stream) => stream,
+            None => return Ok(Verdict::Reached),
+        },
+        () = until(deadline) => return Ok(Verdict::NotYet),
+    };
+    let mut patience = Reconnect::default();
+    let mut last = 0;
+    let mut tick = tokio::time::interval(Duration::from_secs(1));
+    let mut current = false;
+    let (mut settling, mut settled) = (Settling::default(), None);
+    loop {
+        tokio::select! {
+            () = until(settled) => return Ok(Verdict::Reached),
+            () = until(deadline), if settled.is_none() => return Ok(Verdict::NotYet),
+            message = stream.next() => {
+                let message = match message {
+                    Ok(Some(message)) => message,
+                    Ok(None) => return Err(Error::WatchClosed),
+                    // Resume the watch at the same version, possibly on another controller.
+                    Err(status) => {
+                        let again = async {
+                            patience.broke(status).await?;
+                            begin(&mut client, goal, last).await
+                        };
+                        stream = tokio::select! {
+                            again = again => match again? {
+                                Some(again) => again,
+                                None => return Ok(Verdict::Reached),
+                            },
+                            () = until(deadline.max(settled)), if deadline.is_some() => return Ok(Verdict::NotYet),
+                        };
+                        continue;
+                    }
+                };
+                patience.renew();
+                last = message.version;
+                let services: Vec<ServiceView> = all(message.services)?;
+                let tasks: Vec<Task> = all(message.tasks)?;
+                seen.services = services.into_iter().filter(|view| goal.concerns(&view.id)).collect();
+                seen.tasks = tasks.into_iter().filter(|task| goal.concerns(&task.service)).collect();
+                let version = Version(message.version);
+                current = version >= goal.version;
+                let over = settling.over(&seen.services, &seen.tasks, goal.version, settle, (Instant::now(), now()));
+                settled = match goal.judge(version, seen) {
+                    Verdict::NotYet => None,
+                    Verdict::Stuck => return Ok(Verdict::Stuck),
+                    end @ (Verdict::RolledBack | Verdict::Undone | Verdict::Paused) => return Ok(end),
+                    Verdict::Reached => Some(over),
+                };
+            }
+            // Keep the durations on the screen counting while nothing else happens.
+            _ = tick.tick() => {}
+        }
+        let left =
+            settled.map(|moment| moment.saturating_duration_since(Instant::now())).filter(|left| !left.is_zero());
+        if current {
+            on_progress(seen, left)?;
+        }
+    }
+}
+
+/// Starts the watch. `None`: the services to be removed were already gone.
+async fn begin(client: &mut Client, goal: &Goal, after: u64) -> Result<Option<Versions>, Error> {
+    let request = wire::WatchRequest { filter: Some(goal.filter()), after };
+    match client.watch(request).await {
+        Ok(stream) => Ok(Some(Versions::new(stream.into_inner()))),
+        Err(status) if status.code() == tonic::Code::NotFound && goal.services.is_empty() => Ok(None),
+        Err(status) => Err(status.into()),
+    }
+}
+
+async fn until(moment: Option<Instant>) {
+    match moment {
+        Some(moment) => tokio::time::sleep_until(moment.into()).await,
+        None => std::future::pending().await,
+    }
+}
+
+/// The tasks that keep their services from converging: first those that exited, then those that are waiting with a
+/// known cause.
+pub fn in_the_way(seen: &Seen) -> Vec<&Task> {
+    let unfinished: BTreeSet<_> = seen.services.iter().filter(|view| !view.converged).map(|view| &view.id).collect();
+    let mut tasks: Vec<_> =
+        seen.tasks.iter().filter(|task| !task.is_up() && unfinished.contains(&task.service)).collect();
+    tasks.sort_by_key(|task| (!task.status.state.is_terminal(), task.status.cause.is_none()));
+    tasks
+}

@@ -1,0 +1,178 @@
+//! A client of Roster's gRPC API, for `rctl` and other front ends. It never prints.
+//!
+//! * [`ConnectOptions`] and the stored [`context`]s select the controllers and the credentials.
+//! * The generated gRPC clients run over a [`Transport`], which connects to any controller that responds, fails over,
+//!   and retries a call only where that cannot apply it twice. It reports delays as [`Notice`]s.
+//! * [`lookup`] turns a name that a user typed into a filter.
+//! * [`apply`] plans and applies a stack, and [`converge`] waits until the cluster matches it.
+
+pub mod apply;
+mod clock;
+pub mod context;
+pub mod converge;
+mod endpoint;
+mod error;
+pub mod lookup;
+mod notice;
+pub mod reconnect;
+mod target;
+mod transport;
+
+#[cfg(test)]
+mod tests;
+
+use roster_proto::{
+    convert::ConvertError,
+    paging,
+    retry::RetryPolicy,
+    wire::{
+        self, builds_client::BuildsClient, cluster_client::ClusterClient, containers_client::ContainersClient,
+        control_client::ControlClient, faults_client::FaultsClient, files_client::FilesClient,
+        library_client::LibraryClient, live_client::LiveClient, local_client::LocalClient,
+        networks_client::NetworksClient, scheduler_client::SchedulerClient, volumes_client::VolumesClient,
+    },
+};
+
+pub use self::{
+    clock::now,
+    endpoint::Endpoint,
+    error::Error,
+    notice::Notice,
+    target::{ConnectOptions, Target, Variables},
+    transport::Transport,
+};
+
+/// The controller's local unix socket.
+pub const LOCAL_ENDPOINT: &str = "unix:///run/roster/controller.sock";
+
+/// Maximum size of a response message. The largest is the plan of a large stack.
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
+
+pub type Client = ControlClient<Transport>;
+
+async fn connected(wishes: &ConnectOptions) -> Result<Transport, Error> {
+    let target = wishes.target()?;
+    if let Some(warning) = &target.warning {
+        target.report(Notice::ContextOverridden(warning.clone()));
+    }
+    target.connect().await
+}
+
+/// Connects eagerly, so that an unreachable controller is reported before any work begins.
+pub async fn control(wishes: &ConnectOptions) -> Result<Client, Error> {
+    Ok(control_over(connected(wishes).await?))
+}
+
+pub fn control_over(transport: Transport) -> Client {
+    ControlClient::new(transport).max_decoding_message_size(MAX_RESPONSE_BYTES)
+}
+
+pub type Containers = ContainersClient<Transport>;
+
+/// Both clients share one connection.
+pub async fn containers(wishes: &ConnectOptions) -> Result<(Containers, Client), Error> {
+    let transport = connected(wishes).await?;
+    let containers = ContainersClient::new(transport.clone()).max_decoding_message_size(MAX_RESPONSE_BYTES);
+    Ok((containers, control_over(transport)))
+}
+
+pub async fn builds(wishes: &ConnectOptions) -> Result<BuildsClient<Transport>, Error> {
+    Ok(BuildsClient::new(connected(wishes).await?).max_decoding_message_size(MAX_RESPONSE_BYTES))
+}
+
+pub async fn library(wishes: &ConnectOptions) -> Result<LibraryClient<Transport>, Error> {
+    Ok(LibraryClient::new(connected(wishes).await?).max_decoding_message_size(MAX_RESPONSE_BYTES))
+}
+
+pub type Networks = NetworksClient<Transport>;
+
+/// Both clients share one connection.
+pub async fn networks(wishes: &ConnectOptions) -> Result<(Networks, Client), Error> {
+    let transport = connected(wishes).await?;
+    Ok((networks_over(transport.clone()), control_over(transport)))
+}
+
+pub fn networks_over(transport: Transport) -> Networks {
+    NetworksClient::new(transport).max_decoding_message_size(MAX_RESPONSE_BYTES)
+}
+
+pub type Volumes = VolumesClient<Transport>;
+
+pub async fn volumes(wishes: &ConnectOptions) -> Result<Volumes, Error> {
+    Ok(volumes_over(connected(wishes).await?))
+}
+
+pub fn volumes_over(transport: Transport) -> Volumes {
+    VolumesClient::new(transport).max_decoding_message_size(MAX_RESPONSE_BYTES)
+}
+
+pub type Faults = FaultsClient<Transport>;
+
+pub async fn faults(wishes: &ConnectOptions) -> Result<Faults, Error> {
+    Ok(faults_over(connected(wishes).await?))
+}
+
+pub fn faults_over(transport: Transport) -> Faults {
+    FaultsClient::new(transport).max_decoding_message_size(MAX_RESPONSE_BYTES)
+}
+
+/// Both clients share one connection.
+pub async fn scheduler(wishes: &ConnectOptions) -> Result<(SchedulerClient<Transport>, Client), Error> {
+    let transport = connected(wishes).await?;
+    let scheduler = SchedulerClient::new(transport.clone()).max_decoding_message_size(MAX_RESPONSE_BYTES);
+    Ok((scheduler, control_over(transport)))
+}
+
+pub async fn files(wishes: &ConnectOptions) -> Result<FilesClient<Transport>, Error> {
+    Ok(files_over(connected(wishes).await?))
+}
+
+pub fn files_over(transport: Transport) -> FilesClient<Transport> {
+    FilesClient::new(transport).max_decoding_message_size(MAX_RESPONSE_BYTES)
+}
+
+pub async fn cluster(wishes: &ConnectOptions) -> Result<ClusterClient<Transport>, Error> {
+    Ok(cluster_over(connected(wishes).await?))
+}
+
+pub fn cluster_over(transport: Transport) -> ClusterClient<Transport> {
+    ClusterClient::new(transport).max_decoding_message_size(MAX_RESPONSE_BYTES)
+}
+
+pub async fn live(wishes: &ConnectOptions) -> Result<LiveClient<Transport>, Error> {
+    Ok(LiveClient::new(connected(wishes).await?))
+}
+
+/// The client for calls that only root on the controller's own host may make.
+pub async fn local(wishes: &ConnectOptions) -> Result<LocalClient<Transport>, Error> {
+    Ok(LocalClient::new(wishes.local_target()?.connect().await?))
+}
+
+pub async fn services(
+    client: &Client,
+    request: wire::ListServicesRequest,
+) -> Result<wire::ListServicesResponse, tonic::Status> {
+    paging::listing(async || client.clone().list_services(request.clone()).await).await
+}
+
+pub async fn tasks(client: &Client, request: wire::ListTasksRequest) -> Result<wire::ListTasksResponse, tonic::Status> {
+    paging::listing(async || client.clone().list_tasks(request.clone()).await).await
+}
+
+pub async fn nodes(client: &Client) -> Result<wire::ListNodesResponse, tonic::Status> {
+    paging::listing(async || client.clone().list_nodes(wire::ListNodesRequest {}).await).await
+}
+
+pub async fn all_networks(client: &Networks) -> Result<wire::ListNetworksResponse, tonic::Status> {
+    paging::listing(async || client.clone().list(wire::ListNetworksRequest {}).await).await
+}
+
+/// Whether a stream that failed with this status can be resumed with another controller.
+pub fn is_resumable(status: &tonic::Status) -> bool {
+    RetryPolicy::of_status(status) != RetryPolicy::Never
+}
+
+/// Converts all items of a response.
+pub fn all<W, D: TryFrom<W, Error = ConvertError>>(parts: Vec<W>) -> Result<Vec<D>, Error> {
+    parts.into_iter().map(|part| D::try_from(part).map_err(Error::from)).collect()
+}

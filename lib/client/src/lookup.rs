@@ -1,0 +1,60 @@
+//! Resolves a TARGET argument to a stack, a service, a task or a node.
+
+use roster_proto::wire;
+
+/// A replica's name contains a dot (`web.2`), which service and stack names cannot.
+pub fn is_replica(target: &str) -> bool {
+    target.contains('.')
+}
+
+pub fn by_stack(stack: Option<String>) -> wire::Filter {
+    wire::Filter { stack, ..Default::default() }
+}
+
+pub fn by_service(service: &str) -> wire::Filter {
+    wire::Filter { service: Some(service.to_owned()), ..Default::default() }
+}
+
+pub fn by_task(task: &str) -> wire::Filter {
+    wire::Filter { task: Some(task.to_owned()), ..Default::default() }
+}
+
+/// The possible interpretations of a name, most likely first. The controller reports which of them exist.
+pub fn readings(target: &str) -> Vec<wire::Filter> {
+    if is_replica(target) {
+        vec![by_task(target)]
+    } else if target.contains('/') {
+        vec![by_service(target)]
+    } else {
+        vec![by_service(target), by_stack(Some(target.to_owned())), by_task(target)]
+    }
+}
+
+/// Like `readings`, but also considers a node name. A task id prefix remains the last interpretation.
+pub fn readings_and_nodes(target: &str) -> Vec<wire::Filter> {
+    let node = wire::Filter { node: Some(target.to_owned()), ..Default::default() };
+    let mut readings = readings(target);
+    readings.insert(if readings.len() > 1 { readings.len() - 1 } else { 1 }, node);
+    readings
+}
+
+/// Tries each interpretation and returns the first that exists. If none does, returns the first error.
+pub async fn first_that_exists<T, F>(
+    readings: Vec<wire::Filter>,
+    mut ask: impl FnMut(wire::Filter) -> F,
+) -> Result<(wire::Filter, T), crate::Error>
+where
+    F: Future<Output = Result<T, tonic::Status>>,
+{
+    let mut refusal = None;
+    for reading in readings {
+        match ask(reading.clone()).await {
+            Ok(answer) => return Ok((reading, answer)),
+            Err(status) if status.code() == tonic::Code::NotFound => {
+                refusal.get_or_insert(status);
+            }
+            Err(status) => return Err(status.into()),
+        }
+    }
+    Err(refusal.unwrap_or_else(|| tonic::Status::not_found("nothing was asked for")).into())
+}

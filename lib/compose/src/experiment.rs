@@ -1,0 +1,361 @@
+//! Reads an experiment file: the Compose file, the varied parameters, the load, and the limit that responses must meet.
+//!
+//! Uses the Compose reader's helpers, so all errors are reported in one pass, each with its location.
+
+use std::{
+    path::{Path, PathBuf},
+    rc::Rc,
+    time::Duration,
+};
+
+use roster_experiment::{Bound, Limit};
+use roster_model::fault;
+
+use super::{
+    context::{Context, Fields, clean},
+    files,
+    keys::{EXPERIMENT, FAULT, LOAD},
+    problem::{Diagnostics, Problem, Problems, Span, quoted},
+    sources::Sources,
+    yaml::{self, Node},
+};
+
+/// Maximum requests per second; no generator can send more.
+const MAX_RATE: f64 = 10_000_000.0;
+const MAX_REPETITIONS: u64 = 1000;
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Definition {
+    /// The text of the experiment file.
+    pub text: String,
+    /// The Compose file.
+    pub spec: PathBuf,
+    /// The varied parameters: replica counts of a service, or values of a variable of the Compose file.
+    pub vary: Vec<(String, Vec<String>)>,
+    pub load: Load,
+    /// The label, such as `role=load`, of the nodes that are dedicated to the generators.
+    pub from: Option<(String, String)>,
+    pub faults: Vec<PlannedFault>,
+    pub repetitions: Option<u32>,
+    pub warm_up: Option<Duration>,
+    pub step: Option<Duration>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Load {
+    Http(Http),
+    /// The user's custom generator, whose output is stored verbatim.
+    Own {
+        image: String,
+        command: Option<Vec<String>>,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Http {
+    pub url: String,
+    pub limit: Option<Limit>,
+    /// Requests per second. If empty, the experiment searches for the highest rate that meets the limit.
+    pub rates: Vec<f64>,
+    pub method: Option<String>,
+    pub headers: Vec<(String, String)>,
+    pub body: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct PlannedFault {
+    /// Offset from the start of the measurement.
+    pub at: Duration,
+    /// Zero for a fault without a duration (`kill`).
+    pub lasts: Duration,
+    pub what: Fault,
+}
+
+/// A node may be identified by a replica that runs on it: `node of web.2`.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Fault {
+    Kill(String),
+    Cut(String),
+    Slow { node: String, delay: Option<Duration>, loss: Option<u32>, rate: Option<u64> },
+    Squeeze { replica: String, nano_cpus: u64 },
+    Freeze(String),
+}
+
+/// # Errors
+/// All errors in the file.
+pub fn read(path: &Path) -> Result<(Definition, Vec<Problem>), Problems> {
+    let mut diagnostics = Diagnostics::default();
+    let read = files::spec(path, &mut diagnostics).and_then(|source| {
+        let folder = std::path::absolute(path).ok().and_then(|path| path.parent().map(clean)).unwrap_or_default();
+        let mut sources = Sources::default();
+        let source = sources.add(source, &folder, &Rc::default()).source;
+        let root = yaml::parse(&source, &mut diagnostics)?;
+        let mut context = Context { source: &sources, diagnostics: &mut diagnostics };
+        definition(&mut context, &root, source.text())
+    });
+    diagnostics.finish(read)
+}
+
+fn definition(context: &mut Context<'_>, root: &Node, text: &str) -> Option<Definition> {
+    let fields = context.fields(root, &EXPERIMENT)?;
+    let spec = needed(context, &fields, root, "spec", "name the Compose file: `spec: compose.yaml`")
+        .and_then(|node| Some((node.span, context.word(node, "spec")?)))
+        .and_then(|(span, path)| context.host_path(span, path));
+    let vary = fields.get("vary").map_or_else(Vec::new, |node| vary(context, node));
+    let load = needed(
+        context,
+        &fields,
+        root,
+        "load",
+        "describe the load: `load: {url: http://web:8080/, limit: {p99: 50ms}}`",
+    )
+    .and_then(|node| load(context, node));
+    let faults = fields.get("faults").and_then(|node| context.list(node, "faults")).unwrap_or_default();
+    let faults = faults.iter().filter_map(|node| planned_fault(context, node)).collect();
+    let mut span = |key| fields.get(key).and_then(|node| positive(context, node, key));
+    let (warm_up, step) = (span("warm_up"), span("step"));
+    let repetitions =
+        fields.get("repetitions").and_then(|node| context.integer(node, "repetitions", 1..=MAX_REPETITIONS));
+    let (load, from) = load?;
+    if let (Load::Own { .. }, Some(entry)) = (&load, fields.entry("faults")) {
+        let message = "`faults` cannot be used with a custom generator, because Roster does not control its load";
+        context.error(entry.key_span, message).help("remove it, and inject the faults yourself: `rctl fault --help`");
+    }
+    Some(Definition {
+        text: text.to_owned(),
+        spec: spec?,
+        vary,
+        load,
+        from,
+        faults,
+        repetitions: repetitions.and_then(|count| u32::try_from(count).ok()),
+        warm_up,
+        step,
+    })
+}
+
+fn needed<'n>(context: &mut Context<'_>, fields: &Fields<'n>, at: &Node, key: &str, help: &str) -> Option<&'n Node> {
+    let node = fields.get(key);
+    if node.is_none() {
+        context.error(at.span, format!("`{key}` is missing")).help(help);
+    }
+    node
+}
+
+fn positive(context: &mut Context<'_>, node: &Node, key: &str) -> Option<Duration> {
+    let duration = context.duration(node, key)?;
+    if duration.is_zero() {
+        context.error(node.span, format!("`{key}` is zero")).help("write a duration like 10s");
+        return None;
+    }
+    Some(duration)
+}
+
+fn vary(context: &mut Context<'_>, node: &Node) -> Vec<(String, Vec<String>)> {
+    let entries = context.mapping(node, "`vary`").unwrap_or_default();
+    let read = entries.iter().filter_map(|entry| {
+        let values = context.texts(&entry.value, &entry.key)?;
+        if values.is_empty() {
+            let message = format!("{} has no values to try", quoted(&entry.key));
+            context.error(entry.key_span, message).help("write them as a list, like [1, 2, 4]");
+            return None;
+        }
+        if let Some(twice) =
+            values.iter().enumerate().find_map(|(at, value)| values[..at].contains(value).then_some(value))
+        {
+            let message = format!("{} appears twice in the values of {}", quoted(twice), quoted(&entry.key));
+            context.error(entry.value.span, message).help("remove one; `repetitions` sets how often each value runs");
+            return None;
+        }
+        Some((entry.key.clone(), values))
+    });
+    read.collect()
+}
+
+fn load(context: &mut Context<'_>, node: &Node) -> Option<(Load, Option<(String, String)>)> {
+    let fields = context.fields(node, &LOAD)?;
+    let from = fields.get("from").and_then(|node| label(context, node));
+    if let Some(image) = fields.get("image") {
+        for key in ["url", "limit", "rate", "method", "headers", "body"] {
+            if let Some(entry) = fields.entry(key) {
+                let message = format!("`{key}` has no effect with `image`, whose program generates the load");
+                context.error(entry.key_span, message).help("remove it, or remove `image`");
+            }
+        }
+        let command = match fields.get("command") {
+            None => None,
+            Some(node) if matches!(node.value, yaml::Value::Sequence(_)) => Some(context.texts(node, "command")?),
+            Some(node) => {
+                let text = context.text_or_list(node, "command")?;
+                Some(context.parsed(node.span, text, "command", "command", super::command_words(text))?)
+            }
+        };
+        return Some((Load::Own { image: context.word(image, "image")?.to_owned(), command }, from));
+    }
+    if let Some(entry) = fields.entry("command") {
+        context
+            .error(entry.key_span, "`command` is for a custom generator, but `image` is missing")
+            .help("add `image`, or remove it");
+    }
+    let url = needed(context, &fields, node, "url", "write the URL as seen from a container: `url: http://web:8080/`")?;
+    let text = context.word(url, "url")?;
+    if text.parse::<http::Uri>().ok().filter(|url| url.scheme_str() == Some("http") && url.host().is_some()).is_none() {
+        let message = format!("`url`: {} is not a valid HTTP URL", quoted(text));
+        context.error(url.span, message).help("write one like http://web:8080/cart; only plain HTTP is supported");
+    }
+    let limit = fields.get("limit").and_then(|node| limit(context, node));
+    let rates = fields.get("rate").map_or_else(Vec::new, |node| rates(context, node));
+    if fields.get("limit").is_none() && fields.get("rate").is_none() {
+        context
+            .error(node.span, "`load` has neither `limit` nor `rate`")
+            .help("`limit: {p99: 50ms}` finds the highest rate that meets it; `rate: [100, 200]` runs these rates");
+    }
+    let headers = fields.get("headers").map_or_else(Vec::new, |node| context.pairs(node, "headers"));
+    let mut text_of = |key| fields.get(key).and_then(|node| context.text(node, key)).map(str::to_owned);
+    Some((
+        Load::Http(Http {
+            url: text.to_owned(),
+            limit,
+            rates,
+            method: text_of("method"),
+            headers: headers.into_iter().map(|(name, value, _)| (name, value.unwrap_or_default().to_owned())).collect(),
+            body: text_of("body"),
+        }),
+        from,
+    ))
+}
+
+/// `role=load`
+fn label(context: &mut Context<'_>, node: &Node) -> Option<(String, String)> {
+    let text = context.text(node, "from")?;
+    let label = text.split_once('=').filter(|(name, value)| !name.is_empty() && !value.is_empty());
+    if label.is_none() {
+        let help = "write NAME=VALUE, and give nodes that label: `rctl node label vm3 role=load`";
+        context.error(node.span, format!("`from`: {} is not a valid label", quoted(text))).help(help);
+    }
+    label.map(|(name, value)| (name.to_owned(), value.to_owned()))
+}
+
+/// `{p99: 50ms, errors: 0.1%}`
+fn limit(context: &mut Context<'_>, node: &Node) -> Option<Limit> {
+    const HELP: &str = "write limits like `p99: 50ms`, `p50: 5ms` and `errors: 0.1%`";
+    let mut limit = Limit { latency: Vec::new(), errors: 0.0 };
+    let entries = context.mapping(node, "`limit`")?;
+    for entry in entries {
+        if entry.key == "errors" {
+            limit.errors = share(context, &entry.value, "errors")?;
+            continue;
+        }
+        let percentile = entry.key.strip_prefix('p').and_then(|number| number.parse::<f64>().ok());
+        let Some(percentile) = percentile.filter(|percentile| (1.0..100.0).contains(percentile)) else {
+            context.error(entry.key_span, format!("unknown key {} in `limit`", quoted(&entry.key))).help(HELP);
+            continue;
+        };
+        let most = positive(context, &entry.value, &entry.key)?;
+        let micros = u64::try_from(most.as_micros()).unwrap_or(u64::MAX);
+        limit.latency.push(Bound { percentile, micros });
+    }
+    if entries.is_empty() {
+        context.error(node.span, "`limit` is empty").help(HELP);
+    }
+    Some(limit)
+}
+
+/// `0.1%`
+fn share(context: &mut Context<'_>, node: &Node, key: &str) -> Option<f64> {
+    let text = context.text(node, key)?;
+    let percent = text.trim().strip_suffix('%').and_then(|number| number.trim().parse::<f64>().ok());
+    let share = percent.filter(|percent| (0.0..=100.0).contains(percent)).map(|percent| percent / 100.0);
+    context.parsed(node.span, text, key, "percentage", share.ok_or_else(|| "write it in percent, like 0.1%".to_owned()))
+}
+
+/// Reads a single rate or a list of rates.
+fn rates(context: &mut Context<'_>, node: &Node) -> Vec<f64> {
+    let items = match &node.value {
+        yaml::Value::Sequence(items) => items.as_slice(),
+        _ => std::slice::from_ref(node),
+    };
+    let mut rates = Vec::new();
+    for item in items {
+        let Some(text) = context.item(item, "rate") else { continue };
+        let rate = text.trim().parse::<f64>().ok().filter(|rate| *rate > 0.0 && *rate <= MAX_RATE);
+        let rate = rate.ok_or_else(|| "write requests per second, like 500".to_owned());
+        rates.extend(context.parsed(item.span, text, "rate", "rate", rate));
+    }
+    rates
+}
+
+fn planned_fault(context: &mut Context<'_>, node: &Node) -> Option<PlannedFault> {
+    const KINDS: &str = "write one of kill, cut, slow, squeeze and freeze, as in `{at: 20s, kill: web.1}`";
+    let fields = context.fields(node, &FAULT)?;
+    let at = needed(context, &fields, node, "at", "give the time since the start of the measurement: `at: 20s`")?;
+    let at = context.duration(at, "at")?;
+    let kinds: Vec<&str> =
+        ["kill", "cut", "slow", "squeeze", "freeze"].into_iter().filter(|kind| fields.get(kind).is_some()).collect();
+    let [kind] = kinds[..] else {
+        let what = if kinds.is_empty() { "this fault has no type" } else { "this fault has more than one type" };
+        context.error(node.span, what).help(KINDS);
+        return None;
+    };
+    let target = context.word(fields.get(kind)?, kind)?.to_owned();
+    only_with(context, &fields, kind, &[("slow", &["delay", "loss", "rate"]), ("squeeze", &["cpus"])]);
+    let what = match kind {
+        "kill" => Fault::Kill(target),
+        "cut" => Fault::Cut(target),
+        "freeze" => Fault::Freeze(target),
+        "slow" => {
+            let delay = fields.get("delay").and_then(|node| context.duration(node, "delay"));
+            let mut parsed = |key| Some((fields.get(key)?, context.text(fields.get(key)?, key)?));
+            let (loss, rate) = (parsed("loss"), parsed("rate"));
+            let loss =
+                loss.and_then(|(node, text)| context.parsed(node.span, text, "loss", "percentage", fault::loss(text)));
+            let rate = rate.and_then(|(node, text)| context.parsed(node.span, text, "rate", "rate", fault::rate(text)));
+            if fields.get("delay").or(fields.get("loss")).or(fields.get("rate")).is_none() {
+                context
+                    .error(node.span, "`slow` needs `delay`, `loss` or `rate`")
+                    .help("add `delay: 50ms`, `loss: 5%` or `rate: 1mbit`");
+            }
+            Fault::Slow { node: target, delay, loss, rate }
+        }
+        _ => {
+            let cpus = needed(context, &fields, node, "cpus", "give the CPU limit during the fault: `cpus: 0.2`")?;
+            let text = context.text(cpus, "cpus")?;
+            Fault::Squeeze {
+                replica: target,
+                nano_cpus: context.parsed(cpus.span, text, "cpus", "number", fault::cpus(text))?,
+            }
+        }
+    };
+    let lasts = match (fields.get("for"), kind) {
+        (Some(node), "kill") => {
+            context
+                .error(node.span, "`kill` has no duration")
+                .help("remove `for`: the killed replica is replaced automatically");
+            return None;
+        }
+        (None, "kill") => Duration::ZERO,
+        _ => {
+            let node = needed(context, &fields, node, "for", "give the duration of the fault: `for: 10s`")?;
+            positive(context, node, "for")?
+        }
+    };
+    Some(PlannedFault { at, lasts, what })
+}
+
+/// Rejects keys that belong to another fault type, which would otherwise be silently ignored.
+fn only_with(context: &mut Context<'_>, fields: &Fields<'_>, kind: &str, owners: &[(&str, &[&str])]) {
+    for (owner, keys) in owners.iter().filter(|(owner, _)| *owner != kind) {
+        for entry in keys.iter().filter_map(|key| fields.entry(key)) {
+            report_misplaced(context, entry.key_span, &entry.key, owner);
+        }
+    }
+}
+
+fn report_misplaced(context: &mut Context<'_>, span: Span, key: &str, owner: &str) {
+    context
+        .error(span, format!("`{key}` has no effect without `{owner}`"))
+        .help(format!("remove it, or write `{owner}`"));
+}
+
+#[cfg(test)]
+mod tests;

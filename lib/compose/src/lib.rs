@@ -1,0 +1,365 @@
+//! Reads a [Compose](https://github.com/compose-spec/compose-spec) file into a [`StackSpec`].
+//!
+//! Pipeline: text ([`files`]) -> trees with spans ([`yaml`]) -> one merged, interpolated tree ([`resolve`]) -> fields,
+//! each read by the module named after it, with every key checked against the specification's lists ([`keys`]).
+//!
+//! Guarantees: nothing in a file is silently ignored (a key is read, "not supported yet", or unknown; only `x-` fields
+//! are unchecked, and those of a service are preserved). All errors are reported in one pass, each with its location
+//! and a hint. The result is within the limits defined here. Time and memory are bounded on hostile input. The only I/O
+//! is reading files: the Compose files, those they include and extend, `.env`, env files, secrets and configs.
+//!
+//! Deliberately absent: checks that images, users or host paths exist, which only the nodes can do.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+    rc::Rc,
+};
+
+use roster_model::{
+    id::{ServiceName, StackName},
+    spec::{StackSpec, sharing},
+};
+
+mod autoscale;
+mod build;
+pub mod build_spec;
+mod context;
+mod depends;
+mod deploy;
+mod env_file;
+mod environment;
+mod expand;
+pub mod experiment;
+mod extends;
+mod files;
+mod gpus;
+mod health;
+mod ignored_keys;
+mod include;
+mod interpolate;
+mod json;
+mod kernel;
+mod keys;
+mod limits;
+mod locate;
+mod merge;
+mod mounts;
+mod names;
+mod networks;
+mod placement;
+mod ports;
+mod print;
+mod problem;
+mod profiles;
+mod project;
+mod proxies;
+mod resolve;
+mod rights;
+mod schedule;
+mod secrets;
+mod service;
+mod shell_words;
+mod sources;
+mod typos;
+mod units;
+mod volumes;
+mod words;
+mod yaml;
+
+#[cfg(test)]
+mod tests;
+
+use self::{
+    build_spec::BuildSpec,
+    context::{Context, looks_like_service},
+    problem::{Diagnostics, Source, quoted},
+    profiles::LeftOut,
+    resolve::Resolver,
+    sources::{Sources, Variables},
+    yaml::{Entry, Node},
+};
+pub use locate::is_here;
+pub use networks::host_address;
+pub use problem::{Excerpt, Location, Problem, Problems, Severity};
+pub use units::{bytes, cpus};
+
+/// Maximum replicas per service. The store and the planner have been benchmarked up to this number.
+pub const MAX_REPLICAS: u32 = 10_000;
+
+/// Inputs to loading other than the files' text.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// Active profiles; `*` selects all. If empty, `COMPOSE_PROFILES` applies.
+    pub profiles: Vec<String>,
+    /// `-p`. As in Docker, it overrides `COMPOSE_PROJECT_NAME`, which overrides the file's `name`.
+    pub project_name: Option<String>,
+    /// The process environment.
+    pub environment: BTreeMap<String, String>,
+    /// `--env-file` or `COMPOSE_ENV_FILES`: files read instead of the `.env` next to the Compose file. They must exist.
+    pub env_files: Vec<PathBuf>,
+}
+
+/// The build definition of each service that has one.
+pub type Builds = BTreeMap<ServiceName, BuildSpec>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Loaded {
+    pub stack: StackSpec,
+    /// The services whose images must be built first.
+    pub builds: Builds,
+    /// Services that keep their current image, if they have one, instead of updating to a newer one
+    /// (`pull_policy: missing`).
+    pub settled: BTreeSet<ServiceName>,
+    /// The project directory: the base of relative paths.
+    pub folder: PathBuf,
+    pub warnings: Vec<Problem>,
+}
+
+/// All Compose files of a project, merged into one.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Resolved {
+    /// An equivalent Compose file that does not depend on where it is read.
+    pub document: serde_json::Value,
+    pub stack: StackSpec,
+    pub warnings: Vec<Problem>,
+}
+
+/// Like [`load`], but also returns the merged file.
+///
+/// # Errors
+/// The same errors as [`load`].
+pub fn resolve(files: &[impl AsRef<Path>], options: &Options) -> Result<Resolved, Problems> {
+    let mut diagnostics = Diagnostics::default();
+    let read = given(files, options, &mut diagnostics)
+        .and_then(|given| model(given, options, &mut diagnostics))
+        .and_then(|model| Some((stack(&model, &mut diagnostics)?, model)));
+    let (((stack, _), model), warnings) = diagnostics.finish(read)?;
+    // All problems have been reported already, so discard these diagnostics.
+    let mut context = Context { source: &model.sources, diagnostics: &mut Diagnostics::default() };
+    let document = print::document(&mut context, stack.name.as_str(), &model.root);
+    Ok(Resolved { document, stack, warnings })
+}
+
+/// Loads one or more Compose files, each merged over the previous ones. If none is given, searches for the default
+/// files. `-` reads standard input. Relative paths in all files are relative to the first file's directory.
+///
+/// # Errors
+/// All errors in the files and in those they refer to, along with the warnings.
+pub fn load(files: &[impl AsRef<Path>], options: &Options) -> Result<Loaded, Problems> {
+    let mut diagnostics = Diagnostics::default();
+    let read = given(files, options, &mut diagnostics).and_then(|given| {
+        let folder = given.folder.clone();
+        Some((read(given, options, &mut diagnostics)?, folder))
+    });
+    let (((stack, Images { builds, settled }), folder), warnings) = diagnostics.finish(read)?;
+    Ok(Loaded { stack, builds, settled, folder, warnings })
+}
+
+/// Splits a command line into a program and its arguments, by shell quoting rules.
+pub fn command_words(text: &str) -> Result<Vec<String>, String> {
+    match shell_words::split(text) {
+        Ok(words) => Ok(words.words),
+        Err(shell_words::Unfinished::Quote(quote)) => Err(format!("{text:?}: the {quote} is never closed")),
+        Err(shell_words::Unfinished::Escape) => Err(format!("{text:?}: nothing follows the last \\")),
+    }
+}
+
+/// Shell-quotes one word of a command that is shown to the user.
+pub fn quoted_word(word: &str) -> String {
+    shell_words::quote(word)
+}
+
+/// Parses any YAML into plain data, reporting errors in the same format as for a Compose file.
+pub fn document(name: &str, text: &str) -> Result<serde_json::Value, Problems> {
+    let mut diagnostics = Diagnostics::default();
+    let root = yaml::parse(&Source::new(name, text), &mut diagnostics);
+    let (root, _) = diagnostics.finish(root)?;
+    Ok(json::value(&root))
+}
+
+/// The input files, not yet parsed.
+struct Given {
+    /// Each file with its path, if it has one.
+    files: Vec<(Source, Option<PathBuf>)>,
+    /// The absolute project directory: the base of relative paths in all files.
+    folder: PathBuf,
+    /// Variables from the `.env` in the working directory, which may have selected the files.
+    variables: BTreeMap<String, String>,
+}
+
+fn given(files: &[impl AsRef<Path>], options: &Options, diagnostics: &mut Diagnostics) -> Option<Given> {
+    let mut paths: Vec<PathBuf> = files.iter().map(|file| file.as_ref().to_owned()).collect();
+    let mut file = BTreeMap::new();
+    if paths.is_empty() {
+        let process = options.environment.clone();
+        file = environment::project(Path::new(""), options, &process, diagnostics);
+        let variables = Variables { process, file };
+        paths = locate::files(Path::new(""), &variables, diagnostics)?;
+        file = variables.file;
+    }
+    let is_stdin = |path: &Path| path == Path::new("-");
+    let first = paths.iter().find(|path| !is_stdin(path)).and_then(|path| path.parent()).unwrap_or(Path::new(""));
+    let folder = match std::path::absolute(Path::new(".").join(first)) {
+        Ok(folder) => context::clean(&folder),
+        Err(error) => {
+            diagnostics
+                .general(format!("cannot determine the directory of the Compose file: {error}"))
+                .help("change to a directory that exists");
+            return None;
+        }
+    };
+    let sources: Vec<Option<_>> = paths
+        .iter()
+        .map(|path| match is_stdin(path) {
+            true => Some((files::standard_input(diagnostics)?, None)),
+            false => {
+                let absolute = std::path::absolute(path).ok().map(|path| context::clean(&path));
+                Some((files::spec(path, diagnostics)?, absolute))
+            }
+        })
+        .collect();
+    Some(Given { files: sources.into_iter().collect::<Option<_>>()?, folder, variables: file })
+}
+
+/// All files merged into one tree, whose keys have not been validated yet.
+struct Model {
+    name: Option<StackName>,
+    root: Node,
+    left_out: LeftOut,
+    sources: Sources,
+}
+
+/// How the services obtain their images. This is not part of the stack spec.
+#[derive(Default)]
+struct Images {
+    builds: Builds,
+    settled: BTreeSet<ServiceName>,
+}
+
+fn read(given: Given, options: &Options, diagnostics: &mut Diagnostics) -> Option<(StackSpec, Images)> {
+    stack(&model(given, options, diagnostics)?, diagnostics)
+}
+
+fn stack(model: &Model, diagnostics: &mut Diagnostics) -> Option<(StackSpec, Images)> {
+    let mut context = Context { source: &model.sources, diagnostics };
+    let (mut services, mut images) = services(&mut context, model)?;
+    let name = model.name.clone()?;
+    for (service, recipe) in &mut images.builds {
+        let Some(spec) = services.get_mut(service) else { continue };
+        if spec.task.image.is_empty() {
+            // Compose's default image name.
+            spec.task.image = format!("{name}-{service}");
+        }
+        recipe.names.insert(0, spec.task.image.clone());
+    }
+    let networks = networks::resolve(&mut context, &model.root, &name, &mut services);
+    let volumes = volumes::resolve(&mut context, &model.root, &name, &mut services);
+    let files = secrets::resolve(&mut context, &model.root, &name, &mut services, &mut images.builds);
+    build::check(&mut context, &model.root, &services, &model.left_out, &mut images.builds);
+    Some((StackSpec { name, services, networks, volumes, files }, images))
+}
+
+fn model(given: Given, options: &Options, diagnostics: &mut Diagnostics) -> Option<Model> {
+    let Given { files, folder, variables } = given;
+    let process = options.environment.clone();
+    let mut file = environment::project(&folder, options, &process, diagnostics);
+    file.extend(variables);
+    let mut variables = Rc::new(Variables { process, file });
+    let mut resolver = Resolver::new(diagnostics);
+    let (sources, paths): (Vec<Source>, Vec<Option<PathBuf>>) = files.into_iter().unzip();
+    let first = sources.first().map(|source| source.name().to_owned());
+    let parsed: Vec<Option<Vec<Node>>> =
+        sources.into_iter().map(|source| resolver.parse(source, &folder, &variables)).collect();
+    let documents = parsed.into_iter().collect::<Option<Vec<_>>>()?.concat();
+    // If there are several files, some may contain only comments.
+    if let Some(first) = first.filter(|_| documents.is_empty()) {
+        yaml::refuse_empty(&first, resolver.diagnostics);
+        return None;
+    }
+    // Resolve the name first, because the rest of the files may refer to it.
+    let names = documents.iter().filter_map(|document| document.entry("name"));
+    let mut key = names.map(|entry| &entry.value).rfind(|node| !node.is_null()).cloned();
+    if let Some(key) = &mut key {
+        resolver.expand(key);
+    }
+    let option = options.project_name.as_deref();
+    let name = project::name(&mut resolver.context(), option, &variables, key.as_ref(), &folder);
+    if let Some(name) = &name {
+        Rc::make_mut(&mut variables).process.insert("COMPOSE_PROJECT_NAME".to_owned(), name.to_string());
+        resolver.sources.set_variables(&variables);
+    }
+    let paths: Vec<PathBuf> = paths.into_iter().flatten().collect();
+    let mut root = resolver.model(documents, &paths)?;
+    let left_out =
+        profiles::select(&mut resolver.context(), &mut root, &profiles::active(&options.profiles, &variables));
+    names::normalize(&mut resolver.context(), &mut root);
+    Some(Model { name, root, left_out, sources: resolver.sources })
+}
+
+fn services(
+    context: &mut Context<'_>,
+    Model { root, left_out, .. }: &Model,
+) -> Option<(BTreeMap<ServiceName, roster_model::spec::ServiceSpec>, Images)> {
+    let fields = context.fields(root, &keys::ROOT)?;
+    if let Some(entry) = fields.entry("version") {
+        context.warning(entry.key_span, "`version` is obsolete and ignored").help("remove it");
+    }
+    let Some(node) = fields.get("services") else {
+        // Skip this follow-on error if its cause has already been reported.
+        let told = |entry: &Entry| {
+            entry.key != "services"
+                && (looks_like_service(&entry.value) || typos::nearest(&entry.key, ["services"]).is_some())
+        };
+        if matches!(&root.value, yaml::Value::Mapping(entries) if entries.iter().any(told)) {
+            return None;
+        }
+        let span = fields.entry("services").map_or(root.span, |entry| entry.key_span);
+        context
+            .error(span, "the file has no services")
+            .help("add `services:` and define each service, indented, below it");
+        return None;
+    };
+    let entries = context.mapping(node, "`services`")?;
+    if entries.is_empty() {
+        let help = "add a service, or take the stack down with `rctl rm`";
+        context.error(node.span, "`services` is empty").help(help);
+        return None;
+    }
+    let mut services = BTreeMap::new();
+    let mut published = Vec::new();
+    let mut spans = BTreeMap::new();
+    let mut waits = BTreeMap::new();
+    let mut images = Images::default();
+    for entry in entries {
+        let name = ServiceName::new(entry.key.as_str()).map_err(|invalid| {
+            let message = format!("the service name {} is not allowed", quoted(&entry.key));
+            context.error(entry.key_span, message).help(invalid.rule);
+        });
+        if let Some(service) = service::read(context, entry) {
+            published.extend(service.ports.into_iter().map(|port| (entry.key.clone(), port)));
+            if let Ok(name) = name {
+                spans.extend(service.shares.map(|span| (name.clone(), span)));
+                waits.insert(name.clone(), service.waits);
+                images.builds.extend(service.build.map(|recipe| (name.clone(), recipe)));
+                images.settled.extend(service.keeps_image.then(|| name.clone()));
+                services.insert(name, service.spec);
+            }
+        }
+    }
+    ports::check_published(context, &published);
+    let specs = entries.iter().filter_map(|entry| {
+        Some((entry.key.as_str(), entry.key_span, services.get(&ServiceName::new(entry.key.as_str()).ok()?)?))
+    });
+    proxies::warn(context, specs);
+    let is_named = |name: &ServiceName| entries.iter().any(|entry| entry.key == name.as_str());
+    for (name, unfit) in sharing::problems(&services, is_named) {
+        if let Some(span) = spans.get(&name) {
+            let partner = services.get(&name).and_then(|service| service.task.shares_with());
+            let unfit = partner.and_then(|partner| profiles::unfit(left_out, partner)).unwrap_or(unfit);
+            context.fit::<()>(*span, Err(unfit));
+        }
+    }
+    depends::check(context, &services, &waits, left_out, is_named);
+    Some((services, images))
+}

@@ -1,0 +1,282 @@
+//! Reads one service, including all keys that have no module of their own.
+
+use roster_model::spec::{
+    EndpointMode, Mode, Names, NetworkMode, STOP_GRACE_PERIOD, ServiceSpec, TaskSpec, UpdateOrder, rules,
+};
+
+use super::{
+    MAX_REPLICAS, autoscale, build,
+    context::{Context, Fields},
+    depends, deploy, environment, health, ignored_keys, json, kernel,
+    keys::SERVICE,
+    limits, mounts, networks, placement,
+    ports::{self, Placed},
+    problem::{Span, quoted},
+    rights, schedule, secrets,
+    shell_words::{self, Unfinished},
+    typos::nearest,
+    words,
+    yaml::{Entry, Node, Value},
+};
+
+/// Ensures that no two tasks of the service run at once, whatever happens to their nodes.
+const SINGLETON: &str = "x-singleton";
+const AFFINITY: &str = "x-affinity";
+const CANARY: &str = "x-canary";
+/// The extension keys that Roster itself reads.
+const OWN: [&str; 5] = [SINGLETON, AFFINITY, CANARY, autoscale::KEY, schedule::KEY];
+
+pub(super) struct Service {
+    pub(super) spec: ServiceSpec,
+    pub(super) ports: Vec<Placed>,
+    /// The location of the key that shares another service's namespaces.
+    pub(super) shares: Option<Span>,
+    /// The location of each dependency.
+    pub(super) waits: depends::Spans,
+    /// How to build the image before deploying. Without `image`, the image has no name yet.
+    pub(super) build: Option<super::build_spec::BuildSpec>,
+    /// Whether the service keeps its current image even if the tag moves to a newer one.
+    pub(super) keeps_image: bool,
+}
+
+pub(super) fn read(context: &mut Context<'_>, entry: &Entry) -> Option<Service> {
+    if entry.value.is_null() {
+        let message = format!("the service {} has nothing in it", quoted(&entry.key));
+        context.error(entry.key_span, message).help("add at least `image:`, indented below it");
+        return None;
+    }
+    let fields = context.fields(&entry.value, &SERVICE)?;
+    let image = image(context, entry, &fields).unwrap_or_default();
+    let build = build::read(context, &fields);
+    let (mode, mut deploy) = deploy::read(context, &fields);
+    let platform = placement::platform(context, &fields);
+    deploy.placement.constraints.extend(platform.filter(|it| !deploy.placement.constraints.contains(it)));
+    let network = networks::mode(context, &fields);
+    let mut ports = match fields.get("ports") {
+        Some(node) => ports::read(context, node),
+        None => Vec::new(),
+    };
+    if let Some(entry) = fields.entry("ports").filter(|_| !ports.is_empty() && network == NetworkMode::Host) {
+        let message = "`ports` has no effect with `network_mode: host`: the container's ports are the host's already";
+        context.warning(entry.key_span, message).help("remove `ports`");
+        ports.clear();
+    }
+    if let Some(ports) = fields.entry("ports").filter(|_| !ports.is_empty() && network != NetworkMode::Bridge) {
+        let (mode, help) = match &network {
+            NetworkMode::Service(_) => ("service", "publish the ports of the service whose network it shares"),
+            _ => ("none", "remove `ports`, or `network_mode`: without a network nothing can reach the container"),
+        };
+        context.error(ports.key_span, format!("`ports` cannot be used with `network_mode: {mode}`")).help(help);
+    }
+    let mut resources = deploy.resources;
+    limits::read(context, &fields, &mut resources);
+    let keeps_image = ignored_keys::read(context, &fields);
+    let rights = rights::read(context, &fields);
+    let environment = environment::read(context, &fields);
+    let kernel = kernel::read(context, &fields, &network, &rights.ipc);
+    let singleton = singleton(context, &fields, &mode, deploy.update.order);
+    let (mounts, pins) = mounts::read(context, &fields);
+    let task = TaskSpec {
+        networks: Vec::new(),
+        names: Names::default(),
+        files: secrets::read(context, &fields),
+        image,
+        entrypoint: fields.get("entrypoint").and_then(|node| command(context, node, "entrypoint")),
+        command: fields.get("command").and_then(|node| command(context, node, "command")),
+        environment: environment.set,
+        environment_unset: environment.unset,
+        working_dir: fields.filled("working_dir").and_then(|node| working_dir(context, node)),
+        user: fields.filled("user").and_then(|node| words::user(context, node)),
+        hostname: fields.filled("hostname").and_then(|node| words::hostname(context, node)),
+        labels: deploy::container_labels(context, &fields),
+        network,
+        ports: ports.iter().map(|(port, _)| port.clone()).collect(),
+        mounts,
+        read_only: boolean(context, &fields, "read_only"),
+        init: boolean(context, &fields, "init"),
+        tty: boolean(context, &fields, "tty"),
+        stdin_open: boolean(context, &fields, "stdin_open"),
+        attended: false,
+        stop_signal: fields.filled("stop_signal").and_then(|node| words::stop_signal(context, node)),
+        stop_grace_period: fields
+            .get("stop_grace_period")
+            .and_then(|node| context.duration(node, "stop_grace_period"))
+            .unwrap_or(STOP_GRACE_PERIOD),
+        healthcheck: fields.get("healthcheck").and_then(|node| health::read(context, node)),
+        resources,
+        singleton: singleton.is_some(),
+        outlasts_lease: singleton == Some(Lease::Outlasted),
+        rights,
+        kernel,
+        runtime: fields.filled("runtime").and_then(|node| {
+            let name = context.word(node, "runtime")?;
+            context.fit(node.span, rules::runtime(name)).map(|()| name.to_owned())
+        }),
+    };
+    let depends = depends::read(context, &fields, task.shares_with());
+    let spec = ServiceSpec {
+        endpoint_mode: EndpointMode::default(),
+        affinity: affinity(context, &fields),
+        placement: deploy.placement,
+        rollback: deploy.rollback,
+        schedule: schedule::read(context, &fields),
+        canary: canary(context, &fields, &mode),
+        autoscale: autoscale::read(context, &fields),
+        job: deploy.job,
+        pins,
+        mode,
+        restart: deploy.restart,
+        update: deploy.update,
+        labels: deploy.labels,
+        extensions: fields.extensions().filter(|entry| !OWN.contains(&entry.key.as_str())).map(extension).collect(),
+        depends_on: depends.on,
+        task,
+    };
+    autoscale::check(context, &fields, &spec);
+    Some(Service { spec, ports, shares: rights::sharing_span(&fields), waits: depends.spans, build, keeps_image })
+}
+
+/// Preserves an extension field that Roster does not read, for tools that do.
+fn extension(entry: &Entry) -> (String, String) {
+    (entry.key.clone(), json::value(&entry.value).to_string())
+}
+
+/// `x-affinity: client`: each client is always routed to the same replica (session affinity).
+fn affinity(context: &mut Context<'_>, fields: &Fields<'_>) -> bool {
+    let entry = fields.extensions().find(|entry| entry.key == AFFINITY);
+    let kinds = [("client", true), ("none", false)];
+    entry.and_then(|entry| context.choice(&entry.value, AFFINITY, &kinds)).unwrap_or(false)
+}
+
+/// What happens to a singleton when its node loses contact with the controllers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Lease {
+    /// The task stops when its lease expires.
+    Kept,
+    /// The task keeps running.
+    Outlasted,
+}
+
+/// `x-canary: 1`: the number of canary replicas, which are updated first.
+fn canary(context: &mut Context<'_>, fields: &Fields<'_>, mode: &Mode) -> u32 {
+    let Some(entry) = fields.extensions().find(|entry| entry.key == CANARY) else { return 0 };
+    let first = context.integer(&entry.value, CANARY, 0..=u64::from(MAX_REPLICAS));
+    let first = first.and_then(|first| u32::try_from(first).ok()).unwrap_or_default();
+    if schedule::entry(fields).is_some() && first > 0 {
+        let message = format!("`{CANARY}: {first}` has no effect on a job with `{}`", schedule::KEY);
+        context
+            .warning(entry.key_span, message)
+            .help("all its replicas start the next run with the new spec; remove it");
+    } else if let Mode::Replicated { replicas } = mode
+        && (1..=first).contains(replicas)
+        && fields.entry(autoscale::KEY).is_none()
+    {
+        let message = format!("`{CANARY}: {first}` has no effect: the service has no more than {replicas} replicas");
+        context
+            .warning(entry.key_span, message)
+            .help("all are updated without a pause; use fewer canary replicas, or remove it");
+    }
+    first
+}
+
+/// `x-singleton`: never two tasks at once. Also reports settings that conflict with it.
+fn singleton(context: &mut Context<'_>, fields: &Fields<'_>, mode: &Mode, order: UpdateOrder) -> Option<Lease> {
+    for entry in fields.extensions().filter(|entry| !OWN.contains(&entry.key.as_str())) {
+        if let Some(near) = nearest(&entry.key, OWN) {
+            let message = format!("`{}` is ignored by Roster", entry.key);
+            context.warning(entry.key_span, message).help(format!("did you mean `{near}`?"));
+        }
+    }
+    let entry = fields.extensions().find(|entry| entry.key == SINGLETON)?;
+    let lease = match &entry.value.value {
+        Value::Scalar { text, .. } if text == "available" => Lease::Outlasted,
+        Value::Scalar { text, .. } if nearest(text, ["available"]).is_some() => {
+            let message = format!("`{SINGLETON}` cannot be {}", quoted(text));
+            context.error(entry.value.span, message).help("did you mean `available`?");
+            return None;
+        }
+        _ => context.boolean(&entry.value, SINGLETON)?.then_some(Lease::Kept)?,
+    };
+    let span = entry.key_span;
+    match mode {
+        Mode::Replicated { replicas: 0 | 1 } => {}
+        Mode::Replicated { replicas } => {
+            let message = format!("`{SINGLETON}` allows one replica, the service asks for {replicas}");
+            context.error(span, message).help(format!("remove `{SINGLETON}`, or ask for one replica"));
+        }
+        Mode::Global => {
+            let message = format!("`{SINGLETON}` has no meaning in global mode: one task runs on every node");
+            context.error(span, message).help(format!("remove `{SINGLETON}`, or `mode: global`"));
+        }
+    }
+    if order == UpdateOrder::StartFirst {
+        let message = format!("`{SINGLETON}` forbids the update order `start-first`: two would run at once");
+        context.error(span, message).help(format!("remove `{SINGLETON}`, or `order: start-first`"));
+    }
+    Some(lease)
+}
+
+fn boolean(context: &mut Context<'_>, fields: &Fields<'_>, key: &str) -> bool {
+    fields.get(key).and_then(|node| context.boolean(node, key)).unwrap_or(false)
+}
+
+fn image(context: &mut Context<'_>, service: &Entry, fields: &Fields<'_>) -> Option<String> {
+    if let Some(node) = fields.get("image") {
+        return words::image(context, node);
+    }
+    if fields.entry("build").is_some_and(|build| !build.value.is_empty()) {
+        return None;
+    }
+    // Skip this follow-on error if its cause has already been reported.
+    let told = |entry: &Entry| match entry.key.as_str() {
+        "image" => false,
+        "provider" | "models" => !entry.value.is_empty(),
+        key => nearest(key, ["image"]).is_some(),
+    };
+    let is_told = matches!(&service.value.value, Value::Mapping(entries) if entries.iter().any(told));
+    if !is_told {
+        let message = format!("the service {} has no image", quoted(&service.key));
+        context.error(service.key_span, message).help("add `image:` with the name of an image");
+    }
+    None
+}
+
+/// Reads `command` or `entrypoint`: a list is used as is, a string is split into words. An empty value clears the
+/// image's.
+fn command(context: &mut Context<'_>, node: &Node, key: &str) -> Option<Vec<String>> {
+    if let Value::Sequence(_) = node.value {
+        // `[""]` is Docker's way to clear the image's value; no program has an empty name.
+        return context.texts(node, key).map(|words| if words == [""] { Vec::new() } else { words });
+    }
+    let text = context.text_or_list(node, key)?;
+    match shell_words::split(text) {
+        Ok(split) => {
+            if let Some(operator) = split.operator {
+                context
+                    .warning(node.span, format!("`{key}` is not run by a shell: `{operator}` is passed on as text"))
+                    .help(format!("write `{key}: [\"sh\", \"-c\", \"...\"]` if a shell should run it"));
+            }
+            Some(split.words)
+        }
+        Err(unfinished) => {
+            let message = match unfinished {
+                Unfinished::Quote(quote) => format!("`{key}`: a quote ({quote}) is not closed"),
+                Unfinished::Escape => format!("`{key}` ends in a backslash"),
+            };
+            context
+                .error(node.span, message)
+                .help("close it, or write the words as a list: [\"program\", \"argument\"]");
+            None
+        }
+    }
+}
+
+fn working_dir(context: &mut Context<'_>, node: &Node) -> Option<String> {
+    let text = context.word(node, "working_dir")?;
+    if !text.starts_with('/') {
+        let message = format!("`working_dir` must be an absolute path, {} is not", quoted(text));
+        context.error(node.span, message).help("begin it with `/`");
+        return None;
+    }
+    Some(text.to_owned())
+}

@@ -1,0 +1,122 @@
+//! `build`.
+
+use std::collections::BTreeMap;
+
+use roster_model::spec::{ExtraHost, HostAddress, KernelSettings, NetworkMode, Ulimit};
+
+use super::in_folder;
+use crate::{
+    Options,
+    build_spec::{BuildSpec, Dockerfile, Named},
+    problem::Diagnostics,
+    read,
+};
+
+/// The service's image name and build definition.
+fn built(service: &str) -> Result<(String, BuildSpec), String> {
+    let options = Options { environment: [("TOKEN".to_owned(), "t".to_owned())].into(), ..Options::default() };
+    let mut diagnostics = Diagnostics::default();
+    let text = format!("name: shop\nservices:\n  web:\n    {service}\n");
+    let read = read(in_folder("/srv/shop", &text), &options, &mut diagnostics);
+    let ((stack, images), _) = diagnostics.finish(read).map_err(|problems| problems.to_string())?;
+    let image = stack.services.values().next().map(|service| service.task.image.clone()).expect("one service");
+    Ok((image, images.builds.into_values().next().expect("it is built")))
+}
+
+fn pairs(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+    pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+}
+
+#[test]
+fn every_form_is_read() {
+    let plain = BuildSpec { folder: Some("/srv/shop".into()), names: vec!["shop-web".into()], ..BuildSpec::default() };
+    assert_eq!(built("build: ."), Ok(("shop-web".to_owned(), plain.clone())));
+    let named = BuildSpec { folder: Some("/srv/web".into()), names: vec!["web:1".into()], ..BuildSpec::default() };
+    assert_eq!(built("{build: ../web, image: 'web:1'}"), Ok(("web:1".to_owned(), named)));
+    let whole = "build: {context: app, dockerfile: deploy/Dockerfile, target: prod, args: [A=1, TOKEN, NONE], \
+                 labels: {a: b}, tags: ['x:1'], no_cache: true, pull: true, platforms: [linux/amd64]}";
+    let expected = BuildSpec {
+        folder: Some("/srv/shop/app".into()),
+        dockerfile: Dockerfile::File(Some("/srv/shop/app/deploy/Dockerfile".into())),
+        names: vec!["shop-web".into(), "x:1".into()],
+        target: "prod".into(),
+        args: pairs(&[("A", "1"), ("TOKEN", "t")]),
+        labels: pairs(&[("a", "b")]),
+        no_cache: true,
+        pull: true,
+        platform: "linux/amd64".into(),
+        ..BuildSpec::default()
+    };
+    assert_eq!(built(whole).map(|(_, recipe)| recipe), Ok(expected));
+    let git = "build: {context: 'https://example.com/shop.git#v1', dockerfile: a, ssh: [default, deploy=../key]}";
+    let expected = BuildSpec {
+        git: Some("https://example.com/shop.git#v1".into()),
+        dockerfile: Dockerfile::File(Some("a".into())),
+        names: vec!["shop-web".into()],
+        ssh: vec!["default".into(), "deploy=/srv/key".into()],
+        ..BuildSpec::default()
+    };
+    assert_eq!(built(git).map(|(_, recipe)| recipe), Ok(expected));
+    let inline = built("build: {dockerfile_inline: FROM a}").map(|(_, recipe)| (recipe.folder, recipe.dockerfile));
+    assert_eq!(inline, Ok((plain.folder, Dockerfile::Text("FROM a".into()))));
+}
+
+#[test]
+fn steps_get_what_the_file_gives_them() {
+    let folder = tempfile::tempdir().expect("a folder");
+    std::fs::write(folder.path().join("npmrc"), "geheim").expect("ours");
+    let text = "name: shop\nservices:\n  base: {build: base}\n  cache: {image: 'redis:7'}\n  web:\n    build:\n      \
+                context: .\n      additional_contexts: {base: 'service:base', cache: 'service:cache', docs: ../docs, \
+                tools: 'docker-image://tools:1', lib: 'https://example.com/lib.git'}\n      \
+                secrets: [npmrc, {source: token, target: key}]\n      extra_hosts: ['db=10.0.0.5']\n      network: host\n      \
+                shm_size: 256m\n      ulimits: {nofile: 1024}\nsecrets:\n  npmrc: {file: ./npmrc}\n  \
+                token: {environment: TOKEN}\n";
+    let options = Options { environment: [("TOKEN".to_owned(), "t".to_owned())].into(), ..Options::default() };
+    let mut diagnostics = Diagnostics::default();
+    let read = read(in_folder(folder.path().to_str().expect("text"), text), &options, &mut diagnostics);
+    let ((_, images), _) = diagnostics.finish(read).expect("a good file");
+    let order = crate::build_spec::in_order(&images.builds).expect("no circle");
+    assert_eq!(order.iter().map(|name| name.as_str()).collect::<Vec<_>>(), ["base", "web"]);
+    let recipe = &images.builds[order[1]];
+    let image = |name: &str| Named::Image(name.to_owned());
+    let docs = folder.path().parent().expect("one").join("docs");
+    let contexts = [
+        ("base", Named::Service(order[0].clone())),
+        ("cache", image("redis:7")),
+        ("docs", Named::Folder(docs)),
+        ("lib", Named::Git("https://example.com/lib.git".to_owned())),
+        ("tools", image("tools:1")),
+    ];
+    assert_eq!(recipe.contexts, contexts.map(|(name, context)| (name.to_owned(), context)).into());
+    let secrets = [("npmrc", b"geheim".to_vec()), ("key", b"t".to_vec())];
+    assert_eq!(recipe.secrets, secrets.map(|(id, secret)| (id.to_owned(), secret)).into());
+    let address = HostAddress::Ip("10.0.0.5".parse().expect("an address"));
+    assert_eq!(recipe.hosts, [ExtraHost { name: "db".to_owned(), address }]);
+    let limit = Ulimit { soft: Some(1024), hard: Some(1024) };
+    let kernel = KernelSettings {
+        ulimits: [("nofile".to_owned(), limit)].into(),
+        shm_size: Some(256 << 20),
+        ..KernelSettings::default()
+    };
+    assert_eq!((&recipe.network, &recipe.kernel), (&Some(NetworkMode::Host), &kernel));
+}
+
+#[test]
+fn what_cannot_be_built_is_told_with_what_to_do() {
+    for (service, words) in [
+        ("build: https://example.com/shop.tar.gz", "a git repository URL that ends in .git"),
+        ("build: {context: ., secrets: [a]}", "is not declared"),
+        ("build: {context: ., network: back}", "write `host` or `none`"),
+        ("build: {context: ., additional_contexts: {a: 'service:wbe'}}", "did you mean `service:web`?"),
+        ("build: {context: ., additional_contexts: {a: 'service:web'}}", "built from each other: \"web\""),
+        ("build: {context: ., additional_contexts: ['a=oci-layout://x']}", "docker-image://NAME"),
+        ("build: {context: ., additional_contexts: ['=a']}", "needs both a name and a location"),
+        ("build: {context: ., ulimits: {nofiles: 1}}", "did you mean `nofile`?"),
+        ("build: {dockerfile: a, dockerfile_inline: b}", "remove one of them"),
+        ("build: {contxt: .}", "did you mean"),
+        ("build: {platforms: [linux/amd64, linux/arm64]}", "building for several platforms"),
+    ] {
+        let problem = built(service).expect_err(service);
+        assert!(problem.contains(words), "{service}: {problem}");
+    }
+}

@@ -1,0 +1,25 @@
+//! The documents that `rctl -o json` and `-o yaml` print, for every front end.
+//!
+//! Each type is built from model or wire values and only serialized. Field names are a released interface: fields may be
+//! added, but not renamed or removed. Names are plain strings and times are RFC 3339, so that a reader needs no schema.
+
+pub mod access;
+pub mod cluster;
+pub mod container;
+pub mod event;
+pub mod fault;
+pub mod file;
+pub mod history;
+pub mod image;
+pub mod incident;
+pub mod network;
+pub mod node;
+pub mod placement;
+pub mod plan;
+pub mod rollout;
+pub mod service;
+pub mod task;
+pub mod time;
+pub mod version;
+pub mod volume;
+pub mod why;

@@ -1,0 +1,82 @@
+//! Nodes.
+
+use std::collections::BTreeMap;
+
+use roster_model::node::Node;
+use serde::Serialize;
+
+use crate::{task::TaskView, time::moment};
+
+/// The tasks and reserved resources on a node.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Load {
+    pub tasks: u32,
+    pub nano_cpus: u64,
+    pub memory: u64,
+}
+
+#[derive(Debug, Serialize)]
+pub struct NodeView {
+    pub name: String,
+    pub state: String,
+    pub availability: String,
+    /// The end of the maintenance; absent if the node is not in maintenance.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub maintenance_until: Option<String>,
+    /// When the node entered `state`.
+    pub since: String,
+    /// Absent if the node joined before this time was recorded.
+    pub joined: Option<String>,
+    pub tasks: u32,
+    pub hostname: String,
+    pub addresses: Vec<String>,
+    pub cpus: f64,
+    pub reserved_cpus: f64,
+    pub memory: u64,
+    pub reserved_memory: u64,
+    pub labels: BTreeMap<String, String>,
+    pub agent_version: String,
+    pub kernel: String,
+    pub cgroups: String,
+    pub architecture: String,
+    pub runtimes: Vec<String>,
+    pub devices: Vec<String>,
+    pub warnings: Vec<String>,
+}
+
+impl NodeView {
+    pub fn new(node: &Node, load: Load) -> Self {
+        let labels = node.all_labels().into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+        let description = node.description.clone();
+        Self {
+            name: node.id.to_string(),
+            state: node.state.to_string(),
+            availability: node.availability.to_string(),
+            maintenance_until: node.maintenance.map(|maintenance| moment(maintenance.until)),
+            since: moment(node.since),
+            joined: (node.joined.0 > 0).then(|| moment(node.joined)),
+            tasks: load.tasks,
+            hostname: description.hostname,
+            addresses: description.addresses,
+            cpus: description.capacity.nano_cpus as f64 / 1e9,
+            reserved_cpus: load.nano_cpus as f64 / 1e9,
+            memory: description.capacity.memory,
+            reserved_memory: load.memory,
+            labels,
+            agent_version: description.agent_version,
+            kernel: description.kernel,
+            cgroups: description.cgroups,
+            architecture: description.architecture,
+            runtimes: description.runtimes,
+            devices: description.devices,
+            warnings: description.warnings,
+        }
+    }
+}
+
+#[derive(Debug, Serialize)]
+pub struct NodeDocument {
+    #[serde(flatten)]
+    pub node: NodeView,
+    pub tasks: Vec<TaskView>,
+}

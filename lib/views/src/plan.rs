@@ -1,0 +1,80 @@
+//! Plans.
+
+use roster_model::report::{FilePlan, NetworkPlan, ServiceAction, ServicePlan, SlotAction, StackPlan};
+use serde::Serialize;
+
+use crate::{rollout::HoldInfo, task::Why};
+
+#[derive(Debug, Serialize)]
+pub struct PlanView {
+    pub stack: String,
+    pub base: u64,
+    pub changes: bool,
+    pub services: Vec<ServicePlanView>,
+    pub networks: Vec<NetworkPlan>,
+    /// Secrets and configs.
+    pub files: Vec<FilePlan>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct ServicePlanView {
+    pub service: String,
+    pub action: ServiceAction,
+    pub fields: Vec<roster_model::report::FieldChange>,
+    pub slots: Vec<SlotPlanView>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<roster_model::report::VolumePin>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hold: Option<HoldInfo>,
+    pub scaling: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub directories: Vec<roster_model::report::DirectoryPin>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct SlotPlanView {
+    pub slot: String,
+    pub action: SlotAction,
+    pub node: Option<String>,
+    pub cause: Option<Why>,
+}
+
+impl From<&StackPlan> for PlanView {
+    fn from(plan: &StackPlan) -> Self {
+        Self {
+            stack: plan.stack.to_string(),
+            base: plan.base.0,
+            changes: plan.changes_anything(),
+            services: plan.services.iter().map(ServicePlanView::from).collect(),
+            networks: plan.networks.clone(),
+            files: plan.files.clone(),
+        }
+    }
+}
+
+impl From<&ServicePlan> for ServicePlanView {
+    fn from(plan: &ServicePlan) -> Self {
+        Self {
+            service: plan.service.to_string(),
+            action: plan.action,
+            fields: plan.fields.clone(),
+            volumes: plan.volumes.clone(),
+            hold: plan.hold.as_ref().map(HoldInfo::from),
+            scaling: plan.scaling.clone(),
+            directories: plan.directories.clone(),
+            warnings: plan.warnings.clone(),
+            slots: plan
+                .slots
+                .iter()
+                .map(|slot| SlotPlanView {
+                    slot: slot.slot.to_string(),
+                    action: slot.action,
+                    node: slot.node.as_ref().map(ToString::to_string),
+                    cause: slot.cause.as_ref().map(Why::from),
+                })
+                .collect(),
+        }
+    }
+}

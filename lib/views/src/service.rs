@@ -1,0 +1,131 @@
+//! Services.
+
+use roster_model::{
+    report::{LastRun, RunState, Runs, ServiceView},
+    spec::{Mode, Protocol, before_port},
+    to_compose,
+};
+use serde::Serialize;
+
+use crate::{rollout::HoldInfo, task::TaskView, time::moment};
+
+#[derive(Debug, Serialize)]
+pub struct ServiceInfo {
+    pub name: String,
+    pub stack: String,
+    pub service: String,
+    pub mode: String,
+    pub image: String,
+    pub wanted: u32,
+    pub up: u32,
+    pub updated: u32,
+    pub finished: u32,
+    pub converged: bool,
+    pub removing: bool,
+    pub waits: Option<String>,
+    pub hold: Option<HoldInfo>,
+    pub ports: Vec<String>,
+    pub version: u64,
+    pub spec_version: u64,
+    pub created: String,
+    pub updated_at: String,
+    /// Only for a scheduled job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub runs: Option<RunsView>,
+    /// Only for an autoscaled service.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub autoscale: Option<AutoscaleInfo>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub spec: Option<serde_json::Value>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct AutoscaleInfo {
+    pub min: u32,
+    pub max: u32,
+    /// When autoscaling last changed the number of replicas, and why.
+    pub scaled_at: Option<String>,
+    pub why: Option<String>,
+    /// Why the load cannot be measured.
+    pub unmeasured: Option<String>,
+}
+
+impl ServiceInfo {
+    pub fn new(view: &ServiceView, with_spec: bool) -> Self {
+        Self {
+            name: view.id.to_string(),
+            stack: view.id.stack.to_string(),
+            service: view.id.name.to_string(),
+            mode: match view.spec.mode {
+                Mode::Replicated { .. } => "replicated".to_owned(),
+                Mode::Global => "global".to_owned(),
+            },
+            image: view.spec.task.image.clone(),
+            wanted: view.wanted,
+            up: view.up,
+            updated: view.updated,
+            finished: view.finished,
+            converged: view.converged,
+            removing: view.removing,
+            waits: view.waits.clone(),
+            hold: view.hold.as_ref().map(HoldInfo::from),
+            ports: ports(view),
+            version: view.version.0,
+            spec_version: view.spec_version.0,
+            created: moment(view.created),
+            updated_at: moment(view.updated_at),
+            runs: view.runs.map(RunsView::from),
+            autoscale: view.spec.autoscale.as_ref().map(|autoscale| AutoscaleInfo {
+                min: autoscale.min,
+                max: autoscale.max,
+                scaled_at: view.scaled.as_ref().map(|scaled| moment(scaled.at)),
+                why: view.scaled.as_ref().map(|scaled| scaled.why.clone()),
+                unmeasured: view.unmeasured.clone(),
+            }),
+            spec: with_spec.then(|| to_compose::service(&view.spec)),
+        }
+    }
+}
+
+#[derive(Debug, Serialize)]
+pub struct RunsView {
+    pub next: Option<String>,
+    pub last: Option<LastRunView>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct LastRunView {
+    pub state: RunState,
+    pub began: String,
+    pub ended: Option<String>,
+}
+
+impl From<Runs> for RunsView {
+    fn from(runs: Runs) -> Self {
+        let last =
+            |last: LastRun| LastRunView { state: last.state, began: moment(last.began), ended: last.ended.map(moment) };
+        Self { next: runs.next.map(moment), last: runs.last.map(last) }
+    }
+}
+
+/// `8080->80/tcp`, as Docker shows them.
+pub fn ports(view: &ServiceView) -> Vec<String> {
+    view.ports
+        .iter()
+        .map(|port| {
+            let protocol = match port.protocol {
+                Protocol::Tcp => "tcp",
+                Protocol::Udp => "udp",
+            };
+            let address = port.host_ip.map(before_port).unwrap_or_default();
+            format!("{address}{}->{}/{protocol}", port.published, port.target)
+        })
+        .collect()
+}
+
+#[derive(Debug, Serialize)]
+pub struct ServiceDocument {
+    #[serde(flatten)]
+    pub service: ServiceInfo,
+    pub tasks: Vec<TaskView>,
+}

@@ -1,0 +1,87 @@
+//! Tasks, and why they are in their state.
+
+use roster_model::{
+    cause::Cause,
+    task::{Desired, Task},
+};
+use serde::Serialize;
+
+use crate::time::moment;
+
+#[derive(Debug, Serialize)]
+pub struct Why {
+    pub message: String,
+    #[serde(flatten)]
+    pub cause: Cause,
+}
+
+impl From<&Cause> for Why {
+    fn from(cause: &Cause) -> Self {
+        Self { message: cause.to_string(), cause: cause.clone() }
+    }
+}
+
+#[derive(Debug, Serialize)]
+pub struct TaskView {
+    pub name: String,
+    pub id: String,
+    pub stack: String,
+    pub service: String,
+    pub slot: String,
+    pub node: Option<String>,
+    pub desired: String,
+    pub state: String,
+    pub health: Option<String>,
+    pub paused: bool,
+    pub cause: Option<Why>,
+    pub pid: Option<u32>,
+    pub address: Option<String>,
+    pub restarts: u32,
+    pub spec_version: u64,
+    pub created: String,
+    pub since: String,
+    pub started: Option<String>,
+    pub finished: Option<String>,
+    pub replaces: Option<String>,
+}
+
+impl From<&Task> for TaskView {
+    fn from(task: &Task) -> Self {
+        let status = &task.status;
+        Self {
+            name: task.name(),
+            id: task.id.to_string(),
+            stack: task.service.stack.to_string(),
+            service: task.service.name.to_string(),
+            slot: task.slot.to_string(),
+            node: task.node.as_ref().map(ToString::to_string),
+            desired: match &task.desired {
+                Desired::Run => "run".to_owned(),
+                Desired::Stop(_) => "stop".to_owned(),
+            },
+            state: if task.is_unknown() { "Unknown".to_owned() } else { status.state.to_string() },
+            health: match status.health {
+                roster_model::task::Health::None => None,
+                other => Some(other.to_string()),
+            },
+            paused: status.paused,
+            cause: status.cause.as_ref().map(Why::from),
+            pid: status.pid,
+            address: status.address.map(|address| address.to_string()),
+            restarts: task.attempt,
+            spec_version: task.spec_version.0,
+            created: moment(task.created),
+            since: moment(status.since),
+            started: status.started.map(moment),
+            finished: status.finished.map(moment),
+            replaces: task.replaces.as_ref().map(ToString::to_string),
+        }
+    }
+}
+
+#[derive(Debug, Serialize)]
+pub struct TaskDocument {
+    #[serde(flatten)]
+    pub task: TaskView,
+    pub history: Vec<TaskView>,
+}

@@ -1,0 +1,51 @@
+//! Volumes.
+
+use std::collections::BTreeMap;
+
+use roster_model::report::VolumeView;
+use serde::Serialize;
+
+#[derive(Debug, Serialize)]
+pub struct VolumeDocument {
+    pub name: String,
+    pub driver: &'static str,
+    /// The same keys as in a Compose file.
+    pub driver_opts: BTreeMap<&'static str, String>,
+    pub labels: BTreeMap<String, String>,
+    pub stack: Option<String>,
+    pub services: Vec<String>,
+    /// The nodes that have the volume's data.
+    pub nodes: Vec<String>,
+    /// The nodes that have data under this name that the cluster has no record of.
+    pub unknown_on: Vec<String>,
+    /// The path on each node.
+    pub mountpoints: BTreeMap<String, String>,
+    /// The size on each node, if it was measured.
+    pub size: BTreeMap<String, u64>,
+    pub created: Option<String>,
+}
+
+impl From<&VolumeView> for VolumeDocument {
+    fn from(view: &VolumeView) -> Self {
+        let options = view.spec.file_system.iter().flat_map(|mounted| {
+            [
+                ("type", mounted.kind.clone()),
+                ("o", mounted.options_without_password()),
+                ("device", mounted.device.clone()),
+            ]
+        });
+        Self {
+            name: view.name.to_string(),
+            driver: "local",
+            driver_opts: options.filter(|(_, value)| !value.is_empty()).collect(),
+            labels: view.spec.labels.clone(),
+            stack: view.stack.as_ref().map(ToString::to_string),
+            services: view.services.iter().map(ToString::to_string).collect(),
+            nodes: view.nodes.iter().map(ToString::to_string).collect(),
+            unknown_on: view.unknown().map(|here| here.node.to_string()).collect(),
+            mountpoints: view.here.iter().map(|here| (here.node.to_string(), here.path.clone())).collect(),
+            size: view.here.iter().filter_map(|here| Some((here.node.to_string(), here.bytes?))).collect(),
+            created: (view.created.0 != 0).then(|| view.created.to_string()),
+        }
+    }
+}

@@ -1,0 +1,326 @@
+//! One container that runs `/bin/true`: roster-runtime compared with Debian's runc and crun, and with the bare
+//! syscalls.
+//!
+//! All use the same bundle: five namespaces, pids, memory and CPU limits, and the default seccomp profile. The runs are
+//! interleaved and compared within a round, so that background load affects all equally: a machine's speed can change
+//! by half within a minute. Each runtime runs a whole series at a time, so that its effect on caches and kernel locks
+//! does not help or hurt another. (Moving a process between v1 cgroups keeps those locks warm for a while.)
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    sync::atomic::{AtomicUsize, Ordering},
+    time::{Duration, Instant},
+};
+
+use nix::{
+    mount::{MntFlags, MsFlags, mount, umount2},
+    sched::{CloneFlags, unshare},
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use oci_spec::runtime::{Capability, LinuxSeccomp, Spec};
+use roster_runtime::{process::capabilities, seccomp};
+use roster_tests::processes::wait_for;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::bare::Bare;
+
+/// Longer than the kernel's deferred cleanup after a container, in which a worker tears down the network namespace.
+const SETTLING: Duration = Duration::from_millis(100);
+/// Number of back-to-back series. The first start of a series is not counted, so each counted start follows one of the
+/// same runtime.
+const SERIES: usize = 30;
+const IN_A_SERIES: usize = 10;
+/// Longer than it takes the kernel's cgroup migration locks to go cold.
+const IDLE: Duration = Duration::from_millis(120);
+const IDLE_ROUNDS: usize = 40;
+/// Number of containers that concurrent workers create.
+const MANY: usize = 200;
+const WORKERS: usize = 8;
+const RATES: usize = 7;
+const HELD: [Capability; 5] =
+    [Capability::Chown, Capability::Kill, Capability::NetBindService, Capability::Setgid, Capability::Setuid];
+const PEERS: [&str; 2] = ["runc", "crun"];
+
+/// Milliseconds per start, for each round.
+#[derive(Clone, Debug, Default)]
+pub struct Starts {
+    pub back_to_back: Vec<f64>,
+    pub after_idling: Vec<f64>,
+}
+
+/// The results of one runtime.
+#[derive(Clone, Debug)]
+pub struct Took {
+    pub name: &'static str,
+    pub starts: Starts,
+    /// Containers per second with [`WORKERS`], for each round.
+    pub rates: Vec<f64>,
+    /// Peak memory of the runtime process, in MB.
+    pub peak_memory: f64,
+}
+
+#[derive(Debug)]
+pub struct Measured {
+    pub ours: Took,
+    pub peers: Vec<Took>,
+    /// The results of the bare syscalls.
+    pub floor: Starts,
+    /// Back-to-back runs of roster-runtime that create no container: its process startup cost.
+    pub idle: Vec<f64>,
+}
+
+pub fn measure(with_peers: bool) -> Result<Measured, String> {
+    own_mounts()?;
+    hide_unified_hierarchy()?;
+    let bundle = Bundle::new()?;
+    let ours = std::env::current_exe().map_err(|error| error.to_string())?.with_file_name("roster-runtime");
+    let mut programs = vec![("roster", ours)];
+    for peer in PEERS.into_iter().filter(|_| with_peers) {
+        match which(peer) {
+            Some(path) => programs.push((peer, path)),
+            None => eprintln!("bench: {peer} is not installed, so it is not compared with (deploy/bench --peers)"),
+        }
+    }
+    for (name, program) in &mut programs {
+        *program = bundle.installed(name, program)?;
+    }
+    let one = bundle.prepared("one")?;
+    let bare = bundle.bare()?;
+    let mut starts = vec![Starts::default(); programs.len()];
+    let (mut floor, mut idle) = (Starts::default(), Vec::new());
+    let run = |program: &Path| ended(&mut bundle.command(program, &one, "one"));
+    for _ in 0..SERIES {
+        for ((_, program), starts) in programs.iter().zip(&mut starts) {
+            starts.back_to_back.push(back_to_back(|| run(program))?);
+        }
+        floor.back_to_back.push(back_to_back(|| bare.run())?);
+        idle.push(back_to_back(|| ended(Command::new(&programs[0].1).arg("--version").stdout(Stdio::null())))?);
+    }
+    for _ in 0..IDLE_ROUNDS {
+        for ((_, program), starts) in programs.iter().zip(&mut starts) {
+            starts.after_idling.push(after_idling(|| run(program))?);
+        }
+        floor.after_idling.push(after_idling(|| bare.run())?);
+    }
+    let mut rates = vec![Vec::new(); programs.len()];
+    for _ in 0..RATES {
+        for ((_, program), rates) in programs.iter().zip(&mut rates) {
+            rates.push(bundle.many(program)?);
+        }
+    }
+    let mut all = Vec::new();
+    for (((name, program), starts), rates) in programs.iter().zip(starts).zip(rates) {
+        all.push(Took { name, starts, rates, peak_memory: bundle.peak_memory(program)? });
+    }
+    let ours = all.remove(0);
+    Ok(Measured { ours, peers: all, floor, idle })
+}
+
+fn back_to_back(work: impl Fn() -> Result<(), String>) -> Result<f64, String> {
+    std::thread::sleep(SETTLING);
+    work()?;
+    let all = timed(|| (0..IN_A_SERIES).try_for_each(|_| work()))?;
+    Ok(all / IN_A_SERIES as f64)
+}
+
+fn after_idling(work: impl Fn() -> Result<(), String>) -> Result<f64, String> {
+    std::thread::sleep(IDLE);
+    timed(work)
+}
+
+fn timed(work: impl FnOnce() -> Result<(), String>) -> Result<f64, String> {
+    let began = Instant::now();
+    work()?;
+    Ok(began.elapsed().as_secs_f64() * 1000.0)
+}
+
+/// Runs the command without pipes, whose creation, reading and closing would add to every measured time.
+fn ended(command: &mut Command) -> Result<(), String> {
+    let status = command.status().map_err(|error| format!("cannot start {command:?}: {error}"))?;
+    if status.success() { Ok(()) } else { Err(format!("{command:?}: {status}")) }
+}
+
+fn own_mounts() -> Result<(), String> {
+    let cut_off = unshare(CloneFlags::CLONE_NEWNS)
+        .and_then(|()| mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>));
+    cut_off.map_err(|error| format!("cannot make a mount namespace: {error}"))
+}
+
+/// crun rejects a host with both cgroup v1 and v2 hierarchies, so all runtimes see only the v1 ones.
+fn hide_unified_hierarchy() -> Result<(), String> {
+    let unified = "/sys/fs/cgroup/unified";
+    if !Path::new(unified).exists() {
+        return Ok(());
+    }
+    umount2(unified, MntFlags::MNT_DETACH).map_err(|error| format!("cannot hide {unified}: {error}"))
+}
+
+pub(super) fn which(name: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH")?;
+    std::env::split_paths(&path).map(|folder| folder.join(name)).find(|file| file.exists())
+}
+
+fn profile() -> LinuxSeccomp {
+    seccomp::default_profile(&HELD.into())
+}
+
+struct Bundle {
+    folder: TempDir,
+    cgroup: String,
+    next: AtomicUsize,
+}
+
+impl Bundle {
+    fn new() -> Result<Self, String> {
+        let made = || -> std::io::Result<Self> {
+            let folder = tempfile::tempdir()?;
+            let bin = folder.path().join("rootfs/bin");
+            fs::create_dir_all(&bin)?;
+            for place in ["proc", "dev", "sys"] {
+                fs::create_dir(folder.path().join("rootfs").join(place))?;
+            }
+            fs::copy("/bin/busybox", bin.join("true"))?;
+            fs::hard_link(bin.join("true"), bin.join("sleep"))?;
+            // A tmpfs like /run, where all runtimes keep their state by default.
+            let state = folder.path().join("state");
+            fs::create_dir(&state)?;
+            mount(Some("tmpfs"), &state, Some("tmpfs"), MsFlags::empty(), None::<&str>)?;
+            let cgroup = format!("/roster-bench-{}", std::process::id());
+            Ok(Self { folder, cgroup, next: AtomicUsize::new(0) })
+        };
+        made().map_err(|error| format!("cannot make a bundle: {error}"))
+    }
+
+    /// Copies the program, as an installation would. How and when a file was written determines its folio size in the
+    /// page cache: a linker's output is in single pages, which take three times as long to map.
+    fn installed(&self, name: &str, program: &Path) -> Result<PathBuf, String> {
+        let copy = self.folder.path().join(name);
+        fs::copy(program, &copy).map_err(|error| format!("cannot copy {}: {error}", program.display()))?;
+        Ok(copy)
+    }
+
+    /// Each container needs its own configuration, because its cgroup has its own name.
+    fn config(&self, id: &str, args: &[&str]) -> Value {
+        let profile = profile();
+        let mount = |destination: &str, kind: &str, options: &[&str]| json!({ "destination": destination, "type": kind, "source": kind, "options": options });
+        let namespaces = ["pid", "network", "ipc", "uts", "mount"].map(|kind| json!({ "type": kind }));
+        json!({
+            "ociVersion": "1.0.2",
+            "process": {
+                "args": args, "cwd": "/", "env": ["PATH=/bin"], "user": { "uid": 0, "gid": 0 },
+                "capabilities": { "bounding": HELD, "effective": HELD, "permitted": HELD },
+                "noNewPrivileges": true
+            },
+            "root": { "path": self.folder.path().join("rootfs") },
+            "hostname": "bench",
+            "mounts": [
+                mount("/proc", "proc", &["nosuid", "noexec", "nodev"]),
+                mount("/dev", "tmpfs", &["nosuid", "mode=755", "size=65536k"]),
+                mount("/sys", "sysfs", &["nosuid", "noexec", "nodev", "ro"]),
+            ],
+            "linux": {
+                "cgroupsPath": format!("{}/{id}", self.cgroup),
+                "resources": {
+                    "pids": { "limit": 100 },
+                    "memory": { "limit": 256 << 20 },
+                    "cpu": { "quota": 100_000, "period": 100_000 }
+                },
+                "namespaces": namespaces,
+                "seccomp": profile
+            }
+        })
+    }
+
+    fn prepared(&self, id: &str) -> Result<PathBuf, String> {
+        self.prepared_with(id, &["/bin/true"])
+    }
+
+    fn prepared_with(&self, id: &str, args: &[&str]) -> Result<PathBuf, String> {
+        let folder = self.folder.path().join(id);
+        let config = self.config(id, args);
+        serde_json::from_value::<Spec>(config.clone()).map_err(|error| error.to_string())?;
+        let written =
+            fs::create_dir_all(&folder).and_then(|()| fs::write(folder.join("config.json"), config.to_string()));
+        written.map_err(|error| format!("cannot write a bundle: {error}"))?;
+        Ok(folder)
+    }
+
+    fn command(&self, program: &Path, bundle: &Path, id: &str) -> Command {
+        let mut command = Command::new(program);
+        command.arg("--root").arg(self.folder.path().join("state")).arg("run").arg("--bundle").arg(bundle).arg(id);
+        command.stdin(Stdio::null()).stdout(Stdio::null());
+        command
+    }
+
+    fn bare(&self) -> Result<Bare, String> {
+        let filter = seccomp::compile(&profile()).map_err(|error| error.to_string())?;
+        let capabilities = HELD.iter().fold(0, |set, held| set | 1 << capabilities::number(*held));
+        Ok(Bare { root: self.folder.path().join("rootfs"), capabilities, filter })
+    }
+
+    /// Returns containers per second.
+    fn many(&self, program: &Path) -> Result<f64, String> {
+        let bundles =
+            (0..WORKERS).map(|worker| self.prepared(&format!("worker-{worker}"))).collect::<Result<Vec<_>, _>>()?;
+        let left = AtomicUsize::new(MANY);
+        let began = Instant::now();
+        let ended: Vec<Result<(), String>> = std::thread::scope(|scope| {
+            let work = |bundle: &PathBuf| {
+                let (left, bundle) = (&left, bundle.clone());
+                scope.spawn(move || {
+                    while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok() {
+                        let id = format!("many-{}", self.next.fetch_add(1, Ordering::Relaxed));
+                        ended(&mut self.command(program, &bundle, &id))?;
+                    }
+                    Ok(())
+                })
+            };
+            let threads: Vec<_> = bundles.iter().map(work).collect();
+            threads.into_iter().map(|thread| thread.join().expect("a worker does not panic")).collect()
+        });
+        ended.into_iter().collect::<Result<Vec<()>, _>>()?;
+        Ok(MANY as f64 / began.elapsed().as_secs_f64())
+    }
+
+    /// Peak memory (VmHWM) of the runtime process that stays with a container. Memory that was used before exec does
+    /// not count.
+    fn peak_memory(&self, program: &Path) -> Result<f64, String> {
+        let bundle = self.prepared_with("memory", &["/bin/sleep", "1000"])?;
+        let mut staying = self.command(program, &bundle, "memory");
+        let mut staying = staying.spawn().map_err(|error| format!("cannot start {}: {error}", program.display()))?;
+        // A multithreaded runtime may start the container from any thread.
+        let threads = format!("/proc/{}/task", staying.id());
+        let runs = || {
+            let threads = fs::read_dir(&threads).into_iter().flatten().flatten();
+            let children: String =
+                threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok()).collect();
+            let sleeps = |pid: &str| {
+                fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.ends_with(b"sleep\x001000\x00"))
+            };
+            children.split_whitespace().find(|pid| sleeps(pid)).and_then(|pid| pid.parse().ok())
+        };
+        let container: i32 = wait_for(runs).ok_or("the container with a sleeping program never ran")?;
+        let status = fs::read_to_string(format!("/proc/{}/status", staying.id())).map_err(|error| error.to_string())?;
+        let killed = kill(Pid::from_raw(container), Signal::SIGKILL);
+        killed.map_err(|error| format!("cannot end the container: {error}"))?;
+        staying.wait().map_err(|error| format!("cannot wait for {}: {error}", program.display()))?;
+        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB"));
+        let kilobytes: f64 = line.and_then(|number| number.parse().ok()).ok_or(status.clone())?;
+        Ok(kilobytes * 1024.0 / 1e6)
+    }
+}
+
+impl Drop for Bundle {
+    fn drop(&mut self) {
+        // Without this, the directory cannot be removed. The mount itself also disappears with this process.
+        let _ = umount2(&self.folder.path().join("state"), MntFlags::MNT_DETACH);
+        for root in fs::read_dir("/sys/fs/cgroup").into_iter().flatten().flatten() {
+            // The cgroup does not exist in hierarchies that were not used.
+            let _ = fs::remove_dir(root.path().join(self.cgroup.trim_start_matches('/')));
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! The system for comparison: Docker Swarm on a private dockerd.
+
+use std::{process::Command, time::Instant};
+
+pub use roster_tests::dockerd::is_installed;
+use roster_tests::{
+    cluster::repository,
+    dockerd::Dockerd,
+    processes::{ProcessCounter, run, wait_for, wait_for_count},
+};
+
+use super::{kill_to_replacement, median, roster::sick_to_replaced};
+
+/// Swarm's fastest network mode.
+pub const HOST: &str = "host";
+const OVERLAY: &str = "bench";
+
+#[derive(Debug)]
+pub struct Swarm {
+    docker: Dockerd,
+    /// The image ID, because with a tag Swarm contacts a registry for every task.
+    image: String,
+}
+
+impl Swarm {
+    pub fn start() -> Result<Self, String> {
+        let mut swarm = Self { docker: Dockerd::start()?, image: String::new() };
+        swarm.docker(&["swarm", "init", "--advertise-addr=127.0.0.1", "--listen-addr=127.0.0.1:2377"])?;
+        let archive = swarm.docker.path().join("hello.tar").display().to_string();
+        run(Command::new(repository().join("deploy/hello/build")).arg(&archive))?;
+        swarm.docker(&["load", "--input", &archive])?;
+        let id = swarm.docker(&["image", "inspect", "--format={{.Id}}", "roster-hello"])?;
+        swarm.image = id.trim().to_owned();
+        Ok(swarm)
+    }
+
+    fn docker(&self, arguments: &[&str]) -> Result<String, String> {
+        self.docker.call(arguments)
+    }
+
+    fn create(&self, marker: &str, replicas: usize, network: &str, extra: &[&str]) -> Result<(), String> {
+        let replicas = format!("--replicas={replicas}");
+        let network = format!("--network={network}");
+        let fixed = [
+            "service",
+            "create",
+            "--detach",
+            "--name=s",
+            &network,
+            "--no-resolve-image",
+            "--restart-delay=0s",
+            "--stop-grace-period=0s",
+            &replicas,
+        ];
+        self.docker(&[&fixed, extra, &[self.image.as_str(), "sleep", marker]].concat()).map(drop)
+    }
+
+    fn remove(&self, marker: &str) -> Result<(), String> {
+        self.docker(&["service", "rm", "s"])?;
+        wait_for_count(marker, 0)?;
+        wait_for(|| self.docker(&["ps", "--all", "--quiet"]).ok().filter(|ids| ids.trim().is_empty()))
+            .map(drop)
+            .ok_or_else(|| "containers are left over".to_owned())
+    }
+
+    /// Creates a Swarm overlay network, which has DNS names.
+    pub fn overlay(&self) -> Result<&'static str, String> {
+        self.docker(&["network", "create", "--driver=overlay", "--subnet=10.201.0.0/16", OVERLAY]).map(|_| OVERLAY)
+    }
+
+    pub fn create_to_running(
+        &self,
+        marker: &str,
+        replicas: usize,
+        network: &str,
+        rounds: usize,
+    ) -> Result<f64, String> {
+        let mut times = Vec::new();
+        for _ in 0..rounds {
+            let census = ProcessCounter::new(marker);
+            let began = Instant::now();
+            self.create(marker, replicas, network, &[])?;
+            census.wait_for(replicas)?;
+            times.push(began.elapsed().as_secs_f64());
+            self.remove(marker)?;
+        }
+        median(times).ok_or_else(|| "no rounds".to_owned())
+    }
+
+    /// Swarm's counterpart of [`roster::update`](super::roster::update).
+    pub fn update(
+        &self,
+        [old, new]: [&str; 2],
+        (replicas, parallelism, order): (usize, usize, &str),
+    ) -> Result<f64, String> {
+        let settings = [format!("--update-parallelism={parallelism}"), format!("--update-order={order}")];
+        self.create(old, replicas, HOST, &settings.each_ref().map(String::as_str))?;
+        wait_for_count(old, replicas)?;
+        let census = ProcessCounter::new(new);
+        let began = Instant::now();
+        self.docker(&["service", "update", "--detach", "--no-resolve-image", &format!("--args=sleep {new}"), "s"])?;
+        census.wait_for(replicas)?;
+        wait_for_count(old, 0)?;
+        let took = began.elapsed().as_secs_f64();
+        self.remove(new)?;
+        Ok(took)
+    }
+
+    pub fn scale(&self, marker: &str, from: usize, to: usize, rounds: usize) -> Result<f64, String> {
+        let mut times = Vec::new();
+        self.create(marker, from, HOST, &[])?;
+        for _ in 0..rounds {
+            wait_for_count(marker, from)?;
+            let census = ProcessCounter::new(marker);
+            let began = Instant::now();
+            self.docker(&["service", "scale", "--detach", &format!("s={to}")])?;
+            census.wait_for(to)?;
+            times.push(began.elapsed().as_secs_f64());
+            self.docker(&["service", "scale", "--detach", &format!("s={from}")])?;
+        }
+        wait_for_count(marker, from)?;
+        self.remove(marker)?;
+        median(times).ok_or_else(|| "no rounds".to_owned())
+    }
+
+    pub fn restart(&self, marker: &str, rounds: usize) -> Result<f64, String> {
+        self.create(marker, 3, HOST, &[])?;
+        wait_for_count(marker, 3)?;
+        let mut times = Vec::new();
+        for _ in 0..rounds {
+            times.push(kill_to_replacement(marker)?.as_secs_f64());
+        }
+        self.remove(marker)?;
+        median(times).ok_or_else(|| "no rounds".to_owned())
+    }
+
+    pub fn health(&self, marker: &str, flag: &std::path::Path, rounds: usize) -> Result<f64, String> {
+        let folder = flag.parent().ok_or("the flag lies in a folder")?;
+        let mount = format!("--mount=type=bind,source={},target=/flags,readonly", folder.display());
+        let check = [&mount, "--health-cmd=test ! -e /flags/sick", "--health-interval=1s", "--health-retries=1"];
+        self.create(marker, 1, HOST, &check)?;
+        let took = sick_to_replaced(marker, flag, rounds, || {
+            self.docker(&["ps"]).is_ok_and(|text| text.contains("(healthy)"))
+        });
+        self.remove(marker)?;
+        took
+    }
+
+    /// dockerd and the containerd it started.
+    pub fn daemons(&self) -> Vec<u32> {
+        let mut pids = vec![self.docker.pid()];
+        pids.extend(super::weight::named("containerd"));
+        pids
+    }
+
+    pub fn with_running<T>(
+        &self,
+        marker: &str,
+        replicas: usize,
+        measure: impl FnOnce(&Self) -> T,
+    ) -> Result<T, String> {
+        self.create(marker, replicas, HOST, &[])?;
+        wait_for_count(marker, replicas)?;
+        let measured = measure(self);
+        self.remove(marker)?;
+        Ok(measured)
+    }
+}
+
+impl Drop for Swarm {
+    fn drop(&mut self) {
+        // Whatever cannot be removed cleanly is removed with dockerd.
+        let _ = self.docker(&["swarm", "leave", "--force"]);
+    }
+}

@@ -1,0 +1,80 @@
+//! The current daemons start on the data that a release left on a host, as after an upgrade and a reboot, and run its
+//! stacks. `tests/released/make` defines what that data contains.
+
+use std::{fs, process::Command};
+
+use roster_tests::{cluster::Cluster, drive::Rctl, lab::run, wait};
+
+use crate::records;
+
+/// One host, with its daemons not yet started, for each release that stored volumes, networks, secrets, history, jobs
+/// and built images.
+fn hosts() -> impl Iterator<Item = Cluster> {
+    let later = |file| records::of_each_release(file).into_iter().filter(|(release, _)| release != "fbd0efa");
+    let archives: Vec<_> = later("controller.tar.gz").zip(later("agent.tar.gz")).collect();
+    assert!(!archives.is_empty(), "no such release is recorded");
+    archives.into_iter().map(|((release, controller), (_, agent))| {
+        eprintln!("the data of {release}");
+        let cluster = Cluster::empty();
+        fs::write(cluster.path("controller.tar.gz"), controller).expect("ours");
+        fs::write(cluster.path("agent.tar.gz"), agent).expect("ours");
+        // The recorded data has the links to busybox, but not the binary.
+        let unpack = r#"tar -xzf controller.tar.gz && mkdir agent
+            tar -xzf agent.tar.gz -C agent --numeric-owner --xattrs --xattrs-include='*'
+            cp "$(command -v busybox)" agent/images/layers/*/bin"#;
+        let unpacked = run(Command::new("sh").args(["-ec", unpack]).current_dir(cluster.path("")));
+        unpacked.unwrap_or_else(|error| panic!("{error}"));
+        cluster
+    })
+}
+
+fn sh(cluster: &Cluster, service: &str, script: &str) -> String {
+    wait::until(&format!("{service} to run: {script}"), || {
+        let output = cluster.rctl(&["exec", service, "sh", "-c", script]);
+        if output.code == 0 { Ok(output.stdout) } else { Err(output) }
+    })
+}
+
+fn runs_the_store(mut cluster: Cluster) {
+    cluster.start_agent();
+    cluster.ok(&["node", "activate", "vm1"]);
+    let volumes = "cat /data/migrations /data/rows /outside/rows /anonymous/rows; stat -c '%u:%g %a' /data/rows";
+    assert_eq!(sh(&cluster, "store/db", volumes), "migrated\ndata\noutside\nanonymous\n33:33 640\n");
+    let files = "for file in /run/secrets/* /etc/tuning.conf; do cat $file; echo; done";
+    assert_eq!(sh(&cluster, "store/db", files), "made by hand\nof the stack\ncache = 1\n");
+    let app = "echo $VERSION; cat /www/page; ls /www/cgi-bin; timeout 5 wget -qO- database:8080";
+    assert_eq!(sh(&cluster, "store/app", app), "2\ncopied\nbuilt\ndb.1\n");
+    assert!(sh(&cluster, "store/app", "ip address").contains("inet 10.8.0."), "the subnet of the network `outside`");
+
+    for stack in ["store", "keys"] {
+        let file = cluster.path(&format!("stacks/{stack}/compose.yaml"));
+        let said = cluster.ok(&["apply", "--detach", &file.to_string_lossy()]);
+        assert!(said.contains("Nothing to do"), "{said}");
+    }
+    cluster.ok(&["rollback", "--settle=1s", "store"]);
+    assert_eq!(sh(&cluster, "store/app", "echo $VERSION"), "1\n");
+    assert_eq!(sh(&cluster, "store/db", "cat /data/migrations"), "migrated\n", "the job ran again");
+
+    cluster.ok(&["rm", "--volumes", "store"]);
+    cluster.ok(&["volume", "rm", "outside"]);
+    cluster.down();
+}
+
+#[test]
+fn a_released_host_runs_its_stacks_with_their_data() {
+    for mut cluster in hosts() {
+        cluster.start_controller();
+        runs_the_store(cluster);
+    }
+}
+
+#[test]
+fn a_released_backup_is_restored_with_its_secrets() {
+    for mut cluster in hosts() {
+        fs::remove_dir_all(cluster.path("controller")).expect("ours");
+        cluster.start_controller();
+        let backup = cluster.path("backup");
+        cluster.ok(&["cluster", "restore", "--advertise", "127.0.0.1:7640", &backup.to_string_lossy()]);
+        runs_the_store(cluster);
+    }
+}

@@ -1,0 +1,22 @@
+//! System tests of one controller and one agent.
+
+mod acknowledged;
+mod chaos;
+mod cli;
+mod containers;
+mod debug;
+mod experiments;
+mod full_disk;
+mod gpus;
+mod habits;
+mod health;
+mod images;
+mod lifecycle;
+mod like_docker;
+mod limits;
+mod live;
+mod networks;
+mod nodes;
+#[path = "../../released/records.rs"]
+mod records;
+mod released_json;

@@ -1,0 +1,174 @@
+//! Every JSON field that a release printed is still printed, because scripts may read it.
+//!
+//! `rctl-json.txt` of each release in `tests/released` lists the fields that this test found when it ran with that
+//! release's binaries (`ROSTER_RECORD=DIRECTORY`).
+
+use std::{collections::BTreeSet, fs, path::Path};
+
+use roster_tests::{
+    cluster::{Cluster, repository},
+    drive::{Output, Rctl},
+    wait,
+};
+use serde_json::Value;
+
+use crate::records;
+
+const SPEC: &str = r#"
+name: a
+services:
+  web:
+    image: roster-hello
+    init: true
+    command: sleep inf
+    ports: ["18080:80"]
+    environment: {MODE: test}
+    stop_grace_period: 1s
+    healthcheck: {test: ["CMD", "true"], interval: 1s}
+    deploy: {replicas: 2, resources: {limits: {memory: 64m, cpus: "0.5"}}}
+  ends:
+    image: roster-hello
+    network_mode: none
+    command: ["sh", "-c", "exit 3"]
+    deploy: {restart_policy: {condition: none}}
+"#;
+
+/// Collects the path of every field in a document, such as `ps[].cause.message`.
+fn fields(path: &str, value: &Value, found: &mut BTreeSet<String>) {
+    found.insert(path.to_owned());
+    match value {
+        Value::Object(fields_) => {
+            fields_.iter().for_each(|(name, value)| fields(&format!("{path}.{name}"), value, found))
+        }
+        Value::Array(values) => values.iter().for_each(|value| fields(&format!("{path}[]"), value, found)),
+        _ => {}
+    }
+}
+
+#[test]
+fn json_has_every_field_that_it_had() {
+    let cluster = Cluster::start();
+    let file = cluster.spec(SPEC);
+    let file = file.to_string_lossy();
+    let config = cluster.path("config.yaml");
+    let attempt = |arguments: &[&str]| -> Output {
+        cluster.rctl_command(arguments).env("ROSTER_CONFIG", &config).output().expect("rctl starts").into()
+    };
+    let run = |arguments: &[&str]| {
+        let output = attempt(arguments);
+        assert!(matches!(output.code, 0 | 2), "{arguments:?}: {output:?}");
+        output.stdout
+    };
+    let mut found = BTreeSet::new();
+    let mut look = |arguments: &[&str]| {
+        let text = run(&[arguments, &["-o", "json"]].concat());
+        // Events are printed as one document per line.
+        let documents = serde_json::Deserializer::from_str(&text).into_iter::<Value>();
+        for document in documents {
+            fields(&arguments.join(" "), &document.unwrap_or_else(|error| panic!("{error}: {text}")), &mut found);
+        }
+    };
+    look(&["plan", &file]);
+    cluster.rctl(&["apply", &file]);
+    wait::until("both to be up and the other to have ended", || {
+        let tasks = cluster.tasks();
+        let count = |state: &str| tasks.iter().filter(|task| task["state"] == state).count();
+        if (count("Running"), count("Failed")) == (2, 1) { Ok(()) } else { Err(tasks) }
+    });
+    run(&["cluster", "init", "--no-agent", "--advertise", "127.0.0.1:7640"]);
+    wait::until("the controller to lead its cluster", || {
+        let answer = attempt(&["user", "add", "ann", "--role", "viewer", "--save-as", "lab"]);
+        if answer.code == 0 { Ok(()) } else { Err(answer) }
+    });
+    run(&["context", "set", "lab", "--at", "127.0.0.1:7640"]);
+    for arguments in [
+        &["ps"][..],
+        &["services"],
+        &["inspect", "web"],
+        &["inspect", "web.1"],
+        &["inspect", "vm1"],
+        &["node", "ls"],
+        &["node", "inspect", "vm1"],
+        &["events"],
+        &["image", "ls"],
+        &["cluster", "status"],
+        &["token", "ls"],
+        &["user", "ls"],
+        &["context", "ls"],
+        &["context", "show", "lab"],
+        &["version"],
+        &["top", "web.1"],
+        &["stats", "--no-stream", "web.1"],
+        &["diff", "web.1"],
+        &["debug", "--info", "ends.1"],
+    ] {
+        look(arguments);
+    }
+
+    // Features added after the first release: networks, volumes, secrets, jobs, builds, history and faults.
+    let store = repository().join("tests/released/stacks/store/compose.yaml");
+    let store = store.to_string_lossy();
+    let (keys, secret) = (store.replace("/store/compose", "/keys/compose"), store.replace("compose.yaml", "page"));
+    run(&["network", "create", "outside"]);
+    run(&["volume", "create", "outside"]);
+    run(&["secret", "create", "outside", &secret]);
+    look(&["plan", &store]);
+    for version in ["1", "2"] {
+        let applied = cluster.rctl_command(&["apply", "--settle=1s", &store]).env("VERSION", version).output();
+        let applied = Output::from(applied.expect("rctl starts"));
+        assert_eq!(applied.code, 0, "{applied:?}");
+    }
+    run(&["fault", "kill", "web.1"]);
+    wait::until("the incident to be over", || {
+        let incidents = run(&["incidents"]);
+        if incidents.contains("web.1") { Ok(()) } else { Err(incidents) }
+    });
+    run(&["fault", "squeeze", "store/db", "--cpus", "0.5", "--for", "5m"]);
+    for arguments in [
+        &["ps", "store"][..],
+        &["services", "store"],
+        &["inspect", "store/db"],
+        &["inspect", "store/db.1"],
+        &["inspect", "store/report"],
+        &["why", "store"],
+        &["why", "a"],
+        &["why", "vm1"],
+        &["history", "store"],
+        &["history", "store", "2"],
+        &["diff", "store", "1..2"],
+        &["rollout", "status", "store/app"],
+        &["rebalance", "--dry-run"],
+        &["network", "ls"],
+        &["network", "inspect", "store_back"],
+        &["network", "why", "store/app", "database"],
+        &["volume", "ls"],
+        &["volume", "inspect", "store_data"],
+        &["secret", "ls"],
+        &["config", "ls"],
+        &["fault", "ls"],
+        &["incidents"],
+        &["simulate", "--lose", "1", &file],
+        &["config", &keys],
+    ] {
+        look(arguments);
+    }
+    let image = run(&["image", "inspect", "store-app:1"]);
+    fields("image inspect", &serde_json::from_str(&image).expect("JSON"), &mut found);
+
+    // The file paths differ between runs.
+    let unnamed = |field: String| field.replace(&*file, "FILE").replace(&*store, "STORE").replace(&keys, "KEYS");
+    let found: BTreeSet<String> = found.into_iter().map(unnamed).collect();
+    if let Some(record) = std::env::var_os("ROSTER_RECORD") {
+        let lines: String = found.iter().map(|field| format!("{field}\n")).collect();
+        fs::write(Path::new(&record).join("rctl-json.txt"), lines).expect("the directory is ours");
+    }
+    for (release, known) in records::of_each_release("rctl-json.txt") {
+        let known = String::from_utf8(known).expect("text");
+        let missing: Vec<&str> = known.lines().filter(|field| !found.contains(*field)).collect();
+        assert!(known.lines().count() > 200 && missing.is_empty(), "of {release}, missing: {missing:#?}");
+    }
+    cluster.ok(&["rm", "a"]);
+    cluster.ok(&["rm", "--volumes", "store"]);
+    cluster.ok(&["volume", "rm", "outside"]);
+    cluster.down();
+}

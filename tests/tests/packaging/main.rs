@@ -1,0 +1,9 @@
+//! Tests of the package, the installer and the scripts in `deploy`.
+
+mod arguments;
+mod install;
+mod lab;
+mod package;
+mod quickstart;
+#[path = "../../released/records.rs"]
+mod records;
