@@ -16,9 +16,10 @@ use std::{path::Path, sync::Arc, time::Duration};
 use roster_agent_containers::secrets::Files;
 use roster_model::{
     assignment::{Assignment, AssignmentSet, PublishedPort},
+    cause::StopReason,
     id::{NodeId, Slot, TaskId, Version},
     spec::{HealthTest, Healthcheck, Protocol, TaskSpec},
-    task::{Desired, StopReason},
+    task::Desired,
 };
 use tokio::{sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;

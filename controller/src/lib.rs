@@ -83,7 +83,7 @@ use self::{
     metrics::Metrics,
     peers::{LocalPeer, Peers},
     serve::{Middleware, ServeError, Services},
-    vault::{KeyFiles, Vault},
+    vault::{Vault, key::KeyFiles},
 };
 pub use self::{data_dir::Step, listen::Listeners};
 

@@ -27,8 +27,8 @@ use tonic::{Request, Response, Status, Streaming};
 use self::bootstrap::First;
 pub(crate) use self::{
     backup::write as write_backup,
-    bootstrap::{BootstrapError, own_identity},
-    error::LocalError,
+    bootstrap::own_identity,
+    error::{BootstrapError, LocalError},
     restart_signal::RestartSignal,
 };
 use crate::{cluster::Cluster, config::Config, data_dir::DataDirectory, metrics::Metrics, peers::Peers};

@@ -44,7 +44,7 @@ use tonic::{Code, Status, transport::Channel};
 pub(crate) use self::incoming::IncomingError;
 use self::{address_book::AddressBook, incoming::Incoming, link::Link};
 pub use self::{address_book::Announced, service::RaftService};
-use crate::{forward, vault::KeyFiles};
+use crate::{forward, vault::key::KeyFiles};
 
 /// This controller, as it announces itself to its peers.
 #[derive(Clone, Debug)]

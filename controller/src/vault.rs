@@ -24,6 +24,7 @@ use roster_util::error::chain;
 use tokio::{sync::Mutex, task::spawn_blocking};
 
 pub(crate) use self::key::Key;
+use self::key::KeyFiles;
 use crate::{
     cluster::{ChangeError, Cluster},
     data_dir::{DataDirError, DataDirectory},
@@ -64,41 +65,6 @@ pub enum VaultError {
 impl From<Unspecified> for VaultError {
     fn from(Unspecified: Unspecified) -> Self {
         Self::Cipher
-    }
-}
-
-/// The key files on this host.
-#[derive(Clone, Debug)]
-pub(crate) struct KeyFiles(DataDirectory);
-
-impl KeyFiles {
-    pub(crate) fn new(home: DataDirectory) -> Self {
-        Self(home)
-    }
-
-    async fn load(&self, id: &str) -> Result<Option<Key>, VaultError> {
-        if !key::is_id(id) {
-            return Ok(None);
-        }
-        let (home, name) = (self.0.clone(), id.to_owned());
-        let read = spawn_blocking(move || home.read_key(&name)).await.map_err(|_| VaultError::Stopping)?;
-        let Some(bytes) = read? else { return Ok(None) };
-        let key = Key::from_bytes(&bytes).filter(|key| key.id() == id);
-        key.map(Some).ok_or_else(|| VaultError::Damaged(self.0.key(id)))
-    }
-
-    async fn save(&self, key: &Key) -> Result<(), VaultError> {
-        let (home, key) = (self.0.clone(), key.clone());
-        let written = spawn_blocking(move || home.write_key(&key.id(), key.bytes())).await;
-        Ok(written.map_err(|_| VaultError::Stopping)??)
-    }
-
-    /// Stores the key that another controller sent, if any, and returns the key that it requested.
-    pub(crate) async fn exchange(&self, id: &str, brought: Option<&[u8]>) -> Result<Option<Key>, VaultError> {
-        if let Some(key) = brought.and_then(Key::from_bytes).filter(|key| key.id() == id) {
-            self.save(&key).await?;
-        }
-        self.load(id).await
     }
 }
 

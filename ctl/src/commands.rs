@@ -9,6 +9,7 @@ mod containers;
 mod context;
 mod converge;
 mod data;
+mod distribution;
 mod events;
 mod experiment;
 mod fault;
@@ -23,6 +24,7 @@ mod logs;
 mod manual;
 mod network;
 mod node;
+mod node_list;
 mod placement;
 mod registry;
 mod remove;
@@ -31,6 +33,7 @@ mod scale;
 mod secret;
 mod tags;
 mod token;
+mod upload;
 mod user;
 mod version;
 mod volume;
@@ -210,4 +213,11 @@ fn print_listing<T, V: Serialize>(
 fn print_shaped(shape: &Shape, documents: &[serde_json::Value]) -> Result<(), Error> {
     let Some(template) = &shape.format else { return Ok(()) };
     write_out(&template.lines(documents).map_err(Error::Usage)?)
+}
+
+/// Explains an empty table on stderr, so that stdout contains only the table.
+pub(crate) fn note_if_empty<T>(listing: &Listing, entries: &[T], why: &str) {
+    if entries.is_empty() && listing.is_for_people() {
+        anstream::eprintln!("{why}");
+    }
 }

@@ -17,7 +17,7 @@ use roster_model::task::Task;
 use roster_proto::wire;
 use tonic::Status;
 
-use crate::{cli, error::Error};
+use crate::error::Error;
 
 /// The environment variable that the completion script sets to the shell's name.
 const VARIABLE: &str = "ROSTER_COMPLETE";
@@ -26,8 +26,8 @@ const VARIABLE: &str = "ROSTER_COMPLETE";
 const COMPLETION_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// If a shell requested completions, prints them and exits.
-pub fn answer() {
-    CompleteEnv::with_factory(cli::command).var(VARIABLE).bin("rctl").completer("rctl").complete();
+pub fn answer(command: fn() -> clap::Command) {
+    CompleteEnv::with_factory(command).var(VARIABLE).bin("rctl").completer("rctl").complete();
 }
 
 /// The script that registers the completion with a shell.

@@ -17,7 +17,7 @@ fn main() -> ExitCode {
         eprintln!("rctl: cannot start: {error}");
         return ExitCode::FAILURE;
     }
-    complete::answer();
+    complete::answer(cli::command);
     let cli = match cli::parse(std::env::args_os().collect()) {
         Ok(cli) => cli,
         Err(error) => {

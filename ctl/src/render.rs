@@ -25,9 +25,12 @@ pub mod why;
 #[cfg(test)]
 mod tests;
 
+use std::fmt::Write;
+
 use clap::ValueEnum;
 use serde::Serialize;
 
+use self::table::clean;
 pub use self::{filter::Filter, template::Template};
 use crate::error::Error;
 
@@ -74,4 +77,8 @@ pub fn problem(text: &impl ToString) -> String {
     }
     out.truncate(out.trim_end().len());
     out
+}
+
+pub(crate) fn line(out: &mut String, key: &str, value: impl std::fmt::Display) {
+    let _ = writeln!(out, "{:<14}{}", format!("{key}:"), clean(&value.to_string()));
 }

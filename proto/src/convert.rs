@@ -32,7 +32,10 @@ use std::{
     time::Duration,
 };
 
-use roster_model::id::InvalidId;
+use roster_model::{cause::Cause, id::InvalidId};
+
+use self::cause::from_wire;
+use crate::wire;
 
 /// A malformed message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -14,15 +14,17 @@ mod host;
 mod machine;
 mod processes;
 mod reach;
+mod shaping;
 mod switch;
 pub mod trial;
 
 use std::{
     fs, io,
     net::Ipv4Addr,
+    os::unix::process::CommandExt,
     path::{Path, PathBuf},
     process::{Command, Output},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use nix::{
@@ -34,7 +36,8 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     host::{Daemon, Host, PORT, path_with},
     processes::{Process, is_alive},
-    switch::{Cut, LINK, OPERATOR, Slowness},
+    shaping::Slowness,
+    switch::{Cut, LINK, OPERATOR},
 };
 use self::{
     machine::{Images, Machine},
@@ -469,7 +472,7 @@ fn remove_cgroups(parent: &str) -> Result<()> {
     for folder in leftovers::cgroup_dirs(parent) {
         let mut last = None;
         let what = || format!("the cgroup {} to be empty", folder.display());
-        host::wait_until(what, || {
+        wait_until(what, || {
             last = leftovers::remove_cgroup(&folder).err();
             // The kernel may still be removing the last processes.
             Ok(last.as_ref().is_none_or(|error| error.kind() != io::ErrorKind::ResourceBusy))
@@ -485,3 +488,19 @@ fn remove_cgroups(parent: &str) -> Result<()> {
 fn remove_tree(folder: &Path) -> Result<()> {
     run(Command::new("rm").args(["-rf", "--one-file-system", "--"]).arg(folder)).map(drop)
 }
+
+pub(crate) fn wait_until(what: impl Fn() -> String, mut done: impl FnMut() -> Result<bool>) -> Result<()> {
+    let deadline = Instant::now() + ENDING;
+    while !done()? {
+        if Instant::now() > deadline {
+            return Err(Error::Late(what()));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
+}
+
+/// Timeout for processes to exit after SIGKILL, and for daemons to stop on request.
+const ENDING: Duration = Duration::from_secs(30);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(2);

@@ -19,6 +19,7 @@ use super::{
     caller::Caller,
     delivery::{Delivery, FILES},
 };
+use crate::delivery::remove;
 
 /// A directory used within this period may still be needed by a running build.
 const RECENT: Duration = Duration::from_secs(60 * 60);
@@ -107,12 +108,4 @@ pub(super) fn tidy(kept: &Path, longest: Duration, most: usize) -> io::Result<()
         remove(&gone)?;
     }
     Ok(())
-}
-
-/// Removes the directory, tolerating concurrent removal.
-pub(super) fn remove(dir: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
 }

@@ -19,6 +19,7 @@ use std::{
 };
 
 use bytes::{Buf, Bytes};
+use futures::StreamExt;
 use nix::{
     errno::Errno,
     fcntl::{AT_FDCWD, AtFlags, OFlag, openat},
@@ -136,7 +137,7 @@ impl Delivery {
 impl Drop for Delivery {
     /// Removes an unfinished context. A finished one has already been moved away.
     fn drop(&mut self) {
-        if let Err(error) = super::context::remove(&self.dir) {
+        if let Err(error) = remove(&self.dir) {
             tracing::warn!(dir = %self.dir.display(), %error, "cannot remove an unfinished build context");
         }
     }
@@ -293,6 +294,14 @@ impl<R: Read> Read for Hashing<R> {
         let read = self.inner.read(buffer)?;
         self.hasher.update(&buffer[..read]);
         Ok(read)
+    }
+}
+
+/// Removes the directory, tolerating concurrent removal.
+pub(super) fn remove(dir: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(dir) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
     }
 }
 

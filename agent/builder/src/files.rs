@@ -21,6 +21,7 @@ use super::{
     stages::Build,
     tree::{Owner, Tree},
 };
+use crate::tree::Files;
 
 /// Mode of files created from heredocs.
 const HEREDOC_MODE: u32 = 0o644;
@@ -28,24 +29,6 @@ const HEREDOC_MODE: u32 = 0o644;
 const FETCHED_MODE: u32 = 0o600;
 /// Maximum number of files and directories that the sources of one step may match.
 const MAX_SOURCES: usize = 1_000_000;
-
-/// A read-only set of source files, and a digest that identifies their content.
-#[derive(Clone)]
-pub(super) struct Files {
-    /// Topmost layer first.
-    pub(super) layers: Vec<PathBuf>,
-    pub(super) digest: Digest,
-}
-
-impl Files {
-    /// `place` is an empty directory to use as a temporary mount point.
-    pub(super) fn open(&self, place: &Path) -> io::Result<Tree> {
-        match &self.layers[..] {
-            [only] => Tree::open(only),
-            layers => Ok(Tree::of(merged(layers, None, place)?)),
-        }
-    }
-}
 
 impl Build {
     pub(super) async fn files(&self, source: &Source) -> Result<Files, String> {

@@ -147,7 +147,7 @@ impl Builder {
         for entry in fs::read_dir(self.kept("contexts")?)? {
             let path = entry?.path();
             if path != contexts {
-                context::remove(&path)?;
+                delivery::remove(&path)?;
             }
         }
         for (kept, days, most) in [(contexts, CONTEXT_DAYS, MAX_CONTEXTS), (self.caches()?, CACHE_DAYS, MAX_CACHES)] {

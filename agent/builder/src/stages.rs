@@ -27,10 +27,10 @@ use super::{
     Builder,
     caller::{BuildInput, Caller},
     context, event,
-    files::Files,
     run::Clearing,
     run_options::RunOptions,
 };
+use crate::tree::Files;
 
 /// The error that stopped a build.
 #[derive(Clone, Debug, Default)]

@@ -17,6 +17,8 @@ use nix::{
     sys::stat::{Mode, fchmod, fstat, mkdirat},
     unistd::{Gid, Uid, fchown},
 };
+use roster_agent_containers::linux::containers::kept::merged;
+use roster_agent_image::Digest;
 use roster_archive::links;
 use roster_dockerfile::Ignore;
 
@@ -212,4 +214,22 @@ pub(super) fn names(dir: &impl AsRawFd) -> io::Result<Vec<OsString>> {
 
 fn not_a_directory(path: &Path) -> io::Error {
     io::Error::new(io::ErrorKind::NotADirectory, format!("{} is not a directory", path.display()))
+}
+
+/// A read-only set of source files, and a digest that identifies their content.
+#[derive(Clone)]
+pub(super) struct Files {
+    /// Topmost layer first.
+    pub(super) layers: Vec<PathBuf>,
+    pub(super) digest: Digest,
+}
+
+impl Files {
+    /// `place` is an empty directory to use as a temporary mount point.
+    pub(super) fn open(&self, place: &Path) -> io::Result<Tree> {
+        match &self.layers[..] {
+            [only] => Tree::open(only),
+            layers => Ok(Tree::of(merged(layers, None, place)?)),
+        }
+    }
 }

@@ -20,22 +20,11 @@ use super::{
     config::ParsedConfig,
     digest::Digest,
     error::ImageError,
-    import::is_taken,
     index::{ImageRecord, LayerRecord, Origin, sync_dir, write_durably},
     reference::Name,
-    store::{Staging, Store, lock},
+    store::{Staging, Store},
 };
-use crate::layers::Layers;
-
-/// A layer, identified together with the layers below it by its chain id.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BuiltLayer {
-    pub chain: Digest,
-    /// The diff id: the digest of the layer's tar archive.
-    pub diff: Digest,
-    /// Total size of its files in bytes.
-    pub size: u64,
-}
+use crate::{layer::BuiltLayer, layers::Layers, lock, store::is_taken};
 
 /// One build's handle on the store. It pins the layers that the build uses.
 #[derive(Debug)]

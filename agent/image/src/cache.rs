@@ -14,11 +14,11 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    built::BuiltLayer,
     digest::Digest,
     error::ImageError,
     index::{Index, write_durably},
 };
+use crate::layer::BuiltLayer;
 
 /// Cache limits: total size of the layers, and days since last use.
 const MAX_BYTES: u64 = 20 << 30;

@@ -20,13 +20,13 @@ use super::{
     error::ImageError,
     index::{ImageRecord, LayerRecord, Origin, sync_dir, write_durably},
     inflight::{InflightImage, Layer, PendingImage},
-    partial_layer::{PartialLayer, UnpackProgress},
+    partial_layer::PartialLayer,
     reference::Name,
-    save::Content,
     store::{Staging, Store},
     tar_split::Recorder,
     unpack,
 };
+use crate::{layer::Content, progress::UnpackProgress, store::is_taken};
 
 #[derive(Debug)]
 pub(super) struct Import {
@@ -312,8 +312,4 @@ fn recipe_of(layer: &Path) -> PathBuf {
 
 fn absent_is_fine(result: io::Result<()>) -> io::Result<()> {
     result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
-}
-
-pub(super) fn is_taken(error: &io::Error) -> bool {
-    matches!(error.raw_os_error().map(Errno::from_raw), Some(Errno::ENOTEMPTY | Errno::EEXIST))
 }

@@ -1,6 +1,6 @@
 //! Images that are being fetched, which other nodes may stream from this one at the same time.
 //!
-//! A fetch registers its image first ([`Store::expect`]), so that nodes directed here wait instead of being refused.
+//! A fetch registers its image first (`Store::expect`), so that nodes directed here wait instead of being refused.
 //! Each attempt is a separate [`InflightImage`], because another attempt may resolve the name to a different image.
 
 use std::sync::{Arc, Weak};
@@ -10,9 +10,8 @@ use tokio::sync::watch;
 use super::{
     partial_layer::PartialLayer,
     reference::{Name, Reference},
-    save::Content,
-    store::{Store, lock},
 };
+use crate::{layer::Content, lock};
 
 /// An image being fetched. Dropped with its last waiter.
 #[derive(Debug, Default)]
@@ -46,32 +45,6 @@ struct Layers {
 pub(super) enum Layer {
     Here(Content),
     Growing(Arc<PartialLayer>),
-}
-
-impl Store {
-    pub(super) fn expect(&self, reference: &str) -> Arc<PendingImage> {
-        let mut expected = lock(&self.expected);
-        expected.retain(|_, image| image.strong_count() > 0);
-        let key = key(reference);
-        if let Some(image) = expected.get(&key).and_then(Weak::upgrade) {
-            return image;
-        }
-        let image = Arc::new(PendingImage::default());
-        expected.insert(key, Arc::downgrade(&image));
-        image
-    }
-
-    pub(super) fn expected(&self, reference: &str) -> Option<Weak<PendingImage>> {
-        lock(&self.expected).get(&key(reference)).filter(|image| image.strong_count() > 0).cloned()
-    }
-}
-
-/// Normalizes a reference, so that `web` and `web:latest` give the same key.
-fn key(reference: &str) -> String {
-    match Reference::parse(reference) {
-        Ok(Reference::Name(name)) => name.to_string(),
-        _ => reference.to_owned(),
-    }
 }
 
 impl PendingImage {

@@ -33,6 +33,7 @@ mod gc;
 mod import;
 mod index;
 mod inflight;
+mod layer;
 pub mod layers;
 mod limits;
 mod manifest;
@@ -41,6 +42,7 @@ mod partial_layer;
 mod peers;
 mod pipe;
 mod platform;
+mod progress;
 mod prune;
 mod pull;
 mod push;
@@ -58,9 +60,10 @@ mod unpack;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
-    io,
+    io::{self, Read},
+    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use bytes::Bytes;
@@ -74,11 +77,7 @@ use roster_model::{id::NodeId, report::ImageInfo, spec::Healthcheck};
 use tokio::io::AsyncRead;
 use tokio_util::io::ReaderStream;
 
-pub use self::{
-    built::{Building, BuiltLayer},
-    compression::decompress,
-    digest::Digest,
-};
+pub use self::{built::Building, compression::decompress, digest::Digest, layer::BuiltLayer};
 pub use self::{
     commit::{Staged, Wanted},
     error::{ErrorKind, ImageError},
@@ -188,8 +187,7 @@ impl ImageStore {
             return Ok(image);
         }
         let pulling = pullable(reference).map(|name| self.pulling(name));
-        let (store, elsewhere, wanted) =
-            (self.store.clone(), store::lock(&self.elsewhere).clone(), reference.to_owned());
+        let (store, elsewhere, wanted) = (self.store.clone(), lock(&self.elsewhere).clone(), reference.to_owned());
         let found = self.join_or_start(FetchKey::Found(reference.to_owned()), || async move {
             match peers::fetch(elsewhere, &store, &wanted).await {
                 Ok(id) => Ok(id),
@@ -283,7 +281,7 @@ impl ImageStore {
     where
         F: Future<Output = Result<Digest, ImageError>> + Send + 'static,
     {
-        let mut coming = store::lock(&self.coming);
+        let mut coming = lock(&self.coming);
         coming.retain(|_, image| image.upgrade().is_some_and(|image| image.peek().is_none()));
         if let Some(image) = coming.get(&way).and_then(WeakShared::upgrade) {
             return image;
@@ -357,3 +355,9 @@ async fn blocking<T: Send + 'static>(
 
 /// The upload stream of an image load: a docker-archive or an OCI layout.
 pub type Archive = BoxStream<'static, io::Result<Bytes>>;
+
+/// Locks a mutex, ignoring poisoning: nothing panics under these locks, and their data is consistent between any two
+/// statements.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

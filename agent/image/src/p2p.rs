@@ -21,7 +21,8 @@ use tokio_util::codec::{Framed, LengthDelimitedCodec};
 pub(super) use self::fetch::Partial;
 pub use self::serve::Offered;
 pub(super) use self::{fetch::fetch, serve::Offers};
-use super::{error::ImageError, partial_layer::KEEPALIVE_INTERVAL};
+use super::error::ImageError;
+use crate::progress::KEEPALIVE_INTERVAL;
 
 /// Receive timeout. An idle sender sends a keepalive every [`KEEPALIVE_INTERVAL`].
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(10);

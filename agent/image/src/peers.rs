@@ -25,8 +25,9 @@ use super::{
     inflight::PendingImage,
     p2p::{self, IdentitySource, TransferError},
     pipe,
-    store::{Store, lock},
+    store::Store,
 };
+use crate::lock;
 
 /// Maximum wait between two chunks from the controller.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);

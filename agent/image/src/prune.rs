@@ -7,8 +7,9 @@ use nix::sys::statvfs::statvfs;
 use super::{
     Image, ImageStore, blocking,
     error::ImageError,
-    store::{Store, lock, not_here},
+    store::{Store, not_here},
 };
+use crate::lock;
 
 impl ImageStore {
     /// Returns an image, its stored configuration, and the digest and size of each layer, lowest first.

@@ -22,8 +22,8 @@ use super::{
     error::ImageError,
     reference::{Name, NameVersion},
     registry::{Credentials, Registries},
-    save::Content,
 };
+use crate::layer::Content;
 
 const MANIFEST: &str = "application/vnd.docker.distribution.manifest.v2+json";
 const CONFIG: &str = "application/vnd.docker.container.image.v1+json";

@@ -20,7 +20,7 @@ use super::{
     store::not_here,
     tar_split,
 };
-use crate::layers::Layers;
+use crate::{layer::Content, layers::Layers};
 
 /// Placeholder directory in the manifest for omitted layers.
 const LEFT_OUT: &str = "of-the-base";
@@ -34,37 +34,6 @@ pub struct Saving {
     /// Each layer's file name in the archive, and its content unless it is omitted.
     pub(super) layers: Vec<(String, Option<Content>)>,
     _held: Building,
-}
-
-/// What is needed to recreate a layer's archive.
-#[derive(Clone, Debug)]
-pub(super) struct Content {
-    dir: PathBuf,
-    recipe: Option<PathBuf>,
-    /// Size of its archive in bytes.
-    size: u64,
-    pub(super) diff: Digest,
-}
-
-impl Content {
-    /// Leaves `size` at 0: the archive's size is only known once it is written.
-    pub(super) fn of(dir: PathBuf, recipe: PathBuf, diff: Digest) -> Self {
-        Self { dir, recipe: Some(recipe).filter(|recipe| recipe.is_file()), size: 0, diff }
-    }
-
-    /// Writes the layer's archive. Fails at the end if it does not match the layer's digest.
-    pub(super) fn write(&self, out: impl Write) -> io::Result<()> {
-        let mut out = HashingWriter::new(out);
-        match &self.recipe {
-            Some(recipe) => tar_split::follow(recipe, &self.dir, &mut out)?,
-            None => _ = Layers::open(std::slice::from_ref(&self.dir))?.upper(&mut out)?,
-        }
-        let (_, found) = out.finish();
-        if found == self.diff {
-            return Ok(());
-        }
-        Err(io::Error::other(format!("the layer {} has changed on the disk", self.dir.display())))
-    }
 }
 
 impl ImageStore {

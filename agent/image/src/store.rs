@@ -7,7 +7,7 @@ use std::{
     collections::{BTreeSet, HashMap, HashSet},
     fmt,
     fs::{self, DirBuilder},
-    io,
+    io::{self, Read},
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     sync::{
@@ -15,6 +15,8 @@ use std::{
         atomic::{AtomicU64, Ordering},
     },
 };
+
+use nix::errno::Errno;
 
 use super::{
     Image, Removed,
@@ -29,6 +31,7 @@ use super::{
     reference::{Name, Reference},
     registry::{Registries, RegistryConfig},
 };
+use crate::lock;
 
 /// Maximum number of parsed image configurations cached in memory.
 const PARSED_IMAGES: usize = 128;
@@ -68,12 +71,6 @@ struct Parsed {
 
 /// The write lock, held while the index is changed or files are removed.
 pub(super) type Writing<'s> = MutexGuard<'s, ()>;
-
-/// Locks a mutex, ignoring poisoning: nothing panics under these locks, and their data is consistent between any two
-/// statements.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 impl Store {
     pub(super) fn open(root: &Path, limits: Limits, places: RegistryConfig, users: Users) -> Result<Self, ImageError> {
@@ -407,5 +404,35 @@ impl Drop for Staging {
         {
             tracing::warn!(path = %self.path.display(), %error, "cannot remove a staging directory of the image store; it remains until the agent restarts");
         }
+    }
+}
+
+pub(super) fn is_taken(error: &io::Error) -> bool {
+    matches!(error.raw_os_error().map(Errno::from_raw), Some(Errno::ENOTEMPTY | Errno::EEXIST))
+}
+
+impl Store {
+    pub(super) fn expect(&self, reference: &str) -> Arc<PendingImage> {
+        let mut expected = lock(&self.expected);
+        expected.retain(|_, image| image.strong_count() > 0);
+        let key = key(reference);
+        if let Some(image) = expected.get(&key).and_then(Weak::upgrade) {
+            return image;
+        }
+        let image = Arc::new(PendingImage::default());
+        expected.insert(key, Arc::downgrade(&image));
+        image
+    }
+
+    pub(super) fn expected(&self, reference: &str) -> Option<Weak<PendingImage>> {
+        lock(&self.expected).get(&key(reference)).filter(|image| image.strong_count() > 0).cloned()
+    }
+}
+
+/// Normalizes a reference, so that `web` and `web:latest` give the same key.
+fn key(reference: &str) -> String {
+    match Reference::parse(reference) {
+        Ok(Reference::Name(name)) => name.to_string(),
+        _ => reference.to_owned(),
     }
 }

@@ -26,11 +26,8 @@ use std::{
     sync::Arc,
 };
 
-use super::{
-    partial_layer::UnpackProgress,
-    safe_path::{self, Root},
-};
-use crate::layers::open_plain;
+use super::safe_path::{self, Root};
+use crate::{layers::open_plain, progress::UnpackProgress};
 
 const LITERAL: u8 = 0;
 const CONTENT: u8 = 1;

@@ -19,9 +19,9 @@ use rtnetlink::packet_core::{DefaultNla, NLA_F_NESTED, NLM_F_ACK};
 
 use super::{
     netfilter::{IPV4, IPV6, Kind, Netfilter, attribute, nest, nested},
-    relay::stand_in,
     subnet::Subnet,
 };
+use crate::ipv6_addresses::stand_in;
 
 /// Address and port of one side.
 type End = (IpAddr, u16);

@@ -15,6 +15,7 @@ use roster_model::subnet6::Subnet6;
 use rtnetlink::RouteMessageBuilder;
 
 use super::{Network, NetworkError, ifname, netns};
+use crate::ipv6_addresses::SETTINGS;
 
 /// The subnet between a host and its router. It is the same on all hosts, because outbound traffic is masqueraded.
 pub(super) const UPLINK: Subnet6 =
@@ -24,20 +25,8 @@ pub(super) const HOSTS: Subnet6 = Subnet6::new_unchecked(Ipv6Addr::new(0xfd52, 0
 /// The containers' IPv6 gateway, which is the router.
 pub(super) const GATEWAY: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 
-const SETTINGS: &str = "/proc/sys/net/ipv6/conf";
 /// The minimum MTU for IPv6 (RFC 8200).
 pub(super) const MIN_MTU: u32 = 1280;
-
-/// A host's link-local address in the tunnel, used as the next hop.
-pub(super) fn next_hop(host: Ipv4Addr) -> Ipv6Addr {
-    const LINK_LOCAL: Subnet6 = Subnet6::new_unchecked(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 64);
-    LINK_LOCAL.of(host)
-}
-
-/// Whether this host's kernel supports IPv6.
-pub fn is_there() -> bool {
-    Path::new(SETTINGS).exists()
-}
 
 /// Enables IPv6 on interfaces of the namespace, without address autoconfiguration. `all` also covers future interfaces.
 pub(super) fn enable(netns: &File, interfaces: &[&str]) -> io::Result<()> {

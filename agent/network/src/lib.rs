@@ -25,6 +25,7 @@ mod host_firewall;
 mod ifname;
 mod ipam;
 mod ipv6;
+mod ipv6_addresses;
 mod listening;
 mod netfilter;
 mod netlink;
@@ -63,12 +64,12 @@ pub use self::{
     error::{Errors, MAX_BRIDGE_PORTS, NetworkError},
     faults::{DelayError, NetworkFault},
     ifname::is_bridge,
-    ipv6::is_there as has_six,
+    ipv6_addresses::is_there as has_six,
     listening::{listener, listening, listening_ports},
     nft::NftError,
-    publish::Publication,
     repair::Warnings,
     resolv_conf::ResolvConf,
+    rules::Publication,
     subnet::{InvalidSubnet, Subnet},
 };
 use self::{

@@ -13,6 +13,7 @@ use super::{
     relay,
     rules::{self, TunnelPeers},
 };
+use crate::{ipv6_addresses, rules::Publication};
 
 impl Network {
     /// Publishes exactly these ports on the host. Very cheap if nothing has changed.
@@ -40,7 +41,7 @@ impl Network {
     /// Updates the IPv6 rules. They are loaded when first needed and maintained until the agent exits.
     pub(super) async fn publish_ipv6(&self, rules: &mut Rules, ports: &[Publication]) -> Result<(), NetworkError> {
         let failed = |source| self.rules_error(source);
-        if !ipv6::is_there() {
+        if !ipv6_addresses::is_there() {
             return Ok(());
         }
         rules.relay = relay::port(&self.router_directory());
@@ -100,23 +101,10 @@ impl Network {
         let relay = relay::port(&self.router_directory());
         let services = rules::udp_services(ports);
         delete_flows(move || {
-            conntrack::end(&Netfilter::open()?, ipv6::is_there(), |flow| {
+            conntrack::end(&Netfilter::open()?, ipv6_addresses::is_there(), |flow| {
                 flow.is_misrouted(&services, &subnets, &local, relay)
             })
         })
         .await;
     }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Publication {
-    pub host_ip: Option<IpAddr>,
-    pub port: u16,
-    pub protocol: Protocol,
-    /// Address and port of each container that may receive traffic, sorted.
-    pub backends: Vec<(Ipv4Addr, u16)>,
-    /// The IPv6 addresses and ports of the backends that have one.
-    pub backends6: Vec<(Ipv6Addr, u16)>,
-    /// Session affinity: a client is always sent to the same backend.
-    pub affinity: bool,
 }

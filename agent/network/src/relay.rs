@@ -30,6 +30,7 @@ use tokio::{
 
 use self::datagrams::Datagrams;
 use super::ipv6;
+use crate::ipv6_addresses::{self, stand_in};
 
 /// The file in the DNS server's directory that contains the relay's port.
 const FILE: &str = "relay";
@@ -52,7 +53,7 @@ pub(super) fn start(
     directory: &Path,
     inherited: Option<std::net::TcpListener>,
 ) -> io::Result<Option<Arc<TcpListener>>> {
-    if !ipv6::is_there() {
+    if !ipv6_addresses::is_there() {
         return Ok(None);
     }
     let everywhere = |port| std::net::TcpListener::bind((Ipv6Addr::UNSPECIFIED, port));
@@ -65,14 +66,6 @@ pub(super) fn start(
     tokio::spawn(serve(listener.clone()));
     tokio::spawn(datagrams.serve());
     Ok(Some(listener))
-}
-
-/// The loopback address that represents a host IPv6 address in the IPv4 rules. Nothing listens on it.
-pub(super) fn stand_in(address: Ipv6Addr) -> Ipv4Addr {
-    // FNV-1a. Avoids the first half of 127.0.0.0/8, which programs use, and the last address.
-    let add = |hash: u32, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
-    let hash = address.octets().into_iter().fold(0x811c_9dc5, add);
-    Ipv4Addr::from(0x7f80_0000 | (hash % 0x007f_ffff))
 }
 
 /// Relays connections for the life of the process.

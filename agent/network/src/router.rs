@@ -56,6 +56,7 @@ use super::{
     nft,
     subnet::Subnet,
 };
+use crate::ipv6_addresses;
 
 /// The containers' gateway address. It is assigned once, to the router's loopback, and shared by all of them.
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
@@ -132,7 +133,7 @@ impl Network {
         let mut routing = self.routing.lock().await;
         routing.directory = directory.clone();
         routing.directory.beyond.drop_own_address();
-        if !ipv6::is_there() {
+        if !ipv6_addresses::is_there() {
             routing.directory.disable_ipv6();
         }
         routing.arranged.send_replace(true);

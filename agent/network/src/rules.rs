@@ -32,12 +32,13 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::{self, Write},
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
 use roster_model::spec::Protocol;
 
-use super::{Publication, conntrack::Service, ipv6, relay::stand_in, subnet::Subnet};
+use super::{conntrack::Service, ipv6, subnet::Subnet};
+use crate::ipv6_addresses::stand_in;
 
 /// A fixed hash seed, so that all hosts send a client to the same container.
 pub(super) const AFFINITY_SEED: u32 = 0x726f_7374;
@@ -301,6 +302,19 @@ impl fmt::Display for Rule<'_> {
         }
         f.write_str(" }")
     }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Publication {
+    pub host_ip: Option<IpAddr>,
+    pub port: u16,
+    pub protocol: Protocol,
+    /// Address and port of each container that may receive traffic, sorted.
+    pub backends: Vec<(Ipv4Addr, u16)>,
+    /// The IPv6 addresses and ports of the backends that have one.
+    pub backends6: Vec<(Ipv6Addr, u16)>,
+    /// Session affinity: a client is always sent to the same backend.
+    pub affinity: bool,
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use super::{
     netlink::{self, Netlink, VethPair},
     netns::Netns,
 };
+use crate::ipv6_addresses;
 
 /// The MTU used when there is no default route.
 const DEFAULT_MTU: u32 = 1500;
@@ -175,7 +176,7 @@ impl Network {
             std::mem::take(&mut *returned)
         };
         let is_returned = move |flow: &Flow| flow.touches(|address| returned.contains(&address));
-        delete_flows(move || conntrack::end(&Netfilter::open()?, ipv6::is_there(), is_returned)).await;
+        delete_flows(move || conntrack::end(&Netfilter::open()?, ipv6_addresses::is_there(), is_returned)).await;
     }
 
     /// Deletes the conntrack entries of all free addresses, because it is unknown which ones earlier agents released.
@@ -184,8 +185,10 @@ impl Network {
             let (subnet, used) = (self.config.subnet, self.pool().in_use());
             let is_free =
                 move |address| subnet.contains(address) && address != subnet.gateway() && !used.contains(&address);
-            delete_flows(move || conntrack::end(&Netfilter::open()?, ipv6::is_there(), |flow| flow.touches(&is_free)))
-                .await;
+            delete_flows(move || {
+                conntrack::end(&Netfilter::open()?, ipv6_addresses::is_there(), |flow| flow.touches(&is_free))
+            })
+            .await;
         }
         Ok(())
     }

@@ -22,6 +22,7 @@ use tracing::info;
 use x25519_dalek::{PublicKey, StaticSecret};
 
 use super::{Network, NetworkError, RemoteHosts, ipv6};
+use crate::ipv6_addresses;
 
 /// The key file in the agent's run directory.
 pub const FILE: &str = "tunnel-key";
@@ -34,10 +35,6 @@ pub(super) const SETTLED: Duration = Duration::from_secs(60);
 /// Delay before using a new key, so that the other hosts, which learn of it at the same time, go first. Both sides
 /// start a handshake, and two handshakes that cross both fail: WireGuard would retry only after five seconds.
 const HEAD_START: Duration = Duration::from_millis(100);
-
-/// The subnet of the hosts' addresses inside WireGuard.
-pub(super) const INSIDE: Subnet6 =
-    Subnet6::new_unchecked(Ipv6Addr::new(0xfd52, 0x6f73, 0x7465, 0x7202, 0, 0, 0, 0), 96);
 
 #[derive(Clone)]
 pub(super) struct Key {
@@ -68,7 +65,7 @@ pub(super) struct Keys {
 impl Keys {
     /// `None` if the kernel lacks WireGuard or IPv6.
     pub(super) fn of_host(run_dir: &Path) -> io::Result<Option<Self>> {
-        if !ipv6::is_there() || !is_possible()? {
+        if !ipv6_addresses::is_there() || !is_possible()? {
             return Ok(None);
         }
         Self::open(run_dir).map(Some)

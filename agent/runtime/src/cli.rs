@@ -24,12 +24,13 @@ use std::{
 };
 
 use clap::{Args, Parser, Subcommand, error::ErrorKind};
+use oci_spec::runtime::Spec;
 
 use self::log::{Format, warn};
 use crate::{
-    cgroup::Hierarchies,
+    cgroup::{Hierarchies, OWN_PARENT},
     config::NEWEST,
-    error::StartError,
+    error::{StartError, Step},
     store::{Container, Record, Status, Store, StoreError},
 };
 
@@ -268,4 +269,22 @@ fn print(value: &impl serde::Serialize) -> Outcome {
     text.push(b'\n');
     io::stdout().write_all(&text).doing(|| "write to standard output".to_owned())?;
     Ok(0)
+}
+
+/// The container's cgroup path, relative to the root of each hierarchy.
+pub(crate) fn cgroup_path(spec: &Spec, id: &str) -> Result<PathBuf, Error> {
+    let path = spec.linux().as_ref().and_then(|linux| linux.cgroups_path().clone());
+    let Some(path) = path.filter(|path| !path.as_os_str().is_empty()) else {
+        return Ok(Path::new(OWN_PARENT).join(id));
+    };
+    if path.components().any(|part| part == std::path::Component::ParentDir) {
+        return Err(Error::Refused(format!("linux.cgroupsPath: {} must not contain `..`", path.display())));
+    }
+    if path.is_relative() && path.to_string_lossy().matches(':').count() == 2 {
+        return Err(Error::Refused(format!(
+            "linux.cgroupsPath: {} needs the systemd cgroup driver, which is not supported: use a path",
+            path.display()
+        )));
+    }
+    Ok(if path.is_absolute() { path } else { Path::new(OWN_PARENT).join(path) })
 }

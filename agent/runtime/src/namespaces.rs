@@ -17,7 +17,7 @@ use oci_spec::runtime::{LinuxIdMapping, LinuxNamespaceType, Spec};
 use crate::{
     cgroup::JoinHandles,
     error::{StartError, Step},
-    sys,
+    sys::{self, is_ours},
     sysctl::{self, Setting},
 };
 
@@ -205,13 +205,6 @@ fn offset_clocks(spec: &Spec) -> Result<(), StartError> {
         fs::write("/proc/self/timens_offsets", line).step(|| format!("set the clock {clock}"))?;
     }
     Ok(())
-}
-
-/// Whether the calling process is in the namespace behind a path.
-pub(crate) fn is_ours(kind: LinuxNamespaceType, path: &Path) -> io::Result<bool> {
-    let ours = nix::sys::stat::stat(&*format!("/proc/self/ns/{kind}"))?;
-    let theirs = nix::sys::stat::stat(path)?;
-    Ok((ours.st_dev, ours.st_ino) == (theirs.st_dev, theirs.st_ino))
 }
 
 /// Becomes root in a user namespace that was just entered, or whose ids were just mapped.

@@ -16,7 +16,6 @@
 //!
 //! Deliberately absent: sysctls, `/dev/console`, hooks, and labels on files that exist already.
 
-mod cgroup;
 pub mod copy_up;
 mod dev;
 mod host_mount;
@@ -41,20 +40,20 @@ use nix::{
 use oci_spec::runtime::{Mount, Spec};
 
 pub(crate) use self::pivot_root::chroot_into;
-pub use self::{
-    cgroup::Hierarchy,
-    host_mount::{HostMount, Prepared},
-    options::MOUNT_OPTIONS,
-    pivot_root::mount_points,
-    root::Root,
-    sources::Sources,
-};
 use self::{
     dev::Devices,
     mounts::Maker,
     options::{Propagation, Reach},
     root::without_dots,
     sources::{binds, root_mount, rootfs_propagation},
+};
+pub use self::{
+    host_mount::{HostMount, Prepared},
+    mounts::cgroup::Hierarchy,
+    options::MOUNT_OPTIONS,
+    pivot_root::mount_points,
+    root::Root,
+    sources::Sources,
 };
 use crate::{
     error::{StartError, Step},

@@ -13,11 +13,14 @@ use std::{
     ffi::CString,
     io,
     os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd},
+    path::Path,
 };
 
 use nix::libc;
+use oci_spec::runtime::LinuxNamespaceType;
 
 pub use self::{bpf::*, loops::*, mounts::*, privileges::*, processes::*, terminals::*};
+use crate::error::Step;
 
 fn check(result: libc::c_long) -> io::Result<libc::c_long> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
@@ -52,4 +55,11 @@ pub fn raise_loopback() -> io::Result<()> {
 pub fn set_domain_name(name: &str) -> io::Result<()> {
     // SAFETY: the pointer and the length belong to the same string.
     check(unsafe { libc::setdomainname(name.as_ptr().cast(), name.len()) }.into()).map(drop)
+}
+
+/// Whether the calling process is in the namespace behind a path.
+pub(crate) fn is_ours(kind: LinuxNamespaceType, path: &Path) -> io::Result<bool> {
+    let ours = nix::sys::stat::stat(&*format!("/proc/self/ns/{kind}"))?;
+    let theirs = nix::sys::stat::stat(path)?;
+    Ok((ours.st_dev, ours.st_ino) == (theirs.st_dev, theirs.st_ino))
 }

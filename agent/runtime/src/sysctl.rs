@@ -10,8 +10,8 @@ use oci_spec::runtime::{Linux, LinuxNamespace, LinuxNamespaceType, Spec};
 
 use crate::{
     error::{StartError, Step},
-    namespaces::is_ours,
     process::procfs,
+    sys::is_ours,
 };
 
 /// The sysctls in `/proc/sys/kernel` that are per IPC namespace: ipc_namespaces(7).

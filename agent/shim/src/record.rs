@@ -4,13 +4,16 @@
 
 use std::{
     ffi::OsStr,
-    fs, io,
+    fs,
+    io::{self, BufRead, Write},
     net::Ipv4Addr,
+    os::fd::{AsFd, AsRawFd},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use oci_spec::runtime::Spec;
-use roster_model::time::Timestamp;
+use roster_model::{fault::Squeeze, time::Timestamp};
 use roster_runtime::{
     config,
     error::{StartError, Step},
@@ -21,7 +24,6 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use crate::{
     exit::Ended,
     external_runtime::{ExternalRuntime, Places},
-    throttle::Squeezed,
 };
 
 const SQUEEZED: &str = "squeeze.json";
@@ -129,6 +131,18 @@ pub fn write(dir: &Path, name: &str, record: &impl Serialize) -> io::Result<()> 
     let temporary = dir.join(format!(".{name}"));
     fs::write(&temporary, serde_json::to_vec(record)?)?;
     fs::rename(temporary, dir.join(name))
+}
+
+/// The active fault; it is recorded on disk for as long as it lasts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Squeezed {
+    /// The fault's id.
+    pub id: String,
+    pub how: Squeeze,
+    /// The container's cgroup, relative to the root of each hierarchy.
+    pub group: PathBuf,
+    /// When the fault expires, as time since the host's boot.
+    pub until: Duration,
 }
 
 #[cfg(test)]

@@ -28,25 +28,16 @@ use roster_model::fault::Squeeze;
 use roster_runtime::cgroup::{CgroupDirs, Hierarchies, Quota};
 use serde::{Deserialize, Serialize};
 
-use crate::{clock::BootTime, record::BundleDir};
+use crate::{
+    clock::BootTime,
+    record::{BundleDir, Squeezed},
+};
 
 const SOCKET: &str = "squeeze.sock";
 /// Timeout for freezing the processes. The shim reads no container output meanwhile.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for reading the peer's message.
 const READ_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// The active fault; it is recorded on disk for as long as it lasts.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Squeezed {
-    /// The fault's id.
-    pub id: String,
-    pub how: Squeeze,
-    /// The container's cgroup, relative to the root of each hierarchy.
-    pub group: PathBuf,
-    /// When the fault expires, as time since the host's boot.
-    pub until: Duration,
-}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Order {

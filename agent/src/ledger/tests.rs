@@ -2,10 +2,10 @@ use std::sync::Arc;
 
 use roster_model::{
     assignment::Assignment,
-    cause::Cause,
+    cause::{Cause, StopReason},
     id::{Slot, Version},
     spec::TaskSpec,
-    task::{Desired, StopReason, TaskState},
+    task::{Desired, TaskState},
 };
 
 use super::*;

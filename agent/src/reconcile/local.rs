@@ -8,9 +8,9 @@ use std::{collections::BTreeMap, time::Duration};
 use roster_agent_containers::{ATTACH_TIMEOUT, Ended, Exit, Phase, Prepared, RuntimeError, Started};
 use roster_model::{
     assignment::Assignment,
-    cause::Cause,
+    cause::{Cause, StopReason},
     spec::STOP_GRACE_PERIOD,
-    task::{Health, StopReason, TaskState, TaskStatus},
+    task::{Health, TaskState, TaskStatus},
     time::Timestamp,
 };
 use roster_shim::clock::BootTime;

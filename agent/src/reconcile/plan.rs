@@ -28,12 +28,12 @@ use std::{
 use roster_agent_containers::{Exposure, Phase};
 use roster_model::{
     assignment::{Assignment, AssignmentSet},
-    cause::Cause,
+    cause::{Cause, StopReason},
     id::{NetworkName, TaskId},
     network::NetworkView,
     remote::Remote,
     spec::HealthTest,
-    task::{Desired, StopReason, TaskState, TaskStatus},
+    task::{Desired, TaskState, TaskStatus},
 };
 use roster_shim::clock::BootTime;
 

@@ -4,11 +4,7 @@ use std::{collections::BTreeSet, fmt, time::Duration};
 
 use roster_agent_containers::Exposure;
 use roster_agent_network::NetworkEndpoint;
-use roster_model::{
-    assignment::Assignment,
-    id::TaskId,
-    task::{StopReason, TaskStatus},
-};
+use roster_model::{assignment::Assignment, cause::StopReason, id::TaskId, task::TaskStatus};
 
 /// One idempotent action.
 #[derive(Clone, Debug, PartialEq)]

@@ -4,9 +4,8 @@ use std::{fs, path::PathBuf};
 
 use roster_agent_containers::{Exit, Phase};
 use roster_model::{
-    cause::Cause,
+    cause::{Cause, StopReason},
     spec::{IpcMode, PidMode, TaskSpec},
-    task::StopReason,
 };
 
 use crate::harness::{Host, eventually, sh, task};

@@ -29,12 +29,15 @@ mod draft;
 mod drain;
 mod hold;
 mod lost;
+mod movable;
 mod moves;
+mod partner;
 mod placement;
 mod preview;
 mod reap;
 mod rebalance;
 mod removal;
+mod replacement;
 mod restart;
 mod rollback;
 mod rollout;
@@ -43,6 +46,7 @@ mod sharing;
 mod simulate;
 mod slot;
 mod spec_diff;
+mod spec_version;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -64,7 +68,7 @@ pub use self::{
     clock::Clock,
     moves::{Rebalancing, ReplicaMove, moves, rebalanced},
     preview::{dry_run, preview},
-    reap::{HISTORY, LINGER},
+    reap::LINGER,
     rebalance::settling,
     restart::{DEFAULT_WINDOW, MAX_CONFIGURED_DELAY, MAX_DEFAULT_DELAY},
     simulate::{Loss, SimulatedNode, lose, simulate, unplaced},
@@ -173,3 +177,6 @@ pub(crate) fn whole(state: &ClusterState, clock: &Clock, seed: u64) -> Plan {
     memory.is_thorough = true;
     pass(state, clock, seed, &memory).0
 }
+
+/// Terminated tasks kept per slot, in addition to its current task and its last failed one, whose container is kept.
+pub const HISTORY: usize = 4;

@@ -26,6 +26,7 @@ mod ports;
 mod requests;
 mod rollout;
 mod security;
+mod settings;
 #[cfg(test)]
 mod tests;
 mod timeline;
@@ -76,12 +77,8 @@ pub use self::{
     volumes::{Abandoned, Hold, Volume},
 };
 use self::{
-    brake::Departed,
-    controllers::{ControllerInfo, Settings},
-    index::Index,
-    networks::Addresses,
-    requests::Requests,
-    timeline::Timeline,
+    brake::Departed, controllers::ControllerInfo, index::Index, networks::Addresses, requests::Requests,
+    settings::Settings, timeline::Timeline,
 };
 pub use self::{brake::too_many, ports::overlap};
 use crate::protocol::DATA;

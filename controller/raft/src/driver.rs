@@ -9,6 +9,11 @@
 //! published to readers, and responses are sent. A proposal is identified by the randomly seeded id in its entry's
 //! context, so an entry from another peer or an earlier run never completes a local proposal.
 
+mod reads;
+mod reconfigure;
+mod snapshots;
+mod ticks;
+
 use std::{
     collections::{BTreeMap, HashMap},
     sync::Arc,
@@ -24,24 +29,21 @@ use roster_model::{
 };
 use tokio::sync::{oneshot, watch};
 
-pub(super) use super::snapshots::SnapshotPolicy;
+pub(super) use self::snapshots::SnapshotPolicy;
+use self::{reads::Reads, reconfigure::Reconfiguration, snapshots::Received};
 use super::{
     disk::Disk,
     error::{End, Fault, MembersError, ProposeError},
     jitter::{election_timeout, mix},
     log::Log,
     logger,
-    reads::Reads,
-    reconfigure::Reconfiguration,
-    snapshots::Received,
     status::RaftStatus,
-    store::Leadership,
     transport::{EncodedMachine, Transport},
 };
+use crate::{jitter::ELECTION_TICKS, status::Leadership};
 
 pub(super) const HEARTBEAT_TICKS: usize = 2;
-/// The shortest election timeout; the longest is just under twice as long.
-pub(super) const ELECTION_TICKS: usize = 10;
+
 /// Maximum size of an append message, which always carries at least one entry.
 const MESSAGE_BYTES: u64 = 1 << 20;
 /// Maximum number of append messages in flight to one peer.

@@ -2,8 +2,6 @@
 
 use ::raft::eraftpb::ConfState;
 
-use super::driver::ELECTION_TICKS;
-
 /// The peer's election timeout, in ticks since the last message from a leader. Voters get staggered timeouts, in an
 /// order that rotates with the term, so that split votes are rare; one bit from the seed breaks ties on a slow network.
 /// The minimum is one tick above the shortest timeout, so that no voter campaigns before all others are ready to give
@@ -22,6 +20,9 @@ pub(super) fn mix(seed: u64) -> u64 {
     bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     bits ^ (bits >> 31)
 }
+
+/// The shortest election timeout; the longest is just under twice as long.
+pub(super) const ELECTION_TICKS: usize = 10;
 
 #[cfg(test)]
 mod tests {

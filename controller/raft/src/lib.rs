@@ -41,12 +41,9 @@ mod log;
 mod logger;
 mod members;
 mod open;
-mod reads;
-mod reconfigure;
 mod record;
 mod serve;
 mod sled_disk;
-mod snapshots;
 mod status;
 mod storage;
 mod store;
@@ -57,7 +54,6 @@ mod writer;
 
 #[cfg(test)]
 mod tests;
-mod ticks;
 
 pub use ::raft::eraftpb::Message;
 pub use roster_model::machine::Undecodable;
@@ -67,8 +63,8 @@ pub use self::{
     error::{Damage, DiskError, Fault, MembersError, NO_LEADER, OpenError, ProposeError, ReadError, StepError},
     members::MemberChange,
     open::{Begin, Edit, EditError, StoreConfig, recover, restore},
-    status::{PeerProgress, RaftStatus},
-    store::{Leadership, Store, StoreTask},
+    status::{Leadership, PeerProgress, RaftStatus},
+    store::{Store, StoreTask},
     transport::{Alone, EncodedMachine, Transport},
 };
 

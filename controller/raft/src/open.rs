@@ -21,9 +21,9 @@ use super::{
     log::{Beginning, Found, Log},
     record::FORMAT,
     sled_disk::{JournalConfig, SledDisk},
-    snapshots::SnapshotPolicy,
     transport::Transport,
 };
+use crate::driver::snapshots::SnapshotPolicy;
 
 /// How an empty directory is initialised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

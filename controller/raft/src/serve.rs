@@ -19,6 +19,8 @@ use super::{
     driver::{Answer, Driver},
     error::{End, Fault},
     members::MemberChange,
+};
+use crate::driver::{
     reads::ReadAnswer,
     reconfigure::MembersAnswer,
     snapshots::{Received, SnapshotWork},

@@ -64,3 +64,12 @@ pub(super) fn peers(ids: &[u64]) -> Vec<PeerId> {
     peers.sort();
     peers
 }
+
+/// The current leader, as far as this peer knows. A leader names itself only once it is ready to serve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Leadership {
+    pub leader: Option<PeerId>,
+    pub term: u64,
+    /// This peer is the leader, and has applied everything that was acknowledged before its term.
+    pub is_self: bool,
+}

@@ -24,10 +24,10 @@ use super::{
     members::MemberChange,
     open::{StoreConfig, open_driver},
     serve::{Arrival, NoLeaderSince, QUEUED_MESSAGES, QUEUED_REQUESTS, Queues, Request, run},
-    snapshots::Received,
     status::RaftStatus,
     transport::Transport,
 };
+use crate::{driver::snapshots::Received, status::Leadership};
 
 /// How many bytes of commands may be queued or in flight before proposers wait.
 const QUEUED_BYTES: usize = 4 * MAX_COMMAND_BYTES;
@@ -35,15 +35,6 @@ const QUEUED_BYTES: usize = 4 * MAX_COMMAND_BYTES;
 const MIN_COMMAND_COST: usize = 4 << 10;
 /// How many reads may be pending before further readers wait.
 const QUEUED_READS: usize = 4096;
-
-/// The current leader, as far as this peer knows. A leader names itself only once it is ready to serve.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Leadership {
-    pub leader: Option<PeerId>,
-    pub term: u64,
-    /// This peer is the leader, and has applied everything that was acknowledged before its term.
-    pub is_self: bool,
-}
 
 /// A handle to the replicated machine. Clones are cheap and share everything.
 pub struct Store<M: Machine> {

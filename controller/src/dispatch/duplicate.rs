@@ -10,8 +10,7 @@ use tonic::Status;
 
 use super::{
     Dispatcher,
-    session::{Hello, send},
-    sessions::Session,
+    sessions::{Hello, Session, send},
 };
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);

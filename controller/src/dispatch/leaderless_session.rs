@@ -14,8 +14,8 @@ use tonic::Status;
 
 use super::{
     Dispatcher,
-    session::{Hello, SessionTask, micros, send},
-    sessions::Session,
+    session::{SessionTask, micros},
+    sessions::{Hello, Session, send},
 };
 use crate::{auth::is_root_here, status::retry_safe};
 

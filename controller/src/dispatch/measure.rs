@@ -5,7 +5,10 @@ use roster_model::id::NodeId;
 use roster_proto::wire;
 use tonic::Status;
 
-use super::{Dispatcher, session::send, sessions::Session};
+use super::{
+    Dispatcher,
+    sessions::{Session, send},
+};
 
 /// Sends the list immediately, and again whenever it changes.
 pub(super) async fn tell(dispatcher: &Dispatcher, session: &Session) -> Result<(), Status> {

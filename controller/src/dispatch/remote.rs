@@ -25,7 +25,10 @@ use roster_proto::wire;
 use tokio::sync::watch;
 use tonic::Status;
 
-use super::{Dispatcher, session::send, sessions::Session};
+use super::{
+    Dispatcher,
+    sessions::{Session, send},
+};
 
 /// Changes within this time after an update are batched into the next one.
 const BATCH_DELAY: Duration = Duration::from_millis(50);

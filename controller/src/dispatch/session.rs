@@ -11,10 +11,11 @@ use imbl::OrdMap;
 use roster_controller_core::state::{ClusterState, Security, command::Command, controllers::ControllerInfo};
 use roster_model::{
     assignment::AssignmentSet,
+    cause::StopReason,
     feature::Feature,
     id::{NodeId, PeerId, Version},
     node::{NodeDescription, NodeState},
-    task::{Desired, StopReason, TaskReport},
+    task::{Desired, TaskReport},
 };
 use roster_proto::{AGENT_PROTOCOLS, convert::ConvertError, wire};
 use tokio::sync::{mpsc, watch};
@@ -22,7 +23,7 @@ use tonic::{Status, Streaming};
 
 use super::{
     Dispatcher, FIRST_MESSAGE_TIMEOUT, duplicate, measure, remote,
-    sessions::{Outbound, Session},
+    sessions::{Hello, Outbound, Session, send},
 };
 use crate::{auth::is_root_here, forward::Origin, status::malformed};
 
@@ -38,15 +39,6 @@ pub(super) struct SessionTask {
     pub(super) origin: Option<Origin>,
     pub(super) inbound: Streaming<wire::AgentMessage>,
     pub(super) outbound: Outbound,
-}
-
-/// A validated [`wire::Hello`].
-pub(super) struct Hello {
-    pub(super) node: NodeId,
-    pub(super) description: NodeDescription,
-    protocol: u32,
-    pub(super) instance: String,
-    pub(super) was_refused: bool,
 }
 
 struct Batch {
@@ -359,11 +351,6 @@ fn controllers(state: &ClusterState) -> wire::Controllers {
         addresses: addresses.filter(|address| !address.is_empty()).collect(),
         authorities: authorities.collect(),
     }
-}
-
-pub(super) async fn send(session: &Session, message: wire::controller_message::Message) -> Result<(), Status> {
-    let message = wire::ControllerMessage { message: Some(message) };
-    session.outbound().send(Ok(message)).await.map_err(|_| Status::cancelled("the agent disconnected"))
 }
 
 pub(super) fn micros(duration: std::time::Duration) -> u64 {

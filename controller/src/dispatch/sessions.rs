@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use roster_model::id::NodeId;
+use roster_model::{id::NodeId, node::NodeDescription};
 use roster_proto::wire;
 use tokio::{
     sync::{Notify, mpsc, watch},
@@ -157,6 +157,20 @@ impl Session {
     pub(crate) fn closed(&self) -> &CancellationToken {
         &self.closed
     }
+}
+
+/// A validated [`wire::Hello`].
+pub(super) struct Hello {
+    pub(super) node: NodeId,
+    pub(super) description: NodeDescription,
+    protocol: u32,
+    pub(super) instance: String,
+    pub(super) was_refused: bool,
+}
+
+pub(super) async fn send(session: &Session, message: wire::controller_message::Message) -> Result<(), Status> {
+    let message = wire::ControllerMessage { message: Some(message) };
+    session.outbound().send(Ok(message)).await.map_err(|_| Status::cancelled("the agent disconnected"))
 }
 
 #[cfg(test)]

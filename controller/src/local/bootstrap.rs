@@ -8,7 +8,7 @@ use roster_controller_core::state::{
 use roster_model::id::{ClusterId, ControllerName, PeerId};
 use roster_tls::{Authority, Identity, IdentityError, KeyAndRequest, Role, SignError, Subject, Token, fingerprint};
 
-use super::LocalError;
+use super::{LocalError, error::BootstrapError};
 use crate::{
     cluster::{ChangeError, Cluster},
     data_dir::{DataDirectory, Step},
@@ -18,20 +18,6 @@ use crate::{
 const TOKEN_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 const CONTROLLER_USES: u32 = 8;
 const AGENT_USES: u32 = 1_000;
-
-#[derive(Debug, thiserror::Error)]
-pub enum BootstrapError {
-    #[error(transparent)]
-    Change(#[from] ChangeError),
-    #[error("cannot create the cluster's CA")]
-    Sign(#[from] SignError),
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    #[error("the cluster's CA is damaged: its key is not valid text")]
-    Authority,
-    #[error("this controller's id is not among the cluster's controllers")]
-    Stranger,
-}
 
 pub(crate) struct Bootstrapped {
     pub(crate) cluster: ClusterId,

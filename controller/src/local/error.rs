@@ -4,9 +4,13 @@ use std::sync::Arc;
 
 use roster_controller_raft::{Fault, OpenError};
 use roster_model::id::{ClusterId, InvalidId};
+use roster_tls::{Authority, Identity, IdentityError, SignError};
 
-use super::{backup::BackupError, bootstrap::BootstrapError};
-use crate::{cluster::ChangeError, data_dir::DataDirError};
+use super::backup::BackupError;
+use crate::{
+    cluster::ChangeError,
+    data_dir::{DataDirError, Step},
+};
 
 #[derive(Debug, thiserror::Error)]
 pub enum LocalError {
@@ -89,4 +93,18 @@ pub enum LocalError {
     Store(#[source] Arc<Fault>),
     #[error("the operation failed")]
     Broke(#[from] tokio::task::JoinError),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum BootstrapError {
+    #[error(transparent)]
+    Change(#[from] ChangeError),
+    #[error("cannot create the cluster's CA")]
+    Sign(#[from] SignError),
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    #[error("the cluster's CA is damaged: its key is not valid text")]
+    Authority,
+    #[error("this controller's id is not among the cluster's controllers")]
+    Stranger,
 }

@@ -16,7 +16,7 @@ use super::{
     Announced, Peers, RESPONSE_TIMEOUT, Shared,
     incoming::{IncomingError, Partial},
 };
-use crate::{status::not_stepped, vault::KeyFiles};
+use crate::{status::not_stepped, vault::key::KeyFiles};
 
 /// The gRPC service.
 #[derive(Clone, Debug)]

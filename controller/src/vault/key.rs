@@ -9,7 +9,11 @@ use aws_lc_rs::{
     hmac,
 };
 use roster_model::spec::{Content, FileId, Sealed};
+use tokio::task::spawn_blocking;
 use zeroize::Zeroizing;
+
+use super::VaultError;
+use crate::data_dir::DataDirectory;
 
 const LENGTH: usize = 32;
 /// Length of revisions and key ids, in bytes.
@@ -96,6 +100,41 @@ fn place(file: &FileId, revision: &str) -> Vec<u8> {
 /// Whether `id` is a well-formed key id. It is also used as a file name.
 pub(super) fn is_id(id: &str) -> bool {
     id.len() == 2 * NAME && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+}
+
+/// The key files on this host.
+#[derive(Clone, Debug)]
+pub(crate) struct KeyFiles(DataDirectory);
+
+impl KeyFiles {
+    pub(crate) fn new(home: DataDirectory) -> Self {
+        Self(home)
+    }
+
+    async fn load(&self, id: &str) -> Result<Option<Key>, VaultError> {
+        if !key::is_id(id) {
+            return Ok(None);
+        }
+        let (home, name) = (self.0.clone(), id.to_owned());
+        let read = spawn_blocking(move || home.read_key(&name)).await.map_err(|_| VaultError::Stopping)?;
+        let Some(bytes) = read? else { return Ok(None) };
+        let key = Key::from_bytes(&bytes).filter(|key| key.id() == id);
+        key.map(Some).ok_or_else(|| VaultError::Damaged(self.0.key(id)))
+    }
+
+    async fn save(&self, key: &Key) -> Result<(), VaultError> {
+        let (home, key) = (self.0.clone(), key.clone());
+        let written = spawn_blocking(move || home.write_key(&key.id(), key.bytes())).await;
+        Ok(written.map_err(|_| VaultError::Stopping)??)
+    }
+
+    /// Stores the key that another controller sent, if any, and returns the key that it requested.
+    pub(crate) async fn exchange(&self, id: &str, brought: Option<&[u8]>) -> Result<Option<Key>, VaultError> {
+        if let Some(key) = brought.and_then(Key::from_bytes).filter(|key| key.id() == id) {
+            self.save(&key).await?;
+        }
+        self.load(id).await
+    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! Scaling experiments: result records, statistics and reports.
 
 mod answer;
-mod doubts;
 mod grid;
 pub mod histogram;
 mod html;

@@ -6,7 +6,11 @@ use std::collections::BTreeMap;
 use hdrhistogram::Histogram;
 use jiff::Timestamp;
 
-use crate::{Cell, Event, Experiment, Kind, Output, Run, Second, Step, doubts::unsteady, statistics::percentile};
+use crate::{
+    Cell, Event, Experiment, Kind, Output, Run, Second, Step,
+    number::{rate, time},
+    statistics::{halves, percentile},
+};
 
 #[derive(Clone, Debug)]
 pub(crate) struct RunStats {
@@ -129,4 +133,27 @@ impl Requests {
         let reasons: Vec<String> = self.errors.iter().map(|(reason, count)| format!("{reason}: {count}")).collect();
         reasons.join(", ")
     }
+}
+
+/// Returns a message if latency was not in a steady state during the measurement. Fault runs are not expected to be
+/// steady.
+pub(crate) fn unsteady(run: &RunStats, percentiles: &[f64]) -> Option<String> {
+    let typical = percentiles.iter().position(|percentile| *percentile == 50.0)?;
+    let told = |step: &&StepStats| match run.kind {
+        Kind::Capacity => Some(step.rate) == run.capacity,
+        Kind::Rates => true,
+        Kind::Faults | Kind::Own => false,
+    };
+    run.steps.iter().filter(told).find_map(|step| {
+        let seconds: Vec<f64> =
+            step.seconds.iter().filter_map(|second| second.latency[typical]).map(|micros| micros as f64).collect();
+        let (before, after) = halves(&seconds)?;
+        let way = if after > before { "rose" } else { "fell" };
+        Some(format!(
+            "not steady: at {} requests per second, median latency {way} from {} to {} during the step",
+            rate(step.rate),
+            time(before),
+            time(after)
+        ))
+    })
 }

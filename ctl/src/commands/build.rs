@@ -13,13 +13,14 @@ use roster_model::{
 };
 
 use super::{
-    image::{report_distribution, warn_of},
+    distribution::{report_distribution, warn_of},
     registry, write_out,
 };
 use crate::{
     build::{self, Screen, input},
     cli::{Build, StepNetwork},
     error::{Error, Outcome},
+    render::list::short,
 };
 
 /// The controller's limit for all secrets of a build together.
@@ -168,12 +169,6 @@ pub(super) async fn run(args: Build, wishes: &ConnectOptions) -> Result<Outcome,
         }
     }
     Ok(Outcome::Done)
-}
-
-/// The short form of an id, as in Docker.
-pub(super) fn short(id: &str) -> &str {
-    let digits = id.strip_prefix("sha256:").unwrap_or(id);
-    digits.get(..12).unwrap_or(digits)
 }
 
 /// Strips the tag, because all tags of an image belong to the same project.

@@ -90,7 +90,7 @@ fn list(listing: &Listing) -> Result<(), Error> {
     let config = Config::load()?;
     let views = config.contexts.iter().map(|(name, context)| view(name, context, &config));
     let views = views.collect::<Result<Vec<_>, _>>()?;
-    super::list::note_if_empty(listing, &views, "no contexts; `rctl context set` adds one");
+    super::note_if_empty(listing, &views, "no contexts; `rctl context set` adds one");
     print_listing(listing, views, |view| view.clone(), |views, _| table(views))?;
     if let Some(in_use) = &config.current {
         warn(&Variables::read(), in_use);

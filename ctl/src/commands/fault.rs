@@ -7,7 +7,7 @@ use roster_model::fault::{Fault, Slowness};
 use roster_proto::wire::{self, begin_fault_request::Fault as Wanted};
 use roster_views::fault::FaultView;
 
-use super::{containers, list::note_if_empty, now, print_listing, write_out};
+use super::{containers, note_if_empty, now, print_listing, write_out};
 use crate::{
     cli::{self, Cut, Daemon, EndFaults, FaultDuration, KillFault, Listing, Slow, Squeeze},
     error::{Error, Outcome},

@@ -19,7 +19,7 @@ use roster_views::{
 };
 use serde::Serialize;
 
-use super::{node::listed, now, volume};
+use super::{node_list::listed, now, volume};
 use crate::{
     cli::{Inspect, Kind, Shape},
     error::{Error, Outcome},
@@ -176,7 +176,7 @@ async fn node(client: &mut Client, name: &str) -> Result<Option<Found>, Error> {
 pub(super) async fn one_node(client: &mut Client, name: &str, how: OutputOptions<'_>) -> Result<Outcome, Error> {
     match node(client, name).await? {
         Some(Found::Node(node, load)) => show_node(client, *node, load, how).await,
-        _ => Err(super::node::no_such(name)),
+        _ => Err(super::node_list::no_such(name)),
     }
 }
 

@@ -9,7 +9,7 @@ use roster_model::{
 use roster_proto::wire;
 use roster_views::{service::ServiceInfo, task::TaskView};
 
-use super::{fault, now, print_listing};
+use super::{fault, note_if_empty, now, print_listing};
 use crate::{
     cli::{Listing, Ps, Services},
     error::{Error, Outcome},
@@ -61,11 +61,4 @@ pub(super) async fn services(args: Services, client: &mut Client) -> Result<Outc
         |services, wide| list::services(services, wide, now()),
     )?;
     Ok(Outcome::Done)
-}
-
-/// Explains an empty table on stderr, so that stdout contains only the table.
-pub(super) fn note_if_empty<T>(listing: &Listing, entries: &[T], why: &str) {
-    if entries.is_empty() && listing.is_for_people() {
-        anstream::eprintln!("{why}");
-    }
 }

@@ -29,7 +29,7 @@ pub(super) async fn run(args: Network, wishes: &ConnectOptions) -> Result<Outcom
     match args {
         Network::Ls(listing) => {
             let networks = listed(&client).await?;
-            super::list::note_if_empty(&listing, &networks, "there are no networks: applying a stack creates one");
+            super::note_if_empty(&listing, &networks, "there are no networks: applying a stack creates one");
             print_listing(
                 &listing,
                 networks,

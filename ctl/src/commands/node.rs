@@ -12,21 +12,19 @@ use roster_views::{
     node::{Load, NodeView},
 };
 
-use super::{fault, inspect::OutputOptions, list, now, print_listing, write_out};
+use super::{
+    fault,
+    inspect::OutputOptions,
+    list,
+    node_list::{Listed, listed, no_such},
+    now, print_listing, write_out,
+};
 use crate::{
     cli::{self, Label, LabelChange, Listing, Maintain, RemoveNodes},
+    commands,
     error::{Error, Outcome},
     render::{Format, cluster, list as lists, style::BUSY, table::clean},
 };
-
-/// The nodes with their reservations.
-pub(super) struct Listed {
-    pub(super) nodes: Vec<Node>,
-    pub(super) load: BTreeMap<NodeId, Load>,
-    pub(super) brake: Option<wire::Brake>,
-    faults: Vec<wire::Fault>,
-    settling: BTreeMap<String, u64>,
-}
 
 pub(super) async fn run(args: cli::Node, client: &mut Client) -> Result<Outcome, Error> {
     match args {
@@ -59,19 +57,9 @@ pub(super) async fn run(args: cli::Node, client: &mut Client) -> Result<Outcome,
     }
 }
 
-pub(super) async fn listed(client: &mut Client) -> Result<Listed, Error> {
-    let answer = roster_client::nodes(client).await?;
-    let nodes: Vec<Node> = all(answer.nodes)?;
-    let load = nodes.iter().filter_map(|node| {
-        let load = answer.load.get(node.id.as_str())?;
-        Some((node.id.clone(), Load { tasks: load.tasks, nano_cpus: load.nano_cpus, memory: load.memory }))
-    });
-    Ok(Listed { load: load.collect(), nodes, brake: answer.brake, faults: answer.faults, settling: answer.settling })
-}
-
 async fn ls(listing: &Listing, client: &mut Client) -> Result<Outcome, Error> {
     let Listed { nodes, load, brake, faults, settling } = listed(client).await?;
-    list::note_if_empty(listing, &nodes, "no node has joined yet: start roster-agent on a host");
+    commands::note_if_empty(listing, &nodes, "no node has joined yet: start roster-agent on a host");
     let of = |node: &Node| load.get(&node.id).copied().unwrap_or_default();
     let warnings = cluster::node_warnings(&nodes);
     print_listing(
@@ -110,10 +98,6 @@ async fn check_names(client: &mut Client, names: &[String]) -> Result<(), Error>
         None => Ok(()),
         Some(unknown) => Err(no_such(unknown)),
     }
-}
-
-pub(super) fn no_such(name: &str) -> Error {
-    Error::NotFound(format!("there is no node {name}: `rctl node ls` lists them"))
 }
 
 async fn set(client: &mut Client, node: &str, availability: Availability) -> Result<u64, Error> {

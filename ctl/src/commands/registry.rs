@@ -80,7 +80,7 @@ pub(super) async fn send(reference: String, node: Option<String>, wishes: &Conne
             match event {
                 Pushed::Layer(wire::PushedLayer { digest, size, was_there }) => {
                     let how = if was_there { "already exists" } else { "sent" };
-                    anstream::eprintln!("layer {}: {} {how}", super::build::short(&digest), bytes(size));
+                    anstream::eprintln!("layer {}: {} {how}", crate::render::list::short(&digest), bytes(size));
                 }
                 Pushed::Digest(digest) => return Ok(format!("pushed {reference} ({digest})\n")),
             }

@@ -7,7 +7,7 @@ use roster_compose::Loaded;
 use roster_proto::wire;
 use tonic::Code;
 
-use super::image::warn_of;
+use super::distribution::warn_of;
 use crate::{error::Error, registry::for_image};
 
 /// Pins the spec to the images that its tags refer to now, so that a service is replaced if its tag has moved. With

@@ -14,8 +14,9 @@ use roster_views::volume::VolumeDocument;
 use super::{
     confirm,
     containers::files,
-    image::{open, pieces},
-    now, print_listing, print_shaped, write_out,
+    now, print_listing, print_shaped,
+    upload::{open, pieces},
+    write_out,
 };
 use crate::{
     cli::{CreateVolume, ExportVolume, ImportVolume, RemoveVolumes, Volume},

@@ -39,7 +39,9 @@ where
         None => lookup::readings(&name),
         Some(Kind::Service) => vec![lookup::by_service(&name)],
         Some(Kind::Task) => vec![lookup::by_task(&name)],
-        Some(Kind::Node) => return node::run(client, &name, format).await?.ok_or_else(|| super::node::no_such(&name)),
+        Some(Kind::Node) => {
+            return node::run(client, &name, format).await?.ok_or_else(|| super::node_list::no_such(&name));
+        }
     };
     // A task id prefix is the last interpretation to try.
     let by_id = if readings.len() > 1 { readings.pop() } else { None };

@@ -9,7 +9,7 @@ use roster_model::{
 use roster_views::time::ago;
 
 use super::{
-    inspect::line,
+    line,
     plan::{beside, fields, mark},
     table::{Table, clean},
 };

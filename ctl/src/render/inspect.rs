@@ -12,11 +12,7 @@ use roster_model::{
 };
 use roster_views::{node, service, time};
 
-use super::{list, table::clean, why};
-
-pub(super) fn line(out: &mut String, key: &str, value: impl std::fmt::Display) {
-    let _ = writeln!(out, "{:<14}{}", format!("{key}:"), clean(&value.to_string()));
-}
+use super::{line, list, table::clean, why};
 
 fn optional(out: &mut String, key: &str, value: Option<impl std::fmt::Display>) {
     if let Some(value) = value {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use roster_model::{cause::HumanDuration, time::Timestamp};
 use roster_views::{container::KeptView, time};
 
-use super::{inspect::line, list};
+use super::{line, list};
 
 /// The text view, in the layout of `inspect`.
 pub fn words(view: &KeptView, now: Timestamp) -> String {

@@ -370,3 +370,9 @@ pub(super) fn with_cause(event: &Event, words: impl FnOnce(&Cause) -> String) ->
     };
     super::table::clean(&text)
 }
+
+/// The short form of an id, as in Docker.
+pub(crate) fn short(id: &str) -> &str {
+    let digits = id.strip_prefix("sha256:").unwrap_or(id);
+    digits.get(..12).unwrap_or(digits)
+}

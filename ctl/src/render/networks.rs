@@ -3,7 +3,7 @@
 use roster_model::{report::NetworkInfo, task::Task, time::Timestamp};
 use roster_views::time::ago;
 
-use super::{inspect::line, table::Table};
+use super::{line, table::Table};
 
 pub fn list(networks: &[NetworkInfo], now: Timestamp) -> Table {
     let mut table = Table::new(["NAME", "STACK", "SUBNET", "USED", "SERVICES", "AGE"]);

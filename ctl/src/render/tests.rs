@@ -1,7 +1,7 @@
 //! Snapshot tests of complete outputs.
 
 use roster_model::{
-    cause::{Cause, RejectReason, Rejection},
+    cause::{Cause, RejectReason, Rejection, StopReason},
     id::{ServiceId, Slot, Version},
     node::{Availability, Capacity, Maintenance, Node, NodeDescription, NodeState},
     report::{
@@ -9,7 +9,7 @@ use roster_model::{
         ServiceView, SlotAction, SlotPlan, StackPlan, Subject, VolumePin,
     },
     spec::{FileId, FileKind, Protocol, ServiceSpec},
-    task::{Desired, Health, StopReason, Task, TaskState, TaskStatus},
+    task::{Desired, Health, Task, TaskState, TaskStatus},
     time::Timestamp,
 };
 use roster_proto::wire;

@@ -3,7 +3,7 @@
 use roster_model::{cause::Bytes, report::VolumeView, spec::FileSystem, time::Timestamp};
 use roster_views::time::ago;
 
-use super::{inspect::line, list::since, table::Table};
+use super::{line, list::since, table::Table};
 
 /// Where the data is: the nodes, or the file server.
 fn place(view: &VolumeView) -> String {

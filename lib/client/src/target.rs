@@ -15,7 +15,7 @@ use roster_util::error::chain;
 use rustls::ClientConfig;
 
 use super::{
-    Endpoint, LOCAL_ENDPOINT, Notice, Transport,
+    Endpoint, LOCAL_ENDPOINT, Notice,
     context::{Config, Context, LOCAL},
     endpoint::InvalidEndpoint,
 };
@@ -260,16 +260,6 @@ impl Target {
         if let Some(on_notice) = self.on_notice {
             on_notice(notice);
         }
-    }
-
-    /// Retries until the request timeout, like calls do.
-    pub async fn connect(self) -> Result<Transport, Error> {
-        let patience = self.request_timeout;
-        Transport::connect(self, patience).await
-    }
-
-    pub async fn connect_at_once(self) -> Result<Transport, Error> {
-        Transport::connect(self, Duration::ZERO).await
     }
 }
 

@@ -37,7 +37,7 @@ use tonic::{Code, Status, body::Body, metadata::MetadataValue, transport::Channe
 use tower::ServiceExt;
 
 use super::{Endpoint, Notice, Target, clock, endpoint::Failure};
-use crate::Error;
+use crate::{Error, Transport};
 
 /// If an endpoint has not connected after this long, the next one is tried in parallel.
 const STAGGER: Duration = Duration::from_millis(200);
@@ -338,5 +338,17 @@ impl http_body::Body for ResponseBody {
 
     fn is_end_stream(&self) -> bool {
         self.body.is_end_stream()
+    }
+}
+
+impl Target {
+    /// Retries until the request timeout, like calls do.
+    pub async fn connect(self) -> Result<Transport, Error> {
+        let patience = self.request_timeout;
+        Transport::connect(self, patience).await
+    }
+
+    pub async fn connect_at_once(self) -> Result<Transport, Error> {
+        Transport::connect(self, Duration::ZERO).await
     }
 }

@@ -3,6 +3,9 @@
 //!
 //! Guarantees: the total size of everything read and copied is bounded, however the files refer to each other.
 
+mod extends;
+mod include;
+
 use std::{
     path::{Path, PathBuf},
     rc::Rc,
@@ -11,7 +14,6 @@ use std::{
 use super::{
     context::Context,
     expand::Expander,
-    extends, include,
     merge::{merge, settle},
     problem::{Diagnostics, Problem, Source, Span},
     sources::{Sources, Variables},

@@ -14,9 +14,8 @@ use time::OffsetDateTime;
 use zeroize::Zeroizing;
 
 use crate::{
-    BACKDATED, Der, Role, Subject, fingerprint,
+    BACKDATED, Der, Role, SERVER_NAME, Subject, fingerprint,
     subject::{CertificateError, hex, parse, validity},
-    tls::SERVER_NAME,
 };
 
 /// Lifetime of a CA, unless it is rotated earlier.

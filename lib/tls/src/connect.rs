@@ -13,7 +13,7 @@ use tokio::{net::TcpStream, task::JoinSet};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use crate::tls::{Impostor, SERVER_NAME};
+use crate::{SERVER_NAME, tls::Impostor};
 
 /// Timeout per address, for TCP and TLS together.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -15,6 +15,7 @@
 
 mod accept;
 mod authority;
+mod config;
 mod connect;
 mod enroll;
 mod identity;
@@ -28,12 +29,13 @@ mod token;
 pub use self::{
     accept::{AcceptError, Accepted, accept},
     authority::{Authority, KeyAndRequest, SignError},
+    config::{client_config, server_config},
     connect::{CONNECT_TIMEOUT, ConnectError, connect, dial, tune},
     enroll::{EnrollError, enroll, enroll_over, enroll_with, renew},
     identity::{Identity, IdentityDir, IdentityError},
     nodes::{node_client_config, node_server_config},
     subject::{BACKDATED, Certificate, CertificateError, Role, Subject, UnknownRole, fingerprint},
-    tls::{SERVER_NAME, TlsError, anonymous_client_config, client_config, server_config},
+    tls::{TlsError, anonymous_client_config},
     token::{InvalidToken, Secret, Token},
 };
 
@@ -45,3 +47,6 @@ pub fn renew_at(certificate: &Certificate) -> roster_model::time::Timestamp {
     let life = certificate.expires.since(certificate.issued);
     certificate.issued.plus(life / 3 * 2)
 }
+
+/// The server name in every controller certificate. Addresses change, so clients verify this name instead.
+pub const SERVER_NAME: &str = "controller.roster";

@@ -19,10 +19,7 @@ use rustls::{
     sign::CertifiedKey,
 };
 
-use crate::{CertificateError, Der, Identity, Role, Subject, fingerprint, subject::parse};
-
-/// The server name in every controller certificate. Addresses change, so clients verify this name instead.
-pub const SERVER_NAME: &str = "controller.roster";
+use crate::{CertificateError, Der, Role, Subject, fingerprint, subject::parse};
 
 const ALPN: &[u8] = b"h2";
 
@@ -98,15 +95,6 @@ pub(crate) fn key_fits(certificate: &[u8], key_pem: &str) -> Result<bool, TlsErr
     Ok(certified.keys_match().is_ok())
 }
 
-/// Client config for a member that connects to controllers.
-pub fn client_config(identity: &Identity) -> Result<Arc<ClientConfig>, TlsError> {
-    let inner = WebPkiServerVerifier::builder_with_provider(roots(&identity.authorities)?, provider()).build()?;
-    let verifier = ControllersOnly { inner: Inner::Known(inner), cluster: identity.cluster.clone() };
-    let config = client_builder(verifier)?;
-    let config = config.with_client_auth_cert(chain(identity.certificates.iter()), key(&identity.key_pem)?)?;
-    Ok(finished(config))
-}
-
 /// Client config for a machine that has only a join token. Trusts only a controller of the token's cluster that
 /// presents the CA with this digest.
 pub fn anonymous_client_config(cluster: &str, authority: [u8; 32]) -> Result<Arc<ClientConfig>, TlsError> {
@@ -125,24 +113,6 @@ fn finished(mut config: ClientConfig) -> Arc<ClientConfig> {
     config.alpn_protocols = vec![ALPN.to_vec()];
     config.resumption = Resumption::disabled();
     Arc::new(config)
-}
-
-/// Server config for a controller. Client certificates are optional, but must be valid if presented.
-pub fn server_config(identity: &Identity) -> Result<Arc<ServerConfig>, TlsError> {
-    let inner = WebPkiClientVerifier::builder_with_provider(roots(&identity.authorities)?, provider())
-        .allow_unauthenticated()
-        .build()?;
-    // Send the CAs with the certificate, so that a joining machine finds the one that its token names.
-    let shown = identity.certificates.iter().chain(&identity.authorities);
-    let verifier = MembersOnly { inner, cluster: identity.cluster.clone(), strangers: true };
-    let mut config = ServerConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&rustls::version::TLS13])?
-        .with_client_cert_verifier(Arc::new(verifier))
-        .with_single_cert(chain(shown), key(&identity.key_pem)?)?;
-    config.alpn_protocols = vec![ALPN.to_vec()];
-    config.session_storage = Arc::new(NoServerSessionStorage {});
-    config.send_tls13_tickets = 0;
-    Ok(Arc::new(config))
 }
 
 /// Accepts only a controller of the cluster, by the certificate's subject, whatever else the CA has signed.

@@ -14,7 +14,6 @@ use crate::{
     id::{NetworkName, NodeId, VolumeName},
     spec::Protocol,
     subnet::Subnet,
-    task::StopReason,
     time::Timestamp,
 };
 
@@ -567,4 +566,33 @@ fn signal_name(signal: i32) -> Option<&'static str> {
         "SIGSYS",
     ];
     usize::try_from(signal).ok().filter(|n| *n > 0).and_then(|n| NAMES.get(n).copied())
+}
+
+/// Why the controller wants a task stopped.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StopReason {
+    ScaledDown,
+    /// It is replaced by a task with a newer spec.
+    Updated,
+    /// Its service or stack was removed.
+    Removed,
+    /// Its node is drained, down or removed, and the slot moved to another node.
+    Moved,
+    /// A user requested a restart.
+    Restarted,
+    /// The container whose namespaces it shares has stopped, or is about to.
+    Severed,
+}
+
+impl fmt::Display for StopReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            StopReason::ScaledDown => "the service was scaled down",
+            StopReason::Updated => "replaced by a newer version",
+            StopReason::Removed => "the service was removed",
+            StopReason::Moved => "the slot moved to another node",
+            StopReason::Restarted => "restarted on request",
+            StopReason::Severed => "the container whose namespaces it shares ended",
+        })
+    }
 }

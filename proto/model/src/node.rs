@@ -7,7 +7,10 @@ use serde::{Deserialize, Serialize};
 use crate::{
     id::{NodeId, Version},
     remote::TunnelKey,
-    spec::TaskSpec,
+    spec::{
+        TaskSpec,
+        placement::{Attribute, Constraint, architecture},
+    },
     subnet::Claim,
     subnet6::Route6,
     time::Timestamp,
@@ -152,5 +155,32 @@ impl fmt::Display for Availability {
             Availability::Pause => "Pause",
             Availability::Drain => "Drain",
         })
+    }
+}
+
+impl Attribute {
+    /// Returns the node's value, or `None` if it has no such label.
+    pub fn of<'a>(&self, node: &'a Node, has_controller: bool) -> Option<&'a str> {
+        let own = |name: &String| node.description.labels.get(name).map(String::as_str);
+        match self {
+            Self::Id => Some(node.id.as_str()),
+            Self::Hostname => Some(&node.description.hostname),
+            Self::Role => Some(if has_controller { "manager" } else { "worker" }),
+            Self::Os => Some("linux"),
+            Self::Architecture => Some(&node.description.architecture),
+            Self::Label(name) => node.labels.get(name).map(String::as_str).or_else(|| own(name)),
+            Self::OwnLabel(name) => own(name),
+        }
+    }
+}
+
+impl Constraint {
+    pub fn is_met(&self, node: &Node, has_controller: bool) -> bool {
+        let value = self.attribute.of(node, has_controller).unwrap_or_default();
+        let is_same = match self.attribute {
+            Attribute::Architecture => architecture(value) == architecture(&self.value),
+            _ => value.eq_ignore_ascii_case(&self.value),
+        };
+        is_same == self.equal
     }
 }

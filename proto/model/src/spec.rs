@@ -21,7 +21,7 @@ pub mod naming;
 mod networks;
 pub mod order;
 pub mod placeholders;
-mod placement;
+pub(crate) mod placement;
 mod rights;
 pub mod rules;
 pub mod schedule;

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt, net::Ipv4Addr};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    cause::Cause,
+    cause::{Cause, StopReason},
     id::{NetworkName, NodeId, ServiceId, Slot, TaskId, Version},
     time::Timestamp,
 };
@@ -43,22 +43,6 @@ pub struct Task {
 pub enum Desired {
     Run,
     Stop(StopReason),
-}
-
-/// Why the controller wants a task stopped.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum StopReason {
-    ScaledDown,
-    /// It is replaced by a task with a newer spec.
-    Updated,
-    /// Its service or stack was removed.
-    Removed,
-    /// Its node is drained, down or removed, and the slot moved to another node.
-    Moved,
-    /// A user requested a restart.
-    Restarted,
-    /// The container whose namespaces it shares has stopped, or is about to.
-    Severed,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -189,19 +173,6 @@ impl fmt::Display for Health {
             Health::Starting => "starting",
             Health::Healthy => "healthy",
             Health::Unhealthy => "unhealthy",
-        })
-    }
-}
-
-impl fmt::Display for StopReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            StopReason::ScaledDown => "the service was scaled down",
-            StopReason::Updated => "replaced by a newer version",
-            StopReason::Removed => "the service was removed",
-            StopReason::Moved => "the slot moved to another node",
-            StopReason::Restarted => "restarted on request",
-            StopReason::Severed => "the container whose namespaces it shares ended",
         })
     }
 }

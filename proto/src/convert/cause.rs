@@ -1,12 +1,12 @@
 //! Causes and rejections.
 
 use roster_model::{
-    cause::{Cause, RejectReason, Rejection},
+    cause::{Cause, Never, RejectReason, Rejection, Unmet},
     report::DirectoryPin,
     time::Timestamp,
 };
 
-use super::{ConvertError, address, enumeration, list, name, networks::subnet, optional, order, port, volumes};
+use super::{ConvertError, address, enumeration, list, name, networks::subnet, optional, port, volumes};
 use crate::wire;
 
 /// A cause nests at most its predecessor's cause, so deeper nesting means a malformed message.
@@ -93,12 +93,6 @@ impl TryFrom<wire::Cause> for Cause {
     }
 }
 
-pub(super) fn last(cause: Option<Box<wire::Cause>>, depth: usize) -> Result<Box<Cause>, ConvertError> {
-    let cause = cause.ok_or_else(|| ConvertError::missing("last"))?;
-    let depth = depth.checked_sub(1).ok_or_else(|| ConvertError::new("last", "is nested too deeply"))?;
-    from_wire(*cause, depth).map(Box::new)
-}
-
 fn from_wire(cause: wire::Cause, depth: usize) -> Result<Cause, ConvertError> {
     use wire::cause::Kind;
     Ok(match cause.kind.ok_or_else(|| ConvertError::missing("kind"))? {
@@ -119,7 +113,7 @@ fn from_wire(cause: wire::Cause, depth: usize) -> Result<Cause, ConvertError> {
             address: address("address", &w.address)?,
             holder: w.holder,
         },
-        Kind::Dependencies(w) => Cause::Dependencies { unmet: order::unmet(w.unmet, depth)? },
+        Kind::Dependencies(w) => Cause::Dependencies { unmet: unmet(w.unmet, depth)? },
         Kind::NodeDown(w) => Cause::NodeDown {
             node: name("node", &w.node)?,
             since: Timestamp(w.since),
@@ -224,4 +218,41 @@ impl TryFrom<wire::Rejection> for Rejection {
         };
         Ok(Self { node, reason })
     }
+}
+
+pub(crate) fn last(cause: Option<Box<wire::Cause>>, depth: usize) -> Result<Box<Cause>, ConvertError> {
+    let cause = cause.ok_or_else(|| ConvertError::missing("last"))?;
+    let depth = depth.checked_sub(1).ok_or_else(|| ConvertError::new("last", "is nested too deeply"))?;
+    from_wire(*cause, depth).map(Box::new)
+}
+
+impl From<Unmet> for wire::cause::Unmet {
+    fn from(unmet: Unmet) -> Self {
+        use wire::cause::{NoHealthcheck, unmet::Never as Wire};
+        Self {
+            service: unmet.service.into(),
+            condition: wire::dependency::Condition::from(unmet.condition).into(),
+            never: unmet.never.map(|never| match never {
+                Never::NoHealthcheck => Wire::NoHealthcheck(NoHealthcheck {}),
+                Never::Ended { last } => Wire::Ended((*last).into()),
+            }),
+        }
+    }
+}
+
+/// Converts unmet dependencies, whose causes may nest at most `depth` levels deep.
+fn unmet(list: Vec<wire::cause::Unmet>, depth: usize) -> Result<Vec<Unmet>, ConvertError> {
+    use wire::cause::unmet::Never as Wire;
+    let unmet = |unmet: wire::cause::Unmet| {
+        Ok(Unmet {
+            service: name("service", &unmet.service)?,
+            condition: enumeration::<wire::dependency::Condition, _>("condition", unmet.condition)?,
+            never: match unmet.never {
+                None => None,
+                Some(Wire::NoHealthcheck(_)) => Some(Never::NoHealthcheck),
+                Some(Wire::Ended(cause)) => Some(Never::Ended { last: last(Some(Box::new(cause)), depth)? }),
+            },
+        })
+    };
+    list.into_iter().map(unmet).collect()
 }

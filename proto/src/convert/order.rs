@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 
 use roster_model::{
-    cause::{Never, Unmet},
     id::ServiceName,
     spec::{Condition, Dependency},
 };
 
-use super::{ConvertError, cause::last, enumeration, name, twin_enum};
+use super::{ConvertError, enumeration, name, twin_enum};
 use crate::wire;
 
 twin_enum!(wire::dependency::Condition, Condition, "condition", {
@@ -35,35 +34,4 @@ pub(super) fn dependencies(
         Ok((name("depends_on", &key)?, dependency))
     };
     map.into_iter().map(dependency).collect()
-}
-
-impl From<Unmet> for wire::cause::Unmet {
-    fn from(unmet: Unmet) -> Self {
-        use wire::cause::{NoHealthcheck, unmet::Never as Wire};
-        Self {
-            service: unmet.service.into(),
-            condition: wire::dependency::Condition::from(unmet.condition).into(),
-            never: unmet.never.map(|never| match never {
-                Never::NoHealthcheck => Wire::NoHealthcheck(NoHealthcheck {}),
-                Never::Ended { last } => Wire::Ended((*last).into()),
-            }),
-        }
-    }
-}
-
-/// Converts unmet dependencies, whose causes may nest at most `depth` levels deep.
-pub(super) fn unmet(list: Vec<wire::cause::Unmet>, depth: usize) -> Result<Vec<Unmet>, ConvertError> {
-    use wire::cause::unmet::Never as Wire;
-    let unmet = |unmet: wire::cause::Unmet| {
-        Ok(Unmet {
-            service: name("service", &unmet.service)?,
-            condition: enumeration::<wire::dependency::Condition, _>("condition", unmet.condition)?,
-            never: match unmet.never {
-                None => None,
-                Some(Wire::NoHealthcheck(_)) => Some(Never::NoHealthcheck),
-                Some(Wire::Ended(cause)) => Some(Never::Ended { last: last(Some(Box::new(cause)), depth)? }),
-            },
-        })
-    };
-    list.into_iter().map(unmet).collect()
 }

@@ -1,8 +1,9 @@
 //! Tasks and their statuses.
 
 use roster_model::{
+    cause::StopReason,
     id::{Slot, Version},
-    task::{Desired, Health, StopReason, Task, TaskReport, TaskState, TaskStatus},
+    task::{Desired, Health, Task, TaskReport, TaskState, TaskStatus},
     time::Timestamp,
 };
 

@@ -11,11 +11,11 @@ use std::{
 use prost::Message;
 use roster_model::{
     assignment::{Assignment, AssignmentSet, PublishedPort},
-    cause::Cause,
+    cause::{Cause, StopReason},
     id::{NetworkName, Slot, TaskId, Version},
     network::{Endpoint, NetworkSettings, NetworkView},
     spec::*,
-    task::{Desired, Health, StopReason, Task, TaskState, TaskStatus},
+    task::{Desired, Health, Task, TaskState, TaskStatus},
     time::Timestamp,
 };
 

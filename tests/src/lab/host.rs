@@ -24,16 +24,13 @@ use nix::{
 };
 
 use super::{
-    Error, Result,
+    ENDING, Error, POLL_INTERVAL, Result,
     machine::Machine,
     processes::{self, PRINT, Process, Seen},
-    run,
+    run, wait_until,
 };
 use crate::netns::Netns;
 
-/// Timeout for processes to exit after SIGKILL, and for daemons to stop on request.
-const ENDING: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
 pub const PORT: u16 = 7640;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -318,15 +315,4 @@ fn send(pid: u32, signal: Signal) -> Result<()> {
         Ok(()) | Err(Errno::ESRCH) => Ok(()),
         Err(error) => Err(Error::Io { what: "signal process", path: pid.to_string().into(), source: error.into() }),
     }
-}
-
-pub(super) fn wait_until(what: impl Fn() -> String, mut done: impl FnMut() -> Result<bool>) -> Result<()> {
-    let deadline = Instant::now() + ENDING;
-    while !done()? {
-        if Instant::now() > deadline {
-            return Err(Error::Late(what()));
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    Ok(())
 }

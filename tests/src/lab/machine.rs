@@ -19,10 +19,10 @@ use nix::{
 
 use super::{
     Error, Result,
-    host::wait_until,
     processes::is_alive,
     run,
     switch::{OPERATOR, Switch},
+    wait_until,
 };
 use crate::cluster::repository;
 

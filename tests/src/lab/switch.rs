@@ -13,7 +13,7 @@ use std::{
 
 use serde_json::Value;
 
-use super::{Error, Host, Result, describe, run};
+use super::{Error, Result, describe, run};
 use crate::netns::{Netns, unpin};
 
 /// The lab's operator is also on the network, at its last address.
@@ -22,18 +22,10 @@ const BRIDGE: &str = "lab0";
 /// The management bridge, over which the lab reaches virtual machines. Faults do not affect it.
 const BACK: &str = "back0";
 const BACK_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 78, 0, 254);
-const TABLE: &str = "roster_lab";
+pub(crate) const TABLE: &str = "roster_lab";
 const CALLS_IPTABLES: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
 /// The interface name inside every host.
 pub const LINK: &str = "eth0";
-
-/// A rate-limited link allows a burst of one tick's worth of bytes, as tc-tbf(8) requires. With less, the CPUs would
-/// segment and pace each packet, which a real host's network card does.
-const TICKS: u64 = 250;
-/// A few full-size packets.
-const MIN_BURST: u64 = 4096;
-
-type Tc<'a> = dyn Fn() -> Result<Command> + 'a;
 
 const RULES: &str = "
 table bridge roster_lab {
@@ -62,15 +54,6 @@ table bridge roster_lab {
 pub(super) struct Switch {
     pub(super) netns: Netns,
     file: PathBuf,
-}
-
-/// Degradation of a host's link, in tc(8) syntax.
-#[derive(Clone, Debug)]
-pub struct Slowness {
-    pub delay: Option<String>,
-    pub rate: Option<String>,
-    /// Packet loss in percent.
-    pub loss: Option<u8>,
 }
 
 /// A network partition of one host.
@@ -180,97 +163,13 @@ impl Switch {
         Ok(sets.filter_map(|entry| entry["set"]["elem"].as_array()).flatten().cloned().collect())
     }
 
-    /// Degrades the link in both directions. Returns notes about what this kernel cannot do.
-    pub(super) fn slow(&self, host: &Host, slowness: &Slowness) -> Result<Vec<String>> {
-        let mut notes = Vec::new();
-        let name = &host.name;
-        if let Some(loss) = slowness.loss {
-            // Compare with `<=`, so that 100% loss can be expressed.
-            let last = loss.max(1) - 1;
-            let rule = |which| {
-                format!("add rule bridge {TABLE} lossy {which}ifname \"{name}\" numgen random mod 100 <= {last} drop\n")
-            };
-            self.nft(&format!("{}{}", rule("i"), rule("o")))?;
-        }
-        if slowness.delay.is_none() && slowness.rate.is_none() {
-            return Ok(notes);
-        }
-        for (tc, link) in self.ends(host) {
-            if let Some(note) = shape(&*tc, link, slowness)?
-                && !notes.contains(&note)
-            {
-                notes.push(note);
-            }
-        }
-        Ok(notes)
-    }
-
-    pub(super) fn remove_shaping(&self, host: &Host) -> Result<()> {
-        for (tc, link) in self.ends(host) {
-            if is_shaped(&*tc, link)? {
-                run(tc()?.args(["qdisc", "del", "dev", link, "root"]))?;
-            }
-        }
-        Ok(())
-    }
-
-    pub(super) fn is_slow(&self, host: &str) -> Result<bool> {
-        is_shaped(&|| Ok(self.netns.command("tc")), host)
-    }
-
-    /// Both ends of a host's link, each with a function that runs tc(8) there.
-    fn ends<'a>(&'a self, host: &'a Host) -> [(Box<Tc<'a>>, &'a str); 2] {
-        [(Box::new(|| Ok(self.netns.command("tc"))), &host.name), (Box::new(|| host.command("tc")), LINK)]
-    }
-
     fn ip(&self, arguments: &[&str]) -> Result<()> {
         run(self.netns.command("ip").args(arguments)).map(drop)
     }
 
-    fn nft(&self, rules: &str) -> Result<()> {
+    pub(crate) fn nft(&self, rules: &str) -> Result<()> {
         run_with(self.netns.command("nft").args(["-f", "-"]), rules)
     }
-}
-
-/// netem does both delay and rate. Without it, tbf can at least limit the rate.
-fn shape(tc: &Tc<'_>, link: &str, slowness: &Slowness) -> Result<Option<String>> {
-    let replace = || {
-        let mut command = tc()?;
-        command.args(["qdisc", "replace", "dev", link, "root"]);
-        Ok::<_, Error>(command)
-    };
-    let mut netem = replace()?;
-    netem.arg("netem");
-    for (word, value) in [("delay", &slowness.delay), ("rate", &slowness.rate)] {
-        if let Some(value) = value {
-            netem.args([word, value]);
-        }
-    }
-    match run(&mut netem) {
-        Ok(_) => return Ok(None),
-        Err(Error::Command { stderr, .. }) if stderr.contains("qdisc kind is unknown") => {}
-        Err(error) => return Err(error),
-    }
-    let Some(rate) = &slowness.rate else { return Err(Error::NoNetem) };
-    let limit =
-        |burst: u64| run(replace()?.args(["tbf", "rate", rate, "burst", &burst.to_string(), "latency", "400ms"]));
-    // Set the rate once so that tc parses its unit, then read it back to compute the burst.
-    limit(MIN_BURST)?;
-    limit(MIN_BURST.max(bytes_a_second(tc, link)? / TICKS))?;
-    let note = "this kernel has no netem (sch_netem): packets are not delayed, only the rate is limited";
-    Ok(slowness.delay.is_some().then(|| note.to_owned()))
-}
-
-/// The rate of a link that tbf limits.
-fn bytes_a_second(tc: &Tc<'_>, link: &str) -> Result<u64> {
-    let text = run(tc()?.args(["-j", "qdisc", "show", "dev", link, "root"]))?;
-    let queues: Value = serde_json::from_str(&text).map_err(|error| Error::unreadable("tc", error))?;
-    serde_json::from_value(queues[0]["options"]["rate"].clone()).map_err(|error| Error::unreadable("tc", error))
-}
-
-fn is_shaped(tc: &Tc<'_>, link: &str) -> Result<bool> {
-    let text = run(tc()?.args(["qdisc", "show", "dev", link, "root"]))?;
-    Ok(["netem", "tbf"].iter().any(|kind| text.contains(&format!("qdisc {kind} "))))
 }
 
 fn run_with(command: &mut Command, input: &str) -> Result<()> {

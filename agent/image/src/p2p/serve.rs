@@ -27,8 +27,8 @@ use super::{IdentitySource, KEEPALIVE_INTERVAL, PeerConnection, TransferError};
 use crate::{
     ImageError, ImageStore,
     inflight::{Head, InflightImage, Layer},
+    lock,
     save::Saving,
-    store::lock,
 };
 
 /// Maximum number of concurrent connections. Further ones wait.

@@ -18,7 +18,10 @@ use super::{
     Netlink,
     tunnel::{MARKED, UNMARKED, versions},
 };
-use crate::{ifname, ipv6, wireguard_keys::INSIDE};
+use crate::{
+    ifname, ipv6,
+    ipv6_addresses::{self, INSIDE},
+};
 
 #[derive(Debug, Default)]
 pub(crate) struct TunnelEntries {
@@ -39,7 +42,7 @@ impl Netlink {
         let is_next_hop = |address: IpAddr| neighbours.contains(&address) && ways_back.contains(&address);
         let is_whole = |host: &Ipv4Addr| {
             is_next_hop((*host).into())
-                && (!has_six || is_next_hop(ipv6::next_hop(*host).into()))
+                && (!has_six || is_next_hop(ipv6_addresses::next_hop(*host).into()))
                 && forwarded.contains(&ifname::tunnel_mac(*host)[..])
                 && marks.iter().all(|marks| marks.contains(&ifname::mark(*host)) && marks.contains(&0))
         };

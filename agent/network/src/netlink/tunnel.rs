@@ -16,7 +16,10 @@ use nix::errno::Errno;
 use rtnetlink::{Error, IpVersion, LinkVxlan, LinkWireguard, RouteMessageBuilder};
 
 use super::{Netlink, errno, present};
-use crate::{ifname, ipv6, wireguard_keys::INSIDE};
+use crate::{
+    ifname, ipv6,
+    ipv6_addresses::{self, INSIDE},
+};
 
 /// The VXLAN network identifier (VNI). It distinguishes Roster's tunnels if others use the same port.
 pub(crate) const NETWORK_ID: u32 = 0x72_6f_73;
@@ -61,7 +64,7 @@ impl Netlink {
     /// Adds rules that send unmarked packets straight to the main table, skipping the per-host rules. The same goes for
     /// packets to be encrypted, which inherit the mark of the inner packet.
     pub(crate) async fn spare_unmarked(&self) -> Result<(), Error> {
-        if ipv6::is_there() {
+        if ipv6_addresses::is_there() {
             let rule = self.0.rule().add().priority(UNMARKED).action(RuleAction::ToTable).table_id(MAIN_TABLE).v6();
             present(rule.destination_prefix(INSIDE.network(), INSIDE.prefix()).execute().await)?;
         }
@@ -112,8 +115,8 @@ impl Netlink {
         let four = RouteMessageBuilder::<Ipv4Addr>::new().gateway(host);
         self.set_route(four.output_interface(tunnel).onlink().table_id(mark)).await?;
         if has_six {
-            self.add_neighbour(tunnel, ipv6::next_hop(host), mac).await?;
-            let six = RouteMessageBuilder::<Ipv6Addr>::new().gateway(ipv6::next_hop(host));
+            self.add_neighbour(tunnel, ipv6_addresses::next_hop(host), mac).await?;
+            let six = RouteMessageBuilder::<Ipv6Addr>::new().gateway(ipv6_addresses::next_hop(host));
             self.set_route(six.output_interface(tunnel).table_id(mark)).await?;
         }
         for version in versions() {
@@ -125,15 +128,15 @@ impl Netlink {
 
     pub(crate) async fn remove_host(&self, tunnel: u32, host: Ipv4Addr, end: IpAddr) -> Result<(), Error> {
         let (mac, mark) = (ifname::tunnel_mac(host), ifname::mark(host));
-        for address in [IpAddr::from(host), ipv6::next_hop(host).into()] {
+        for address in [IpAddr::from(host), ipv6_addresses::next_hop(host).into()] {
             let mut neighbour = self.0.neighbours().add(tunnel, address).link_layer_address(&mac);
             absent(self.0.neighbours().del(std::mem::take(neighbour.message_mut())).execute().await)?;
         }
         self.forget_marks(Some(host)).await?;
         let four = RouteMessageBuilder::<Ipv4Addr>::new().gateway(host).output_interface(tunnel).table_id(mark);
         self.delete_route(four).await?;
-        if ipv6::is_there() {
-            let six = RouteMessageBuilder::<Ipv6Addr>::new().gateway(ipv6::next_hop(host));
+        if ipv6_addresses::is_there() {
+            let six = RouteMessageBuilder::<Ipv6Addr>::new().gateway(ipv6_addresses::next_hop(host));
             self.delete_route(six.output_interface(tunnel).table_id(mark)).await?;
         }
         let forward = self.0.neighbours().add_bridge(tunnel, &mac).destination(end);
@@ -143,7 +146,7 @@ impl Netlink {
 }
 
 pub(super) fn versions() -> Vec<IpVersion> {
-    if ipv6::is_there() { vec![IpVersion::V4, IpVersion::V6] } else { vec![IpVersion::V4] }
+    if ipv6_addresses::is_there() { vec![IpVersion::V4, IpVersion::V6] } else { vec![IpVersion::V4] }
 }
 
 fn absent(result: Result<(), Error>) -> Result<(), Error> {

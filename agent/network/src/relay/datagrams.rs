@@ -25,8 +25,8 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{MAX_CONCURRENT, stand_in};
-use crate::{conntrack, netfilter::Netfilter};
+use super::MAX_CONCURRENT;
+use crate::{conntrack, ipv6_addresses::stand_in, netfilter::Netfilter};
 
 const MAX_DATAGRAM_SIZE: usize = 65535;
 /// A flow expires after this idle time, as it does in conntrack.

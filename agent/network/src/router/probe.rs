@@ -15,7 +15,7 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 use roster_model::id::NodeId;
 
 use super::Trouble;
-use crate::{Network, NetworkError, blocking, ipv6, netns};
+use crate::{Network, NetworkError, blocking, ipv6, ipv6_addresses, netns};
 
 /// Total timeout for all replies.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -50,7 +50,7 @@ impl Network {
             let failed = NetworkError::file("use the network namespace of", self.router_directory());
             (hosts, beyond.port, router.netns.file.try_clone().map_err(failed)?, tunnel.index())
         };
-        if hosts.is_empty() || !ipv6::is_there() {
+        if hosts.is_empty() || !ipv6_addresses::is_there() {
             return Ok(None);
         }
         let asked: BTreeSet<Ipv4Addr> = hosts.keys().copied().collect();
@@ -88,9 +88,10 @@ fn echo(netns: &File, tunnel: u32, hosts: &BTreeSet<Ipv4Addr>) -> io::Result<BTr
     let socket = UdpSocket::from(socket?);
     for host in hosts {
         // A failed send counts as a missed reply.
-        let _ = socket.send_to(&ECHO, SocketAddrV6::new(ipv6::next_hop(*host), 0, 0, tunnel));
+        let _ = socket.send_to(&ECHO, SocketAddrV6::new(ipv6_addresses::next_hop(*host), 0, 0, tunnel));
     }
-    let by_hop: BTreeMap<IpAddr, Ipv4Addr> = hosts.iter().map(|host| (ipv6::next_hop(*host).into(), *host)).collect();
+    let by_hop: BTreeMap<IpAddr, Ipv4Addr> =
+        hosts.iter().map(|host| (ipv6_addresses::next_hop(*host).into(), *host)).collect();
     let deadline = Instant::now() + PROBE_TIMEOUT;
     let mut answered = BTreeSet::new();
     let mut buffer = [0; 64];

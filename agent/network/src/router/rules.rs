@@ -24,6 +24,7 @@
 //!   host's own traffic into the tunnel is SNATed to its tunnel address.
 
 mod edit;
+mod family;
 mod text;
 
 use std::{
@@ -36,7 +37,7 @@ use roster_model::{network::NetworkSettings, subnet6::Subnet6};
 
 pub(crate) use self::{
     edit::{Edit, apply},
-    text::TABLE,
+    family::TABLE,
 };
 use super::GATEWAY;
 use crate::{
@@ -69,7 +70,7 @@ enum Range {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Table {
-    spelling: &'static text::IpFamily,
+    spelling: &'static family::IpFamily,
     host: IpAddr,
     /// The subnet between the host and the router.
     uplink: Range,
@@ -140,7 +141,7 @@ impl Rules {
     pub(crate) fn full(&self, has_six: bool) -> String {
         let six = match &self.six {
             Some(six) => six.full(),
-            None if has_six => text::removal(&text::SIX),
+            None if has_six => text::removal(&family::SIX),
             None => String::new(),
         };
         self.four.full() + &six
@@ -152,7 +153,7 @@ impl Rules {
         let six = match (&self.six, &next.six) {
             (Some(table), Some(next)) => table.to(next),
             (None, Some(next)) => next.full(),
-            (Some(_), None) => text::removal(&text::SIX),
+            (Some(_), None) => text::removal(&family::SIX),
             (None, None) => String::new(),
         };
         self.four.to(&next.four) + &six
@@ -194,16 +195,16 @@ impl Rules {
 
 impl Table {
     fn four(uplink: Uplink, beyond: &RemoteHosts) -> Self {
-        Self::of(&text::FOUR, uplink.host.into(), Range::Four(uplink.subnet), beyond.own.map(IpAddr::from), beyond)
+        Self::of(&family::FOUR, uplink.host.into(), Range::Four(uplink.subnet), beyond.own.map(IpAddr::from), beyond)
     }
 
     fn six(uplink: Uplink, beyond: &RemoteHosts) -> Self {
         let own = beyond.own.map(|own| ipv6::HOSTS.of(own).into());
-        Self::of(&text::SIX, ipv6::UPLINK.of(uplink.host).into(), Range::Six(ipv6::UPLINK), own, beyond)
+        Self::of(&family::SIX, ipv6::UPLINK.of(uplink.host).into(), Range::Six(ipv6::UPLINK), own, beyond)
     }
 
     fn of(
-        spelling: &'static text::IpFamily,
+        spelling: &'static family::IpFamily,
         host: IpAddr,
         uplink: Range,
         own: Option<IpAddr>,

@@ -26,7 +26,7 @@ use super::{
 use crate::{
     Network, NetworkError,
     directory::RemoteHosts,
-    ifname, ipv6,
+    ifname, ipv6, ipv6_addresses,
     netlink::{self, Link, Netlink, Removals, TunnelEntries},
     netns,
     wireguard_keys::Key,
@@ -138,11 +138,12 @@ impl Network {
         let removals = netns::within(&router.netns.file, || inside.removals()).and_then(|opened| opened);
         let removals = removals.map_err(NetworkError::Socket)?;
         if let Some(link) = known.filter(|link| was_encrypted == encrypted && is_of(link, own, port)) {
-            let six = ipv6::is_there() && link.mtu.is_some_and(|mtu| mtu >= ipv6::MIN_MTU);
+            let six = ipv6_addresses::is_there() && link.mtu.is_some_and(|mtu| mtu >= ipv6::MIN_MTU);
             let TunnelEntries { hosts, broken, ways } = inside.behind(link.index, six).await.map_err(failed())?;
             inside.spare_unmarked().await.map_err(failed())?;
             if six {
-                let _is_new = inside.add_address(link.index, ipv6::next_hop(own), 64).await.map_err(failed())?;
+                let _is_new =
+                    inside.add_address(link.index, ipv6_addresses::next_hop(own), 64).await.map_err(failed())?;
             }
             return Ok(Tunnel {
                 own,
@@ -175,7 +176,7 @@ impl Network {
         let (path, value) = LOOSE;
         let loosened = netns::within(&router.netns.file, || fs::write(path, value)).and_then(|written| written);
         loosened.map_err(NetworkError::file("set", path))?;
-        let six = ipv6::is_there() && mtu >= ipv6::MIN_MTU;
+        let six = ipv6_addresses::is_there() && mtu >= ipv6::MIN_MTU;
         if six {
             ipv6::enable_tunnel(&router.netns.file, DEVICE).map_err(NetworkError::file("turn on IPv6 for", DEVICE))?;
         }
@@ -183,7 +184,7 @@ impl Network {
             let index = inside.link(DEVICE).await?.ok_or(rtnetlink::Error::RequestFailed)?.index;
             let _is_new = inside.add_address(index, ADDRESS, 32).await?;
             if six {
-                let _is_new = inside.add_address(index, ipv6::next_hop(own), 64).await?;
+                let _is_new = inside.add_address(index, ipv6_addresses::next_hop(own), 64).await?;
             }
             inside.forget_marks(None).await?;
             inside.spare_unmarked().await?;
@@ -344,7 +345,7 @@ pub(super) fn ways<'a>(
     for (container, host) in &beyond.ways {
         ways.insert((*container).into(), (*host).into());
         if let Some((_, subnet)) = with_six.iter().find(|(network, _)| network.has(*container)) {
-            ways.insert(subnet.of(*container).into(), ipv6::next_hop(*host).into());
+            ways.insert(subnet.of(*container).into(), ipv6_addresses::next_hop(*host).into());
         }
     }
     ways

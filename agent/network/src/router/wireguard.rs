@@ -23,9 +23,10 @@ use tokio::runtime::Handle;
 
 use crate::{
     NetworkError, ipv6,
+    ipv6_addresses::INSIDE,
     netlink::Netlink,
     netns::{self, Netns},
-    wireguard_keys::{INSIDE, Key},
+    wireguard_keys::Key,
 };
 
 pub(super) const DEVICE: &str = "rstw";

@@ -16,7 +16,7 @@ use nix::{libc, poll::PollFlags, sched::CloneFlags};
 use oci_spec::runtime::{LinuxNamespaceType, Spec};
 
 use super::{
-    Context, Doing, Error, Outcome, foreground, lifecycle, send_fd,
+    Context, Doing, Error, Outcome, cgroup_path, foreground, lifecycle, send_fd,
     systemd::{self, NotifyProxy},
     warn,
 };
@@ -200,24 +200,6 @@ fn make(
             }
         }
     }
-}
-
-/// The container's cgroup path, relative to the root of each hierarchy.
-pub(super) fn cgroup_path(spec: &Spec, id: &str) -> Result<PathBuf, Error> {
-    let path = spec.linux().as_ref().and_then(|linux| linux.cgroups_path().clone());
-    let Some(path) = path.filter(|path| !path.as_os_str().is_empty()) else {
-        return Ok(Path::new(OWN_PARENT).join(id));
-    };
-    if path.components().any(|part| part == std::path::Component::ParentDir) {
-        return Err(Error::Refused(format!("linux.cgroupsPath: {} must not contain `..`", path.display())));
-    }
-    if path.is_relative() && path.to_string_lossy().matches(':').count() == 2 {
-        return Err(Error::Refused(format!(
-            "linux.cgroupsPath: {} needs the systemd cgroup driver, which is not supported: use a path",
-            path.display()
-        )));
-    }
-    Ok(if path.is_absolute() { path } else { Path::new(OWN_PARENT).join(path) })
 }
 
 struct Creator<'a> {
@@ -482,9 +464,4 @@ pub(super) fn write_pid(file: &Path, pid: u32) -> Result<(), Error> {
     let name = file.file_name().ok_or(io::ErrorKind::InvalidInput).map_err(io::Error::from).doing(doing)?;
     let temporary = file.with_file_name(format!(".{}", name.to_string_lossy()));
     fs::write(&temporary, pid.to_string()).and_then(|()| fs::rename(&temporary, file)).doing(doing)
-}
-
-/// Whether the caller has a terminal that can be passed through.
-pub(super) fn has_terminal() -> bool {
-    io::stdin().is_terminal()
 }

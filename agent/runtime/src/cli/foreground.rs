@@ -1,7 +1,7 @@
 //! Foreground mode: forwards signals to the program, and relays data between its terminal and the caller's.
 
 use std::{
-    io,
+    io::{self, IsTerminal},
     os::fd::{AsFd, BorrowedFd, OwnedFd},
 };
 
@@ -18,8 +18,8 @@ use nix::{
     unistd,
 };
 
-use super::{Doing, Error, Outcome, create::has_terminal, systemd::NotifyProxy, warn};
-use crate::sys;
+use super::{Doing, Error, Outcome, systemd::NotifyProxy, warn};
+use crate::{error::Step, sys};
 
 /// Bytes per read; no more is read from the caller until the program has consumed them. The buffer is on the heap,
 /// because on the stack all its pages would be touched even without a terminal.
@@ -264,4 +264,9 @@ fn write_all(to: BorrowedFd<'_>, mut bytes: &[u8]) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Whether the caller has a terminal that can be passed through.
+pub(super) fn has_terminal() -> bool {
+    io::stdin().is_terminal()
 }

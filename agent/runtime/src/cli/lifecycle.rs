@@ -14,7 +14,7 @@ use nix::{errno::Errno, libc};
 use oci_spec::runtime::{ContainerState, LinuxNamespaceType, Spec};
 use serde::Serialize;
 
-use super::{Context, Doing, Error, Outcome, create::cgroup_path, print, systemd::NotifyProxy, warn};
+use super::{Context, Doing, Error, Outcome, cgroup_path, print, systemd::NotifyProxy, warn};
 use crate::{
     cgroup::CgroupDirs,
     channel::await_exec,

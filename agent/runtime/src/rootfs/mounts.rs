@@ -1,5 +1,7 @@
 //! Mounts one entry of the spec's `mounts`.
 
+pub(crate) mod cgroup;
+
 use std::{
     io,
     os::fd::{AsFd, OwnedFd},
@@ -16,7 +18,7 @@ use nix::{
 use oci_spec::runtime::{Mount, Spec};
 
 use super::{
-    Options, cgroup, copy_up,
+    Options, copy_up,
     options::MountOptions,
     root::{Root, is_directory, without_dots},
     sources::{binds, options, restrict, set_attributes},

@@ -14,7 +14,11 @@ use roster_model::{
     task::{Desired, Task},
 };
 
-use super::{placement, reap::HISTORY, rebalance, sharing};
+use super::{
+    HISTORY, movable, partner,
+    placement::{self, is_schedulable},
+    rebalance, sharing,
+};
 use crate::state::{ClusterState, Service, Tasks, controllers::ControllerInfo};
 
 /// Results cached from earlier passes. Clones are cheap.
@@ -67,7 +71,7 @@ impl PlanCache {
                 continue;
             }
             if runs_as_wanted(state, service, &unfit) && has_short_history(state, service) {
-                let is_uneven = rebalance::is_uneven(state, service);
+                let is_uneven = movable::is_uneven(state, service);
                 let rest = SteadyService { service: Arc::clone(service), tasks: state.tasks_now(id), is_uneven };
                 self.services.insert(id.clone(), rest);
             } else {
@@ -101,10 +105,10 @@ impl PlanCache {
         let unfit = LazyCell::new(|| unschedulable(state));
         let is_uneven = |service: &&Arc<Service>| match self.known(state, service) {
             Some(rest) => rest.is_uneven && !self.helpless.services.contains(&service.id),
-            None => runs_as_wanted(state, service, &unfit) && rebalance::is_uneven(state, service),
+            None => runs_as_wanted(state, service, &unfit) && movable::is_uneven(state, service),
         };
         let wished = |service: &&Arc<Service>| state.settings.rebalance || service.rebalance.is_some();
-        let movable = |service: &&Arc<Service>| rebalance::fixed(state, service).is_none();
+        let movable = |service: &&Arc<Service>| movable::fixed(state, service).is_none();
         state.services.values().filter(wished).filter(is_uneven).filter(movable).cloned().collect()
     }
 
@@ -127,11 +131,6 @@ fn are_alike(before: &OrdMap<NodeId, Arc<Node>>, after: &OrdMap<NodeId, Arc<Node
         })
 }
 
-/// Whether the node is schedulable: Ready and active.
-pub(super) fn is_schedulable(node: &Node) -> bool {
-    node.state == NodeState::Ready && node.current_availability() == Availability::Active
-}
-
 fn unschedulable(state: &ClusterState) -> BTreeSet<&NodeId> {
     state.nodes.values().filter(|node| !is_schedulable(node)).map(|node| &node.id).collect()
 }
@@ -139,7 +138,7 @@ fn unschedulable(state: &ClusterState) -> BTreeSet<&NodeId> {
 /// Whether exactly the desired slots have one live task each, which is up with the latest spec on a schedulable node.
 fn runs_as_wanted(state: &ClusterState, service: &Service, unfit: &BTreeSet<&NodeId>) -> bool {
     let is_updated = service.rollout.on_trial || service.rollout.is_held();
-    if service.removing || service.one_off.is_some() || service.runs.is_some() || is_updated || sharing::shares(service)
+    if service.removing || service.one_off.is_some() || service.runs.is_some() || is_updated || partner::shares(service)
     {
         return false;
     }

@@ -7,10 +7,11 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use roster_model::{
+    cause::StopReason,
     id::Slot,
     report,
     spec::{Overlap, schedule::Times},
-    task::{Desired, StopReason, Task, TaskState},
+    task::{Desired, Task, TaskState},
     time::Timestamp,
 };
 

@@ -17,7 +17,8 @@ use roster_model::{
 use super::{
     clock::Clock,
     desired_slots::DesiredSlots,
-    restart::{self, Restart},
+    replacement,
+    restart::{self, Restart, sibling},
     rollout,
 };
 use crate::state::{ClusterState, Service};
@@ -66,19 +67,6 @@ pub(super) fn sorted(state: &ClusterState) -> Vec<Arc<Service>> {
 fn comes_after(service: &Service) -> impl Iterator<Item = ServiceId> {
     let shared = service.specs.values().filter_map(|spec| spec.shares_with());
     service.spec.depends_on.keys().chain(shared).map(|name| sibling(service, name))
-}
-
-fn sibling(service: &Service, name: &ServiceName) -> ServiceId {
-    ServiceId::new(service.id.stack.clone(), name.clone())
-}
-
-/// The services that others wait for to complete. They run to completion and are not restarted.
-pub(super) fn run_to_completion(state: &ClusterState) -> impl Iterator<Item = ServiceId> {
-    let waiting = state.services.values().filter(|service| !service.removing);
-    waiting.flat_map(|service| {
-        let completed = service.spec.depends_on.iter().filter(|(_, it)| it.condition == Condition::Completed);
-        completed.map(|(name, _)| sibling(service, name))
-    })
 }
 
 /// The dependencies that block the service's tasks from being assigned to nodes.
@@ -197,7 +185,7 @@ fn serving(
 ) -> Option<ConditionStatus> {
     let ready = |task: &Task| task.node.as_ref().is_some_and(|node| state.node_is_ready(node));
     let task = state.tasks_in(&other.id, slot).rfind(|task| ready(task) && serves(task))?;
-    let stays = again || task.spec_version == other.spec_version || !rollout::can_be_replaced(state, task);
+    let stays = again || task.spec_version == other.spec_version || !replacement::can_be_replaced(state, task);
     Some(if stays { ConditionStatus::Met } else { ConditionStatus::Coming })
 }
 

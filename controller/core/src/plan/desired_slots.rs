@@ -6,9 +6,10 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use roster_model::{
+    cause::StopReason,
     id::{NodeId, ServiceId, Slot},
     node::{Availability, NodeState},
-    task::{Desired, Health, StopReason, Task, TaskState},
+    task::{Desired, Health, Task, TaskState},
 };
 
 use super::{clock::Clock, placement, restart};

@@ -15,8 +15,9 @@ use super::{
     clock::Clock,
     colocation, depends_on,
     lost::{Reachability, reachability},
+    partner::{self, Partner},
     scheduler::{Hosts, Requirements},
-    sharing::{self, Partner},
+    sharing,
 };
 use crate::state::{ClusterState, Service, command::Change};
 
@@ -281,7 +282,7 @@ impl Draft {
                 Some((known, cause))
                     if *known == kind
                         && matches!(slot, Slot::Replica(_))
-                        && !sharing::shares(&service)
+                        && !partner::shares(&service)
                         && service.spec.pins.is_empty() =>
                 {
                     cause.clone()

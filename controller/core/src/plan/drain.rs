@@ -9,19 +9,19 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use roster_model::{
-    cause::Cause,
+    cause::{Cause, StopReason},
     id::{ServiceId, Slot},
     node::{Availability, Node, NodeState},
     spec::UpdateOrder,
-    task::{Desired, StopReason, Task, TaskState},
+    task::{Desired, Task, TaskState},
 };
 
 use super::{
     desired_slots::DesiredSlots,
     draft::{Creation, Draft},
-    hold, placement, restart, rollout,
+    hold, placement, replacement, restart, rollout,
     scheduler::{Hosts, MAX_REJECTIONS, Requirements},
-    slot,
+    slot, spec_version,
 };
 use crate::state::{ClusterState, Service, command::Change};
 
@@ -110,7 +110,7 @@ impl Leaving {
     /// Starts moving the task; false if that is not possible.
     fn send(&mut self, draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>) -> bool {
         // `start-first` is the user's choice for updates. A move never runs two writers on the same data.
-        let writes = draft.state.task_spec(task).is_some_and(|spec| rollout::writes_shared_data(spec));
+        let writes = draft.state.task_spec(task).is_some_and(|spec| replacement::writes_shared_data(spec));
         match if writes { UpdateOrder::StopFirst } else { rollout::order(&draft.state, service, task) } {
             UpdateOrder::StopFirst => {
                 let moves = self.set_aside(&draft.state, service, task);
@@ -127,7 +127,7 @@ impl Leaving {
         if !self.set_aside(&draft.state, service, task) {
             return false;
         }
-        let version = hold::next_version(&draft.state, service, Some(task));
+        let version = spec_version::next_version(&draft.state, service, Some(task));
         let Some(node) = draft.find_node(service, &task.slot, version) else { return false };
         let creation = Creation {
             service: Arc::clone(service),
@@ -142,14 +142,14 @@ impl Leaving {
 
     /// Why no node can take the task; `None` if one can after all.
     fn why_not(&self, state: &ClusterState, service: &Service, task: &Task) -> Option<Cause> {
-        let ask = Requirements::of(state, service, &task.slot, hold::next_version(state, service, Some(task)))?;
+        let ask = Requirements::of(state, service, &task.slot, spec_version::next_version(state, service, Some(task)))?;
         let rejections = self.0.explain(&ask);
         let all = rejections.len() == self.0.len().min(MAX_REJECTIONS);
         all.then_some(Cause::NoNode { rejections })
     }
 
     fn set_aside(&mut self, state: &ClusterState, service: &Service, task: &Task) -> bool {
-        let version = hold::next_version(state, service, Some(task));
+        let version = spec_version::next_version(state, service, Some(task));
         Requirements::of(state, service, &task.slot, version).is_some_and(|ask| self.0.take(state, &ask).is_some())
     }
 }

@@ -12,6 +12,7 @@ use roster_model::{
 
 use super::{
     cache::PlanCache,
+    movable,
     preview::{all_at_once, apply, simulate_agents},
     rebalance,
 };
@@ -59,7 +60,7 @@ pub fn rebalanced(
     services: &BTreeSet<ServiceId>,
     now: Timestamp,
 ) -> Result<Rebalancing, Refusal> {
-    let is_fixed = |id: &&ServiceId| state.services.get(*id).is_some_and(|it| rebalance::fixed(state, it).is_some());
+    let is_fixed = |id: &&ServiceId| state.services.get(*id).is_some_and(|it| movable::fixed(state, it).is_some());
     let movable: BTreeSet<ServiceId> = services.iter().filter(|id| !is_fixed(id)).cloned().collect();
     let mut after = state.clone();
     all_at_once(&mut after, None);
@@ -73,7 +74,7 @@ pub fn rebalanced(
     let moving: BTreeSet<&ServiceId> = moves.iter().map(|it| &it.service).collect();
     let why = |id: &ServiceId| {
         let service = state.services.get(id)?;
-        let words = rebalance::fixed(state, service).unwrap_or(match rebalance::is_uneven(&after, service) {
+        let words = movable::fixed(state, service).unwrap_or(match movable::is_uneven(&after, service) {
             _ if after.services.get(id).is_some_and(|service| service.rebalance.is_some()) => "is busy or waiting",
             true => "has no other node with room for it",
             false => "is spread evenly",

@@ -6,10 +6,11 @@ use std::{
 };
 
 use roster_model::{
+    cause::StopReason,
     id::{NodeId, Slot},
-    node::Node,
+    node::{Availability, Node, NodeState},
     spec::{Constraint, Placement},
-    task::{Desired, StopReason, Task},
+    task::{Desired, Task},
 };
 
 use crate::state::{ClusterState, Service};
@@ -75,4 +76,9 @@ pub(super) fn misplaced<'a>(state: &'a ClusterState, service: &Service) -> Vec<&
         }
     }
     misplaced
+}
+
+/// Whether the node is schedulable: Ready and active.
+pub(super) fn is_schedulable(node: &Node) -> bool {
+    node.state == NodeState::Ready && node.current_availability() == Availability::Active
 }

@@ -16,7 +16,7 @@ use roster_model::{
     to_compose,
 };
 
-use super::{MAX_CHANGES, cache::PlanCache, depends_on, desired_slots::DesiredSlots, spec_diff};
+use super::{MAX_CHANGES, cache::PlanCache, depends_on, desired_slots::DesiredSlots, restart, spec_diff};
 use crate::state::{
     ClusterState, MAX_TOTAL_REPLICAS, Service,
     command::{Command, Entry, Findings, Outcome, Refusal},
@@ -208,7 +208,7 @@ pub(super) fn all_at_once(state: &mut ClusterState, stack: Option<&StackName>) {
 /// for that. Returns true if the state changed.
 pub(super) fn simulate_agents(state: &mut ClusterState, now: Timestamp) -> bool {
     let nodes: Vec<_> = state.nodes.keys().filter(|node| state.node_is_ready(node)).cloned().collect();
-    let end: BTreeSet<ServiceId> = depends_on::run_to_completion(state).collect();
+    let end: BTreeSet<ServiceId> = restart::run_to_completion(state).collect();
     let mut news = false;
     for node in nodes {
         let told = |task: &Arc<Task>| match &task.desired {

@@ -8,11 +8,8 @@ use roster_model::{
     task::Task,
 };
 
-use super::{desired_slots::DesiredSlots, draft::Draft};
+use super::{HISTORY, desired_slots::DesiredSlots, draft::Draft};
 use crate::state::{ClusterState, Service, command::Change};
-
-/// Terminated tasks kept per slot, in addition to its current task and its last failed one, whose container is kept.
-pub const HISTORY: usize = 4;
 
 /// How long a finished one-off stays before its automatic removal, so that watchers can see how it exited.
 pub const LINGER: Duration = Duration::from_secs(5);

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use roster_model::{
-    cause::Cause,
-    spec::{RestartCondition, RestartPolicy},
-    task::{Desired, StopReason, Task, TaskState},
+    cause::{Cause, StopReason},
+    id::{ServiceId, ServiceName},
+    spec::{Condition, RestartCondition, RestartPolicy},
+    task::{Desired, Task, TaskState},
 };
 
-use super::{clock::Clock, depends_on, hold};
+use super::{clock::Clock, depends_on, hold, spec_version};
 use crate::state::{ClusterState, Service};
 
 /// A task that ran this long counts as healthy, unless its restart policy sets a window.
@@ -50,7 +51,7 @@ pub(super) fn decide(state: &ClusterState, service: &Service, last: &Task, clock
     }
     let stopped = last.desired != Desired::Run;
     let severed = Cause::Stopped { reason: StopReason::Severed };
-    let other_spec = last.spec_version != hold::next_version(state, service, Some(last));
+    let other_spec = last.spec_version != spec_version::next_version(state, service, Some(last));
     if !other_spec && was_interrupted(service, last) {
         return Restart::Finished;
     }
@@ -110,9 +111,7 @@ pub(super) fn finished(state: &ClusterState, service: &Service, ended: TaskState
     match service.spec.restart.condition {
         RestartCondition::Never => true,
         RestartCondition::OnFailure => ended == TaskState::Complete,
-        RestartCondition::Always => {
-            ended == TaskState::Complete && depends_on::run_to_completion(state).any(|id| id == service.id)
-        }
+        RestartCondition::Always => ended == TaskState::Complete && run_to_completion(state).any(|id| id == service.id),
     }
 }
 
@@ -147,4 +146,17 @@ pub(super) fn original(task: &Task) -> Cause {
         Some(cause) => cause.clone(),
         None => Cause::Exited { code: 0 },
     }
+}
+
+pub(super) fn sibling(service: &Service, name: &ServiceName) -> ServiceId {
+    ServiceId::new(service.id.stack.clone(), name.clone())
+}
+
+/// The services that others wait for to complete. They run to completion and are not restarted.
+pub(super) fn run_to_completion(state: &ClusterState) -> impl Iterator<Item = ServiceId> {
+    let waiting = state.services.values().filter(|service| !service.removing);
+    waiting.flat_map(|service| {
+        let completed = service.spec.depends_on.iter().filter(|(_, it)| it.condition == Condition::Completed);
+        completed.map(|(name, _)| sibling(service, name))
+    })
 }

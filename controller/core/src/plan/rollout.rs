@@ -6,12 +6,12 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use roster_model::{
-    cause::Unmet,
+    cause::{StopReason, Unmet},
     id::Slot,
     node::{Availability, NodeState},
     report::RolloutHold,
     spec::{FailureAction, TaskSpec, UpdateOrder},
-    task::{Desired, Health, StopReason, Task, TaskState},
+    task::{Desired, Health, Task, TaskState},
 };
 
 use super::{
@@ -19,7 +19,9 @@ use super::{
     depends_on,
     desired_slots::DesiredSlots,
     draft::{Creation, Draft},
-    hold, restart, rollback, sharing,
+    hold, partner,
+    replacement::{can_be_replaced, is_alone},
+    restart, rollback, sharing, spec_version,
 };
 use crate::state::{ClusterState, Service, command::Change};
 
@@ -98,17 +100,6 @@ pub(super) fn order(state: &ClusterState, service: &Service, task: &Task) -> Upd
     }
 }
 
-/// Whether a slot with this spec must never have two tasks at once.
-pub(super) fn is_alone(spec: &TaskSpec) -> bool {
-    let has_own_address = || spec.networks.iter().any(|connection| connection.address.is_some());
-    spec.singleton || spec.shares_with().is_some() || has_own_address()
-}
-
-/// Whether a task on another node could write to the same files.
-pub(super) fn writes_shared_data(spec: &TaskSpec) -> bool {
-    spec.writable_volumes().next().is_some() || spec.writable_sources().next().is_some()
-}
-
 /// Whether an updated task has proved to work. `Err` holds the remaining time if it only has to keep running.
 ///
 /// A slot that failed before must run for the monitor period. Any other is accepted as soon as it is up, unless the
@@ -127,17 +118,10 @@ pub(super) fn proven(
     if believed || left.is_zero() { Ok(()) } else { Err(Some(left)) }
 }
 
-/// Whether the task could get a successor if it were stopped. A global task cannot, on a node that takes no new tasks.
-pub(super) fn can_be_replaced(state: &ClusterState, task: &Task) -> bool {
-    let Some(node) = task.node.as_ref().and_then(|node| state.nodes.get(node)) else { return false };
-    node.state == NodeState::Ready
-        && (matches!(task.slot, Slot::Replica(_)) || node.current_availability() == Availability::Active)
-}
-
 /// Whether the slot, whose last task is `last`, runs nothing and a held rollout has not reached it yet.
 fn stays_as_it_is(state: &ClusterState, service: &Service, last: &Task) -> bool {
     let vacant = last.node.is_none() || last.status.state.is_terminal();
-    vacant && service.rollout.is_held() && !hold::is_begun(state, service, last)
+    vacant && service.rollout.is_held() && !spec_version::is_begun(state, service, last)
 }
 
 /// Describes what the service's rollout is waiting for; `None` if no rollout is in progress.
@@ -205,7 +189,7 @@ impl RolloutProgress {
         if newest.spec_version == service.spec_version {
             // A start-first replacement was started and has terminated.
             self.hold(format!("{}, whose new task failed", newest.name()), None);
-        } else if sharing::is_surplus(state, current, clock) {
+        } else if partner::is_surplus(state, current, clock) {
             // Its successor would have no partner to share namespaces with either.
         } else if stays_as_it_is(state, service, newest) {
             // This slot does not block the others.
@@ -234,7 +218,7 @@ impl RolloutProgress {
             return;
         }
         // A new slot that fits on no node, or a task without a namespace partner, proves nothing about the new spec.
-        if task.node.is_none() && task.replaces.is_none() || sharing::is_surplus(state, task, clock) {
+        if task.node.is_none() && task.replaces.is_none() || partner::is_surplus(state, task, clock) {
             return;
         }
         if task.desired == Desired::Stop(StopReason::Moved) {

@@ -3,10 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use roster_model::{
-    cause::Cause,
+    cause::{Cause, StopReason},
     id::{NodeId, Slot, TaskId},
     node::NodeState,
-    task::{Desired, StopReason, Task, TaskState},
+    task::{Desired, Task, TaskState},
 };
 
 use super::{
@@ -15,9 +15,9 @@ use super::{
     draft::{Creation, Draft},
     hold,
     lost::{Reachability, reachability},
-    rebalance, removal,
+    partner, rebalance, removal,
     restart::{self, Restart},
-    rollback, rollout, sharing,
+    rollback, rollout, sharing, spec_version,
     volumes::{self, Data},
 };
 use crate::state::{Service, command::Change};
@@ -114,7 +114,7 @@ fn keep(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>) -> bool {
     match reachability(&draft.state, &draft.clock, task) {
         Reachability::Lost(node) => move_away(draft, service, task, node),
         Reachability::Held(cause) => explain(draft, task, cause),
-        Reachability::Known if sharing::is_severed(&draft.state, task) => stop(draft, task, StopReason::Severed),
+        Reachability::Known if partner::is_severed(&draft.state, task) => stop(draft, task, StopReason::Severed),
         Reachability::Known if task.spec_version != service.spec_version && hand_over_failed(draft, service, task) => {
             refill(draft, service, &task.slot);
         }
@@ -131,7 +131,7 @@ fn hand_over_failed(draft: &Draft, service: &Service, task: &Task) -> bool {
 
 /// A start-first update or move: stops the older task once the newest has proved to work.
 fn hand_over(draft: &mut Draft, service: &Arc<Service>, older: &[&Arc<Task>], newest: &Arc<Task>) -> bool {
-    if newest.spec_version != hold::next_version(&draft.state, service, Some(newest)) {
+    if newest.spec_version != spec_version::next_version(&draft.state, service, Some(newest)) {
         stop(draft, newest, rollout::outdated(&draft.state, service, newest));
         // The older task is the slot's only one again.
         return true;
@@ -183,7 +183,7 @@ fn hand_over(draft: &mut Draft, service: &Arc<Service>, older: &[&Arc<Task>], ne
 /// Reconciles a task that has no node yet.
 fn wait(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>) -> bool {
     // A job's pending run keeps its spec, even if the next run will have another.
-    if task.spec_version != hold::next_version(&draft.state, service, Some(task)) && !service.awaits_run() {
+    if task.spec_version != spec_version::next_version(&draft.state, service, Some(task)) && !service.awaits_run() {
         stop(draft, task, rollout::outdated(&draft.state, service, task));
         return true;
     }
@@ -215,7 +215,7 @@ pub(super) fn refill(draft: &mut Draft, service: &Arc<Service>, slot: &Slot) {
         return;
     }
     let last = draft.state.newest_task(&service.id, slot).cloned();
-    let version = hold::next_version(&draft.state, service, last.as_deref());
+    let version = spec_version::next_version(&draft.state, service, last.as_deref());
     let creation = |attempt| Creation {
         service: Arc::clone(service),
         slot: slot.clone(),
@@ -245,7 +245,7 @@ fn move_away(draft: &mut Draft, service: &Arc<Service>, task: &Arc<Task>, node: 
         draft.push(Change::OrphanTask { task: task.id.clone(), cause: Cause::NodeLost { node } });
         return;
     }
-    let version = hold::next_version(&draft.state, service, Some(task));
+    let version = spec_version::next_version(&draft.state, service, Some(task));
     let creation = Creation {
         service: Arc::clone(service),
         slot: task.slot.clone(),

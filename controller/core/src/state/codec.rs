@@ -17,14 +17,9 @@ use roster_model::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    Brake, ClusterState, Forgotten, History, Network, Pack, Security, Service, StoredFile, Volume,
-    brake::Departed,
-    command::Entry,
-    controllers::{ControllerInfo, Settings},
-    index::Index,
-    networks::Addresses,
-    requests::Answered,
-    timeline::Timeline,
+    Brake, ClusterState, Forgotten, History, Network, Pack, Security, Service, StoredFile, Volume, brake::Departed,
+    command::Entry, controllers::ControllerInfo, index::Index, networks::Addresses, requests::Answered,
+    settings::Settings, timeline::Timeline,
 };
 
 const SNAPSHOT_MAGIC: &[u8] = b"roster-state";

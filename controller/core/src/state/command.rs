@@ -8,7 +8,7 @@ use std::{
 };
 
 use roster_model::{
-    cause::Cause,
+    cause::{Cause, StopReason},
     fault::Fault,
     id::{
         ClusterId, ControllerName, FaultId, NetworkName, NodeId, PeerId, ServiceId, Slot, StackName, TaskId, Version,
@@ -17,14 +17,14 @@ use roster_model::{
     incident::Incident,
     node::{Availability, NodeDescription},
     spec::{FileId, NetworkSpec, Sealed, ServiceSpec, StackSpec, VolumeSpec},
-    task::{StopReason, TaskReport},
+    task::TaskReport,
     time::Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
 pub use self::refusal::Refusal;
 use super::{
-    AuthorityRecord, Directory, Grant, Holder, OneOff, Record, Secret, TokenRole, UserRole, controllers::Settings,
+    AuthorityRecord, Directory, Grant, Holder, OneOff, Record, Secret, TokenRole, UserRole, settings::Settings,
 };
 
 /// A command with the time at which it was proposed.

@@ -9,11 +9,11 @@ use super::{
     super::{
         Begin, MemberChange, OpenError, ProposeError, ReadError,
         open::{Edit, recover_on, restore_to},
-        reads::READ_TICKS,
     },
     Now, Words,
     peers::Peers,
 };
+use crate::driver::reads::READ_TICKS;
 
 #[test]
 fn a_peer_that_is_alone_needs_no_ticks_and_one_with_company_does() {

@@ -6,11 +6,7 @@ use std::{
     time::{Duration, Instant, UNIX_EPOCH},
 };
 
-use roster_controller_core::state::{
-    ClusterState,
-    command::Command,
-    controllers::{ControllerInfo, Settings},
-};
+use roster_controller_core::state::{ClusterState, command::Command, controllers::ControllerInfo, settings::Settings};
 use roster_controller_raft::RaftStatus;
 use roster_model::id::PeerId;
 use roster_proto::wire;

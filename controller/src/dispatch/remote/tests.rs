@@ -51,7 +51,7 @@ fn make(state: &mut ClusterState, change: &Change) {
                 slot: Slot::Replica(number.into()),
                 spec_version: Version(1),
                 node: Some(name("n", node)),
-                desired: if stops { Desired::Stop(roster_model::task::StopReason::ScaledDown) } else { Desired::Run },
+                desired: if stops { Desired::Stop(roster_model::cause::StopReason::ScaledDown) } else { Desired::Run },
                 status: TaskStatus {
                     address: Some([10, 1, network, number].into()),
                     ..TaskStatus::new(reached, Timestamp(0))

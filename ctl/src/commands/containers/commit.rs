@@ -9,7 +9,7 @@ use roster_proto::wire::{self, image_change::Change};
 
 use crate::{
     cli::Commit,
-    commands::{image, write_out},
+    commands::{distribution, image, write_out},
     error::{Error, Outcome},
 };
 
@@ -33,7 +33,7 @@ pub(in crate::commands) async fn run(args: Commit, wishes: &ConnectOptions) -> R
     for (id, nodes) in nodes {
         write_out(&format!("{id} on {}\n", nodes.join(", ")))?;
     }
-    image::report_distribution(&images, &answer.problems, &mut roster_client::control(wishes).await?).await?;
+    distribution::report_distribution(&images, &answer.problems, &mut roster_client::control(wishes).await?).await?;
     Ok(Outcome::Done)
 }
 

@@ -4,7 +4,10 @@ use roster_client::Client;
 use roster_model::node::{Availability, Node, NodeState};
 use serde_json::{Value, json};
 
-use crate::{commands::node, error::Error};
+use crate::{
+    commands::{node, node_list},
+    error::Error,
+};
 
 pub(super) struct Nodes {
     all: Vec<Node>,
@@ -16,7 +19,7 @@ pub(super) struct Nodes {
 
 impl Nodes {
     pub(super) async fn choose(client: &mut Client, from: Option<&(String, String)>) -> Result<Self, Error> {
-        let all = node::listed(client).await?.nodes;
+        let all = node_list::listed(client).await?.nodes;
         let usable =
             |node: &&Node| node.state == NodeState::Ready && node.current_availability() == Availability::Active;
         let is_meant = |node: &&Node| match from {

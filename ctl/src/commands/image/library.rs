@@ -7,14 +7,14 @@ use roster_model::report::ImageInfo;
 use roster_proto::wire;
 use serde_json::{Map, Value, json};
 
-use super::{report, warn_of};
+use super::report;
 use crate::{
     cli::Shape,
-    commands::{build::short, containers::files, print_shaped, write_out},
+    commands::{containers::files, distribution::warn_of, print_shaped, write_out},
     error::Error,
     render::{
         Format,
-        list::bytes,
+        list::{bytes, short},
         table::{Table, clean, cut},
     },
 };

@@ -19,10 +19,13 @@ use roster_model::{
 use roster_proto::wire::{self, node::Availability};
 use tokio::time::{Instant, sleep};
 
-use super::{listed, no_such, set};
+use super::set;
 use crate::{
     cli::Drain,
-    commands::{now, write_out},
+    commands::{
+        node_list::{listed, no_such},
+        now, write_out,
+    },
     error::{Error, Outcome},
     render::{list as lists, table::clean},
 };

@@ -7,7 +7,7 @@ use roster_views::why::{KnownNode, NodeWhy};
 
 use super::{choices, events};
 use crate::{
-    commands::{node::listed, now, write_out},
+    commands::{node_list::listed, now, write_out},
     error::{Error, Outcome},
     render::{Format, why::node},
 };

@@ -1,9 +1,9 @@
 use roster_model::{
-    cause::{Cause, Never, Unmet},
+    cause::{Cause, Never, StopReason, Unmet},
     id::Slot,
     report::{Paused, RolloutHold},
     spec::{Condition, Dependency, ServiceSpec},
-    task::{Desired, Health, StopReason, TaskState, TaskStatus},
+    task::{Desired, Health, TaskState, TaskStatus},
     time::Timestamp,
 };
 

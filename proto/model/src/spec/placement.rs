@@ -7,7 +7,6 @@ use std::{fmt, str::FromStr};
 use serde::{Deserialize, Serialize};
 
 use super::is_default;
-use crate::node::Node;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
@@ -75,35 +74,8 @@ impl PlacementError {
 const LABEL: &str = "node.labels.";
 const OWN_LABEL: &str = "engine.labels.";
 
-impl Attribute {
-    /// Returns the node's value, or `None` if it has no such label.
-    pub fn of<'a>(&self, node: &'a Node, has_controller: bool) -> Option<&'a str> {
-        let own = |name: &String| node.description.labels.get(name).map(String::as_str);
-        match self {
-            Self::Id => Some(node.id.as_str()),
-            Self::Hostname => Some(&node.description.hostname),
-            Self::Role => Some(if has_controller { "manager" } else { "worker" }),
-            Self::Os => Some("linux"),
-            Self::Architecture => Some(&node.description.architecture),
-            Self::Label(name) => node.labels.get(name).map(String::as_str).or_else(|| own(name)),
-            Self::OwnLabel(name) => own(name),
-        }
-    }
-}
-
-impl Constraint {
-    pub fn is_met(&self, node: &Node, has_controller: bool) -> bool {
-        let value = self.attribute.of(node, has_controller).unwrap_or_default();
-        let is_same = match self.attribute {
-            Attribute::Architecture => architecture(value) == architecture(&self.value),
-            _ => value.eq_ignore_ascii_case(&self.value),
-        };
-        is_same == self.equal
-    }
-}
-
 /// Normalizes an architecture name, because the kernel, Go and users spell them differently.
-fn architecture(name: &str) -> String {
+pub(crate) fn architecture(name: &str) -> String {
     let name = name.to_ascii_lowercase();
     match name.as_str() {
         "amd64" | "x86-64" => "x86_64".to_owned(),

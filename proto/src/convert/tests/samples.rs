@@ -3,10 +3,9 @@
 use std::{collections::BTreeMap, net::Ipv4Addr, time::Duration};
 
 use roster_model::{
-    cause::{Cause, Never, RejectReason, Rejection, Unmet},
+    cause::{Cause, Never, RejectReason, Rejection, StopReason, Unmet},
     id::{NodeId, ServiceId, VolumeName},
     spec::*,
-    task::StopReason,
     time::Timestamp,
 };
 

@@ -4,9 +4,8 @@ use std::{fs, io, os::unix::fs::PermissionsExt, path::PathBuf, sync::Arc};
 
 use roster_model::{
     assignment::Assignment,
-    cause::Cause,
+    cause::{Cause, StopReason},
     spec::{IpcMode, NetworkMode, PidMode},
-    task::StopReason,
 };
 use roster_shim::{Call, LeaseTerms, Partner, external_runtime::ExternalRuntime, lease::LeaseFile, report::cause};
 

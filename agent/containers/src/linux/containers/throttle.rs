@@ -6,7 +6,8 @@ use std::{fs, time::Duration};
 use roster_model::{fault::Squeeze, id::TaskId};
 use roster_shim::{
     clock::BootTime,
-    throttle::{Order, OrderError, Squeezed, order},
+    record::Squeezed,
+    throttle::{Order, OrderError, order},
 };
 
 use super::Containers;

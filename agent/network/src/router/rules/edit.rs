@@ -10,7 +10,7 @@ use std::{
 
 use rtnetlink::packet_core::{DefaultNla, NLM_F_APPEND, NLM_F_CREATE};
 
-use super::text::{IpFamily, TABLE};
+use super::family::{IpFamily, TABLE};
 use crate::{
     ifname,
     netfilter::{Message, Netfilter, nest},

@@ -8,6 +8,7 @@ use std::{
 use super::{
     Range, Table, Target,
     edit::{Edit, Element, What},
+    family::{IpFamily, TABLE},
 };
 use crate::{
     dns,
@@ -20,33 +21,7 @@ use crate::{
     },
 };
 
-pub(crate) const TABLE: &str = "roster";
-
 const DNS_QUERY: &str = "meta l4proto { tcp, udp } th dport 53";
-
-/// The nftables names and numbers that differ between IPv4 and IPv6.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct IpFamily {
-    /// The name of the table's family and of the IP header.
-    pub(super) ip: &'static str,
-    /// The family's number.
-    pub(super) family: u8,
-    address: &'static str,
-    icmp: &'static str,
-    /// A number, because not every host can resolve protocol names.
-    icmp_protocol: u8,
-}
-
-pub(super) static FOUR: IpFamily =
-    IpFamily { ip: "ip", family: IPV4, address: "ipv4_addr", icmp: "icmp", icmp_protocol: 1 };
-pub(super) static SIX: IpFamily =
-    IpFamily { ip: "ip6", family: IPV6, address: "ipv6_addr", icmp: "icmpv6", icmp_protocol: 58 };
-
-impl IpFamily {
-    pub(super) fn is_four(&self) -> bool {
-        self.family == IPV4
-    }
-}
 
 impl Table {
     /// A batch that replaces the whole table.

@@ -10,7 +10,7 @@ use roster_model::{
 
 use crate::{
     plan::{
-        rollout,
+        replacement, rollout,
         volumes::{self, Data, Pin},
     },
     state::{ClusterState, Service, Volume},
@@ -67,7 +67,7 @@ pub(super) fn warnings(state: &ClusterState, service: &Service) -> Vec<String> {
         .into_iter()
         .flatten()
         .any(|it| it.order == UpdateOrder::StartFirst);
-    if starts_first && !rollout::is_alone(&spec.task) {
+    if starts_first && !replacement::is_alone(&spec.task) {
         // Several replicas always write to shared data concurrently, so start-first adds no risk for them.
         let is_sole_writer = spec.is_single() || spec.mode == Mode::Global;
         let volumes = spec.task.writable_volumes().map(|name| format!("volume {name}"));

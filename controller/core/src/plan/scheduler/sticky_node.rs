@@ -1,8 +1,9 @@
 //! A slot's sticky node (its home): the node that its next task prefers.
 
 use roster_model::{
+    cause::StopReason,
     id::{NodeId, ServiceId, Slot},
-    task::{Desired, StopReason, Task, TaskState},
+    task::{Desired, Task, TaskState},
 };
 
 use crate::state::ClusterState;

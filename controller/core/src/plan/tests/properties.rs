@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use proptest::{collection::vec, prelude::*};
 use roster_model::{
-    cause::Cause,
+    cause::{Cause, StopReason},
     id::{Slot, TaskId, Version},
     node::{Availability, Capacity},
     spec::ServiceSpec,
-    task::{Health, StopReason, Task, TaskState},
+    task::{Health, Task, TaskState},
     time::Timestamp,
 };
 

@@ -34,11 +34,11 @@ mod words;
 use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
 
 use roster_model::{
-    cause::Cause,
+    cause::{Cause, StopReason},
     id::{PeerId, ServiceId, TaskId},
     node::{Availability, NodeState},
     spec::ServiceSpec,
-    task::{Desired, StopReason, Task, TaskState},
+    task::{Desired, Task, TaskState},
 };
 
 use self::words::{change_spec, description, duration, signed, status};
@@ -47,7 +47,7 @@ use crate::{
     state::{
         Presence,
         command::{Change, Command, Findings, Outcome, RolloutAction},
-        controllers::Settings,
+        settings::Settings,
     },
     world::{World, node_id, service_id, stack_of},
 };

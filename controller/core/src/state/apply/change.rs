@@ -9,10 +9,10 @@ use std::{
 };
 
 use roster_model::{
-    cause::Cause,
+    cause::{Cause, StopReason},
     feature::Feature,
     id::{NodeId, ServiceId, TaskId, Version},
-    task::{Desired, StopReason, Task, TaskState, TaskStatus},
+    task::{Desired, Task, TaskState, TaskStatus},
 };
 
 use super::Edit;

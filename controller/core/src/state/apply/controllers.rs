@@ -11,7 +11,8 @@ use super::Edit;
 use crate::state::{
     Holder, MAX_CONTROLLERS,
     command::Refusal,
-    controllers::{ControllerInfo, MAX_CERTIFICATE_LIFETIME, MIN_CERTIFICATE_LIFETIME, MIN_DELAY, Settings},
+    controllers::ControllerInfo,
+    settings::{MAX_CERTIFICATE_LIFETIME, MIN_CERTIFICATE_LIFETIME, MIN_DELAY, Settings},
 };
 
 impl Edit<'_> {

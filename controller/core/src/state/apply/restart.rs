@@ -3,8 +3,9 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use roster_model::{
+    cause::StopReason,
     id::{ServiceId, TaskId},
-    task::{Desired, StopReason, Task},
+    task::{Desired, Task},
 };
 
 use super::Edit;

@@ -7,11 +7,11 @@ use std::{
 };
 
 use roster_model::{
-    cause::Cause,
+    cause::{Cause, StopReason},
     id::{NodeId, Slot, StackName, Version, VolumeName},
     report::Subject,
     spec::{StackSpec, VolumeSpec},
-    task::{Desired, StopReason, Task},
+    task::{Desired, Task},
 };
 
 use super::Edit;

@@ -10,7 +10,7 @@ use crate::state::{
     AuthorityRecord, ClusterState, Grant, Holder, MAX_CONTROLLERS, MAX_REQUEST_ID, MAX_REVOKED, MAX_TOKENS,
     REQUESTS_KEPT, Secret, TokenRole, UserRole,
     command::{Command, Entry, Outcome, Refusal},
-    controllers::Settings,
+    settings::Settings,
 };
 
 fn cluster_id() -> ClusterId {

@@ -1,9 +1,9 @@
 //! Secrets and configs: replaced like any part of a spec, and kept while a service needs them.
 
 use roster_model::{
+    cause::StopReason,
     id::Slot,
     spec::{FileId, FileKind, FileMount, FileSource, Sealed},
-    task::StopReason,
 };
 
 use super::*;

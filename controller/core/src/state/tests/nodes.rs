@@ -21,7 +21,7 @@ use crate::{
     state::{
         ClusterState, Holder, MAX_NODE_LABELS,
         command::{Change, Command, Entry, Outcome, Refusal},
-        controllers::Settings,
+        settings::Settings,
     },
 };
 

@@ -19,8 +19,8 @@ use super::{
     plan::Plan,
 };
 use crate::{
+    driver::snapshots::{Received, SnapshotWork},
     error::Fault,
-    snapshots::{Received, SnapshotWork},
     tests::Now,
 };
 

@@ -1,9 +1,9 @@
 use roster_controller_core::state::command::{Change, Command, Entry, Outcome};
 use roster_model::{
-    cause::Cause,
+    cause::{Cause, StopReason},
     id::{NodeId, Slot, Version},
     spec::{ServiceSpec, StackSpec},
-    task::{StopReason, TaskReport, TaskStatus},
+    task::{TaskReport, TaskStatus},
     time::Timestamp,
 };
 

@@ -1,7 +1,7 @@
 use super::*;
 use crate::{
     id::Version,
-    node::{Availability, NodeDescription, NodeState},
+    node::{Availability, Node, NodeDescription, NodeState},
     time::Timestamp,
 };
 

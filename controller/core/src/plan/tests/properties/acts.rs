@@ -20,7 +20,7 @@ use super::rules::{assert_brake_holds, assert_order_holds};
 use crate::{
     state::{
         command::{Command, Outcome, Refusal, RolloutAction},
-        controllers::Settings,
+        settings::Settings,
     },
     world::{ENDS, World, node_id, service_id},
 };

@@ -6,10 +6,11 @@ use std::{
 };
 
 use roster_model::{
+    cause::StopReason,
     id::{NodeId, ServiceId, Slot, TaskId, Version},
     node::NodeState,
     spec::Mode,
-    task::{Desired, StopReason, Task, TaskState},
+    task::{Desired, Task, TaskState},
     time::Timestamp,
 };
 

@@ -6,13 +6,13 @@ use std::{
     rc::Rc,
 };
 
-use super::{
+use super::Resolver;
+use crate::{
     context::Context,
     environment, files,
     keys::INCLUDE,
     merge::merge,
     problem::{Span, quoted},
-    resolve::Resolver,
     sources::Variables,
     yaml::{Node, Value},
 };
@@ -118,7 +118,7 @@ fn load(resolver: &mut Resolver<'_>, include: Include, including: &[PathBuf]) ->
 }
 
 /// Reads a file that a Compose file refers to at `span`.
-pub(super) fn read_named(resolver: &mut Resolver<'_>, path: &Path, span: Span) -> Option<super::problem::Source> {
+pub(super) fn read_named(resolver: &mut Resolver<'_>, path: &Path, span: Span) -> Option<crate::problem::Source> {
     let name = files::shown(path);
     match files::bytes(path) {
         Ok(bytes) => files::source(name, Ok(bytes), resolver.diagnostics),

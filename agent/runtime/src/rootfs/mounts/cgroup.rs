@@ -17,14 +17,10 @@ use nix::{
 };
 use oci_spec::runtime::Mount;
 
-use super::{
-    mounts::{Maker, describe, put},
-    options::MountOptions,
-    root::Root,
-    sources::restrict,
-};
+use super::{Maker, describe, put};
 use crate::{
     error::{StartError, Step},
+    rootfs::{options::MountOptions, root::Root, sources::restrict},
     sys,
 };
 

@@ -7,13 +7,13 @@ use std::{
     rc::Rc,
 };
 
-use super::{
+use super::{Resolver, include};
+use crate::{
     context::Context,
-    files, include,
+    files,
     keys::EXTENDS,
     merge::{merge, settle},
     problem::{Span, quoted},
-    resolve::Resolver,
     sources::Variables,
     typos::nearest,
     yaml::{Entry, Node, Value},

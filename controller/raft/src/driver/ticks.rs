@@ -3,10 +3,8 @@
 use ::raft::{INVALID_ID, StateRole, eraftpb::ConfState};
 use roster_model::machine::Machine;
 
-use super::{
-    disk::Disk,
-    driver::{Driver, ELECTION_TICKS},
-};
+use super::Driver;
+use crate::{disk::Disk, jitter::ELECTION_TICKS};
 
 /// Ticks between two pre-vote attempts.
 const PRE_VOTE_RETRY_TICKS: usize = 2;

@@ -11,7 +11,8 @@ use ::raft::eraftpb::{HardState, Message, MessageType, SnapshotMetadata};
 use bytes::Bytes;
 use roster_model::machine::{Machine, Undecodable};
 
-use super::{disk::Disk, driver::Driver, error::Fault, transport::EncodedMachine};
+use super::Driver;
+use crate::{disk::Disk, error::Fault, transport::EncodedMachine};
 
 /// How long a sent snapshot is kept for a peer from which no message arrives.
 const OFFER_TICKS: u64 = 200;

@@ -15,11 +15,12 @@ use ::raft::{
 use roster_model::{id::PeerId, machine::Machine};
 use tokio::sync::oneshot;
 
-use super::{
+use super::{Driver, send};
+use crate::{
     codec,
     disk::Disk,
-    driver::{Driver, ELECTION_TICKS, send},
     error::{End, Fault, MembersError},
+    jitter::ELECTION_TICKS,
     members::{MemberChange, Members},
     status::{PeerProgress, RaftStatus, peers},
 };
@@ -111,7 +112,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         }
         let change = codec::decode::<ConfChangeV2>(&entry.data).map_err(|_| unknown())?;
         self.conf = self.node.apply_conf_change(&change)?;
-        self.heard.retain(|peer, _| super::storage::contains(&self.conf, *peer));
+        self.heard.retain(|peer, _| crate::storage::contains(&self.conf, *peer));
         self.status_due = true;
         if let Some(change) = &mut self.reconfiguration.change {
             change.is_entered |= entry.context[..] == change.id.to_be_bytes();

@@ -13,11 +13,8 @@ use ::raft::ReadState;
 use roster_model::machine::Machine;
 use tokio::sync::oneshot;
 
-use super::{
-    disk::Disk,
-    driver::{Driver, send},
-    error::ReadError,
-};
+use super::{Driver, send};
+use crate::{disk::Disk, error::ReadError};
 
 pub(super) type ReadAnswer<M> = oneshot::Sender<Result<Arc<M>, ReadError>>;
 

@@ -1,0 +1,72 @@
+//! The progress of unpacking a layer, for readers that follow it.
+
+use std::{
+    io::{self, Read, Write},
+    sync::{Condvar, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+/// Keepalive interval while a reader waits for data.
+pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The progress of unpacking a layer.
+#[derive(Debug, Default)]
+pub(super) struct UnpackProgress {
+    now: Mutex<ProgressState>,
+    changed: Condvar,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct ProgressState {
+    steps: u64,
+    /// An entry has replaced a file that was already unpacked.
+    spoilt: bool,
+    /// `Some(true)` once the layer is complete, `Some(false)` if unpacking failed.
+    end: Option<bool>,
+}
+
+impl UnpackProgress {
+    pub(super) fn grow(&self) {
+        self.change(|now| now.steps += 1);
+    }
+
+    /// Records that a file is being replaced. Must be called before the old file is removed.
+    pub(super) fn spoil(&self) {
+        self.change(|now| now.spoilt = true);
+    }
+
+    pub(super) fn end(&self, whole: bool) {
+        self.change(|now| now.end = Some(whole));
+    }
+
+    fn change(&self, change: impl FnOnce(&mut ProgressState)) {
+        change(&mut self.lock());
+        self.changed.notify_all();
+    }
+
+    fn look(&self) -> ProgressState {
+        *self.lock()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, ProgressState> {
+        self.now.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits until the state differs from `was`. `pulse` sends a keepalive, and fails once the receiver is gone.
+    fn wait(&self, was: ProgressState, pulse: Keepalive<'_>) -> io::Result<()> {
+        let mut now = self.lock();
+        while *now == was {
+            let (next, waited) =
+                self.changed.wait_timeout(now, KEEPALIVE_INTERVAL).unwrap_or_else(PoisonError::into_inner);
+            now = next;
+            if waited.timed_out() {
+                drop(now);
+                pulse()?;
+                now = self.lock();
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(super) type Keepalive<'p> = &'p (dyn Fn() -> io::Result<()> + 'p);

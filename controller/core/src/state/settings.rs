@@ -1,0 +1,53 @@
+//! The cluster's settings, with their defaults and limits.
+
+use roster_model::remote::TUNNEL_PORT;
+use serde::{Deserialize, Serialize};
+
+/// Cluster-wide settings. Durations are in microseconds, so that the log needs no separate type for them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Settings {
+    /// A voter that was unreachable this long is replaced by a spare; 0: never.
+    pub replace_controller_after: u64,
+    /// How long the brake (the rescheduling pause) lasts; 0: until it is released manually.
+    pub brake_for: u64,
+    /// The lifetime of new certificates.
+    pub certificate_lifetime: u64,
+    /// The port on which hosts receive overlay network traffic.
+    pub overlay_port: u16,
+    /// Encrypt overlay traffic, if all nodes support it.
+    pub overlay_encryption: bool,
+    /// Move replicas automatically when that spreads their service more evenly.
+    #[serde(skip_serializing_if = "is_on")]
+    pub rebalance: bool,
+}
+
+fn is_on(setting: &bool) -> bool {
+    *setting
+}
+
+pub(super) const SECOND: u64 = 1_000_000;
+
+const DAY: u64 = 24 * 60 * 60 * SECOND;
+
+/// The minimum nonzero value of the durations that may be 0.
+pub const MIN_DELAY: u64 = SECOND;
+
+/// The minimum certificate lifetime, which leaves time for renewal.
+pub const MIN_CERTIFICATE_LIFETIME: u64 = 60 * SECOND;
+
+/// The maximum certificate lifetime; a longer one is most likely a mistake.
+pub const MAX_CERTIFICATE_LIFETIME: u64 = 3_650 * DAY;
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            replace_controller_after: 120 * SECOND,
+            brake_for: 600 * SECOND,
+            certificate_lifetime: 90 * DAY,
+            overlay_port: TUNNEL_PORT,
+            overlay_encryption: true,
+            rebalance: true,
+        }
+    }
+}
