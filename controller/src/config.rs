@@ -4,6 +4,7 @@ use std::{net::SocketAddr, ops::RangeInclusive, path::PathBuf, str::FromStr, tim
 
 use clap::{Args, Parser, ValueEnum};
 use roster_controller_core::protocol::PROTOCOLS;
+use roster_model::units;
 
 use crate::data_dir::{DataDirectory, Step};
 
@@ -200,14 +201,7 @@ impl FromStr for MetricsListen {
 
 fn heartbeat_period(text: &str) -> Result<Duration, String> {
     const HINT: &str = "write a number with ms or s, from 10ms to 60s, for example 500ms";
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let number: u64 = number.parse().map_err(|_| HINT.to_owned())?;
-    let period = match unit {
-        "ms" => Duration::from_millis(number),
-        "s" => Duration::from_secs(number),
-        _ => return Err(HINT.to_owned()),
-    };
+    let period = units::duration(text).map_err(|_| HINT)?;
     let allowed = Duration::from_millis(10)..=Duration::from_secs(60);
     if allowed.contains(&period) { Ok(period) } else { Err(HINT.to_owned()) }
 }

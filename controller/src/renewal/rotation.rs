@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use roster_controller_core::state::{ClusterState, Holder, command::Command};
-use roster_model::{cause::HumanDuration, time::Timestamp};
+use roster_model::{time::Timestamp, units::HumanDuration};
 use roster_util::error::chain;
 
 use crate::{

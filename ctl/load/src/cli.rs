@@ -7,6 +7,7 @@ use std::{
 
 use clap::{CommandFactory, Parser, error::ErrorKind};
 use http::Method;
+use roster_model::units;
 
 use super::{
     Error,
@@ -103,8 +104,8 @@ fn rate(text: &str) -> Result<Rate, String> {
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
-    let duration = text.parse::<jiff::SignedDuration>().ok().and_then(|duration| Duration::try_from(duration).ok());
-    duration
+    units::duration_argument(text)
+        .ok()
         .filter(|duration| !duration.is_zero())
         .ok_or_else(|| "write a duration such as 500ms, 10s or 5m".to_owned())
 }

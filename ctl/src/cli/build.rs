@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use clap_complete::ArgValueCompleter;
-use roster_compose::bytes;
+use roster_model::units::bytes;
 
 use crate::complete;
 

@@ -279,11 +279,11 @@ pub enum Setting {
 
 fn setting(text: &str) -> Result<Setting, String> {
     let (key, value) = text.split_once('=').ok_or("write KEY=VALUE, as in brake-for=10m")?;
-    let or_never = |value| if value == "never" { Ok(Duration::ZERO) } else { long_duration(value) };
+    let or_never = |value| if value == "never" { Ok(Duration::ZERO) } else { duration(value) };
     match key {
         "replace-controller-after" => or_never(value).map(Setting::ReplaceControllerAfter),
         "brake-for" => or_never(value).map(Setting::BrakeFor),
-        "certificate-lifetime" => long_duration(value).map(Setting::CertificateLifetime),
+        "certificate-lifetime" => duration(value).map(Setting::CertificateLifetime),
         "overlay-port" => match value.parse() {
             Ok(port @ 1..) => Ok(Setting::OverlayPort(port)),
             _ => Err(format!("{value:?} is not a valid port: use 1 to 65535")),
@@ -300,15 +300,6 @@ fn on_or_off(value: &str) -> Result<bool, String> {
         "off" => Ok(false),
         _ => Err(format!("{value:?} is neither on nor off")),
     }
-}
-
-/// Parses a duration and also accepts days, the usual unit of certificate lifetimes.
-fn long_duration(text: &str) -> Result<Duration, String> {
-    const HINT: &str = "write a duration such as 90s, 10m, 24h or 90d";
-    let days = text.strip_suffix('d').filter(|days| days.bytes().all(|b| b.is_ascii_digit()));
-    let Some(days) = days else { return duration(text).map_err(|_| HINT.to_owned()) };
-    let days: u64 = days.parse().map_err(|_| HINT.to_owned())?;
-    days.checked_mul(24 * 60 * 60).map(Duration::from_secs).ok_or_else(|| HINT.to_owned())
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -332,7 +323,7 @@ Examples:
         #[arg(long, value_enum)]
         role: MachineRole,
         /// How long the token is valid [default: 24h]
-        #[arg(long, value_name = "DURATION", value_parser = long_duration)]
+        #[arg(long, value_name = "DURATION", value_parser = duration)]
         ttl: Option<Duration>,
         /// How many machines can use it [default: 1 for controllers, 100 for agents]
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
@@ -386,7 +377,7 @@ Examples:
         #[arg(long, value_name = "NAME", value_parser = context::valid_name)]
         save_as: Option<String>,
         /// How long the certificate is valid [default: 365d]
-        #[arg(long, value_name = "DURATION", value_parser = long_duration)]
+        #[arg(long, value_name = "DURATION", value_parser = duration)]
         ttl: Option<Duration>,
     },
     /// List the cluster's users

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use clap_complete::ArgValueCompleter;
-use roster_compose::{bytes, cpus};
+use roster_model::units::{bytes, cpus};
 
 use super::{Files, Output, Waiting};
 use crate::complete;

@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use roster_model::time::Timestamp;
+pub(super) use roster_model::units::duration_argument as duration;
 
 /// A point in time as the user wrote it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,16 +45,6 @@ impl std::str::FromStr for Since {
             _ => moment(text).map(Self::Moment).map_err(|error| format!("{error}, or a version or cursor of an event")),
         }
     }
-}
-
-pub(super) fn duration(text: &str) -> Result<std::time::Duration, String> {
-    if text == "0" {
-        return Ok(std::time::Duration::ZERO);
-    }
-    text.parse::<jiff::SignedDuration>()
-        .ok()
-        .and_then(|duration| std::time::Duration::try_from(duration).ok())
-        .ok_or_else(|| "write a duration such as 90s, 5m or 1h30m".to_owned())
 }
 
 pub(super) fn moment(text: &str) -> Result<Moment, String> {
@@ -120,6 +111,7 @@ mod tests {
         assert!(duration("-5s").is_err());
         assert!(duration("soon").is_err());
         assert_eq!(moment("10m"), Ok(Moment::Ago(std::time::Duration::from_secs(600))));
+        assert_eq!(moment("1d"), Ok(Moment::Ago(std::time::Duration::from_secs(86_400))));
         let at = |text: &str| text.parse().map(Moment::At).map_err(|error: jiff::Error| error.to_string());
         assert_eq!(moment("2026-01-31T12:00:00Z"), at("2026-01-31T12:00:00Z"));
         assert_eq!(moment("2026-01-31T12:00:00.5+02:00"), at("2026-01-31T10:00:00.5Z"));

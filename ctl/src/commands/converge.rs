@@ -12,11 +12,12 @@ use roster_client::{
     lookup,
 };
 use roster_model::{
-    cause::{Cause, HumanDuration},
+    cause::Cause,
     id::{ServiceId, Version},
     report::{LogLine, ServiceView, Undone},
     spec::RestartCondition,
     task::Task,
+    units::HumanDuration,
 };
 use roster_proto::wire;
 

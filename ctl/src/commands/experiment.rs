@@ -23,7 +23,7 @@ use std::{
 use roster_client::{Client, ConnectOptions};
 use roster_compose::experiment::{self, Definition, Http, Load};
 use roster_experiment::{Cell, Experiment, Kind, Pace, Planned, ResultsDir, ResultsDirError, Run};
-use roster_model::{cause::HumanDuration, id::StackName};
+use roster_model::{id::StackName, units::HumanDuration};
 
 use self::{cells::Cells, driver::Driver, nodes::Nodes, progress::Progress};
 use super::{build, warn};

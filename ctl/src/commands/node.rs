@@ -5,7 +5,7 @@ mod drain;
 use std::collections::BTreeMap;
 
 use roster_client::{Client, all};
-use roster_model::{cause::HumanDuration, id::NodeId, node::Node, time::Timestamp};
+use roster_model::{id::NodeId, node::Node, time::Timestamp, units::HumanDuration};
 use roster_proto::wire::{self, node::Availability};
 use roster_views::{
     cluster::brake_warning,

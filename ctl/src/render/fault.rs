@@ -1,9 +1,9 @@
 //! Renders active faults.
 
 use roster_model::{
-    cause::HumanDuration,
     fault::{Fault, What},
     time::Timestamp,
+    units::HumanDuration,
 };
 use roster_views::time::{ago, ago_or_ahead};
 

@@ -1,6 +1,6 @@
 //! Renders secrets and configs as tables and documents, never with their content.
 
-use roster_model::{cause::Bytes, report::FileView, time::Timestamp};
+use roster_model::{report::FileView, time::Timestamp, units::Bytes};
 use roster_views::time::ago;
 
 use super::table::Table;

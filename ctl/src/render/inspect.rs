@@ -3,12 +3,12 @@
 use std::fmt::Write;
 
 use roster_model::{
-    cause::{Bytes, Cpus},
     node::Node,
     report::ServiceView,
     spec::TaskSpec,
     task::{Desired, Task, TaskState},
     time::Timestamp,
+    units::{Bytes, Cpus},
 };
 use roster_views::{node, service, time};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use roster_model::{cause::HumanDuration, time::Timestamp};
+use roster_model::{time::Timestamp, units::HumanDuration};
 use roster_views::{container::KeptView, time};
 
 use super::{line, list};

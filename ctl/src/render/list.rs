@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use anstyle::Style;
 use roster_model::{
-    cause::{Bytes, Cause, Cpus, HumanDuration},
+    cause::Cause,
     node::{Availability, Node, NodeState},
     report::{Event, ImageInfo, RolloutHold, RunState, ServiceView, Subject},
     spec::Mode,
     task::{Health, Task, TaskState},
     time::Timestamp,
+    units::{Bytes, Cpus, HumanDuration},
 };
 use roster_proto::wire;
 use roster_views::{

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use roster_model::cause::HumanDuration;
+use roster_model::units::HumanDuration;
 use roster_views::container::{ProcessView, UsageView, escaped, tenths};
 
 use super::{

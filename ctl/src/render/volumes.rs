@@ -1,6 +1,6 @@
 //! Renders volumes as tables and documents.
 
-use roster_model::{cause::Bytes, report::VolumeView, spec::FileSystem, time::Timestamp};
+use roster_model::{report::VolumeView, spec::FileSystem, time::Timestamp, units::Bytes};
 use roster_views::time::ago;
 
 use super::{line, list::since, table::Table};

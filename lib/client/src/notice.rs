@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use roster_model::cause::HumanDuration;
+use roster_model::units::HumanDuration;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {

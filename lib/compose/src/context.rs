@@ -225,7 +225,7 @@ impl<'a> Context<'a> {
 
     pub(super) fn bytes(&mut self, node: &Node, key: &str) -> Option<u64> {
         let text = self.text(node, key)?;
-        self.parsed(node.span, text, key, "size", units::bytes(text))
+        self.parsed(node.span, text, key, "size", roster_model::units::bytes(text))
     }
 
     /// Reads permission bits. An unquoted number may be an octal mode that a program printed in decimal.

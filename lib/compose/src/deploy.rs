@@ -208,7 +208,7 @@ fn resources(context: &mut Context<'_>, node: &Node) -> Resources {
 /// As in Docker, zero means no limit.
 pub(super) fn cpus(context: &mut Context<'_>, node: &Node, key: &str) -> Option<u64> {
     let text = context.text(node, key)?;
-    let value = context.parsed(node.span, text, key, "number of cores", units::cpus(text))?;
+    let value = context.parsed(node.span, text, key, "number of cores", roster_model::units::cpus(text))?;
     if value != 0 && value < MIN_NANO_CPUS {
         context.error(node.span, format!("`{key}`: {} is too small", quoted(text))).help("write at least 0.001");
     }

@@ -80,7 +80,6 @@ use self::{
 pub use locate::is_here;
 pub use networks::host_address;
 pub use problem::{Excerpt, Location, Problem, Problems, Severity};
-pub use units::{bytes, cpus};
 
 /// Maximum replicas per service. The store and the planner have been benchmarked up to this number.
 pub const MAX_REPLICAS: u32 = 10_000;

@@ -366,7 +366,7 @@ fn tmpfs(context: &mut Context<'_>, text: &str, span: Span) -> Option<Mount> {
             "ro" => read_only = true,
             "rw" => read_only = false,
             "size" => {
-                let bytes = context.parsed(span, value, "size", "size", units::bytes(value));
+                let bytes = context.parsed(span, value, "size", "size", roster_model::units::bytes(value));
                 size = bytes.and_then(|bytes| tmpfs_size(context, bytes, span));
             }
             "mode" => mode = context.parsed(span, value, "mode", "mode", units::mode(value)),

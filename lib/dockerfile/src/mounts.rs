@@ -1,5 +1,6 @@
 //! `RUN --mount=type=…`.
 
+use roster_model::units;
 use serde::Serialize;
 
 /// One `--mount` flag as written. Every value except `from` may contain variables.
@@ -182,15 +183,5 @@ fn csv(text: &str) -> Result<Vec<String>, String> {
 
 /// Parses a size in Docker's notation, such as `64m`.
 fn bytes(text: &str) -> Result<u64, String> {
-    let lower = text.to_ascii_lowercase();
-    let digits = lower.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
-    let shift = match &lower[digits.len()..] {
-        "" | "b" => 0,
-        "k" | "kb" | "kib" => 10,
-        "m" | "mb" | "mib" => 20,
-        "g" | "gb" | "gib" => 30,
-        _ => return Err(format!("--mount: {text:?} is not a size, such as 64m")),
-    };
-    let number: Option<u64> = digits.parse().ok();
-    number.and_then(|number| number.checked_mul(1 << shift)).ok_or_else(|| format!("--mount: {text:?} is not a size"))
+    units::bytes(text).map_err(|_| format!("--mount: {text:?} is not a size, such as 64m"))
 }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use roster_model::units;
+
 use crate::{
     MAX_BYTES, MAX_STAGES, Problem,
     instruction::{Arg, Copy, Health, Instruction, Located, Program, Run, Stage},
@@ -317,26 +319,4 @@ fn health(rest: &str, escape: char) -> Result<Health, String> {
         _ => return Err("write HEALTHCHECK CMD with a command, or HEALTHCHECK NONE".to_owned()),
     }
     Ok(health)
-}
-
-/// Parses a duration in Go's notation, such as `1m30s`.
-fn duration(text: &str) -> Option<Duration> {
-    let (mut rest, mut total) = (text, 0.0);
-    while !rest.is_empty() {
-        let end = rest.find(|letter: char| !letter.is_ascii_digit() && letter != '.')?;
-        let number: f64 = rest[..end].parse().ok()?;
-        let unit_end = rest[end..].find(|letter: char| letter.is_ascii_digit()).map_or(rest.len(), |at| end + at);
-        total += number
-            * match &rest[end..unit_end] {
-                "ns" => 1e-9,
-                "us" | "µs" => 1e-6,
-                "ms" => 1e-3,
-                "s" => 1.0,
-                "m" => 60.0,
-                "h" => 3600.0,
-                _ => return None,
-            };
-        rest = &rest[unit_end..];
-    }
-    if text.is_empty() { None } else { Duration::try_from_secs_f64(total).ok() }
 }

@@ -1,6 +1,6 @@
 //! The cluster's status, controllers and settings.
 
-use roster_model::{cause::HumanDuration, time::Timestamp};
+use roster_model::{time::Timestamp, units::HumanDuration};
 use roster_proto::wire;
 use serde::Serialize;
 

@@ -1,6 +1,6 @@
 //! Times as they appear in documents.
 
-use roster_model::{cause::HumanDuration, time::Timestamp};
+use roster_model::{time::Timestamp, units::HumanDuration};
 
 /// The text of an age column.
 pub fn ago(now: Timestamp, then: Timestamp) -> String {

@@ -15,6 +15,7 @@ use crate::{
     spec::Protocol,
     subnet::Subnet,
     time::Timestamp,
+    units::{Bytes, Cpus},
 };
 
 /// Maximum number of nodes that one reason lists.
@@ -474,58 +475,6 @@ impl fmt::Display for RejectReason {
                 write!(f, "has {most} replicas of it already, and max_replicas_per_node is {most}")
             }
         }
-    }
-}
-
-/// Formats a byte count in the largest binary unit that fits.
-#[derive(Clone, Copy, Debug)]
-pub struct Bytes(pub u64);
-
-impl fmt::Display for Bytes {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-        let mut unit = 0;
-        let mut value = self.0 as f64;
-        while value >= 1024.0 && unit + 1 < UNITS.len() {
-            value /= 1024.0;
-            unit += 1;
-        }
-        let text = if value.fract().abs() < 0.05 || unit == 0 {
-            format!("{value:.0} {}", UNITS[unit])
-        } else {
-            format!("{value:.1} {}", UNITS[unit])
-        };
-        f.pad(&text)
-    }
-}
-
-/// Formats billionths of a core as cores.
-#[derive(Clone, Copy, Debug)]
-pub struct Cpus(pub u64);
-
-impl fmt::Display for Cpus {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text = format!("{:.3}", self.0 as f64 / 1e9);
-        f.pad(text.trim_end_matches('0').trim_end_matches('.'))
-    }
-}
-
-/// Formats a duration for users: `850ms`, `4.2s`, `3m10s`, `2h5m`, `3d4h`.
-#[derive(Clone, Copy, Debug)]
-pub struct HumanDuration(pub Duration);
-
-impl fmt::Display for HumanDuration {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let seconds = self.0.as_secs();
-        let text = match seconds {
-            0 => format!("{}ms", self.0.as_millis()),
-            1..=9 => format!("{:.1}s", self.0.as_secs_f64()),
-            10..=59 => format!("{seconds}s"),
-            60..=3599 => format!("{}m{}s", seconds / 60, seconds % 60),
-            3600..=86399 => format!("{}h{}m", seconds / 3600, seconds % 3600 / 60),
-            _ => format!("{}d{}h", seconds / 86400, seconds % 86400 / 3600),
-        };
-        f.pad(&text)
     }
 }
 

@@ -7,9 +7,9 @@ use std::{fmt, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    cause::Cpus,
     id::{FaultId, NodeId, TaskId},
     time::Timestamp,
+    units::Cpus,
 };
 
 /// A longer fault must be requested explicitly, with `--long`.

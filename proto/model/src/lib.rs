@@ -32,3 +32,4 @@ pub mod subnet6;
 pub mod task;
 pub mod time;
 pub mod to_compose;
+pub mod units;

@@ -25,10 +25,7 @@ use nix::{
     errno::Errno,
     mount::{MntFlags, MsFlags, mount, umount2},
 };
-use roster_model::{
-    cause::{Bytes, Cause},
-    id::TaskId,
-};
+use roster_model::{cause::Cause, id::TaskId, units::Bytes};
 use roster_runtime::sys;
 use roster_shim::external_runtime::PATH;
 

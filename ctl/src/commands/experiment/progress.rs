@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use roster_model::cause::HumanDuration;
+use roster_model::units::HumanDuration;
 
 use crate::render::style::{BUSY, FAINT};
 

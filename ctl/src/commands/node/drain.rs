@@ -9,12 +9,13 @@ use std::{
 
 use roster_client::{Client, all};
 use roster_model::{
-    cause::{Cause, HumanDuration, RejectReason},
+    cause::{Cause, RejectReason},
     id::{ServiceId, Slot, TaskId},
     node::Availability as Wanted,
     report::ServiceView,
     spec::RestartCondition,
     task::{Desired, Task},
+    units::HumanDuration,
 };
 use roster_proto::wire::{self, node::Availability};
 use tokio::time::{Instant, sleep};

@@ -1,6 +1,6 @@
 //! Renders join tokens and users.
 
-use roster_model::{cause::HumanDuration, time::Timestamp};
+use roster_model::{time::Timestamp, units::HumanDuration};
 use roster_proto::wire;
 use roster_views::time::{ago, ago_or_ahead};
 

@@ -3,9 +3,9 @@
 use std::fmt::Write;
 
 use roster_model::{
-    cause::{Bytes, Cpus},
     node::{Availability, NodeState},
     time::Timestamp,
+    units::{Bytes, Cpus},
 };
 use roster_views::{time::ago, why::KnownNode};
 

@@ -9,11 +9,11 @@ use super::{
     mounts, network,
 };
 use crate::{
-    cause::Cpus,
     spec::{
         BlockIo, Controls, Device, HealthTest, Healthcheck, IpcMode, KernelSettings, Limits, MemorySwap, PidMode,
         Reservations, Resources, Rights, Seccomp, TaskSpec, Ulimit,
     },
+    units::Cpus,
 };
 
 pub(super) fn put(out: &mut Mapping, task: &TaskSpec, pins: &BTreeMap<PathBuf, bool>) {
