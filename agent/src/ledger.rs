@@ -26,7 +26,10 @@ use std::{
 };
 
 use roster_model::{assignment::AssignmentSet, id::TaskId, remote::Remote, task::TaskStatus, time::Timestamp};
-use roster_util::error::Chain;
+use roster_util::{
+    atomic::{self, Durability},
+    error::Chain,
+};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use sha2::{Digest, Sha256};
 
@@ -99,6 +102,7 @@ pub fn open(directory: &Path) -> Result<(SetFile, Journal, LoadedLedger), Ledger
         move |source| LedgerError::Io { what, path, source }
     };
     fs::create_dir_all(directory).map_err(io("create", directory))?;
+    atomic::remove_unfinished(directory).map_err(io("clean", directory))?;
     let set_file = SetFile::new(directory.join(SET));
     let mut damage = Vec::new();
     let set = set_file.read().unwrap_or_else(|error| {
@@ -260,9 +264,7 @@ fn read_bounded(path: &Path, limit: u64) -> Result<Option<String>, LedgerError> 
 }
 
 fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let fresh = path.with_extension("new");
-    fs::write(&fresh, bytes)?;
-    fs::rename(&fresh, path)
+    atomic::write(path, bytes, 0o666, Durability::ProcessCrash)
 }
 
 fn checksum(text: &str) -> String {

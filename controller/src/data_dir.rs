@@ -21,6 +21,7 @@ use std::{
 
 use roster_model::id::PeerId;
 use roster_tls::{Identity, IdentityDir, IdentityError};
+use roster_util::atomic::{self, Durability};
 use serde::{Deserialize, Serialize};
 
 const JOIN: &str = "join.json";
@@ -256,12 +257,7 @@ impl DataDirectory {
 
     /// Writes the file atomically and durably.
     fn write(&self, path: &Path, bytes: &[u8]) -> Result<(), DataDirError> {
-        let new = path.with_extension("new");
-        let written = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new);
-        let written = written.and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_all()));
-        written.map_err(failed_to("write", &new))?;
-        fs::rename(&new, path).map_err(failed_to("write", path))?;
-        self.sync()
+        atomic::write(path, bytes, 0o600, Durability::PowerCut).map_err(failed_to("write", path))
     }
 
     /// Removes a file or directory, if it exists.

@@ -13,6 +13,7 @@ use std::{
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use roster_proto::wire::RegistryLogin;
+use roster_util::atomic::{self, Durability};
 use serde_json::{Map, Value, json};
 
 use crate::error::Error;
@@ -156,12 +157,8 @@ impl Logins {
         if let Some(folder) = self.path.parent() {
             fs::create_dir_all(folder).map_err(cannot)?;
         }
-        let unfinished = self.path.with_extension("new");
         let text = serde_json::to_string_pretty(&self.config).expect("it was JSON");
-        let mut file = fs::OpenOptions::new();
-        let written = file.write(true).create(true).truncate(true).mode(0o600).open(&unfinished);
-        written.and_then(|mut file| file.write_all(text.as_bytes())).map_err(cannot)?;
-        fs::rename(&unfinished, &self.path).map_err(cannot)
+        atomic::write(&self.path, text.as_bytes(), 0o600, Durability::PowerCut).map_err(cannot)
     }
 }
 

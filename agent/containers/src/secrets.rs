@@ -9,7 +9,7 @@ use std::{
     collections::BTreeMap,
     fs::{self, DirBuilder, OpenOptions},
     io::{self, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, chown},
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, chown, fchown},
     path::{Path, PathBuf},
     sync::{Mutex, MutexGuard, PoisonError},
 };
@@ -22,6 +22,7 @@ use roster_model::{
     assignment::AssignmentSet,
     spec::{Content, FileMount},
 };
+use roster_util::atomic::{self, Durability};
 use tokio::sync::watch;
 
 use crate::linux::disk;
@@ -128,12 +129,10 @@ pub fn unmount(run_dir: &Path) -> io::Result<()> {
 
 /// Writes the file atomically.
 fn write(path: &Path, mount: &FileMount, Content(content): &Content) -> io::Result<()> {
-    let new = path.with_extension("new");
-    _ = fs::remove_file(&new);
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
-    file.write_all(content)?;
-    chown(&new, Some(mount.uid), Some(mount.gid))?;
-    // After chown, which clears the setuid and setgid bits.
-    fs::set_permissions(&new, fs::Permissions::from_mode(mount.mode))?;
-    fs::rename(&new, path)
+    atomic::write_with(path, 0o600, Durability::ProcessCrash, |file| {
+        file.write_all(content)?;
+        fchown(&*file, Some(mount.uid), Some(mount.gid))?;
+        // After chown, which clears the setuid and setgid bits.
+        file.set_permissions(fs::Permissions::from_mode(mount.mode))
+    })
 }

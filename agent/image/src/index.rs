@@ -9,6 +9,7 @@ use std::{
     path::Path,
 };
 
+use roster_util::atomic::{self, Durability};
 use serde::{Deserialize, Serialize};
 
 use super::{digest::Digest, error::ImageError, reference::Name};
@@ -104,18 +105,7 @@ impl Index {
 
 /// Writes a file so that after a crash there is either the old or the new one.
 pub(super) fn write_durably(path: &Path, bytes: &[u8]) -> Result<(), ImageError> {
-    let unfinished = path.with_extension("new");
-    let write = || {
-        let mut file = File::create(&unfinished)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(&unfinished, path)
-    };
-    write().map_err(|error: io::Error| ImageError::io("write", path, error))?;
-    match path.parent() {
-        Some(dir) => sync_dir(dir),
-        None => Ok(()),
-    }
+    atomic::write(path, bytes, 0o666, Durability::PowerCut).map_err(|error| ImageError::io("write", path, error))
 }
 
 /// Makes the renames within a directory durable.

@@ -9,6 +9,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use roster_util::atomic::{self, Durability};
+
 mod csv;
 mod error;
 mod hlog;
@@ -104,18 +106,12 @@ impl ResultsDir {
     /// Replaces a file atomically. No fsync: a file lost in a crash can be regenerated.
     fn write(&self, name: &str, fill: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> Result<(), ResultsDirError> {
         let path = self.dir.join(name);
-        let unfinished = self.dir.join(format!(".{name}.unfinished"));
-        let written = File::create(&unfinished).and_then(|file| {
+        let written = atomic::write_with(&path, 0o666, Durability::ProcessCrash, |file| {
             let mut file = BufWriter::new(file);
             fill(&mut file)?;
-            file.into_inner()?;
-            fs::rename(&unfinished, &path)
+            file.flush()
         });
-        written.map_err(|source| {
-            // Ignore a failed cleanup: the original error is more useful.
-            let _ = fs::remove_file(&unfinished);
-            ResultsDirError::io("write", &path, source)
-        })
+        written.map_err(|source| ResultsDirError::io("write", &path, source))
     }
 }
 

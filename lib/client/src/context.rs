@@ -12,6 +12,7 @@ use std::{
 };
 
 use roster_tls::Identity;
+use roster_util::atomic::{self, Durability};
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
@@ -144,22 +145,10 @@ pub fn valid_name(text: &str) -> Result<String, String> {
 }
 
 /// Writes a file atomically, readable only by its owner.
-pub fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
+fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-    let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
-    let unfinished = folder.join(format!(".{}.{}", name.to_string_lossy(), std::process::id()));
-    let written = (|| {
-        let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(&unfinished, path)
-    })();
-    if written.is_err() {
-        // The original error matters more than a failed cleanup.
-        let _ = fs::remove_file(&unfinished);
-    }
-    written
+    atomic::write(path, bytes, 0o600, Durability::PowerCut)
 }
 
 #[cfg(test)]

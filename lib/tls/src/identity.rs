@@ -13,6 +13,7 @@ use std::{
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use roster_model::time::Timestamp;
 use roster_proto::wire;
+use roster_util::atomic::{self, Durability};
 use rustls::pki_types::{PrivateKeyDer, pem::PemObject};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
@@ -296,11 +297,5 @@ fn write_private(path: &Path, content: &impl Serialize) -> Result<(), IdentityEr
     fs::DirBuilder::new().recursive(true).mode(0o700).create(parent).map_err(failed("create the directory of"))?;
     let text = serde_json::to_string_pretty(content).map(Zeroizing::new);
     let text = text.map_err(|error| failed("write")(error.into()))?;
-    // tempfile creates it with mode 0600 and removes it on failure.
-    let mut file = tempfile::NamedTempFile::new_in(parent).map_err(failed("write"))?;
-    file.write_all(text.as_bytes()).map_err(failed("write"))?;
-    file.as_file().sync_all().map_err(failed("sync"))?;
-    file.persist(path).map_err(|error| failed("replace")(error.error))?;
-    let directory = fs::OpenOptions::new().read(true).custom_flags(nix::libc::O_DIRECTORY).open(parent);
-    directory.and_then(|directory| directory.sync_all()).map_err(failed("sync the directory of"))
+    atomic::write(path, text.as_bytes(), 0o600, Durability::PowerCut).map_err(failed("write"))
 }

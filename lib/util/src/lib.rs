@@ -1,4 +1,5 @@
 //! Small helpers that several crates need. Nothing here depends on another Roster crate.
 
+pub mod atomic;
 pub mod disk_space;
 pub mod error;

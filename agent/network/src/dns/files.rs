@@ -10,6 +10,7 @@ use std::{
 };
 
 use roster_model::id::{NetworkName, TaskId};
+use roster_util::atomic::{self, Durability};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{DnsClient, Zone, lookup::View};
@@ -17,8 +18,6 @@ use super::{DnsClient, Zone, lookup::View};
 const NETWORKS: &str = "networks";
 const CONTAINERS: &str = "containers";
 const ADDRESSES: &str = "addresses";
-/// Prefix of temporary files. No network or task name starts with it.
-const UNFINISHED: &str = ".";
 
 /// The agent's side.
 #[derive(Clone, Debug)]
@@ -151,9 +150,7 @@ impl Reader {
 }
 
 fn replace(directory: &Path, name: &str, content: &impl Serialize) -> io::Result<()> {
-    let fresh = directory.join(format!("{UNFINISHED}{name}"));
-    fs::write(&fresh, serde_json::to_vec(content)?)?;
-    fs::rename(fresh, directory.join(name))
+    atomic::write(&directory.join(name), &serde_json::to_vec(content)?, 0o666, Durability::ProcessCrash)
 }
 
 fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {

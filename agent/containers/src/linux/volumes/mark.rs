@@ -13,6 +13,7 @@ use roster_model::{
     assignment::VolumeIdentity,
     id::{Version, VolumeName},
 };
+use roster_util::atomic::{self, Durability};
 use serde::{Deserialize, Serialize};
 
 use super::{VolumeError, Volumes, failed};
@@ -43,11 +44,8 @@ impl Mark {
     /// Writes the mark. On return it is durable, as are `home` and its entries.
     fn write(epoch: Version, home: &Path) -> io::Result<()> {
         let mark = Self { epoch, mounted: is_mounted(home) };
-        let mut file = File::create(home.join("mark.new"))?;
-        file.write_all(&serde_json::to_vec(&mark)?)?;
-        file.sync_all()?;
-        fs::rename(home.join("mark.new"), home.join(MARK))?;
-        home.ancestors().take(2).try_for_each(|directory| File::open(directory)?.sync_all())
+        atomic::write(&home.join(MARK), &serde_json::to_vec(&mark)?, 0o666, Durability::PowerCut)?;
+        home.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
     }
 }
 
