@@ -38,7 +38,7 @@ impl Digest {
     }
 
     pub fn hex(&self) -> String {
-        self.0.iter().map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(self.0)
     }
 
     /// The ChainID of a layer on top of `parent`, by the OCI image specification ("Layer ChainID").

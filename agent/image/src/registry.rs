@@ -32,6 +32,7 @@ use reqwest::{
     redirect::Policy,
 };
 use roster_proto::wire;
+use roster_util::error::chain;
 
 pub use self::{
     hosts::{Mirror, Registry, RegistryCaError, RegistryConfig},
@@ -475,18 +476,4 @@ fn may_be_wrong_protocol(answer: &Result<Response, ImageError>) -> bool {
 
 fn url(name: &Name, text: &str) -> Result<Url, ImageError> {
     Url::parse(text).map_err(|error| failed(name, format!("{text:?} is not a valid URL: {error}"), false))
-}
-
-/// The message with its sources, because the outer errors of an HTTP client carry little information.
-fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(error) = source {
-        let below = error.to_string();
-        if !text.contains(&below) {
-            text = format!("{text}: {below}");
-        }
-        source = error.source();
-    }
-    text
 }

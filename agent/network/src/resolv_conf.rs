@@ -94,23 +94,21 @@ impl ResolvConf {
 
     /// Parses resolv.conf(5). Comments are dropped, because they describe the host.
     pub fn parse(text: &str) -> Self {
-        let mut parsed = Self::default();
-        for line in text.lines() {
-            let mut words = line.split_whitespace();
-            match words.next() {
-                Some("nameserver") => parsed.servers.extend(words.next().and_then(reachable)),
-                Some("search" | "domain" | "options" | "sortlist") => parsed.others.push(line.trim().to_owned()),
-                _ => {}
-            }
+        // The C library also skips the lines that it does not understand.
+        let (config, _) = ::resolv_conf::Config::parse_with_errors(text.as_bytes());
+        // These lines are copied, because the parser drops the options that it does not know.
+        let is_copied =
+            |line: &&str| matches!(line.split_whitespace().next(), Some("search" | "domain" | "options" | "sortlist"));
+        Self {
+            servers: config.nameservers.iter().filter_map(|server| reachable(server.into())).collect(),
+            others: text.lines().filter(is_copied).map(|line| line.trim().to_owned()).collect(),
         }
-        parsed
     }
 }
 
-/// Parses a server address, rejecting those that refer to the host itself.
-fn reachable(server: &str) -> Option<Ipv4Addr> {
-    let mapped = || server.parse::<Ipv6Addr>().ok()?.to_ipv4_mapped();
-    let address = server.parse().ok().or_else(mapped)?;
+/// The IPv4 address of a server, unless it refers to the host itself.
+fn reachable(server: IpAddr) -> Option<Ipv4Addr> {
+    let IpAddr::V4(address) = server.to_canonical() else { return None };
     (!address.is_loopback() && !address.is_unspecified()).then_some(address)
 }
 

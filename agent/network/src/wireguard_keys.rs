@@ -14,12 +14,12 @@ use std::{
     time::Duration,
 };
 
+use aws_lc_rs::agreement::{PrivateKey, X25519};
 use nix::sched::{CloneFlags, unshare};
 use roster_model::{remote::TunnelKey, subnet6::Subnet6};
 use rtnetlink::LinkWireguard;
 use tokio::{sync::watch, time::Instant};
 use tracing::info;
-use x25519_dalek::{PublicKey, StaticSecret};
 
 use super::{Network, NetworkError, RemoteHosts, ipv6};
 use crate::ipv6_addresses;
@@ -50,7 +50,9 @@ impl std::fmt::Debug for Key {
 
 impl From<[u8; 32]> for Key {
     fn from(private: [u8; 32]) -> Self {
-        Self { private, public: TunnelKey(PublicKey::from(&StaticSecret::from(private)).to_bytes()) }
+        let key = PrivateKey::from_private_key(&X25519, &private).ok();
+        let public = key.and_then(|key| key.compute_public_key().ok()?.as_ref().try_into().ok());
+        Self { private, public: TunnelKey(public.expect("any 32 bytes are an X25519 private key")) }
     }
 }
 
@@ -120,7 +122,7 @@ impl Keys {
 
 /// Generates a key and stores it at index `number` in the file.
 fn make(file: &File, number: u64) -> io::Result<Key> {
-    let key = Key::from(StaticSecret::from(rand::random::<[u8; 32]>()).to_bytes());
+    let key = Key::from(rand::random::<[u8; 32]>());
     file.write_all_at(&key.private, number * KEY_BYTES)?;
     Ok(key)
 }
@@ -228,5 +230,12 @@ mod tests {
         for keys in [keys, open()] {
             assert_eq!([keys.current.public, keys.announced()], [second; 2]);
         }
+    }
+
+    #[test]
+    fn the_public_key_is_that_of_rfc_7748() {
+        let bytes = |text| <[u8; 32]>::try_from(hex::decode(text).unwrap()).unwrap();
+        let key = Key::from(bytes("77076d0a7318a57d3c16c17251b26645df4c2f87ebc0992ab177fba51db92c2a"));
+        assert_eq!(key.public.0, bytes("8520f0098930a754748b7ddcb43ef75a0dbf3a0d26381af4eba4a98eaa9b4e6a"));
     }
 }

@@ -253,7 +253,7 @@ fn minted(request: Option<&str>) -> Result<FaultId, Status> {
         Some(id) => Sha256::digest(id).into(),
         None => rand::random(),
     };
-    let id: String = digest.iter().take(ID).map(|byte| format!("{byte:02x}")).collect();
+    let id = hex::encode(&digest[..ID]);
     FaultId::new(id).map_err(invalid_id)
 }
 

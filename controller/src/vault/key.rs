@@ -75,11 +75,7 @@ impl Key {
     }
 
     fn name(&self, purpose: &str, parts: &[&[u8]]) -> String {
-        let mut name = String::with_capacity(2 * NAME);
-        for byte in &self.derive(purpose, parts).as_ref()[..NAME] {
-            write!(name, "{byte:02x}").expect("a String takes whatever is written");
-        }
-        name
+        hex::encode(&self.derive(purpose, parts).as_ref()[..NAME])
     }
 
     /// Derives a separate key for each purpose.

@@ -161,7 +161,7 @@ impl Listing {
         for file in &self.files {
             hasher.update(file.encode_length_delimited_to_vec());
         }
-        let digits: String = hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
+        let digits: String = hex::encode(hasher.finalize());
         format!("sha256:{digits}")
     }
 

@@ -127,7 +127,7 @@ impl Certificate {
         let (begins, expires) = validity(&certificate);
         Ok(Self {
             subject: Subject::from_name(certificate.subject())?,
-            serial: hex(certificate.raw_serial()),
+            serial: hex::encode(certificate.raw_serial()),
             issued: begins.plus(BACKDATED),
             expires,
         })
@@ -152,12 +152,4 @@ pub(crate) fn validity(certificate: &X509Certificate<'_>) -> (Timestamp, Timesta
 /// SHA-256 of a certificate.
 pub fn fingerprint(der: &[u8]) -> [u8; 32] {
     Sha256::digest(der).into()
-}
-
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    use fmt::Write;
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }

@@ -2,15 +2,13 @@
 
 use std::{fmt, net::Ipv4Addr, str::FromStr};
 
+use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 /// A subnet of /8 to /30. Host bits are always zero.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Subnet {
-    network: Ipv4Addr,
-    prefix: u8,
-}
+pub struct Subnet(Ipv4Net);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{value:?} is not a subnet: {rule}; write it like 10.42.0.0/16")]
@@ -24,38 +22,37 @@ const PREFIXES: std::ops::RangeInclusive<u8> = 8..=30;
 impl Subnet {
     pub fn new(network: Ipv4Addr, prefix: u8) -> Result<Self, InvalidSubnet> {
         let invalid = |rule| InvalidSubnet { value: format!("{network}/{prefix}"), rule };
-        if !PREFIXES.contains(&prefix) {
-            return Err(invalid("the prefix must be 8 to 30"));
-        }
-        if u32::from(network) & !mask(prefix) != 0 {
+        let net = Ipv4Net::new(network, prefix).ok().filter(|_| PREFIXES.contains(&prefix));
+        let net = net.ok_or_else(|| invalid("the prefix must be 8 to 30"))?;
+        if net.network() != network {
             return Err(invalid("the address has bits set after the prefix"));
         }
         if network.is_loopback() || network.is_multicast() || network.is_link_local() || network.octets()[0] == 0 {
             return Err(invalid("this range is reserved; use a private one (RFC 1918)"));
         }
-        Ok(Self { network, prefix })
+        Ok(Self(net))
     }
 
     pub fn network(&self) -> Ipv4Addr {
-        self.network
+        self.0.addr()
     }
 
     pub fn prefix(&self) -> u8 {
-        self.prefix
+        self.0.prefix_len()
     }
 
     /// The host's address in the subnet: the first usable one.
     pub fn gateway(&self) -> Ipv4Addr {
-        Ipv4Addr::from(u32::from(self.network) + 1)
+        Ipv4Addr::from(u32::from(self.network()) + 1)
     }
 
     /// The first address for containers. They may get any except the network, gateway and broadcast addresses.
     pub fn first(&self) -> Ipv4Addr {
-        Ipv4Addr::from(u32::from(self.network) + 2)
+        Ipv4Addr::from(u32::from(self.network()) + 2)
     }
 
     pub fn last(&self) -> Ipv4Addr {
-        Ipv4Addr::from((u32::from(self.network) | !mask(self.prefix)) - 1)
+        Ipv4Addr::from(u32::from(self.0.broadcast()) - 1)
     }
 
     /// How many addresses there are from [`first`](Self::first) to [`last`](Self::last).
@@ -64,23 +61,18 @@ impl Subnet {
     }
 
     pub fn contains(&self, address: Ipv4Addr) -> bool {
-        u32::from(address) & mask(self.prefix) == u32::from(self.network)
+        self.0.contains(&address)
     }
 
     /// Whether the two ranges share an address. `prefix` may be anything from 0 to 32.
     pub fn overlaps(&self, address: Ipv4Addr, prefix: u8) -> bool {
-        let shorter = mask(prefix.min(self.prefix));
-        u32::from(address) & shorter == u32::from(self.network) & shorter
+        Ipv4Net::new_assert(address, prefix.min(self.prefix())).contains(&self.network())
     }
-}
-
-fn mask(prefix: u8) -> u32 {
-    u32::MAX.checked_shl(32 - u32::from(prefix.min(32))).unwrap_or(0)
 }
 
 impl fmt::Display for Subnet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.network, self.prefix)
+        self.0.fmt(f)
     }
 }
 
@@ -131,7 +123,7 @@ impl Claim {
     /// does not, unless it is an address inside the subnet.
     pub fn takes_from(&self, subnet: Subnet) -> bool {
         let is_within = self.what == ClaimKind::Address && subnet.contains(self.address);
-        subnet.overlaps(self.address, self.prefix) && (self.prefix >= subnet.prefix || is_within)
+        subnet.overlaps(self.address, self.prefix) && (self.prefix >= subnet.prefix() || is_within)
     }
 }
 

@@ -6,15 +6,13 @@ use std::{
     str::FromStr,
 };
 
+use ipnet::Ipv6Net;
 use serde::{Deserialize, Serialize};
 
 /// A subnet of /8 to /96. The last 32 bits of an address in it are those of the IPv4 address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Subnet6 {
-    network: Ipv6Addr,
-    prefix: u8,
-}
+pub struct Subnet6(Ipv6Net);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{value:?} is not an IPv6 subnet: {rule}; write it like fd12:3456:789a::/64")]
@@ -27,7 +25,7 @@ const PREFIXES: std::ops::RangeInclusive<u8> = 8..=96;
 
 impl Subnet6 {
     pub const fn new_unchecked(network: Ipv6Addr, prefix: u8) -> Self {
-        Self { network, prefix }
+        Self(Ipv6Net::new_assert(network, prefix))
     }
 
     pub fn new(network: Ipv6Addr, prefix: u8) -> Result<Self, InvalidSubnet6> {
@@ -35,13 +33,14 @@ impl Subnet6 {
         if !PREFIXES.contains(&prefix) {
             return Err(invalid("the prefix must be 8 to 96, because the rest holds the IPv4 address"));
         }
-        if u128::from(network) & !mask(prefix) != 0 {
+        let net = Ipv6Net::new_assert(network, prefix);
+        if net.network() != network {
             return Err(invalid("the address has bits set after the prefix"));
         }
         if !is_private_or_global(network) {
             return Err(invalid("this range is reserved; use a private one (RFC 4193)"));
         }
-        Ok(Self { network, prefix })
+        Ok(Self(net))
     }
 
     /// A unique local /64 (RFC 4193) that is derived from a name and unlikely to be in use elsewhere.
@@ -50,11 +49,11 @@ impl Subnet6 {
         let hash = name
             .bytes()
             .fold(0xcbf2_9ce4_8422_2325u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3));
-        Self { network: Ipv6Addr::from(u128::from(0xfd << 56 | hash >> 8) << 64), prefix: 64 }
+        Self::new_unchecked(Ipv6Addr::from(u128::from(0xfd << 56 | hash >> 8) << 64), 64)
     }
 
     pub fn of(&self, address: Ipv4Addr) -> Ipv6Addr {
-        Ipv6Addr::from(u128::from(self.network) | u128::from(u32::from(address)))
+        Ipv6Addr::from(u128::from(self.network()) | u128::from(u32::from(address)))
     }
 
     /// Returns the IPv4 address that an address was derived from, if it belongs to this subnet.
@@ -64,16 +63,15 @@ impl Subnet6 {
     }
 
     pub fn network(&self) -> Ipv6Addr {
-        self.network
+        self.0.addr()
     }
 
     pub fn prefix(&self) -> u8 {
-        self.prefix
+        self.0.prefix_len()
     }
 
     pub fn overlaps(&self, other: &Self) -> bool {
-        let shorter = mask(self.prefix.min(other.prefix));
-        u128::from(self.network) & shorter == u128::from(other.network) & shorter
+        self.0.contains(&other.0) || other.0.contains(&self.0)
     }
 }
 
@@ -81,13 +79,9 @@ fn is_private_or_global(address: Ipv6Addr) -> bool {
     matches!(address.segments()[0], 0x2000..=0x3fff | 0xfc00..=0xfdff)
 }
 
-fn mask(prefix: u8) -> u128 {
-    u128::MAX.checked_shl(128 - u32::from(prefix.min(128))).unwrap_or(0)
-}
-
 impl fmt::Display for Subnet6 {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.network, self.prefix)
+        self.0.fmt(f)
     }
 }
 
@@ -135,8 +129,7 @@ impl Route6 {
     /// Whether this route would capture traffic for the subnet. The kernel uses the longest prefix, so a wider one does
     /// not.
     pub fn takes_from(&self, subnet: &Subnet6) -> bool {
-        let is_within = u128::from(self.address) & mask(subnet.prefix) == u128::from(subnet.network);
-        self.prefix >= subnet.prefix && is_within
+        self.prefix >= subnet.prefix() && subnet.0.contains(&self.address)
     }
 }
 

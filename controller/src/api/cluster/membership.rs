@@ -47,7 +47,10 @@ impl ClusterApi {
             controllers,
             settings: Some(settings_view(&state.settings)),
             brake: state.brake.as_ref().map(super::brake_to_wire),
-            authorities: authorities.iter().map(|known| hex(&roster_tls::fingerprint(&known.certificate))).collect(),
+            authorities: authorities
+                .iter()
+                .map(|known| hex::encode(&roster_tls::fingerprint(&known.certificate)))
+                .collect(),
             answered_by: raft.id.0,
             leaderless_since: self.cluster.leaderless_since().map_or(0, |since| since.0),
             yet_to_renew: yet_to_renew(&state, self.cluster.now()).map(ToString::to_string).collect(),
@@ -285,12 +288,4 @@ fn settings_view(settings: &Settings) -> wire::ClusterSettings {
         overlay_encryption: Some(settings.overlay_encryption),
         rebalance: Some(settings.rebalance),
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write;
-    bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("a String takes whatever is written");
-        text
-    })
 }

@@ -46,24 +46,13 @@ pub(super) struct ResolvConf {
 
 impl ResolvConf {
     pub(super) fn parse(text: &str) -> Self {
-        let mut found = Self { servers: Vec::new(), search: Vec::new(), dots: 1 };
-        for line in text.lines() {
-            let mut words = line.split_whitespace();
-            match words.next() {
-                Some("nameserver") => {
-                    let address = words.next().and_then(|word| word.parse::<IpAddr>().ok());
-                    found.servers.extend(address.map(|address| SocketAddr::new(address, PORT)));
-                }
-                // The last such line wins.
-                Some("search" | "domain") => found.search = words.map(str::to_owned).collect(),
-                Some("options") => {
-                    let dots = words.filter_map(|word| word.strip_prefix("ndots:")?.parse().ok()).next_back();
-                    found.dots = dots.unwrap_or(found.dots);
-                }
-                _ => {}
-            }
+        // The C library also skips the lines that it does not understand.
+        let (config, _) = resolv_conf::Config::parse_with_errors(text.as_bytes());
+        Self {
+            servers: config.nameservers.iter().map(|server| SocketAddr::new(server.into(), PORT)).collect(),
+            search: config.get_last_search_or_domain().cloned().collect(),
+            dots: config.ndots as usize,
         }
-        found
     }
 
     /// The names to query, in order.

@@ -11,6 +11,7 @@ use roster_client::{ConnectOptions, Transport, is_resumable};
 use roster_model::id::NodeId;
 use roster_proto::wire::{self, local_client::LocalClient};
 use roster_tls::{EnrollError, Identity, IdentityDir, KeyAndRequest, Role, Token, enroll_over, enroll_with};
+use roster_util::error::chain;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
@@ -151,7 +152,7 @@ impl<'a> Candidate<'a> {
     fn new(token: &'a Token, agent: &AgentDir) -> Result<Self, Error> {
         let (node, directory) = (node_name(agent)?, IdentityDir(agent.agent_data_dir.join("identity")));
         // Check the existing identity first, because a token has a limited number of uses.
-        let present = directory.load().map_err(|error| Error::Usage(error_chain(&error)))?;
+        let present = directory.load().map_err(|error| Error::Usage(chain(&error)))?;
         if let Some(present) = present.filter(|present| present.cluster != token.cluster) {
             return Err(Error::Usage(format!(
                 "the agent of this host belongs to cluster {}: remove it from that cluster first (`rctl node rm {node}`), then \
@@ -181,7 +182,7 @@ impl<'a> Candidate<'a> {
     /// taken.
     fn key(&self) -> Result<KeyAndRequest, Error> {
         let key = self.directory.key_to_join(&self.token.cluster, self.node.as_str());
-        key.map_err(|error| Error::Usage(error_chain(&error)))
+        key.map_err(|error| Error::Usage(chain(&error)))
     }
 
     fn request(&self) -> wire::EnrollRequest {
@@ -190,14 +191,14 @@ impl<'a> Candidate<'a> {
     }
 
     fn take(&self, identity: &Identity) -> Result<(), Error> {
-        self.directory.save(identity).map_err(|error| Error::Usage(error_chain(&error)))
+        self.directory.save(identity).map_err(|error| Error::Usage(chain(&error)))
     }
 }
 
 fn refused(error: EnrollError) -> Error {
     match error {
         EnrollError::Refused(status) => status.into(),
-        other => Error::Refused(error_chain(&other)),
+        other => Error::Refused(chain(&other)),
     }
 }
 
@@ -274,11 +275,4 @@ fn node_name(agent: &AgentDir) -> Result<NodeId, Error> {
     }
     let host = nix::unistd::gethostname().map_err(|error| Error::io("cannot read the host's name", error.into()))?;
     Ok(NodeId::of_host(&host.to_string_lossy()))
-}
-
-fn error_chain(error: &dyn std::error::Error) -> String {
-    match error.source() {
-        Some(source) => format!("{error}: {}", error_chain(source)),
-        None => error.to_string(),
-    }
 }

@@ -100,5 +100,5 @@ fn architecture(program: &[u8]) -> &'static str {
 }
 
 fn hex(data: &[u8]) -> String {
-    Sha256::digest(data).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(data))
 }

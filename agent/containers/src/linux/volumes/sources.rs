@@ -88,7 +88,7 @@ impl Volumes {
 
     fn record_of(&self, source: &Path) -> PathBuf {
         let hash = Sha256::digest(source.as_os_str().as_bytes());
-        self.sources.join(hash.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+        self.sources.join(hex::encode(hash))
     }
 }
 
