@@ -25,7 +25,6 @@ const LIBRARIES: [(&str, &str); 7] = [
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    println!("cargo::rustc-check-cfg=cfg(early_entry)");
     // With a different compiler, or without static libraries, fall back to dynamic linking.
     let Some(unwinder) = find(UNWINDER) else { return };
     let folder = link_directory("unwinder", &[(UNWINDER, unwinder)]).expect("links in cargo's own folder");
@@ -44,11 +43,6 @@ fn main() {
             println!("cargo::rustc-link-arg-bin=roster-runtime={argument}");
         }
         println!("cargo::metadata=static={}", arguments.join("\t"));
-        // See src/entry.rs. Static builds only: a dynamic loader would run before that entry point.
-        if env::var("CARGO_CFG_TARGET_ARCH").is_ok_and(|architecture| architecture == "x86_64") {
-            println!("cargo::rustc-cfg=early_entry");
-            println!("cargo::rustc-link-arg-bin=roster-runtime=-Wl,--entry=roster_entry");
-        }
     }
 }
 

@@ -2,9 +2,6 @@
 
 #![no_main]
 
-#[cfg(early_entry)]
-mod entry;
-
 use std::ffi::{c_char, c_int};
 
 #[unsafe(no_mangle)]

@@ -4,8 +4,6 @@
 //! `/proc/self/exe` gets the host's file, which root could overwrite once it is not running. So such a process first
 //! re-executes itself through a read-only mount that is not attached to the mount tree, and that therefore cannot be
 //! remounted writable.
-//!
-//! Where possible, `src/entry.rs` has already done this; this module handles the cases in which that failed.
 
 use std::{
     convert::Infallible,
