@@ -147,6 +147,13 @@ pub struct Flags {
     #[arg(long, global = true, env = "ROSTER_ADVERTISE", value_name = "ADDRESS", value_parser = advertised_address)]
     pub advertise: Option<Ipv4Addr>,
 
+    /// Whether busy TCP connections bypass the router's rules through eBPF programs
+    ///
+    /// The fast path raises throughput. Turn it off to rule it out while debugging, or to see every packet in
+    /// conntrack and in nftables traces. Running containers keep their connections.
+    #[arg(long, global = true, env = "ROSTER_FAST_PATH", value_name = "on|off", default_value = "on", action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
+    pub fast_path: bool,
+
     /// The nftables table for published ports
     #[arg(long, global = true, env = "ROSTER_NFT_TABLE", value_name = "NAME", default_value = "roster", value_parser = plain_name)]
     pub nft_table: String,

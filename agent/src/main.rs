@@ -205,6 +205,7 @@ impl Host {
                 table: flags.nft_table.clone(),
                 dns: flags.dns.clone(),
                 advertise: flags.advertise,
+                fast_path: flags.fast_path,
                 name_server: vec![std::env::current_exe()?.into(), "names".into()],
             })
             .await?,

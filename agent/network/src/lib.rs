@@ -101,6 +101,8 @@ pub struct NetworkConfig {
     pub dns: Vec<Ipv4Addr>,
     /// The tunnel's address, if the operator has set it. Behind NAT it is on none of this host's interfaces.
     pub advertise: Option<Ipv4Addr>,
+    /// Whether busy connections may bypass the router's rules.
+    pub fast_path: bool,
     /// The command that calls [`dns::serve`]. The server's directory is appended as an argument and is also its
     /// working directory.
     pub name_server: Vec<OsString>,

@@ -375,7 +375,7 @@ impl Network {
         }
         half_closed::extend_timeouts(&router.netns);
         match self.open_fast_path(&router.netns).await {
-            Ok(path) => router.fast_path = Some(path),
+            Ok(path) => router.fast_path = path,
             Err(error) => warn!("the containers' network works without its fast path: {}", Chain(&error)),
         }
         routing.joined.extend(self.connected()?);

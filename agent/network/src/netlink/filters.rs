@@ -7,7 +7,7 @@ use netlink_packet_route::{
     RouteNetlinkMessage,
     tc::{TcAttribute, TcBpfFlags, TcFilterBpfOption, TcHandle, TcHeader, TcMessage, TcOption},
 };
-use nix::libc::ETH_P_IP;
+use nix::libc::{EINVAL, ETH_P_IP};
 use rtnetlink::{
     Error,
     packet_core::{
@@ -41,6 +41,17 @@ impl Netlink {
     /// Replaces the filter of a shared block. The filter persists as long as any interface uses the block.
     pub(crate) async fn set_shared_filter(&self, direction: Direction, program: BorrowedFd<'_>) -> Result<(), Error> {
         self.set_filter(TcHeader::TCM_IFINDEX_MAGIC_BLOCK, (direction as u32).into(), program).await
+    }
+
+    /// Deletes the filter of a shared block, if there is one.
+    pub(crate) async fn delete_shared_filter(&self, direction: Direction) -> Result<(), Error> {
+        let mut message = TcMessage::with_index(TcHeader::TCM_IFINDEX_MAGIC_BLOCK.cast_signed());
+        message.header.parent = (direction as u32).into();
+        match self.send(RouteNetlinkMessage::DelTrafficFilter(message), 0).await {
+            // No interface uses the block.
+            Err(Error::NetlinkError(error)) if error.raw_code() == -EINVAL => Ok(()),
+            deleted => deleted,
+        }
     }
 
     /// Replaces an interface's ingress filter. The filter persists as long as the interface.
@@ -82,8 +93,12 @@ impl Netlink {
     }
 
     async fn create(&self, message: RouteNetlinkMessage, flags: u16) -> Result<(), Error> {
+        self.send(message, NLM_F_CREATE | flags).await
+    }
+
+    async fn send(&self, message: RouteNetlinkMessage, flags: u16) -> Result<(), Error> {
         let mut request = NetlinkMessage::from(message);
-        request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE | flags;
+        request.header.flags = NLM_F_REQUEST | NLM_F_ACK | flags;
         let mut answers = self.0.clone().request(request)?;
         while let Some(answer) = answers.next().await {
             if let NetlinkPayload::Error(error) = answer.payload {

@@ -57,6 +57,8 @@ pub(super) enum FastPathError {
     Tracking(#[source] io::Error),
     #[error("cannot attach its programs (the kernel needs the modules sch_ingress and cls_bpf)")]
     Attach(#[from] rtnetlink::Error),
+    #[error("cannot remove the programs of an earlier agent")]
+    Detach(#[source] rtnetlink::Error),
 }
 
 /// The installed fast path. It keeps working when this value is dropped, except for its shortcut.
@@ -92,6 +94,14 @@ impl FastPath {
         Ok(path)
     }
 
+    async fn uninstall(router: &Netns) -> Result<(), FastPathError> {
+        for direction in [Direction::Ingress, Direction::Egress] {
+            router.netlink.delete_shared_filter(direction).await.map_err(FastPathError::Detach)?;
+        }
+        let restore = || set_unacknowledged_timeouts(FIVE_MINUTES);
+        netns::within(&router.file, restore).flatten().map_err(FastPathError::Tracking)
+    }
+
     fn new() -> io::Result<Self> {
         Ok(Self {
             flows: sys::create_map(MapKind::LruHash, programs::KEY_SIZE, programs::ENTRY_SIZE, ENTRIES)?,
@@ -112,23 +122,30 @@ impl FastPath {
 /// Must be called periodically: connections to peers that really are dead stay just as long, and must not fill the
 /// table.
 fn adjust_tracking(router: &Netns) -> io::Result<()> {
-    let path = |name: &str| format!("/proc/sys/net/netfilter/nf_conntrack_{name}");
-    let read = |name| fs::read_to_string(path(name))?.trim().parse::<u64>().map_err(io::Error::other);
+    let read = |name| fs::read_to_string(conntrack_setting(name))?.trim().parse::<u64>().map_err(io::Error::other);
     netns::within(&router.file, || {
-        let seconds = if read("count")? > read("max")? / 2 { FIVE_MINUTES } else { TWO_DAYS };
-        let settings = [
-            ("tcp_ignore_invalid_rst", 1),
-            ("tcp_timeout_unacknowledged", seconds),
-            ("tcp_timeout_max_retrans", seconds),
-        ];
-        settings.into_iter().try_for_each(|(name, value)| fs::write(path(name), value.to_string()))
+        fs::write(conntrack_setting("tcp_ignore_invalid_rst"), "1")?;
+        set_unacknowledged_timeouts(if read("count")? > read("max")? / 2 { FIVE_MINUTES } else { TWO_DAYS })
     })?
 }
 
+fn set_unacknowledged_timeouts(seconds: u32) -> io::Result<()> {
+    let names = ["tcp_timeout_unacknowledged", "tcp_timeout_max_retrans"];
+    names.into_iter().try_for_each(|name| fs::write(conntrack_setting(name), seconds.to_string()))
+}
+
+fn conntrack_setting(name: &str) -> String {
+    format!("/proc/sys/net/netfilter/nf_conntrack_{name}")
+}
+
 impl Network {
-    pub(super) async fn open_fast_path(&self, router: &Netns) -> Result<FastPath, FastPathError> {
+    /// Installs the fast path or, if it is turned off, removes that of an earlier agent.
+    pub(super) async fn open_fast_path(&self, router: &Netns) -> Result<Option<FastPath>, FastPathError> {
+        if !self.config.fast_path {
+            return FastPath::uninstall(router).await.map(|()| None);
+        }
         let path = FastPath::install(router).await?;
-        self.prepare_shortcut(path.linux).await.map(|()| path)
+        self.prepare_shortcut(path.linux).await.map(|()| Some(path))
     }
 
     pub(crate) async fn reconcile_fast_path(&self) -> Result<(), NetworkError> {

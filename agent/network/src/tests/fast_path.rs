@@ -213,3 +213,29 @@ fn the_rules_have_the_last_word_about_the_fast_path() {
         .await;
     });
 }
+
+#[test]
+fn the_fast_path_can_be_turned_off_and_on_under_open_connections() {
+    on_a_host(|dir| async move {
+        let open = async |fast_path| Network::open(NetworkConfig { fast_path, ..config(&dir) }).await.unwrap();
+        let network = open(false).await;
+        let (stage, [router, client, web]) = shop(&network, &dir).await;
+        let line = Line::open(&client, &web, (SERVICE, 90));
+        let assert_routed = || {
+            let before = counter(&router, "Ip:", "ForwDatagrams");
+            line.converse();
+            assert!(counter(&router, "Ip:", "ForwDatagrams") - before >= 2 * ROUNDS);
+        };
+        assert_routed();
+        drop(network);
+
+        let network = open(true).await;
+        network.arrange(&stage.0).await.unwrap();
+        line.assert_fast(&router);
+        drop(network);
+
+        let network = open(false).await;
+        network.arrange(&stage.0).await.unwrap();
+        assert_routed();
+    });
+}

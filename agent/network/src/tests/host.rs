@@ -69,6 +69,7 @@ pub(super) fn config(run_dir: &Path) -> NetworkConfig {
         table: "roster".into(),
         dns: Vec::new(),
         advertise: None,
+        fast_path: true,
         name_server: name_server(),
     }
 }
