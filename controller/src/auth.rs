@@ -8,7 +8,6 @@
 //! Not here: checks that depend on a call's content, such as which node an agent acts for (the dispatcher checks that).
 
 mod accept;
-mod actions;
 mod concurrency_limit;
 mod connections;
 mod policy;
@@ -41,9 +40,8 @@ pub(crate) use self::{
     connections::Connections,
 };
 use self::{
-    actions::action,
     concurrency_limit::{ConcurrencyLimit, MAX_ANONYMOUS_CALLS, MAX_USER_CALLS, Permit, until_sent},
-    policy::{Access, access, article},
+    policy::{Access, access, action, article},
 };
 use crate::{
     forward::{Origin, ROOT},

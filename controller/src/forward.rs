@@ -30,7 +30,8 @@ use http::{HeaderValue, Request, Response};
 use roster_controller_raft::{Leadership, NO_LEADER};
 use roster_model::time::Timestamp;
 use roster_proto::{
-    call::{self, Kind},
+    call,
+    methods::Kind,
     retry::{Replay, RetryPolicy},
 };
 use roster_util::error::chain;

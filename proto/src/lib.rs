@@ -7,6 +7,7 @@
 
 pub mod call;
 pub mod convert;
+pub mod methods;
 pub mod paging;
 pub mod retry;
 

@@ -13,7 +13,7 @@ use http::HeaderMap;
 use http_body::Frame;
 use tonic::{Code, Status, body::Body};
 
-use crate::call;
+use crate::{call, methods};
 
 /// Maximum bytes of a body that are buffered for a retry: the largest message plus its framing.
 pub const KEPT: usize = (4 << 20) + (64 << 10);
@@ -66,7 +66,7 @@ impl RetryPolicy {
     }
 
     /// Whether a call of this kind may be retried at the same controller.
-    pub fn allows(self, kind: call::Kind) -> bool {
+    pub fn allows(self, kind: methods::Kind) -> bool {
         match self {
             Self::Never | Self::Elsewhere => false,
             Self::Safely => true,
@@ -270,6 +270,8 @@ mod tests {
         assert_eq!(refusal(Code::Unavailable, Some(call::RETRY_ELSEWHERE)), RetryPolicy::Never);
         assert_eq!(refusal(Code::NotFound, Some(call::RETRY_SAFE)), RetryPolicy::Never);
         assert_eq!(RetryPolicy::of_answer(&HeaderMap::new()), RetryPolicy::Never);
-        assert!(!RetryPolicy::Perhaps.allows(call::Kind::Secret) && RetryPolicy::Safely.allows(call::Kind::Secret));
+        assert!(
+            !RetryPolicy::Perhaps.allows(methods::Kind::Secret) && RetryPolicy::Safely.allows(methods::Kind::Secret)
+        );
     }
 }

@@ -1,5 +1,6 @@
-//! The access policy: the single table of which roles may call which method.
+//! The access policy: the roles that may call a method, according to [`roster_proto::methods`].
 
+use roster_proto::methods::{Callers, Method};
 use roster_tls::Role;
 
 /// The callers that may use a method.
@@ -13,106 +14,24 @@ pub(super) enum Access {
     Local,
 }
 
-const CONTROLLERS: Access = Access::Roles(&[Role::Controller]);
-const AGENTS: Access = Access::Roles(&[Role::Agent]);
-const MEMBERS: Access = Access::Roles(&Role::ALL);
-const VIEWERS: Access = Access::Roles(&[Role::Viewer, Role::Operator, Role::Admin]);
-const OPERATORS: Access = Access::Roles(&[Role::Operator, Role::Admin]);
-const ADMINS: Access = Access::Roles(&[Role::Admin]);
-
 /// The policy for a method's path, such as `/roster.v1.Control/Apply`. Methods that are not listed are for local root
 /// only.
 pub(super) fn access(path: &str) -> Access {
-    let Some((service, method)) = path.strip_prefix('/').and_then(|path| path.split_once('/')) else {
-        return Access::Local;
-    };
-    match service {
-        "roster.v1.Control" => control(method),
-        "roster.v1.Containers" => containers(method),
-        "roster.v1.Volumes" => volumes(method),
-        "roster.v1.Cluster" => cluster(method),
-        // A user who may apply can read them inside a container anyway.
-        "roster.v1.Networks" | "roster.v1.Files" => match method {
-            "List" => VIEWERS,
-            "Create" | "Remove" => OPERATORS,
-            _ => Access::Local,
-        },
-        "roster.v1.Faults" => match method {
-            "List" => VIEWERS,
-            "Begin" | "End" => OPERATORS,
-            _ => Access::Local,
-        },
-        "roster.v1.Scheduler" => match method {
-            "PlanRebalance" | "Simulate" => VIEWERS,
-            "Rebalance" => OPERATORS,
-            _ => Access::Local,
-        },
-        "roster.v1.Live" => match method {
-            "Open" => OPERATORS,
-            _ => Access::Local,
-        },
-        "roster.v1.Builds" => match method {
-            "Build" => OPERATORS,
-            _ => Access::Local,
-        },
-        "roster.v1.Library" => match method {
-            "Inspect" => VIEWERS,
-            "Tag" | "Save" | "Push" | "Verify" | "Search" | "Prune" => OPERATORS,
-            _ => Access::Local,
-        },
-        "roster.v1.Dispatch" => AGENTS,
-        "roster.v1.Raft" => CONTROLLERS,
-        "roster.v1.Enroll" => match method {
-            "Enroll" => Access::Everybody,
-            "Renew" => MEMBERS,
-            _ => Access::Local,
-        },
-        "grpc.health.v1.Health" => Access::Everybody,
-        "grpc.reflection.v1.ServerReflection" => VIEWERS,
-        _ => Access::Local,
+    match Method::of(path).map_or(Callers::LocalRoot, |method| method.callers) {
+        Callers::Anyone => Access::Everybody,
+        Callers::Members => Access::Roles(&Role::ALL),
+        Callers::Viewers => Access::Roles(&[Role::Viewer, Role::Operator, Role::Admin]),
+        Callers::Operators => Access::Roles(&[Role::Operator, Role::Admin]),
+        Callers::Admins => Access::Roles(&[Role::Admin]),
+        Callers::Agents => Access::Roles(&[Role::Agent]),
+        Callers::Controllers => Access::Roles(&[Role::Controller]),
+        Callers::LocalRoot => Access::Local,
     }
 }
 
-fn control(method: &str) -> Access {
-    match method {
-        "Plan" | "Revisions" | "CompareRevisions" | "ListServices" | "ListTasks" | "Choices" | "ListNodes"
-        | "Watch" | "Events" | "Incidents" | "Logs" | "ListImages" | "ResolveImages" | "Version" => VIEWERS,
-        "Apply" | "RemoveStack" | "RemoveService" | "Scale" | "ChangeRollout" | "SetAvailability"
-        | "BeginMaintenance" | "FenceNode" | "SetNodeLabels" | "LoadImage" | "ImportImage" | "PullImage"
-        | "RemoveImage" => OPERATORS,
-        // Removing a node revokes its certificate.
-        "RemoveNode" => ADMINS,
-        _ => Access::Local,
-    }
-}
-
-fn containers(method: &str) -> Access {
-    match method {
-        "Top" | "Stats" | "Diff" | "Kept" => VIEWERS,
-        // Files may hold secrets.
-        "Kill" | "Restart" | "SetPaused" | "Export" | "Run" | "Commit" => OPERATORS,
-        _ => Access::Local,
-    }
-}
-
-fn volumes(method: &str) -> Access {
-    match method {
-        "List" => VIEWERS,
-        // Files may hold secrets, and so may the names of a host's paths.
-        "Create" | "Remove" | "Export" | "Import" | "Missing" => OPERATORS,
-        _ => Access::Local,
-    }
-}
-
-fn cluster(method: &str) -> Access {
-    match method {
-        "Status" => VIEWERS,
-        "ReleaseBrake" => OPERATORS,
-        "Promote" | "Demote" | "RemoveController" | "TransferLeadership" | "Configure" => ADMINS,
-        "CreateToken" | "ListTokens" | "RevokeToken" | "AddUser" | "ListUsers" | "RemoveUser" => ADMINS,
-        "RotateAuthority" | "Backup" => ADMINS,
-        _ => Access::Local,
-    }
+/// What the method does, for a permission error.
+pub(super) fn action(path: &str) -> String {
+    Method::of(path).map_or_else(|| format!("call {}", path.trim_start_matches('/')), |method| method.action.to_owned())
 }
 
 impl Access {
@@ -145,7 +64,6 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::auth::actions::action;
 
     /// Forces a policy decision for every method that is added to the API.
     #[test]
@@ -159,7 +77,7 @@ mod tests {
                     let open_to = access(&path);
                     assert_eq!(open_to == Access::Local, service.name() == "Local", "{path} is not in the table");
                     let (name, action) = (format!("{}.{}", service.name(), method.name()), action(&path));
-                    assert!(service.name() == "Enroll" || !action.starts_with("call "), "{path} has no words");
+                    assert!(!action.starts_with("call "), "{path} has no words");
                     table.push_str(&format!("{name} ({action}): {}\n", open_to.words()));
                 }
             }

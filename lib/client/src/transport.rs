@@ -25,7 +25,8 @@ use http::{HeaderMap, HeaderValue, Request, Response, request::Parts};
 use http_body::Frame;
 use roster_model::time::Timestamp;
 use roster_proto::{
-    call::{self, Kind},
+    call,
+    methods::Kind,
     retry::{Replay, RetryPolicy},
 };
 use roster_util::error::chain;
