@@ -105,9 +105,13 @@ impl From<FilterError> for Status {
             FilterError::Invalid(_) | FilterError::Ambiguous { .. } | FilterError::Contradiction { .. } => {
                 Code::InvalidArgument
             }
-            FilterError::NotFound { .. } => Code::NotFound,
+            FilterError::NotFound { .. } | FilterError::Misspelled { .. } => Code::NotFound,
         };
-        Status::new(code, error.to_string())
+        let mut status = Status::new(code, error.to_string());
+        if matches!(error, FilterError::Misspelled { .. }) {
+            status.metadata_mut().insert(roster_proto::call::SIMILAR_NAME, 1.into());
+        }
+        status
     }
 }
 

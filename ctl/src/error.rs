@@ -29,8 +29,8 @@ pub enum Error {
     #[error("{0}")]
     Usage(String),
     /// Applied, but did not converge in time; the text says which tasks and why.
-    #[error("{0}")]
-    NotConverged(String),
+    #[error("{summary}{details}")]
+    NotConverged { summary: String, details: String },
     /// The update was rolled back or undone.
     #[error("{0}")]
     RolledBack(String),
@@ -54,7 +54,7 @@ pub enum Outcome {
 impl Error {
     pub fn exit_code(&self) -> u8 {
         match self {
-            Error::NotConverged(_) | Error::RolledBack(_) | Error::Missed(_) => 3,
+            Error::NotConverged { .. } | Error::RolledBack(_) | Error::Missed(_) => 3,
             _ => 1,
         }
     }

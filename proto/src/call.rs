@@ -27,6 +27,8 @@ pub const RETRY_ELSEWHERE: &str = "elsewhere";
 /// The call may have taken effect: retry only with the same request ID.
 pub const RETRY_SAME_ID: &str = "same-id";
 
+/// With NOT_FOUND: a similar name exists, and the message suggests it.
+pub const SIMILAR_NAME: &str = "roster-similar-name";
 /// With UNAUTHENTICATED: the certificate's holder was removed from the cluster.
 pub const REMOVED: &str = "roster-removed";
 /// On an error: a registry is overloaded, and may be retried after this many seconds.

@@ -82,15 +82,16 @@ impl Members<'_> {
 
     fn check_one(&self, change: MemberChange) -> Result<(), MembersError> {
         let peer = change.peer();
+        let is_voter = self.conf.voters.contains(&peer.0);
         let role = match () {
-            () if self.conf.voters.contains(&peer.0) => Some("voter"),
+            () if is_voter => Some("voter"),
             () if self.conf.learners.contains(&peer.0) => Some("learner"),
             () => None,
         };
         match (change, role) {
             (MemberChange::AddLearner(_), Some(role)) => Err(MembersError::AlreadySo { peer, role }),
-            (MemberChange::Promote(_), Some(role @ "voter")) => Err(MembersError::AlreadySo { peer, role }),
-            (MemberChange::Demote(_), Some(role @ "learner")) => Err(MembersError::AlreadySo { peer, role }),
+            (MemberChange::Promote(_), Some(role)) if is_voter => Err(MembersError::AlreadySo { peer, role }),
+            (MemberChange::Demote(_), Some(role)) if !is_voter => Err(MembersError::AlreadySo { peer, role }),
             (MemberChange::AddLearner(_), None) if peer.0 == 0 => Err(MembersError::Unknown { peer }),
             (MemberChange::AddLearner(_), None) => Ok(()),
             (_, None) => Err(MembersError::Unknown { peer }),

@@ -30,6 +30,8 @@ pub enum FilterError {
     Contradiction { given: String, outer: String },
     #[error("there is no {what} {given:?}{hint}")]
     NotFound { what: &'static str, given: String, hint: String },
+    #[error("there is no {what} {given:?}: did you mean {similar:?}?")]
+    Misspelled { what: &'static str, given: String, similar: String },
 }
 
 /// A filter resolved against a state. A field that is `None` matches everything.
@@ -88,7 +90,9 @@ impl Selection {
         let mut refusal = None;
         for reading in &readings {
             match Self::resolve(state, reading) {
-                Err(error @ (FilterError::NotFound { .. } | FilterError::Invalid(_))) => {
+                Err(
+                    error @ (FilterError::NotFound { .. } | FilterError::Misspelled { .. } | FilterError::Invalid(_)),
+                ) => {
                     refusal.get_or_insert(error);
                 }
                 resolved => return resolved,
@@ -303,7 +307,9 @@ fn not_found(what: &'static str, given: &str, candidates: impl Iterator<Item = S
     // A name at a greater edit distance is not a useful suggestion.
     let tolerance = (given.len() + 1) / 3;
     let hint = match near {
-        Some((away, name)) if away <= tolerance => format!(": did you mean {name:?}?"),
+        Some((away, similar)) if away <= tolerance => {
+            return FilterError::Misspelled { what, given: given.to_owned(), similar };
+        }
         Some(_) => format!("; `rctl {}` lists what there is", listing(what)),
         None => format!(": there are no {what}s yet"),
     };

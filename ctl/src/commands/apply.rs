@@ -132,9 +132,10 @@ pub(super) async fn converged(
     let goal = Goal::of_plan(version, &plan);
     let replaces = plan.services.iter().any(|service| service.action == ServiceAction::Update);
     match converge::wait(client, goal, waiting, quiet).await {
-        Err(Error::NotConverged(why)) if replaces => {
-            Err(Error::NotConverged(format!("{why}\nTo roll back: rctl rollback {}", plan.stack)))
-        }
+        Err(Error::NotConverged { summary, details }) if replaces => Err(Error::NotConverged {
+            summary,
+            details: format!("{details}\nTo roll back: rctl rollback {}", plan.stack),
+        }),
         ending => ending,
     }
 }

@@ -89,10 +89,10 @@ pub(super) async fn wait(
             let paused = seen.services.iter().filter(|view| held::is_paused(view));
             let told: String =
                 paused.filter_map(|view| rollout::next(view, now())).map(|it| format!("\n  {it}")).collect();
-            Err(Error::NotConverged(format!("applied, but the update is paused:{told}")))
+            Err(Error::NotConverged { summary: "applied, but the update is paused:".to_owned(), details: told })
         }
         Some(Verdict::RolledBack) => Err(Error::RolledBack(explain_rollback(client, &goal, &seen).await)),
-        Some(verdict) => Err(Error::NotConverged(explain(client, &goal, &seen, &verdict, timeout).await)),
+        Some(verdict) => Err(explain(client, &goal, &seen, &verdict, timeout).await),
     }
 }
 
@@ -145,17 +145,18 @@ async fn explain_rollback(client: &mut Client, goal: &Goal, seen: &Seen) -> Stri
 }
 
 /// Lists the tasks that are not up, with their causes and last log lines.
-async fn explain(client: &mut Client, goal: &Goal, seen: &Seen, verdict: &Verdict, timeout: Duration) -> String {
-    let mut out = match verdict {
+async fn explain(client: &mut Client, goal: &Goal, seen: &Seen, verdict: &Verdict, timeout: Duration) -> Error {
+    let summary = match verdict {
         Verdict::Stuck if !seen.services.iter().any(ServiceView::has_failed_permanently) => {
-            "applied, but a replica is waiting for a condition that cannot be met without intervention:\n".to_owned()
+            "applied, but a replica is waiting for a condition that cannot be met without intervention:".to_owned()
         }
-        Verdict::Stuck => "applied, but a replica failed and its restart policy allows no more retries:\n".to_owned(),
+        Verdict::Stuck => "applied, but a replica failed and its restart policy allows no more retries:".to_owned(),
         _ => format!(
-            "applied, but some replicas are not up after {}. Roster keeps trying; use --timeout to wait longer:\n",
+            "applied, but some replicas are not up after {}. Roster keeps trying; use --timeout to wait longer:",
             HumanDuration(timeout)
         ),
     };
+    let mut out = "\n".to_owned();
     for view in seen.services.iter().filter(|view| !view.converged) {
         let _ = writeln!(out, "  {}", list::service_line(view, &seen.tasks));
     }
@@ -194,7 +195,7 @@ async fn explain(client: &mut Client, goal: &Goal, seen: &Seen, verdict: &Verdic
         out.push_str("  the controller has not reported anything about it yet\n");
     }
     out.truncate(out.trim_end().len());
-    out
+    Error::NotConverged { summary, details: out }
 }
 
 /// Docker Compose does not restart a service without `restart`, so Compose files often omit it for one-shot services.

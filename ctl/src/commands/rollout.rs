@@ -82,7 +82,7 @@ async fn status(args: RolloutStatus, client: &mut Client) -> Result<Outcome, Err
     converge::refuse_rolled_back(client, services, views).await?;
     match args.watch || open.is_empty() {
         true => Ok(Outcome::Done),
-        false => Err(Error::NotConverged(format!("not converged yet: {}", open.join(", ")))),
+        false => Err(Error::NotConverged { summary: "not converged yet: ".to_owned(), details: open.join(", ") }),
     }
 }
 

@@ -187,15 +187,15 @@ fn resources(context: &mut Context<'_>, node: &Node) -> Resources {
         memory: fields.get("memory").and_then(|node| memory(context, node, "memory")),
     };
     let pairs = [
-        ("cpus", resources.reservations.nano_cpus, resources.limits.nano_cpus),
-        ("memory", resources.reservations.memory, resources.limits.memory),
+        ("cpus", "are", resources.reservations.nano_cpus, resources.limits.nano_cpus),
+        ("memory", "is", resources.reservations.memory, resources.limits.memory),
     ];
-    for (key, reserved, limit) in pairs {
+    for (key, verb, reserved, limit) in pairs {
         let Some(node) = fields.get(key).filter(|_| limit.is_some() && reserved > limit) else { continue };
         let problem = context.diagnostics.error(
             &context.source.of(node.span).source,
             node.span,
-            format!("more {key} are reserved than the limit allows").replace("memory are", "memory is"),
+            format!("more {key} {verb} reserved than the limit allows"),
         );
         if let Some(limit) = limits.as_ref().and_then(|limits| limits.get(key)) {
             problem.related("the limit is at", context.source.location(limit.span.start));

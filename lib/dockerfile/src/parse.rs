@@ -300,7 +300,8 @@ fn health(rest: &str, escape: char) -> Result<Health, String> {
     let mut health = Health::default();
     for (name, value) in flags {
         let value = value.ok_or_else(|| format!("--{name} needs a value"))?;
-        let time = || duration(&value).ok_or_else(|| format!("--{name}: {value:?} is not a duration, such as 30s"));
+        let time =
+            || units::duration(&value).map_err(|_| format!("--{name}: {value:?} is not a duration, such as 30s"));
         match name.as_str() {
             "interval" => health.interval = Some(time()?),
             "timeout" => health.timeout = Some(time()?),

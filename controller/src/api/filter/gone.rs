@@ -14,7 +14,7 @@ impl Selection {
     /// Like [`Self::resolve`], but a name that no longer exists refers to the last object that had it.
     pub fn resolve_past(state: &ClusterState, filter: &wire::Filter) -> Result<Self, FilterError> {
         let error = match Self::resolve(state, filter) {
-            Err(error @ FilterError::NotFound { .. }) => error,
+            Err(error @ (FilterError::NotFound { .. } | FilterError::Misspelled { .. })) => error,
             resolved => return resolved,
         };
         if let Some(found) = state.events().rev().find_map(|event| recall(event, filter)) {

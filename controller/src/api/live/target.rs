@@ -44,7 +44,9 @@ pub(super) fn find(state: &ClusterState, name: &str) -> Result<Found, TargetErro
     match Selection::resolve(state, &by_task()) {
         Ok(selection) => one(state, &selection),
         // Report the error for the likelier interpretation, a service. But an ambiguous task id does match something.
-        Err(ambiguous @ FilterError::Ambiguous { .. }) if matches!(refusal, FilterError::NotFound { .. }) => {
+        Err(ambiguous @ FilterError::Ambiguous { .. })
+            if matches!(refusal, FilterError::NotFound { .. } | FilterError::Misspelled { .. }) =>
+        {
             Err(ambiguous.into())
         }
         Err(_) => Err(refusal.into()),

@@ -120,11 +120,10 @@ impl Driver<'_> {
         let waiting = Waiting { detach: false, timeout: STACK_TIMEOUT, settle: Some(SETTLE_TIME) };
         match apply::converged(&mut self.client, carried, waiting, true).await {
             Ok(_) => Ok(()),
-            Err(Error::NotConverged(words)) => {
-                // Drop the first line, whose advice applies only to stacks that are kept.
-                let why = words.split_once('\n').map_or(words.as_str(), |(_, why)| why);
+            // The summary's advice applies only to stacks that are kept.
+            Err(Error::NotConverged { details, .. }) => {
                 let name = &stack.name;
-                Err(Error::Refused(format!("the stack {name} did not come up, and was removed:\n{why}")))
+                Err(Error::Refused(format!("the stack {name} did not come up, and was removed:{details}")))
             }
             Err(error) => Err(error),
         }

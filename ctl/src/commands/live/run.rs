@@ -15,6 +15,7 @@ use roster_model::{
     task::{Task, TaskState},
 };
 use roster_proto::{
+    call,
     paging::Versions,
     wire::{self, live_client::LiveClient, live_work::Work},
 };
@@ -92,7 +93,7 @@ async fn stop_signal(terminate: &mut Signal) {
 /// Docker users pass an image instead of a service; the error shows them how to run one.
 fn refused(service: &str, status: tonic::Status) -> Error {
     let is_name = service.split('/').all(|part| ServiceName::new(part).is_ok());
-    let is_missing = status.code() == tonic::Code::NotFound && !status.message().contains("did you mean");
+    let is_missing = status.code() == tonic::Code::NotFound && !status.metadata().contains_key(call::SIMILAR_NAME);
     if is_name && !is_missing {
         return status.into();
     }
@@ -265,7 +266,9 @@ mod tests {
             assert!(said.ends_with(file), "{said}");
         }
         let near = "there is no service \"wbe\": did you mean \"web\"?";
-        assert_eq!(refused("wbe", tonic::Status::not_found(near)).to_string(), near);
+        let mut suggests = tonic::Status::not_found(near);
+        suggests.metadata_mut().insert(call::SIMILAR_NAME, 1.into());
+        assert_eq!(refused("wbe", suggests).to_string(), near);
         assert_eq!(refused("web", tonic::Status::invalid_argument("field env")).to_string(), "field env");
     }
 }

@@ -61,7 +61,7 @@ pub(super) async fn drain(args: Drain, client: &mut Client) -> Result<Outcome, E
         return Ok(Outcome::Done);
     }
     let waited = if args.timeout.is_zero() { began.elapsed() } else { began.elapsed().min(args.timeout) };
-    Err(Error::NotConverged(stays(&left, &departure.services, waited, &names)))
+    Err(Error::NotConverged { summary: stays(&left, &departure.services, waited, &names), details: String::new() })
 }
 
 /// With several nodes, pauses all of them first, so that none receives the tasks that leave another.

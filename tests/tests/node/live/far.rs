@@ -55,7 +55,7 @@ fn a_program_runs_by_way_of_a_follower_and_not_for_a_viewer() {
             let arguments = ["--credentials", &file.to_string_lossy(), "exec", "web.1", "echo", "in"];
             let mut command = trial.on(follower).rctl_command(&arguments);
             let said = Output::from(command.env_remove("ROSTER_ENDPOINT").output().expect("rctl starts"));
-            if said.stderr.contains("not available now") { Err(said) } else { Ok(said) }
+            if said.stderr.contains("temporarily unavailable") { Err(said) } else { Ok(said) }
         });
         assert_eq!(said.code, code, "{said:?}");
         match role {
