@@ -1,7 +1,5 @@
 //! gRPC metadata keys, shared by clients and controllers.
 
-use crate::methods::Kind;
-
 /// Idempotency key of a change, chosen by the client. A change that is resent with the same ID is not applied again.
 pub const REQUEST_ID: &str = "roster-request-id";
 /// With [`STALE`], the controller serves a read from its local state, without contacting the others.

@@ -32,10 +32,7 @@ use std::{
     time::Duration,
 };
 
-use roster_model::{cause::Cause, id::InvalidId};
-
-use self::cause::from_wire;
-use crate::wire;
+use roster_model::id::InvalidId;
 
 /// A malformed message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

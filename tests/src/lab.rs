@@ -21,7 +21,6 @@ pub mod trial;
 use std::{
     fs, io,
     net::Ipv4Addr,
-    os::unix::process::CommandExt,
     path::{Path, PathBuf},
     process::{Command, Output},
     time::{Duration, Instant},

@@ -1,9 +1,7 @@
 //! Whether the host has IPv6, and the addresses that are derived from others.
 
 use std::{
-    io::Read,
     net::{Ipv4Addr, Ipv6Addr},
-    os::unix::fs::{FileExt, OpenOptionsExt},
     path::Path,
 };
 

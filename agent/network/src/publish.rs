@@ -1,13 +1,13 @@
 //! Keeps the host's nftables rules up to date: which ports forward to which containers over IPv4 and IPv6, and which
 //! hosts may send to the tunnel. [`super::rules`] generates the rules.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 use roster_model::spec::Protocol;
 use tracing::warn;
 
 use super::{
-    Network, NetworkError, RemoteHosts, Rules, Subnet, conntrack, delete_flows, ipv6,
+    Network, NetworkError, RemoteHosts, Rules, Subnet, conntrack, delete_flows,
     netfilter::{IPV6, Netfilter},
     nft::{self, Found, NftError},
     relay,

@@ -9,13 +9,7 @@
 
 mod datagrams;
 
-use std::{
-    fs, io,
-    net::{Ipv4Addr, Ipv6Addr},
-    path::Path,
-    sync::Arc,
-    time::Duration,
-};
+use std::{fs, io, net::Ipv6Addr, path::Path, sync::Arc, time::Duration};
 
 use nix::sys::{
     resource::{Resource, getrlimit, setrlimit},
@@ -29,7 +23,6 @@ use tokio::{
 };
 
 use self::datagrams::Datagrams;
-use super::ipv6;
 use crate::ipv6_addresses::{self, stand_in};
 
 /// The file in the DNS server's directory that contains the relay's port.

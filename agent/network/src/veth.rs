@@ -13,7 +13,7 @@ use nix::errno::Errno;
 use super::{
     Network, NetworkError,
     conntrack::{self, Flow},
-    delete_flows, ifname, ipv6,
+    delete_flows, ifname,
     netfilter::Netfilter,
     netlink::{self, Netlink, VethPair},
     netns::Netns,

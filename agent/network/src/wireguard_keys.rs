@@ -7,7 +7,6 @@
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Read},
-    net::Ipv6Addr,
     os::unix::fs::{FileExt, OpenOptionsExt},
     path::Path,
     sync::{MutexGuard, PoisonError},
@@ -16,12 +15,12 @@ use std::{
 
 use aws_lc_rs::agreement::{PrivateKey, X25519};
 use nix::sched::{CloneFlags, unshare};
-use roster_model::{remote::TunnelKey, subnet6::Subnet6};
+use roster_model::remote::TunnelKey;
 use rtnetlink::LinkWireguard;
 use tokio::{sync::watch, time::Instant};
 use tracing::info;
 
-use super::{Network, NetworkError, RemoteHosts, ipv6};
+use super::{Network, NetworkError, RemoteHosts};
 use crate::ipv6_addresses;
 
 /// The key file in the agent's run directory.

@@ -30,7 +30,7 @@ use self::log::{Format, warn};
 use crate::{
     cgroup::{Hierarchies, OWN_PARENT},
     config::NEWEST,
-    error::{StartError, Step},
+    error::StartError,
     store::{Container, Record, Status, Store, StoreError},
 };
 
@@ -122,7 +122,7 @@ enum Command {
 
 /// Any error of a command; it is reported once.
 #[derive(Debug, thiserror::Error)]
-enum Error {
+pub(crate) enum Error {
     #[error(transparent)]
     Start(#[from] StartError),
     #[error(transparent)]

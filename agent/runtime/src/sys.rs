@@ -20,7 +20,6 @@ use nix::libc;
 use oci_spec::runtime::LinuxNamespaceType;
 
 pub use self::{bpf::*, loops::*, mounts::*, privileges::*, processes::*, terminals::*};
-use crate::error::Step;
 
 fn check(result: libc::c_long) -> io::Result<libc::c_long> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }

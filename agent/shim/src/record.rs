@@ -4,10 +4,8 @@
 
 use std::{
     ffi::OsStr,
-    fs,
-    io::{self, BufRead, Write},
+    fs, io,
     net::Ipv4Addr,
-    os::fd::{AsFd, AsRawFd},
     path::{Path, PathBuf},
     time::Duration,
 };

@@ -26,7 +26,7 @@ mod ports;
 mod requests;
 mod rollout;
 mod security;
-mod settings;
+pub(crate) mod settings;
 #[cfg(test)]
 mod tests;
 mod timeline;

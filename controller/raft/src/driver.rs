@@ -9,9 +9,9 @@
 //! published to readers, and responses are sent. A proposal is identified by the randomly seeded id in its entry's
 //! context, so an entry from another peer or an earlier run never completes a local proposal.
 
-mod reads;
-mod reconfigure;
-mod snapshots;
+pub(crate) mod reads;
+pub(crate) mod reconfigure;
+pub(crate) mod snapshots;
 mod ticks;
 
 use std::{

@@ -4,7 +4,6 @@
 //! tools; edits to them are lost when they are regenerated.
 
 use std::{
-    fs::{self, File},
     io::{self, BufWriter, Write},
     path::{Path, PathBuf},
 };

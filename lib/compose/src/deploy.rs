@@ -14,7 +14,7 @@ use super::{
     keys::{DEPLOY, LIMITS, RESERVATIONS, RESOURCES, RESTART_POLICY, ROLLBACK_CONFIG, Section, UPDATE_CONFIG},
     placement,
     problem::quoted,
-    schedule, typos, units,
+    schedule, typos,
     yaml::{Node, Value},
 };
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use roster_model::units::{self, bytes, cpus};
+use roster_model::units;
 
 /// Longer than anything a service waits for.
 const MAX_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);

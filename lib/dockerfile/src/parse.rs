@@ -1,7 +1,5 @@
 //! Parses statements into instructions.
 
-use std::time::Duration;
-
 use roster_model::units;
 
 use crate::{

@@ -19,8 +19,9 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use crate::{
-    Certificate, CertificateError, Der, KeyAndRequest, SignError, Subject, TlsError, fingerprint, renew_at,
-    tls::{key_fits, signed_by},
+    Certificate, CertificateError, Der, KeyAndRequest, SignError, Subject, TlsError, fingerprint,
+    keys::{key_fits, signed_by},
+    renew_at,
 };
 
 const FILE: &str = "identity.json";

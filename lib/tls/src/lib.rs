@@ -15,10 +15,10 @@
 
 mod accept;
 mod authority;
-mod config;
 mod connect;
 mod enroll;
 mod identity;
+mod keys;
 mod nodes;
 mod subject;
 #[cfg(test)]
@@ -29,13 +29,13 @@ mod token;
 pub use self::{
     accept::{AcceptError, Accepted, accept},
     authority::{Authority, KeyAndRequest, SignError},
-    config::{client_config, server_config},
     connect::{CONNECT_TIMEOUT, ConnectError, connect, dial, tune},
     enroll::{EnrollError, enroll, enroll_over, enroll_with, renew},
     identity::{Identity, IdentityDir, IdentityError},
+    keys::TlsError,
     nodes::{node_client_config, node_server_config},
     subject::{BACKDATED, Certificate, CertificateError, Role, Subject, UnknownRole, fingerprint},
-    tls::{TlsError, anonymous_client_config},
+    tls::{anonymous_client_config, client_config, server_config},
     token::{InvalidToken, Secret, Token},
 };
 

@@ -17,7 +17,8 @@ use rustls::{
 
 use crate::{
     Identity, Role, Subject,
-    tls::{Impostor, MembersOnly, TlsError, chain, key, provider, roots},
+    keys::{TlsError, chain, key, provider, roots},
+    tls::{Impostor, MembersOnly},
 };
 
 const ALPN: &[u8] = b"roster-layers";

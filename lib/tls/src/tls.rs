@@ -19,21 +19,13 @@ use rustls::{
     sign::CertifiedKey,
 };
 
-use crate::{CertificateError, Der, Role, Subject, fingerprint, subject::parse};
+use crate::{
+    CertificateError, Der, Identity, Role, Subject, fingerprint,
+    keys::{TlsError, chain, key, provider, roots},
+    subject::parse,
+};
 
 const ALPN: &[u8] = b"h2";
-
-#[derive(Debug, thiserror::Error)]
-pub enum TlsError {
-    #[error("the private key cannot be read")]
-    Key(#[source] rustls::pki_types::pem::Error),
-    #[error("cannot configure TLS with this certificate, key and CAs")]
-    Rustls(#[from] Error),
-    #[error("no CA is trusted, so no certificate can be verified")]
-    Verifier(#[from] rustls::server::VerifierBuilderError),
-    #[error(transparent)]
-    Certificate(#[from] CertificateError),
-}
 
 /// Why a peer's certificate was rejected. Carried inside the rustls error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -55,44 +47,6 @@ impl From<Impostor> for Error {
     fn from(impostor: Impostor) -> Self {
         Error::InvalidCertificate(rustls::CertificateError::Other(rustls::OtherError(Arc::new(impostor))))
     }
-}
-
-pub(crate) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
-}
-
-pub(crate) fn key(pem: &str) -> Result<PrivateKeyDer<'static>, TlsError> {
-    PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(TlsError::Key)
-}
-
-pub(crate) fn roots(authorities: &[Vec<u8>]) -> Result<Arc<RootCertStore>, TlsError> {
-    let mut roots = RootCertStore::empty();
-    for authority in authorities {
-        roots.add(CertificateDer::from(authority.clone()))?;
-    }
-    Ok(Arc::new(roots))
-}
-
-pub(crate) fn chain<'a>(certificates: impl Iterator<Item = &'a Der>) -> Vec<CertificateDer<'static>> {
-    certificates.map(|der| CertificateDer::from(der.clone())).collect()
-}
-
-/// Whether `authority` signed `certificate`; only the issuer and the signature are checked.
-pub(crate) fn signed_by(certificate: &[u8], authority: &[u8]) -> bool {
-    match (parse(certificate), parse(authority)) {
-        (Ok(certificate), Ok(authority)) => {
-            certificate.issuer() == authority.subject()
-                && certificate.verify_signature(Some(authority.public_key())).is_ok()
-        }
-        _ => false,
-    }
-}
-
-/// Whether the key matches the certificate.
-pub(crate) fn key_fits(certificate: &[u8], key_pem: &str) -> Result<bool, TlsError> {
-    let key = provider().key_provider.load_private_key(key(key_pem)?)?;
-    let certified = CertifiedKey::new(vec![CertificateDer::from(certificate.to_vec())], key);
-    Ok(certified.keys_match().is_ok())
 }
 
 /// Client config for a machine that has only a join token. Trusts only a controller of the token's cluster that
@@ -191,7 +145,7 @@ tokio::task_local! {
 
 /// Accepts only members of the cluster, by CA and by subject.
 #[derive(Debug)]
-pub(crate) struct MembersOnly {
+struct MembersOnly {
     pub(crate) inner: Arc<dyn ClientCertVerifier>,
     pub(crate) cluster: String,
     /// Whether clients without a certificate are accepted.
@@ -255,4 +209,31 @@ impl ClientCertVerifier for MembersOnly {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.inner.supported_verify_schemes()
     }
+}
+
+/// Client config for a member that connects to controllers.
+pub fn client_config(identity: &Identity) -> Result<Arc<ClientConfig>, TlsError> {
+    let inner = WebPkiServerVerifier::builder_with_provider(roots(&identity.authorities)?, provider()).build()?;
+    let verifier = ControllersOnly { inner: Inner::Known(inner), cluster: identity.cluster.clone() };
+    let config = client_builder(verifier)?;
+    let config = config.with_client_auth_cert(chain(identity.certificates.iter()), key(&identity.key_pem)?)?;
+    Ok(finished(config))
+}
+
+/// Server config for a controller. Client certificates are optional, but must be valid if presented.
+pub fn server_config(identity: &Identity) -> Result<Arc<ServerConfig>, TlsError> {
+    let inner = WebPkiClientVerifier::builder_with_provider(roots(&identity.authorities)?, provider())
+        .allow_unauthenticated()
+        .build()?;
+    // Send the CAs with the certificate, so that a joining machine finds the one that its token names.
+    let shown = identity.certificates.iter().chain(&identity.authorities);
+    let verifier = MembersOnly { inner, cluster: identity.cluster.clone(), strangers: true };
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&rustls::version::TLS13])?
+        .with_client_cert_verifier(Arc::new(verifier))
+        .with_single_cert(chain(shown), key(&identity.key_pem)?)?;
+    config.alpn_protocols = vec![ALPN.to_vec()];
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Ok(Arc::new(config))
 }

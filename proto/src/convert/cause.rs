@@ -93,7 +93,7 @@ impl TryFrom<wire::Cause> for Cause {
     }
 }
 
-fn from_wire(cause: wire::Cause, depth: usize) -> Result<Cause, ConvertError> {
+pub(crate) fn from_wire(cause: wire::Cause, depth: usize) -> Result<Cause, ConvertError> {
     use wire::cause::Kind;
     Ok(match cause.kind.ok_or_else(|| ConvertError::missing("kind"))? {
         Kind::Backoff(w) => {

@@ -1,6 +1,6 @@
 //! Traffic shaping on a host's link: delay, loss and rate.
 
-use std::{io::Write, process::Command};
+use std::process::Command;
 
 use serde_json::Value;
 

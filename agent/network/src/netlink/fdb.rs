@@ -19,7 +19,7 @@ use super::{
     tunnel::{MARKED, UNMARKED, versions},
 };
 use crate::{
-    ifname, ipv6,
+    ifname,
     ipv6_addresses::{self, INSIDE},
 };
 

@@ -17,7 +17,7 @@ use rtnetlink::{Error, IpVersion, LinkVxlan, LinkWireguard, RouteMessageBuilder}
 
 use super::{Netlink, errno, present};
 use crate::{
-    ifname, ipv6,
+    ifname,
     ipv6_addresses::{self, INSIDE},
 };
 

@@ -15,7 +15,7 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 use roster_model::id::NodeId;
 
 use super::Trouble;
-use crate::{Network, NetworkError, blocking, ipv6, ipv6_addresses, netns};
+use crate::{Network, NetworkError, blocking, ipv6_addresses, netns};
 
 /// Total timeout for all replies.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);

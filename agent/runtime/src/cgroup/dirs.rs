@@ -332,6 +332,12 @@ pub(super) fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
+/// Converts an error of cgroups-rs, keeping the errno that caused it.
+pub(super) fn io_error(error: cgroups_rs::error::Error) -> io::Error {
+    let cause = std::error::Error::source(&error).and_then(|cause| cause.downcast_ref::<io::Error>());
+    cause.and_then(io::Error::raw_os_error).map_or_else(|| io::Error::other(error), io::Error::from_raw_os_error)
+}
+
 fn at(path: &Path, error: io::Error) -> io::Error {
     io::Error::new(error.kind(), PathError { path: path.to_owned(), error })
 }

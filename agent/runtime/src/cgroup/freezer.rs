@@ -9,16 +9,17 @@
 //! Sources: the kernel's Documentation/admin-guide/cgroup-v1/freezer-subsystem.rst and cgroup-v2.rst.
 
 use std::{
-    fs,
-    io::{self, Write},
+    fs, io,
     path::{Path, PathBuf},
     thread,
     time::{Duration, Instant},
 };
 
+use cgroups_rs::freezer::{FreezerController, FreezerState};
+
 use super::{
     CgroupDirs, Hierarchies,
-    dirs::if_present,
+    dirs::{if_present, io_error},
     hierarchies::{Layout, below_root, make},
     roots::FREEZER,
 };
@@ -65,7 +66,10 @@ impl Hierarchies {
             return Ok(());
         }
         let what = format!("using the cgroup {}", freezer.dir().display());
-        let (file, value) = freezer.frozen_ancestor().switch(false);
+        let (file, value) = match freezer.frozen_ancestor() {
+            Freezer::V1(dir) => (dir.join("freezer.state"), "THAWED"),
+            Freezer::V2(dir) => (dir.join("cgroup.freeze"), "0"),
+        };
         let reason = format!("it is frozen: thaw it (echo {value} > {}), or choose another cgroup", file.display());
         Err(StartError::impossible(what, reason))
     }
@@ -94,9 +98,10 @@ impl Freezer {
 
     /// The cgroup on which the freeze was requested: on v2 its descendants are frozen too.
     fn frozen_ancestor(self) -> Self {
-        let is_told = |dir: &&Path| fs::read_to_string(dir.join("cgroup.freeze")).is_ok_and(|told| told.trim() == "1");
+        let is_requested =
+            |dir: &&Path| matches!(FreezerController::new(dir.to_path_buf(), true).state(), Ok(FreezerState::Frozen));
         match self {
-            Freezer::V2(dir) => Freezer::V2(dir.ancestors().find(is_told).unwrap_or(&dir).to_owned()),
+            Freezer::V2(dir) => Freezer::V2(dir.ancestors().find(is_requested).unwrap_or(&dir).to_owned()),
             Freezer::V1(dir) => Freezer::V1(dir),
         }
     }
@@ -110,8 +115,7 @@ impl Freezer {
                 Freezer::V1(dir) => home.move_all_into(dir, deadline)?,
                 Freezer::V2(_) => {}
             }
-            let (file, value) = self.switch(true);
-            fs::write(file, value)?;
+            self.controller().freeze().map_err(io_error)?;
             if self.is_frozen()? && self.has_all(home)? {
                 return Ok(());
             }
@@ -131,30 +135,25 @@ impl Freezer {
         }
     }
 
-    /// The file that freezes or thaws the cgroup, and the value to write.
-    fn switch(&self, frozen: bool) -> (PathBuf, &'static str) {
-        match self {
-            Freezer::V1(dir) => (dir.join("freezer.state"), if frozen { "FROZEN" } else { "THAWED" }),
-            Freezer::V2(dir) => (dir.join("cgroup.freeze"), if frozen { "1" } else { "0" }),
-        }
+    fn controller(&self) -> FreezerController {
+        FreezerController::new(self.dir().to_owned(), matches!(self, Freezer::V2(_)))
     }
 
     fn thaw(&self) -> io::Result<()> {
-        let (file, value) = self.switch(false);
-        // Do not create a missing file: the kernel would reject that with a less clear error.
-        if_present(
-            fs::OpenOptions::new().write(true).open(file).and_then(|mut file| file.write_all(value.as_bytes())),
-        )?;
-        Ok(())
+        if_present(self.controller().thaw().map_err(io_error)).map(drop)
     }
 
+    /// False while freezing is still in progress.
     fn is_frozen(&self) -> io::Result<bool> {
-        // While freezing is in progress, v1 reports FREEZING and v2 still reports `frozen 0`.
-        let (file, line) = match self {
-            Freezer::V1(dir) => (dir.join("freezer.state"), "FROZEN"),
-            Freezer::V2(dir) => (dir.join("cgroup.events"), "frozen 1"),
-        };
-        let text = if_present(fs::read_to_string(file))?.unwrap_or_default();
-        Ok(text.lines().any(|there| there == line))
+        match self {
+            Freezer::V1(_) => {
+                Ok(matches!(if_present(self.controller().state().map_err(io_error))?, Some(FreezerState::Frozen)))
+            }
+            // cgroups-rs reads only the request, `cgroup.freeze`.
+            Freezer::V2(dir) => {
+                let events = if_present(fs::read_to_string(dir.join("cgroup.events")))?.unwrap_or_default();
+                Ok(events.lines().any(|line| line == "frozen 1"))
+            }
+        }
     }
 }

@@ -2,12 +2,11 @@
 //!
 //! Source: the kernel's Documentation/scheduler/sched-bwc.rst and cgroup-v2.rst.
 
-use std::{
-    fs, io,
-    path::{Path, PathBuf},
-};
+use std::io;
 
-use super::CgroupDirs;
+use cgroups_rs::cpu::CpuController;
+
+use super::{CgroupDirs, dirs::io_error};
 
 /// The smallest quota that the kernel accepts, in microseconds.
 const MIN_QUOTA: u64 = 1_000;
@@ -31,50 +30,30 @@ impl Quota {
 
 impl CgroupDirs {
     pub fn quota(&self) -> io::Result<Quota> {
-        match self.quota_file()? {
-            File::V2(path) => {
-                let text = fs::read_to_string(&path)?;
-                let mut words = text.split_whitespace();
-                let (time, period) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
-                let time = if time == "max" { None } else { Some(number(&path, time)?) };
-                Ok(Quota { time, period: number(&path, period)? })
-            }
-            File::V1(path) => {
-                let text = fs::read_to_string(&path)?;
-                let time = if text.starts_with('-') { None } else { Some(number(&path, &text)?) };
-                let path = path.with_file_name("cpu.cfs_period_us");
-                Ok(Quota { time, period: number(&path, &fs::read_to_string(&path)?)? })
-            }
-        }
+        let cpu = self.cpu()?;
+        let time = u64::try_from(cpu.cfs_quota().map_err(io_error)?).ok();
+        Ok(Quota { time, period: cpu.cfs_period().map_err(io_error)? })
     }
 
     /// Sets the quota and keeps the current period.
     pub fn set_quota(&self, quota: Quota) -> io::Result<()> {
-        let time = quota.time.map(|time| time.to_string());
-        match self.quota_file()? {
-            File::V2(path) => fs::write(path, time.as_deref().unwrap_or("max")),
-            File::V1(path) => fs::write(path, time.as_deref().unwrap_or("-1")),
-        }
+        let time = quota.time.map_or(-1, |time| i64::try_from(time).unwrap_or(i64::MAX));
+        self.cpu()?.set_cfs_quota(time).map_err(io_error)
     }
 
-    fn quota_file(&self) -> io::Result<File> {
-        let there = |name: &str| self.0.iter().map(|dir| dir.join(name)).find(|path| path.exists());
-        let found = there("cpu.max").map(File::V2).or_else(|| there("cpu.cfs_quota_us").map(File::V1));
+    fn cpu(&self) -> io::Result<CpuController> {
+        let with = |file: &str, is_v2| {
+            self.0.iter().find(|dir| dir.join(file).exists()).map(|dir| CpuController::new(dir.clone(), is_v2))
+        };
+        let found = with("cpu.max", true).or_else(|| with("cpu.cfs_quota_us", false));
         found.ok_or_else(|| io::Error::other("this host's cgroups do not support CPU quotas"))
     }
 }
 
-enum File {
-    V1(PathBuf),
-    V2(PathBuf),
-}
-
-fn number(path: &Path, text: &str) -> io::Result<u64> {
-    text.trim().parse().map_err(|_| io::Error::other(format!("{} has the unexpected content {text:?}", path.display())))
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
@@ -85,7 +64,9 @@ mod tests {
         let fifth = Quota::of(200_000_000, 100_000);
         assert_eq!(fifth, Quota { time: Some(20_000), period: 100_000 });
         assert_eq!(Quota::of(1, 100_000).time, Some(MIN_QUOTA));
-        for (file, unlimited, told) in [("cpu.cfs_quota_us", "-1\n", "20000"), ("cpu.max", "max 100000\n", "20000")] {
+        for (file, unlimited, told) in
+            [("cpu.cfs_quota_us", "-1\n", "20000"), ("cpu.max", "max 100000\n", "20000 100000")]
+        {
             fs::write(dir.path().join("cpu.cfs_period_us"), "100000\n").expect("written");
             fs::write(dir.path().join(file), unlimited).expect("written");
             assert_eq!(groups.quota().expect("read"), Quota { time: None, period: 100_000 });

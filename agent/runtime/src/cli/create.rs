@@ -2,9 +2,7 @@
 
 use std::{
     borrow::Cow,
-    fs,
-    io::{self, IsTerminal},
-    mem,
+    fs, io, mem,
     os::fd::OwnedFd,
     path::{Path, PathBuf},
     time::Duration,
@@ -21,7 +19,7 @@ use super::{
     warn,
 };
 use crate::{
-    cgroup::{CgroupDirs, JoinHandles, OWN_PARENT},
+    cgroup::{CgroupDirs, JoinHandles},
     channel::{Channel, InitMessage, Listener, killed},
     config,
     container::{self, InitArgs, Stdio, has_parent_hooks},

@@ -19,7 +19,7 @@ use nix::{
 };
 
 use super::{Doing, Error, Outcome, systemd::NotifyProxy, warn};
-use crate::{error::Step, sys};
+use crate::sys;
 
 /// Bytes per read; no more is read from the caller until the program has consumed them. The buffer is on the heap,
 /// because on the stack all its pages would be touched even without a terminal.

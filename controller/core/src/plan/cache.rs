@@ -9,7 +9,7 @@ use std::{cell::LazyCell, collections::BTreeSet, sync::Arc};
 use imbl::{OrdMap, ordmap::DiffItem};
 use roster_model::{
     id::{NodeId, PeerId, ServiceId, Slot, Version},
-    node::{Availability, Node, NodeState},
+    node::Node,
     spec::Mode,
     task::{Desired, Task},
 };
@@ -17,7 +17,6 @@ use roster_model::{
 use super::{
     HISTORY, movable, partner,
     placement::{self, is_schedulable},
-    rebalance, sharing,
 };
 use crate::state::{ClusterState, Service, Tasks, controllers::ControllerInfo};
 

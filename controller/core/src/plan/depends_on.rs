@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use roster_model::{
     cause::{Cause, Never, Unmet},
-    id::{ServiceId, ServiceName, Slot},
+    id::{ServiceId, Slot},
     spec::{Condition, HealthTest},
     task::{Desired, Health, Task, TaskState},
 };
@@ -19,7 +19,6 @@ use super::{
     desired_slots::DesiredSlots,
     replacement,
     restart::{self, Restart, sibling},
-    rollout,
 };
 use crate::state::{ClusterState, Service};
 

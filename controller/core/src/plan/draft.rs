@@ -17,7 +17,6 @@ use super::{
     lost::{Reachability, reachability},
     partner::{self, Partner},
     scheduler::{Hosts, Requirements},
-    sharing,
 };
 use crate::state::{ClusterState, Service, command::Change};
 

@@ -19,7 +19,7 @@ use roster_model::{
 use super::{
     desired_slots::DesiredSlots,
     draft::{Creation, Draft},
-    hold, placement, replacement, restart, rollout,
+    placement, replacement, restart, rollout,
     scheduler::{Hosts, MAX_REJECTIONS, Requirements},
     slot, spec_version,
 };

@@ -3,11 +3,7 @@
 
 use std::sync::Arc;
 
-use roster_model::{
-    cause::StopReason,
-    id::{Slot, Version},
-    task::{Desired, Task},
-};
+use roster_model::{cause::StopReason, id::Slot, task::Task};
 
 use super::{
     desired_slots::DesiredSlots,

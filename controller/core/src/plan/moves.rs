@@ -14,7 +14,6 @@ use super::{
     cache::PlanCache,
     movable,
     preview::{all_at_once, apply, simulate_agents},
-    rebalance,
 };
 use crate::state::{
     ClusterState,

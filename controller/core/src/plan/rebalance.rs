@@ -13,22 +13,18 @@ use std::{
 
 use roster_model::{
     cause::StopReason,
-    id::{NodeId, ServiceId, Slot},
+    id::{NodeId, ServiceId},
     node::{Availability, Node, NodeState},
-    spec::{Mode, Mount, RestartCondition},
     task::{Desired, Health, Task, TaskState},
     time::Timestamp,
 };
 
 use super::{
     clock::Clock,
-    depends_on,
     draft::Draft,
-    movable::{fixed, is_uneven},
+    movable::fixed,
     placement::{self, is_schedulable},
-    replacement, restart, rollout,
     scheduler::{Requirements, Spread},
-    volumes,
 };
 use crate::state::{ClusterState, Service, command::Change};
 

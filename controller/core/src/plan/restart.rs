@@ -9,7 +9,7 @@ use roster_model::{
     task::{Desired, Task, TaskState},
 };
 
-use super::{clock::Clock, depends_on, hold, spec_version};
+use super::{clock::Clock, spec_version};
 use crate::state::{ClusterState, Service};
 
 /// A task that ran this long counts as healthy, unless its restart policy sets a window.

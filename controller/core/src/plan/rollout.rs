@@ -8,9 +8,8 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use roster_model::{
     cause::{StopReason, Unmet},
     id::Slot,
-    node::{Availability, NodeState},
     report::RolloutHold,
-    spec::{FailureAction, TaskSpec, UpdateOrder},
+    spec::{FailureAction, UpdateOrder},
     task::{Desired, Health, Task, TaskState},
 };
 
@@ -21,7 +20,7 @@ use super::{
     draft::{Creation, Draft},
     hold, partner,
     replacement::{can_be_replaced, is_alone},
-    restart, rollback, sharing, spec_version,
+    restart, rollback, spec_version,
 };
 use crate::state::{ClusterState, Service, command::Change};
 

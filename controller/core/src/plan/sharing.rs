@@ -8,18 +8,15 @@
 use std::sync::Arc;
 
 use roster_model::{
-    cause::{Cause, StopReason},
-    id::{NodeId, ServiceId, Slot, Version},
-    task::{Desired, Task, TaskState},
+    cause::StopReason,
+    task::{Desired, Task},
 };
 
 use super::{
-    clock::Clock,
-    desired_slots::DesiredSlots,
     draft::Draft,
     partner::{is_severed, shares},
 };
-use crate::state::{ClusterState, Service, command::Change};
+use crate::state::{Service, command::Change};
 
 /// Stops tasks whose partner was stopped later in the pass, after their own service was reconciled.
 pub(super) fn reconcile(draft: &mut Draft) {

@@ -17,7 +17,7 @@ use super::{
     lost::{Reachability, reachability},
     partner, rebalance, removal,
     restart::{self, Restart},
-    rollback, rollout, sharing, spec_version,
+    rollback, rollout, spec_version,
     volumes::{self, Data},
 };
 use crate::state::{Service, command::Change};

@@ -9,7 +9,6 @@ use std::{collections::BTreeSet, sync::Arc};
 use roster_model::{
     id::{ControllerName, NodeId, PeerId, Version},
     node::Node,
-    remote::TUNNEL_PORT,
     time::Timestamp,
 };
 use serde::{Deserialize, Serialize};

@@ -16,10 +16,10 @@ use tokio::sync::oneshot;
 use super::{Driver, send};
 use crate::{disk::Disk, error::ReadError};
 
-pub(super) type ReadAnswer<M> = oneshot::Sender<Result<Arc<M>, ReadError>>;
+pub(crate) type ReadAnswer<M> = oneshot::Sender<Result<Arc<M>, ReadError>>;
 
 /// How long a reader waits for a leader and its response: longer than an election takes.
-pub(super) const READ_TICKS: u64 = 40;
+pub(crate) const READ_TICKS: u64 = 40;
 /// A round is overdue after this many ticks.
 const OVERDUE_TICKS: u64 = 2;
 
@@ -33,7 +33,7 @@ struct Round<M> {
     readers: Vec<Reader<M>>,
 }
 
-pub(super) struct Reads<M> {
+pub(crate) struct Reads<M> {
     /// Readers waiting for the next round.
     queued: Vec<Reader<M>>,
     /// Rounds in progress, oldest first.
@@ -50,40 +50,40 @@ impl<M> Default for Reads<M> {
 }
 
 impl<M> Reads<M> {
-    pub(super) fn queue(&mut self, answer: ReadAnswer<M>, now: u64) {
+    pub(crate) fn queue(&mut self, answer: ReadAnswer<M>, now: u64) {
         self.queued.push(Reader { answer, until: now + READ_TICKS });
     }
 
     /// Whether any reader is waiting. Ticks are needed meanwhile, so that each eventually gets a response.
-    pub(super) fn are_awaited(&self) -> bool {
+    pub(crate) fn are_awaited(&self) -> bool {
         !(self.queued.is_empty() && self.rounds.is_empty() && self.confirmed.is_empty())
     }
 
     /// Whether it is time to start a round.
-    pub(super) fn wants_round(&self, now: u64) -> bool {
+    pub(crate) fn wants_round(&self, now: u64) -> bool {
         if self.rounds.is_empty() { !self.queued.is_empty() } else { now >= self.asked_at + OVERDUE_TICKS }
     }
 
     /// Makes the rounds in progress overdue, because they may have been lost with the old leader.
-    pub(super) fn leader_changed(&mut self) {
+    pub(crate) fn leader_changed(&mut self) {
         self.asked_at = 0;
     }
 
-    pub(super) fn begin_round(&mut self, id: u64, now: u64) {
+    pub(crate) fn begin_round(&mut self, id: u64, now: u64) {
         let readers = std::mem::take(&mut self.queued);
         self.rounds.push_back(Round { id, readers });
         self.asked_at = now;
     }
 
     /// Confirms round `id`, and with it all rounds that began earlier.
-    pub(super) fn confirm(&mut self, id: u64, index: u64) {
+    pub(crate) fn confirm(&mut self, id: u64, index: u64) {
         let Some(at) = self.rounds.iter().position(|round| round.id == id) else { return };
         let readers = self.rounds.drain(..=at).flat_map(|round| round.readers).collect();
         self.confirmed.push((index, readers));
     }
 
     /// Responds to all readers whose index has been applied.
-    pub(super) fn answer(&mut self, applied: u64, machine: impl Fn() -> Arc<M>) {
+    pub(crate) fn answer(&mut self, applied: u64, machine: impl Fn() -> Arc<M>) {
         for (_, readers) in self.confirmed.extract_if(.., |(index, _)| *index <= applied) {
             for Reader { answer, .. } in readers {
                 // The receiver may have been dropped.
@@ -93,7 +93,7 @@ impl<M> Reads<M> {
     }
 
     /// Fails the readers that have timed out.
-    pub(super) fn expire(&mut self, now: u64) {
+    pub(crate) fn expire(&mut self, now: u64) {
         let rounds = self.rounds.iter_mut().map(|round| &mut round.readers);
         let confirmed = self.confirmed.iter_mut().map(|(_, readers)| readers);
         for readers in rounds.chain(confirmed).chain([&mut self.queued]) {
@@ -107,7 +107,7 @@ impl<M> Reads<M> {
         self.confirmed.retain(|(_, readers)| !readers.is_empty());
     }
 
-    pub(super) fn fail(&mut self, error: &ReadError) {
+    pub(crate) fn fail(&mut self, error: &ReadError) {
         let Self { queued, rounds, confirmed, .. } = std::mem::take(self);
         let rounds = rounds.into_iter().flat_map(|round| round.readers);
         let confirmed = confirmed.into_iter().flat_map(|(_, readers)| readers);
@@ -119,7 +119,7 @@ impl<M> Reads<M> {
 
 impl<M: Machine, D: Disk> Driver<M, D> {
     /// Responds with a machine that includes everything that any peer acknowledged before now.
-    pub(super) fn read_index(&mut self, answer: ReadAnswer<M>) {
+    pub(crate) fn read_index(&mut self, answer: ReadAnswer<M>) {
         if !self.needs_ticks() && !self.is_leader() {
             return send(answer, Err(ReadError::NoLeader));
         }
@@ -127,7 +127,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
     }
 
     /// Begins a round of ReadIndex when one is due and raft would not drop it.
-    pub(super) fn ask_reads(&mut self) {
+    pub(crate) fn ask_reads(&mut self) {
         let answers = match self.leader() {
             None => false,
             Some(_) => !self.is_leader() || self.node.raft.commit_to_current_term(),
@@ -139,7 +139,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         }
     }
 
-    pub(super) fn confirm_reads(&mut self, states: &[ReadState]) {
+    pub(crate) fn confirm_reads(&mut self, states: &[ReadState]) {
         for ReadState { index, request_ctx } in states {
             if let Some(id) = request_ctx.last_chunk() {
                 self.reads.confirm(u64::from_be_bytes(*id), *index);

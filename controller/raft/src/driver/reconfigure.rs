@@ -25,7 +25,7 @@ use crate::{
     status::{PeerProgress, RaftStatus, peers},
 };
 
-pub(super) type MembersAnswer = oneshot::Sender<Result<(), MembersError>>;
+pub(crate) type MembersAnswer = oneshot::Sender<Result<(), MembersError>>;
 
 /// Raft aborts a transfer after one election timeout; a message from the new leader may take longer to arrive.
 const TRANSFER_TICKS: u64 = 3 * ELECTION_TICKS as u64;
@@ -34,7 +34,7 @@ const TRANSFER_TICKS: u64 = 3 * ELECTION_TICKS as u64;
 const NEW_LEADER_TICKS: u64 = 2 * ELECTION_TICKS as u64;
 
 #[derive(Default)]
-pub(super) struct Reconfiguration {
+pub(crate) struct Reconfiguration {
     change: Option<Change>,
     /// The index of the entry that set the current members, until a quorum is known to have committed it.
     settling: Option<u64>,
@@ -57,13 +57,13 @@ struct Transfer {
 
 impl Reconfiguration {
     /// Fails the change in progress.
-    pub(super) fn fail(&mut self, error: &MembersError) {
+    pub(crate) fn fail(&mut self, error: &MembersError) {
         if let Some(change) = self.change.take() {
             send(change.answer, Err(error.clone()));
         }
     }
 
-    pub(super) fn end(&mut self, end: &End) {
+    pub(crate) fn end(&mut self, end: &End) {
         self.fail(&end.clone().into());
         if let Some(transfer) = self.transfer.take() {
             send(transfer.answer, Err(end.clone().into()));
@@ -73,7 +73,7 @@ impl Reconfiguration {
 
 impl<M: Machine, D: Disk> Driver<M, D> {
     /// Validates the change and proposes it.
-    pub(super) fn change_members(&mut self, changes: &[MemberChange], answer: MembersAnswer) -> Result<(), Fault> {
+    pub(crate) fn change_members(&mut self, changes: &[MemberChange], answer: MembersAnswer) -> Result<(), Fault> {
         let change = match self.check_change(changes) {
             Ok(change) => change,
             Err(refused) => {
@@ -105,7 +105,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
     }
 
     /// Applies an entry that changes the members.
-    pub(super) fn apply_members(&mut self, entry: &Entry) -> Result<(), Fault> {
+    pub(crate) fn apply_members(&mut self, entry: &Entry) -> Result<(), Fault> {
         let unknown = || Fault::UnknownKind { index: entry.index };
         if entry.get_entry_type() != EntryType::EntryConfChangeV2 {
             return Err(unknown());
@@ -130,7 +130,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
     }
 
     /// Acknowledges the change once it is in effect and a quorum of voters has persisted its commit.
-    pub(super) fn watch_change(&mut self) {
+    pub(crate) fn watch_change(&mut self) {
         let Some(index) = self.reconfiguration.settling.filter(|_| self.is_leader()) else { return };
         // This peer has applied the entry, and the commit index that the others report is on their disks.
         let progress = self.node.raft.prs();
@@ -161,7 +161,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
     }
 
     /// Transfers the leadership to another voter; responds once that voter is the leader.
-    pub(super) fn transfer_leadership(&mut self, to: PeerId, answer: MembersAnswer) {
+    pub(crate) fn transfer_leadership(&mut self, to: PeerId, answer: MembersAnswer) {
         if self.leader() == Some(to) {
             return send(answer, Ok(()));
         }
@@ -187,7 +187,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
     }
 
     /// Responds to a transfer that has succeeded or failed.
-    pub(super) fn watch_transfer(&mut self) {
+    pub(crate) fn watch_transfer(&mut self) {
         let Some(Transfer { to, until, .. }) = &self.reconfiguration.transfer else { return };
         let (to, leader) = (*to, self.leader());
         let is_given_up = self.is_leader() && self.node.raft.lead_transferee != Some(to.0);
@@ -216,7 +216,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         others.map(|(peer, progress)| (PeerId(*peer), PeerProgress::new(progress, self.is_active(*peer)))).collect()
     }
 
-    pub(super) fn current_status(&self) -> RaftStatus {
+    pub(crate) fn current_status(&self) -> RaftStatus {
         let raft = &self.node.raft;
         RaftStatus {
             id: PeerId(raft.id),
@@ -233,7 +233,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
     }
 
     /// Publishes the status: at once after a change of roles or members, otherwise on each tick.
-    pub(super) fn publish_status(&mut self) {
+    pub(crate) fn publish_status(&mut self) {
         if !std::mem::take(&mut self.status_due) && self.needs_ticks() {
             return;
         }

@@ -22,32 +22,32 @@ const OFFERS: usize = 2;
 
 /// When to take a snapshot: at whichever limit is reached first since the last one.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct SnapshotPolicy {
-    pub(super) entries: u64,
-    pub(super) bytes: usize,
+pub(crate) struct SnapshotPolicy {
+    pub(crate) entries: u64,
+    pub(crate) bytes: usize,
 }
 
 /// A machine to encode on a separate thread and pass back to [`Driver::store_snapshot`].
-pub(super) struct SnapshotWork<M> {
-    pub(super) index: u64,
-    pub(super) machine: M,
+pub(crate) struct SnapshotWork<M> {
+    pub(crate) index: u64,
+    pub(crate) machine: M,
 }
 
 /// A snapshot received from another peer.
-pub(super) struct Received<M> {
-    pub(super) bytes: Bytes,
-    pub(super) machine: M,
+pub(crate) struct Received<M> {
+    pub(crate) bytes: Bytes,
+    pub(crate) machine: M,
 }
 
 impl<M: Machine> Received<M> {
-    pub(super) fn decode(bytes: Bytes) -> Result<Self, Undecodable> {
+    pub(crate) fn decode(bytes: Bytes) -> Result<Self, Undecodable> {
         Ok(Self { machine: M::decode(&bytes)?, bytes })
     }
 }
 
 impl<M: Machine, D: Disk> Driver<M, D> {
     /// Handles a MsgSnapshot whose machine is already decoded. On return it is installed, unless raft ignored it.
-    pub(super) async fn receive_snapshot(&mut self, message: Message, received: Received<M>) -> Result<(), Fault> {
+    pub(crate) async fn receive_snapshot(&mut self, message: Message, received: Received<M>) -> Result<(), Fault> {
         if message.get_msg_type() != MessageType::MsgSnapshot || message.to != self.id() {
             return Ok(());
         }
@@ -61,7 +61,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
     }
 
     /// Replaces the log and the machine with the snapshot that was just passed to raft.
-    pub(super) async fn install(
+    pub(crate) async fn install(
         &mut self,
         metadata: SnapshotMetadata,
         hard_state: Option<&HardState>,
@@ -86,7 +86,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
     }
 
     /// The machine to encode, if a snapshot is due. One at a time. A large machine is encoded less often.
-    pub(super) fn snapshot_due(&mut self) -> Option<SnapshotWork<M>> {
+    pub(crate) fn snapshot_due(&mut self) -> Option<SnapshotWork<M>> {
         let log = self.node.store();
         let entries = self.applied - log.snapshot_index();
         let bytes = self.policy.bytes.max(log.snapshot_size());
@@ -99,13 +99,13 @@ impl<M: Machine, D: Disk> Driver<M, D> {
     }
 
     /// Accepts the encoded machine; the next writes store it.
-    pub(super) fn store_snapshot(&mut self, index: u64, machine: Vec<u8>) {
+    pub(crate) fn store_snapshot(&mut self, index: u64, machine: Vec<u8>) {
         let conf = self.encoding.take().expect("only what was due is given back");
         self.node.mut_store().take_snapshot(index, conf, machine);
     }
 
     /// Makes the current machine available for raft to send as a snapshot.
-    pub(super) fn offer_current(&mut self) {
+    pub(crate) fn offer_current(&mut self) {
         let (applied, conf) = (self.applied, self.conf.clone());
         let log = self.node.mut_store();
         let mut metadata = SnapshotMetadata { index: applied, ..SnapshotMetadata::default() };
@@ -115,7 +115,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
     }
 
     /// The machine for a snapshot that raft sends: a previously sent one, or the current one.
-    pub(super) fn offered(&mut self, metadata: &SnapshotMetadata) -> Arc<EncodedMachine> {
+    pub(crate) fn offered(&mut self, metadata: &SnapshotMetadata) -> Arc<EncodedMachine> {
         if let Some((_, machine)) = self.offers.iter().find(|(index, _)| *index == metadata.index) {
             return machine.clone();
         }
@@ -132,7 +132,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
     }
 
     /// Drops the sent snapshots once every responsive peer can be served from the log.
-    pub(super) fn drop_offer_when_idle(&mut self) {
+    pub(crate) fn drop_offer_when_idle(&mut self) {
         if self.offers.is_empty() {
             return;
         }

@@ -21,7 +21,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
     }
 
     /// Advances raft's clock by one tick; call [`Self::settle`] afterwards.
-    pub(super) fn tick(&mut self) {
+    pub(crate) fn tick(&mut self) {
         self.now += 1;
         self.node.tick();
         self.forget_silent_leader();
@@ -50,7 +50,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
 
     /// Whether the driver needs ticks: there are other members, or this peer is alone and has yet to campaign, or a
     /// read is pending.
-    pub(super) fn needs_ticks(&self) -> bool {
+    pub(crate) fn needs_ticks(&self) -> bool {
         let ConfState { voters, learners, voters_outgoing, .. } = &self.conf;
         let is_other = |peer: &u64| *peer != self.id();
         let knows_others = voters.iter().chain(learners).chain(voters_outgoing).any(is_other);

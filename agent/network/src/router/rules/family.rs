@@ -11,10 +11,10 @@ pub(super) struct IpFamily {
     pub(super) ip: &'static str,
     /// The family's number.
     pub(super) family: u8,
-    address: &'static str,
-    icmp: &'static str,
+    pub(super) address: &'static str,
+    pub(super) icmp: &'static str,
     /// A number, because not every host can resolve protocol names.
-    icmp_protocol: u8,
+    pub(super) icmp_protocol: u8,
 }
 
 pub(super) static FOUR: IpFamily =

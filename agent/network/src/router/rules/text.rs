@@ -13,7 +13,6 @@ use super::{
 use crate::{
     dns,
     ifname::CONTAINER_INTERFACE as UPLINK,
-    netfilter::{IPV4, IPV6},
     router::{
         fast_path::{BUSY, OFFERED},
         tunnel::DEVICE as TUNNEL,

@@ -10,7 +10,7 @@ use roster_model::{
 
 use crate::{
     plan::{
-        replacement, rollout,
+        replacement,
         volumes::{self, Data, Pin},
     },
     state::{ClusterState, Service, Volume},
