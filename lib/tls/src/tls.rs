@@ -145,7 +145,7 @@ tokio::task_local! {
 
 /// Accepts only members of the cluster, by CA and by subject.
 #[derive(Debug)]
-struct MembersOnly {
+pub(crate) struct MembersOnly {
     pub(crate) inner: Arc<dyn ClientCertVerifier>,
     pub(crate) cluster: String,
     /// Whether clients without a certificate are accepted.
