@@ -14,6 +14,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use roster_util::atomic::{self, Durability};
 use tempfile::TempDir;
 
 use crate::{drive::Rctl, leftovers, netns::Netns, wait};
@@ -93,6 +94,20 @@ pub fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the tests lie in the repository")
 }
 
+/// Writes an archive of [`IMAGE`]. It is built once, next to the programs, because that starts hundreds of processes.
+#[track_caller]
+pub fn write_example_image(archive: &Path) {
+    let (script, cached) = (repository().join("deploy/hello/build"), bin("roster-hello.tar"));
+    let modified = |path: &Path| fs::metadata(path).and_then(|file| file.modified()).ok();
+    if modified(&cached) < modified(&script) {
+        let built = Command::new(script).arg(archive).status().expect("a shell");
+        assert!(built.success(), "deploy/hello/build failed: {built}");
+        let content = fs::read(archive).expect("the script wrote it");
+        atomic::write(&cached, &content, 0o644, Durability::ProcessCrash).expect("the target directory is writable");
+    }
+    fs::copy(cached, archive).expect("the test's directory is writable");
+}
+
 impl Cluster {
     /// Starts both daemons, waits for the agent to register, and loads the example image.
     pub fn start() -> Self {
@@ -116,8 +131,7 @@ impl Cluster {
             if nodes.stdout.contains("Ready") { Ok(()) } else { Err(nodes) }
         });
         let archive = cluster.path("hello.tar");
-        let built = Command::new(repository().join("deploy/hello/build")).arg(&archive).status().expect("a shell");
-        assert!(built.success(), "deploy/hello/build failed: {built}");
+        write_example_image(&archive);
         cluster.ok(&["image", "load", &archive.to_string_lossy()]);
         self
     }

@@ -2,13 +2,16 @@
 
 use std::{
     fmt::Debug,
+    ops::RangeInclusive,
     time::{Duration, Instant},
 };
 
 /// Long enough for a busy machine, short enough to fail a test in a reasonable time.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The pause between checks doubles within this range, because most checks start an `rctl` that competes with the daemons
+/// for the CPUs.
+const BACKOFF: RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_millis(160);
 
 /// Polls `look` until it succeeds. On timeout, panics with its last error.
 #[track_caller]
@@ -19,13 +22,15 @@ pub fn until<T, E: Debug>(what: &str, mut look: impl FnMut() -> Result<T, E>) ->
 #[track_caller]
 pub fn within<T, E: Debug>(patience: Duration, what: &str, mut look: impl FnMut() -> Result<T, E>) -> T {
     let deadline = Instant::now() + patience;
+    let mut pause = *BACKOFF.start();
     loop {
         match look() {
             Ok(found) => return found,
             Err(last) if Instant::now() >= deadline => {
                 panic!("waited {patience:?} for {what}; last seen: {last:#?}")
             }
-            Err(_) => std::thread::sleep(POLL_INTERVAL),
+            Err(_) => std::thread::sleep(pause),
         }
+        pause = (pause * 2).min(*BACKOFF.end());
     }
 }

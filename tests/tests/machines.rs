@@ -13,6 +13,7 @@ use roster_tests::{
     lab::{self, Daemon, trial::TestCluster},
     wait,
 };
+use roster_util::testing::skip;
 
 const WEB: &str = "name: web\nservices:\n  s:\n    image: roster-hello\n    ports: ['8080:8080']\n    \
                    stop_grace_period: 1s\n    deploy: {replicas: 3, restart_policy: {delay: 0s}}\n";
@@ -95,11 +96,7 @@ fn traffic_is_encrypted_with_keys_that_are_renewed(trial: &TestCluster) {
 fn three_machines_are_a_cluster_and_outlive_a_power_cut() {
     let trial = match TestCluster::machines(3, 1) {
         Ok(trial) => trial,
-        Err(why) => {
-            // Bypass the test harness's capture, which shows output only when a test fails.
-            let told = writeln!(std::io::stderr(), "SKIPPED: labs of virtual machines are not tried: {why}");
-            return told.expect("standard error is open");
-        }
+        Err(why) => return skip(&format!("needs virtual machines: {why}")),
     };
     assert_eq!(inside(&trial, "h1", "cat /proc/self/cgroup"), "0::/\n", "cgroup v2 alone");
     assert_eq!(inside(&trial, "h2", "hostname").trim(), "h2");

@@ -7,6 +7,7 @@ use roster_model::{
     cause::Cause,
     spec::{Device, IpcMode, Mount, PidMode, Propagation, Rights, Seccomp, TaskSpec},
 };
+use roster_util::testing::skip;
 
 use crate::harness::{Host, eventually, sh, task};
 
@@ -104,7 +105,7 @@ async fn setuid_programs_gain_privileges_only_if_the_spec_allows_it() {
 #[tokio::test]
 async fn a_container_that_creates_child_cgroups_can_be_probed() {
     if !Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
-        return;
+        return skip("needs cgroup v2");
     }
     let host = Host::new();
     let script = "cd /sys/fs/cgroup && mkdir init && echo 1 > init/cgroup.procs && \

@@ -3,3 +3,4 @@
 pub mod atomic;
 pub mod disk_space;
 pub mod error;
+pub mod testing;

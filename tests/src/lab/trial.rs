@@ -19,7 +19,7 @@ use tempfile::TempDir;
 
 use super::{Cut, Daemon, Error, Host, Lab, Place, Size};
 use crate::{
-    cluster::{bin, repository},
+    cluster::{bin, write_example_image},
     drive::Rctl,
     leftovers, wait,
 };
@@ -155,8 +155,7 @@ impl TestCluster {
     #[track_caller]
     pub fn image(&self) -> String {
         let archive = self.folders[0].path().join("hello.tar");
-        let built = Command::new(repository().join("deploy/hello/build")).arg(&archive).status().expect("a shell");
-        assert!(built.success(), "deploy/hello/build failed: {built}");
+        write_example_image(&archive);
         archive.to_string_lossy().into_owned()
     }
 

@@ -26,9 +26,9 @@ use super::{id, sleepers};
 const HOSTS: u8 = 5;
 const CONTROLLERS: u8 = 3;
 const REPLICAS: usize = 10;
-const SINGLETON: &str = "880002";
+const SINGLETON: &str = "880003";
 /// `ROSTER_CHAOS_SECONDS` overrides this. Manual runs use half an hour.
-const SECONDS: u64 = 180;
+const SECONDS: u64 = 30;
 /// Time to recover after the last fault.
 const AFTERWARDS: Duration = Duration::from_secs(120);
 

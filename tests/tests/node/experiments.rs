@@ -24,9 +24,11 @@ static GENERATOR: LazyLock<Vec<u8>> = LazyLock::new(|| program("--bin=roster-loa
 fn program(target: &str, path: &str) -> Vec<u8> {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.current_dir(repository()).args(["rustc", "--locked", "--quiet", "--package=roster-load", target]);
+    // Other tests run the dynamically linked program of the usual target directory.
+    cargo.arg("--target-dir=target/static");
     let built = cargo.args(["--", "-C", "target-feature=+crt-static"]).status().expect("cargo starts");
     assert!(built.success(), "{built}");
-    fs::read(repository().join("target/debug").join(path)).expect("it was built")
+    fs::read(repository().join("target/static/debug").join(path)).expect("it was built")
 }
 
 struct Lab {

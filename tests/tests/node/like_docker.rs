@@ -16,6 +16,7 @@ use roster_tests::{
     dockerd::{self, Dockerd},
     drive::Rctl,
 };
+use roster_util::testing::skip;
 
 /// Debian's client, which can build with BuildKit without a plugin.
 const CLIENT: &str = "/usr/bin/docker";
@@ -31,8 +32,7 @@ type Tree = BTreeMap<String, (u32, u64, u64, String, String)>;
 #[test]
 fn images_are_as_docker_builds_them() {
     if !dockerd::is_installed() || !Path::new(CLIENT).exists() {
-        eprintln!("skipped: Debian's docker.io is not installed");
-        return;
+        return skip("needs Debian's docker.io");
     }
     let (cluster, docker) = (Cluster::start(), Dockerd::start().expect("dockerd"));
     let folder = tempfile::tempdir().expect("a folder");

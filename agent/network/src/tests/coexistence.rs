@@ -1,5 +1,7 @@
 //! Coexistence with other programs that change the host's network.
 
+use roster_util::testing::skip;
+
 use super::*;
 
 #[test]
@@ -72,8 +74,7 @@ fn a_firewall_of_iptables_legacy_is_named_and_its_remedy_works() {
     on_a_host(|dir| async move {
         let sh = |command: &str| std::process::Command::new("sh").args(["-c", command]).status().unwrap().success();
         if !sh("iptables-legacy -P FORWARD DROP") {
-            eprintln!("neither this test nor anybody else can make rules of iptables-legacy here");
-            return;
+            return skip("needs iptables-legacy");
         }
         let network = Network::open(config(&dir)).await.unwrap();
         let a = attach(&network, "a").await;

@@ -9,6 +9,7 @@ use std::{
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 use roster_model::{remote::TUNNEL_PORT, subnet6::Subnet6};
+use roster_util::testing::skip;
 
 use super::{
     fast_path::Line,
@@ -376,7 +377,7 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
         let network = Network::open(config(&dir)).await.unwrap();
         let Some(own_key) = *network.public_key().borrow() else {
             assert_eq!(std::env::var_os("ROSTER_NEEDS_WIREGUARD"), None, "this kernel should have WireGuard");
-            return eprintln!("this kernel has no WireGuard: tests/vm quick has one that does");
+            return skip("needs WireGuard");
         };
         let there = neighbour(&dir).await;
         let there_dir = dir.join("there");

@@ -10,6 +10,7 @@ use std::{
 
 use nix::{sys::signal::Signal, unistd::Pid};
 use oci_spec::runtime::LinuxResources;
+use roster_util::testing::skip;
 
 use super::{
     hierarchies::{Layout, restrict_devices},
@@ -228,10 +229,10 @@ fn an_impossible_real_time_budget_names_the_cause() {
 #[test]
 fn runtime_owned_ancestors_get_the_real_time_budget_of_their_children() {
     let group = Group::named("room");
-    let Layout::V1(roots) = &group.hierarchies.layout else { return };
+    let Layout::V1(roots) = &group.hierarchies.layout else { return skip("needs cgroup v1") };
     let root = roots.get("cpu").unwrap();
     if !root.join(realtime::RUNTIME).exists() {
-        return;
+        return skip("needs a kernel with real-time group scheduling");
     }
     let ours = group.top.to_str().unwrap();
     let top = root.join(group.top.strip_prefix("/").unwrap());
@@ -301,7 +302,7 @@ fn unified(test: &str) -> Option<(Group, CgroupDirs)> {
 
 #[test]
 fn devices_are_restricted_by_a_program_on_v2() {
-    let Some((_group, dirs)) = unified("program") else { return };
+    let Some((_group, dirs)) = unified("program") else { return skip("needs a mounted cgroup2 file system") };
     let denied = |rules: &str| {
         let rules = devices::rules(&serde_json::from_str::<Vec<_>>(rules).unwrap()).unwrap();
         restrict_devices(&dirs.0[0], &rules).unwrap();
@@ -342,14 +343,14 @@ fn a_frozen_container_can_be_thawed_and_removed() {
 
 #[test]
 fn a_group_of_v2_is_frozen_by_itself() {
-    let Some((group, _)) = unified("frozen-v2") else { return };
+    let Some((group, _)) = unified("frozen-v2") else { return skip("needs a mounted cgroup2 file system") };
     freeze_and_thaw(&group);
 }
 
 /// If a container has created threaded cgroups, the cgroup for an exec must be threaded too.
 #[test]
 fn below_a_group_with_threaded_ones_a_child_can_be_used() {
-    let Some((_removed, dirs)) = unified("threaded") else { return };
+    let Some((_removed, dirs)) = unified("threaded") else { return skip("needs a mounted cgroup2 file system") };
     let other = dirs.child("other").unwrap();
     fs::write(other.0[0].join("cgroup.type"), "threaded").unwrap();
 

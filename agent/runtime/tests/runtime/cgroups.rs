@@ -8,6 +8,7 @@ use std::{
 };
 
 use nix::libc;
+use roster_util::testing::skip;
 use serde_json::{Value, json};
 
 use crate::harness::{Bundle, until};
@@ -34,7 +35,7 @@ fn sorting(script: &str) -> Bundle {
 #[test]
 fn a_container_that_sorts_its_processes_into_groups_can_be_entered() {
     if !is_v2() {
-        return;
+        return skip("needs cgroup v2");
     }
     let bundle = sorting("mkdir init && echo 1 > init/cgroup.procs && echo '+memory +pids' > cgroup.subtree_control");
     assert_eq!(bundle.ok(&["exec", "one", "cat", "/proc/self/cgroup"]), "0::/init\n");
@@ -45,7 +46,7 @@ fn a_container_that_sorts_its_processes_into_groups_can_be_entered() {
 #[test]
 fn a_container_that_was_moved_out_of_its_group_can_be_entered() {
     if !is_v2() {
-        return;
+        return skip("needs cgroup v2");
     }
     let bundle = Bundle::new(&["/bin/sleep", "1000"]);
     let path = bundle.config["linux"]["cgroupsPath"].as_str().expect("a path");
@@ -62,7 +63,7 @@ fn a_container_that_was_moved_out_of_its_group_can_be_entered() {
 #[test]
 fn a_container_with_threaded_groups_is_removed() {
     if !is_v2() {
-        return;
+        return skip("needs cgroup v2");
     }
     let bundle = sorting("mkdir t && echo threaded > t/cgroup.type && { sleep 1000 & echo $! > t/cgroup.threads; }");
     let pid = bundle.pid("one");
@@ -76,7 +77,7 @@ fn a_container_with_threaded_groups_is_removed() {
 #[test]
 fn all_controllers_of_v2_work_in_a_container() {
     if !is_v2() {
-        return;
+        return skip("needs cgroup v2");
     }
     let mut bundle = Bundle::new(&["/bin/cat", "/sys/fs/cgroup/cgroup.controllers"]);
     bundle.mount(json!({ "destination": ROOT, "type": "cgroup", "source": "cgroup", "options": ["ro"] }));
@@ -89,7 +90,7 @@ fn all_controllers_of_v2_work_in_a_container() {
 fn without_the_memory_controller_only_limits_of_memory_are_refused() {
     let controllers = fs::read_to_string("/proc/cgroups").expect("read");
     if !controllers.lines().any(|line| line.starts_with("memory\t") && line.ends_with("\t0")) {
-        return;
+        return skip("needs a kernel booted with cgroup_disable=memory");
     }
     let mut bundle = Bundle::new(&["/bin/true"]);
     let refused = bundle.refused(&["run", "one"]);
@@ -132,7 +133,7 @@ fn a_container_outlives_the_service_that_made_it() {
     let systemds: Vec<PathBuf> = ["systemd", "unified"].iter().map(|name| Path::new(ROOT).join(name)).collect();
     let systemds: Vec<PathBuf> = systemds.into_iter().filter(|root| root.join("cgroup.procs").exists()).collect();
     if is_v2() || systemds.is_empty() {
-        return;
+        return skip("needs cgroup v1 with the hierarchy of systemd");
     }
     let bundle = Bundle::new(&["/bin/sleep", "1000"]);
     let name = bundle.config["linux"]["cgroupsPath"].as_str().expect("a path").replace('/', "") + ".service";

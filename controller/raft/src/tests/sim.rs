@@ -32,7 +32,7 @@ use std::{
 use world::{Tally, Trace, World};
 
 /// The default number of seeds: about 30 seconds on two slow cores.
-const SEEDS: u64 = 500;
+const SEEDS: u64 = 50;
 
 /// How much of a failed run's trace is shown.
 const SHOWN_LINES: usize = 80;

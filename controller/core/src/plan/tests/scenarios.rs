@@ -167,3 +167,14 @@ scenarios! {
     volumes_apart
     volume_pins
 }
+
+/// A scenario that is missing from the list above would never run.
+#[test]
+fn every_scenario_is_listed() {
+    let listed = include_str!("scenarios.rs");
+    for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/plan/scenarios")).unwrap() {
+        let path = file.unwrap().path();
+        let name = path.file_stem().unwrap().to_str().unwrap();
+        assert!(listed.lines().any(|line| line.trim() == name), "{name} is not listed");
+    }
+}

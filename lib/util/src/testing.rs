@@ -1,0 +1,20 @@
+//! Support for the tests of other crates.
+
+use std::{env, fs::File, io::Write, panic::Location};
+
+/// Records that the calling test cannot check anything on this host, and why. The test must return afterwards.
+///
+/// The record is appended to the file that `ROSTER_SKIPS` names. `tests/run` lists these records, and fails if one is
+/// not in `tests/expected-skips`.
+#[track_caller]
+pub fn skip(reason: &str) {
+    let caller = Location::caller();
+    let record = format!("SKIPPED: {reason} ({}:{})\n", caller.file(), caller.line());
+    match env::var_os("ROSTER_SKIPS") {
+        Some(path) => {
+            let file = File::options().append(true).create(true).open(path);
+            file.and_then(|mut file| file.write_all(record.as_bytes())).expect("ROSTER_SKIPS names a writable file");
+        }
+        None => eprint!("{record}"),
+    }
+}

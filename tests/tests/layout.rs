@@ -1,0 +1,124 @@
+//! The dependencies between the workspace's crates, as `docs/architecture.md` describes them.
+
+use std::{collections::BTreeSet, fs, path::Path, process::Command};
+
+use serde_json::Value;
+
+/// Each crate, and the crates of the workspace that its code may use, all without the prefix `roster-`. Every crate may
+/// use `util`, except those in `STANDALONE`.
+const LAYERS: &[(&str, &str)] = &[
+    ("util", ""),
+    ("archive", ""),
+    ("model", ""),
+    ("proto", "model"),
+    ("tls", "model proto"),
+    ("dockerfile", "model"),
+    ("experiment", ""),
+    ("compose", "model dockerfile experiment"),
+    ("views", "model proto"),
+    ("client", "model proto tls compose"),
+    ("rctl", "model proto tls archive dockerfile experiment compose views client"),
+    ("load", "model experiment"),
+    ("controller-core", "model"),
+    ("controller-raft", "model"),
+    ("controller", "model proto tls controller-core controller-raft"),
+    ("runtime", ""),
+    ("shim", "model runtime"),
+    ("agent-network", "model runtime"),
+    ("agent-image", "model proto tls archive dockerfile"),
+    ("agent-containers", "model proto archive runtime shim agent-network agent-image"),
+    ("agent-builder", "model proto archive dockerfile shim agent-network agent-image agent-containers"),
+    ("agent", "model proto tls archive runtime shim agent-network agent-image agent-containers agent-builder"),
+    ("tests", ""),
+    ("bench", "model proto experiment runtime controller-core tests"),
+];
+
+/// These start with every container or are pure, so they do without the file helpers of `util`.
+const STANDALONE: &str = "model controller-core runtime shim";
+
+/// Crates, and the third-party crates that they must not use.
+const FORBIDDEN: &[(&str, &str)] = &[
+    // No I/O.
+    ("model controller-core", "tokio tonic nix tracing"),
+    // No terminal, so that other front ends can use them.
+    ("compose views client", "clap anstream anstyle terminal_size"),
+];
+
+struct Package {
+    name: String,
+    metadata: Value,
+}
+
+impl Package {
+    fn all() -> Vec<Self> {
+        let mut cargo = Command::new(env!("CARGO"));
+        let output = cargo.args(["metadata", "--no-deps", "--offline", "--format-version=1"]).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let metadata: Value = serde_json::from_slice(&output.stdout).unwrap();
+        let package = |metadata: &Value| Self { name: short(&metadata["name"]), metadata: metadata.clone() };
+        metadata["packages"].as_array().unwrap().iter().map(package).collect()
+    }
+
+    fn dependencies(&self) -> impl Iterator<Item = &Value> {
+        self.metadata["dependencies"].as_array().unwrap().iter()
+    }
+
+    /// The text of all its Rust files.
+    fn source(&self) -> String {
+        fn read(directory: &Path, text: &mut String) {
+            for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
+                if path.is_dir() && !path.join("Cargo.toml").exists() {
+                    read(&path, text);
+                } else if path.extension().is_some_and(|extension| extension == "rs") {
+                    text.push_str(&fs::read_to_string(path).unwrap());
+                }
+            }
+        }
+        let mut text = String::new();
+        read(Path::new(self.metadata["manifest_path"].as_str().unwrap()).parent().unwrap(), &mut text);
+        text
+    }
+}
+
+fn short(name: &Value) -> String {
+    name.as_str().unwrap().trim_start_matches("roster-").to_owned()
+}
+
+fn lists(names: &str, name: &str) -> bool {
+    names.split(' ').any(|listed| listed == name)
+}
+
+#[test]
+fn crates_use_only_the_layers_below_them() {
+    let packages = Package::all();
+    let names: BTreeSet<&str> = packages.iter().map(|package| package.name.as_str()).collect();
+    assert_eq!(names, LAYERS.iter().map(|(name, _)| *name).collect());
+    for package in &packages {
+        let user = &package.name;
+        let (_, allowed) = LAYERS.iter().find(|(name, _)| name == user).unwrap();
+        for dependency in package.dependencies().filter(|dependency| dependency["kind"].is_null()) {
+            let used = short(&dependency["name"]);
+            let is_allowed = match dependency["path"].is_string() {
+                true => lists(allowed, &used) || used == "util" && !lists(STANDALONE, user),
+                false => !FORBIDDEN.iter().any(|(users, crates)| lists(users, user) && lists(crates, &used)),
+            };
+            assert!(is_allowed, "{user} must not depend on {used}");
+        }
+    }
+}
+
+#[test]
+fn every_dependency_is_used() {
+    let mut unused = Vec::new();
+    for package in Package::all() {
+        let source = package.source();
+        for name in package.dependencies().map(|dependency| dependency["name"].as_str().unwrap()) {
+            // Only the generated gRPC code names it.
+            let is_generated = package.name == "proto" && name == "tonic-prost";
+            if !is_generated && !source.contains(&format!("{}::", name.replace('-', "_"))) {
+                unused.push(format!("{name} in {}", package.name));
+            }
+        }
+    }
+    assert!(unused.is_empty(), "unused dependencies: {unused:?}");
+}
