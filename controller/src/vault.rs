@@ -8,7 +8,7 @@
 //! Guarantees: a copy is never overwritten. If two leaders create a key at the same time, both keys remain and the
 //! state names one.
 
-mod key;
+pub(crate) mod key;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 

@@ -27,10 +27,10 @@ pub struct BuiltLayer {
 /// What is needed to recreate a layer's archive.
 #[derive(Clone, Debug)]
 pub(super) struct Content {
-    dir: PathBuf,
-    recipe: Option<PathBuf>,
+    pub(super) dir: PathBuf,
+    pub(super) recipe: Option<PathBuf>,
     /// Size of its archive in bytes.
-    size: u64,
+    pub(super) size: u64,
     pub(super) diff: Digest,
 }
 

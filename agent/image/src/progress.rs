@@ -44,7 +44,7 @@ impl UnpackProgress {
         self.changed.notify_all();
     }
 
-    fn look(&self) -> ProgressState {
+    pub(crate) fn look(&self) -> ProgressState {
         *self.lock()
     }
 
@@ -53,7 +53,7 @@ impl UnpackProgress {
     }
 
     /// Waits until the state differs from `was`. `pulse` sends a keepalive, and fails once the receiver is gone.
-    fn wait(&self, was: ProgressState, pulse: Keepalive<'_>) -> io::Result<()> {
+    pub(crate) fn wait(&self, was: ProgressState, pulse: Keepalive<'_>) -> io::Result<()> {
         let mut now = self.lock();
         while *now == was {
             let (next, waited) =

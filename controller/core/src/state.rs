@@ -26,7 +26,7 @@ mod ports;
 mod requests;
 mod rollout;
 mod security;
-pub(crate) mod settings;
+pub mod settings;
 #[cfg(test)]
 mod tests;
 mod timeline;

@@ -107,8 +107,8 @@ impl KeyFiles {
         Self(home)
     }
 
-    async fn load(&self, id: &str) -> Result<Option<Key>, VaultError> {
-        if !key::is_id(id) {
+    pub(crate) async fn load(&self, id: &str) -> Result<Option<Key>, VaultError> {
+        if !is_id(id) {
             return Ok(None);
         }
         let (home, name) = (self.0.clone(), id.to_owned());
@@ -118,7 +118,7 @@ impl KeyFiles {
         key.map(Some).ok_or_else(|| VaultError::Damaged(self.0.key(id)))
     }
 
-    async fn save(&self, key: &Key) -> Result<(), VaultError> {
+    pub(crate) async fn save(&self, key: &Key) -> Result<(), VaultError> {
         let (home, key) = (self.0.clone(), key.clone());
         let written = spawn_blocking(move || home.write_key(&key.id(), key.bytes())).await;
         Ok(written.map_err(|_| VaultError::Stopping)??)

@@ -38,7 +38,7 @@ use tonic::{Code, Status, body::Body, metadata::MetadataValue, transport::Channe
 use tower::ServiceExt;
 
 use super::{Endpoint, Notice, Target, clock, endpoint::Failure};
-use crate::{Error, Transport};
+use crate::Error;
 
 /// If an endpoint has not connected after this long, the next one is tried in parallel.
 const STAGGER: Duration = Duration::from_millis(200);

@@ -10,19 +10,16 @@ use rustls::{
         Resumption, WebPkiServerVerifier,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
-    crypto::CryptoProvider,
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
+    pki_types::{CertificateDer, ServerName, UnixTime},
     server::{
         NoServerSessionStorage, WebPkiClientVerifier,
         danger::{ClientCertVerified, ClientCertVerifier},
     },
-    sign::CertifiedKey,
 };
 
 use crate::{
-    CertificateError, Der, Identity, Role, Subject, fingerprint,
+    Identity, Role, Subject, fingerprint,
     keys::{TlsError, chain, key, provider, roots},
-    subject::parse,
 };
 
 const ALPN: &[u8] = b"h2";
