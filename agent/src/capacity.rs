@@ -56,7 +56,8 @@ pub fn describe(
 
 /// All features that this agent supports, except those that the host's kernel lacks.
 fn features() -> Vec<String> {
-    let known = Feature::ALL.into_iter().filter(|feature| *feature != Feature::Ipv6 || roster_agent_network::has_six());
+    let known =
+        Feature::ALL.into_iter().filter(|feature| *feature != Feature::Ipv6 || roster_agent_network::has_ipv6());
     known.map(|feature| feature.name().to_owned()).collect()
 }
 

@@ -21,13 +21,13 @@ use roster_model::{
     spec::{Content, FileId, FileSource, Sealed, StackSpec},
 };
 use roster_util::error::chain;
-use tokio::{sync::Mutex, task::spawn_blocking};
+use tokio::sync::Mutex;
 
 pub(crate) use self::key::Key;
 use self::key::KeyFiles;
 use crate::{
     cluster::{ChangeError, Cluster},
-    data_dir::{DataDirError, DataDirectory},
+    data_dir::DataDirError,
     peers::Peers,
 };
 

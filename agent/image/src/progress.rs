@@ -17,12 +17,12 @@ pub(super) struct UnpackProgress {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct ProgressState {
-    steps: u64,
+pub(crate) struct ProgressState {
+    pub(super) steps: u64,
     /// An entry has replaced a file that was already unpacked.
-    spoilt: bool,
+    pub(super) spoilt: bool,
     /// `Some(true)` once the layer is complete, `Some(false)` if unpacking failed.
-    end: Option<bool>,
+    pub(super) end: Option<bool>,
 }
 
 impl UnpackProgress {

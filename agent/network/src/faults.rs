@@ -17,9 +17,10 @@ use roster_model::{
     id::FaultId,
 };
 use serde_json::Value;
+use tokio::sync::Mutex;
 
 pub use self::delay::DelayError;
-use super::{Network, NetworkError, nft};
+use super::{NetworkConfig, NetworkError, nft};
 
 /// Minimum burst of a rate limit, in bytes: the kernel passes on packets of up to 64 KiB.
 const MIN_BURST: u64 = 128 << 10;
@@ -40,21 +41,35 @@ impl NetworkFault {
     }
 }
 
-impl Network {
+/// The network faults that are injected on this host. Their state is in the kernel: one nftables table each.
+#[derive(Debug)]
+pub struct Faults {
+    bridge: String,
+    /// The network's table, after which the faults' tables are named.
+    table: String,
+    /// Whether faults, or their leftovers, may exist. Locked during every change.
+    may_exist: Mutex<bool>,
+}
+
+impl Faults {
+    pub(super) fn new(config: &NetworkConfig) -> Self {
+        Self { bridge: config.bridge.clone(), table: config.table.clone(), may_exist: Mutex::new(true) }
+    }
+
     /// Checks whether the kernel would accept the fault. Leaves no lasting change.
-    pub async fn try_fault(&self, id: &FaultId, what: &NetworkFault, lasts: Duration) -> Result<(), NetworkError> {
-        let mut is_disturbed = self.is_disturbed.lock().await;
-        if self.prepare_delay(&mut is_disturbed, id, what).await? {
+    pub async fn check(&self, id: &FaultId, what: &NetworkFault, lasts: Duration) -> Result<(), NetworkError> {
+        let mut may_exist = self.may_exist.lock().await;
+        if self.prepare_delay(&mut may_exist, id, what).await? {
             delay::clear().await?;
         }
         nft::check(&self.fault_rules(id, what, lasts)).await.map_err(|source| self.fault_error(id, source))
     }
 
     /// Starts the fault. Calling this again restarts its timeout.
-    pub async fn begin_fault(&self, id: &FaultId, what: &NetworkFault, lasts: Duration) -> Result<(), NetworkError> {
-        let mut is_disturbed = self.is_disturbed.lock().await;
-        let prepared = self.prepare_delay(&mut is_disturbed, id, what).await?;
-        *is_disturbed = true;
+    pub async fn begin(&self, id: &FaultId, what: &NetworkFault, lasts: Duration) -> Result<(), NetworkError> {
+        let mut may_exist = self.may_exist.lock().await;
+        let prepared = self.prepare_delay(&mut may_exist, id, what).await?;
+        *may_exist = true;
         let begun = nft::load(&self.fault_rules(id, what, lasts)).await;
         if begun.is_err() && prepared {
             delay::clear().await?;
@@ -65,25 +80,25 @@ impl Network {
     /// Installs the delay qdiscs if the fault needs them. Returns whether it did.
     async fn prepare_delay(
         &self,
-        is_disturbed: &mut bool,
+        may_exist: &mut bool,
         id: &FaultId,
         what: &NetworkFault,
     ) -> Result<bool, NetworkError> {
         let Some(delay) = what.delay() else { return Ok(false) };
-        let on = self.active_faults(is_disturbed).await?;
+        let on = self.active_faults(may_exist).await?;
         if on.iter().any(|(known, _)| known == id) {
             return Ok(false);
         }
         if on.iter().any(|(_, delays)| *delays) {
             return Err(DelayError::Twice.into());
         }
-        delay::prepare(&self.config.bridge, delay).await?;
+        delay::prepare(&self.bridge, delay).await?;
         Ok(true)
     }
 
     /// Stops the fault. Does nothing if it is not active.
-    pub async fn end_fault(&self, id: &FaultId) -> Result<(), NetworkError> {
-        let _turn = self.is_disturbed.lock().await;
+    pub async fn end(&self, id: &FaultId) -> Result<(), NetworkError> {
+        let _turn = self.may_exist.lock().await;
         match self.table_of(id).await? {
             Some(table) => self.remove_fault(id, &table).await,
             None => Ok(()),
@@ -91,15 +106,15 @@ impl Network {
     }
 
     /// Lists the active faults and removes the leftovers of expired ones.
-    pub async fn faults(&self) -> Result<Vec<FaultId>, NetworkError> {
-        let on = self.active_faults(&mut *self.is_disturbed.lock().await).await?;
+    pub async fn list(&self) -> Result<Vec<FaultId>, NetworkError> {
+        let on = self.active_faults(&mut *self.may_exist.lock().await).await?;
         Ok(on.into_iter().map(|(id, _)| id).collect())
     }
 
     /// Lists the active faults, each with whether it delays packets, and removes expired ones.
-    async fn active_faults(&self, is_disturbed: &mut bool) -> Result<Vec<(FaultId, bool)>, NetworkError> {
+    async fn active_faults(&self, may_exist: &mut bool) -> Result<Vec<(FaultId, bool)>, NetworkError> {
         let mut on = Vec::new();
-        if !*is_disturbed {
+        if !*may_exist {
             return Ok(on);
         }
         for id in self.fault_ids().await? {
@@ -109,14 +124,14 @@ impl Network {
                 None => {}
             }
         }
-        *is_disturbed = !on.is_empty();
+        *may_exist = !on.is_empty();
         Ok(on)
     }
 
     /// Stops all faults.
-    pub(super) async fn remove_faults(&self) -> Result<(), NetworkError> {
+    pub(super) async fn end_all(&self) -> Result<(), NetworkError> {
         for id in self.fault_ids().await? {
-            self.end_fault(&id).await?;
+            self.end(&id).await?;
         }
         Ok(())
     }
@@ -141,7 +156,7 @@ impl Network {
     async fn fault_ids(&self) -> Result<Vec<FaultId>, NetworkError> {
         let listed = match nft::objects(&["list", "tables", "inet"]).await {
             Err(nft::NftError::Run(_)) => return Ok(Vec::new()),
-            listed => listed.map_err(|source| self.rules_error(source))?,
+            listed => listed.map_err(|source| NetworkError::Rules { table: self.table.clone(), source })?,
         };
         let prefix = self.fault_prefix();
         let id = |object: &Value| object.pointer("/table/name")?.as_str()?.strip_prefix(&prefix)?.parse().ok();
@@ -149,11 +164,11 @@ impl Network {
     }
 
     fn fault_rules(&self, id: &FaultId, what: &NetworkFault, lasts: Duration) -> String {
-        rules(&self.fault_table(id), &self.config.bridge, what, lasts)
+        rules(&self.fault_table(id), &self.bridge, what, lasts)
     }
 
     fn fault_prefix(&self) -> String {
-        format!("{}_fault_", self.config.table)
+        format!("{}_fault_", self.table)
     }
 
     fn fault_table(&self, id: &FaultId) -> String {

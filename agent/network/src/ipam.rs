@@ -1,15 +1,21 @@
 //! IP address allocation for containers: the next free address, round robin.
 //!
-//! Pure. The pool only holds reservations; the existing interfaces are the source of truth. The pool is refreshed from
+//! [`Pool`] is pure and only holds reservations; the existing interfaces are the source of truth. The pool is refreshed from
 //! them when it is opened, and again before it reports exhaustion. Round robin delays the reuse of a released address
 //! as long as possible, so that a peer's stale connection does not reach a new container.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::Ipv4Addr,
+    sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use super::subnet::Subnet;
+use super::{
+    conntrack::{self, Flow},
+    delete_flows, ipv6_addresses,
+    netfilter::Netfilter,
+    subnet::Subnet,
+};
 
 #[derive(Debug)]
 pub(super) struct Pool {
@@ -95,6 +101,79 @@ impl Pool {
 
     fn after(&self, address: Ipv4Addr) -> Ipv4Addr {
         if address >= self.subnet.last() { self.subnet.first() } else { Ipv4Addr::from(u32::from(address) + 1) }
+    }
+}
+
+/// The [`Pool`] as concurrent tasks use it, with the cleanup of addresses that are reused.
+#[derive(Debug)]
+pub(super) struct Ipam {
+    pool: Mutex<Pool>,
+    /// Released addresses that may still appear in conntrack entries of earlier containers.
+    returned: Mutex<BTreeSet<Ipv4Addr>>,
+    deleting_flows: tokio::sync::Mutex<()>,
+}
+
+impl Ipam {
+    pub(super) fn new(subnet: Subnet) -> Self {
+        Self { pool: Mutex::new(Pool::new(subnet)), returned: Mutex::default(), deleting_flows: Default::default() }
+    }
+
+    pub(super) fn pool(&self) -> MutexGuard<'_, Pool> {
+        // Ignore poisoning: nothing panics while holding the pool, and a partial update would be no worse than a crash.
+        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Releases an address that a container has used.
+    pub(super) fn release_used(&self, address: Ipv4Addr) {
+        self.returned().insert(address);
+        self.pool().release(address);
+    }
+
+    /// Returns an address that was taken from the pool, once it is safe to use. Releases it if the caller is cancelled.
+    pub(super) async fn prepare_for_reuse(&self, address: Ipv4Addr) -> Ipv4Addr {
+        let reserved = Reserved { ipam: self, address };
+        self.delete_flows_of(address).await;
+        reserved.keep()
+    }
+
+    /// Deletes the conntrack entries of a reused address, so that the new container gets no packets meant for the old
+    /// one. This scans the whole table, so it is done for all released addresses when the first is reused: once per
+    /// cycle through the subnet.
+    async fn delete_flows_of(&self, address: Ipv4Addr) {
+        let _turn = self.deleting_flows.lock().await;
+        let returned = {
+            let mut returned = self.returned();
+            if !returned.contains(&address) {
+                return;
+            }
+            std::mem::take(&mut *returned)
+        };
+        let is_returned = move |flow: &Flow| flow.touches(|address| returned.contains(&address));
+        delete_flows(move || conntrack::end(&Netfilter::open()?, ipv6_addresses::has_ipv6(), is_returned)).await;
+    }
+
+    fn returned(&self) -> MutexGuard<'_, BTreeSet<Ipv4Addr>> {
+        self.returned.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// An address reservation that is released on drop, for example when the caller is cancelled.
+struct Reserved<'n> {
+    ipam: &'n Ipam,
+    address: Ipv4Addr,
+}
+
+impl Reserved<'_> {
+    fn keep(self) -> Ipv4Addr {
+        let address = self.address;
+        std::mem::forget(self);
+        address
+    }
+}
+
+impl Drop for Reserved<'_> {
+    fn drop(&mut self) {
+        self.ipam.pool().release(self.address);
     }
 }
 

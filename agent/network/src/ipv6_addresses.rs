@@ -16,7 +16,7 @@ pub(super) fn next_hop(host: Ipv4Addr) -> Ipv6Addr {
 }
 
 /// Whether this host's kernel supports IPv6.
-pub fn is_there() -> bool {
+pub fn has_ipv6() -> bool {
     Path::new(SETTINGS).exists()
 }
 

@@ -42,7 +42,6 @@ mod veth;
 mod wireguard_keys;
 
 use std::{
-    collections::BTreeSet,
     ffi::OsString,
     fs,
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
@@ -52,7 +51,7 @@ use std::{
     sync::{Mutex as SyncMutex, MutexGuard as SyncMutexGuard, PoisonError},
 };
 
-use roster_model::{id::TaskId, remote::TunnelKey};
+use roster_model::id::TaskId;
 use roster_util::error::Chain;
 use tokio::sync::{Mutex, MutexGuard, Semaphore, watch};
 use tracing::{debug, warn};
@@ -62,24 +61,25 @@ pub use self::{
     directory::{Directory, Host, RemoteHosts, Replica},
     endpoints::{NetworkEndpoint, legs},
     error::{Errors, MAX_BRIDGE_PORTS, NetworkError},
+    faults::Faults,
     faults::{DelayError, NetworkFault},
     ifname::is_bridge,
-    ipv6_addresses::is_there as has_six,
+    ipv6_addresses::has_ipv6,
     listening::{listener, listening, listening_ports},
     nft::NftError,
     repair::Warnings,
     resolv_conf::ResolvConf,
     rules::Publication,
     subnet::{InvalidSubnet, Subnet},
+    wireguard_keys::Keyring,
 };
 use self::{
     host_firewall::HostFirewall,
-    ipam::Pool,
+    ipam::Ipam,
     netfilter::{IPV4, IPV6, Netfilter},
     netlink::{Link, Netlink},
     router::Routing,
     rules::{Scope, TunnelPeers},
-    wireguard_keys::Keys,
 };
 
 /// Maximum concurrent attaches. More would only contend for the kernel's single network configuration lock.
@@ -123,7 +123,9 @@ pub struct Network {
     config: NetworkConfig,
     scope: Scope,
     netlink: Netlink,
-    pool: SyncMutex<Pool>,
+    ipam: Ipam,
+    keyring: Keyring,
+    faults: Faults,
     /// Whether this process has verified or created the bridge, forwarding and the base rules.
     prepared: Mutex<bool>,
     rules: Mutex<Rules>,
@@ -131,20 +133,10 @@ pub struct Network {
     others: Mutex<Option<(u32, HostFirewall)>>,
     obstacles: watch::Sender<Vec<String>>,
     is_cut_off: watch::Sender<bool>,
-    /// Whether faults, or their leftovers, may exist.
-    is_disturbed: Mutex<bool>,
     tasks: [Mutex<()>; TASK_LOCKS],
     attaching: Semaphore,
     deleting: Mutex<()>,
-    /// Released addresses that may still appear in conntrack entries of earlier containers.
-    returned: SyncMutex<BTreeSet<Ipv4Addr>>,
-    ending_flows: Mutex<()>,
     routing: Mutex<Routing>,
-    /// `None`: this host cannot encrypt traffic to other hosts.
-    keys: SyncMutex<Option<Keys>>,
-    announced: watch::Sender<Option<TunnelKey>>,
-    /// Start time of the agent's current session with the controller.
-    session: watch::Sender<Option<tokio::time::Instant>>,
     /// The subnets routed through the router, for callers that must not wait for the `routing` lock.
     routed: SyncMutex<Vec<Subnet>>,
 }
@@ -171,10 +163,6 @@ impl Network {
         ifname::check_bridge(&config.bridge).map_err(|rule| invalid("bridge name", &config.bridge, rule))?;
         ifname::check_table(&config.table).map_err(|rule| invalid("table name", &config.table, rule))?;
         let scope = Scope { table: config.table.clone(), bridge: config.bridge.clone(), subnet: config.subnet };
-        let keys = Keys::of_host(&config.run_dir).unwrap_or_else(|error| {
-            warn!("cannot detect whether this host supports encryption between hosts: {error}; assuming it does not");
-            None
-        });
         if let Err(error) = nft::delete_chain(IPV4, &config.table, rules::OBSOLETE_CHAIN) {
             warn!(
                 "cannot delete an earlier agent's chain {} from the nftables table {}: {error}",
@@ -185,7 +173,9 @@ impl Network {
         let network = Self {
             scope,
             netlink: Netlink::open().map_err(NetworkError::Socket)?,
-            pool: SyncMutex::new(Pool::new(config.subnet)),
+            ipam: Ipam::new(config.subnet),
+            keyring: Keyring::open(&config.run_dir),
+            faults: Faults::new(&config),
             prepared: Mutex::new(false),
             rules: Mutex::new(Rules {
                 loaded: nft::Loaded::new(IPV4, &config.table),
@@ -197,21 +187,15 @@ impl Network {
             others: Mutex::default(),
             obstacles: watch::Sender::default(),
             is_cut_off: watch::Sender::default(),
-            is_disturbed: Mutex::new(true),
             tasks: std::array::from_fn(|_| Mutex::default()),
             attaching: Semaphore::new(MAX_CONCURRENT_ATTACHES),
             deleting: Mutex::default(),
-            returned: SyncMutex::default(),
-            ending_flows: Mutex::default(),
             routing: Mutex::default(),
             routed: SyncMutex::default(),
-            announced: watch::Sender::new(keys.as_ref().map(Keys::announced)),
-            session: watch::Sender::default(),
-            keys: SyncMutex::new(keys),
             config,
         };
         network.read_addresses().await?;
-        network.pool().begin_after_highest();
+        network.ipam.pool().begin_after_highest();
         network.delete_flows_of_earlier_agents().await?;
         Ok(network)
     }
@@ -265,6 +249,14 @@ impl Network {
         Ok(tasks)
     }
 
+    pub fn faults(&self) -> &Faults {
+        &self.faults
+    }
+
+    pub fn keyring(&self) -> &Keyring {
+        &self.keyring
+    }
+
     fn routed(&self) -> SyncMutexGuard<'_, Vec<Subnet>> {
         // Poisoning is harmless: the list is only ever replaced as a whole.
         self.routed.lock().unwrap_or_else(PoisonError::into_inner)
@@ -290,7 +282,7 @@ impl Network {
             }
             Err(error) => errors.push(error),
         }
-        errors.extend(self.remove_faults().await.err());
+        errors.extend(self.faults().end_all().await.err());
         errors.extend(self.close_router(&mut *self.routing.lock().await).await.err());
         let mut prepared = self.prepared.lock().await;
         *prepared = false;
@@ -337,11 +329,6 @@ impl Network {
 
     fn netns_path(&self, task: &TaskId) -> PathBuf {
         self.netns_directory().join(task.as_str())
-    }
-
-    fn pool(&self) -> SyncMutexGuard<'_, Pool> {
-        // Ignore poisoning: nothing panics while holding the pool, and a partial update would be no worse than a crash.
-        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn turn(&self, task: &TaskId) -> MutexGuard<'_, ()> {

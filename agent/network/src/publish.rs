@@ -41,7 +41,7 @@ impl Network {
     /// Updates the IPv6 rules. They are loaded when first needed and maintained until the agent exits.
     pub(super) async fn publish_ipv6(&self, rules: &mut Rules, ports: &[Publication]) -> Result<(), NetworkError> {
         let failed = |source| self.rules_error(source);
-        if !ipv6_addresses::is_there() {
+        if !ipv6_addresses::has_ipv6() {
             return Ok(());
         }
         rules.relay = relay::port(&self.router_directory());
@@ -101,7 +101,7 @@ impl Network {
         let relay = relay::port(&self.router_directory());
         let services = rules::udp_services(ports);
         delete_flows(move || {
-            conntrack::end(&Netfilter::open()?, ipv6_addresses::is_there(), |flow| {
+            conntrack::end(&Netfilter::open()?, ipv6_addresses::has_ipv6(), |flow| {
                 flow.is_misrouted(&services, &subnets, &local, relay)
             })
         })

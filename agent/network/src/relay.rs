@@ -46,7 +46,7 @@ pub(super) fn start(
     directory: &Path,
     inherited: Option<std::net::TcpListener>,
 ) -> io::Result<Option<Arc<TcpListener>>> {
-    if !ipv6_addresses::is_there() {
+    if !ipv6_addresses::has_ipv6() {
         return Ok(None);
     }
     let everywhere = |port| std::net::TcpListener::bind((Ipv6Addr::UNSPECIFIED, port));

@@ -61,7 +61,7 @@ impl Network {
                 }
                 Err(error) => tell(&error),
             }
-            if let Err(error) = self.faults().await {
+            if let Err(error) = self.faults().list().await {
                 tell(&error);
             }
             if probed.elapsed() >= PROBE_INTERVAL {
@@ -69,7 +69,8 @@ impl Network {
                 if let Err(error) = self.reconcile_fast_path().await {
                     tell(&error);
                 }
-                if let Err(error) = self.announce_next_key().await {
+                let announced = self.keyring.announce_next_key(self.routing.lock().await.beyond());
+                if let Err(error) = announced {
                     tell(&error);
                 }
                 match self.probe().await {

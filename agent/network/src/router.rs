@@ -133,11 +133,11 @@ impl Network {
         let mut routing = self.routing.lock().await;
         routing.directory = directory.clone();
         routing.directory.beyond.drop_own_address();
-        if !ipv6_addresses::is_there() {
+        if !ipv6_addresses::has_ipv6() {
             routing.directory.disable_ipv6();
         }
         routing.arranged.send_replace(true);
-        self.use_next_key(&directory.beyond).await?;
+        self.keyring.use_next_key(&directory.beyond).await?;
         self.allow_tunnel_hosts(&directory.beyond).await?;
         if directory.is_empty() {
             return self.close_unused(&mut routing).await;

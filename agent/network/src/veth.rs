@@ -1,19 +1,12 @@
 //! The veth pair that connects a namespace to its host: one end is a port of the bridge, the other is inside the
 //! namespace and has an address in the container subnet.
 
-use std::{
-    collections::BTreeSet,
-    net::Ipv4Addr,
-    os::fd::AsFd,
-    sync::{MutexGuard, PoisonError},
-};
+use std::{net::Ipv4Addr, os::fd::AsFd};
 
 use nix::errno::Errno;
 
 use super::{
-    Network, NetworkError,
-    conntrack::{self, Flow},
-    delete_flows, ifname,
+    Network, NetworkError, conntrack, delete_flows, ifname,
     netfilter::Netfilter,
     netlink::{self, Netlink, VethPair},
     netns::Netns,
@@ -26,26 +19,6 @@ const DEFAULT_MTU: u32 = 1500;
 const MIN_MTU: u32 = 576;
 /// The maximum size of an IPv4 packet. Loopback's MTU is larger.
 const MAX_MTU: u32 = 65535;
-
-/// An address reservation that is released on drop, for example when the caller is cancelled.
-struct Reserved<'n> {
-    network: &'n Network,
-    address: Ipv4Addr,
-}
-
-impl Reserved<'_> {
-    fn keep(self) -> Ipv4Addr {
-        let address = self.address;
-        std::mem::forget(self);
-        address
-    }
-}
-
-impl Drop for Reserved<'_> {
-    fn drop(&mut self) {
-        self.network.pool().release(self.address);
-    }
-}
 
 impl Network {
     /// Returns the address of a veth pair that an earlier call left in this namespace, and reattaches it to the bridge.
@@ -68,7 +41,7 @@ impl Network {
                 if link.controller != Some(bridge) {
                     self.connect(name, bridge).await?;
                 }
-                self.pool().settle(address);
+                self.ipam.pool().settle(address);
                 Ok(Some(address))
             }
             _ => self.delete_pair(name).await.map(|()| None),
@@ -77,7 +50,7 @@ impl Network {
 
     pub(super) async fn add_pair(&self, name: &str, bridge: u32, netns: &Netns) -> Result<Ipv4Addr, NetworkError> {
         let address = self.take_address().await?;
-        let mtu = self.mtu().await.inspect_err(|_| self.pool().release(address))?;
+        let mtu = self.mtu().await.inspect_err(|_| self.ipam.pool().release(address))?;
         let pair = || VethPair { name, bridge: Some(bridge), address, netns: netns.file.as_fd(), mtu };
         let mut result = self.netlink.add_pair(pair()).await;
         if let Err(error) = &result
@@ -86,18 +59,18 @@ impl Network {
             // A veth with this name exists, but its peer is in a namespace that has lost its name.
             let deleted = self.delete_pair(name).await;
             if deleted.is_err() {
-                self.pool().release(address);
+                self.ipam.pool().release(address);
             }
             deleted?;
             result = self.netlink.add_pair(pair()).await;
         }
         match result {
             Ok(()) => {
-                self.pool().settle(address);
+                self.ipam.pool().settle(address);
                 Ok(address)
             }
             Err(error) => {
-                self.pool().release(address);
+                self.ipam.pool().release(address);
                 if netlink::errno(&error) == Some(Errno::EXFULL) {
                     return Err(NetworkError::BridgeFull { bridge: self.config.bridge.clone() });
                 }
@@ -153,40 +126,19 @@ impl Network {
         self.netlink.delete_marked().await.map_err(failed())?;
         drop(turn);
         if let Some(address) = link.mac.and_then(|mac| ifname::address_of(name, mac)) {
-            self.returned().insert(address);
-            self.pool().release(address);
+            self.ipam.release_used(address);
         }
         Ok(())
-    }
-
-    fn returned(&self) -> MutexGuard<'_, BTreeSet<Ipv4Addr>> {
-        self.returned.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Deletes the conntrack entries of a reused address, so that the new container gets no packets meant for the old
-    /// one. This scans the whole table, so it is done for all released addresses when the first is reused: once per
-    /// cycle through the subnet.
-    async fn delete_flows_of(&self, address: Ipv4Addr) {
-        let _turn = self.ending_flows.lock().await;
-        let returned = {
-            let mut returned = self.returned();
-            if !returned.contains(&address) {
-                return;
-            }
-            std::mem::take(&mut *returned)
-        };
-        let is_returned = move |flow: &Flow| flow.touches(|address| returned.contains(&address));
-        delete_flows(move || conntrack::end(&Netfilter::open()?, ipv6_addresses::is_there(), is_returned)).await;
     }
 
     /// Deletes the conntrack entries of all free addresses, because it is unknown which ones earlier agents released.
     pub(super) async fn delete_flows_of_earlier_agents(&self) -> Result<(), NetworkError> {
         if self.link(&self.config.bridge).await?.is_some() {
-            let (subnet, used) = (self.config.subnet, self.pool().in_use());
+            let (subnet, used) = (self.config.subnet, self.ipam.pool().in_use());
             let is_free =
                 move |address| subnet.contains(address) && address != subnet.gateway() && !used.contains(&address);
             delete_flows(move || {
-                conntrack::end(&Netfilter::open()?, ipv6_addresses::is_there(), |flow| flow.touches(&is_free))
+                conntrack::end(&Netfilter::open()?, ipv6_addresses::has_ipv6(), |flow| flow.touches(&is_free))
             })
             .await;
         }
@@ -194,28 +146,26 @@ impl Network {
     }
 
     async fn take_address(&self) -> Result<Ipv4Addr, NetworkError> {
-        let reserved = Reserved { network: self, address: self.free_address().await? };
-        self.delete_flows_of(reserved.address).await;
-        Ok(reserved.keep())
+        Ok(self.ipam.prepare_for_reuse(self.free_address().await?).await)
     }
 
     async fn free_address(&self) -> Result<Ipv4Addr, NetworkError> {
-        let taken = self.pool().take();
+        let taken = self.ipam.pool().take();
         if let Some(address) = taken {
             return Ok(address);
         }
         self.read_addresses().await?;
-        let mut pool = self.pool();
+        let mut pool = self.ipam.pool();
         let subnet = self.config.subnet;
         let exhausted = NetworkError::Exhausted { subnet, used: pool.used(), capacity: subnet.capacity() };
         pool.take().ok_or(exhausted)
     }
 
     pub(super) async fn read_addresses(&self) -> Result<(), NetworkError> {
-        let reading = self.pool().begin_reading();
+        let reading = self.ipam.pool().begin_reading();
         let links = self.links().await?;
         let found = links.iter().filter_map(|link| ifname::address_of(&link.name, link.mac?));
-        self.pool().observe(reading, found);
+        self.ipam.pool().observe(reading, found);
         Ok(())
     }
 }

@@ -8,8 +8,8 @@ use std::{
     fs::{self, File, OpenOptions},
     io::{self, Read},
     os::unix::fs::{FileExt, OpenOptionsExt},
-    path::Path,
-    sync::{MutexGuard, PoisonError},
+    path::{Path, PathBuf},
+    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -18,9 +18,9 @@ use nix::sched::{CloneFlags, unshare};
 use roster_model::remote::TunnelKey;
 use rtnetlink::LinkWireguard;
 use tokio::{sync::watch, time::Instant};
-use tracing::info;
+use tracing::{info, warn};
 
-use super::{Network, NetworkError, RemoteHosts};
+use super::{NetworkError, RemoteHosts};
 use crate::ipv6_addresses;
 
 /// The key file in the agent's run directory.
@@ -66,7 +66,7 @@ pub(super) struct Keys {
 impl Keys {
     /// `None` if the kernel lacks WireGuard or IPv6.
     pub(super) fn of_host(run_dir: &Path) -> io::Result<Option<Self>> {
-        if !ipv6_addresses::is_there() || !is_possible()? {
+        if !ipv6_addresses::has_ipv6() || !is_possible()? {
             return Ok(None);
         }
         Self::open(run_dir).map(Some)
@@ -126,7 +126,31 @@ fn make(file: &File, number: u64) -> io::Result<Key> {
     Ok(key)
 }
 
-impl Network {
+/// This host's WireGuard keys, and their rotation.
+#[derive(Debug)]
+pub struct Keyring {
+    path: PathBuf,
+    /// `None`: this host cannot encrypt traffic to other hosts.
+    keys: Mutex<Option<Keys>>,
+    announced: watch::Sender<Option<TunnelKey>>,
+    /// Start time of the agent's current session with the controller.
+    session: watch::Sender<Option<Instant>>,
+}
+
+impl Keyring {
+    pub(super) fn open(run_dir: &Path) -> Self {
+        let keys = Keys::of_host(run_dir).unwrap_or_else(|error| {
+            warn!("cannot detect whether this host supports encryption between hosts: {error}; assuming it does not");
+            None
+        });
+        Self {
+            path: run_dir.join(FILE),
+            announced: watch::Sender::new(keys.as_ref().map(Keys::announced)),
+            session: watch::Sender::default(),
+            keys: Mutex::new(keys),
+        }
+    }
+
     /// `None`: this host cannot encrypt.
     pub(super) fn key(&self) -> Option<Key> {
         self.keys().as_ref().map(|keys| keys.current.clone())
@@ -143,14 +167,13 @@ impl Network {
     }
 
     /// The first step of a key rotation, if one is due.
-    pub(super) async fn announce_next_key(&self) -> Result<(), NetworkError> {
+    pub(super) fn announce_next_key(&self, beyond: &RemoteHosts) -> Result<(), NetworkError> {
         if self.session.borrow().is_none_or(|since| since.elapsed() < SETTLED) {
             return Ok(());
         }
-        let routing = self.routing.lock().await;
         let mut keys = self.keys();
         let Some(keys) = keys.as_mut() else { return Ok(()) };
-        keys.prepare(routing.beyond()).map_err(NetworkError::file("renew", self.config.run_dir.join(FILE)))?;
+        keys.prepare(beyond).map_err(NetworkError::file("renew", &self.path))?;
         self.announced.send_replace(Some(keys.announced()));
         Ok(())
     }
@@ -162,7 +185,7 @@ impl Network {
         }
         tokio::time::sleep(HEAD_START).await;
         let advanced = self.keys().as_mut().map_or(Ok(()), Keys::advance);
-        advanced.map_err(NetworkError::file("renew", self.config.run_dir.join(FILE)))?;
+        advanced.map_err(NetworkError::file("renew", &self.path))?;
         info!("rotated this host's WireGuard key");
         Ok(())
     }

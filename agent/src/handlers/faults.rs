@@ -53,7 +53,7 @@ impl Faults {
             Order::End(id) => self.end(&known(&id)?).await?,
             Order::List(_) => {}
         }
-        let mut ids: Vec<String> = self.network.faults().await?.into_iter().map(Into::into).collect();
+        let mut ids: Vec<String> = self.network.faults().list().await?.into_iter().map(Into::into).collect();
         ids.extend(self.coming().keys().map(ToString::to_string));
         ids.extend(self.runtime.squeezed().await?);
         Ok(wire::FaultAnswer { ids })
@@ -81,7 +81,7 @@ impl Faults {
             }
         };
         if let Later::Disturb(what) = &later {
-            self.network.try_fault(&id, what, lasts).await?;
+            self.network.faults().check(&id, what, lasts).await?;
         }
         let (network, coming, key) = (self.network.clone(), self.coming.clone(), id.clone());
         // Hold the lock while spawning, so that the task cannot remove its entry before it is inserted.
@@ -89,7 +89,9 @@ impl Faults {
         let task = tokio::spawn(async move {
             tokio::time::sleep(after).await;
             let begun = match later {
-                Later::Disturb(what) => network.begin_fault(&id, &what, lasts).await.map_err(|error| error.to_string()),
+                Later::Disturb(what) => {
+                    network.faults().begin(&id, &what, lasts).await.map_err(|error| error.to_string())
+                }
                 Later::Kill(process) => kill(process).map_err(|error| error.to_string()),
             };
             match begun {
@@ -105,7 +107,7 @@ impl Faults {
     async fn end(&self, id: &FaultId) -> Result<(), Failure> {
         let coming = self.coming().remove(id);
         coming.inspect(AbortHandle::abort);
-        self.network.end_fault(id).await?;
+        self.network.faults().end(id).await?;
         Ok(self.runtime.end_squeeze(id.as_str()).await?)
     }
 

@@ -163,7 +163,7 @@ impl Session {
 pub(super) struct Hello {
     pub(super) node: NodeId,
     pub(super) description: NodeDescription,
-    protocol: u32,
+    pub(super) protocol: u32,
     pub(super) instance: String,
     pub(super) was_refused: bool,
 }

@@ -6,7 +6,7 @@ use roster_controller_core::state::{
     AuthorityRecord, ClusterState, Secret, TokenRole, command::Command, controllers::ControllerInfo,
 };
 use roster_model::id::{ClusterId, ControllerName, PeerId};
-use roster_tls::{Authority, Identity, IdentityError, KeyAndRequest, Role, SignError, Subject, Token, fingerprint};
+use roster_tls::{Authority, Identity, KeyAndRequest, Role, Subject, Token, fingerprint};
 
 use super::{LocalError, error::BootstrapError};
 use crate::{

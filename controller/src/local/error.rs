@@ -4,13 +4,10 @@ use std::sync::Arc;
 
 use roster_controller_raft::{Fault, OpenError};
 use roster_model::id::{ClusterId, InvalidId};
-use roster_tls::{Authority, Identity, IdentityError, SignError};
+use roster_tls::{IdentityError, SignError};
 
 use super::backup::BackupError;
-use crate::{
-    cluster::ChangeError,
-    data_dir::{DataDirError, Step},
-};
+use crate::{cluster::ChangeError, data_dir::DataDirError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum LocalError {

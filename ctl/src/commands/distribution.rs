@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use futures::StreamExt;
 use roster_client::Client;
 use roster_model::{
     id::NodeId,
@@ -10,7 +9,7 @@ use roster_model::{
     report::ImageInfo,
 };
 
-use super::{node, node_list};
+use super::node_list;
 use crate::{
     error::Error,
     render::{list::short, style::BUSY},

@@ -2,25 +2,17 @@
 
 mod library;
 
-use std::{collections::BTreeSet, path::Path};
+use std::path::Path;
 
-use bytes::Bytes;
-use futures::{Stream, StreamExt};
 use roster_client::{Client, ConnectOptions, all, now};
-use roster_model::{
-    id::NodeId,
-    node::{Node, NodeState},
-    report::ImageInfo,
-};
+use roster_model::report::ImageInfo;
 use roster_proto::wire::{self, load_image_request::Part};
 use roster_views::image::ImageView;
-use tokio::io::AsyncRead;
-use tokio_util::io::ReaderStream;
 
 use super::{
     containers::commit::changes,
     distribution::report_distribution,
-    node, print_listing, unknown,
+    print_listing, unknown,
     upload::{open, pieces},
     write_out,
 };
@@ -28,11 +20,7 @@ use crate::{
     cli::{Image, Shape},
     error::{Error, Outcome},
     registry::for_image,
-    render::{
-        self,
-        list::{self, short},
-        style::BUSY,
-    },
+    render::{self, list},
 };
 
 pub(super) async fn run(args: Image, client: &mut Client, wishes: &ConnectOptions) -> Result<Outcome, Error> {

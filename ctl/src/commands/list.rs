@@ -11,7 +11,7 @@ use roster_views::{service::ServiceInfo, task::TaskView};
 
 use super::{fault, note_if_empty, now, print_listing};
 use crate::{
-    cli::{Listing, Ps, Services},
+    cli::{Ps, Services},
     error::{Error, Outcome},
     render::{list, rollout},
 };

@@ -4,18 +4,14 @@ mod drain;
 
 use std::collections::BTreeMap;
 
-use roster_client::{Client, all};
-use roster_model::{id::NodeId, node::Node, time::Timestamp, units::HumanDuration};
+use roster_client::Client;
+use roster_model::{node::Node, time::Timestamp, units::HumanDuration};
 use roster_proto::wire::{self, node::Availability};
-use roster_views::{
-    cluster::brake_warning,
-    node::{Load, NodeView},
-};
+use roster_views::{cluster::brake_warning, node::NodeView};
 
 use super::{
     fault,
     inspect::OutputOptions,
-    list,
     node_list::{Listed, listed, no_such},
     now, print_listing, write_out,
 };

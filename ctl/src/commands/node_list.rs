@@ -28,6 +28,6 @@ pub(super) struct Listed {
     pub(super) nodes: Vec<Node>,
     pub(super) load: BTreeMap<NodeId, Load>,
     pub(super) brake: Option<wire::Brake>,
-    faults: Vec<wire::Fault>,
-    settling: BTreeMap<String, u64>,
+    pub(super) faults: Vec<wire::Fault>,
+    pub(super) settling: BTreeMap<String, u64>,
 }

@@ -1,7 +1,5 @@
 //! The detailed text view of one service, task or node.
 
-use std::fmt::Write;
-
 use roster_model::{
     node::Node,
     report::ServiceView,
@@ -12,7 +10,7 @@ use roster_model::{
 };
 use roster_views::{node, service, time};
 
-use super::{line, list, table::clean, why};
+use super::{line, list, why};
 
 fn optional(out: &mut String, key: &str, value: Option<impl std::fmt::Display>) {
     if let Some(value) = value {

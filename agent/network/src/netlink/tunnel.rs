@@ -64,7 +64,7 @@ impl Netlink {
     /// Adds rules that send unmarked packets straight to the main table, skipping the per-host rules. The same goes for
     /// packets to be encrypted, which inherit the mark of the inner packet.
     pub(crate) async fn spare_unmarked(&self) -> Result<(), Error> {
-        if ipv6_addresses::is_there() {
+        if ipv6_addresses::has_ipv6() {
             let rule = self.0.rule().add().priority(UNMARKED).action(RuleAction::ToTable).table_id(MAIN_TABLE).v6();
             present(rule.destination_prefix(INSIDE.network(), INSIDE.prefix()).execute().await)?;
         }
@@ -135,7 +135,7 @@ impl Netlink {
         self.forget_marks(Some(host)).await?;
         let four = RouteMessageBuilder::<Ipv4Addr>::new().gateway(host).output_interface(tunnel).table_id(mark);
         self.delete_route(four).await?;
-        if ipv6_addresses::is_there() {
+        if ipv6_addresses::has_ipv6() {
             let six = RouteMessageBuilder::<Ipv6Addr>::new().gateway(ipv6_addresses::next_hop(host));
             self.delete_route(six.output_interface(tunnel).table_id(mark)).await?;
         }
@@ -146,7 +146,7 @@ impl Netlink {
 }
 
 pub(super) fn versions() -> Vec<IpVersion> {
-    if ipv6_addresses::is_there() { vec![IpVersion::V4, IpVersion::V6] } else { vec![IpVersion::V4] }
+    if ipv6_addresses::has_ipv6() { vec![IpVersion::V4, IpVersion::V6] } else { vec![IpVersion::V4] }
 }
 
 fn absent(result: Result<(), Error>) -> Result<(), Error> {

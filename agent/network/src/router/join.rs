@@ -58,7 +58,7 @@ impl Network {
         let pair = || VethPair { name: &name, bridge: None, address: first.address, netns: netns.file.as_fd(), mtu };
         let failed = || NetworkError::netlink(format!("connect task {task} to its networks"));
         connect(&router, pair, &netns.netlink, legs).await.map_err(failed())?;
-        let twins = if ipv6_addresses::is_there() && mtu >= ipv6::MIN_MTU { twins(legs) } else { Vec::new() };
+        let twins = if ipv6_addresses::has_ipv6() && mtu >= ipv6::MIN_MTU { twins(legs) } else { Vec::new() };
         if !twins.is_empty() {
             let enabled =
                 ipv6::enable(&router.file, &[&name]).and_then(|()| ipv6::enable(&netns.file, &["all", "default"]));
@@ -84,7 +84,7 @@ impl Network {
     fn asker(&self, stack: &str, legs: &[NetworkEndpoint], names: &Names) -> DnsClient {
         let link = |(alias, service): (&String, &ServiceName)| (alias.to_ascii_lowercase(), service.to_string());
         let settings = |leg: &NetworkEndpoint| NetworkSettings {
-            ipv6: leg.settings.ipv6.filter(|_| ipv6_addresses::is_there()),
+            ipv6: leg.settings.ipv6.filter(|_| ipv6_addresses::has_ipv6()),
             ..leg.settings.clone()
         };
         DnsClient {

@@ -50,7 +50,7 @@ impl Network {
             let failed = NetworkError::file("use the network namespace of", self.router_directory());
             (hosts, beyond.port, router.netns.file.try_clone().map_err(failed)?, tunnel.index())
         };
-        if hosts.is_empty() || !ipv6_addresses::is_there() {
+        if hosts.is_empty() || !ipv6_addresses::has_ipv6() {
             return Ok(None);
         }
         let asked: BTreeSet<Ipv4Addr> = hosts.keys().copied().collect();

@@ -71,7 +71,7 @@ impl Network {
         beyond: &RemoteHosts,
         ways: &BTreeMap<IpAddr, IpAddr>,
     ) -> Result<(), NetworkError> {
-        let key = self.key();
+        let key = self.keyring.key();
         // A host that cannot encrypt waits until the controllers have disabled encryption on the others.
         let Some(own) = beyond.own.filter(|_| !beyond.encrypted || key.is_some()) else {
             router.tunnel = None;
@@ -129,7 +129,7 @@ impl Network {
             cut_off(inside).await?;
         }
         let mtu = self.mtu().await?;
-        let key = self.key().filter(|_| encrypted);
+        let key = self.keyring.key().filter(|_| encrypted);
         let wireguard = match &key {
             Some(key) => Some(Wireguard::open(&self.netlink, &router.netns, own, port, key, mtu).await?),
             None => None,
@@ -138,7 +138,7 @@ impl Network {
         let removals = netns::within(&router.netns.file, || inside.removals()).and_then(|opened| opened);
         let removals = removals.map_err(NetworkError::Socket)?;
         if let Some(link) = known.filter(|link| was_encrypted == encrypted && is_of(link, own, port)) {
-            let six = ipv6_addresses::is_there() && link.mtu.is_some_and(|mtu| mtu >= ipv6::MIN_MTU);
+            let six = ipv6_addresses::has_ipv6() && link.mtu.is_some_and(|mtu| mtu >= ipv6::MIN_MTU);
             let TunnelEntries { hosts, broken, ways } = inside.behind(link.index, six).await.map_err(failed())?;
             inside.spare_unmarked().await.map_err(failed())?;
             if six {
@@ -176,7 +176,7 @@ impl Network {
         let (path, value) = LOOSE;
         let loosened = netns::within(&router.netns.file, || fs::write(path, value)).and_then(|written| written);
         loosened.map_err(NetworkError::file("set", path))?;
-        let six = ipv6_addresses::is_there() && mtu >= ipv6::MIN_MTU;
+        let six = ipv6_addresses::has_ipv6() && mtu >= ipv6::MIN_MTU;
         if six {
             ipv6::enable_tunnel(&router.netns.file, DEVICE).map_err(NetworkError::file("turn on IPv6 for", DEVICE))?;
         }

@@ -27,24 +27,24 @@ fn a_cut_expires_without_an_agent_and_spares_local_traffic() {
 
         for from in [vec![], vec![NEIGHBOUR.into()]] {
             let cut = NetworkFault::Cut(from);
-            network.try_fault(&fault("1a"), &cut, LASTS).await.unwrap();
+            network.faults().check(&fault("1a"), &cut, LASTS).await.unwrap();
             assert_eq!(from_neighbour().unwrap().0, "a", "it was only tried");
-            network.begin_fault(&fault("1a"), &cut, 10 * LASTS).await.unwrap();
+            network.faults().begin(&fault("1a"), &cut, 10 * LASTS).await.unwrap();
             assert_eq!(from_neighbour().unwrap_err().kind(), io::ErrorKind::TimedOut);
             // The host and its containers still reach each other, and the repair leaves the fault alone.
             assert_eq!(network.repair().await.unwrap(), [""; 0]);
             assert_eq!(ask(LOCALHOST, 8080).unwrap().0, "a");
             assert_eq!(within(&b.netns, move || ask(address, 80)).unwrap().0, "a");
-            assert_eq!(network.faults().await.unwrap(), [fault("1a")]);
+            assert_eq!(network.faults().list().await.unwrap(), [fault("1a")]);
             // Restart the fault with a shorter duration: the kernel alone expires it.
-            network.begin_fault(&fault("1a"), &cut, LASTS).await.unwrap();
+            network.faults().begin(&fault("1a"), &cut, LASTS).await.unwrap();
             until("is reached again", || from_neighbour().is_ok()).await;
         }
         // The next agent removes the leftovers.
         drop(network);
         assert!(run("nft list tables").contains("roster_fault_1a"));
         let network = Network::open(config(&dir)).await.unwrap();
-        assert_eq!(network.faults().await.unwrap(), []);
+        assert_eq!(network.faults().list().await.unwrap(), []);
         assert!(!run("nft list tables").contains("fault"));
     });
 }
@@ -63,18 +63,18 @@ fn packets_are_late_for_a_while() {
         };
         let delay = Duration::from_millis(300);
         let late = NetworkFault::Slow(Slowness { delay, ..Slowness::default() });
-        if let Err(refused) = network.try_fault(&fault("1a"), &late, LASTS).await {
+        if let Err(refused) = network.faults().check(&fault("1a"), &late, LASTS).await {
             assert!(refused.to_string().starts_with("this kernel has no netem (sch_netem)"), "{refused}");
             assert!(!run("tc qdisc show").contains("f10a"));
             return;
         }
-        network.begin_fault(&fault("1a"), &late, 10 * LASTS).await.unwrap();
+        network.faults().begin(&fault("1a"), &late, 10 * LASTS).await.unwrap();
         assert!(took() >= delay);
-        let twice = network.try_fault(&fault("2b"), &late, LASTS).await.unwrap_err();
+        let twice = network.faults().check(&fault("2b"), &late, LASTS).await.unwrap_err();
         assert!(twice.to_string().contains("already"), "{twice}");
         until("is fast again", || took() < delay).await;
         assert!(run("tc qdisc show").contains("f10a"), "nobody has looked yet");
-        assert_eq!(network.faults().await.unwrap(), []);
+        assert_eq!(network.faults().list().await.unwrap(), []);
         assert!(!run("tc qdisc show").contains("f10a"));
     });
 }
@@ -88,12 +88,12 @@ fn faults_end_early_and_go_with_the_network() {
         let neighbour = neighbour(&dir).await;
         serve(&neighbour, 80, "neighbour");
         let hour = Duration::from_secs(3600);
-        network.begin_fault(&fault("1a"), &lossy, hour).await.unwrap();
+        network.faults().begin(&fault("1a"), &lossy, hour).await.unwrap();
         assert_eq!(ask(NEIGHBOUR, 80).unwrap_err().kind(), io::ErrorKind::TimedOut);
-        network.end_fault(&fault("1a")).await.unwrap();
-        network.end_fault(&fault("1a")).await.unwrap();
+        network.faults().end(&fault("1a")).await.unwrap();
+        network.faults().end(&fault("1a")).await.unwrap();
         assert_eq!(ask(NEIGHBOUR, 80).unwrap().0, "neighbour");
-        network.begin_fault(&fault("3c"), &lossy, hour).await.unwrap();
+        network.faults().begin(&fault("3c"), &lossy, hour).await.unwrap();
         network.remove().await.unwrap();
         assert_eq!(run("nft list tables"), "");
     });

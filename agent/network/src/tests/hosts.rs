@@ -375,7 +375,7 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
     const WORD: &str = "canary-of-the-wire";
     on_a_host(|dir| async move {
         let network = Network::open(config(&dir)).await.unwrap();
-        let Some(own_key) = *network.public_key().borrow() else {
+        let Some(own_key) = *network.keyring().public_key().borrow() else {
             assert_eq!(std::env::var_os("ROSTER_NEEDS_WIREGUARD"), None, "this kernel should have WireGuard");
             return skip("needs WireGuard");
         };
@@ -392,7 +392,7 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
             let web = stage.join(&network, "s/web.1", &[("front", WEB[3])]).await;
             network.arrange(&stage.0).await.unwrap();
             serve(&web, 80, WORD);
-            (web, network.key().unwrap().public)
+            (web, network.keyring.key().unwrap().public)
         });
         let mut stage = with(stage(WIRE, NEIGHBOUR, &[WEB]), key, true);
         let client = stage.join(&network, "s/client.1", &[("front", CLIENT[3])]).await;
@@ -432,11 +432,15 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
         file.set_modified(std::time::UNIX_EPOCH).unwrap();
         stage.0.beyond.own_key = Some(own_key);
         second.arrange(&stage.0).await.unwrap();
-        second.announce_next_key().await.unwrap();
-        assert_eq!(*second.public_key().borrow(), Some(own_key), "who is Down is not known without a controller");
-        second.session().send_replace(Some(tokio::time::Instant::now() - wireguard_keys::SETTLED));
-        second.announce_next_key().await.unwrap();
-        let next_key = second.public_key().borrow().unwrap();
+        second.keyring.announce_next_key(second.routing.lock().await.beyond()).unwrap();
+        assert_eq!(
+            *second.keyring().public_key().borrow(),
+            Some(own_key),
+            "who is Down is not known without a controller"
+        );
+        second.keyring().session().send_replace(Some(tokio::time::Instant::now() - wireguard_keys::SETTLED));
+        second.keyring.announce_next_key(second.routing.lock().await.beyond()).unwrap();
+        let next_key = second.keyring().public_key().borrow().unwrap();
         assert_ne!(next_key, own_key);
         second.arrange(&stage.0).await.unwrap();
         answers();
@@ -447,7 +451,7 @@ fn what_hosts_send_each_other_is_encrypted_where_they_can() {
         });
         stage.0.beyond.own_key = Some(next_key);
         second.arrange(&stage.0).await.unwrap();
-        assert_eq!(second.key().unwrap().public, next_key);
+        assert_eq!(second.keyring.key().unwrap().public, next_key);
         // This must work before WireGuard's own retry, from the side whose handshake failed.
         serve(&client, 83, "client");
         assert_eq!(within(&web, || ask(CLIENT, 83)).unwrap().0, "client");

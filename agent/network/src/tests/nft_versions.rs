@@ -37,7 +37,7 @@ fn no_name_in_the_rules_is_a_keyword_of_another_nft() {
         network.publish(&[tcp(8080, &[([10, 201, 1, 11].into(), 80)])]).await.unwrap();
         network.count_requests(&[task("s-web-1")].into()).await.unwrap();
         let cut = NetworkFault::Cut(vec![NEIGHBOUR.into()]);
-        network.begin_fault(&"1a".parse().unwrap(), &cut, Duration::from_secs(60)).await.unwrap();
+        network.faults().begin(&"1a".parse().unwrap(), &cut, Duration::from_secs(60)).await.unwrap();
 
         let names = &declared_names() | &within(&dir.join("run/router/netns"), declared_names);
         // One from each table: the host's two, a fault's, the router's and the request counters'.

@@ -9,7 +9,7 @@ use roster_proto::wire::{self, image_change::Change};
 
 use crate::{
     cli::Commit,
-    commands::{distribution, image, write_out},
+    commands::{distribution, write_out},
     error::{Error, Outcome},
 };
 

@@ -4,10 +4,7 @@ use roster_client::Client;
 use roster_model::node::{Availability, Node, NodeState};
 use serde_json::{Value, json};
 
-use crate::{
-    commands::{node, node_list},
-    error::Error,
-};
+use crate::{commands::node_list, error::Error};
 
 pub(super) struct Nodes {
     all: Vec<Node>,
