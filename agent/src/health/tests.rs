@@ -43,7 +43,7 @@ async fn next(changes: &mut mpsc::Receiver<Change>) -> Option<Change> {
     tokio::time::timeout(DEADLINE, changes.recv()).await.expect("a change of health in time")
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_failing_check_is_reported_after_one_interval() {
     let (runtime, task, mut changes) = probed(false).await;
     assert_eq!(next(&mut changes).await.unwrap().health, Health::Healthy);
@@ -51,12 +51,12 @@ async fn a_failing_check_is_reported_after_one_interval() {
     let began = Instant::now();
     let change = next(&mut changes).await.unwrap();
     assert_eq!((change.health, change.failures, change.output.as_str()), (Health::Unhealthy, 1, "503"));
-    // Generous, because the machine may be busy; what matters is that it is less than two intervals.
+    // The clock is paused, so only the pauses between probes count.
     assert!(began.elapsed() < INTERVAL * 2, "{:?}", began.elapsed());
     assert_eq!(next(&mut changes).await, None, "nothing is probed any more");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_adopted_container_is_probed_immediately() {
     let (_, _, mut changes) = probed(true).await;
     assert_eq!(next(&mut changes).await.unwrap().health, Health::Healthy);

@@ -75,12 +75,12 @@ async fn a_new_leader_is_found_as_soon_as_it_leads() {
         // It may also have received earlier session requests.
         other.until("to hear whom it has lost", |heard| heard.lost.contains(&Some(dead.clone()))).await;
     }
-    let elected = Instant::now();
+    let requests = cluster.controllers[1].heard().lost.len();
     cluster.controllers[0].know_leader(Leader::At(cluster.controllers[1].address().to_owned()));
     cluster.controllers[1].know_leader(Leader::Me);
-    cluster.controllers[1].until("a session", |heard| heard.sessions == 1).await;
-    let took = elected.elapsed();
-    assert!(took < Duration::from_secs(1), "{took:?}");
+    let heard = cluster.controllers[1].until("a session", |heard| heard.sessions == 1).await;
+    // The request that was already waiting opens the session, so no retry delay follows the election.
+    assert_eq!(heard.lost.len(), requests, "the agent sent another session request");
     agent.stop().await;
 }
 

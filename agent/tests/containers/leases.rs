@@ -31,8 +31,11 @@ use crate::harness::{self, Host, sh, task};
 /// Longer than a busy machine can delay the thread that renews the lease.
 const LEASE: Duration = Duration::from_secs(2);
 const RENEWAL: Duration = Duration::from_millis(50);
-/// Tolerated delay on a busy machine. Far below the harness's deadlines.
-const LATE: Duration = Duration::from_secs(5);
+/// The controller's `FENCE_MARGIN`: how long after a lease and the grace period it starts the singleton elsewhere.
+const FENCE_MARGIN: Duration = Duration::from_secs(1);
+/// How late a test may see a singleton's end. This bound is a safety guarantee that only a clock can check. It is a
+/// multiple of the margin because it includes the shim's cleanup and the test's own scheduling delay.
+const LATE: Duration = FENCE_MARGIN.saturating_mul(5);
 const DIR: &str = "ROSTER_TEST_DIR";
 const CGROUP_PARENT: &str = "ROSTER_TEST_CGROUP_PARENT";
 

@@ -1,6 +1,6 @@
 //! Resource limits are enforced.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use roster_agent_containers::{Exit, Phase};
 use roster_model::spec::{Limits, TaskSpec};
@@ -72,9 +72,8 @@ async fn a_fork_bomb_is_stopped_and_can_be_killed() {
     })
     .await;
     assert!((35..=40).contains(&most), "{most} processes");
-    let begin = Instant::now();
     host.containers.kill(&task("t1")).await.expect("killed");
-    assert!(begin.elapsed() < Duration::from_secs(10));
+    // `kill` also succeeds when it times out, but then processes remain.
     assert_eq!(processes(), 0);
     host.containers.remove(&task("t1")).await.expect("removed");
 }

@@ -92,7 +92,7 @@ async fn start(behave: fn(usize) -> Result<u64, Status>) -> Running {
 fn wishes(endpoints: &[SocketAddr]) -> ConnectOptions {
     ConnectOptions {
         endpoints: endpoints.iter().map(|address| format!("http://{address}")).collect(),
-        request_timeout: Duration::from_secs(10),
+        request_timeout: Duration::from_secs(30),
         ..ConnectOptions::default()
     }
 }
@@ -155,12 +155,12 @@ async fn fails_over_from_a_controller_without_a_leader() {
 #[tokio::test]
 async fn gives_up_in_time_with_the_last_error() {
     let controller = start(|_| Err(no_leader(call::RETRY_SAFE))).await;
-    let wishes = ConnectOptions { request_timeout: Duration::from_millis(400), ..wishes(&[controller.address]) };
-    let begun = std::time::Instant::now();
+    let wishes = ConnectOptions { request_timeout: Duration::from_millis(2500), ..wishes(&[controller.address]) };
     let status = scale(&mut control(&wishes).await.unwrap()).await.unwrap_err();
     assert_eq!((status.code(), status.message()), (Code::Unavailable, "no leader at present"));
-    assert!(begun.elapsed() < Duration::from_secs(5));
-    assert!(controller.ids.lock().unwrap().len() > 1);
+    // The backoff allows attempts after 0, 50, 150, 350, 750 and 1550 ms. A seventh would be past the timeout.
+    let attempts = controller.ids.lock().unwrap().len();
+    assert!((2..=6).contains(&attempts), "{attempts} attempts");
 }
 
 /// The status from a controller that is waiting to initialize or join a cluster.
@@ -191,10 +191,10 @@ async fn fails_over_from_a_controller_that_is_in_no_cluster() {
 async fn a_timed_out_attempt_does_not_hide_the_earlier_error() {
     let controller =
         start(|number| Err(if number == 1 { no_leader(call::RETRY_SAFE) } else { Status::cancelled(SILENCE) })).await;
-    let wishes = ConnectOptions { request_timeout: Duration::from_millis(400), ..wishes(&[controller.address]) };
+    let wishes = ConnectOptions { request_timeout: Duration::from_millis(2500), ..wishes(&[controller.address]) };
     let status = scale(&mut control(&wishes).await.unwrap()).await.unwrap_err();
     assert_eq!(status.code(), Code::DeadlineExceeded);
-    assert_eq!(status.message(), "no leader at present (tried for 0.4 s; --request-timeout tries longer)");
+    assert_eq!(status.message(), "no leader at present (tried for 2.5 s; --request-timeout tries longer)");
 }
 
 #[tokio::test]
@@ -247,10 +247,11 @@ async fn a_controller_that_starts_again_is_waited_for() {
 #[tokio::test]
 async fn does_not_wait_if_the_socket_directory_is_missing() {
     let folder = tempfile::tempdir().unwrap();
-    let begun = std::time::Instant::now();
-    let error = control(&by_socket(&folder.path().join("roster/controller.sock"))).await.unwrap_err().to_string();
+    let path = folder.path().join("roster/controller.sock");
+    let wishes = ConnectOptions { request_timeout: Duration::from_secs(3600), ..by_socket(&path) };
+    let connected = tokio::time::timeout(Duration::from_secs(20), control(&wishes)).await;
+    let error = connected.expect("it does not wait for the request timeout").unwrap_err().to_string();
     assert!(error.contains("No such file or directory"), "{error}");
-    assert!(begun.elapsed() < Duration::from_secs(5), "after {:?}", begun.elapsed());
 }
 
 #[tokio::test]

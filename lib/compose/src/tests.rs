@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
+use nix::time::{ClockId, clock_gettime};
 use proptest::prelude::*;
 use roster_model::spec::{
     Connection, Device, HealthTest, IpcMode, MemorySwap, Mode, Mount, NetworkMode, NetworkSpec, PidMode, Port,
@@ -320,7 +321,7 @@ fn variables_come_from_the_process_then_the_env_file() {
 }
 
 /// Each file is close to the size limit. Linear behaviour takes a second or two even in a debug build; quadratic
-/// behaviour takes many minutes.
+/// behaviour takes many minutes. The bound is on CPU time, which does not count waiting for a busy CPU.
 #[test]
 fn hostile_files_are_done_with_in_bounded_time() {
     let fill = |unit: &str| unit.repeat(1_000_000 / unit.len());
@@ -346,10 +347,12 @@ fn hostile_files_are_done_with_in_bounded_time() {
         ("services", format!("services:\n{}", numbered(40_000, &|number| format!("  s{number}: {{a: 1}}\n")))),
         ("merges", format!("x-a: &a {{a: 1}}\nservices:\n  web:\n    <<: [{}]", fill("*a, "))),
     ];
+    let cpu_time = || Duration::from(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("a CPU clock"));
     for (name, text) in files {
-        let start = std::time::Instant::now();
+        let start = cpu_time();
         let shown = read_with(&text, &[]).map_err(|problems| problems.to_string());
-        assert!(start.elapsed() < Duration::from_secs(60), "{name} took {:?}", start.elapsed());
+        let used = cpu_time() - start;
+        assert!(used < Duration::from_secs(60), "{name} took {used:?} of CPU time");
         if let Err(shown) = shown {
             assert!(shown.len() < 64 << 10, "{name}: {} bytes of text", shown.len());
         }

@@ -50,7 +50,9 @@ fn refused(trial: &TestCluster, arguments: &[&str], why: &str) {
 
 #[test]
 fn every_fault_expires_even_without_daemons() {
-    const LASTS: Duration = Duration::from_secs(12);
+    // All checks up to the killing of the daemons must fit into this time, also on a busy machine.
+    const LASTS: Duration = Duration::from_secs(40);
+    let lasts = format!("{}s", LASTS.as_secs());
     let trial = TestCluster::up(3, 1);
     trial.apply(SHOP);
     for host in HOSTS {
@@ -62,16 +64,16 @@ fn every_fault_expires_even_without_daemons() {
     assert_eq!(trial.ok(&["fault", "ls", "-q"]), "");
 
     // Freeze the container on the controller's host, and cut the other hosts off the network.
-    trial.ok(&["fault", "squeeze", "web.h1", "--freeze", "--for", "12s"]);
-    trial.ok(&["fault", "squeeze", "web.h2", "--cpus", "0.2", "--for", "12s"]);
-    trial.ok(&["fault", "slow", "h2", "--loss", "100%", "--for", "12s"]);
-    trial.ok(&["fault", "cut", "h3", "--for", "12s"]);
+    trial.ok(&["fault", "squeeze", "web.h1", "--freeze", "--for", &lasts]);
+    trial.ok(&["fault", "squeeze", "web.h2", "--cpus", "0.2", "--for", &lasts]);
+    trial.ok(&["fault", "slow", "h2", "--loss", "100%", "--for", &lasts]);
     let begun = Instant::now();
+    trial.ok(&["fault", "cut", "h3", "--for", &lasts]);
     for host in HOSTS {
         wait::until("each fault to bite", || if answers(&trial, host) { Err(host) } else { Ok(()) });
     }
     assert!(!answers_at_home(&trial, "h1"), "it is frozen");
-    assert!(answers_at_home(&trial, "h3"), "it is only cut off");
+    wait::until("h3 to answer locally", || answers_at_home(&trial, "h3").then_some(()).ok_or("no response"));
 
     let faults = trial.json(&["fault", "ls", "-o", "json"]);
     let whats: BTreeSet<&str> = faults.iter().filter_map(|fault| fault["what"].as_str()).collect();
@@ -88,8 +90,7 @@ fn every_fault_expires_even_without_daemons() {
     // From here on, only the kernel and the shims can end the faults.
     trial.signal("h1", Daemon::Controller, Signal::SIGKILL);
     HOSTS.iter().for_each(|host| trial.signal(host, Daemon::Agent, Signal::SIGKILL));
-    assert!(begun.elapsed() < LASTS, "this machine is too slow for this test");
-    assert!(HOSTS.iter().all(|host| !answers(&trial, host)));
+    assert!(HOSTS.iter().all(|host| !answers(&trial, host)), "the faults outlast the daemons");
     for host in HOSTS {
         wait::until("each fault to end", || if answers(&trial, host) { Ok(()) } else { Err(host) });
     }
@@ -131,7 +132,7 @@ fn a_cut_locks_nobody_out_and_daemons_can_be_killed() {
         let nodes = trial.nodes("Down");
         if nodes.contains("h2") { Ok(()) } else { Err(nodes) }
     });
-    assert!(answers(&trial, "h2"), "others still reach it");
+    wait::until("others to still reach h2", || answers(&trial, "h2").then_some(()).ok_or("no response"));
     let listed = trial.ok(&["fault", "ls"]);
     assert!(listed.contains("h2 does not respond"), "{listed}");
     refused(&trial, &["fault", "end", "--all"], "expires at");

@@ -72,8 +72,15 @@ fn slowness_is_of_one_host_and_ends() {
         let output = output.arg(&url).output().expect("curl is there");
         String::from_utf8_lossy(&output.stdout).parse::<f64>().expect("a number of seconds")
     };
+    // A busy machine can delay any download, but with the rate limit none takes less than a second.
+    let until_fast = || {
+        wait::until("a download at full speed", || {
+            let seconds = fetch();
+            if seconds < 1.0 { Ok(()) } else { Err(seconds) }
+        });
+    };
     assert!(!trial.done(trial.lab.is_slow(host)));
-    assert!(fetch() < 1.0);
+    until_fast();
     // 200 kB at 1 Mbit/s take 1.6 s, minus the token bucket's initial burst.
     let slowness = Slowness { delay: None, rate: Some("1mbit".to_owned()), loss: None };
     assert_eq!(trial.done(trial.lab.slow(host, &slowness)), Vec::<String>::new());
@@ -81,7 +88,7 @@ fn slowness_is_of_one_host_and_ends() {
     assert!(fetch() > 1.0);
     trial.heal();
     assert!(!trial.done(trial.lab.is_slow(host)));
-    assert!(fetch() < 1.0);
+    until_fast();
 
     let slowness = Slowness { delay: None, rate: None, loss: Some(100) };
     trial.done(trial.lab.slow(host, &slowness));

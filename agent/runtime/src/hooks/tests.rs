@@ -113,10 +113,9 @@ fn only_the_tail_of_long_output_is_kept() {
 
 #[test]
 fn a_hook_that_takes_too_long_is_killed() {
-    let slow = hook(serde_json::json!({"path": "/bin/sleep", "args": ["sleep", "100"], "timeout": 1}));
-    let begin = Instant::now();
+    // The hook sleeps for a day, so the call returns only if the hook is killed.
+    let slow = hook(serde_json::json!({"path": "/bin/sleep", "args": ["sleep", "86400"], "timeout": 1}));
     assert!(outcome(&[slow], &state()).contains("took longer than its timeout of 1s"));
-    assert!(begin.elapsed() < Duration::from_secs(20));
 }
 
 #[test]

@@ -1,7 +1,5 @@
 //! Controllers join, leave, move, fail and change their role.
 
-use std::time::{Duration, Instant};
-
 use roster_proto::{
     call,
     wire::{self, controller::Role},
@@ -11,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
 use super::{Member, free_address, leader, named, of, role, roles, three, voters};
-use crate::harness::{Agent, again, stack};
+use crate::harness::{Agent, again};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn votes_are_given_and_taken_and_the_leadership_moves() {
@@ -42,29 +40,33 @@ async fn votes_are_given_and_taken_and_the_leadership_moves() {
     }
 }
 
-/// The longest time between two responses to changes.
-async fn longest_gap(member: &Member, until: CancellationToken) -> Duration {
-    let mut control = member.control();
-    let (mut answered, mut longest) = (Instant::now(), Duration::ZERO);
-    while !until.is_cancelled() {
-        let stack = Some(stack("hello", &[("web", 1)]).into());
-        control
-            .apply(wire::ApplyRequest { stack, prune: false, base: None, ..Default::default() })
-            .await
-            .expect("applied");
-        longest = longest.max(answered.elapsed());
-        answered = Instant::now();
-    }
-    longest
-}
-
-/// Checks the shortest of several gaps: a busy machine makes them longer, but an election without a leadership transfer
-/// never takes less than its timeout of 500 ms minus the 100 ms heartbeat.
+/// One of two voters cannot win a pre-vote alone, so only a leadership transfer can raise its term.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_stops_hands_over_before() {
+    let ([c1, c2, c3], _) = three().await;
+    c1.cluster().demote(named("c3")).await.expect("demoted");
+    let before = c1.until("two voters", |status| voters(status) == 2 && leader(status).is_some()).await;
+    let (leads, follows) = if leader(&before) == Some("c1") { (c1, c2) } else { (c2, c1) };
+    // Raft does not campaign with an unapplied membership change. A linearizable read waits until it is applied.
+    follows.services().await.expect("listed");
+    leads.stop().await;
+    follows.until("a higher term", |status| status.term > before.term).await;
+    for member in [follows, c3] {
+        member.stop().await;
+    }
+}
+
+/// Applies changes until `until` is cancelled. Each must succeed.
+async fn keep_applying(member: &Member, until: CancellationToken) {
+    while !until.is_cancelled() {
+        member.apply("hello").await.expect("applied");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_change_fails_while_the_leader_stops() {
     let (members, _) = three().await;
     let mut members = Vec::from(members);
-    let mut gaps = Vec::new();
     for _ in 0..3 {
         let status = members[0].until("a leader", |status| leader(status).is_some()).await;
         let leads = members.iter().position(|member| leader(&status) == Some(&member.name)).expect("one of them");
@@ -75,13 +77,11 @@ async fn a_leader_that_stops_hands_over_before() {
             stopped.cancel();
             left
         };
-        let (gap, left) = tokio::join!(longest_gap(&members[0], stopped.clone()), stop);
-        gaps.push(gap);
+        let ((), left) = tokio::join!(keep_applying(&members[0], stopped.clone()), stop);
         members.push(left.start().await);
         let status = members[2].until("a leader", |status| leader(status).is_some()).await;
         assert_ne!(leader(&status), Some(members[2].name.as_str()), "it has only just come back");
     }
-    assert!(gaps.iter().any(|gap| *gap < Duration::from_millis(300)), "{gaps:?}");
     for member in members {
         member.stop().await;
     }

@@ -4,7 +4,7 @@ use std::{
     io::{BufRead, BufReader},
     os::unix::process::ExitStatusExt,
     process::{Command, Stdio},
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use nix::{
@@ -59,13 +59,12 @@ fn a_server_that_refuses_is_no_measurement() {
 fn requests_without_a_response_time_out() {
     let server = Server::start(|number| {
         if number > 0 {
-            std::thread::sleep(Duration::from_secs(60));
+            // The program exits only if it does not wait for these responses.
+            std::thread::sleep(Duration::from_secs(3600));
         }
         (OK, true)
     });
-    let began = Instant::now();
-    let measured = measure(&server.url, &["--rate", "50", "--for", "1s", "--timeout", "500ms", "--connections", "5"]);
-    assert!(began.elapsed() < Duration::from_secs(30), "it waited for answers");
+    let measured = measure(&server.url, &["--rate", "50", "--for", "1s", "--timeout", "3s", "--connections", "5"]);
     assert_eq!((measured.errors("timeout"), measured.answered()), (49, 1));
     let limited = measured.end.limited.unwrap_or_default();
     assert!(limited.contains("found all 5 connections in use"), "{limited:?}");

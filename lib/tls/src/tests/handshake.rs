@@ -191,16 +191,24 @@ async fn controller(identity: &Identity) -> (String, tokio::task::JoinHandle<()>
 #[tokio::test]
 async fn a_silent_address_does_not_hold_up_the_others() {
     let authority = authority();
-    let (good, serving) = controller(&identity(&authority, Role::Controller, "c1")).await;
+    let good = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     // Accepts connections but never responds, like a stopped process.
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("bind");
-    let closed = TcpListener::bind("127.0.0.1:0").await.expect("bind").local_addr().expect("bound").to_string();
-    let addresses = [silent.local_addr().expect("bound").to_string(), closed, good];
+    let address = |listener: &TcpListener| listener.local_addr().expect("bound").to_string();
+    let closed = address(&TcpListener::bind("127.0.0.1:0").await.expect("bind"));
+    let addresses = [address(&silent), closed, address(&good)];
+    let server = serve(&identity(&authority, Role::Controller, "c1"));
+    let serving = tokio::spawn(async move {
+        let (first, _) = silent.accept().await.expect("the first attempt");
+        let (last, _) = good.accept().await.expect("the last attempt");
+        // The socket is non-blocking, so reading reaches EOF only if the client has given up the first attempt.
+        let read = std::io::copy(&mut first.into_std().expect("a socket"), &mut std::io::sink());
+        (read.map_err(|error| error.kind()), accept(server, last).await.map(|accepted| accepted.stream).ok())
+    });
     let config = ask(&identity(&authority, Role::Agent, "vm1"));
-    let began = std::time::Instant::now();
     connect(&addresses, config).await.expect("one of them answers");
-    assert!(began.elapsed() < crate::CONNECT_TIMEOUT, "{:?}", began.elapsed());
-    serving.abort();
+    let (read, _stream) = serving.await.expect("no panic");
+    assert_eq!(read, Err(std::io::ErrorKind::WouldBlock), "the first attempt ended before the last began");
 }
 
 #[tokio::test]

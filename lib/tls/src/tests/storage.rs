@@ -62,12 +62,12 @@ fn nothing_shows_a_secret_in_debug() {
 #[test]
 fn a_certificate_says_who_and_how_long() {
     let authority = authority();
-    let before = Timestamp::from(SystemTime::now());
     let one = identity(&authority, Role::Operator, "eve");
+    let after = Timestamp::from(SystemTime::now());
     let certificate = one.certificate().expect("readable");
     assert_eq!(certificate.subject, subject(Role::Operator, "eve"));
     // Certificates store whole seconds.
-    assert!(certificate.issued.since(before) <= Duration::from_secs(2), "{certificate:?}");
+    assert!(certificate.issued.since(after) <= Duration::from_secs(1), "{certificate:?}");
     assert_eq!(certificate.expires.since(certificate.issued), HOUR);
     assert_eq!(one.renew_at().expect("readable").since(certificate.issued), HOUR / 3 * 2);
     assert_eq!(one.signer(), Some(authority.digest()));
