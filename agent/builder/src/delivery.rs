@@ -19,7 +19,6 @@ use std::{
 };
 
 use bytes::{Buf, Bytes};
-use futures::StreamExt;
 use nix::{
     errno::Errno,
     fcntl::{AT_FDCWD, AtFlags, OFlag, openat},

@@ -12,8 +12,6 @@ use std::{
     sync::Arc,
 };
 
-use nix::errno::Errno;
-
 use super::{
     config::ParsedConfig,
     digest::Digest,

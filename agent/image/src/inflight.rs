@@ -3,15 +3,12 @@
 //! A fetch registers its image first (`Store::expect`), so that nodes directed here wait instead of being refused.
 //! Each attempt is a separate [`InflightImage`], because another attempt may resolve the name to a different image.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::{
-    partial_layer::PartialLayer,
-    reference::{Name, Reference},
-};
-use crate::{layer::Content, lock};
+use super::{partial_layer::PartialLayer, reference::Name};
+use crate::layer::Content;
 
 /// An image being fetched. Dropped with its last waiter.
 #[derive(Debug, Default)]

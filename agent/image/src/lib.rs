@@ -60,8 +60,7 @@ mod unpack;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
-    io::{self, Read},
-    os::unix::fs::DirBuilderExt,
+    io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };

@@ -8,8 +8,6 @@ use std::{
     fs::File,
     io::{self, Read, Write},
     path::{Path, PathBuf},
-    sync::{Condvar, Mutex, MutexGuard, PoisonError},
-    time::Duration,
 };
 
 use super::{safe_path::Root, tar_split};

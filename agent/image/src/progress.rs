@@ -1,7 +1,7 @@
 //! The progress of unpacking a layer, for readers that follow it.
 
 use std::{
-    io::{self, Read, Write},
+    io,
     sync::{Condvar, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };

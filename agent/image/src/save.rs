@@ -15,12 +15,11 @@ use serde_json::json;
 use super::{
     ImageStore, blocking,
     built::{Building, Measured},
-    digest::{Digest, HashingWriter},
     error::ImageError,
     store::not_here,
     tar_split,
 };
-use crate::{layer::Content, layers::Layers};
+use crate::layer::Content;
 
 /// Placeholder directory in the manifest for omitted layers.
 const LEFT_OUT: &str = "of-the-base";

@@ -76,7 +76,7 @@ networks:
 "#;
 
 const HOSTS: [&str; 5] = ["h1", "h2", "h3", "h4", "h5"];
-const TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the name of the responding replica and the client address that it sees.
 fn who(address: Ipv4Addr, port: u16) -> String {

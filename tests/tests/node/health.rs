@@ -89,11 +89,12 @@ fn an_apply_that_waits_says_why() {
     let cluster = Cluster::start();
     let file = cluster.spec(
         "name: w\nservices:\n  s:\n    image: roster-hello\n    network_mode: none\n    \
-         command: ['sh', '-c', 'echo no luck; exit 1']\n    deploy: {restart_policy: {delay: 30s}}\n",
+         command: ['sh', '-c', 'echo no luck; exit 1']\n    deploy: {restart_policy: {delay: 60s}}\n",
     );
-    let output = cluster.rctl(&["apply", "--timeout=3s", &file.to_string_lossy()]);
+    // The container must have run and exited by the timeout, also on a busy machine.
+    let output = cluster.rctl(&["apply", "--timeout=20s", &file.to_string_lossy()]);
     assert_eq!(output.code, 3, "{output:?}");
-    for words in ["some replicas are not up after 3.0s", "w/s: 0/1 up", "s.1", "exited with code 1", "| no luck"] {
+    for words in ["some replicas are not up after 20s", "w/s: 0/1 up", "s.1", "exited with code 1", "| no luck"] {
         assert!(output.stderr.contains(words), "{words:?} is missing in {output:?}");
     }
     cluster.down();

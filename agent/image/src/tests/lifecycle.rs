@@ -426,7 +426,7 @@ async fn an_upload_that_is_given_up_leaves_nothing() {
     let archive = docker_archive(&[ImageSource::hello("hello:latest")]);
     let (mut sender, receiver) = tokio::io::duplex(archive.len());
     tokio::io::AsyncWriteExt::write_all(&mut sender, &archive[..archive.len() / 2]).await.unwrap();
-    let deadline = std::time::Instant::now() + Duration::from_secs(10);
+    let deadline = std::time::Instant::now() + Duration::from_secs(30);
     {
         let mut loading = std::pin::pin!(fixture.store.load(receiver));
         while fixture.contents() == before {

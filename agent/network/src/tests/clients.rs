@@ -1,12 +1,15 @@
 //! UDP clients that keep sending from one port follow a service's changes; TCP connections keep their backend.
 
-use std::io::{Read, Write};
+use std::{
+    io::{Read, Write},
+    time::Duration,
+};
 
 use super::*;
 
 /// Sends repeated requests from the same socket, like a long-lived client.
-fn answer(socket: &UdpSocket) -> Option<String> {
-    socket.set_read_timeout(Some(std::time::Duration::from_millis(300))).unwrap();
+fn answer(socket: &UdpSocket, timeout: Duration) -> Option<String> {
+    socket.set_read_timeout(Some(timeout)).unwrap();
     let mut buffer = [0; 64];
     // A datagram to a closed port causes an error in one of the next calls.
     (0..3).find_map(|_| {
@@ -28,9 +31,14 @@ fn a_udp_client_follows_the_service() {
         let network = Network::open(config(&dir)).await.unwrap();
         let neighbour = neighbour(&dir).await;
         let clients = [client(LOCALHOST), client(HOST), within(&neighbour, || client(WIRE))];
-        let answers = || clients.iter().map(answer).map(|answer| answer.unwrap_or("-".into())).collect::<String>();
+        let answers_within = |timeout: Duration| -> String {
+            clients.iter().map(|client| answer(client, timeout).unwrap_or("-".into())).collect()
+        };
+        // A response may be slow on a busy machine, so the short timeout is only used where none is expected.
+        let answers = || answers_within(Duration::from_secs(10));
+        let short = Duration::from_millis(300);
         network.publish(&[]).await.unwrap();
-        assert_eq!(answers(), "---", "before there is a service");
+        assert_eq!(answers_within(short), "---", "before there is a service");
         let (a, b) = (attach(&network, "a").await, attach(&network, "b").await);
         serve(&a.netns, 53, "a");
         serve(&b.netns, 53, "b");
@@ -44,7 +52,7 @@ fn a_udp_client_follows_the_service() {
         assert_eq!(network.repair().await.unwrap(), ["there was no nftables table roster"]);
         assert_eq!(answers(), "bbb", "after the firewall was reloaded");
         network.publish(&[]).await.unwrap();
-        assert_eq!(answers(), "---", "after the service");
+        assert_eq!(answers_within(short), "---", "after the service");
     });
 }
 

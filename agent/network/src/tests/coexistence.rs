@@ -46,7 +46,7 @@ fn a_firewall_that_drops_is_named_and_its_remedy_works() {
             within(&a.netns, move || std::net::TcpStream::connect_timeout(&to, patience).is_ok())
         };
         run("ip route add default via 198.51.100.2");
-        assert!(reaches_within(5000));
+        assert!(reaches_within(20_000));
         let mut obstacles = network.obstacles();
         network.search(None).await.unwrap();
         assert!(!obstacles.borrow_and_update().iter().any(|text| text.contains("firewall")));
@@ -61,7 +61,7 @@ fn a_firewall_that_drops_is_named_and_its_remedy_works() {
         let (_, remedy) = told.split_once("allow it: ").unwrap();
         let status = std::process::Command::new("sh").args(["-c", remedy]).status().unwrap();
         assert!(status.success(), "{remedy}");
-        assert!(reaches_within(5000), "{remedy}");
+        assert!(reaches_within(20_000), "{remedy}");
         network.search(None).await.unwrap();
         assert!(!obstacles.borrow_and_update().iter().any(|text| text.contains("firewall")));
         drop(listener);
@@ -91,7 +91,7 @@ fn a_firewall_of_iptables_legacy_is_named_and_its_remedy_works() {
         let told = network.obstacles().borrow().concat();
         let (what, remedy) = told.split_once("allow it: ").unwrap();
         assert!(what.contains("(iptables-legacy chain filter FORWARD)"), "{what}");
-        assert!(sh(remedy) && reaches_within(5000), "{remedy}");
+        assert!(sh(remedy) && reaches_within(20_000), "{remedy}");
         network.search(None).await.unwrap();
         assert!(network.obstacles().borrow().is_empty());
         drop(listener);

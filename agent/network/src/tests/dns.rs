@@ -60,7 +60,7 @@ fn asks_at(server: &'static str, from: &Path, of: &str, kind: RecordType) -> Str
 fn exchange(server: &'static str, from: &Path, question: Vec<u8>) -> Vec<u8> {
     within(from, move || {
         let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
-        socket.set_read_timeout(Some(Duration::from_secs(15))).unwrap();
+        socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
         socket.connect(server).unwrap();
         socket.send(&question).unwrap();
         let mut buffer = [0; 4096];

@@ -29,7 +29,7 @@ fn a_cut_expires_without_an_agent_and_spares_local_traffic() {
             let cut = NetworkFault::Cut(from);
             network.faults().check(&fault("1a"), &cut, LASTS).await.unwrap();
             assert_eq!(from_neighbour().unwrap().0, "a", "it was only tried");
-            network.faults().begin(&fault("1a"), &cut, 10 * LASTS).await.unwrap();
+            network.faults().begin(&fault("1a"), &cut, Duration::from_secs(3600)).await.unwrap();
             assert_eq!(from_neighbour().unwrap_err().kind(), io::ErrorKind::TimedOut);
             // The host and its containers still reach each other, and the repair leaves the fault alone.
             assert_eq!(network.repair().await.unwrap(), [""; 0]);

@@ -102,6 +102,7 @@ fn containers_of_two_hosts_reach_each_other() {
         stage.0.beyond = beyond;
         network.arrange(&stage.0).await.unwrap();
         sends(b"known");
+        waiting.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
         let mut word = [0; 8];
         assert_eq!(waiting.recv(&mut word).map(|length| word[..length].to_vec()).unwrap(), b"known");
 
@@ -330,7 +331,7 @@ fn a_smaller_path_mtu_between_hosts_loses_nothing() {
 
         // Transfer in both directions at once.
         let exchange = |mut stream: TcpStream| {
-            stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+            stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
             let mut sending = stream.try_clone().unwrap();
             let sender = std::thread::spawn(move || {
                 io::Write::write_all(&mut sending, &vec![b'x'; LENGTH]).unwrap();

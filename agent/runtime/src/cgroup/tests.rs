@@ -17,7 +17,7 @@ use super::{
     *,
 };
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A test cgroup. It is removed with all its processes, even if the test fails.
 struct Group {

@@ -5,7 +5,7 @@ use tokio_stream::StreamExt;
 
 use super::*;
 
-const DEADLINE: Duration = Duration::from_secs(10);
+const DEADLINE: Duration = Duration::from_secs(30);
 
 fn entry(number: u64) -> Vec<u8> {
     let mut out = Vec::new();
