@@ -90,7 +90,10 @@ fn processes_in_cgroups(parent: &str) -> usize {
     for entry in std::fs::read_dir("/proc").expect("proc is mounted").flatten() {
         let groups = std::fs::read_to_string(entry.path().join("cgroup")).unwrap_or_default();
         let shim = std::fs::read_to_string(entry.path().join("comm")).unwrap_or_default().starts_with("roster-shim");
-        if !shim && groups.lines().any(|line| line.contains("pids") && line.contains(&format!("/{parent}/"))) {
+        // cgroup v1 has a line for the pids controller. cgroup v2 has a single line, which names no controller.
+        let v1 = groups.lines().find(|line| line.contains("pids"));
+        let group = v1.or_else(|| groups.lines().find(|line| line.starts_with("0::")));
+        if !shim && group.is_some_and(|line| line.contains(&format!("/{parent}/"))) {
             pids.insert(entry.file_name());
         }
     }

@@ -108,6 +108,7 @@ fn services_find_each_other_on_their_networks_alone() {
     reaches(&cluster, "web.2", "db.shop_back", &["db.1"]);
     cluster.ok(&["scale", "web=0"]);
     assert!(cluster.ok(&["network", "why", "db", "web"]).contains("no replica behind it is up"));
+    cluster.down();
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use roster_model::{fault::Slowness, id::FaultId};
+use roster_util::testing::skip;
 
 use super::*;
 use crate::NetworkFault;
@@ -66,7 +67,7 @@ fn packets_are_late_for_a_while() {
         if let Err(refused) = network.faults().check(&fault("1a"), &late, LASTS).await {
             assert!(refused.to_string().starts_with("this kernel has no netem (sch_netem)"), "{refused}");
             assert!(!run("tc qdisc show").contains("f10a"));
-            return;
+            return skip("needs a kernel with netem");
         }
         network.faults().begin(&fault("1a"), &late, 10 * LASTS).await.unwrap();
         assert!(took() >= delay);

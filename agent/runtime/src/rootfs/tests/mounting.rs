@@ -10,6 +10,7 @@ use nix::{
     mount::MsFlags,
     sched::{CloneFlags, setns, unshare},
 };
+use roster_util::testing::skip;
 use serde_json::json;
 
 use super::containers::{Bundle, dev, has, in_child, mount_flags, mount_info, proc};
@@ -406,7 +407,8 @@ fn paths_are_masked_and_made_read_only() {
 #[test]
 fn a_mount_label_is_refused_without_selinux() {
     let bundle = Bundle::new().with("linux", json!({ "mountLabel": "system_u:object_r:svirt_sandbox_file_t:s0" }));
-    if !Path::new("/sys/fs/selinux/enforce").exists() {
-        bundle.fails_with("does not run SELinux");
+    if Path::new("/sys/fs/selinux/enforce").exists() {
+        return skip("needs a host without SELinux");
     }
+    bundle.fails_with("does not run SELinux");
 }
