@@ -1,8 +1,17 @@
-//! Roster's agent: makes one host's kernel match the node's assignment set.
+//! The agent daemon: makes one host's kernel match the node's assignment set.
 //!
-//! [`session`] receives the desired assignment set, [`ledger`] persists it, and [`reconcile`] compares it with the
-//! kernel's state and applies the difference through [`roster_agent_containers`]. [`health`] runs probes and [`status`] reports task
-//! status. [`membership`] tracks which cluster the node belongs to. [`roster_agent_image`] and [`roster_agent_network`] support the real runtime.
+//! * [`session`] receives the set from the leader, and [`ledger`] persists it.
+//! * [`reconcile`] compares the set with the kernel's state and applies the difference.
+//! * [`health`] runs probes, and [`status`] queues task statuses until the controller acknowledges them.
+//! * [`handlers`] serves users' requests for this node, such as logs, exec and images.
+//! * [`membership`] holds the node's certificate and its cluster's addresses.
+//! * [`shutdown`] stops all containers in dependency order, and [`clean`] removes everything that an agent created.
+//!
+//! [`run`] is generic over the `Runtime` trait of `roster-agent-containers`, so tests can use one in memory. The binary
+//! wires in the real one, with `roster-agent-image`, `roster-agent-network` and `roster-agent-builder`.
+//!
+//! Guarantees: reconciliation is level-triggered, so a lost event costs time but not correctness. Containers outlive
+//! the agent, and the next agent adopts them. An agent without an assignment set stops nothing.
 
 pub mod capacity;
 pub mod clean;

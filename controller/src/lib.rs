@@ -1,37 +1,20 @@
-//! Roster's controller.
+//! The controller daemon: serves the gRPC API, replicates the cluster state, and assigns tasks to the agents.
 //!
-//! Pure modules: [`state`] (desired and reported state, and how commands change it) and [`plan`] (what to do about the
-//! difference). Modules with side effects: [`roster_controller_raft`] (the replicated log under the state), [`cluster`] (the handle on
-//! it), [`leader`] (the loop that plans and proposes), [`dispatch`] (agents' sessions), [`api`] (users' requests), and
-//! the listeners ([`listen`], [`serve`], `scrape`). These depend on the pure modules, never the reverse.
+//! The state machine and the planner are in `roster-controller-core`, and the Raft log is in `roster-controller-raft`.
+//! This crate connects them to the network and the clock. [`run`] is the whole controller, so tests can start one in
+//! their own process, as `tests/server/harness.rs` does.
 //!
-//! [`run`] is the whole controller; a test starts one in its own process:
+//! * [`cluster`] is the handle on the replicated state, and [`peers`] the Raft transport between controllers.
+//! * [`listen`] and [`serve`] accept calls. Each passes `auth`, and then [`forward`], which sends it on to the leader
+//!   if necessary.
+//! * [`api`] serves users, [`dispatch`] the agents' sessions, and `local` init, join, leave, restore and recovery.
+//! * [`leader`] plans and proposes changes, and monitors the nodes' heartbeats and load.
+//! * `identity` and `renewal` issue and renew certificates, and `vault` encrypts secrets and configs.
+//! * `errors` converts typed errors to gRPC statuses, and `scrape` serves Prometheus metrics.
 //!
-//! ```no_run
-//! # async fn start(dir: &std::path::Path) -> Result<(), Box<dyn std::error::Error>> {
-//! use clap::Parser;
-//! use roster_controller::{Listeners, config::Config, run};
-//! use tokio_util::sync::CancellationToken;
-//!
-//! let (data, socket) = (dir.join("data"), dir.join("controller.sock"));
-//! let config = Config::parse_from([
-//!     "roster-controller".as_ref(),
-//!     "--data-dir".as_ref(),
-//!     data.as_os_str(),
-//!     "--socket".as_ref(),
-//!     socket.as_os_str(),
-//!     "--metrics".as_ref(),
-//!     "none".as_ref(),
-//! ]);
-//! let shutdown = CancellationToken::new();
-//! let listeners = Listeners::bind(&config).await?;
-//! let controller = tokio::spawn(run(config, listeners, shutdown.clone()));
-//! // Connections are accepted from here on.
-//! shutdown.cancel();
-//! controller.await??;
-//! # Ok(())
-//! # }
-//! ```
+//! Guarantees: every call is authorised, and every request is validated before it is proposed. A change is acknowledged
+//! only when a quorum has it on disk, and is applied once per request ID. Reads of the state are linearizable unless
+//! the caller asks for a stale one. No log entry or snapshot contains the plaintext of a secret.
 
 pub mod api;
 mod auth;

@@ -1,9 +1,15 @@
-//! Roster's command line.
+//! `rctl`, Roster's command line.
 //!
-//! [`cli`] defines the arguments and help; [`roster_compose`] reads a Compose file into a spec; [`build`] runs image builds;
-//! [`roster_client`] connects to the controllers of the cluster that a [`context`] names; [`commands`] has one module per
-//! command; [`render`] formats responses as text; [`complete`] implements shell completion. Deliberately absent: any
-//! decision about the cluster, which belongs to the controller.
+//! * [`cli`] defines the arguments, the help, and the aliases for Docker's and kubectl's commands.
+//! * [`commands`] has one module per command. Each calls the controller, waits if required, and prints the result.
+//! * [`render`] formats results as text. It is pure: the time and the terminal's width are arguments.
+//! * [`build`] sends build contexts and shows a build's progress, and [`complete`] implements shell completion.
+//!
+//! What another front end would also need is in libraries: `roster-compose` reads Compose files, `roster-client`
+//! connects to the controllers, and `roster-views` defines the JSON and YAML output.
+//!
+//! Guarantees: released commands, flags and JSON fields stay available; tests compare them with `tests/released`.
+//! Deliberately absent: any decision about the cluster, which belongs to the controller.
 
 pub mod build;
 pub mod cli;

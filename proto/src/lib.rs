@@ -1,9 +1,12 @@
-//! Roster's API and shared data model.
+//! Roster's gRPC API: the contract between clients, controllers and agents. `docs/api.md` describes it for users.
 //!
-//! * [`wire`]: the generated messages and services, documented by the comments in `proto/*.proto`.
-//! * [`call`], [`retry`] and [`paging`]: classifying methods, retrying calls, and reassembling multi-message responses.
-//! * [`convert`]: the only conversion between wire and domain types. Every incoming message is validated there.
-//! * The other modules: the domain types, as plain data. They are pure: no clock, no files, no network.
+//! * [`wire`]: the generated messages and services, documented by the comments in `proto/roster/v1/*.proto`.
+//! * [`methods`]: the table of methods: which controller serves each, whether it may be retried, and who may call it.
+//! * [`call`], [`retry`] and [`paging`]: metadata keys, retry policies, and reassembly of multi-message responses.
+//! * [`convert`]: the conversions between wire messages and the domain types of `roster-model`.
+//!
+//! Guarantees: converting from the wire validates the format, and its errors name the field. Released methods, fields
+//! and enum values never change; `tests/released.rs` compares them with the record of every release.
 
 pub mod call;
 pub mod convert;

@@ -1,10 +1,14 @@
-//! System tests: the real binaries on the real kernel. Each test has its own network namespace, cgroup parent and
-//! directories, so tests can run in parallel and next to a real installation.
+//! The harness of the system tests: the real binaries on the real kernel. Each test has its own network namespace,
+//! cgroup parent and directories, so tests can run in parallel and next to a real installation.
 //!
-//! [`cluster::Cluster`] starts one controller and one agent, and [`lab::trial::TestCluster`] several controllers and many
-//! hosts. Both remove everything on drop, even if the test failed. Tests [drive](drive::Drive) them through `rctl`, as
-//! a user would. Deliberately absent: sleeps. [`wait`] polls a predicate until a deadline and reports the last value
-//! that it saw.
+//! [`cluster::Cluster`] starts one controller and one agent, and [`lab::trial::TestCluster`] several controllers and
+//! many hosts. Both remove everything on drop, even if the test failed. Tests [drive](drive::Drive) them through
+//! `rctl`, as a user would. [`lab`] also implements `deploy/lab`.
+//!
+//! The tests are in `tests/`: `node` (one host), `cluster` (several hosts) and `packaging`, which need root, and
+//! `layout`. The scripts `tests/upgrade` and `tests/vm` run `upgrade` and `machines`. `CONTRIBUTING.md` has the tiers.
+//!
+//! Deliberately absent: sleeps. [`wait`] polls a predicate until a deadline and reports the last value that it saw.
 
 pub mod clients;
 pub mod cluster;

@@ -1,14 +1,18 @@
-//! Builds images from Dockerfiles.
+//! Builds images from Dockerfiles on a node.
 //!
-//! `roster_dockerfile` plans the build and this module executes it: stages in parallel, the steps of each stage in
-//! sequence. Each step is first looked up in the image store's build cache, by a key that covers everything it depends
-//! on: the layers below it, its instruction with all values, and the content of the files it uses.
+//! `roster-dockerfile` plans the build and [`Builder`] executes it: `stages` in parallel, the steps of each stage in
+//! sequence. `run` gives each RUN step a container, `files` and `copy` implement COPY and ADD, and `caller` requests
+//! the build context and SSH signatures from the client. Each step is first looked up in the image store's build cache,
+//! by a key that covers the layers below it, its instruction with all values, and the content of the files it uses.
 //!
 //! ```text
 //! DATA/builds/contexts/BOOT/HEX   uploaded build contexts, by the digest of the file list; kept until reboot
 //! DATA/builds/caches/HEX          `RUN --mount=type=cache` directories, by the digest of their identity
-//! DATA/builds/…, RUN/builds       step containers, laid out as for services (`runtime::linux::containers`)
+//! DATA/builds/…, RUN/builds       step containers, laid out as for services (see `roster-agent-containers`)
 //! ```
+//!
+//! Guarantees: a build's containers are removed whatever its outcome; no symlink can lead a copy outside its source or
+//! destination; SSH private keys never reach the node.
 //!
 //! Not supported: steps for another architecture, and the per-step entitlements `--security=insecure` and
 //! `--network=host`.

@@ -1,7 +1,16 @@
-//! The container operations that the rest of the agent uses.
+//! A node's containers: the operations that the rest of the agent uses, defined by the [`Runtime`] trait.
 //!
-//! Every operation may be repeated after a crash at any point: `start` recreates a partly created container, and
-//! `remove` finishes a partial removal. The current state is always read from the kernel (`list`), never cached.
+//! * [`linux`] implements the trait. It gets layers from `roster-agent-image` and a namespace from
+//!   `roster-agent-network`, writes an OCI bundle, and starts a shim for it. It also manages volumes, disk limits,
+//!   logs, exec, attach and copy, and the failed containers that are kept for debugging.
+//! * [`secrets`] holds secrets and configs in memory and on a tmpfs.
+//! * [`cdi`] reads the files that describe GPUs and other devices.
+//! * [`build_steps`] identifies the containers of builds, which share the host with those of tasks.
+//!
+//! Guarantees: every operation may be repeated after a crash at any point: `start` recreates a partly created
+//! container, and `remove` finishes a partial removal. `list` reads the current state from the kernel, never a cache.
+//!
+//! Deliberately absent: deciding what runs, which the agent's reconciler does.
 
 pub mod build_steps;
 pub mod cdi;

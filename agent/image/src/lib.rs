@@ -1,4 +1,5 @@
-//! One agent's images: a content-addressed store on disk, filled from archives and registries.
+//! A node's [`ImageStore`]: a content-addressed store on disk, filled from registries (`pull`), archives (`import`),
+//! other nodes (`p2p`) and builds. `push` and `save` export images, and `gc` removes unused ones.
 //!
 //! ```text
 //! ROOT/index.json            images, their layers and names (the source of truth, replaced atomically)

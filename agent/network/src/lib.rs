@@ -1,17 +1,21 @@
-//! One host's container network: a bridge, a network namespace and a veth pair per task, addresses, and published
-//! ports.
+//! One host's container networking, behind [`Network`].
+//!
+//! * `bridge`, `netns`, `veth` and `ipam`: the host's bridge, and a namespace, a veth pair and an address per task.
+//! * `router`: the namespace that connects containers on networks, with load balancing, the VXLAN and WireGuard tunnel
+//!   to other hosts, and the eBPF fast path. A [`Directory`] tells it the containers and each service's backends.
+//! * [`dns`]: the embedded DNS server. `publish`, `rules` and `relay`: published ports. `faults`: fault injection.
 //!
 //! The kernel is the source of truth: a task's namespace is a bind mount under `run_dir/netns` named after the task,
 //! the name of its host-side veth is derived from the task ID, and its IP address is encoded in that veth's MAC address
-//! ([`ifname`]). So nothing needs to be persisted, and a restarted agent finds everything again.
+//! (`ifname`). So a restarted agent finds everything again.
 //!
 //! Guarantees: every operation is idempotent and completes what an earlier call left half done; no two containers get
 //! the same address; publishing replaces all ports atomically; containers cannot reach services on the host's loopback
-//! ([`rules`]); whatever other programs remove of this state is restored ([`repair`]).
+//! (`rules`); whatever other programs remove of this state is restored (`repair`).
 //!
 //! Enables `net.ipv4.ip_forward` and leaves it on, because other programs may have come to rely on it. Deliberately
 //! absent: overriding another firewall on the host. Rules that drop container traffic are reported with a remedy
-//! ([`host_firewall`]).
+//! (`host_firewall`).
 
 mod bridge;
 mod conntrack;

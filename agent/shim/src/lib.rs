@@ -1,20 +1,22 @@
 //! The shim: one small process per container, which creates it, owns its output and exit status, and outlives the
-//! agent.
+//! agent. This crate also defines what the two share: [`Call`], [`record`], [`log_format`] and the singleton [`lease`].
 //!
 //! ```text
 //! agent ── roster-shim run ── container's process 1
 //!             │ stderr: one StartReport, then closed
-//!             ├ logs/TASK/0.log         what the container writes
-//!             ├ tasks/TASK/attach.sock  for those who watch it
-//!             ├ tasks/TASK/squeeze.sock for faults
+//!             ├ logs/TASK/0.log         the container's output
+//!             ├ tasks/TASK/attach.sock  for attached clients
+//!             ├ tasks/TASK/squeeze.sock for fault injection
 //!             ├ tasks/TASK/running.json once the image's program is executing
-//!             └ tasks/TASK/exit.json    once it has ended
+//!             └ tasks/TASK/exit.json    once it has exited
 //! ```
 //!
 //! The container's process reads the bundle after the fork, so that the long-lived shim has neither the bundle nor a
-//! parser in its memory. The container dies with its shim: its process 1 has SIGKILL as its parent-death signal.
+//! parser in its memory. It runs as root with one thread, without an async runtime.
 //!
-//! Runs as root with one thread, without an async runtime. Deliberately absent: restarting.
+//! Guarantees: the container dies with its shim, because its process 1 has SIGKILL as its parent-death signal. Even
+//! without an agent, a singleton stops when its lease expires (`fencing`), and a [`throttle`] fault expires on time.
+//! Deliberately absent: restarting.
 
 pub mod attach;
 mod call;

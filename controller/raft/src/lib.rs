@@ -1,34 +1,23 @@
-//! The Raft log that replicates the cluster state.
+//! The Raft log that replicates the cluster state: raft-rs on a write-ahead `journal` and sled (`sled_disk`).
 //!
-//! Owns: the order of commands, their durability, and the only mutable copy of the state. Other modules hold a
-//! [`Store`] handle. A single driver behind it owns raft's `RawNode` and the log, so nothing here is shared and nothing
-//! needs a lock.
+//! Callers hold a [`Store`] handle. One `driver` behind it owns raft's `RawNode`, the log and the only mutable state.
+//! It has no threads, clocks or randomness, so the tests can simulate it; `serve` gives it a task and, if there are
+//! peers, a tick every 50 ms. Entries and hard state are flushed in one atomic batch (`log`) on the disk's thread
+//! (`writer`), and only then applied and acknowledged. A leader sends its messages first, so voters flush in parallel,
+//! and whatever arrives during a flush shares the next one (group commit). Snapshots are encoded on another thread and
+//! stored in parts. A peer that needs deleted entries is sent the current state.
 //!
 //! Guarantees:
-//! - A command that [`Store::propose`] acknowledged is on disk on a quorum of voters, and applied. It survives any
-//!   crash of any peers, or else opening a store fails and reports what is missing: data is never lost silently.
-//! - A proposal gets exactly one response: the result of applying it, or an error.
-//! - A reader always sees a complete state between two commands, and versions never decrease. [`Store::read`] may be
-//!   stale; [`Store::read_index`] includes everything that was acknowledged before the call.
+//! - A command that [`Store::propose`] acknowledged is applied and on disk on a quorum of voters. It survives any crash
+//!   of any peers, or else opening a store fails and reports what is missing. A proposal gets exactly one response.
+//! - A reader sees a complete state between two commands, and versions never decrease. [`Store::read`] may be stale;
+//!   [`Store::read_index`] includes everything that was acknowledged before the call.
 //! - Membership changes happen one at a time, by joint consensus, and are refused if they would lose the quorum.
-//! - A failed write or flush stops the driver. The unflushed data may or may not be on disk, and a retry cannot find
-//!   out (the kernel reports a failed write-back only once). Only reopening the store can.
+//! - A failed write or flush stops the driver. The kernel reports a failed write-back only once, so only reopening the
+//!   store can tell what is on disk.
 //!
-//! How: per `Ready`, entries and hard state are written in one atomic batch ([`log`]), are flushed and recorded by the
-//! witness ([`disk`]), and only then applied and acknowledged. A leader sends its messages before that, so that all
-//! voters flush in parallel. Everything that arrives during a flush shares the next one (group commit). After enough
-//! entries, the state is encoded on a separate thread and stored in parts that are added to the regular batches; then
-//! the entries it covers are deleted. A peer that needs deleted entries is sent the current state, which the
-//! [`Transport`] receives separately from the message.
-//!
-//! [`driver`], with [`disk::Disk`] and [`Transport`], implements all of this without its own threads, clocks or
-//! randomness. [`serve`] gives it a task and a tick every 50 ms (none for a single peer, which sleeps until the next
-//! proposal); the simulation drives it directly. Only the disk has a thread ([`writer`]): a command crosses threads for
-//! its flush and nowhere else, because waking a thread costs a significant fraction of a flush.
-//!
-//! Deliberately absent: the network (see the transport), the names and addresses of peers, and the policy for who
-//! should be a member, which belong to the state and its users. Proposals are not forwarded: a follower returns its
-//! leader's id.
+//! Deliberately absent: the network (see [`Transport`]), peers' names and addresses, and the membership policy.
+//! Proposals are not forwarded: a follower returns its leader's id.
 
 mod checkpoint;
 mod codec;

@@ -1,10 +1,12 @@
-//! A client of Roster's gRPC API, for `rctl` and other front ends. It never prints.
+//! A client of Roster's gRPC API, for `rctl` and other front ends. `examples/list_tasks.rs` is a small complete one.
 //!
 //! * [`ConnectOptions`] and the stored [`context`]s select the controllers and the credentials.
-//! * The generated gRPC clients run over a [`Transport`], which connects to any controller that responds, fails over,
-//!   and retries a call only where that cannot apply it twice. It reports delays as [`Notice`]s.
+//! * The generated gRPC clients run over a [`Transport`], which fails over to any controller that responds.
 //! * [`lookup`] turns a name that a user typed into a filter.
 //! * [`apply`] plans and applies a stack, and [`converge`] waits until the cluster matches it.
+//!
+//! Guarantees: a change has the same request ID in every attempt, and a call is retried only where that cannot apply it
+//! twice. The library never prints: it reports delays and warnings as [`Notice`]s.
 
 pub mod apply;
 mod clock;

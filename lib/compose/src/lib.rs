@@ -1,12 +1,14 @@
-//! Reads a [Compose](https://github.com/compose-spec/compose-spec) file into a [`StackSpec`].
+//! Reads a [Compose](https://github.com/compose-spec/compose-spec) file into a `StackSpec`; [`load`] is the entry
+//! point. [`experiment`] reads experiment files with the same parser and error reporting.
 //!
-//! Pipeline: text ([`files`]) -> trees with spans ([`yaml`]) -> one merged, interpolated tree ([`resolve`]) -> fields,
-//! each read by the module named after it, with every key checked against the specification's lists ([`keys`]).
+//! Pipeline: text (`files`) -> trees with spans (`yaml`) -> one merged, interpolated tree (`resolve`) -> fields, each
+//! read by the module for its topic, with every key checked against the specification's lists (`keys`).
 //!
-//! Guarantees: nothing in a file is silently ignored (a key is read, "not supported yet", or unknown; only `x-` fields
-//! are unchecked, and those of a service are preserved). All errors are reported in one pass, each with its location
-//! and a hint. The result is within the limits defined here. Time and memory are bounded on hostile input. The only I/O
-//! is reading files: the Compose files, those they include and extend, `.env`, env files, secrets and configs.
+//! Guarantees: nothing in a file is silently ignored (a key is read, ignored with a warning, "not supported yet", or
+//! unknown; only `x-` fields are unchecked, and those of a service are preserved). All errors are reported in one pass
+//! as [`Problems`], each with its location and a hint. The result is within the limits defined here. Time and
+//! memory are bounded on hostile input. The only I/O is reading files: the Compose files and those that they name, such
+//! as includes, env files, secrets and configs, and `.env`.
 //!
 //! Deliberately absent: checks that images, users or host paths exist, which only the nodes can do.
 

@@ -1,7 +1,10 @@
 //! The documents that `rctl -o json` and `-o yaml` print, for every front end.
 //!
-//! Each type is built from model or wire values and only serialized. Field names are a released interface: fields may be
-//! added, but not renamed or removed. Names are plain strings and times are RFC 3339, so that a reader needs no schema.
+//! There is one module per kind of object, such as [`service`], [`task`] and [`node`]. Each type is built from model or
+//! wire values and only serialized. Names are plain strings and times are RFC 3339, so that a reader needs no schema.
+//!
+//! Guarantees: field names are a released interface. Fields may be added, but not renamed or removed;
+//! `tests/tests/node/released_json.rs` compares them with the record of every release.
 
 pub mod access;
 pub mod cluster;

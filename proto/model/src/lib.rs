@@ -1,10 +1,11 @@
 //! Roster's domain model: the types that the controller, the agent and the clients share.
 //!
-//! Everything here is plain data and pure functions: no clock, files, network or gRPC. `roster-proto` converts these types
-//! to and from the wire messages.
+//! Everything here is plain data and pure functions: no clock, files, network or gRPC. `roster-proto` converts these
+//! types to and from the wire messages.
 //!
 //! * [`id`]: validated names and ids. Holding one proves that it is well-formed.
-//! * [`spec`]: what the user asked for, and the rules that every spec must satisfy.
+//! * [`spec`]: what the user asked for, and the rules that every spec must satisfy. [`to_compose`] maps it back to
+//!   Compose keys, and [`feature`] lists what daemons of earlier releases do not support.
 //! * [`task`], [`node`], [`cause`]: what exists, and why it is in its state.
 //! * [`assignment`], [`remote`], [`network`]: what the controller sends to an agent.
 //! * [`report`], [`incident`], [`choice`]: what the controller reports to clients.

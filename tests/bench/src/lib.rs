@@ -1,5 +1,8 @@
 //! The benchmarks of `deploy/bench`: the real release binaries, compared in the same run with another system (the peer)
-//! where there is one.
+//! where there is one. `docs/performance.md` has the results.
+//!
+//! [`roster`] and [`swarm`] drive the two orchestrators, [`etcd`] is the peer for the replicated log, and [`runtimes`]
+//! compares the OCI runtimes. Most other modules are one benchmark each, and [`report`] defines the printed rows.
 //!
 //! Running containers are counted in the kernel's process list, never in a system's own store. Absolute times drift
 //! with the machine, so compare the ratio to the peer of the same run.
