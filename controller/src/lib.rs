@@ -5,7 +5,7 @@
 //! their own process, as `tests/server/harness.rs` does.
 //!
 //! * [`cluster`] is the handle on the replicated state, and [`peers`] the Raft transport between controllers.
-//! * [`listen`] and [`serve`] accept calls. Each passes `auth`, and then [`forward`], which sends it on to the leader
+//! * [`listen`] and [`mod@serve`] accept calls. Each passes `auth`, and then [`forward`], which sends it on to the leader
 //!   if necessary.
 //! * [`api`] serves users, [`dispatch`] the agents' sessions, and `local` init, join, leave, restore and recovery.
 //! * [`leader`] plans and proposes changes, and monitors the nodes' heartbeats and load.

@@ -2,7 +2,7 @@
 //! cgroup parent and directories, so tests can run in parallel and next to a real installation.
 //!
 //! [`cluster::Cluster`] starts one controller and one agent, and [`lab::trial::TestCluster`] several controllers and
-//! many hosts. Both remove everything on drop, even if the test failed. Tests [drive](drive::Drive) them through
+//! many hosts. Both remove everything on drop, even if the test failed. Tests [drive](drive::Rctl) them through
 //! `rctl`, as a user would. [`lab`] also implements `deploy/lab`.
 //!
 //! The tests are in `tests/`: `node` (one host), `cluster` (several hosts) and `packaging`, which need root, and

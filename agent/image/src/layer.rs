@@ -6,7 +6,6 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use sha2::Digest as _;
 
 use crate::{
     digest::{Digest, HashingWriter},

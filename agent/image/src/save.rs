@@ -1,7 +1,7 @@
 //! Writes images as `docker save` archives.
 //!
 //! A layer's archive is recreated from its directory: from the tar-split data recorded when it was unpacked or, for a
-//! layer built on this node, by [`Layers::upper`]. Guarantees: writing fails if an archive does not match the digest in
+//! layer built on this node, by [`crate::layers::Layers::upper`]. Guarantees: writing fails if an archive does not match the digest in
 //! the image's configuration. Not supported: layers for which neither works, such as those unpacked by agents that
 //! recorded no tar-split data. They can only be omitted for a receiver that already has them.
 

@@ -33,7 +33,7 @@ pub(super) fn enable(netns: &File, interfaces: &[&str]) -> io::Result<()> {
     netns::within(netns, || enable_here(interfaces))?
 }
 
-/// Enables IPv6 on the tunnel, without an automatic link-local address: its neighbours know only [`next_hop`].
+/// Enables IPv6 on the tunnel, without an automatic link-local address: its neighbours know only `next_hop`.
 pub(super) fn enable_tunnel(netns: &File, tunnel: &str) -> io::Result<()> {
     netns::within(netns, || {
         fs::write(Path::new(SETTINGS).join(tunnel).join("addr_gen_mode"), "1")?;

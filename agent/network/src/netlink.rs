@@ -164,7 +164,7 @@ impl Netlink {
         absent_as_none(LinkDelRequest::new_with_message(self.0.clone(), link).execute().await).map(drop)
     }
 
-    /// Marks an interface for [`delete_doomed`](Self::delete_doomed); one that is gone already needs no mark.
+    /// Marks an interface for [`delete_marked`](Self::delete_marked); one that is gone already needs no mark.
     pub(super) async fn mark_for_deletion(&self, name: &str) -> Result<(), Error> {
         let link = LinkMessageBuilder::<LinkUnspec>::new().name(name).link_group(DELETION_GROUP);
         absent_as_none(self.0.link().set(link.build()).execute().await).map(drop)

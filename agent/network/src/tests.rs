@@ -14,7 +14,7 @@ mod repair;
 mod requests;
 mod shortcut;
 
-use std::{net::UdpSocket, path::Path, time::Instant, collections::BTreeSet};
+use std::{collections::BTreeSet, net::UdpSocket, path::Path, time::Instant};
 
 use roster_model::spec::Protocol;
 

@@ -3,6 +3,9 @@
 //! Each call is one single-threaded process. An error is reported once: on standard error for users, and as a line in
 //! the log file for programs.
 
+// The doc comments of arguments are `--help` text, not Markdown.
+#![allow(rustdoc::broken_intra_doc_links, rustdoc::bare_urls)]
+
 mod create;
 mod events;
 mod exec;

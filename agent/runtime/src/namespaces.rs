@@ -115,7 +115,7 @@ impl Namespaces {
         self.joined.iter().fold(self.new, |flags, (typ, _)| flags | flag(*typ))
     }
 
-    /// Whether init must be cloned by an [intermediate process](Self::go_ahead). From inside a user namespace it could
+    /// Whether init must be cloned by an [intermediate process](Self::run_intermediate). From inside a user namespace it could
     /// neither join namespaces created on the host nor set clock offsets; and a pid namespace whose procfs it mounts
     /// must be created from inside.
     pub(crate) fn needs_intermediate(&self) -> bool {

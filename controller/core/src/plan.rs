@@ -12,7 +12,7 @@
 //! ([`drain`]), replicas move for a more even spread ([`rebalance`]), tasks without a node get a cause, and [`reap`]
 //! removes records that are no longer needed.
 //!
-//! Guarantees, asserted on every plan in debug builds by [`check`]: a slot has at most one task that is meant to run,
+//! Guarantees, asserted on every plan in debug builds by [`check()`]: a slot has at most one task that is meant to run,
 //! or two during a start-first handover; reservations never exceed capacity and host ports are never assigned twice; no
 //! task is Pending or failed without a cause. Absent: side effects.
 

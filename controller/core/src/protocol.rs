@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 /// the state supports the new version, propose nothing that needs it.
 pub const PROTOCOLS: RangeInclusive<u32> = 1..=4;
 
-/// The version that added every [`roster_proto::feature::Feature`] that specs use, `environment_unset`, and the stored
+/// The version that added every [`roster_model::feature::Feature`] that specs use, `environment_unset`, and the stored
 /// history of updates.
 pub const FEATURES: u32 = 3;
 

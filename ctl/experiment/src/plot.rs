@@ -11,7 +11,7 @@ pub(crate) use self::{draw::draw, scale::Scale};
 
 /// Index of a colour and marker shape. Marks with the same style belong to the same series.
 pub(crate) type Style = usize;
-/// The number of colours in the style sheet and of marker shapes in [`draw`].
+/// The number of colours in the style sheet and of marker shapes in [`draw()`].
 pub(crate) const STYLES: usize = 8;
 
 #[derive(Clone, Debug)]

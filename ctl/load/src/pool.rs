@@ -134,7 +134,7 @@ impl Pool {
         self.paused_until.is_some_and(|until| now < until)
     }
 
-    /// When [`keep_up`](Self::keep_up) or [`provide`](Self::provide) has something to do next.
+    /// When [`keep_up`](Self::maintain) or [`provide`](Self::provide) has something to do next.
     pub(super) fn next_task(&self, now: Instant) -> Option<Instant> {
         let renewal = self.renewals.peek().map(|Reverse((at, _))| *at);
         let attempt = self.attempts.front().map(|(at, _)| *at);

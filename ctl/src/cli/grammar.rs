@@ -44,7 +44,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         &["build", "push", "search", "image", "commit", "network", "volume", "secret"],
     ),
     ("Cluster", &["node", "events", "incidents", "cluster", "token"]),
-    ("People", &["user", "Users", "login", "logout"]),
+    ("Users", &["user", "context", "login", "logout"]),
     ("This program", &["version", "completion", "man"]),
 ];
 

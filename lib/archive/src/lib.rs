@@ -1,6 +1,6 @@
 //! Tar archives for copying files and directories between machines and containers.
 //!
-//! [`pack`] archives a path, [`unpack`] extracts an archive, [`read`] parses archives in bounded memory.
+//! [`pack()`] archives a path, [`unpack()`] extracts an archive, [`read`] parses archives in bounded memory.
 //!
 //! Guarantees: nothing outside a [`Root`] is read or created, whatever the archive contains and even if the tree
 //! changes concurrently. Paths are resolved as if the root were `/`, or without following any symlink (on Linux with

@@ -173,7 +173,7 @@ impl Authority {
 
 impl fmt::Debug for Authority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Authority({})", hex::encode(&self.digest()))
+        write!(f, "Authority({})", hex::encode(self.digest()))
     }
 }
 
@@ -183,7 +183,7 @@ fn authority_params(cluster: &str, key: &KeyPair, now: SystemTime, ends: SystemT
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, cluster);
     // Each CA needs a unique name: a certificate names its issuer, and during a rotation there are two.
-    let own = &hex::encode(&fingerprint(key.public_key_raw()))[..16];
+    let own = &hex::encode(fingerprint(key.public_key_raw()))[..16];
     params.distinguished_name.push(DnType::CommonName, format!("Roster authority {own}"));
     // Allow one subordinate CA: the next one, during a rotation.
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));

@@ -4,8 +4,8 @@
 //! * [`Authority`]: the cluster's CA, which signs [`KeyAndRequest`]s.
 //! * [`Identity`], [`IdentityDir`]: a member's credentials, and their storage.
 //! * [`Token`]: how a new machine finds the cluster and authenticates for the first time.
-//! * [`enroll`], [`renew`]: getting and renewing a certificate.
-//! * [`client_config`], [`anonymous_client_config`], [`server_config`], [`accept`], [`connect`]: TLS to controllers.
+//! * [`enroll()`], [`renew`]: getting and renewing a certificate.
+//! * [`client_config`], [`anonymous_client_config`], [`server_config`], [`accept()`], [`connect()`]: TLS to controllers.
 //! * [`node_client_config`], [`node_server_config`], [`dial`]: TLS between two nodes.
 //!
 //! Guarantees: TLS 1.3 only; a certificate is trusted only if one of the cluster's own CAs signed it, never a public

@@ -140,7 +140,7 @@ impl Switch {
         })
     }
 
-    /// Removes all partitions and packet loss. [`hasten`](Self::hasten) removes delays and rate limits.
+    /// Removes all partitions and packet loss. [`hasten`](Self::remove_shaping) removes delays and rate limits.
     pub(super) fn heal(&self) -> Result<()> {
         self.nft(&format!(
             "flush set bridge {TABLE} alone\nflush set bridge {TABLE} pairs\nflush chain bridge {TABLE} lossy\n"

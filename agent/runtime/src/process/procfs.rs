@@ -29,7 +29,7 @@ pub fn write(path: &str, text: &str) -> io::Result<()> {
     write_below(Path::new("/proc"), path, text, ResolveFlag::RESOLVE_NO_SYMLINKS)
 }
 
-/// Like [`write`], for a file of the calling thread, whichever pid namespace it is in.
+/// Like [`write()`], for a file of the calling thread, whichever pid namespace it is in.
 pub fn write_own(path: &str, text: &str) -> io::Result<()> {
     write_below(Path::new("/proc"), &format!("thread-self/{path}"), text, ResolveFlag::empty())
 }

@@ -125,7 +125,7 @@ pub enum Command {
     SetNodesDown {
         nodes: Vec<NodeId>,
     },
-    /// Records the measured load of nodes, as in [`roster_proto::node::Node::busy`]. Unknown nodes are skipped.
+    /// Records the measured load of nodes, as in [`roster_model::node::Node::busy`]. Unknown nodes are skipped.
     SetNodesBusy {
         nodes: BTreeMap<NodeId, u8>,
     },

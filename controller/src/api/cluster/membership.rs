@@ -49,7 +49,7 @@ impl ClusterApi {
             brake: state.brake.as_ref().map(super::brake_to_wire),
             authorities: authorities
                 .iter()
-                .map(|known| hex::encode(&roster_tls::fingerprint(&known.certificate)))
+                .map(|known| hex::encode(roster_tls::fingerprint(&known.certificate)))
                 .collect(),
             answered_by: raft.id.0,
             leaderless_since: self.cluster.leaderless_since().map_or(0, |since| since.0),

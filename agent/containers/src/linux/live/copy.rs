@@ -1,7 +1,7 @@
 //! Copies files into and out of a container, as tar archives.
 //!
 //! The agent reads and writes the files from outside, so the container needs no tar. Processes that change the tree
-//! concurrently can redirect it only to other files of the same container ([`roster_tree::Root`]).
+//! concurrently can redirect it only to other files of the same container ([`roster_archive::Root`]).
 
 use std::{
     io::{self, BufWriter, Read, Write},
