@@ -1,13 +1,13 @@
-# As many web servers as the load needs: one for each 20 requests a second, and 2 to 10 in all.
+# Autoscaling: 2 to 10 web servers, with a target of 20 requests per second per replica.
 #   rctl apply deploy/examples/autoscale.yaml
 #   roster-load http://127.0.0.1:8080/ --rate 150 --for 30s &
-#   rctl events -f             within seconds there are 8, and 2 again once the load has gone
-#   rctl why web               why there are so many
+#   rctl events -f             scales to 8 replicas within seconds, and back to 2 after the load stops
+#   rctl why web               explains the current replica count
 name: autoscale
 
 services:
   web:
-    image: roster-hello            # made by deploy/hello/build
+    image: roster-hello            # built by deploy/hello/build
     init: true
     ports:
       - "8080:8080"

@@ -1,13 +1,13 @@
-# Three replicas of a small HTTP server that answers with its own task's name.
+# Three replicas of a small HTTP server that responds with its task's name.
 #   rctl apply deploy/examples/hello.yaml
-#   curl http://127.0.0.1:8080/                      each replica in turn
-#   curl http://127.0.0.1:8080/cgi-bin/unhealthy     the one that answers fails its healthcheck and is replaced
+#   curl http://127.0.0.1:8080/                      load-balanced round robin across the replicas
+#   curl http://127.0.0.1:8080/cgi-bin/unhealthy     the responding replica fails its healthcheck and is replaced
 name: hello
 
 services:
   web:
-    image: roster-hello            # made by deploy/hello/build
-    init: true                     # httpd does not care for signals as process 1
+    image: roster-hello            # built by deploy/hello/build
+    init: true                     # httpd ignores signals as PID 1
     ports:
       - "${ROSTER_PORT:-8080}:8080"
     healthcheck:
@@ -25,7 +25,7 @@ services:
           pids: 50
       restart_policy:
         condition: any
-        window: 2s                 # a replica that ran so long was well: its next restart is immediate
+        window: 2s                 # after running this long, a replica is restarted without backoff
       update_config:
         parallelism: 1
         order: start-first

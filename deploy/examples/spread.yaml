@@ -1,12 +1,12 @@
-# Six web servers over all hosts, one watcher on each of them, and one task that must never run twice.
+# Six web servers spread across all hosts, a global service with one replica per host, and a singleton.
 #   rctl apply deploy/examples/spread.yaml
-#   rctl ps                    which host has which
-# Then let a host die (deploy/lab kill h5, or pull its plug) and look again.
+#   rctl ps                    shows where each replica runs
+# To see failover, kill a host (deploy/lab kill h5, or power it off) and run rctl ps again.
 name: spread
 
 services:
   web:
-    image: roster-hello            # made by deploy/hello/build
+    image: roster-hello            # built by deploy/hello/build
     init: true
     ports:
       - "8080:8080"
@@ -14,7 +14,7 @@ services:
     deploy:
       replicas: 6
 
-  watch:                           # one on every host, also on those that join later
+  watch:                           # one replica on every host, including hosts that join later
     image: roster-hello
     init: true
     command: sleep inf
@@ -22,7 +22,7 @@ services:
     deploy:
       mode: global
 
-  one:                             # never two at once, whatever the network does
+  one:                             # never two containers at once, even during a network partition
     image: roster-hello
     init: true
     command: sleep inf

@@ -1,10 +1,10 @@
-# A guestbook: nginx, two replicas of a small Python program, PostgreSQL, Redis, and a migration that runs once.
+# A guestbook: nginx, two replicas of a small Python application, PostgreSQL, Redis, and a migration that runs once.
 #   rctl apply deploy/examples/guestbook/compose.yaml
 #   curl http://127.0.0.1:8080/entries.json          or open http://127.0.0.1:8080/ in a browser
-# Hosts that do not reach Docker Hub need the images first. These are made from Debian's packages:
+# Without access to Docker Hub, first build the images from Debian packages and load them:
 #   deploy/examples/guestbook/images /tmp/images
 #   for image in /tmp/images/*.tar; do rctl image load "$image"; done
-# It runs on one host or many. Docker Compose runs this file too.
+# The stack runs on one host or several. This file also works with Docker Compose.
 name: guestbook
 
 services:
@@ -23,10 +23,10 @@ services:
   web:
     image: python:3
     command: python3 /guestbook.py
-    init: true                     # passes on the signal to stop, which Python does not care for as process 1
-    networks: [front, back]        # the only service on both
-    configs: [guestbook.py]        # is /guestbook.py in the container
-    secrets: [db_password]         # is /run/secrets/db_password
+    init: true                     # forwards the stop signal, which Python ignores as PID 1
+    networks: [front, back]        # the only service on both networks
+    configs: [guestbook.py]        # mounted at /guestbook.py
+    secrets: [db_password]         # mounted at /run/secrets/db_password
     depends_on:
       migrate:
         condition: service_completed_successfully
@@ -39,7 +39,7 @@ services:
     deploy:
       replicas: 2
 
-  migrate:                         # makes the table, then ends
+  migrate:                         # creates the table, then exits
     image: postgres:15
     command:
       - sh
@@ -65,7 +65,7 @@ services:
     healthcheck:
       test: pg_isready -h 127.0.0.1 -U guestbook
       interval: 1s
-      retries: 30                  # a new database takes a few seconds
+      retries: 30                  # initializing a new database takes a few seconds
 
   redis:
     image: redis:7
@@ -80,7 +80,7 @@ services:
 networks:
   front:
   back:
-    internal: true                 # its containers reach only one another. nginx is not on it
+    internal: true                 # its containers can reach only each other; nginx is not attached
 
 volumes:
   entries:
@@ -96,4 +96,4 @@ configs:
 
 secrets:
   db_password:
-    file: password.txt             # change it before the first start: PostgreSQL keeps the password it began with
+    file: password.txt             # change it before the first start: PostgreSQL keeps its initial password

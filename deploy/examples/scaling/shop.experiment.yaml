@@ -1,4 +1,4 @@
-# How many requests a second does the shop carry with 1 to 8 replicas? Ten minutes in the lab:
+# Measures the shop's throughput with 1 to 8 replicas. To run it in the lab (rctl estimates 4m24s):
 #   sudo deploy/lab up 3
 #   deploy/hello/build hello.tar && sudo deploy/lab rctl image load hello.tar
 #   sudo deploy/lab rctl node label h3 role=load

@@ -1,8 +1,8 @@
-# A shop whose replicas each serve one request at a time, all with the help of one database.
-# shop.experiment.yaml finds out how far more replicas help.
+# A shop whose replicas each serve one request at a time, and share one database.
+# shop.experiment.yaml measures how its throughput scales with the number of replicas.
 services:
   web:
-    image: roster-hello            # made by deploy/hello/build
+    image: roster-hello            # built by deploy/hello/build
     init: true
     stop_grace_period: 1s
     command: &serve [sh, -c, "echo well > /www/index.html; mkfifo /tmp/turn; exec 3<>/tmp/turn; echo >&3; exec httpd -f -p 8080 -h /www"]
@@ -24,7 +24,7 @@ configs:
   page:
     content: |
       #!/bin/sh
-      # Who has the line of the pipe has the turn.
+      # The FIFO is a lock: reading its single line acquires it, and writing the line back releases it.
       exec 3<>/tmp/turn
       read -r _ <&3
       sleep 0.05
