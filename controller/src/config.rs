@@ -208,16 +208,8 @@ fn heartbeat_period(text: &str) -> Result<Duration, String> {
 
 fn image_care(text: &str) -> Result<Duration, String> {
     const HINT: &str = "write a number with s, m or h, from 1s to 24h, for example 10m";
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let scale = match unit {
-        "s" => 1,
-        "m" => 60,
-        "h" => 3600,
-        _ => return Err(HINT.to_owned()),
-    };
-    let seconds = number.parse::<u64>().ok().and_then(|number| number.checked_mul(scale));
-    seconds.filter(|seconds| (1..=24 * 3600).contains(seconds)).map(Duration::from_secs).ok_or(HINT.to_owned())
+    let allowed = Duration::from_secs(1)..=Duration::from_secs(24 * 3600);
+    units::duration(text).ok().filter(|interval| allowed.contains(interval)).ok_or_else(|| HINT.to_owned())
 }
 
 #[cfg(test)]
@@ -254,8 +246,9 @@ mod tests {
     #[test]
     fn image_care_interval_is_one_second_to_one_day() {
         assert_eq!(image_care("10m"), Ok(Duration::from_secs(600)));
+        assert_eq!(image_care("1.5h"), Ok(Duration::from_secs(5400)));
         assert_eq!(image_care("24h"), Ok(Duration::from_secs(24 * 3600)));
-        for wrong in ["", "m", "10", "0s", "25h", "500ms", "1.5h", "99999999999999999999h"] {
+        for wrong in ["", "m", "10", "0s", "25h", "500ms", "99999999999999999999h"] {
             assert!(image_care(wrong).is_err(), "{wrong:?} must be refused");
         }
     }

@@ -47,13 +47,13 @@ async fn what_cannot_start_says_why() {
     running "/bin/nope" is impossible here: executable file not found: no such program there (a shell calls this exit code 127)
     running "/plain" is impossible here: permission denied: it is not executable, or its directory may not be entered (a shell calls this exit code 126)
     running "/script" is impossible here: the file is there, but the interpreter or dynamic linker it names is not
-    running "/garbage" is impossible here: it is no program for this machine: exec format error (a shell calls this exit code 126)
+    running "/garbage" is impossible here: it is not an executable for this machine: exec format error (a shell calls this exit code 126)
     running as user "ghost" is impossible here: the container's /etc/passwd has no user "ghost"
     running as user "app:ghosts" is impossible here: the container's /etc/group has no group "ghosts"
     the bind mount on /x is impossible here: its source /nowhere/at/all does not exist on node vm1; restore it, or create it to start empty
     stopping with signal "SIGNOPE" is impossible here: there is no such signal: write SIGTERM, TERM or 15
     cannot start: enter the working directory /plain: Not a directory (os error 20)
-    running image busybox is impossible here: neither the spec nor the image says which program to run: set `command`
+    running image busybox is impossible here: neither the spec nor the image specifies a program to run: set `command`
     "#);
 }
 

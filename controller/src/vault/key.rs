@@ -1,7 +1,7 @@
 //! The encryption key for secrets and configs. Only it decrypts what it encrypted, and without it a revision reveals
 //! nothing about the content.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 
 use aws_lc_rs::{
     aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey},

@@ -76,7 +76,7 @@ const DURATION_UNITS: [(&str, u128); 9] = [
 ];
 
 pub fn duration(text: &str) -> Result<Duration, String> {
-    const FORM: &str = "write a duration like 1m30s, 500ms or 2h (units: us, ms, s, m, h)";
+    const FORM: &str = "write a duration like 1m30s, 500ms or 2h (units: us, ms, s, m, h, d, w)";
     let mut rest = text.trim();
     if rest == "0" {
         return Ok(Duration::ZERO);

@@ -2,7 +2,6 @@
 
 mod acknowledged;
 mod chaos;
-mod cli;
 mod containers;
 mod debug;
 mod experiments;

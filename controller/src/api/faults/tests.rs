@@ -51,7 +51,9 @@ fn invalid_faults_are_refused_with_a_reason() {
     assert!(refused(cut("c", None)).starts_with("there is no node c"));
     assert_eq!(refused(cut("a", Some("a"))), "a cannot be cut off from itself");
     assert!(refused(cut("old", None)).ends_with("runs an agent that does not know faults yet: upgrade it"));
-    assert!(refused(Wanted::Slow(wire::SlowFault { node: "a".to_owned(), ..Default::default() })).contains("say a"));
+    assert!(
+        refused(Wanted::Slow(wire::SlowFault { node: "a".to_owned(), ..Default::default() })).contains("specify a")
+    );
 }
 
 #[test]

@@ -184,7 +184,7 @@ fn container_privileges() {
     let device =
         |source: &str, access: &str| Device { source: source.into(), target: "/dev/x".into(), access: access.into() };
     refused(|s| s.task.rights.devices = vec![device("dev/x", "rwm")], "\"dev/x\" is not the path of a device");
-    refused(|s| s.task.rights.devices = vec![device("/dev/x", "x")], "\"x\" is not an access");
+    refused(|s| s.task.rights.devices = vec![device("/dev/x", "x")], "\"x\" is not a device access mode");
     refused(|s| s.task.rights.devices = vec![device("/dev/x", "r"); 300], "300 entries; 256 are allowed");
     refused(|s| s.task.rights.device_rules = vec!["everything".into()], "is not a device cgroup rule");
     refused(|s| s.task.runtime = Some("../runc".into()), "services.web.runtime: \"../runc\" is not");
@@ -258,5 +258,5 @@ fn namespaces_are_shared_with_a_service_of_the_same_stack() {
     );
     problem(&|_, db| db.update.order = UpdateOrder::StartFirst, "the service db is updated `start-first`");
     problem(&|web, _| web.update.order = UpdateOrder::StartFirst, "the service web is updated `start-first`");
-    problem(&|_, db| db.task.runtime = Some("kata".into()), "the runtime kata makes the containers of db");
+    problem(&|_, db| db.task.runtime = Some("kata".into()), "the runtime kata creates the containers of db");
 }

@@ -249,7 +249,7 @@ mod tests {
     fn an_image_is_answered_with_a_file_that_runs_it() {
         let missing = || tonic::Status::not_found("there is no service \"nginx\"; `rctl services` lists what there is");
         insta::assert_snapshot!(refused("nginx", missing()), @r#"
-        there is no service "nginx": `rctl run` takes one of an applied file (`rctl services` lists them)
+        there is no service "nginx": `rctl run` takes a service from an applied file (`rctl services` lists them)
         To run an image, write this to spec.yaml, then `rctl apply spec.yaml`:
 
         services:

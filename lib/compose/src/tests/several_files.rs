@@ -64,7 +64,7 @@ fn what_is_wrong_with_other_files_names_them() {
      --> FOLDER/a.yaml:1:19
     1 | include: [b.yaml, none.yaml]
       |                   ^^^^^^^^^
-      = help: correct the path; it begins at the folder of the file that names it
+      = help: correct the path; it is relative to the directory of the file that contains it
 
     error: FOLDER/a.yaml includes itself
      --> FOLDER/b.yaml:1:11

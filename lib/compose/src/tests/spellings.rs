@@ -95,12 +95,12 @@ fn keys_without_a_meaning_here_are_warned_of() {
                 platform: linux\n    pull_policy: always\n    isolation: default\n    develop: {watch: []}\n    \
                 deploy: {placement: {}, rollback_config: {order: stop-first}, update_config: {failure_action: rollback}}\n    \
                 cgroup: private\n    depends_on: []\n    links: null\n";
-    insta::assert_snapshot!(said(text).join("\n"), @r"
+    insta::assert_snapshot!(said(text).join("\n"), @r#"
     `version` is obsolete and ignored
     `logging` has no effect: the nodes keep all logs, bounded in size, and `rctl logs` shows them
-    `isolation` has no effect: it is for containers of Windows
-    `develop` has no effect: Roster watches no source files
-    ");
+    `isolation` has no effect: it is for Windows containers
+    `develop` has no effect: Roster does not watch source files
+    "#);
     for refused in
         ["uts: host", "cgroup: host", "platform: windows/amd64", "pull_policy: build", "pre_start: [{command: a}]"]
     {

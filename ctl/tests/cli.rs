@@ -3,15 +3,16 @@
 use std::{
     fs,
     os::unix::{net::UnixListener, process::ExitStatusExt},
+    path::Path,
     process::{Command, Stdio},
 };
 
-use roster_tests::cluster::{bin, repository};
+const RCTL: &str = env!("CARGO_BIN_EXE_rctl");
 
 fn rctl(arguments: &[&str]) -> (Option<i32>, String, String) {
-    let output = Command::new(bin("rctl"))
+    let output = Command::new(RCTL)
         .args(arguments)
-        .current_dir(repository().join("ctl"))
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
         .env_clear()
         .env("HOME", "/root")
         .env("COLUMNS", "100")
@@ -26,7 +27,7 @@ fn rctl(arguments: &[&str]) -> (Option<i32>, String, String) {
 /// Uses the files whose errors the Compose reader's snapshots cover: the binary prints those errors and exits with 1.
 #[test]
 fn each_wrong_spec_is_refused_whole_by_the_binary() {
-    let folder = repository().join("lib/compose/tests/bad");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../lib/compose/tests/bad");
     let mut specs: Vec<_> = fs::read_dir(&folder)
         .expect("the wrong specs")
         .map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned())
@@ -35,7 +36,7 @@ fn each_wrong_spec_is_refused_whole_by_the_binary() {
     specs.sort();
     assert!(specs.len() >= 30, "{} wrong specs", specs.len());
     for name in specs {
-        let file = format!("tests/bad/{name}");
+        let file = folder.join(name).to_string_lossy().into_owned();
         for command in ["plan", "apply"] {
             let (code, stdout, stderr) = rctl(&[command, &file]);
             assert_eq!((code, stdout.as_str()), (Some(1), ""), "{command} {file}: {stderr}");
@@ -92,7 +93,7 @@ fn help_of_every_command() {
 #[test]
 fn shells_complete_words_without_a_controller() {
     let complete = |shell: &str, words: &[&str]| {
-        let output = Command::new(bin("rctl"))
+        let output = Command::new(RCTL)
             .env_clear()
             .env("HOME", "/no/such/home")
             .env("ROSTER_ENDPOINT", "unix:///no/such/controller.sock")
@@ -138,7 +139,7 @@ fn another_cluster_than_the_one_that_was_named_is_never_spoken_to() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let at = |name: &str| format!("unix://{}/{name}.sock", folder.path().display());
     let run = |variable: &str, arguments: &[&str]| {
-        let output = Command::new(bin("rctl"))
+        let output = Command::new(RCTL)
             .args(arguments)
             .args(["--request-timeout", "0"])
             .env_clear()
@@ -171,7 +172,7 @@ fn another_cluster_than_the_one_that_was_named_is_never_spoken_to() {
 fn output_that_cannot_be_written_is_an_error_not_a_panic() {
     for arguments in [&["completion", "bash"][..], &["version", "--client"]] {
         let full = fs::OpenOptions::new().write(true).open("/dev/full").expect("/dev/full");
-        let output = Command::new(bin("rctl")).args(arguments).stdout(full).output().expect("rctl starts");
+        let output = Command::new(RCTL).args(arguments).stdout(full).output().expect("rctl starts");
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!(output.status.code(), Some(1), "{stderr}");
         assert!(stderr.contains("cannot print: No space left on device"), "{stderr}");
@@ -180,7 +181,7 @@ fn output_that_cannot_be_written_is_an_error_not_a_panic() {
 
 #[test]
 fn a_reader_that_goes_away_ends_rctl_quietly_and_a_controller_that_does_is_an_error() {
-    let mut command = Command::new(bin("rctl"));
+    let mut command = Command::new(RCTL);
     command.arg("--help").stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("rctl starts");
     drop(child.stdout.take());
