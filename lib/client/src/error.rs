@@ -22,12 +22,14 @@ pub enum Error {
     /// The options or the stored contexts are invalid.
     #[error("{0}")]
     Usage(String),
+    /// A context, or an object of the cluster, does not exist.
     #[error("{0}")]
     NotFound(String),
     #[error("{what}: {source}")]
     Io { what: String, source: io::Error },
+    /// Any error of the controller except `NOT_FOUND`.
     #[error("{}", .0.message())]
-    Status(#[from] tonic::Status),
+    Status(tonic::Status),
     #[error(transparent)]
     Response(#[from] ConvertError),
     #[error("the controller closed the connection; the change is applied, and `rctl ps` shows its progress")]
@@ -37,5 +39,14 @@ pub enum Error {
 impl Error {
     pub fn io(what: impl Into<String>, source: io::Error) -> Self {
         Error::Io { what: what.into(), source }
+    }
+}
+
+impl From<tonic::Status> for Error {
+    fn from(status: tonic::Status) -> Self {
+        match status.code() {
+            tonic::Code::NotFound => Error::NotFound(status.message().to_owned()),
+            _ => Error::Status(status),
+        }
     }
 }
