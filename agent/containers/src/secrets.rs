@@ -77,7 +77,9 @@ impl Files {
     /// Drops what the assignment set does not need. A failed deletion is retried with the next set.
     pub fn retain(&self, set: &AssignmentSet) {
         let needed = set.files();
-        self.contents().retain(|revision, _| needed.contains_key(revision.as_str()));
+        // The lock is held during the scan, which would otherwise delete a file that is still being written.
+        let mut contents = self.contents();
+        contents.retain(|revision, _| needed.contains_key(revision.as_str()));
         for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             if name.split('.').next().is_none_or(|revision| !needed.contains_key(revision)) {

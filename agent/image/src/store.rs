@@ -17,6 +17,7 @@ use std::{
 };
 
 use nix::errno::Errno;
+use roster_util::atomic;
 
 use super::{
     Image, Removed,
@@ -103,6 +104,7 @@ impl Store {
                 .create(&dir)
                 .map_err(|error| ImageError::io("create", &dir, error))?;
         }
+        atomic::remove_unfinished(&store.root).map_err(|error| ImageError::io("clean", &store.root, error))?;
         let mut index = Index::read(&store.index_path())?;
         let writing = store.write_lock();
         if store.drop_incomplete(&mut index) {
