@@ -12,14 +12,16 @@ permissions:
 
 jobs:
   tests:
-    runs-on: ubuntu-latest
+    # tests/vm boots Debian's kernel package, so the runner must be Debian on x86-64, with Rust and sudo.
+    runs-on: [self-hosted, linux, x64, debian]
+    # The tests run as root, so code from forks runs only after a maintainer has pushed it to a branch.
+    if: github.event_name != 'pull_request' || github.event.pull_request.head.repo.full_name == github.repository
     timeout-minutes: 360
     steps:
       - uses: actions/checkout@v4
         with:
           # The upgrade tests build the released commits.
           fetch-depth: 0
-      - uses: taiki-e/install-action@nextest
       - name: Format, lints and tests
         if: github.event_name != 'schedule'
         run: sudo .ci/run

@@ -155,10 +155,10 @@ fn another_cluster_than_the_one_that_was_named_is_never_spoken_to() {
     assert!(run(&variable, &["--context", "lab", "ps"]).contains(&lab));
     assert!(run(&variable, &["--endpoint", &shop, "ps"]).contains(&shop));
     let said = run(&variable, &["context", "use", "lab"]);
-    assert!(said.contains(&format!("ROSTER_ENDPOINT={variable} is set and wins over the context lab")), "{said}");
+    assert!(said.contains(&format!("ROSTER_ENDPOINT={variable} is set and overrides the context lab")), "{said}");
     let said = run(&variable, &["ps"]);
     assert!(
-        said.contains("wins over the context lab") && said.contains(&format!("controller at {variable}")),
+        said.contains("overrides the context lab") && said.contains(&format!("controller at {variable}")),
         "{said}"
     );
     let said = run("", &["ps"]);

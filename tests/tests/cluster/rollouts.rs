@@ -141,7 +141,7 @@ fn a_canary_update_waits_for_the_user_after_its_first_replica() {
 
     let said = cluster.apply(&alone(2, "x-canary: 1"));
     let next = "shop/web: 1 of 3 replicas runs the new version. `rctl rollout resume shop/web` updates the others, \
-                `rctl rollout undo shop/web` goes back.";
+                `rctl rollout undo shop/web` rolls it back.";
     assert!(said.contains("updates one replica first") && said.contains(next), "{said}");
     assert_eq!(versions(&cluster).values().copied().collect::<Vec<_>>(), [2, 1]);
     assert_eq!((status(&cluster)["state"].as_str(), status(&cluster)["updated"].as_u64()), (Some("canary"), Some(1)));
@@ -216,7 +216,7 @@ fn revisions_are_compared_field_by_field() {
     assert_eq!((&document["before"], &document["after"]), (&3.into(), &1.into()));
 
     for (arguments, why) in [
-        (&["diff", "shop", "1..9"][..], "stack shop has no revision 9, but 1 to 3"),
+        (&["diff", "shop", "1..9"][..], "stack shop has no revision 9, only 1 to 3"),
         (&["diff", "shop", "one"], "write two revisions as 3..5"),
         (&["diff", "shp", "1..2"], "there is no revision history for stack shp"),
     ] {

@@ -288,7 +288,7 @@ fn an_update_that_fails_is_rolled_back() {
     let after = pids(&cluster);
     assert_eq!(after.len(), 3);
     assert_eq!(after.intersection(&before).count(), 2, "{before:?} {after:?}");
-    assert!(cluster.ok(&["inspect", "web"]).contains("for web.1 failed: exited with code 3"));
+    assert!(cluster.ok(&["inspect", "web"]).contains("because web.1 failed: exited with code 3"));
 
     let history = cluster.ok(&["history", "s"]);
     assert!(history.contains("; rolled back"));
@@ -345,7 +345,7 @@ fn earlier_revisions_are_listed_and_applied_again() {
     assert_eq!(cluster.until_running(1).len(), 1);
 
     let unknown = cluster.rctl(&["rollback", "s", "9"]);
-    assert!(unknown.code == 1 && unknown.stderr.contains("stack s has no revision 9, but 1 to 5"), "{unknown:?}");
+    assert!(unknown.code == 1 && unknown.stderr.contains("stack s has no revision 9, only 1 to 5"), "{unknown:?}");
     cluster.ok(&["rm", "s"]);
     let gone = cluster.rctl(&["history", "s"]);
     assert!(gone.code == 1 && gone.stderr.contains("there is no revision history"), "{gone:?}");

@@ -39,7 +39,7 @@ pub(super) async fn refusal(name: &Name, response: Response, hint: &str) -> Imag
         let place = format!("{} does not have it", name.registry);
         return ImageError::NotFound { reference: name.familiar(), place };
     }
-    let mut what = format!("{}: it responded with {status}", name.familiar());
+    let mut what = format!("{}: it returned {status}", name.familiar());
     for word in words.errors.iter().filter(|word| !word.message.is_empty()) {
         what = format!("{what}: {}", word.message);
     }

@@ -98,6 +98,7 @@ impl FastPath {
         for direction in [Direction::Ingress, Direction::Egress] {
             router.netlink.delete_shared_filter(direction).await.map_err(FastPathError::Detach)?;
         }
+        // Resets stay unchecked, because conntrack has missed the sequence numbers of open connections.
         let restore = || set_unacknowledged_timeouts(FIVE_MINUTES);
         netns::within(&router.file, restore).flatten().map_err(FastPathError::Tracking)
     }

@@ -96,7 +96,7 @@ fn what_cannot_be_is_refused_and_leaves_nothing() {
         ),
         (&["commit", "wep.1", "web:x"], "there is no"),
         (&["commit", "-c", "RUN make", "web.1", "web:x"], "RUN is not one of CMD"),
-        (&["commit", "-c", "CMD [x", "web.1", "web:x"], "no JSON"),
+        (&["commit", "-c", "CMD [x", "web.1", "web:x"], "not valid JSON"),
     ] {
         let said = cluster.rctl(arguments);
         assert!(said.code == 1 && said.stderr.contains(words), "{arguments:?}: {said:?}");

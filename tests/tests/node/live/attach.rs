@@ -3,6 +3,7 @@
 use std::{
     io::{Read, Write},
     process::Stdio,
+    time::{Duration, Instant},
 };
 
 use nix::{
@@ -139,12 +140,14 @@ fn a_client_that_does_not_read_blocks_the_container_only_briefly() {
     output.read_exact(&mut first).expect("it writes");
     // The program is blocked at first, as by a terminal, and then continues without the stalled client.
     let age = || cluster.ok(&["exec", "s", "stat", "-c", "%Y", "/tmp/alive"]);
-    let (mut last, mut alike) = (String::new(), 0);
+    let (mut last, mut changed) = (String::new(), Instant::now());
     wait::until("the program to be held back", || {
         let now = age();
-        alike = if now == last { alike + 1 } else { 0 };
-        last = now;
-        if alike > 60 { Ok(()) } else { Err(alike) }
+        if now != last {
+            (last, changed) = (now, Instant::now());
+        }
+        // The file's time has a resolution of one second.
+        if changed.elapsed() > Duration::from_secs(3) { Ok(()) } else { Err(changed.elapsed()) }
     });
     wait::until("the program to go on", || if age() != last { Ok(()) } else { Err(age()) });
     let rest = std::thread::spawn(move || std::io::copy(&mut output, &mut std::io::sink()));
