@@ -14,7 +14,7 @@ fn rctl(arguments: &[&str]) -> (Option<i32>, String, String) {
         .args(arguments)
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .env_clear()
-        .env("HOME", "/root")
+        .env("HOME", "/no/such/home")
         .env("COLUMNS", "100")
         .env("ROSTER_ENDPOINT", "unix:///no/such/controller.sock")
         .stdin(Stdio::null())
