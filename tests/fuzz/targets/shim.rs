@@ -31,8 +31,8 @@ enum Said<'a> {
     Record { file: u8, text: &'a [u8] },
 }
 
-fuzz_target!(|said: Said<'_>| {
-    match said {
+fuzz_target!(|output: Said<'_>| {
+    match output {
         Said::Start(text) => match serde_json::from_slice(text) {
             Ok(StartReport::Failed(error)) => assert!(!cause(error).to_string().is_empty()),
             Ok(StartReport::Running(_)) | Err(_) => {}
@@ -48,9 +48,9 @@ fuzz_target!(|said: Said<'_>| {
 /// A message that can be parsed survives a round trip.
 fn same_again<T: serde::Serialize + serde::de::DeserializeOwned>(text: &[u8]) {
     let Ok(understood) = serde_json::from_slice::<T>(text) else { return };
-    let said = serde_json::to_string(&understood).expect("written");
-    let again: T = serde_json::from_str(&said).expect("read");
-    assert_eq!(serde_json::to_string(&again).expect("written"), said);
+    let output = serde_json::to_string(&understood).expect("written");
+    let again: T = serde_json::from_str(&output).expect("read");
+    assert_eq!(serde_json::to_string(&again).expect("written"), output);
 }
 
 fn word(packet: &[u8], descriptor: bool) {
@@ -58,8 +58,8 @@ fn word(packet: &[u8], descriptor: bool) {
     let Ok(Some(word)) = InitMessage::parse(packet, descriptor) else { return };
     let (one, other) = Channel::pair().expect("a pair");
     // A message that exceeds the packet size fails when it is sent.
-    if one.say(&word).is_ok() {
-        let heard = other.hear().expect("heard").expect("a word");
+    if one.send_message(&word).is_ok() {
+        let heard = other.recv_message().expect("heard").expect("a word");
         assert_eq!(std::mem::discriminant(&heard), std::mem::discriminant(&word));
     }
 }
